@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use atoll_cli::term;
 use atoll_ports::session::STACK_BYTES;
 use atoll_server::{config, memory};
-use atoll_tools::{application, load, sql, status, txn, verify};
+use atoll_tools::{application, dump, load, sql, status, txn, verify};
 use clap::{CommandFactory, Parser, Subcommand};
 
 #[global_allocator]
@@ -129,6 +129,12 @@ atoll verify users reads --format csv\n  \
 atoll verify --quiet || mail -s 'atoll verify' dba\n\n\
 Exit codes: 0 no problems, 1 problems found, 2 connection error, 3 rejected or interrupted.")]
     Verify(Box<verify::VerifyArgs>),
+    /// Print the SQL that recreates a database's schema, sites and placement
+    #[command(after_help = "Examples:\n  \
+atoll dump > schema.sql\n  \
+atoll dump postgres://atoll@old/shop | psql postgres://atoll@new/shop\n\n\
+Rows, roles and the options of external sites are not included. Use pg_dump --data-only for the rows.")]
+    Dump(Box<dump::DumpArgs>),
     /// Benchmark Atoll against PostgreSQL on this machine
     #[command(after_help = "Examples:\n  \
 atoll bench all > results.md\n  \
@@ -186,6 +192,7 @@ fn main() -> ExitCode {
             Command::Txn(args) => txn::run(*args).await,
             Command::Status(args) => status::run(*args).await,
             Command::Cert(args) => cert::run(&args),
+            Command::Dump(args) => dump::run(*args).await,
             Command::Verify(args) => verify::run(*args).await,
             Command::Bench(args) => {
                 let host = atoll_bench::Host { is_optimized: build_info::IS_OPTIMIZED, memory: memory::share(1).0 };

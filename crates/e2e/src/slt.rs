@@ -293,7 +293,7 @@ fn to_expectation(result: &Result<Reply, Error>, sql: &str) -> Expected {
     }
 }
 
-/// Returns true if the row order is defined: the statement is a SHOW, or has an ORDER BY outside all parentheses.
+/// Returns true if the row order is defined: for SHOW, FETCH BACKWARD, and an ORDER BY outside all parentheses.
 fn is_ordered(sql: &str) -> bool {
     let (mut depth, mut quoted, mut outside) = (0, false, String::new());
     for c in sql.chars() {
@@ -306,7 +306,7 @@ fn is_ordered(sql: &str) -> bool {
         }
     }
     let words: Vec<&str> = outside.split_whitespace().collect();
-    words.windows(2).any(|w| w == ["ORDER", "BY"]) || words.first() == Some(&"SHOW")
+    words.windows(2).any(|w| w == ["ORDER", "BY"]) || matches!(words[..], ["SHOW", ..] | ["FETCH", "BACKWARD", ..])
 }
 
 impl Expected {

@@ -91,6 +91,7 @@ pub struct Client {
     detail_and_hint: String,
     constraint: Option<String>,
     notices: Vec<String>,
+    notifications: Vec<String>,
 }
 
 impl Client {
@@ -109,12 +110,28 @@ impl Client {
             detail_and_hint: String::new(),
             constraint: None,
             notices: vec![],
+            notifications: vec![],
         };
         let parameters = [("user", user), ("database", database), ("client_encoding", "UTF8")];
         frontend::startup_message(parameters, &mut client.output)?;
         client.flush()?;
         client.read_response()?;
         Ok(client)
+    }
+
+    /// Removes and returns the notifications that have arrived, each as `channel:payload`.
+    pub fn take_notifications(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.notifications)
+    }
+
+    /// Sends nothing, and waits for a notification or a fatal error.
+    pub fn await_notification(&mut self) -> Result<String, Error> {
+        while self.notifications.is_empty() {
+            if let backend::Message::ErrorResponse(body) = self.receive()? {
+                return Err(self.parse_error_response(&body)?);
+            }
+        }
+        Ok(self.notifications.remove(0))
     }
 
     /// Sets how long a read waits for the server.
@@ -260,6 +277,9 @@ impl Client {
     fn receive(&mut self) -> io::Result<backend::Message> {
         loop {
             if let Some(message) = backend::Message::parse(&mut self.input)? {
+                if let backend::Message::NotificationResponse(body) = &message {
+                    self.notifications.push(format!("{}:{}", body.channel()?, body.message()?));
+                }
                 return Ok(message);
             }
             let mut chunk = [0; 16 * 1024];

@@ -5,7 +5,7 @@
 
 use crate::cells::{Cell, List, item_type};
 use atoll_model::text::{self, Inet, Interval};
-use atoll_model::{Error, ErrorKind, Result, SqlType, Zone};
+use atoll_model::{Error, ErrorKind, OutputFormats, Result, SqlType, Zone};
 use atoll_ports::session::ResultColumn;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Settings};
@@ -19,6 +19,11 @@ pub(crate) enum Format {
 
 /// Writes a value in text format, formatting timestamps in `zone`. Writes nothing for NULL.
 pub(crate) fn write_text(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>) {
+    if zone.formats() != OutputFormats::DEFAULT
+        && let Some(text) = reformat(ty, cell, zone.formats())
+    {
+        return out.extend_from_slice(text.as_bytes());
+    }
     match cell {
         Cell::Null => {}
         Cell::Bool(v) => out.push(if v { b't' } else { b'f' }),
@@ -46,6 +51,21 @@ pub(crate) fn write_text(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Ve
         Cell::Interval(v) => text::write_interval(v, out),
         Cell::List(items) => write_text_list(item_type(ty), items, zone, out),
     }
+}
+
+/// Returns the text of a value whose type has several formats.
+fn reformat(ty: &SqlType, cell: Cell<'_>, formats: OutputFormats) -> Option<String> {
+    let settings = || Settings::with_formats(formats);
+    let interval = |text: &str| Datum::parse(text, &TypeId::INTERVAL.into(), &settings()).ok();
+    let value = match cell {
+        Cell::Float4(v) => Datum::from(v),
+        Cell::Float8(v) => Datum::from(v),
+        Cell::Bytes(v) => Datum::from(v),
+        Cell::Interval(v) => interval(&v.to_string())?,
+        Cell::Text(v) if *ty == SqlType::Interval => interval(v)?,
+        _ => return None,
+    };
+    Some(value.to_text(&settings()))
 }
 
 fn write_text_list(item: &SqlType, items: List<'_>, zone: &Zone, out: &mut Vec<u8>) {
@@ -107,7 +127,9 @@ pub(crate) fn write_binary(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut 
             out.extend_from_slice(&text::timestamp_to_postgres(v).to_be_bytes());
         }
         (SqlType::Interval, Cell::Interval(v)) => write_interval(v, out),
-        (SqlType::Interval, Cell::Text(v)) => write_interval(text::parse_interval(v)?, out),
+        (SqlType::Interval, Cell::Text(v)) if zone.formats() == OutputFormats::DEFAULT => {
+            write_interval(text::parse_interval(v)?, out);
+        }
         (SqlType::Uuid, Cell::Text(v)) => {
             out.extend_from_slice(&text::uuid_bytes(v).ok_or_else(|| mismatch(ty, cell))?);
         }
@@ -319,12 +341,16 @@ pub(crate) fn write_field(
     if column.is_oid && format == Format::Binary {
         return write_oids(cell, out);
     }
-    write_length_prefixed(out, |out| match (format, column.text_of_type, cell) {
+    write_length_prefixed(out, |out| match (format, &column.codec) {
         (Format::Text, ..) => {
             write_text(&column.ty, cell, zone, out);
             Ok(())
         }
-        (Format::Binary, Some(oid), Cell::Text(text)) => write_binary_from_text(oid, text, zone, out),
+        (Format::Binary, Some(codec)) => {
+            let mut text = Vec::new();
+            write_text(&column.ty, cell, zone, &mut text);
+            codec.write_binary(&String::from_utf8_lossy(&text), zone, out)
+        }
         (Format::Binary, ..) => write_binary(&column.ty, cell, zone, out),
     })
 }

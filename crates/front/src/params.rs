@@ -7,6 +7,7 @@ use crate::cells::item_type;
 use crate::encode::Format;
 use atoll_model::text::{self, ArrayValue, Inet, Interval};
 use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, TextBudget, Value, Zone};
+use atoll_ports::session::{ParameterType, TypeCodec};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Settings, Type};
 
@@ -16,9 +17,12 @@ pub(crate) const MAX_DIMENSIONS: usize = 6;
 /// The bytes of a binary array that hold the lower bound of its first dimension.
 const FIRST_LOWER_BOUND: std::ops::Range<usize> = 16..20;
 
-/// Returns the SQL type for a parameter OID. Returns `None` if the OID is unspecified or unknown, in which case the
-/// type is inferred.
-pub(crate) fn declared_type(oid: u32) -> Option<SqlType> {
+/// Returns the type for a parameter OID. Returns `None` if the OID is unspecified, in which case the type is inferred.
+pub(crate) fn declared_type(oid: u32) -> Option<ParameterType> {
+    stored_type(oid).map(ParameterType::Stored).or(needs_codec(oid).then_some(ParameterType::Oid(oid)))
+}
+
+fn stored_type(oid: u32) -> Option<SqlType> {
     match oid {
         0 => None,
         // `oid` and its alias types are decoded as integers, and `"char"` as text.
@@ -31,10 +35,17 @@ pub(crate) fn declared_type(oid: u32) -> Option<SqlType> {
     }
 }
 
-/// Returns true if `oid` is a type that Atoll does not support, whose values can be read only in text format. `xml` is
-/// exempt, because its binary format is text.
-pub(crate) fn is_unsupported_oid(oid: u32) -> bool {
-    !matches!(oid, 0 | 142 | 705) && declared_type(oid).is_none()
+/// Returns true if only a [`TypeCodec`] can read the binary format of a type. That of `xml` is text.
+pub(crate) fn needs_codec(oid: u32) -> bool {
+    !matches!(oid, 0 | 142 | 705) && stored_type(oid).is_none()
+}
+
+/// Decodes a parameter that is passed to the session as text.
+pub(crate) fn decode_with(codec: &dyn TypeCodec, format: Format, bytes: Option<&[u8]>) -> Result<Value> {
+    match (format, bytes) {
+        (Format::Binary, Some(bytes)) => codec.read_binary(bytes).map(Value::Text),
+        _ => decode(&SqlType::Text, Format::Text, bytes, &Zone::UTC),
+    }
 }
 
 /// Decodes a statement parameter, which can have any value that its type has in PostgreSQL.
@@ -381,10 +392,10 @@ mod tests {
     }
 
     #[test]
-    fn detects_unsupported_type_oids() {
-        // Unsupported: timetz, int4range and cidr. Supported: unspecified, xml, unknown, jsonb and `oid[]`.
-        assert!([1266, 3904, 650].into_iter().all(is_unsupported_oid));
-        assert!(![0, 142, 705, 3802, 1028].into_iter().any(is_unsupported_oid));
+    fn detects_the_types_that_need_a_codec() {
+        // With a codec: timetz, int4range and cidr. Without: unspecified, xml, unknown, jsonb and `oid[]`.
+        assert!([1266, 3904, 650].into_iter().all(needs_codec));
+        assert!(![0, 142, 705, 3802, 1028].into_iter().any(needs_codec));
     }
 
     /// The expected bytes come from PostgreSQL 15's `numeric_send`.

@@ -1,4 +1,4 @@
-//! Time zones, together with a session's date style.
+//! Time zones, together with a session's date style and output formats.
 //!
 //! Invariant: the built-in time zone database yields a UTC offset for every SQL timestamp. Past the last year that the
 //! database supports, the rules repeat with the 400-year Gregorian cycle.
@@ -28,12 +28,42 @@ const ABBREVIATIONS: &str = "ACDT+10:30 ACSST+10:30 ACST+9:30 ACT-5 ACWST+8:45 A
     SCT+4 TAHT-10 TFT+5 TJT+5 TOT+13 TRUT+10 TVT+12 UCT+0 ULAST+9 UT+0 UTC+0 UYST-2 UYT-3 UZST+6 UZT+5 VUT+11 WADT+8 WAKT+12 \
     WAST+7 WAT+1 WDT+9 WET+0 WETDST+1 WFT+12 WGST-2 WGT-3 XJT+6 YAPT+10 YEKST+6 Z+0 ZULU+0";
 
-/// A session's time zone (UTC by default) and date style.
+/// The settings, other than `DateStyle`, that choose among the text formats of a type.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct OutputFormats {
+    /// True if `bytea_output` is `escape`.
+    pub escape_bytea: bool,
+    /// `extra_float_digits`, unless it is positive. All positive values select the shortest exact format.
+    pub extra_float_digits: Option<i8>,
+    /// The position of `IntervalStyle` in [`OutputFormats::INTERVAL_STYLES`].
+    pub interval_style: u8,
+}
+
+impl OutputFormats {
+    /// PostgreSQL's defaults.
+    pub const DEFAULT: OutputFormats =
+        OutputFormats { escape_bytea: false, extra_float_digits: None, interval_style: 0 };
+    /// The values of `IntervalStyle`.
+    pub const INTERVAL_STYLES: [&str; 4] = ["postgres", "postgres_verbose", "sql_standard", "iso_8601"];
+
+    /// Reads the validated settings that `setting` returns by name.
+    pub fn from_settings<'a>(setting: impl Fn(&str) -> &'a str) -> Self {
+        let style = Self::INTERVAL_STYLES.iter().position(|style| *style == setting("IntervalStyle"));
+        OutputFormats {
+            escape_bytea: setting("bytea_output") == "escape",
+            extra_float_digits: setting("extra_float_digits").parse::<i8>().ok().filter(|digits| *digits <= 0),
+            interval_style: style.unwrap_or(0) as u8,
+        }
+    }
+}
+
+/// A session's time zone (UTC by default), date style and output formats.
 #[derive(Clone, Debug, Default)]
 pub struct Zone {
     /// The zone's rules, or `None` for UTC.
     rules: Option<Arc<Rules>>,
     dates: DateStyle,
+    formats: OutputFormats,
 }
 
 #[derive(Debug)]
@@ -44,7 +74,7 @@ struct Rules {
 
 impl PartialEq for Zone {
     fn eq(&self, other: &Self) -> bool {
-        self.name() == other.name() && self.dates == other.dates
+        self.name() == other.name() && self.dates == other.dates && self.formats == other.formats
     }
 }
 
@@ -59,15 +89,29 @@ impl Hash for Zone {
 
 impl Zone {
     /// UTC with the ISO date style.
-    pub const UTC: Zone = Zone { rules: None, dates: DateStyle { form: DateForm::Iso, order: DateOrder::Mdy } };
+    pub const UTC: Zone = Zone {
+        rules: None,
+        dates: DateStyle { form: DateForm::Iso, order: DateOrder::Mdy },
+        formats: OutputFormats::DEFAULT,
+    };
 
     fn new(name: impl Into<String>, zone: TimeZone) -> Self {
-        Zone { rules: Some(Arc::new(Rules { name: name.into(), zone })), dates: DateStyle::default() }
+        Zone { rules: Some(Arc::new(Rules { name: name.into(), zone })), ..Zone::UTC }
     }
 
     /// Returns this zone with the given date style.
     pub fn with_dates(self, dates: DateStyle) -> Self {
         Zone { dates, ..self }
+    }
+
+    /// Returns this zone with the given output formats.
+    pub fn with_formats(self, formats: OutputFormats) -> Self {
+        Zone { formats, ..self }
+    }
+
+    /// Returns the output formats.
+    pub fn formats(&self) -> OutputFormats {
+        self.formats
     }
 
     /// Returns the date style.

@@ -11,6 +11,7 @@ use crate::fragment_versions::FragmentVersions;
 use crate::home::Home;
 use crate::leaderless::Replicator;
 use crate::meter::Meters;
+use crate::notifications::NotificationHub;
 use crate::role::ClusterRole;
 use crate::sequences::Sequences;
 use crate::serving::ServingReplicas;
@@ -39,6 +40,7 @@ pub(crate) struct NodeContext {
     pub(crate) fragment_versions: FragmentVersions,
     pub(crate) serving: ServingReplicas,
     pub(crate) meters: Meters,
+    pub(crate) notifications: NotificationHub,
     pub(crate) replicator: Option<Arc<Replicator>>,
     /// Set once, when the node opens.
     pub(crate) observers: OnceLock<Vec<Weak<dyn CatalogObserver>>>,

@@ -34,6 +34,7 @@ mod meter;
 pub mod minority;
 mod misplaced;
 mod node;
+mod notifications;
 mod ownership;
 mod persist;
 mod publish;

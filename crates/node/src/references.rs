@@ -1,20 +1,54 @@
 //! Values that pass between a referencing and a referenced column. The two columns represent a value differently if
-//! their types differ and one of them is exact.
+//! they have different numeric types, or if their types differ and one of them is exact.
 //!
 //! Invariant: a conversion returns an equal value or nothing. It never rounds.
 
-use atoll_model::{ColumnId, SqlType, Table, Value};
+use atoll_model::{ColumnId, SqlType, Table, Value, text};
 use std::borrow::Cow;
 
 /// Returns the value of type `to` that equals a value of the other column, if there is one.
 pub(crate) fn convert<'v>(value: &'v Value, to: &SqlType) -> Option<Cow<'v, Value>> {
+    if let Some((digits, scale)) = as_decimal(value) {
+        return convert_number(digits, scale, to).map(Cow::Owned);
+    }
     let from = match (value, to) {
         (Value::Exact(exact), SqlType::Exact(ty)) if exact.ty() == ty => return Some(Cow::Borrowed(value)),
+        (Value::Exact(exact), SqlType::Int2 | SqlType::Int4 | SqlType::Int8) => {
+            let whole = value.convert_exact(&SqlType::Exact(exact.ty().clone()), &SqlType::Numeric(Some((38, 0))))?;
+            return convert(&whole, to).map(|integer| Cow::Owned(integer.into_owned()));
+        }
         (Value::Exact(exact), _) => SqlType::Exact(exact.ty().clone()),
         (_, SqlType::Exact(_)) if !value.is_null() => to.base(),
         _ => return Some(Cow::Borrowed(value)),
     };
     value.convert_exact(&from, to).map(Cow::Owned)
+}
+
+/// Returns the digits and the scale of an integer or a fixed decimal.
+fn as_decimal(value: &Value) -> Option<(i128, i8)> {
+    match value {
+        Value::Numeric(digits, scale) => Some((*digits, *scale)),
+        _ => value.as_i64().map(|integer| (integer.into(), 0)),
+    }
+}
+
+fn convert_number(digits: i128, scale: i8, to: &SqlType) -> Option<Value> {
+    let integer = || rescale(digits, scale, 0);
+    match to {
+        SqlType::Int2 => integer()?.try_into().ok().map(Value::Int2),
+        SqlType::Int4 => integer()?.try_into().ok().map(Value::Int4),
+        SqlType::Int8 => integer()?.try_into().ok().map(Value::Int8),
+        _ => {
+            let value = Value::Numeric(digits, scale);
+            text::parse(to, &text::to_text(&SqlType::Numeric(None), &value)).ok().filter(|other| other.matches(&value))
+        }
+    }
+}
+
+/// Returns the digits of the same number at another scale, if that can represent it.
+fn rescale(digits: i128, from: i8, to: i8) -> Option<i128> {
+    let factor = 10_i128.checked_pow(from.abs_diff(to).into())?;
+    if from <= to { digits.checked_mul(factor) } else { (digits % factor == 0).then(|| digits / factor) }
 }
 
 /// Applies [`convert`] to the values for some columns of a table.
@@ -33,7 +67,10 @@ pub(crate) fn are_equal(a: &Value, b: &Value) -> bool {
         (value @ Value::Exact(exact), other) | (other, value @ Value::Exact(exact)) => {
             convert(other, &SqlType::Exact(exact.ty().clone())).is_some_and(|other| other.matches(value))
         }
-        _ => a.matches(b),
+        _ => match (as_decimal(a), as_decimal(b)) {
+            (Some((a, a_scale)), Some((b, b_scale))) => rescale(a, a_scale, b_scale) == Some(b),
+            _ => a.matches(b),
+        },
     }
 }
 
@@ -49,7 +86,7 @@ pub(crate) fn is_searchable(value: &Value, ty: &SqlType) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use atoll_model::{ExactType, Result, text};
+    use atoll_model::{ExactType, Result};
 
     #[test]
     fn converts_only_to_equal_values() -> Result<()> {

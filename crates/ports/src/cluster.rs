@@ -1,8 +1,10 @@
 //! The query layer's interface to the node: the catalog, cluster state and [`Transaction`]s.
 
+mod rules;
 mod services;
 mod transaction;
 
+pub use rules::{DeferredTrigger, ParentChange, ParentChanges, RowRules};
 pub use services::{AdvisoryLocks, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use transaction::{FragmentRef, FragmentVersion, TableLock, Transaction};
 

@@ -11,9 +11,11 @@
 pub mod advisory;
 pub mod broker;
 pub mod cluster;
+pub mod codec;
 pub mod digest;
 pub mod group;
 pub mod leaderless;
+pub mod mailbox;
 pub mod objects;
 pub mod query;
 pub mod repair;

@@ -6,6 +6,8 @@
 //! an explicit transaction, every statement except ROLLBACK, ROLLBACK TO and COMMIT fails with 25P02.
 
 use crate::cluster::ReplicaAccess;
+pub use crate::codec::{ParameterType, TypeCodec};
+use crate::mailbox::Mailbox;
 use crate::objects::ObjectStore;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
@@ -137,7 +139,7 @@ pub trait Session: Send {
 
     /// Returns the cached result of [`Session::prepare`], if there is one and calling that method would only return the
     /// same result, with nothing else to report to the client.
-    fn cached_prepared(&self, _statement: &Parsed, _param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
+    fn cached_prepared(&self, _statement: &Parsed, _param_types: &[Option<ParameterType>]) -> Option<Arc<Prepared>> {
         None
     }
 
@@ -157,7 +159,7 @@ pub trait Session: Send {
     ///
     /// # Errors
     /// Any error in the statement.
-    async fn prepare(&mut self, statement: Parsed, param_types: &[Option<SqlType>]) -> Result<Arc<Prepared>>;
+    async fn prepare(&mut self, statement: Parsed, param_types: &[Option<ParameterType>]) -> Result<Arc<Prepared>>;
 
     /// Registers or, for `None`, removes the client's name for a prepared statement, for display in system views.
     fn set_statement_name(&mut self, _name: &str, _prepared: Option<&Arc<Prepared>>) {}
@@ -266,6 +268,11 @@ pub trait Session: Send {
 
     /// Returns a handle with which another connection can cancel the running statement.
     fn canceller(&self) -> Arc<Canceller>;
+
+    /// Returns the session's asynchronous messages.
+    fn mailbox(&self) -> Arc<Mailbox> {
+        Arc::default()
+    }
 }
 
 /// The replicas that a statement has accessed.
@@ -303,11 +310,32 @@ pub struct Notice {
     /// `NOTICE`, `WARNING` …
     pub severity: &'static str,
     /// The SQLSTATE, which is `00000` for a plain notice.
-    pub sqlstate: &'static str,
+    pub sqlstate: String,
     /// The text.
     pub message: String,
     /// An optional hint.
-    pub hint: Option<&'static str>,
+    pub hint: Option<String>,
+    /// Optional further information.
+    pub detail: Option<String>,
+}
+
+impl Notice {
+    /// Creates a notice without a detail or a hint.
+    pub fn new(severity: &'static str, sqlstate: &str, message: impl Into<String>) -> Self {
+        Notice { severity, sqlstate: sqlstate.to_owned(), message: message.into(), hint: None, detail: None }
+    }
+
+    /// Adds PostgreSQL's DETAIL line.
+    #[must_use]
+    pub fn detail(self, detail: impl Into<String>) -> Self {
+        Notice { detail: Some(detail.into()), ..self }
+    }
+
+    /// Adds PostgreSQL's HINT line.
+    #[must_use]
+    pub fn hint(self, hint: impl Into<String>) -> Self {
+        Notice { hint: Some(hint.into()), ..self }
+    }
 }
 
 /// A parsed statement. Its syntax tree is opaque outside the engine.
@@ -335,14 +363,14 @@ pub struct ResultColumn {
     /// True for a system catalog column that is a `bigint` or `bigint[]` internally but is reported to clients as `oid`
     /// or `oid[]`.
     pub is_oid: bool,
-    /// For a `text` column that holds the text format of a type without an [`SqlType`], that type's object ID.
-    pub text_of_type: Option<u32>,
+    /// The type that clients see, if `ty` only carries its text format.
+    pub codec: Option<Arc<dyn TypeCodec>>,
 }
 
 impl ResultColumn {
     /// Creates a column that is not an OID.
     pub fn new(name: impl Into<String>, ty: SqlType) -> Self {
-        ResultColumn { name: name.into(), ty, is_oid: false, text_of_type: None }
+        ResultColumn { name: name.into(), ty, is_oid: false, codec: None }
     }
 }
 
@@ -352,8 +380,8 @@ pub struct Prepared {
     pub sql: Arc<str>,
     /// Types of `$1`, `$2` …
     pub param_types: Vec<SqlType>,
-    /// The zero-based indexes of the parameters that are reported to clients as `oid[]`.
-    pub oid_params: Vec<usize>,
+    /// The types that clients see, by zero-based index, for the parameters that are passed as text.
+    pub param_codecs: Vec<(usize, Arc<dyn TypeCodec>)>,
     /// The result columns. Empty if the statement returns no rows.
     pub columns: Vec<ResultColumn>,
     /// True if the statement returns rows, possibly with no columns.

@@ -3,6 +3,11 @@
 //! Invariant: no conversion changes a value. A value that a column cannot hold is rejected, and a result that has no
 //! stored form is passed to the client in its text format.
 
+mod printed;
+
+pub(crate) use printed::{STORED_FORM, from_stored_as};
+pub use printed::{codec, column_codec, from_column, has_text_equality, is_readable};
+
 use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, Table, UNCONSTRAINED_SCALE, Value, text};
 use atoll_ports::session::ResultColumn;
 use atoll_sql::algebra::OutputColumn;
@@ -54,7 +59,7 @@ pub fn is_searchable(ty: &SqlType) -> bool {
 /// Returns the stored type with the same object ID, with the modifier if that has a stored form too.
 pub fn stored_type(ty: &Type) -> Option<SqlType> {
     if let Some(id) = array_element(ty.id) {
-        return Some(SqlType::Array(Box::new(stored_type(&Type { id, ..ty.clone() })?)));
+        return Some(SqlType::Array(Box::new(stored_type(&Type::with_modifier(id, ty.modifier))?)));
     }
     let base = SqlType::from_pg_oid(ty.id.oid()).filter(|base| base.pg_oid() == ty.id.oid())?;
     let digits = u8::try_from(ty.modifier).ok();
@@ -97,13 +102,17 @@ pub fn parameter_type(ty: &Type) -> SqlType {
 /// Returns a result column as the client sees it.
 pub fn result_column(column: &OutputColumn) -> ResultColumn {
     let (name, ty) = (column.name.as_str(), &column.ty);
-    match (stored_type(ty), ty.id.element().unwrap_or(ty.id)) {
-        (Some(stored), _) => ResultColumn::new(name, stored),
-        (None, TypeId::BPCHAR | TypeId::TIMETZ | TypeId::BIT | TypeId::VARBIT | TypeId::CIDR | TypeId::JSONPATH) => {
-            ResultColumn { text_of_type: Some(ty.id.oid()), ..ResultColumn::new(name, SqlType::Text) }
+    match stored_type(ty) {
+        // These stored types cannot express the modifier.
+        Some(stored @ (SqlType::Numeric(None) | SqlType::Interval)) if ty.modifier != NO_MODIFIER => {
+            ResultColumn { codec: Some(column_codec(ty)), ..ResultColumn::new(name, stored) }
         }
-        // Names, row values and the like are reported as text.
-        (None, _) => ResultColumn { is_oid: is_oid(ty), ..ResultColumn::new(name, carrier(ty)) },
+        Some(stored) => ResultColumn::new(name, stored),
+        None if is_oid(ty) => ResultColumn { is_oid: true, ..ResultColumn::new(name, carrier(ty)) },
+        None if array_element(ty.id) == Some(TypeId::BPCHAR) => {
+            ResultColumn { codec: codec(ty), ..ResultColumn::new(name, SqlType::Text) }
+        }
+        None => ResultColumn { codec: codec(ty), ..ResultColumn::new(name, carrier(ty)) },
     }
 }
 
@@ -256,7 +265,7 @@ pub fn to_stored(value: &Datum, ty: &SqlType) -> Result<Value> {
     {
         return Ok(value);
     }
-    let text = value.try_to_text(&Settings::default())?;
+    let text = value.try_to_text(&STORED_FORM)?;
     match (value, ty) {
         (Datum::Numeric(_), SqlType::Exact(exact @ ExactType::Numeric(None))) => Ok(Value::exact(exact, text)),
         (Datum::Uuid(_), SqlType::Uuid) => Ok(Value::Text(text)),
@@ -286,6 +295,7 @@ pub fn equal_stored(value: &Datum, ty: &SqlType) -> Option<Value> {
         (Some(integer), SqlType::Int2) => integer.try_into().ok().map(Value::Int2),
         (Some(integer), SqlType::Int4) => integer.try_into().ok().map(Value::Int4),
         (Some(integer), _) => Some(Value::Int8(integer)),
+        (None, SqlType::Int8) if let Datum::Oid(oid) = value => Some(Value::Int8((*oid).into())),
         (None, SqlType::Text | SqlType::Varchar(_) | SqlType::Uuid) => to_stored(value, ty).ok(),
         (None, _) => {
             let stored = to_stored(value, ty).ok()?;

@@ -5,8 +5,9 @@
 //! - A schema on which the role lacks USAGE is skipped in the path, and is an error as a qualifier.
 
 use crate::access::Identity;
-use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, RelationName, Result, SYSTEM_SCHEMA, SchemaId};
+use atoll_model::{Catalog, DatabaseId, Error, Privileges, RelationName, Result, SYSTEM_SCHEMA, SchemaId, Securable};
 use atoll_sql::syntax::tree::Name;
+use std::sync::Arc;
 
 pub use atoll_model::{DEFAULT_DATABASE as DATABASE, PUBLIC_SCHEMA as PUBLIC};
 
@@ -54,6 +55,8 @@ pub fn split_identifiers(list: &str) -> Option<Vec<String>> {
 #[derive(Clone, Debug)]
 pub struct SearchPath {
     database: DatabaseId,
+    /// The role whose privileges apply, or `None` for a stored definition, which may use every schema.
+    role: Option<Arc<str>>,
     names: Vec<Name>,
     schemas: Vec<SchemaId>,
     creation_schema: Option<SchemaId>,
@@ -63,16 +66,26 @@ pub struct SearchPath {
 impl SearchPath {
     /// Resolves the search path of a session.
     pub fn new(catalog: &Catalog, identity: &Identity) -> Self {
-        let mut path = SearchPath::empty(identity.database);
+        let mut path = SearchPath { role: Some(identity.current_user.clone()), ..SearchPath::empty(identity.database) };
         let temporary = identity.temporary_schema.as_ref().and_then(|name| catalog.schema(identity.database, name));
         path.temporary_schema = temporary.map(|schema| schema.id);
-        for name in split_identifiers(&identity.search_path).unwrap_or_default() {
+        let listed = split_identifiers(&identity.search_path).unwrap_or_default();
+        for name in &listed {
             match name.as_str() {
                 // The bootstrap role has the name of a system schema.
                 "$user" if is_system_schema(&identity.current_user) => {}
                 "$user" => path.push(catalog, &identity.current_user),
                 name => path.push(catalog, name),
             }
+        }
+        // While `public` is the only schema of the default database, a path of missing schemas stands for it.
+        if path.names.is_empty()
+            && listed.iter().any(|name| !matches!(name.as_str(), "" | PG_TEMP))
+            && catalog
+                .schemas_of(path.database)
+                .all(|schema| schema.id == SchemaId::PUBLIC || schema.temporary.is_some())
+        {
+            path.push(catalog, PUBLIC);
         }
         if let Some(schema) = temporary.filter(|schema| !path.schemas.contains(&schema.id)) {
             path.names.insert(0, Name::from(&schema.name));
@@ -89,7 +102,14 @@ impl SearchPath {
     }
 
     fn empty(database: DatabaseId) -> Self {
-        SearchPath { database, names: vec![], schemas: vec![], creation_schema: None, temporary_schema: None }
+        SearchPath {
+            database,
+            role: None,
+            names: vec![],
+            schemas: vec![],
+            creation_schema: None,
+            temporary_schema: None,
+        }
     }
 
     fn push(&mut self, catalog: &Catalog, name: &str) {
@@ -131,14 +151,17 @@ impl SearchPath {
     /// Resolves the qualifier of a name. Returns `None` for a system schema or a missing one.
     ///
     /// # Errors
-    /// 42501 if the role may not use the schema.
+    /// 42501 if the role may not use the schema, and 0A000 for the temporary schema of another session.
     pub fn schema(&self, catalog: &Catalog, name: &str) -> Result<Option<SchemaId>> {
         if name == PG_TEMP {
             return Ok(self.temporary_schema);
         }
         let Some(schema) = catalog.schema(self.database, name) else { return Ok(None) };
-        if schema.temporary.is_some() && self.temporary_schema != Some(schema.id) {
-            return Err(Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for schema {name}")));
+        if let Some(role) = self.role.as_ref().filter(|_| self.temporary_schema != Some(schema.id)) {
+            catalog.check_privileges(role, Securable::Schema(schema.id), Privileges::USAGE)?;
+            if schema.temporary.is_some() {
+                return Err(Error::unsupported("cannot access temporary tables of other sessions"));
+            }
         }
         Ok(Some(schema.id))
     }
@@ -156,9 +179,46 @@ impl SearchPath {
         })
     }
 
+    /// Resolves a relation in the path, or else by its [display name](Catalog::display_name). If there is no such
+    /// relation, the result is not in the catalog.
+    pub fn displayed(&self, catalog: &Catalog, name: &str) -> RelationName {
+        let displayed = || catalog.names.keys().find(|other| catalog.display_name(other) == name).cloned();
+        let qualified =
+            || name.split_once('.').and_then(|(schema, name)| self.relation(catalog, Some(schema), name).ok()?);
+        self.relation(catalog, None, name)
+            .ok()
+            .flatten()
+            .or_else(qualified)
+            .or_else(displayed)
+            .unwrap_or_else(|| RelationName::public(name))
+    }
+
     /// Returns true if a relation can be named without its schema.
     pub fn is_visible(&self, catalog: &Catalog, name: &RelationName) -> bool {
         name.system_name().is_none()
             && self.relation(catalog, None, name).is_ok_and(|found| found.as_ref() == Some(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::split_identifiers;
+
+    #[test]
+    fn lists_are_folded_and_unquoted() {
+        assert_eq!(split_identifiers(r#" App ,"A,""b", "" "#), Some(["app", "A,\"b", ""].map(String::from).into()));
+        for list in ["a b", "a,", ",a", "\"a", "\"a\"b"] {
+            assert_eq!(split_identifiers(list), None, "{list}");
+        }
+    }
+
+    #[test]
+    fn every_short_list_survives_quoting() {
+        for seed in 0..5_usize.pow(6) {
+            let list: String = (0..6).map(|digit| ['"', ',', ' ', 'A', 'é'][seed / 5_usize.pow(digit) % 5]).collect();
+            let Some(names) = split_identifiers(&list) else { continue };
+            let quoted: Vec<_> = names.iter().map(|name| format!("\"{}\"", name.replace('"', "\"\""))).collect();
+            assert_eq!(split_identifiers(&quoted.join(",")), Some(names), "{list}");
+        }
     }
 }

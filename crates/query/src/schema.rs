@@ -5,25 +5,34 @@
 //! - The `oid` of a stored table or view is its [`RelationId`], and that of a fragment is its table's. The `oid` of a
 //!   system table or an input table is never a [`RelationId`].
 
+mod computed;
+mod rules;
+mod tables;
+
+pub use computed::is_embedded;
+pub(crate) use rules::{Caller, transition_table};
+pub(crate) use tables::is_searchable;
+pub use tables::{input_table, row_of};
+
 use crate::access::Identity;
 use crate::catalogs::{self, SystemTable};
-use crate::datums;
 use crate::extensions::DataFusionFunctions;
-use crate::names::{self, PUBLIC, SearchPath};
+use crate::names::{self, SearchPath};
 use crate::system::{self, functions};
-use atoll_model::{
-    Catalog, ColumnId, DatabaseId, Error, ErrorKind, Generated, RelationId, RelationName, Result, Table, View,
-};
-use atoll_sql::algebra::{self, ColumnDefault, UniqueKey};
-use atoll_sql::bind::{Context, Extensions, Schema};
+use crate::user_types;
+use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, RelationId, RelationName, Result, Table, View};
+use atoll_sql::algebra;
+use atoll_sql::bind::{Context, Extensions, Schema, TableOid};
 use atoll_sql::catalog::Function;
-use atoll_sql::syntax::tree::{Dml, Expr, Name};
-use atoll_sql::syntax::{build, parse_expression, parse_query};
+use atoll_sql::syntax::parse_query;
+use atoll_sql::syntax::tree::{Dml, Name};
 use atoll_sql::types::{Settings, Type};
+use computed::ComputedBinder;
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
+use tables::{empty_table, plain_column, stored_table};
 
 /// Maximum nesting depth of views.
 const MAX_VIEW_DEPTH: usize = 32;
@@ -53,6 +62,11 @@ pub struct Definitions {
     catalog: Arc<Catalog>,
     /// The key is the name in the catalog.
     translations: Mutex<HashMap<RelationName, Translation>>,
+    /// The objects that each stored text refers to.
+    pub(crate) text_dependencies: std::sync::OnceLock<Vec<system::TextDependencies>>,
+    /// False while the expressions of a table are bound, because resolving their names can lead back to that table.
+    binds_computed: bool,
+    column_collations: std::sync::OnceLock<atoll_sql::bind::ColumnCollations>,
 }
 
 #[derive(Clone)]
@@ -65,7 +79,13 @@ struct Translation {
 impl Definitions {
     /// Creates the definitions of a catalog.
     pub fn new(catalog: Arc<Catalog>) -> Self {
-        Definitions { catalog, translations: Mutex::default() }
+        Definitions {
+            catalog,
+            translations: Mutex::default(),
+            text_dependencies: Default::default(),
+            binds_computed: true,
+            column_collations: Default::default(),
+        }
     }
 
     /// Returns the catalog.
@@ -88,6 +108,21 @@ impl Definitions {
         Some(if is_fragment { name.sibling(&table.name) } else { name.clone() })
     }
 
+    /// Returns any type, including the row type of a view or a system table.
+    ///
+    /// # Errors
+    /// Those of binding a view's query.
+    pub fn type_of(&self, reference: atoll_model::TypeRef) -> Result<Type> {
+        let relation = match self.catalog.views.get(&RelationId(reference.oid)) {
+            Some(view) => self.relation(&view.name)?,
+            None => catalogs::by_oid(reference.oid).map(|system| system.definition().clone()),
+        };
+        user_types::resolve(&self.catalog, reference).or_else(|error| {
+            let row = relation.map(|relation| relation.row_type());
+            row.and_then(|row| if reference.array { row.array() } else { Some(row) }).ok_or(error)
+        })
+    }
+
     /// Returns the source of a table that was resolved with these definitions.
     ///
     /// # Errors
@@ -96,6 +131,9 @@ impl Definitions {
         let Some(stored) = self.catalog.tables.get(&RelationId(table.oid)) else {
             return match catalogs::by_oid(table.oid) {
                 Some(system) => Ok(Source::System(system)),
+                None if self.catalog.sequences.contains_key(&RelationId(table.oid)) => {
+                    Ok(Source::System(&catalogs::SEQUENCE))
+                }
                 None if table.oid == INPUT_OID => Ok(Source::Input),
                 None => Err(Error::internal(format!("relation \"{}\" has no rows of its own", table.name))),
             };
@@ -123,43 +161,16 @@ impl Definitions {
     }
 }
 
-impl system::Relations for Definitions {
-    fn system_oid(&self, schema: &str, name: &str) -> Option<u32> {
-        catalogs::oid_of(schema, name)
-    }
-
-    fn system_name(&self, oid: u32) -> Option<(&'static str, &'static str)> {
-        catalogs::name_of(oid)
-    }
-}
-
-impl catalogs::Relations for Definitions {
-    fn view_columns(&self, view: &View) -> Vec<algebra::Column> {
-        self.relation(&view.name).ok().flatten().map(|view| view.columns.clone()).unwrap_or_default()
-    }
-
-    fn check_columns(&self, table: &Table, constraint: &str) -> Option<Vec<ColumnId>> {
-        let translated = self.relation(&table.name).ok()??;
-        let (_, condition) = translated.checks.iter().find(|(name, _)| name == constraint)?;
-        let schema = CatalogSchema::stored(self, self.catalog.database_of(table.name.schema()));
-        let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: "" };
-        let plan = context.check(&translated, condition).ok()?;
-        let (scan, _) = algebra::scans(&plan.root).pop()?;
-        let visible = table.columns.iter().filter(|column| !column.hidden).map(|column| column.id);
-        let mut unread: HashMap<_, _> = scan.columns.iter().copied().zip(visible).collect();
-        let mut read = Vec::new();
-        plan.root.walk_exprs(&mut |expr| expr.for_each_column(&mut |column| read.extend(unread.remove(&column))));
-        // A condition that is only a column does not appear as an expression.
-        read.extend(plan.root.columns().iter().filter_map(|column| unread.remove(column)));
-        Some(read)
-    }
-}
-
 /// The definitions while one statement is bound.
 pub struct CatalogSchema<'a> {
     definitions: &'a Definitions,
     path: SearchPath,
+    stored_path: SearchPath,
+    uses_stored_path: Cell<bool>,
     input: Option<Arc<algebra::Table>>,
+    user_operators: std::cell::OnceCell<atoll_sql::bind::UserOperators>,
+    variables: Option<&'a dyn atoll_sql::bind::Variables>,
+    caller: Option<Caller<'a>>,
     /// The number of views whose translation is waiting for this one.
     enclosing_views: usize,
     /// The greatest view depth of the relations that have been resolved.
@@ -177,13 +188,35 @@ impl<'a> CatalogSchema<'a> {
         CatalogSchema::with_path(definitions, SearchPath::stored(&definitions.catalog, database))
     }
 
-    /// Returns the search path.
-    pub fn path(&self) -> &SearchPath {
-        &self.path
+    /// Applies the policies for a role.
+    pub(crate) fn for_role(self, caller: Option<Caller<'a>>) -> Self {
+        CatalogSchema { caller, ..self }
     }
 
-    fn with_path(definitions: &'a Definitions, path: SearchPath) -> Self {
-        CatalogSchema { definitions, path, input: None, enclosing_views: 0, view_depth: Cell::new(0) }
+    /// Returns the search path.
+    pub fn path(&self) -> &SearchPath {
+        if self.uses_stored_path.get() { &self.stored_path } else { &self.path }
+    }
+
+    pub(crate) fn with_path(definitions: &'a Definitions, path: SearchPath) -> Self {
+        CatalogSchema {
+            definitions,
+            stored_path: SearchPath::stored(&definitions.catalog, path.database()),
+            path,
+            uses_stored_path: Cell::new(false),
+            input: None,
+            variables: None,
+            user_operators: std::cell::OnceCell::new(),
+            caller: None,
+            enclosing_views: 0,
+            view_depth: Cell::new(0),
+        }
+    }
+
+    /// Lets the statement read the variables of a routine.
+    #[must_use]
+    pub fn with_variables(self, variables: &'a dyn atoll_sql::bind::Variables) -> Self {
+        CatalogSchema { variables: Some(variables), ..self }
     }
 
     /// Makes the name of an [`input_table`] refer to it in FROM, except within views.
@@ -212,12 +245,24 @@ impl<'a> CatalogSchema<'a> {
 
     fn translate(&self, name: &RelationName) -> Result<Option<Translation>> {
         let catalog = self.catalog();
+        if let Some(sequence) = catalog.sequence(name) {
+            let columns = catalogs::SEQUENCE.definition().columns.clone();
+            let table =
+                algebra::Table { columns, ..empty_table(sequence.id.0, catalog.schema_name(name.schema()), name) };
+            return Ok(Some(Translation { table: Arc::new(table), view_depth: 0 }));
+        }
         let Some(table) = catalog.table(name).or_else(|| Some(catalog.fragment(name)?.0)) else {
             return catalog.view(name).map(|view| self.view(view).map_err(Error::without_position)).transpose();
         };
         let (schema, name) = names::qualified(catalog, name);
-        let table = stored_table(table, schema, name)?;
-        Ok(Some(Translation { table: Arc::new(table), view_depth: 0 }))
+        let mut translated = stored_table(catalog, table, schema, name)?;
+        if self.definitions.binds_computed && table.has_computed_columns() {
+            let plain = Definitions { binds_computed: false, ..Definitions::new(catalog.clone()) };
+            let schema = CatalogSchema::stored(&plain, catalog.database_of(table.name.schema()));
+            let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: "" };
+            translated.computed = ComputedBinder { context, catalog, table, row: Arc::new(translated.clone()) }.bind();
+        }
+        Ok(Some(Translation { table: Arc::new(translated), view_depth: 0 }))
     }
 
     fn view(&self, view: &View) -> Result<Translation> {
@@ -230,8 +275,10 @@ impl<'a> CatalogSchema<'a> {
         let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: &view.query };
         let plan = context.statement(&Dml::Query(Box::new(query.clone())), &[])?;
         let columns = plan.output.into_iter().flatten().enumerate();
-        let columns = columns
-            .map(|(index, column)| plain_column(view.columns.get(index).map_or(column.name, Name::from), column.ty));
+        let columns = columns.map(|(index, column)| algebra::Column {
+            collation: column.collation,
+            ..plain_column(view.columns.get(index).map_or(column.name, Name::from), column.ty)
+        });
         let table = empty_table(view.id.0, self.catalog().schema_name(view.name.schema()), &view.name);
         let table = algebra::Table { columns: columns.collect(), view: Some(query), ..table };
         Ok(Translation { table: Arc::new(table), view_depth: schema.view_depth.get() + 1 })
@@ -244,26 +291,94 @@ impl Schema for CatalogSchema<'_> {
     }
 
     fn search_path(&self) -> &[Name] {
-        self.path.names()
+        self.path().names()
+    }
+
+    fn use_stored_path(&self, is_used: bool) -> bool {
+        self.uses_stored_path.replace(is_used)
+    }
+
+    fn stored_object(&self, ty: atoll_sql::catalog::TypeId, name: &str) -> Option<u32> {
+        let path = self.uses_stored_path.get().then(|| self.path().clone())?;
+        system::lookup::find(&system::Reader::new(self.definitions, path), ty, name).ok()
     }
 
     fn has_schema(&self, name: &str) -> bool {
-        names::is_system_schema(name) || !matches!(self.path.schema(self.catalog(), name), Ok(None))
+        names::is_system_schema(name) || !matches!(self.path().schema(self.catalog(), name), Ok(None))
     }
 
     fn table(&self, schema: &str, name: &str) -> Result<Option<Arc<algebra::Table>>> {
         if let Some(system) = names::is_system_schema(schema).then(|| catalogs::by_name(schema, name)).flatten() {
             return Ok(Some(system.definition().clone()));
         }
-        self.path.relation(self.catalog(), Some(schema), name)?.map_or(Ok(None), |name| self.relation(&name))
+        self.path().relation(self.catalog(), Some(schema), name)?.map_or(Ok(None), |name| self.relation(&name))
+    }
+
+    fn user_type(&self, schema: &str, name: &str) -> Result<Option<Type>> {
+        let schema = self.path().schema(self.catalog(), schema)?;
+        schema.map_or(Ok(None), |schema| user_types::named(self.catalog(), schema, name))
+    }
+
+    fn routines(&self, schema: &str, name: &str) -> Result<Vec<Arc<algebra::Routine>>> {
+        let catalog = self.catalog();
+        let Some(schema) = self.path().schema(catalog, schema)? else { return Ok(Vec::new()) };
+        // An overload can have the row type of the view that is being translated. The limit on the depth of views ends
+        // that recursion, and the view then does not see the overload.
+        let overloads = catalog.routines_named(&RelationName::new(schema, name)).filter(|routine| {
+            let mut views = routine.types().filter_map(|ty| catalog.views.get(&RelationId(ty.oid)));
+            views.all(|view| self.relation(&view.name).is_ok())
+        });
+        overloads
+            .map(|routine| crate::signatures::translate(catalog, routine, &|ty| self.definitions.type_of(ty)))
+            .collect()
+    }
+
+    fn user_operators(&self) -> Option<&atoll_sql::bind::UserOperators> {
+        Some(
+            self.user_operators
+                .get_or_init(|| crate::signatures::user_operators(self.catalog(), self.path().database())),
+        )
+    }
+
+    fn variables(&self) -> Option<&dyn atoll_sql::bind::Variables> {
+        self.variables
     }
 
     fn input(&self) -> Option<&Arc<algebra::Table>> {
         self.input.as_ref()
     }
 
+    fn column_collations(&self) -> Option<&atoll_sql::bind::ColumnCollations> {
+        Some(self.definitions.column_collations.get_or_init(|| crate::collations::of_all_columns(self.catalog())))
+    }
+
+    fn extension_schema(&self, extension: &str) -> Option<&str> {
+        let installed = self.catalog().extension(self.path.database(), extension)?;
+        Some(self.catalog().schema_name(installed.name.schema()))
+    }
+
+    fn collation(&self, schema: &str, name: &str) -> Result<Option<atoll_sql::types::Collation>> {
+        let Some(schema) = self.path().schema(self.catalog(), schema)? else { return Ok(None) };
+        Ok(self.catalog().collation(&RelationName::new(schema, name)).map(|found| crate::collations::defined(found)))
+    }
+
     fn extensions(&self) -> Option<&dyn Extensions> {
         Some(&DataFusionFunctions)
+    }
+
+    fn table_oid(&self, table: &algebra::Table) -> TableOid {
+        match self.definitions.source(table) {
+            Ok(Source::Fragment(stored, position)) => TableOid::Fixed(stored.fragments[position].id.0),
+            Ok(Source::Table(stored)) if system::definitions::has_declared_fragments(self.catalog(), &stored) => {
+                let key = stored.fragmentation_positions().into_iter();
+                TableOid::PartitionKey(key.filter_map(|at| table.column_index(&stored.columns[at].name)).collect())
+            }
+            _ => TableOid::Fixed(table.oid),
+        }
+    }
+
+    fn rules(&self) -> Option<&dyn atoll_sql::bind::Rules> {
+        Some(self)
     }
 
     fn has_session_function(&self, function: &Function) -> bool {
@@ -280,57 +395,4 @@ fn check_view_depth(depth: usize) -> Result<()> {
         return Err(Error::new(ErrorKind::ProgramLimit, "views are nested too deeply"));
     }
     Ok(())
-}
-
-/// Defines a table in `public` whose rows the caller of a statement supplies.
-pub fn input_table(name: &str, columns: impl IntoIterator<Item = (Name, Type)>) -> Arc<algebra::Table> {
-    let columns = columns.into_iter().map(|(name, ty)| plain_column(name, ty)).collect();
-    Arc::new(algebra::Table { columns, ..empty_table(INPUT_OID, PUBLIC, name) })
-}
-
-fn plain_column(name: Name, ty: Type) -> algebra::Column {
-    algebra::Column { name, ty, not_null: false, default: None }
-}
-
-fn empty_table(oid: u32, schema: &str, name: &str) -> algebra::Table {
-    let (columns, unique_keys, indexes, checks) = Default::default();
-    algebra::Table { oid, schema: schema.into(), name: name.into(), columns, unique_keys, indexes, checks, view: None }
-}
-
-/// Translates a stored table, which has the given name in statements.
-fn stored_table(table: &Table, schema: &str, name: &str) -> Result<algebra::Table> {
-    let visible: Vec<_> = table.columns.iter().filter(|column| !column.hidden).collect();
-    let index_of = |id: &ColumnId| visible.iter().position(|column| column.id == *id);
-    let mut translated = empty_table(table.id.0, schema, name);
-    for column in &visible {
-        let default = match (&column.generated, &column.default) {
-            (Some(Generated::Always(id)), _) => Some(ColumnDefault::Identity { sequence: id.0, always: true }),
-            (Some(Generated::ByDefault(id)), _) => Some(ColumnDefault::Identity { sequence: id.0, always: false }),
-            (None, Some(text)) => Some(ColumnDefault::Expression(stored_expression(text))),
-            (None, None) => None,
-        };
-        let (name, ty) = (Name::from(&column.name), datums::type_of(&column.ty)?);
-        translated.columns.push(algebra::Column { name, ty, not_null: column.not_null, default });
-    }
-    let unique = table.indexes.iter().filter(|index| index.unique).map(|index| (&index.name, &index.columns, false));
-    for (name, columns, primary) in table.primary_key.iter().map(|name| (name, &table.key, true)).chain(unique) {
-        let columns = columns.iter().map(index_of).collect::<Option<_>>();
-        let columns = columns.ok_or_else(|| Error::internal("a unique key has a hidden column"))?;
-        translated.unique_keys.push(UniqueKey { name: name.into(), columns, primary });
-    }
-    for columns in std::iter::once(&table.key).chain(table.indexes.iter().map(|index| &index.columns)) {
-        let searchable = columns.iter().map_while(index_of).take_while(|at| datums::is_searchable(&visible[*at].ty));
-        translated.indexes.push(searchable.collect());
-    }
-    for check in &table.checks {
-        translated.checks.push((Name::from(&check.name), stored_expression(&check.expression)));
-    }
-    translated.checks.sort_by(|(a, _), (b, _)| a.cmp(b));
-    Ok(translated)
-}
-
-/// Parses a default or a CHECK condition. Invalid text becomes a call of a function with that text as its name. The
-/// table thus stays readable, and the writes that need the expression fail with an error that quotes it.
-fn stored_expression(text: &str) -> Expr {
-    parse_expression(text).unwrap_or_else(|_| build::call(text, []))
 }

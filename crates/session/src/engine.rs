@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 const MAX_INITIAL_SETTINGS: u64 = 64;
 
 /// The key of cached initial settings: the catalog version, user, role, and the settings that the client requested.
-type StartupKey = (CatalogVersion, String, Option<String>, Vec<(String, String)>);
+type StartupKey = (CatalogVersion, atoll_model::DatabaseId, String, Option<String>, Vec<(String, String)>);
 
 /// The SQL engine.
 pub struct SqlEngine {
@@ -60,13 +60,6 @@ impl SqlEngine {
 #[dyn_async]
 impl Database for SqlEngine {
     async fn connect(&self, startup: Startup) -> Result<Box<dyn Session>> {
-        if !matches!(startup.database.as_str(), "atoll" | "") {
-            return Err(Error::new(
-                ErrorKind::InvalidCatalog,
-                format!("database \"{}\" does not exist", startup.database),
-            )
-            .hint("The only database is named \"atoll\"."));
-        }
         let catalog = self.shared.cluster.catalog();
         let Some(role) = catalog.roles.get(&startup.user).filter(|r| r.login) else {
             return Err(Error::new(
@@ -74,27 +67,34 @@ impl Database for SqlEngine {
                 format!("role \"{}\" is not permitted to log in", startup.user),
             ));
         };
-        let key = (catalog.version, startup.user.clone(), startup.role.clone(), startup.settings.clone());
+        let database = crate::privileges::check_connect(&catalog, &startup.user, &startup.database)?;
+        let key = (catalog.version, database, startup.user.clone(), startup.role.clone(), startup.settings.clone());
         if let Some(settings) = self.initial_settings.get(&key) {
             return Ok(Box::new(SqlSession::new(&self.shared, startup.process_id, settings, vec![])));
         }
         let mut settings = self.shared.default_settings(&startup.user, role.superuser);
+        settings.set_database(database);
+        // An endpoint runs as its owner, so its caller must not choose how its names are resolved.
+        if startup.role.is_some() {
+            settings.use_stored_path();
+        } else {
+            settings.apply_defaults(&catalog)?;
+        }
         let mut notices = vec![];
         for (name, value) in &startup.settings {
             match settings.set(name, Some(value)) {
                 // Drivers send their machine's time zone automatically, so an invalid one only causes a warning. The
                 // effective zone is reported to the client and included in every time value.
-                Err(error) if name.eq_ignore_ascii_case("timezone") => notices.push(Notice {
-                    severity: "WARNING",
-                    sqlstate: error.kind().sqlstate(),
-                    message: format!("{}: using UTC for this session", error.message()),
-                    hint: None,
-                }),
+                Err(error) if name.eq_ignore_ascii_case("timezone") => notices.push(Notice::new(
+                    "WARNING",
+                    error.kind().sqlstate(),
+                    format!("{}: using UTC for this session", error.message()),
+                )),
                 result => result?,
             }
         }
         if let Some(role) = &startup.role {
-            settings.set_role(Some(role), catalog.is_superuser(role), false);
+            settings.act_as(role, catalog.is_superuser(role));
         }
         settings.save_as_defaults();
         let settings = Arc::new(settings);

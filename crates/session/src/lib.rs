@@ -6,7 +6,7 @@
 //! Invariant: the modules form layers, and each imports only from those before it.
 //! 1. `ddl`, `privileges` and `batch_plan` analyze statements, and perform no I/O.
 //! 2. `job_state`, `settings`, `stats` and `shared` hold state.
-//! 3. `statement` is the context in which `services` and `commands` run.
+//! 3. `statement` is the context in which `services`, `commands` and `routines` run.
 //! 4. `session` runs statements in order, `jobs` uses internal sessions, and `engine` opens those of clients.
 
 mod batch_plan;
@@ -16,6 +16,7 @@ mod engine;
 mod job_state;
 mod jobs;
 mod privileges;
+mod routines;
 mod services;
 mod session;
 mod settings;

@@ -50,9 +50,9 @@ async fn privileges_are_checked_per_session() -> TestResult {
     assert_eq!(bob.error_sqlstate("SET ROLE ann").await, "42501");
     assert_eq!(bob.error_sqlstate("SET ROLE atoll").await, "42501");
     assert_eq!(bob.error_sqlstate("SET role = 'atoll'").await, "42501");
-    assert_eq!(bob.error_sqlstate("SELECT set_config('role', 'atoll', false)").await, "0A000");
-    assert_eq!(bob.error_sqlstate("SET session_authorization = 'atoll'").await, "55P02");
-    assert_eq!(bob.error_sqlstate("SET SESSION AUTHORIZATION atoll").await, "0A000");
+    assert_eq!(bob.error_sqlstate("SELECT set_config('role', 'atoll', false)").await, "42501");
+    assert_eq!(bob.error_sqlstate("SET session_authorization = 'atoll'").await, "42501");
+    assert_eq!(bob.error_sqlstate("SET SESSION AUTHORIZATION atoll").await, "42501");
     assert_eq!(bob.error_sqlstate(keyed).await, "42501");
     Ok(())
 }
@@ -144,7 +144,7 @@ async fn fragments_and_keys_use_their_tables_privileges() -> TestResult {
     assert_eq!(bob.error_sqlstate("CREATE TABLE f_y PARTITION OF f FOR VALUES IN ('y')").await, "42501");
     assert_eq!(bob.error_sqlstate("DROP TABLE f_x").await, "42501");
     assert_eq!(ann.error_sqlstate("GRANT SELECT ON f_x TO bob").await, "0A000");
-    assert_eq!(ann.error_sqlstate("GRANT SELECT (id) ON f TO bob").await, "0A000");
+    assert_eq!(ann.error_sqlstate("GRANT SELECT (id) ON f_x TO bob").await, "0A000");
     ann.run("GRANT SELECT ON f TO bob").await?;
     assert_eq!(bob.run("SELECT id FROM f_x").await?, ["1"]);
     // Both colocation and a foreign key require REFERENCES on the parent table.
@@ -169,7 +169,7 @@ async fn fragments_and_keys_use_their_tables_privileges() -> TestResult {
         ("TRUNCATE p", "0A000"),
         ("ALTER TABLE p ADD COLUMN id int", "42701"),
         ("ALTER TABLE f_x ADD COLUMN n int", "0A000"),
-        ("CREATE INDEX ON p (id) WHERE id > 1", "0A000"),
+        ("CREATE INDEX ON p (id) TABLESPACE main", "0A000"),
         ("ALTER VIEW p OWNER TO atoll", "42809"),
     ] {
         assert_eq!(bob.error_sqlstate(statement).await, "42501", "{statement}");

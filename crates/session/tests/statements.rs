@@ -87,7 +87,7 @@ async fn unsupported_session_statements_are_rejected() -> TestResult {
         "EXECUTE p((SELECT max(id) FROM t))",
         "SET work_mem FROM CURRENT",
         "SET TRANSACTION SNAPSHOT 'x'",
-        "SHOW CREATE TABLE t",
+        "SHOW CREATE INDEX t",
     ] {
         assert_eq!(client.error_sqlstate(sql).await, "0A000", "{sql}");
     }
@@ -125,6 +125,9 @@ async fn move_skips_rows() -> TestResult {
     client.run("BEGIN; DECLARE c CURSOR FOR SELECT generate_series(1, 10000)").await?;
     assert_eq!(client.run("MOVE 9000 IN c; FETCH c").await?, ["9001"]);
     assert_eq!(client.run("MOVE ALL IN c").await?, ["MOVE 999"]);
-    assert_eq!(client.error_sqlstate("MOVE BACKWARD 1 IN c").await, "55000");
+    assert_eq!(client.run("MOVE BACKWARD 2 IN c; FETCH c").await?, ["10000"]);
+    // Without SCROLL, a cursor keeps only a few megabytes of rows.
+    client.run("DECLARE wide CURSOR FOR SELECT repeat(n::text, 10000) FROM generate_series(1, 500) n").await?;
+    assert_eq!(client.error_sqlstate("MOVE ALL IN wide; FETCH FIRST IN wide").await, "55000");
     Ok(())
 }

@@ -4,11 +4,12 @@
 //! state come from traits that the caller implements.
 //!
 //! Each module uses only those listed before it: [`syntax`], [`catalog`], [`types`], [`functions`], [`algebra`],
-//! [`bind`], [`eval`].
+//! [`bind`], [`definition`], [`eval`].
 
 pub mod algebra;
 pub mod bind;
 pub mod catalog;
+pub mod definition;
 pub mod eval;
 pub mod functions;
 pub mod stack;

@@ -61,3 +61,27 @@ impl<T> Future for Growing<'_, T> {
         grow(|| self.0.as_mut().poll(context))
     }
 }
+
+/// A future that is polled and dropped through [`grow`], for recursion that can be cancelled at a great depth.
+pub struct Recursion<'f, T>(Option<Growing<'f, T>>);
+
+impl<'f, T> Recursion<'f, T> {
+    /// Wraps the future of one level.
+    pub fn new(future: impl Future<Output = T> + Send + 'f) -> Self {
+        Recursion(Some(Growing(Box::pin(future))))
+    }
+}
+
+impl<T> Future for Recursion<'_, T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        self.0.as_mut().map_or(Poll::Pending, |future| Pin::new(future).poll(context))
+    }
+}
+
+impl<T> Drop for Recursion<'_, T> {
+    fn drop(&mut self) {
+        grow(|| self.0 = None);
+    }
+}

@@ -55,6 +55,11 @@ pub static KNOWN_DIFFERENCES: &[KnownDifference] = &[
         reason: "The bundled time zone database merges zones that have agreed since 1970, and Debian's does not.",
     },
     KnownDifference {
+        subjects: &["ts_parse(", "ts_token_type("],
+        contains: "Atoll:      42704 text search parser",
+        reason: "Every unknown parser is 42704. PostgreSQL reports XX000 for an OID, and 42602 for a malformed name.",
+    },
+    KnownDifference {
         subjects: &["syntax of"],
         contains: "subquery in FROM must have an alias",
         reason: "The alias is optional, as in PostgreSQL 16.",

@@ -4,6 +4,7 @@
 //! `atoll-server` they use only the configuration.
 
 pub mod application;
+pub mod dump;
 pub mod load;
 pub mod placement;
 pub mod sql;

@@ -51,6 +51,8 @@ pub(super) struct State<L, R> {
     savepoints: Vec<Savepoint>,
     /// The savepoint that the server must roll back to before any other command.
     pending_rollback: Option<usize>,
+    /// The savepoint that the server must release after that.
+    pending_release: Option<usize>,
     /// The first error. Once it is set, only a rollback is allowed.
     first_error: Option<Error>,
     is_ended: bool,
@@ -68,6 +70,7 @@ impl<L, R: Default> State<L, R> {
             snapshot,
             savepoints: vec![],
             pending_rollback: None,
+            pending_release: None,
             first_error: None,
             is_ended: false,
         }
@@ -101,7 +104,7 @@ impl<L, R: Default> State<L, R> {
 
     /// Sets the connection of the main transaction, which has just begun, and queues all savepoints for it.
     pub(super) fn set_write_connection(&mut self, connection: Arc<L>) -> Result<Arc<L>> {
-        self.pending_rollback = None;
+        (self.pending_rollback, self.pending_release) = (None, None);
         self.savepoints.iter_mut().for_each(|savepoint| savepoint.is_sent = false);
         self.enter_phase(Phase::Writing, connection)
     }
@@ -145,7 +148,7 @@ impl<L, R: Default> State<L, R> {
         self.has_writes = had_writes;
         let had_failed = self.first_error.take().is_some();
         if self.phase == Phase::Writing && is_sent {
-            self.pending_rollback = Some(index);
+            (self.pending_rollback, self.pending_release) = (Some(index), None);
             return Some(SavepointRollback::AtServer);
         }
         if self.phase != Phase::Writing && had_failed {
@@ -153,6 +156,15 @@ impl<L, R: Default> State<L, R> {
             self.connection = None;
         }
         Some(SavepointRollback::LocalOnly)
+    }
+
+    /// Forgets a savepoint and all later ones.
+    pub(super) fn release(&mut self, savepoint: u64) {
+        let Ok(index) = usize::try_from(savepoint) else { return };
+        if self.phase == Phase::Writing && self.savepoints.get(index).is_some_and(|savepoint| savepoint.is_sent) {
+            self.pending_release = Some(index);
+        }
+        self.savepoints.truncate(index);
     }
 
     /// Takes the pending `ROLLBACK TO SAVEPOINT` command, if any.
@@ -163,6 +175,7 @@ impl<L, R: Default> State<L, R> {
     /// Takes the pending savepoint commands, which must be sent before the next statement.
     pub(super) fn take_savepoint_commands(&mut self) -> Option<String> {
         let mut commands = Vec::from_iter(self.take_rollback_command());
+        commands.extend(self.pending_release.take().map(|index| format!("RELEASE SAVEPOINT s{index}")));
         for (index, savepoint) in self.savepoints.iter_mut().enumerate().filter(|(_, s)| !s.is_sent) {
             commands.push(format!("SAVEPOINT s{index}"));
             savepoint.is_sent = true;

@@ -86,7 +86,7 @@ pub(super) fn missing_indexes(
     for positions in index_columns::unique_indexes(table)?.into_iter().map(|(_, positions)| positions).chain(key) {
         require_index(true, positions);
     }
-    for index in table.indexes.iter().filter(|index| include_non_unique && !index.unique) {
+    for index in table.indexes.iter().filter(|index| include_non_unique && !index.unique && index.is_btree()) {
         require_index(false, index_columns::positions(table, Some(index.id))?);
     }
     Ok(missing)

@@ -1,6 +1,6 @@
 //! The column positions of a table's key and indexes, and the lock IDs of their values.
 
-use atoll_model::{ColumnId, Error, ErrorKind, IndexId, Result, Table, Value, hash_values};
+use atoll_model::{ColumnId, Error, ErrorKind, HiddenValue, IndexId, Result, Table, Value, hash_values};
 
 /// Returns the column positions of an index, or of the key if `index` is `None`.
 pub(super) fn positions(table: &Table, index: Option<IndexId>) -> Result<Vec<usize>> {
@@ -38,6 +38,8 @@ pub(super) fn unique_positions(table: &Table) -> Result<Vec<usize>> {
 /// same fragment.
 pub(super) fn is_locally_unique(table: &Table, index: Option<IndexId>) -> bool {
     let columns = match index.and_then(|id| table.index(id)) {
+        // An exclusion constraint depends on value locks alone.
+        Some(index) if index.hidden_column(HiddenValue::Guard).is_some() => return false,
         Some(index) => &index.columns,
         None => &table.key,
     };

@@ -103,7 +103,7 @@ fn rejects_invalid_topic_and_consumer_statements() {
         ("DROP TOPIC events", "2BP01"),
         ("DROP TABLE t", "2BP01"),
         ("DROP TABLE atoll.waiting_c", "42501"),
-        ("CREATE TABLE \"atoll.mine\" (n int)", "0A000"),
+        ("CREATE TABLE \"atoll.mine\" (n int)", "42501"),
         ("CREATE TABLE x (n int) WITH (retention = '7 days')", "22023"),
         ("ALTER TOPIC events SET (retention = 'soon')", "22007"),
         ("ALTER TOPIC t SET (retention = '1 day')", "42809"),
@@ -121,7 +121,8 @@ fn rejects_invalid_topic_and_consumer_statements() {
     assert_eq!(expect_sql_error(&mut client, "DROP CONSUMER c").0, "42501");
     run(&mut client, "RESET ROLE");
     await_query_result(&mut client, "SELECT count(*) FROM t WHERE n = 7", &["1"]);
-    assert_eq!(rows(&mut client, "SELECT relname FROM pg_class WHERE relkind = 'r' ORDER BY 1"), ["events", "t"]);
+    let tables = "SELECT relname FROM pg_class WHERE relkind = 'r' AND relname !~ '^pg_' ORDER BY 1";
+    assert_eq!(rows(&mut client, tables), ["events", "t"]);
     run(&mut client, "DROP TOPIC events CASCADE");
     assert_eq!(rows(&mut client, "SELECT name FROM atoll.tables"), ["t"]);
 }

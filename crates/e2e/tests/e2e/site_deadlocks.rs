@@ -181,3 +181,30 @@ fn failed_transaction_releases_locks_on_external_site() {
     run(&mut connect(&atoll), &format!("CREATE SITE s {}", postgresql_site(&server)));
     check_failed_transaction_releases_locks(&atoll, "WITH (sites = 's')");
 }
+
+#[test]
+fn waiting_update_follows_row_to_another_fragment() {
+    let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
+    let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
+    let (mut mover, mut counter) = (connect(&atoll), connect(&atoll));
+    run(&mut mover, &format!("CREATE SITE p {}", postgresql_site(&postgres)));
+    run(&mut mover, &format!("CREATE SITE m {}", mariadb_site(&mut mariadb)));
+    for (first, second) in [("main", "main"), ("p", "p"), ("p", "m")] {
+        for sql in [
+            "CREATE TABLE t (id int PRIMARY KEY, region int, hits int) PARTITION BY LIST (region)",
+            &format!("CREATE TABLE t1 PARTITION OF t FOR VALUES IN (1) TABLESPACE {first}"),
+            &format!("CREATE TABLE t2 PARTITION OF t FOR VALUES IN (2) TABLESPACE {second}"),
+            "INSERT INTO t VALUES (1, 2, 0)",
+            "BEGIN; SELECT * FROM t FOR UPDATE",
+        ] {
+            run(&mut mover, sql);
+        }
+        std::thread::scope(|scope| {
+            scope.spawn(|| run(&mut counter, "UPDATE t SET hits = hits + 1 WHERE id = 1"));
+            std::thread::sleep(Duration::from_millis(400));
+            run(&mut mover, "UPDATE t SET region = 1; COMMIT");
+        });
+        assert_eq!(rows(&mut mover, "SELECT hits FROM t"), ["1"], "sites {first} and {second}");
+        run(&mut mover, "DROP TABLE t");
+    }
+}

@@ -33,11 +33,12 @@ pub(crate) fn write_header(out: &mut Vec<u8>) {
 pub(crate) fn write_row<'a>(
     columns: &[ResultColumn],
     cells: impl Iterator<Item = Cell<'a>>,
+    zone: &Zone,
     out: &mut Vec<u8>,
 ) -> Result<()> {
     out.extend_from_slice(&(columns.len() as u16).to_be_bytes());
     for (column, cell) in columns.iter().zip(cells) {
-        write_field(column, cell, Format::Binary, &Zone::UTC, out)?;
+        write_field(column, cell, Format::Binary, zone, out)?;
     }
     Ok(())
 }
@@ -159,8 +160,11 @@ impl Decoder {
             };
             let (field, rest) = fields.split_at(length);
             fields = rest;
-            let ty = &self.columns[column].ty;
-            let value = params::decode(ty, Format::Binary, Some(field), &self.zone);
+            let ResultColumn { ty, codec, .. } = &self.columns[column];
+            let value = match codec {
+                Some(codec) => codec.read_binary(field).and_then(|text| codec.to_stored(&text, ty, &Zone::UTC)),
+                None => params::decode(ty, Format::Binary, Some(field), &self.zone),
+            };
             let pushed = value.and_then(|value| self.builders[column].push_value(round_seconds(ty, value)?));
             pushed.map_err(|e| self.add_context(e, Some(column), None))?;
         }

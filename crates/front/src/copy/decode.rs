@@ -441,7 +441,12 @@ impl Decoder {
         match value {
             None => self.push_null(column, Some(line)),
             Some(text) => {
-                builder.push_text(text, &self.zone).map_err(|e| self.add_context(e, Some(column), Some(text)))
+                let ResultColumn { ty, codec, .. } = &self.columns[column];
+                let pushed = match codec {
+                    Some(codec) => codec.to_stored(text, ty, &self.zone).and_then(|value| builder.push_value(value)),
+                    None => builder.push_text(text, &self.zone),
+                };
+                pushed.map_err(|e| self.add_context(e, Some(column), Some(text)))
             }
         }
     }

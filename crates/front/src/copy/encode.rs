@@ -37,7 +37,7 @@ pub(crate) fn write_row<'a>(
     out: &mut Vec<u8>,
 ) -> Result<()> {
     if options.format == CopyFormat::Binary {
-        return binary::write_row(columns, cells, out);
+        return binary::write_row(columns, cells, zone, out);
     }
     write_fields(options, columns.iter().map(|c| &c.ty).zip(cells), zone, out);
     Ok(())

@@ -342,9 +342,9 @@ fn expanded_values_close_a_batch_early() {
 #[test]
 fn binary_output_uses_the_reported_type() {
     let oid = ResultColumn { is_oid: true, ..ResultColumn::new("oid", SqlType::Int8) };
-    let bits = ResultColumn { text_of_type: Some(1560), ..ResultColumn::new("bit", SqlType::Text) };
-    let (cells, mut out) = ([Cell::Int(7), Cell::Text("1")], Vec::new());
-    encode::write_row(&options(CopyFormat::Binary), &[oid, bits], cells.into_iter(), &Zone::UTC, &mut out)
+    let date = ResultColumn::new("date", SqlType::Date);
+    let (cells, mut out) = ([Cell::Int(7), Cell::Text("-infinity")], Vec::new());
+    encode::write_row(&options(CopyFormat::Binary), &[oid, date], cells.into_iter(), &Zone::UTC, &mut out)
         .expect("valid values");
-    assert_eq!(out, [0, 2, 0, 0, 0, 4, 0, 0, 0, 7, 0, 0, 0, 5, 0, 0, 0, 1, 0x80]);
+    assert_eq!(out, [0, 2, 0, 0, 0, 4, 0, 0, 0, 7, 0, 0, 0, 4, 0x80, 0, 0, 0]);
 }

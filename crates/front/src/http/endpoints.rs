@@ -17,7 +17,7 @@ use crate::client::Client;
 use atoll_model::{
     Catalog, Endpoint, EndpointDefinition, Error, ErrorKind, Method, Privileges, Returns, Securable, SqlType,
 };
-use atoll_ports::session::{Database, Startup};
+use atoll_ports::session::{Database, ParameterType, Startup};
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, Query, Request, State};
@@ -99,7 +99,11 @@ async fn run_endpoint(
     let idempotency = idempotency.transpose()?;
     let steps = endpoint.definition.statements.iter().map(|statement| SqlStep {
         sql: statement.sql.clone(),
-        declared: statement.parameters.iter().map(|name| endpoint.definition.type_of(name)).collect(),
+        declared: statement
+            .parameters
+            .iter()
+            .map(|name| endpoint.definition.type_of(name).map(ParameterType::Stored))
+            .collect(),
         params: statement.parameters.iter().map(|name| arguments.value(name)).collect(),
     });
     let startup = endpoints.queries.startup(user.clone(), Some(catalog.owner_of(endpoint.id).to_owned()));
@@ -273,7 +277,8 @@ async fn infer_types(
     let mut session = database.connect(startup).await?;
     let mut types = EndpointTypes::default();
     for statement in &definition.statements {
-        let declared: Vec<_> = statement.parameters.iter().map(|name| definition.type_of(name)).collect();
+        let declared: Vec<_> =
+            statement.parameters.iter().map(|name| definition.type_of(name).map(ParameterType::Stored)).collect();
         for parsed in session.parse(&statement.sql)? {
             let prepared = session.prepare(parsed, &declared).await?;
             types.parameters.extend(statement.parameters.iter().cloned().zip(prepared.param_types.iter().cloned()));

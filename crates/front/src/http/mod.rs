@@ -86,7 +86,7 @@ struct ErrorAnswer {
     message: String,
     /// The PostgreSQL SQLSTATE code.
     #[schema(example = "42P01")]
-    sqlstate: &'static str,
+    sqlstate: String,
     /// Atoll's stable name for the error.
     #[schema(example = "undefined_table")]
     code: &'static str,
@@ -115,15 +115,15 @@ impl HttpError {
 
 impl From<Error> for HttpError {
     fn from(error: Error) -> Self {
-        HttpError { status: status_of(error.kind()), error }
+        HttpError { status: status_of(error.kind(), error.sqlstate()), error }
     }
 }
 
 /// Maps an error kind to the closest HTTP status.
-fn status_of(kind: ErrorKind) -> StatusCode {
-    match (kind, &kind.sqlstate()[..2]) {
-        (ErrorKind::InsufficientPrivilege, _) => StatusCode::FORBIDDEN,
-        (ErrorKind::NoRow, _) => StatusCode::NOT_FOUND,
+fn status_of(kind: ErrorKind, sqlstate: &str) -> StatusCode {
+    match (kind, &sqlstate[..2]) {
+        _ if sqlstate == ErrorKind::InsufficientPrivilege.sqlstate() => StatusCode::FORBIDDEN,
+        _ if sqlstate == ErrorKind::NoRow.sqlstate() => StatusCode::NOT_FOUND,
         (ErrorKind::QueryCanceled, _) => StatusCode::GATEWAY_TIMEOUT,
         (_, "28") => StatusCode::UNAUTHORIZED,
         (_, "23" | "40" | "55") => StatusCode::CONFLICT,
@@ -140,7 +140,7 @@ impl IntoResponse for HttpError {
         let body = ErrorAnswer {
             success: false,
             message: error.message().to_string(),
-            sqlstate: error.kind().sqlstate(),
+            sqlstate: error.sqlstate().to_owned(),
             code: error.kind().code(),
             detail: error.detail_text().map(str::to_string),
             hint: error.hint_text().map(str::to_string),

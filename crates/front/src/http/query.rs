@@ -14,8 +14,10 @@ use crate::cells::{Cell, columns_of};
 use crate::client::Client;
 use crate::config::Limits;
 use crate::metrics::{StatementKind, StatementMetrics};
-use atoll_model::{Error, ErrorKind, Result, Returns, SqlType, Value, Zone};
-use atoll_ports::session::{Canceller, Database, Execution, ResultColumn, Session, Startup, TransactionStatus};
+use atoll_model::{Error, ErrorKind, Result, Returns, Value, Zone};
+use atoll_ports::session::{
+    Canceller, Database, Execution, ParameterType, ResultColumn, Session, Startup, TransactionStatus,
+};
 use axum::Json;
 use axum::extract::{Extension, Request, State};
 use axum::http::HeaderValue;
@@ -214,7 +216,7 @@ pub(super) struct ExecutionOptions {
 pub(super) struct SqlStep {
     pub(super) sql: String,
     /// The declared parameter types. `None` means that the type is inferred.
-    pub(super) declared: Vec<Option<SqlType>>,
+    pub(super) declared: Vec<Option<ParameterType>>,
     pub(super) params: Vec<RawParam>,
 }
 

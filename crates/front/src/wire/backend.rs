@@ -7,6 +7,7 @@ use super::frontend::Formats;
 use crate::cells::Cell;
 use crate::encode::{Format, write_field};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Zone};
+use atoll_ports::mailbox::Notification;
 use atoll_ports::session::{CopyFormat, Notice, ResultColumn, TransactionStatus};
 use std::borrow::Cow;
 
@@ -53,6 +54,14 @@ pub(super) fn parameter_status(out: &mut Vec<u8>, name: &str, value: &str) {
     message(out, b'S', |o| {
         write_cstring(o, name);
         write_cstring(o, value);
+    });
+}
+
+pub(super) fn notification(out: &mut Vec<u8>, notification: &Notification) {
+    message(out, b'A', |o| {
+        o.extend_from_slice(&notification.sender.to_be_bytes());
+        write_cstring(o, &notification.channel.name);
+        write_cstring(o, &notification.payload);
     });
 }
 
@@ -152,10 +161,14 @@ pub(super) fn row_description(out: &mut Vec<u8>, columns: &[ResultColumn], forma
             let oid = match &column.ty {
                 SqlType::Array(_) if column.is_oid => OID_ARRAY,
                 _ if column.is_oid => OID,
-                ty => column.text_of_type.unwrap_or_else(|| ty.pg_oid()),
+                ty => column.codec.as_ref().map_or_else(|| ty.pg_oid(), |codec| codec.oid()),
             };
             o.extend_from_slice(&oid.to_be_bytes());
-            let (size, modifier) = if oid == OID { (4, -1) } else { size_and_modifier(&column.ty) };
+            let (size, modifier) = match &column.codec {
+                Some(codec) => codec.length_and_modifier(),
+                None if oid == OID => (4, -1),
+                None => size_and_modifier(&column.ty),
+            };
             o.extend_from_slice(&size.to_be_bytes());
             o.extend_from_slice(&modifier.to_be_bytes());
             o.extend_from_slice(&format_code(formats.of(i)).to_be_bytes());
@@ -176,12 +189,11 @@ const OID: u32 = 26;
 /// The type OID of `oid[]`.
 const OID_ARRAY: u32 = 1028;
 
-/// Writes ParameterDescription. `oids` lists the positions of the parameters of type `oid[]`.
-pub(super) fn parameter_description(out: &mut Vec<u8>, types: &[SqlType], oids: &[usize]) {
+/// Writes ParameterDescription.
+pub(super) fn parameter_description(out: &mut Vec<u8>, types: &[u32]) {
     message(out, b't', |o| {
         o.extend_from_slice(&(types.len() as u16).to_be_bytes());
-        for (position, ty) in types.iter().enumerate() {
-            let oid = if oids.contains(&position) { OID_ARRAY } else { ty.pg_oid() };
+        for oid in types {
             o.extend_from_slice(&oid.to_be_bytes());
         }
     });
@@ -254,7 +266,7 @@ pub(super) fn error(out: &mut Vec<u8>, severity: Severity, error: &Error, contex
         };
         field(b'S', severity);
         field(b'V', severity);
-        field(b'C', error.kind().sqlstate());
+        field(b'C', error.sqlstate());
         field(b'M', error.message());
         if let Some(detail) = error.detail_text() {
             field(b'D', detail);
@@ -271,8 +283,14 @@ pub(super) fn error(out: &mut Vec<u8>, severity: Severity, error: &Error, contex
         if let Some(table) = error.table_name() {
             field(b't', table);
         }
-        if let Some(constraint) = error.constraint_name() {
-            field(b'n', constraint);
+        for (tag, value) in [
+            (b'n', error.constraint_name()),
+            (b'W', error.context_text()),
+            (b's', error.schema_name()),
+            (b'c', error.column_name()),
+            (b'd', error.data_type_name()),
+        ] {
+            value.into_iter().for_each(|value| field(tag, value));
         }
         o.push(0);
     });
@@ -280,13 +298,20 @@ pub(super) fn error(out: &mut Vec<u8>, severity: Severity, error: &Error, contex
 
 pub(super) fn notice(out: &mut Vec<u8>, notice: &Notice) {
     message(out, b'N', |o| {
-        for (tag, value) in
-            [(b'S', notice.severity), (b'V', notice.severity), (b'C', notice.sqlstate), (b'M', notice.message.as_str())]
-        {
+        for (tag, value) in [
+            (b'S', notice.severity),
+            (b'V', notice.severity),
+            (b'C', notice.sqlstate.as_str()),
+            (b'M', notice.message.as_str()),
+        ] {
             o.push(tag);
             write_cstring(o, value);
         }
-        if let Some(hint) = notice.hint {
+        if let Some(detail) = &notice.detail {
+            o.push(b'D');
+            write_cstring(o, detail);
+        }
+        if let Some(hint) = &notice.hint {
             o.push(b'H');
             write_cstring(o, hint);
         }

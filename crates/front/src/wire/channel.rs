@@ -92,10 +92,16 @@ impl Channel {
     /// # Errors
     /// End of stream, an I/O or framing error, or shutdown while waiting.
     pub(super) async fn next_frame(&mut self) -> Result<Frame, Stop> {
+        self.next_frame_unless(std::future::pending()).await?.ok_or(Stop::Disconnected)
+    }
+
+    /// Like [`Channel::next_frame`], but returns `None` if `event` occurs during the wait.
+    pub(super) async fn next_frame_unless(&mut self, event: impl Future<Output = ()>) -> Result<Option<Frame>, Stop> {
+        let mut event = pin!(event);
         loop {
             if let Some(frame) = frontend::frame(&mut self.input, self.limit).map_err(Stop::Fatal)? {
                 self.migrate_if_requested().await;
-                return Ok(frame);
+                return Ok(Some(frame));
             }
             self.send_due().await?;
             if self.input.is_empty() {
@@ -106,6 +112,7 @@ impl Channel {
                 biased;
                 () = shutdown.as_mut() => return Err(Stop::Fatal(shutdown_error())),
                 read = fill(io, input, *limit, received) => read?,
+                () = &mut event => return Ok(None),
             }
         }
     }

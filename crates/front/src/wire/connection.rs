@@ -5,7 +5,7 @@
 //! stops reading at CommandComplete never mistakes a failed transaction for a committed one.
 
 use super::backend::{self, Severity};
-use super::channel::Channel;
+use super::channel::{Channel, SEND_THRESHOLD};
 use super::extended::{Portal, Statement};
 use super::frontend::{Formats, Message, protocol_violation};
 use super::stop::Stop;
@@ -16,6 +16,7 @@ use crate::config::Limits;
 use crate::encode::Format;
 use crate::metrics::{StatementKind, StatementMetrics};
 use atoll_model::{Error, ErrorKind};
+use atoll_ports::mailbox::Mailbox;
 use atoll_ports::session::{Canceller, Execution, Parsed, Prepared, Session, TransactionStatus};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ pub(super) struct Connection {
     pub(super) channel: Channel,
     pub(super) session: Box<dyn Session>,
     pub(super) canceller: Arc<Canceller>,
+    pub(super) mailbox: Arc<Mailbox>,
     pub(super) access: DatabaseAccess,
     pub(super) workers: Workers,
     pub(super) limits: Arc<Limits>,
@@ -58,7 +60,10 @@ impl Connection {
     }
 
     async fn process_next_message(&mut self) -> Result<(), Stop> {
-        let frame = self.channel.next_frame().await?;
+        let is_idle = !self.needs_sync && self.session.status() == TransactionStatus::Idle;
+        let frame = self.channel.next_frame_unless(self.mailbox.wait(is_idle)).await?;
+        self.check_not_terminated()?;
+        let Some(frame) = frame else { return self.write_notifications().await };
         if self.skip_until_sync && !matches!(frame.tag, b'S' | b'X') {
             return Ok(());
         }
@@ -106,6 +111,22 @@ impl Connection {
         }
     }
 
+    /// Ends the connection if its session was terminated. The open transaction is then rolled back.
+    fn check_not_terminated(&mut self) -> Result<(), Stop> {
+        self.mailbox.check_open().inspect_err(|_| self.channel.retract_complete()).map_err(Stop::Fatal)
+    }
+
+    async fn write_notifications(&mut self) -> Result<(), Stop> {
+        for notification in self.mailbox.take() {
+            backend::notification(&mut self.channel.out, &notification);
+            self.channel.mark_all_due();
+            if self.channel.out.len() >= SEND_THRESHOLD {
+                self.channel.send_due().await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Waits for the database to become available if the message would start a transaction.
     async fn wait_for_database(&mut self, tag: u8) -> Result<Result<(), Error>, Stop> {
         let starts_transaction =
@@ -130,7 +151,10 @@ impl Connection {
     fn fail(&mut self, error: &Error, context: Option<&str>) {
         self.session.fail();
         self.needs_sync = true;
-        self.write_error(error, context);
+        // A terminated session reports only its fatal error.
+        if self.mailbox.check_open().is_ok() {
+            self.write_error(error, context);
+        }
     }
 
     /// Writes pending notices, followed by the error.
@@ -179,6 +203,7 @@ impl Connection {
     }
 
     async fn run_simple_statement(&mut self, statement: Parsed) -> Result<(), Stop> {
+        self.check_not_terminated()?;
         let started = Instant::now();
         self.needs_sync = true;
         self.canceller.reset();
@@ -255,6 +280,7 @@ impl Connection {
 
     /// Ends the implicit transaction and writes ReadyForQuery.
     async fn sync_and_send_ready(&mut self, failed: bool) -> Result<(), Stop> {
+        self.check_not_terminated()?;
         if std::mem::take(&mut self.needs_sync) {
             let sync_result = self.channel.drive(&self.canceller, self.session.sync(failed)).await?;
             if let Err(error) = sync_result {
@@ -271,6 +297,7 @@ impl Connection {
         if status == TransactionStatus::Idle {
             // Portals live as long as their transaction.
             self.portals.clear();
+            self.write_notifications().await?;
         }
         backend::ready(&mut self.channel.out, status);
         self.channel.mark_all_due();

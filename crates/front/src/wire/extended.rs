@@ -12,7 +12,7 @@ use crate::encode::Format;
 use crate::metrics::StatementKind;
 use crate::params;
 use atoll_model::{Error, ErrorKind, SqlType, TextBudget, Value};
-use atoll_ports::session::{Execution, Prepared};
+use atoll_ports::session::{Execution, Prepared, TypeCodec};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -21,8 +21,8 @@ use std::time::Instant;
 pub(super) enum Statement {
     /// An empty query string.
     Empty,
-    /// A prepared statement, and the 0-based positions of the parameters declared with [unsupported
-    /// types](params::is_unsupported_oid).
+    /// A prepared statement, and the 0-based positions of the parameters whose declared types [need a
+    /// codec](params::needs_codec).
     Prepared(Arc<Prepared>, Arc<[usize]>),
 }
 
@@ -34,11 +34,15 @@ impl Statement {
         }
     }
 
-    fn oid_params(&self) -> &[usize] {
-        match self {
-            Statement::Empty => &[],
-            Statement::Prepared(prepared, _) => &prepared.oid_params,
-        }
+    fn codec(&self, index: usize) -> Option<&dyn TypeCodec> {
+        let Statement::Prepared(prepared, _) = self else { return None };
+        let position = prepared.param_codecs.binary_search_by_key(&index, |(own, _)| *own).ok()?;
+        Some(&*prepared.param_codecs[position].1)
+    }
+
+    fn param_oids(&self) -> Vec<u32> {
+        let types = self.param_types().iter().enumerate();
+        types.map(|(index, ty)| self.codec(index).map_or(ty.pg_oid(), TypeCodec::oid)).collect()
     }
 }
 
@@ -97,8 +101,7 @@ impl Connection {
         let statement = match (parsed.next(), parsed.next()) {
             (None, _) => Statement::Empty,
             (Some(parsed), None) => {
-                let unsupported =
-                    (0..types.len()).filter(|position| params::is_unsupported_oid(types[*position])).collect();
+                let unsupported = (0..types.len()).filter(|position| params::needs_codec(types[*position])).collect();
                 let types: Vec<_> = types.iter().map(|oid| params::declared_type(*oid)).collect();
                 self.needs_sync = true;
                 self.canceller.reset();
@@ -169,9 +172,11 @@ impl Connection {
             .map(|(i, (bytes, ty))| {
                 let format = bind.formats.of(i);
                 let unsupported = matches!(&statement, Statement::Prepared(_, unsupported) if unsupported.contains(&i));
-                // The parameter's type is unsupported, so it was inferred as text. Decoding its binary data as text
-                // would produce a different value than the client sent.
-                let value = if unsupported && format == Format::Binary && *ty == SqlType::Text && bytes.is_some() {
+                let value = if let Some(codec) = statement.codec(i) {
+                    params::decode_with(codec, format, *bytes).and_then(|value| budget.admit(value))
+                } else if unsupported && format == Format::Binary && *ty == SqlType::Text && bytes.is_some() {
+                    // The parameter's type is unsupported, so it was inferred as text. Decoding its binary data as
+                    // text would produce a different value than the client sent.
                     Err(Error::unsupported("binary format is not supported for the type of this parameter")
                         .hint("Send the value in text format."))
                 } else {
@@ -203,7 +208,7 @@ impl Connection {
         let (statement, formats) = match target {
             Target::Statement => {
                 let statement = self.statement(name)?.clone();
-                backend::parameter_description(&mut self.channel.out, statement.param_types(), statement.oid_params());
+                backend::parameter_description(&mut self.channel.out, &statement.param_oids());
                 (statement, &text)
             }
             Target::Portal => {

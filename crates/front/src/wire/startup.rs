@@ -67,6 +67,7 @@ pub(super) async fn start(
             channel.limit = server.limits.max_message_bytes;
             let connection = Connection {
                 canceller: session.canceller(),
+                mailbox: session.mailbox(),
                 channel: *channel,
                 session: server.workers.wrap_session(session),
                 access: server.access.clone(),

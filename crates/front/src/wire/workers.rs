@@ -6,9 +6,10 @@
 //! propagates to the connection.
 
 use atoll_macros::dyn_async;
-use atoll_model::{Error, Result, SqlType, Value, Zone};
+use atoll_model::{Error, Result, Value, Zone};
 use atoll_ports::session::{
-    BatchStream, Canceller, Execution, Notice, Parsed, Prepared, ResultColumn, Session, TransactionStatus,
+    BatchStream, Canceller, Execution, Notice, ParameterType, Parsed, Prepared, ResultColumn, Session,
+    TransactionStatus,
 };
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -137,7 +138,7 @@ impl Session for OffloadingSession {
         self.inner_mut()?.parse(sql)
     }
 
-    fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
+    fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<ParameterType>]) -> Option<Arc<Prepared>> {
         self.session.as_ref()?.cached_prepared(statement, param_types)
     }
 
@@ -149,7 +150,7 @@ impl Session for OffloadingSession {
         self.session.as_ref().is_some_and(|s| s.can_execute_inline(prepared))
     }
 
-    async fn prepare(&mut self, statement: Parsed, param_types: &[Option<SqlType>]) -> Result<Arc<Prepared>> {
+    async fn prepare(&mut self, statement: Parsed, param_types: &[Option<ParameterType>]) -> Result<Arc<Prepared>> {
         if let Some(prepared) = self.cached_prepared(&statement, param_types) {
             return Ok(prepared);
         }

@@ -9,8 +9,8 @@
 //! - Every entry refers to existing roles: [`Catalog::apply`](super::Catalog::apply) does not drop a role that is still
 //!   referenced.
 
-use super::{Catalog, NamedObject};
-use crate::{RelationId, RelationName};
+use super::{Catalog, DefaultPrivileges, NamedObject, Privileges};
+use crate::{ColumnId, DatabaseId, RelationId, RelationName, SchemaId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -39,9 +39,12 @@ pub struct Role {
     /// True if the role can create, alter and drop non-superuser roles.
     #[serde(default)]
     pub create_role: bool,
-    /// Stored and displayed, but has no effect because there is only one database.
+    /// True if the role can create databases.
     #[serde(default)]
     pub create_db: bool,
+    /// True if row-level security does not apply to the role.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bypass_rls: bool,
     /// The password's expiry time in microseconds since the Unix epoch, or `None` if it never expires.
     #[serde(default)]
     pub valid_until: Option<i64>,
@@ -62,6 +65,7 @@ impl Role {
             inherit: true,
             create_role: false,
             create_db: false,
+            bypass_rls: false,
             valid_until: None,
         }
     }
@@ -81,6 +85,8 @@ pub struct RoleChange {
     pub create_role: Option<bool>,
     /// CREATEDB
     pub create_db: Option<bool>,
+    /// BYPASSRLS
+    pub bypass_rls: Option<bool>,
     /// PASSWORD: a SCRAM verifier; `Some(None)` removes it.
     pub password: Option<Option<String>>,
     /// VALID UNTIL. `Some(None)` means that the password never expires.
@@ -95,107 +101,34 @@ impl fmt::Debug for RoleChange {
             .field("inherit", &self.inherit)
             .field("create_role", &self.create_role)
             .field("create_db", &self.create_db)
+            .field("bypass_rls", &self.bypass_rls)
             .field("password", &self.password.as_ref().map(Option::is_some))
             .field("valid_until", &self.valid_until)
             .finish()
     }
 }
 
-/// A set of privileges.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Privileges(u16);
-
-/// Each privilege with its ACL letter and its name, in the order in which PostgreSQL prints them.
-const NAMES: [(Privileges, char, &str); 10] = [
-    (Privileges::INSERT, 'a', "INSERT"),
-    (Privileges::SELECT, 'r', "SELECT"),
-    (Privileges::UPDATE, 'w', "UPDATE"),
-    (Privileges::DELETE, 'd', "DELETE"),
-    (Privileges::TRUNCATE, 'D', "TRUNCATE"),
-    (Privileges::REFERENCES, 'x', "REFERENCES"),
-    (Privileges::TRIGGER, 't', "TRIGGER"),
-    (Privileges::EXECUTE, 'X', "EXECUTE"),
-    (Privileges::USAGE, 'U', "USAGE"),
-    (Privileges::CREATE, 'C', "CREATE"),
-];
-
-impl Privileges {
-    /// The empty set.
-    pub const NONE: Privileges = Privileges(0);
-    /// SELECT
-    pub const SELECT: Privileges = Privileges(1);
-    /// INSERT
-    pub const INSERT: Privileges = Privileges(2);
-    /// UPDATE
-    pub const UPDATE: Privileges = Privileges(4);
-    /// DELETE
-    pub const DELETE: Privileges = Privileges(8);
-    /// TRUNCATE
-    pub const TRUNCATE: Privileges = Privileges(16);
-    /// REFERENCES, which allows foreign keys to reference the table.
-    pub const REFERENCES: Privileges = Privileges(32);
-    /// TRIGGER. Included in ALL, although triggers are not supported.
-    pub const TRIGGER: Privileges = Privileges(64);
-    /// USAGE on a sequence or schema.
-    pub const USAGE: Privileges = Privileges(128);
-    /// CREATE in a schema.
-    pub const CREATE: Privileges = Privileges(256);
-    /// EXECUTE on an endpoint.
-    pub const EXECUTE: Privileges = Privileges(512);
-    /// All privileges that apply to tables and views.
-    pub const TABLE: Privileges = Privileges(1 | 2 | 4 | 8 | 16 | 32 | 64);
-    /// All privileges that apply to sequences.
-    pub const SEQUENCE: Privileges = Privileges(1 | 4 | 128);
-    /// All privileges that apply to schemas.
-    pub const SCHEMA: Privileges = Privileges(128 | 256);
-
-    /// Returns the union of the two sets.
-    #[must_use]
-    pub fn union(self, other: Privileges) -> Privileges {
-        Privileges(self.0 | other.0)
-    }
-
-    /// Returns the intersection of the two sets.
-    #[must_use]
-    pub fn intersection(self, other: Privileges) -> Privileges {
-        Privileges(self.0 & other.0)
-    }
-
-    /// Returns the privileges in `self` that are not in `other`.
-    #[must_use]
-    pub fn without(self, other: Privileges) -> Privileges {
-        Privileges(self.0 & !other.0)
-    }
-
-    /// Returns true if `self` includes every privilege in `other`.
-    pub fn contains(self, other: Privileges) -> bool {
-        self.0 & other.0 == other.0
-    }
-
-    /// Returns true if the set is empty.
-    pub fn is_empty(self) -> bool {
-        self.0 == 0
-    }
-
-    /// Looks up a privilege by its upper-case name.
-    pub fn from_name(name: &str) -> Option<Privileges> {
-        NAMES.iter().find(|(_, _, n)| *n == name).map(|(p, ..)| *p)
-    }
-
-    /// Iterates over the privileges in the set, yielding each with its ACL letter and its name.
-    pub fn iter(self) -> impl Iterator<Item = (Privileges, char, &'static str)> {
-        NAMES.into_iter().filter(move |(p, ..)| self.contains(*p))
-    }
+/// An object on which privileges can be granted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Securable {
+    /// A table, view, sequence, endpoint, type, routine, collation or extension.
+    Relation(RelationId),
+    /// A column of a table or view. The ID of a view's column is its position, starting at 1.
+    Column(RelationId, ColumnId),
+    /// A schema.
+    Schema(SchemaId),
+    /// A database.
+    Database(DatabaseId),
 }
 
-/// An object on which privileges can be granted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Securable {
-    /// A table, view, sequence or endpoint.
-    Relation(RelationId),
-    /// The schema `public`.
-    Schema,
+impl Securable {
+    /// Returns the key of the object, or of a column's relation, in [`AccessControl`]. All objects share one ID space.
+    pub(super) fn key(self) -> RelationId {
+        match self {
+            Securable::Relation(id) | Securable::Column(id, _) => id,
+            Securable::Schema(SchemaId(id)) | Securable::Database(DatabaseId(id)) => RelationId(id),
+        }
+    }
 }
 
 /// An entry of an access control list: the privileges that one role has granted to another.
@@ -212,6 +145,27 @@ pub struct AccessEntry {
     pub grantable: Privileges,
 }
 
+impl AccessEntry {
+    pub(super) fn new(grantee: Option<&str>, grantor: &str, privileges: Privileges) -> Self {
+        AccessEntry {
+            grantee: grantee.map(Into::into),
+            grantor: grantor.into(),
+            privileges,
+            grantable: Privileges::NONE,
+        }
+    }
+
+    /// Returns a list that gives `all` privileges to the owner, and `public` to every role.
+    pub(super) fn default_list(owner: &str, all: Privileges, public: Privileges) -> Vec<Self> {
+        let entries = [AccessEntry::new(None, owner, public), AccessEntry::new(Some(owner), owner, all)];
+        entries.into_iter().filter(|entry| !entry.privileges.is_empty()).collect()
+    }
+
+    pub(super) fn mentions(&self, role: &str) -> bool {
+        self.grantee.as_deref() == Some(role) || self.grantor == role
+    }
+}
+
 /// A role's membership in another role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
@@ -226,16 +180,22 @@ pub struct Membership {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AccessControl {
-    /// The owners of relations not owned by [`BOOTSTRAP_ROLE`]. A sequence owned by a column belongs to the table's
+    /// The owners of objects not owned by [`BOOTSTRAP_ROLE`]. A sequence owned by a column belongs to the table's
     /// owner.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub owners: BTreeMap<RelationId, String>,
-    /// The access control lists of relations that do not use the default list.
+    /// The access control lists of objects that do not use the default list.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub lists: BTreeMap<RelationId, Vec<AccessEntry>>,
-    /// The access control list of the schema `public`, unless it uses the default list.
+    /// The access control list of [`SchemaId::PUBLIC`], unless it uses the default list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema: Option<Vec<AccessEntry>>,
+    /// The access control lists of columns. They add to the privileges on the relation.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub columns: BTreeMap<RelationId, BTreeMap<ColumnId, Vec<AccessEntry>>>,
+    /// The privileges on future objects.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub defaults: Vec<DefaultPrivileges>,
     /// Role memberships, keyed by role and then by member.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub members: BTreeMap<String, BTreeMap<String, Membership>>,
@@ -274,7 +234,7 @@ impl Catalog {
         self.reachable_roles(role, |_| true).into_iter().any(|other| other == ADMIN_ROLE || self.is_superuser(other))
     }
 
-    /// Returns the owner of a table, view, sequence or endpoint.
+    /// Returns the owner of the object with this ID.
     pub fn owner_of(&self, relation: RelationId) -> &str {
         let relation = match self.sequences.get(&relation).and_then(|s| s.owned_by) {
             Some((table, _)) => table,
@@ -296,20 +256,21 @@ impl Catalog {
         })
     }
 
-    /// Returns true if a table, view, sequence or endpoint with this ID exists.
+    /// Returns true if a [`Securable::Relation`] with this ID exists.
     pub fn has_relation(&self, id: RelationId) -> bool {
         self.tables.contains_key(&id)
             || self.views.contains_key(&id)
             || self.sequences.contains_key(&id)
             || self.endpoints.contains_key(&id)
+            || self.types.contains_key(&id)
+            || self.routines.contains_key(&id)
+            || self.collations.contains_key(&id)
+            || self.extensions.contains_key(&id)
     }
 
     /// Returns the owner of `object`.
     pub fn owner(&self, object: Securable) -> &str {
-        match object {
-            Securable::Relation(id) => self.owner_of(id),
-            Securable::Schema => BOOTSTRAP_ROLE,
-        }
+        self.owner_of(object.key())
     }
 
     /// Returns all privileges that can be granted on `object`.
@@ -317,37 +278,36 @@ impl Catalog {
         match object {
             Securable::Relation(id) if self.sequences.contains_key(&id) => Privileges::SEQUENCE,
             Securable::Relation(id) if self.endpoints.contains_key(&id) => Privileges::EXECUTE,
+            Securable::Relation(id) if self.routines.contains_key(&id) => Privileges::EXECUTE,
+            Securable::Relation(id) if self.types.contains_key(&id) => Privileges::USAGE,
             Securable::Relation(_) => Privileges::TABLE,
-            Securable::Schema => Privileges::SCHEMA,
+            Securable::Column(..) => Privileges::COLUMN,
+            Securable::Database(_) => Privileges::DATABASE,
+            Securable::Schema(_) => Privileges::SCHEMA,
         }
     }
 
     /// Returns the stored access control list of `object`, or `None` if it uses the default list.
     pub fn stored_acl(&self, object: Securable) -> Option<&Vec<AccessEntry>> {
         match object {
-            Securable::Relation(id) => self.access.lists.get(&id),
-            Securable::Schema => self.access.schema.as_ref(),
+            Securable::Schema(SchemaId::PUBLIC) => self.access.schema.as_ref(),
+            Securable::Column(relation, column) => self.access.columns.get(&relation)?.get(&column),
+            _ => self.access.lists.get(&object.key()),
         }
     }
 
-    /// Returns the effective access control list of `object`. By default the owner has all privileges, and PUBLIC has
-    /// USAGE on the schema.
+    /// Returns the effective access control list of `object`.
     pub fn effective_acl(&self, object: Securable) -> Vec<AccessEntry> {
         if let Some(list) = self.stored_acl(object) {
             return list.clone();
         }
-        let owner = self.owner(object).to_owned();
-        let entry = |grantee: Option<String>, privileges| AccessEntry {
-            grantee,
-            grantor: owner.clone(),
-            privileges,
-            grantable: Privileges::NONE,
+        let public = match object {
+            Securable::Column(..) => return vec![],
+            Securable::Schema(SchemaId::PUBLIC) => Privileges::USAGE,
+            Securable::Database(_) => Privileges::CONNECT.union(Privileges::TEMPORARY),
+            _ => self.default_kind(object).map_or(Privileges::NONE, super::DefaultKind::public_privileges),
         };
-        let mut list = vec![entry(Some(owner.clone()), self.applicable_privileges(object))];
-        if object == Securable::Schema {
-            list.insert(0, entry(None, Privileges::USAGE));
-        }
-        list
+        AccessEntry::default_list(self.owner(object), self.applicable_privileges(object), public)
     }
 
     /// Returns the roles whose privileges `role` has: the role itself and those that it belongs to through INHERIT.
@@ -401,9 +361,10 @@ impl Catalog {
         let sum = |entries: &[AccessEntry]| {
             entries.iter().filter(applies).fold(Privileges::NONE, |sum, e| sum.union(e.privileges))
         };
-        match self.stored_acl(object) {
-            Some(list) => sum(list),
-            None => sum(&self.effective_acl(object)),
+        let on = |object| self.stored_acl(object).map_or_else(|| sum(&self.effective_acl(object)), |list| sum(list));
+        match object {
+            Securable::Column(id, _) => on(object).union(on(Securable::Relation(id)).intersection(Privileges::COLUMN)),
+            _ => on(object),
         }
     }
 
@@ -417,7 +378,10 @@ impl Catalog {
         if self.has_privileges_of_role(role, owner) {
             return (owner.to_owned(), self.applicable_privileges(object));
         }
-        let list = self.effective_acl(object);
+        let mut list = self.effective_acl(object);
+        if let Securable::Column(relation, _) = object {
+            list.extend(self.effective_acl(Securable::Relation(relation)));
+        }
         let grantable_by = |grantor: &str| {
             let own = list.iter().filter(|e| e.grantee.as_deref() == Some(grantor));
             own.fold(Privileges::NONE, |sum, e| sum.union(e.grantable)).intersection(requested)
@@ -425,7 +389,7 @@ impl Catalog {
         let mut best = (role.to_owned(), grantable_by(role));
         for other in self.inherited_roles(role) {
             let grantable = grantable_by(other);
-            if grantable.0.count_ones() > best.1.0.count_ones() {
+            if grantable.iter().count() > best.1.iter().count() {
                 best = (other.to_owned(), grantable);
             }
         }

@@ -16,28 +16,37 @@ mod create;
 mod default_sites;
 mod dependencies;
 mod endpoints;
+mod extensions;
 mod foreign_keys;
 mod fragments;
 mod groups;
+mod indexes;
+mod key_comparison;
 mod leaderless;
 mod limits;
 mod losses;
 mod materialized;
 mod names;
+mod namespaces;
+mod objects;
 mod privileges;
+mod rebuild;
 mod remove;
+mod rename;
 mod repartition;
 mod repartition_plan;
 mod replica_moves;
 mod restart;
 mod roles;
+mod routines;
+mod rules;
 #[cfg(test)]
 mod tests;
 mod topics;
-mod words;
+mod type_rules;
+mod user_types;
 
 pub use names::choose as choose_name;
-pub use words::RESERVED_WORDS;
 
 use super::{Catalog, CatalogCommand, NamedObject, NewSequence, OptionChange, Sequence, Site, SiteEngine, View};
 use crate::{CatalogVersion, ColumnId, Error, ErrorKind, RelationId, RelationName, Result, SiteId};
@@ -52,6 +61,8 @@ impl Catalog {
     pub fn apply(&self, command: &CatalogCommand) -> Result<Catalog> {
         let mut next = self.clone();
         next.apply_in_place(command)?;
+        next.make_needed_keys_immediate()?;
+        key_comparison::link(&mut next)?;
         if !matches!(command, CatalogCommand::Repartition { .. }) {
             next.abort_invalidated_repartitions(self);
         }
@@ -60,8 +71,14 @@ impl Catalog {
         next.check_broker_topics(self)?;
         next.check_groups(self)?;
         next.check_leaderless(self)?;
+        extensions::check_collations(&next)?;
+        next.check_computed_columns()?;
+        type_rules::check(&next, self)?;
         next.remove_orphaned_comments();
+        next.check_namespaces()?;
+        rules::normalize(&mut next)?;
         next.remove_orphaned_access();
+        next.unlogged.retain(|id| next.tables.contains_key(id) || next.sequences.contains_key(id));
         next.format = next.written_format();
         next.version = CatalogVersion(self.version.0 + 1);
         Ok(next)
@@ -91,6 +108,7 @@ impl Catalog {
             CatalogCommand::AcceptLoss { table, fragment, site } => self.accept_loss(table, fragment, site),
             CatalogCommand::Repartition { table, step } => self.apply_repartition_step(table, step),
             CatalogCommand::DropIndex { name } => self.drop_index(name),
+            CatalogCommand::ReplaceTexts(replacements) => self.replace_texts(replacements),
             CatalogCommand::CreateView { name, columns, query, depends_on, replace } => {
                 self.create_view(name, columns, query, depends_on, *replace)
             }
@@ -101,12 +119,17 @@ impl Catalog {
             }
             CatalogCommand::DropSequence { name } => self.drop_sequence(name),
             CatalogCommand::RestartSequence { name } => self.restart_sequence(name),
+            CatalogCommand::Object(command) => self.apply_object_command(command),
+            CatalogCommand::Type(command) => user_types::apply(self, command),
+            CatalogCommand::CreateExtension(name) => extensions::create_extension(self, name),
+            CatalogCommand::CreateCollation(collation) => extensions::create_collation(self, collation),
             CatalogCommand::CreateBlobs => self.create_blobs(),
             CatalogCommand::CreateResponseTable => self.create_response_table(),
             CatalogCommand::CreateEndpoint { definition, depends_on, replace } => {
                 self.create_endpoint(definition, depends_on, *replace)
             }
             CatalogCommand::DropEndpoint { name } => self.drop_endpoint(name),
+            CatalogCommand::DefineRoutine { routine, replace } => self.define_routine(routine, *replace),
             CatalogCommand::CreateTopic { table, retention, broker } => {
                 self.create_topic(table, *retention, broker.as_deref())
             }
@@ -121,11 +144,10 @@ impl Catalog {
                 self.create_consumer(definition, depends_on, *replace)
             }
             CatalogCommand::DropConsumer { name } => self.drop_consumer(name),
-            CatalogCommand::Comment { relation, column, text } => {
-                self.comment(relation, column.as_deref(), text.as_deref())
-            }
+
             CatalogCommand::CreateRole { name, attributes } => self.create_role(name, attributes),
             CatalogCommand::AlterRole { name, attributes } => self.alter_role(name, attributes),
+            CatalogCommand::RenameRole { name, to } => self.rename_role(name, to),
             CatalogCommand::DropRole { name } => self.drop_role(name),
             CatalogCommand::GrantRole { role, member, admin, grantor } => {
                 self.grant_role(role, member, *admin, grantor)
@@ -134,10 +156,16 @@ impl Catalog {
             CatalogCommand::Grant(grant) => self.grant(grant),
             CatalogCommand::Revoke { from, cascade } => self.revoke(from, *cascade),
             CatalogCommand::SetOwner { relation, owner } => self.set_owner(relation, owner),
-            CatalogCommand::CopyAccess { relation, from } => self.copy_access(relation, from),
-            CatalogCommand::ReplaceTable { table, from } => self.replace_table(table, from),
-            CatalogCommand::ReassignOwned { from, to } => self.reassign_owned(from, to),
-            CatalogCommand::RevokeAll { role } => self.revoke_all(role),
+
+            CatalogCommand::ReassignOwned { database, from, to } => self.reassign_owned(*database, from, to),
+            CatalogCommand::RevokeAll { database, role } => {
+                rules::remove_role(self, *database, role);
+                self.revoke_all(*database, role)
+            }
+            CatalogCommand::Rule(relation, change) => rules::change(self, relation, change),
+            CatalogCommand::Namespace(command) => self.change_namespace(command),
+            CatalogCommand::ChangeOwner { object, owner } => self.change_owner(*object, owner),
+            CatalogCommand::InitializeAccess { first_id, owner } => self.initialize_new_objects(*first_id, owner),
         }
     }
 
@@ -322,59 +350,12 @@ impl Catalog {
             min: new.min,
             max: new.max,
             cycle: new.cycle,
+            traits: new.traits.clone(),
             owned_by,
         };
         self.names.insert(new.name.clone(), NamedObject::Sequence(id));
         self.sequences.insert(id, Arc::new(sequence));
         Ok(id)
-    }
-
-    fn comment(&mut self, relation: &RelationName, column: Option<&str>, text: Option<&str>) -> Result<()> {
-        let id = match self.names.get(relation) {
-            Some(NamedObject::Table(id) | NamedObject::View(id) | NamedObject::Sequence(id)) => *id,
-            Some(_) => {
-                return Err(Error::unsupported(format!("comments on \"{relation}\" are not supported"))
-                    .hint("Only tables, table columns, views and sequences can have comments."));
-            }
-            None => return Err(names::no_relation(relation)),
-        };
-        let column_number = match column {
-            None => 0,
-            Some(column) => {
-                let table = self.tables.get(&id).ok_or_else(|| {
-                    Error::unsupported(format!("comments on columns of \"{relation}\" are not supported"))
-                        .hint("Only columns of tables can have comments.")
-                })?;
-                let column = table.columns.iter().find(|c| c.name == column && !c.hidden).ok_or_else(|| {
-                    Error::new(
-                        ErrorKind::UndefinedColumn,
-                        format!("column \"{column}\" of relation \"{relation}\" does not exist"),
-                    )
-                })?;
-                u32::from(column.id.0)
-            }
-        };
-        let comments = self.comments.entry(id).or_default();
-        match text.filter(|t| !t.is_empty()) {
-            Some(text) => comments.insert(column_number, text.into()),
-            None => comments.remove(&column_number),
-        };
-        Ok(())
-    }
-
-    /// Removes the comments of dropped relations and columns.
-    fn remove_orphaned_comments(&mut self) {
-        let Catalog { comments, tables, views, sequences, .. } = self;
-        comments.retain(|id, column_comments| {
-            if let Some(table) = tables.get(id) {
-                column_comments.retain(|column_number, _| {
-                    *column_number == 0 || table.columns.iter().any(|c| u32::from(c.id.0) == *column_number)
-                });
-            } else if !views.contains_key(id) && !sequences.contains_key(id) {
-                return false;
-            }
-            !column_comments.is_empty()
-        });
     }
 }
 

@@ -1,8 +1,7 @@
 //! Catalog commands. DDL statements are bound to these commands, which a standalone server logs and a cluster
 //! replicates.
 //!
-//! Invariant: a command refers to objects by name and carries no IDs. [`super::Catalog::apply`] assigns IDs
-//! deterministically.
+//! Invariant: a command carries no IDs for new objects. [`super::Catalog::apply`] assigns them deterministically.
 
 mod definitions;
 
@@ -12,6 +11,7 @@ pub use definitions::{
 
 use super::{ConsumerDefinition, EndpointDefinition, Privileges, RepartitionStep, RoleChange, SiteEngine};
 use crate::RelationName;
+use crate::{DatabaseId, DefaultKind, NamespaceCommand, SchemaId, Securable};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,6 +19,17 @@ use std::fmt;
 /// A change to the catalog.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CatalogCommand {
+    /// Replaces the [stored texts](super::Catalog::stored_texts) of objects, after a rename.
+    ReplaceTexts(Vec<(super::ObjectId, Vec<String>)>),
+    /// CREATE FUNCTION, PROCEDURE or AGGREGATE, and ALTER FUNCTION.
+    DefineRoutine {
+        /// The definition. Its ID is ignored.
+        routine: Box<super::Routine>,
+        /// True to replace the routine that has the same signature.
+        replace: bool,
+    },
+    /// Changes the triggers, policies or options of a table or view.
+    Rule(RelationName, super::RuleChange),
     /// CREATE SITE
     CreateSite {
         /// The site's name.
@@ -186,8 +197,14 @@ pub enum CatalogCommand {
         /// True if dependent views are dropped too.
         cascade: bool,
     },
+    /// Renames, moves, comments on, rebuilds or removes an object.
+    Object(super::ObjectCommand),
     /// CREATE SEQUENCE
     CreateSequence(NewSequence),
+    /// CREATE EXTENSION
+    CreateExtension(RelationName),
+    /// CREATE COLLATION. The ID is ignored.
+    CreateCollation(super::Collation),
     /// DROP SEQUENCE
     DropSequence {
         /// The sequence's name.
@@ -195,6 +212,8 @@ pub enum CatalogCommand {
     },
     /// Creates the blob metadata table, unless it exists.
     CreateBlobs,
+    /// Creates, changes or drops a type.
+    Type(super::TypeCommand),
     /// Creates the table of stored responses to requests with an `Idempotency-Key`, unless it exists.
     #[serde(rename = "CreateAnswers")]
     CreateResponseTable,
@@ -278,15 +297,7 @@ pub enum CatalogCommand {
         /// The consumer's name.
         name: String,
     },
-    /// COMMENT ON a table, view or sequence, or a table's column.
-    Comment {
-        /// The relation.
-        relation: RelationName,
-        /// The column.
-        column: Option<String>,
-        /// The comment; `None` removes it.
-        text: Option<String>,
-    },
+
     /// CREATE ROLE / CREATE USER
     CreateRole {
         /// The role's name.
@@ -300,6 +311,13 @@ pub enum CatalogCommand {
         name: String,
         /// The attributes to change.
         attributes: RoleChange,
+    },
+    /// ALTER ROLE … RENAME
+    RenameRole {
+        /// The role's name.
+        name: String,
+        /// The new name.
+        to: String,
     },
     /// DROP ROLE. Fails if the role owns relations or has privileges.
     DropRole {
@@ -335,38 +353,43 @@ pub enum CatalogCommand {
         /// CASCADE. Also revokes the privileges that the grantees have granted to others.
         cascade: bool,
     },
-    /// ALTER … OWNER TO, for any kind of relation. Also used to set the owner of a new relation.
+    /// ALTER … OWNER TO, for any kind of relation.
     SetOwner {
         /// The relation.
         relation: RelationName,
         /// The new owner.
         owner: String,
     },
-    /// Copies the owner and privileges of a relation to its replacement.
-    #[serde(rename = "TakeAccess")]
-    CopyAccess {
-        /// The replacement.
-        relation: RelationName,
-        /// The relation to copy from.
-        from: RelationName,
+
+    /// A change to databases or schemas.
+    Namespace(NamespaceCommand),
+    /// ALTER … OWNER TO, for any kind of object.
+    ChangeOwner {
+        /// The object.
+        object: Securable,
+        /// The new owner.
+        owner: String,
     },
-    /// Replaces one table with another. The replacement takes over the name, sequences and dependent views of the old
-    /// table, which is dropped.
-    ReplaceTable {
-        /// The replacement table.
-        table: RelationName,
-        /// The table to replace.
-        from: RelationName,
+    /// Gives the objects that the previous command created their owner and default privileges.
+    InitializeAccess {
+        /// The first ID that the previous command may have assigned.
+        first_id: u32,
+        /// The role that created the objects.
+        owner: String,
     },
     /// REASSIGN OWNED
     ReassignOwned {
+        /// The database whose objects are affected.
+        database: DatabaseId,
         /// The current owner.
         from: String,
         /// The new owner.
         to: String,
     },
-    /// DROP OWNED, for a role that owns nothing. Revokes all of its privileges and those that it has granted to others.
+    /// The last step of DROP OWNED. Revokes all privileges of a role, and those that it has granted to others.
     RevokeAll {
+        /// The database whose objects are affected.
+        database: DatabaseId,
         /// The role.
         role: String,
     },
@@ -378,11 +401,22 @@ pub enum CatalogCommand {
     },
 }
 
+/// The object of a [`Grant`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum GrantObject {
+    /// A relation, which an earlier command of the statement may create.
+    Named(RelationName),
+    /// An existing object.
+    Existing(Securable),
+    /// The objects that the grantor will create in a database, or in one of its schemas.
+    Future(DatabaseId, Option<SchemaId>, DefaultKind),
+}
+
 /// Privileges to grant or revoke on an object.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Grant {
-    /// The relation's name, or `None` for the schema `public`.
-    pub relation: Option<RelationName>,
+    /// The object.
+    pub object: GrantObject,
     /// The privileges.
     pub privileges: Privileges,
     /// The grantees. `None` means PUBLIC.

@@ -10,35 +10,62 @@
 mod access;
 mod apply;
 mod blob;
+mod clauses;
 mod command;
 mod endpoint;
+mod exclusion;
+mod extension;
 mod group;
+mod index;
 mod leaderless;
 mod materialized;
 mod namespace;
+mod object;
+mod policy;
+mod privileges;
 mod relation_name;
 mod repartition;
+mod routine;
+mod rules;
+mod securable;
+mod site;
 mod table;
+mod texts;
 mod topic;
+mod trigger;
+mod user_type;
 
 pub use access::*;
-pub use apply::{RESERVED_WORDS, choose_name};
+pub use apply::choose_name;
 pub use blob::*;
+pub use clauses::*;
 pub use command::*;
 pub use endpoint::*;
+pub use exclusion::*;
+pub use extension::*;
 pub use group::*;
+pub use index::*;
 pub use leaderless::*;
 pub use materialized::*;
 pub use namespace::*;
+pub use object::*;
+pub use policy::*;
+pub use privileges::Privileges;
 pub use relation_name::RelationName;
 pub use repartition::*;
+pub use routine::*;
+pub use rules::*;
+pub use securable::{DefaultKind, DefaultPrivileges};
+pub use site::{Site, SiteEngine};
 pub use table::*;
+pub use texts::*;
 pub use topic::*;
+pub use trigger::*;
+pub use user_type::*;
 
-use crate::{CatalogVersion, DatabaseId, FragmentId, NodeId, RelationId, SchemaId, SiteId};
+use crate::{CatalogVersion, DatabaseId, FragmentId, RelationId, SchemaId, SiteId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The latest version of the catalog's serialized format. Readers reject catalogs with a later version.
@@ -71,6 +98,9 @@ pub struct Catalog {
     /// The next relation, site or fragment ID. All three share one ID space, and IDs are never reused. Starts at 16384,
     /// like the OIDs of user objects in PostgreSQL.
     pub next_id: u32,
+    /// The functions, procedures and aggregates.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub routines: BTreeMap<RelationId, Arc<Routine>>,
     /// Sites by id.
     pub sites: BTreeMap<SiteId, Arc<Site>>,
     /// Non-relational sites (object stores, message brokers and cache servers), by name.
@@ -82,12 +112,27 @@ pub struct Catalog {
     /// The schemas of all databases, by id.
     #[serde(default = "initial_schemas", skip_serializing_if = "are_initial_schemas")]
     pub schemas: BTreeMap<SchemaId, Arc<Schema>>,
+    /// The initial settings of the sessions of roles and databases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub session_defaults: Vec<SessionDefault>,
+    /// The tables and sequences that were declared UNLOGGED. They are as durable as all others.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unlogged: BTreeSet<RelationId>,
     /// Tables by id.
     pub tables: BTreeMap<RelationId, Arc<Table>>,
     /// Views by id.
     pub views: BTreeMap<RelationId, Arc<View>>,
     /// Sequences by id.
     pub sequences: BTreeMap<RelationId, Arc<Sequence>>,
+    /// User-defined types by id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub types: BTreeMap<RelationId, Arc<UserType>>,
+    /// Installed extensions by id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub extensions: BTreeMap<RelationId, Arc<Extension>>,
+    /// User-defined collations by id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub collations: BTreeMap<RelationId, Arc<Collation>>,
     /// Endpoints by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub endpoints: BTreeMap<RelationId, Arc<Endpoint>>,
@@ -103,6 +148,18 @@ pub struct Catalog {
     /// The result cache TTL of each table, in seconds. Results that read a table without an entry are not cached.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cache_ttls: BTreeMap<RelationId, u64>,
+    /// The triggers of each table and view.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub triggers: BTreeMap<RelationId, Vec<Arc<Trigger>>>,
+    /// The tables whose foreign key checks and actions DISABLE TRIGGER ALL has turned off.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unchecked_tables: BTreeSet<RelationId>,
+    /// The row-level security of each table.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub row_security: BTreeMap<RelationId, RowSecurity>,
+    /// The options of each view.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub view_options: BTreeMap<RelationId, ViewOptions>,
     /// Roles by name.
     pub roles: BTreeMap<String, Arc<Role>>,
     /// The default placement of each table's new fragments.
@@ -110,6 +167,9 @@ pub struct Catalog {
     /// `COMMENT ON` texts, by relation and column ID. Column 0 stands for the relation itself.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub comments: BTreeMap<RelationId, BTreeMap<u32, String>>,
+    /// Other comments, and storage parameters.
+    #[serde(default, skip_serializing_if = "Annotations::is_empty")]
+    pub annotations: Annotations,
     /// Owners, privileges and role memberships.
     #[serde(default, skip_serializing_if = "AccessControl::is_empty")]
     pub access: AccessControl,
@@ -144,87 +204,6 @@ pub struct Allocation {
     pub replicas: u32,
 }
 
-/// A storage location for rows, or an external service.
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub struct Site {
-    /// The site's ID.
-    pub id: SiteId,
-    /// The name used in `TABLESPACE` and `sites = '…'`.
-    pub name: String,
-    /// The storage engine or service type.
-    pub engine: SiteEngine,
-    /// The `OPTIONS (…)` clause. May contain credentials, so it must never be displayed in full.
-    pub options: BTreeMap<String, String>,
-}
-
-impl Site {
-    /// The option that names the node of an embedded site.
-    pub const NODE: &str = "node";
-
-    /// Returns the cluster node that hosts this embedded site. Returns `None` on a standalone server and for sites of
-    /// other engines.
-    pub fn node(&self) -> Option<NodeId> {
-        let node = self.options.get(Self::NODE).filter(|_| self.engine == SiteEngine::Embedded)?;
-        node.parse().ok().map(NodeId)
-    }
-}
-
-impl fmt::Debug for Site {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Site")
-            .field("id", &self.id)
-            .field("name", &self.name)
-            .field("engine", &self.engine)
-            .field("options", &self.options.keys().collect::<Vec<_>>())
-            .finish()
-    }
-}
-
-/// The storage engine or service type of a site.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum SiteEngine {
-    /// Atoll's built-in storage engine.
-    Embedded,
-    /// A PostgreSQL database.
-    Postgres,
-    /// A MySQL or MariaDB database.
-    Mysql,
-    /// A replica group, whose member sites are kept in sync by a replicated log.
-    Quorum,
-    /// A bucket in an S3-compatible object store. Stores blobs, not tables.
-    S3,
-    /// A Kafka cluster, which stores topics.
-    Kafka,
-    /// A Redis server, which stores the result cache.
-    Redis,
-}
-
-impl SiteEngine {
-    /// Returns the engine's name in SQL.
-    pub fn name(self) -> &'static str {
-        match self {
-            SiteEngine::Embedded => "embedded",
-            SiteEngine::Postgres => "postgres",
-            SiteEngine::Mysql => "mysql",
-            SiteEngine::Quorum => "quorum",
-            SiteEngine::S3 => "s3",
-            SiteEngine::Kafka => "kafka",
-            SiteEngine::Redis => "redis",
-        }
-    }
-
-    /// Returns what a service of this engine stores, for use in messages. Returns `None` if the engine stores tables.
-    pub fn service_content(self) -> Option<&'static str> {
-        match self {
-            SiteEngine::Embedded | SiteEngine::Postgres | SiteEngine::Mysql | SiteEngine::Quorum => None,
-            SiteEngine::S3 => Some("blobs"),
-            SiteEngine::Kafka => Some("topics"),
-            SiteEngine::Redis => Some("cached results"),
-        }
-    }
-}
-
 /// A view.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct View {
@@ -257,6 +236,9 @@ pub struct Sequence {
     pub max: i64,
     /// True if the sequence wraps around when it reaches its limit.
     pub cycle: bool,
+    /// Further declared properties.
+    #[serde(default, skip_serializing_if = "SequenceTraits::is_default")]
+    pub traits: SequenceTraits,
     /// The `serial` or identity column that owns the sequence. Dropping the column or its table drops the sequence.
     pub owned_by: Option<(RelationId, crate::ColumnId)>,
 }
@@ -272,21 +254,32 @@ impl Catalog {
             format: 2,
             version: CatalogVersion(0),
             next_id: 16384,
+            routines: BTreeMap::new(),
             sites: [(main.id, Arc::new(main))].into(),
             services: BTreeMap::new(),
             databases: initial_databases(),
             schemas: initial_schemas(),
+            session_defaults: vec![],
+            unlogged: BTreeSet::new(),
             tables: BTreeMap::new(),
             views: BTreeMap::new(),
             sequences: BTreeMap::new(),
+            types: BTreeMap::new(),
+            extensions: BTreeMap::new(),
+            collations: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             topics: BTreeMap::new(),
             consumers: BTreeMap::new(),
             materialized: BTreeMap::new(),
             cache_ttls: BTreeMap::new(),
+            triggers: BTreeMap::new(),
+            unchecked_tables: BTreeSet::new(),
+            row_security: BTreeMap::new(),
+            view_options: BTreeMap::new(),
             roles: [(atoll.name.clone(), Arc::new(atoll))].into(),
             allocations: BTreeMap::new(),
             comments: BTreeMap::new(),
+            annotations: Annotations::default(),
             access: AccessControl::default(),
             names: BTreeMap::new(),
         }
@@ -321,6 +314,14 @@ impl Catalog {
 
     fn needs_format_8(&self) -> bool {
         self.uses_namespaces()
+            || self.uses_rules()
+            || self.uses_extensions_or_collations()
+            || self.uses_computed_columns()
+            || self.uses_namespace_privileges()
+            || !self.session_defaults.is_empty()
+            || self.uses_declared_types()
+            || self.uses_constraint_clauses()
+            || !self.routines.is_empty()
     }
 
     /// Returns true if any column has an [exact type](crate::ExactType).

@@ -24,6 +24,77 @@ pub struct Database {
     pub id: DatabaseId,
     /// The database's name.
     pub name: String,
+    /// False if new sessions are rejected.
+    pub allows_connections: bool,
+}
+
+/// The initial value of a setting, from `ALTER ROLE … SET` or `ALTER DATABASE … SET`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionDefault {
+    /// The database of the sessions, or `None` for all.
+    pub database: Option<DatabaseId>,
+    /// The user of the sessions, or `None` for all.
+    pub role: Option<String>,
+    /// The setting's name.
+    pub name: String,
+    /// The setting's value.
+    pub value: String,
+}
+
+/// A change to databases or schemas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NamespaceCommand {
+    /// Creates a database with the schema `public`.
+    CreateDatabase {
+        /// The database's name.
+        name: String,
+        /// The owner of the database and of its schema.
+        owner: String,
+        /// False if new sessions are rejected.
+        allows_connections: bool,
+    },
+    /// Replaces the database that has this ID.
+    AlterDatabase(Database),
+    /// Drops a database, which must have no schemas.
+    DropDatabase(DatabaseId),
+    /// CREATE SCHEMA
+    CreateSchema {
+        /// The schema's database.
+        database: DatabaseId,
+        /// The schema's name.
+        name: String,
+        /// The schema's owner.
+        owner: String,
+        /// The session, for a temporary schema.
+        temporary: Option<SessionKey>,
+    },
+    /// ALTER SCHEMA … RENAME
+    RenameSchema {
+        /// The schema.
+        schema: SchemaId,
+        /// The new name.
+        name: String,
+    },
+    /// Drops a schema, which must be empty.
+    DropSchema(SchemaId),
+    /// Records whether a table or sequence was declared UNLOGGED.
+    SetUnlogged {
+        /// The table or sequence.
+        table: RelationName,
+        /// True for UNLOGGED.
+        unlogged: bool,
+    },
+    /// Adds or replaces the initial value of a setting.
+    SetDefault(SessionDefault),
+    /// Removes initial values of settings.
+    ResetDefaults {
+        /// See [`SessionDefault::database`].
+        database: Option<DatabaseId>,
+        /// See [`SessionDefault::role`].
+        role: Option<String>,
+        /// The setting's name, or `None` for all.
+        name: Option<String>,
+    },
 }
 
 /// A schema.
@@ -51,7 +122,7 @@ pub struct SessionKey {
 
 pub(super) fn initial_databases() -> BTreeMap<DatabaseId, Arc<Database>> {
     let id = DatabaseId::DEFAULT;
-    [(id, Arc::new(Database { id, name: DEFAULT_DATABASE.into() }))].into()
+    [(id, Arc::new(Database { id, name: DEFAULT_DATABASE.into(), allows_connections: true }))].into()
 }
 
 pub(super) fn initial_schemas() -> BTreeMap<SchemaId, Arc<Schema>> {

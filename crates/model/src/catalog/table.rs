@@ -34,6 +34,9 @@ pub struct Table {
     pub checks: Vec<Check>,
     /// The foreign keys in which this table is the referencing table.
     pub foreign_keys: Vec<ForeignKey>,
+    /// The indexes and constraints that apply to only one fragment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub partition_members: Vec<super::PartitionMember>,
     /// The fragmentation scheme.
     pub fragmentation: Fragmentation,
     /// The fragments, in the order of declaration.
@@ -58,17 +61,26 @@ pub struct Column {
     pub id: ColumnId,
     /// The column's name.
     pub name: String,
-    /// The column's type.
+    /// The type in which sites store the column.
     pub ty: SqlType,
+    /// The type in SQL, unless it is `ty`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared: Option<super::DeclaredType>,
     /// NOT NULL.
     pub not_null: bool,
     /// DEFAULT, as SQL.
     pub default: Option<String>,
     /// The value for rows written before the column was added. This is the default at that time, evaluated once.
     pub missing: Value,
+    /// The collation, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collation: Option<super::CollationRef>,
+    /// GENERATED ALWAYS AS (…) STORED, as SQL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expression: Option<String>,
     /// Identity or serial.
     pub generated: Option<Generated>,
-    /// True if the column is excluded from `*`. Only [`ROW_ID_COLUMN`] is hidden.
+    /// True if statements cannot name the column, which is [`ROW_ID_COLUMN`] or [belongs to an index](Index::hidden).
     pub hidden: bool,
 }
 
@@ -82,6 +94,9 @@ impl Column {
             not_null: false,
             default: None,
             missing: Value::Null,
+            collation: None,
+            declared: None,
+            expression: None,
             generated: None,
             hidden: false,
         }
@@ -104,18 +119,24 @@ pub struct Index {
     pub id: IndexId,
     /// The index's name.
     pub name: String,
-    /// The indexed columns.
+    /// The columns of the stored B-tree, if there is one. [`Index::declared`] has the keys as they were declared.
     pub columns: Vec<ColumnId>,
     /// True if values must be unique across the whole *table*, not just one fragment. NULLs are distinct.
     pub unique: bool,
-    /// True if the index was created by a UNIQUE constraint rather than by CREATE INDEX.
+    /// True if the index was created by a constraint rather than by CREATE INDEX.
     pub constraint: bool,
+    /// The declaration, unless `columns` and `unique` say it all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub definition: Option<Box<super::IndexDefinition>>,
+    /// The columns that are computed for the index.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hidden: Vec<(ColumnId, super::HiddenValue)>,
 }
 
 impl Index {
     /// Creates a non-unique index.
     pub fn new(id: IndexId, name: impl Into<String>, columns: Vec<ColumnId>) -> Self {
-        Index { id, name: name.into(), columns, unique: false, constraint: false }
+        Index { id, name: name.into(), columns, unique: false, constraint: false, definition: None, hidden: vec![] }
     }
 }
 
@@ -126,12 +147,15 @@ pub struct Check {
     pub name: String,
     /// The expression, as SQL.
     pub expression: String,
+    /// True if rows that are older than the constraint may violate it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub not_valid: bool,
 }
 
 impl Check {
     /// Creates a constraint.
     pub fn new(name: impl Into<String>, expression: impl Into<String>) -> Self {
-        Check { name: name.into(), expression: expression.into() }
+        Check { name: name.into(), expression: expression.into(), not_valid: false }
     }
 }
 
@@ -152,6 +176,9 @@ pub struct ForeignKey {
     pub on_delete: ReferentialAction,
     /// The action on referencing rows when the parent's key is updated.
     pub on_update: ReferentialAction,
+    /// Further clauses.
+    #[serde(default, skip_serializing_if = "super::ForeignKeyOptions::is_default")]
+    pub options: super::ForeignKeyOptions,
     /// The time at which the constraint is checked.
     #[serde(default, skip_serializing_if = "Deferral::is_never")]
     pub deferral: Deferral,
@@ -172,6 +199,7 @@ impl ForeignKey {
             parent_columns,
             on_delete: ReferentialAction::NoAction,
             on_update: ReferentialAction::NoAction,
+            options: super::ForeignKeyOptions::default(),
             deferral: Deferral::Never,
         }
     }
@@ -205,6 +233,8 @@ pub enum ReferentialAction {
     Cascade,
     /// Sets the referencing columns to NULL.
     SetNull,
+    /// Sets the referencing columns to their defaults.
+    SetDefault,
 }
 
 /// A fragment of a table and the sites of its replicas.
@@ -325,6 +355,7 @@ impl Table {
             indexes: vec![],
             checks: vec![],
             foreign_keys: vec![],
+            partition_members: vec![],
             fragmentation: Fragmentation::None,
             fragments: Fragments::default(),
             replication: Replication::All,

@@ -18,6 +18,7 @@ use crate::fragment_versions::FragmentVersions;
 use crate::home::Home;
 use crate::meter::Meters;
 use crate::minority::MinorityState;
+use crate::notifications::NotificationHub;
 use crate::publish;
 use crate::purge;
 use crate::replicas::{self, ReplicaManager};
@@ -153,6 +154,7 @@ impl Node {
             sequences: Sequences::default(),
             fragment_versions: FragmentVersions::default(),
             meters: Meters::default(),
+            notifications: NotificationHub::default(),
             replicator,
             observers: OnceLock::new(),
         });
@@ -225,6 +227,7 @@ impl Node {
     /// cannot be used afterwards.
     pub fn abandon(&self) {
         self.context.coordinator.abandon();
+        self.context.notifications.close();
         self.context.sites.stop_groups();
         if let Some(term) = &self.context.role.term {
             term.end();

@@ -51,6 +51,10 @@ impl RpcHandler for Node {
             }
             NodeRequest::Repair(repair) => wire::encode(epoch, &self.admin.repair(repair).await?),
             NodeRequest::CatalogFormat => wire::encode(epoch, &CATALOG_FORMAT),
+            NodeRequest::Notify(sender, number, notifications) => {
+                node.notifications.receive(sender, number, &notifications);
+                wire::encode(epoch, &())
+            }
             NodeRequest::Moves => wire::encode(epoch, &self.views.local_moves()),
             NodeRequest::Rebalance { leaving: drained_node, remove, wait } => {
                 wire::encode(epoch, &self.admin.rebalance(RebalanceRequest { drained_node, remove, wait }).await?)

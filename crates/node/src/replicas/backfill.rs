@@ -262,7 +262,7 @@ fn finish_task(manager: &ReplicaManager, replica: ReplicaKey) {
     if let (Some((table, position)), Some(status), false) = (fragment, status, is_stale) {
         let mut finished_moves = manager.finished_moves.lock();
         finished_moves.push_back(MoveInfo {
-            table: table.name.to_string(),
+            table: definitions.display_name(&table.name),
             fragment: table.fragments[position].name.clone(),
             source: None,
             target: definitions.site_name(replica.1),

@@ -118,7 +118,7 @@ pub(crate) fn list_moves(manager: &ReplicaManager) -> Vec<MoveInfo> {
             Some(Pass::Done) => "switching",
         };
         MoveInfo {
-            table: table.name.to_string(),
+            table: definitions.display_name(&table.name),
             fragment: fragment.name.clone(),
             source: replaces.map(site),
             target: site(to),

@@ -54,7 +54,7 @@ fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
     let sites: BTreeSet<String> =
         root.target_fragments().iter().flat_map(|f| &f.replicas).map(|s| catalog.site_name(*s)).collect();
     MoveInfo {
-        table: root.name.to_string(),
+        table: catalog.display_name(&root.name),
         fragment: sources.join(", "),
         source: None,
         target: Vec::from_iter(sites).join(", "),

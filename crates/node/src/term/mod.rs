@@ -309,6 +309,12 @@ impl Term {
             while self.includes(member) && !self.has_ended() {
                 match self.call::<()>(member.node, request).await {
                     Ok(()) => return,
+                    // A node of an earlier version has no listeners.
+                    Err(error)
+                        if matches!((request, error.kind()), (NodeRequest::Notify(..), ErrorKind::NotSupported)) =>
+                    {
+                        return;
+                    }
                     Err(error) => {
                         tracing::debug!(node = %member.node, %error, "a node has not acknowledged a broadcast yet")
                     }

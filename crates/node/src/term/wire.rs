@@ -13,16 +13,18 @@
 use crate::persist::Purge;
 use atoll_model::{Error, ErrorKind, FragmentId, NodeId, ParticipantId, RelationId, Result, SiteId};
 use atoll_ports::advisory::AdvisoryLock;
+use atoll_ports::mailbox::Notification;
 use atoll_ports::repair::Repair;
 use atoll_protocol::Incarnation;
 use atoll_protocol::locks::{LockNotification, Mode};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The newest version of this format.
-const VERSION: u8 = 8;
+const VERSION: u8 = 9;
 const FIRST_VERSION: u8 = 1;
 
 /// The object of a cluster-wide lock.
@@ -147,6 +149,8 @@ pub(crate) enum NodeRequest {
     Repair(Repair),
     /// Requests the newest catalog format that the node can read. Response: `u32`.
     CatalogFormat,
+    /// Delivers a numbered batch of notifications from this incarnation. Response: `()`.
+    Notify(Incarnation, u64, Vec<Arc<Notification>>),
 }
 
 impl NodeRequest {
@@ -160,6 +164,7 @@ impl NodeRequest {
             NodeRequest::Loads(_) | NodeRequest::ResetLoads => 6,
             NodeRequest::Repair(_) => 7,
             NodeRequest::CatalogFormat => 8,
+            NodeRequest::Notify(..) => 9,
             _ => FIRST_VERSION,
         }
     }

@@ -72,6 +72,19 @@ impl BranchSet {
         state.savepoints.push(branch_savepoints);
     }
 
+    pub(super) fn release(&self, savepoint: usize) {
+        let mut state = self.state.lock();
+        let released = state.savepoints.get_mut(savepoint).map(std::mem::take).unwrap_or_default();
+        state.savepoints.truncate(savepoint);
+        // Consecutive savepoints can share that of a branch.
+        let is_shared = |entry: &(ParticipantId, u64)| state.savepoints.last().is_some_and(|last| last.contains(entry));
+        for (participant, branch) in &state.branches {
+            if let Some(entry) = released.iter().find(|entry| entry.0 == *participant && !is_shared(entry)) {
+                branch.release(entry.1);
+            }
+        }
+    }
+
     pub(super) fn rollback_to(&self, savepoint: usize) {
         let mut state = self.state.lock();
         state.savepoints.truncate(savepoint + 1);

@@ -22,15 +22,25 @@ pub(super) struct CatalogState {
 impl CatalogState {
     /// Undoes the catalog changes made since `savepoint`. Like table locks, the catalog lock stays held.
     pub(super) fn rollback_to(&mut self, savepoint: &CatalogState, node: &NodeContext) {
-        let rolled_back = self.ddl.take();
-        if let Some(rolled_back) = &rolled_back {
-            rolled_back.unregister_sequences_created_since(savepoint.ddl.as_ref(), node);
-            self.definitions = savepoint.definitions.clone();
-        }
-        self.ddl = savepoint
-            .ddl
-            .clone()
-            .or_else(|| rolled_back.map(|rolled_back| rolled_back.without_changes(&self.definitions)));
+        let Some(rolled_back) = self.ddl.take() else { return };
+        rolled_back.unregister_sequences_created_since(savepoint.ddl.as_ref(), node);
+        // A savepoint that predates the lock may lack the DDL that other transactions have committed since.
+        let ddl = savepoint.ddl.clone().unwrap_or_else(|| rolled_back.without_changes());
+        *self = CatalogState { definitions: ddl.current.clone(), ddl: Some(ddl) };
+    }
+
+    /// Returns true if a transaction can switch to a newer catalog and keep its snapshot, because no site, type or
+    /// table has changed. Temporary tables may have been created or dropped.
+    pub(super) fn can_adopt(&self, newer: &IndexedCatalog) -> bool {
+        let own = &*self.definitions;
+        let is_kept = |from: &IndexedCatalog, to: &IndexedCatalog| {
+            from.tables.values().all(|table| match to.tables.get(&table.id) {
+                Some(other) => Arc::ptr_eq(table, other) && from.has_same_rules(to, table.id),
+                None => from.is_temporary(table.name.schema()),
+            })
+        };
+        own.version == newer.version
+            || (is_kept(own, newer) && is_kept(newer, own) && own.sites == newer.sites && own.types == newer.types)
     }
 }
 
@@ -59,6 +69,7 @@ impl CatalogView<'_> {
         let is_current_in = |newest: &IndexedCatalog| {
             newest.tables.get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table))
                 && newest.topics.get(&table.id) == state.definitions.topics.get(&table.id)
+                && newest.has_same_rules(&state.definitions, table.id)
         };
         let current = match &state.ddl {
             Some(ddl) => is_current_in(&ddl.current),

@@ -112,7 +112,9 @@ impl Txn {
 
     pub(super) fn deferred(&self) -> DeferredChecks<'_> {
         DeferredChecks {
+            txn: self,
             deferred_state: &self.deferred_state,
+            postpones_violations: false,
             catalog: self.catalog_view(),
             branches: self.branches(),
             placement: self.placement(),
@@ -136,6 +138,7 @@ impl Txn {
             parent_cache: &self.parent_cache,
             outgoing: &self.outgoing,
             has_events: &self.has_events,
+            rules: None,
             catalog: self.catalog_view(),
             locks: self.locker(),
             branches: self.branches(),

@@ -14,7 +14,6 @@ use atoll_ports::cluster::TableLock;
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
-use std::sync::Arc;
 
 /// The locks that a transaction holds or waits for.
 #[derive(Default)]
@@ -77,7 +76,7 @@ impl Locker<'_> {
         let lock = self.node.deadlocks().with_deadlock_detection(self.id, acquire).await?;
         let base = self.node.catalog.current.load_full();
         let mut state = self.catalog_state.lock();
-        if self.options.isolation != Isolation::ReadCommitted && !Arc::ptr_eq(&state.definitions, &base) {
+        if self.options.isolation != Isolation::ReadCommitted && !state.can_adopt(&base) {
             return Err(Error::new(
                 ErrorKind::SerializationFailure,
                 "could not serialize access due to a concurrent catalog change",

@@ -34,10 +34,12 @@ mod schema;
 mod snapshots;
 mod statement;
 mod target_backfill;
+mod trigger_events;
 mod usage;
 mod write;
 
 use crate::context::NodeContext;
+use crate::notifications::PendingCommands;
 use atoll_ports::cluster::Transaction as _;
 use atoll_ports::site::BranchOptions;
 use branches::{BranchList, BranchSet};
@@ -53,6 +55,7 @@ use snapshots::SnapshotState;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use tokio::time::Instant;
+use trigger_events::{TriggerEvents, TriggerSavepoint};
 use usage::UsageLog;
 use write::event_buffer::BrokerEventBuffer;
 
@@ -71,10 +74,12 @@ pub(crate) struct Txn {
     usage_log: UsageLog,
     parent_cache: Mutex<LockedParents>,
     deferred_state: Mutex<DeferredState>,
+    trigger_events: Mutex<TriggerEvents>,
     leaderless_state: Mutex<LeaderlessState>,
     /// Held while replicas of leaderless tables catch up.
     catch_up_lock: tokio::sync::Mutex<()>,
     outgoing: Mutex<BrokerEventBuffer>,
+    channel_commands: Mutex<PendingCommands>,
     /// True if the transaction has written events that consumers wait for.
     has_events: AtomicBool,
     savepoints: Mutex<Vec<Savepoint>>,
@@ -83,7 +88,9 @@ pub(crate) struct Txn {
 /// The state that `ROLLBACK TO` restores, apart from the branches' own savepoints.
 struct Savepoint {
     deferred: constraints::deferred::DeferredSavepoint,
+    triggers: TriggerSavepoint,
     outgoing: usize,
+    channel_commands: usize,
     catalog: CatalogState,
 }
 
@@ -105,9 +112,11 @@ impl Txn {
                 usage_log: UsageLog::default(),
                 parent_cache: Mutex::default(),
                 deferred_state: Mutex::default(),
+                trigger_events: Mutex::default(),
                 leaderless_state: Mutex::default(),
                 catch_up_lock: tokio::sync::Mutex::default(),
                 outgoing: Mutex::default(),
+                channel_commands: Mutex::default(),
                 has_events: AtomicBool::new(false),
                 savepoints: Mutex::default(),
             })

@@ -8,7 +8,7 @@ use crate::groups::log_fragment;
 use crate::indexed_catalog::IndexedCatalog;
 use crate::persist::{self, CATALOG, PURGES, Purge};
 use crate::publish;
-use atoll_model::{Catalog, Fragment, Result};
+use atoll_model::{Catalog, Fragment, Result, Table};
 use atoll_ports::site::Branch;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,6 +19,8 @@ pub(super) struct CatalogOverlay {
     /// The committed catalog on which the changes are based.
     base: Arc<IndexedCatalog>,
     pub(super) current: Arc<IndexedCatalog>,
+    /// The replicas that the transaction has both created and dropped.
+    discarded: Vec<Purge>,
     /// The catalog lock, shared with the clones in savepoints.
     _lock: Arc<CatalogLockGuard>,
 }
@@ -26,7 +28,21 @@ pub(super) struct CatalogOverlay {
 impl CatalogOverlay {
     /// Starts an overlay without changes.
     pub(super) fn new(base: Arc<IndexedCatalog>, lock: CatalogLockGuard) -> Self {
-        CatalogOverlay { current: base.clone(), base, _lock: Arc::new(lock) }
+        CatalogOverlay { current: base.clone(), base, discarded: vec![], _lock: Arc::new(lock) }
+    }
+
+    /// Makes `next` the current catalog.
+    pub(super) fn advance(&mut self, next: Arc<IndexedCatalog>) {
+        let is_changed = |table: &&Arc<Table>| next.tables.get(&table.id).is_none_or(|new| !Arc::ptr_eq(new, table));
+        for table in self.current.tables.values().filter(is_changed) {
+            let remains =
+                |f: &Fragment| next.tables.get(&table.id).is_some_and(|t| t.fragment_position(f.id).is_some());
+            let created = table.fragments.iter().filter(|f| f.id.0 >= self.base.next_id && f.adopted.is_empty());
+            for fragment in created.filter(|fragment| !remains(fragment)) {
+                self.discarded.extend(fragment.all_replicas().map(|site| (site, fragment.id)));
+            }
+        }
+        self.current = next;
     }
 
     pub(super) fn has_changes(&self) -> bool {
@@ -34,8 +50,8 @@ impl CatalogOverlay {
     }
 
     /// Returns an overlay that has no changes but retains the lock.
-    pub(super) fn without_changes(self, definitions: &Arc<IndexedCatalog>) -> Self {
-        CatalogOverlay { current: definitions.clone(), ..self }
+    pub(super) fn without_changes(self) -> Self {
+        CatalogOverlay { current: self.base.clone(), discarded: vec![], ..self }
     }
 
     /// Writes the new catalog, the replicas to purge and the positions of new sequences to the committing branch.
@@ -45,6 +61,9 @@ impl CatalogOverlay {
         let replicas: BTreeSet<Purge> = purgeable_replicas(&self.current).collect();
         let mut dropped: Vec<Purge> =
             purgeable_replicas(&self.base).filter(|replica| !replicas.contains(replica)).collect();
+        // The fragments of a staging table live on in the rebuilt table.
+        let is_gone = |replica: &&Purge| !replicas.contains(*replica) && catalog.sites.contains_key(&replica.0);
+        dropped.extend(self.discarded.iter().filter(is_gone).collect::<BTreeSet<_>>());
         dropped.extend(purges_at_members(node, &self.base, catalog, &dropped));
         for group in self.base.groups().filter(|group| !catalog.is_group(group.id)) {
             persist::remove(branch, &persist::roster_key(group.id))?;

@@ -13,9 +13,11 @@ use atoll_model::{
     Catalog, CatalogCommand, CatalogVersion, Error, IndexId, Result, Row, SiteId, Table, Timestamp, Value,
 };
 use atoll_ports::cluster::{
-    FragmentRef, FragmentVersion, ReplicaAccess, TableLock, Transaction, TransactionInfo, TransactionState,
+    DeferredTrigger, FragmentRef, FragmentVersion, ParentChanges, ReplicaAccess, RowRules, TableLock, Transaction,
+    TransactionInfo, TransactionState,
 };
 use atoll_ports::leaderless::SessionClock;
+use atoll_ports::mailbox::ChannelCommand;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, ScanRequest};
@@ -50,6 +52,10 @@ impl Transaction for Txn {
     }
 
     async fn apply(&self, command: CatalogCommand) -> Result<()> {
+        // Pending checks refer to their constraints by name, and hold values of the current types.
+        if super::schema::invalidates_deferred_checks(&command) {
+            self.deferred().check_all_deferred().await?;
+        }
         self.schema().change_catalog(command).await
     }
 
@@ -60,6 +66,14 @@ impl Transaction for Txn {
             self.replica_sync().converge_replicas(table, None).await?;
         }
         self.statements().begin().await
+    }
+
+    async fn lock_sequence(&self, sequence: atoll_model::RelationId) -> Result<()> {
+        self.locker().acquire_table_lock(sequence, TableLock::Write).await
+    }
+
+    async fn check_sees_all_rows(&self, table: &Arc<Table>) -> Result<()> {
+        self.schema().check_sees_all_rows(table).await
     }
 
     async fn lock_table(&self, table: &Arc<Table>, lock: TableLock) -> Result<()> {
@@ -133,12 +147,51 @@ impl Transaction for Txn {
         self.row_locks().find_unique(table, index, values).await
     }
 
+    async fn find_excluding(
+        &self,
+        table: &Arc<Table>,
+        exclusion: &atoll_model::Exclusion<'_>,
+        row: &[Value],
+    ) -> Result<Option<(usize, Row)>> {
+        let search = super::constraints::exclusion::ConflictSearch { row_locks: self.row_locks(), table, exclusion };
+        self.node.deadlocks().with_deadlock_detection(self.id, search.find(row)).await
+    }
+
     async fn place(&self, table: &Arc<Table>, row: &[Value]) -> Result<usize> {
         self.placement().place_in_snapshot(table, row).await
     }
 
     async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
         self.node.deadlocks().with_deadlock_detection(self.id, self.writer().write_rows(table, changes)).await
+    }
+
+    async fn write_with(
+        &self,
+        table: &Arc<Table>,
+        changes: Vec<RowChange>,
+        rules: Option<&dyn RowRules>,
+    ) -> Result<()> {
+        let writer = self.writer().with_rules(rules);
+        self.node.deadlocks().with_deadlock_detection(self.id, writer.write_rows(table, changes)).await
+    }
+
+    async fn complete_writes(&self, postponed: Vec<ParentChanges>, rules: &dyn RowRules) -> Result<()> {
+        let writer = self.writer().with_rules(Some(rules));
+        self.node.deadlocks().with_deadlock_detection(self.id, writer.complete_writes(postponed)).await
+    }
+
+    fn defer_trigger(&self, trigger: DeferredTrigger) -> Result<bool> {
+        let is_deferred = self.deferred_state.lock().defers_trigger(&trigger);
+        if is_deferred { self.trigger_events.lock().push(trigger).map(|()| true) } else { Ok(false) }
+    }
+
+    fn has_deferred_triggers(&self) -> bool {
+        self.trigger_events.lock().has_pending()
+    }
+
+    fn take_deferred_triggers(&self, all: bool) -> Vec<DeferredTrigger> {
+        let deferred = self.deferred_state.lock();
+        self.trigger_events.lock().take(|trigger| all || !deferred.defers_trigger(trigger))
     }
 
     fn failed_replica_site(&self) -> Option<SiteId> {
@@ -154,16 +207,30 @@ impl Transaction for Txn {
         self.node.deadlocks().with_deadlock_detection(self.id, self.writer().update_at_site(fragment, key, set)).await
     }
 
+    fn queue_channel_command(&self, command: ChannelCommand) -> Result<()> {
+        if !matches!(command, ChannelCommand::Unlisten(..)) {
+            self.node.role.check_majority()?;
+        }
+        self.channel_commands.lock().push(command)
+    }
+
     fn savepoint(&self) -> u64 {
         self.branch_set.savepoint();
         let savepoint = Savepoint {
             deferred: self.deferred_state.lock().savepoint(),
+            triggers: self.trigger_events.lock().savepoint(),
             outgoing: self.outgoing.lock().savepoint(),
+            channel_commands: self.channel_commands.lock().savepoint(),
             catalog: self.catalog_state.lock().clone(),
         };
         let mut savepoints = self.savepoints.lock();
         savepoints.push(savepoint);
         savepoints.len() as u64 - 1
+    }
+
+    fn release(&self, savepoint: u64) {
+        self.branch_set.release(savepoint as usize);
+        self.savepoints.lock().truncate(savepoint as usize);
     }
 
     fn rollback_to(&self, savepoint: u64) {
@@ -175,7 +242,9 @@ impl Transaction for Txn {
         savepoints.truncate(savepoint_index + 1);
         let Some(savepoint) = savepoints.get(savepoint_index) else { return };
         self.deferred_state.lock().rollback_to(savepoint.deferred.clone());
+        self.trigger_events.lock().rollback_to(savepoint.triggers);
         self.outgoing.lock().rollback_to(savepoint.outgoing);
+        self.channel_commands.lock().rollback_to(savepoint.channel_commands);
         self.catalog_state.lock().rollback_to(&savepoint.catalog, &self.node);
     }
 
@@ -191,11 +260,15 @@ impl Transaction for Txn {
         self.has_events.load(Ordering::Relaxed)
     }
 
-    async fn set_constraints(&self, names: Option<&[String]>, deferred: bool) -> Result<()> {
+    async fn set_constraints(&self, names: Option<&[atoll_model::RelationName]>, deferred: bool) -> Result<()> {
         self.node.deadlocks().with_deadlock_detection(self.id, self.deferred().set_deferred(names, deferred)).await
     }
 
     async fn commit(&self) -> Result<Timestamp> {
+        if self.has_deferred_triggers() {
+            self.rollback();
+            return Err(Error::internal("deferred triggers were not fired before commit"));
+        }
         if self.take_broker_rows().is_some() {
             self.rollback();
             return Err(Error::internal("outgoing broker events were not sent before commit"));
@@ -213,7 +286,18 @@ impl Transaction for Txn {
         let (branches, ddl) = self.finish().ok_or_else(transaction_ended_error)?;
         let has_writes =
             ddl.as_ref().is_some_and(CatalogOverlay::has_changes) || branches.iter().any(|(_, b)| b.has_writes());
-        let timestamp = self.committer().commit_branches(branches, ddl).await?;
+        let commands = self.channel_commands.lock().take();
+        let timestamp = if commands.is_empty() {
+            self.committer().commit_branches(branches, ddl).await?
+        } else {
+            // The task delivers the notifications even if the client stops waiting for the commit.
+            let txn = self.this.upgrade().ok_or_else(transaction_ended_error)?;
+            let task = tokio::spawn(async move {
+                let cluster = txn.node.role.term.as_deref().map(|term| (term, txn.node.coordinator.me()));
+                txn.node.notifications.commit(txn.committer().commit_branches(branches, ddl), commands, cluster).await
+            });
+            task.await.map_err(|error| Error::internal(format!("commit task failed: {error}")))??
+        };
         self.leaderless().await_write_quorums(has_writes).await.map(|()| timestamp)
     }
 

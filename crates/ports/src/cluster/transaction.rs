@@ -3,8 +3,9 @@
 //! A [`Transaction`] is addressed in terms of tables and fragments, not sites. It chooses the replica to read, writes
 //! to all replicas, enforces uniqueness across fragments, enforces foreign keys, and moves rows whose fragment changes.
 
-use super::ReplicaAccess;
+use super::{DeferredTrigger, ParentChanges, ReplicaAccess, RowRules};
 use crate::leaderless::SessionClock;
+use crate::mailbox::ChannelCommand;
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
 use crate::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, ScanRequest};
@@ -81,6 +82,18 @@ pub trait Transaction: Send + Sync {
     /// `LockTimeout`, `Deadlock`, or `SerializationFailure` if the catalog has changed since the start of a transaction
     /// with a stricter isolation level.
     async fn lock_definitions(&self, tables: &[Arc<Table>]) -> Result<()>;
+
+    /// Keeps ALTER SEQUENCE from moving the sequence to a new counter until the transaction ends.
+    ///
+    /// # Errors
+    /// `LockTimeout` or `Deadlock`.
+    async fn lock_sequence(&self, sequence: atoll_model::RelationId) -> Result<()>;
+
+    /// Checks that the snapshot has all committed rows of a table, which the transaction has locked exclusively.
+    ///
+    /// # Errors
+    /// `SerializationFailure` if it does not, or `NotSupported` if a site cannot tell.
+    async fn check_sees_all_rows(&self, table: &Arc<Table>) -> Result<()>;
 
     /// Acquires a table lock.
     ///
@@ -161,6 +174,17 @@ pub trait Transaction: Send + Sync {
         values: &[Value],
     ) -> Result<Option<(usize, Row)>>;
 
+    /// Like [`Transaction::find_unique`], for a row that would conflict with `row` under an exclusion constraint.
+    ///
+    /// # Errors
+    /// As `lock`.
+    async fn find_excluding(
+        &self,
+        table: &Arc<Table>,
+        exclusion: &atoll_model::Exclusion<'_>,
+        row: &[Value],
+    ) -> Result<Option<(usize, Row)>>;
+
     /// Returns the position of the fragment that a row belongs to. Looks up the parent row for derived fragmentation.
     ///
     /// # Errors
@@ -174,6 +198,32 @@ pub trait Transaction: Send + Sync {
     /// # Errors
     /// `UniqueViolation`, `ForeignKeyViolation`, `CheckViolation` (no fragment), `ReadOnlyTransaction`, `OutOfMemory`.
     async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()>;
+
+    /// Like [`Transaction::write`], with rules for the rows that foreign key actions change.
+    ///
+    /// # Errors
+    /// As `write`, and those of the rules.
+    async fn write_with(&self, table: &Arc<Table>, changes: Vec<RowChange>, rules: Option<&dyn RowRules>)
+    -> Result<()>;
+
+    /// Runs the foreign key actions and checks that [partial](RowRules::is_partial) writes have postponed.
+    ///
+    /// # Errors
+    /// As `write_with`.
+    async fn complete_writes(&self, postponed: Vec<ParentChanges>, rules: &dyn RowRules) -> Result<()>;
+
+    /// Keeps the event of a constraint trigger if that trigger is currently deferred, and returns true if so.
+    ///
+    /// # Errors
+    /// `OutOfMemory`.
+    fn defer_trigger(&self, trigger: DeferredTrigger) -> Result<bool>;
+
+    /// Returns true if events of deferred triggers are pending. The transaction cannot commit until they are taken.
+    fn has_deferred_triggers(&self) -> bool;
+
+    /// Takes all pending events, or those whose triggers are no longer deferred. A rollback to an earlier savepoint
+    /// makes them pending again.
+    fn take_deferred_triggers(&self, all: bool) -> Vec<DeferredTrigger>;
 
     /// Returns the unavailable site that caused a call to fail, if its replicas are being marked stale as a result. The
     /// transaction can then be retried after
@@ -200,13 +250,22 @@ pub trait Transaction: Send + Sync {
     ///
     /// # Errors
     /// `UndefinedObject`, `WrongObjectType` if a constraint is not deferrable, or `ForeignKeyViolation`.
-    async fn set_constraints(&self, names: Option<&[String]>, deferred: bool) -> Result<()>;
+    async fn set_constraints(&self, names: Option<&[atoll_model::RelationName]>, deferred: bool) -> Result<()>;
+
+    /// Records a LISTEN, UNLISTEN or NOTIFY, which takes effect at commit. A rollback to a savepoint discards it.
+    ///
+    /// # Errors
+    /// `ProgramLimit`, or `CannotConnectNow` for a notification that could not reach the other nodes.
+    fn queue_channel_command(&self, command: ChannelCommand) -> Result<()>;
 
     /// Creates a savepoint.
     fn savepoint(&self) -> u64;
 
     /// Undoes all writes, row locks and DDL since `savepoint`. Table locks are retained.
     fn rollback_to(&self, savepoint: u64);
+
+    /// Forgets `savepoint` and all later ones, and keeps the changes since.
+    fn release(&self, savepoint: u64);
 
     /// Returns true if the transaction has written anything.
     fn has_writes(&self) -> bool;

@@ -350,6 +350,9 @@ pub trait Branch: Send + Sync {
     /// release may be asynchronous, but needs no further call on the branch.
     fn rollback_to(&self, savepoint: u64);
 
+    /// Declares that the caller will not roll back to `savepoint` or a later one, so the site may free them.
+    fn release(&self, _savepoint: u64) {}
+
     /// Returns true if the branch has written anything.
     fn has_writes(&self) -> bool;
 

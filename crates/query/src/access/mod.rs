@@ -6,13 +6,18 @@ mod advice;
 mod advisory;
 mod random;
 mod totals;
+mod triggers;
 
 pub use advice::FilterColumns;
 pub use advisory::{AdvisoryCall, AdvisoryScope};
 pub use random::RandomGenerator;
 pub use totals::{StatementTotals, Totals};
+pub use triggers::{TransitionTable, TriggerCall};
 
 use atoll_model::{Consumer, DatabaseId, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};
+use atoll_ports::mailbox::Mailbox;
+use atoll_sql::algebra::RoutineCall;
+use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use std::fmt;
 use std::sync::Arc;
@@ -27,6 +32,10 @@ pub struct Identity {
     pub session_user: Arc<str>,
     /// The role whose privileges apply: the session user, or the role chosen by SET ROLE.
     pub current_user: Arc<str>,
+    /// The setting `row_security`. If it is false, a statement to which policies would apply fails.
+    pub row_security: bool,
+    /// True if `session_replication_role` is `replica`.
+    pub is_replica: bool,
     /// The session's time zone.
     pub zone: Zone,
     /// The database that the session is connected to.
@@ -44,6 +53,8 @@ impl Identity {
         Identity {
             session_user: user.clone(),
             current_user: user,
+            row_security: true,
+            is_replica: false,
             zone: Zone::UTC,
             database: DatabaseId::DEFAULT,
             search_path: DEFAULT_SEARCH_PATH.into(),
@@ -69,7 +80,13 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn set_setting(&self, name: &str, value: Option<&str>, local: bool) -> Result<String>;
     /// Returns all settings and their values.
     fn settings(&self) -> Vec<(&'static str, String)>;
-    /// Returns true if the session's role may read a table.
+    /// Returns the session with the owner of a table as its current role.
+    fn as_owner_of(&self, table: RelationId) -> Arc<dyn SessionAccess>;
+    /// Returns true within a security-restricted operation, such as the refresh of a materialized view.
+    fn is_restricted(&self) -> bool;
+    /// Implements `pg_trigger_depth()`.
+    fn trigger_depth(&self) -> usize;
+    /// Returns true if the session's role may read all rows of a table.
     fn may_select(&self, table: RelationId) -> bool;
     /// Returns the rows of `pg_prepared_statements`.
     fn prepared_statements(&self) -> Vec<Row>;
@@ -78,11 +95,25 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// Returns one row per session on this node: process ID, user, application, session start, transaction start,
     /// statement start, last state change, state, transaction ID and statement.
     fn sessions(&self) -> Vec<Row>;
+    /// Returns the advisory locks that are held on this node, each after the process ID and database of its session.
+    fn advisory_locks(&self) -> Vec<(i32, DatabaseId, atoll_ports::advisory::AdvisoryLock)>;
     /// Implements `pg_cancel_backend(…)`. Returns true if the session exists.
     ///
     /// # Errors
     /// `InsufficientPrivilege`.
     fn cancel(&self, process_id: i32) -> Result<bool>;
+    /// Implements `pg_terminate_backend(…)`. Returns true if the session exists.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`.
+    fn terminate(&self, process_id: i32) -> Result<bool>;
+    /// Implements `pg_notify(…)`.
+    ///
+    /// # Errors
+    /// `InvalidParameterValue` or `ProgramLimit`.
+    fn notify(&self, channel: &str, payload: &str) -> Result<()>;
+    /// Returns the session's channels and queued notifications.
+    fn mailbox(&self) -> &Mailbox;
     /// Returns the rows of `atoll.statements`.
     fn statements(&self) -> Vec<StatementTotals>;
     /// Returns the rows of `atoll.history`.
@@ -114,6 +145,16 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn fragment_bytes(&self, table: &Table, fragment: FragmentId) -> u64;
     /// Returns true if a consumer processes many events with each execution of its statements.
     fn consumer_batching(&self, consumer: &Consumer) -> bool;
+    /// Runs a user-defined function, and returns one value for each row of its result.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`, and those of the function.
+    fn call_routine<'a>(&'a self, call: &'a RoutineCall, arguments: Vec<Datum>) -> BoxFuture<'a, Result<Vec<Datum>>>;
+    /// Runs a trigger function. Returns its row if it fires for each row, before the change or instead of it.
+    ///
+    /// # Errors
+    /// Those of the function.
+    fn call_trigger<'a>(&'a self, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>>;
     /// Returns the generator of `random()`.
     fn random(&self) -> &Arc<RandomGenerator>;
     /// Implements `nextval(…)`.

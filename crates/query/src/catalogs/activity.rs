@@ -30,15 +30,17 @@ pub(super) fn tables() -> Vec<Declaration> {
                         state,
                         xid,
                         query,
-                    ] = <[Value; 10]>::try_from(entry).ok()?;
+                        database,
+                    ] = <[Value; 11]>::try_from(entry).ok()?;
+                    let database = s.catalog.databases.values().find(|d| Value::Int8(d.id.0.into()) == database)?;
                     let oid = match &user {
                         Value::Text(name) => o(def::role_oid(s.catalog, name)),
                         _ => Value::Null,
                     };
                     let null = || Value::Null;
                     Some(vec![
-                        o(def::DATABASE),
-                        t("atoll"),
+                        o(database.id.0),
+                        t(&database.name),
                         pid,
                         null(),
                         oid,
@@ -74,7 +76,7 @@ pub(super) fn tables() -> Vec<Declaration> {
                     let id = Value::Int8(atoll_model::hash_values(&[&t(&user), &t(&normalized_text)]).cast_signed());
                     vec![
                         o(def::role_oid(s.catalog, &user)),
-                        o(def::DATABASE),
+                        o(atoll_model::DatabaseId::DEFAULT.0),
                         b(true),
                         id,
                         t(normalized_text),

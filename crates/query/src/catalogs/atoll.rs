@@ -4,7 +4,7 @@ use super::relations::table_size;
 use super::table::{Declaration, b, o, optional_float, optional_text, t, table};
 use crate::rows::number;
 use crate::system::definitions as def;
-use atoll_model::{Endpoint, ErrorKind, Fragmentation, Returns, Value};
+use atoll_model::{Endpoint, ErrorKind, Fragmentation, KeySource, Returns, Value};
 use std::collections::BTreeSet;
 
 pub(super) fn tables() -> Vec<Declaration> {
@@ -45,7 +45,7 @@ pub(super) fn tables() -> Vec<Declaration> {
                         };
                         vec![
                             o(x.id.0),
-                            t(&x.name),
+                            t(s.catalog.display_name(&x.name)),
                             t(fragmentation),
                             Value::Int8(x.fragments.len() as i64),
                             t(def::replication(s.catalog, x).name()),
@@ -69,7 +69,13 @@ pub(super) fn tables() -> Vec<Declaration> {
                             () if f.joining.contains_key(&id) => "joining",
                             () => "behind",
                         };
-                        rows.push(vec![o(f.id.0), t(&x.name), t(&f.name), optional_text(site), t(state)]);
+                        rows.push(vec![
+                            o(f.id.0),
+                            t(s.catalog.display_name(&x.name)),
+                            t(&f.name),
+                            optional_text(site),
+                            t(state),
+                        ]);
                     }
                 }
             }
@@ -90,10 +96,13 @@ pub(super) fn tables() -> Vec<Declaration> {
         table("indexes", "table_name:text name:text columns:text[] is_unique:bool", |s| {
             let mut rows = vec![];
             for x in s.catalog.tables.values() {
-                for i in &x.indexes {
-                    let columns =
-                        i.columns.iter().filter_map(|id| x.position(*id)).map(|p| t(&x.columns[p].name)).collect();
-                    rows.push(vec![t(&x.name), t(&i.name), Value::Array(columns), b(i.unique)]);
+                for i in x.declared_indexes() {
+                    let definition = x.new_index(i).declared();
+                    let columns = definition.keys.iter().map(|key| match &key.source {
+                        KeySource::Column(text) | KeySource::Expression { text, .. } => t(text),
+                    });
+                    let columns = Value::Array(columns.collect());
+                    rows.push(vec![t(s.catalog.display_name(&x.name)), t(&i.name), columns, b(definition.unique)]);
                 }
             }
             rows

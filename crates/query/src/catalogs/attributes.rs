@@ -2,152 +2,164 @@
 //!
 //! Invariant: hidden columns are omitted, and the others are numbered from 1 without gaps.
 
-use super::table::{Context, Declaration, b, o, t, table};
+use super::declare::{declare, list};
+use super::relations::{Class, all_classes, classes_of};
+use super::table::{Context, Declaration};
 use super::types;
-use crate::datums;
-use crate::system::definitions as def;
-use atoll_model::{Catalog, Column, Generated, Row, Table, Value};
-use atoll_sql::algebra;
+use crate::system::addresses::Address;
+use crate::system::members::IndexEntry;
+use crate::system::print;
+use crate::system::texts::{self, StoredText};
+use crate::{collations, user_types};
+use atoll_model::{
+    Catalog, CollationRef, Column, ColumnId, Generated, KeySource, ObjectId, RelationId, Securable, TypeRef,
+};
 use atoll_sql::catalog::TypeId;
-use atoll_sql::syntax::quote_identifier;
+use atoll_sql::syntax::tree::Name;
 use atoll_sql::types::Type;
-use std::collections::HashSet;
-
-const ATTRIBUTE: &str = "attrelid:oid attname:name atttypid:oid attstattarget:int4 attlen:int2 attnum:int2 \
-    attndims:int4 attcacheoff:int4 atttypmod:int4 attbyval:bool attalign:char attstorage:char attcompression:char \
-    attnotnull:bool atthasdef:bool atthasmissing:bool attidentity:char attgenerated:char attisdropped:bool \
-    attislocal:bool attinhcount:int4 attcollation:oid attacl:aclitem[] attoptions:text[] attfdwoptions:text[] \
-    attmissingval:text";
-
-const SEQUENCE_COLUMNS: [(&str, TypeId); 3] =
-    [("last_value", TypeId::INT8), ("log_cnt", TypeId::INT8), ("is_called", TypeId::BOOL)];
 
 pub(super) fn tables() -> Vec<Declaration> {
-    vec![
-        table("pg_attribute", ATTRIBUTE, attributes),
-        table("pg_attrdef", "oid:oid adrelid:oid adnum:int2 adbin:pg_node_tree", defaults),
-    ]
+    let attributes = declare! { pg_attribute(cx) for (class, column) in with_columns(cx, &all_classes(cx)) =>
+        attrelid: oid = class.oid, attname: name = column.name.as_str(), atttypid: oid = column.ty.oid(),
+        attstattarget: int4 = -1, attlen: int2 = column.ty.id.info().length, attnum: int2 = column.number,
+        attndims: int4 = i32::from(column.ty.domain().is_none() && column.ty.id.element().is_some()),
+        attcacheoff: int4 = -1, atttypmod: int4 = column.ty.own_modifier(),
+        attbyval: bool = types::is_passed_by_value(column.ty.id.info()),
+        attalign: char = types::alignment(column.ty.id.info()), attstorage: char = types::storage(column.ty.id.info()),
+        attcompression: char = "", attnotnull: bool = class.kind == 'S' || column.is_required(),
+        atthasdef: bool = column.has_default(cx.catalog, class), atthasmissing: bool = false,
+        attidentity: char = column.identity(cx.catalog).filter(|_| class.parent().is_none()).map_or("", |own| own.0),
+        attgenerated: char = print::when(column.is_generated(), "s"), attisdropped: bool = false,
+        attislocal: bool = class.parent().is_none(), attinhcount: int4 = i32::from(class.parent().is_some()),
+        attcollation: oid = column.collation_oid(),
+        attacl: _aclitem = cx.acl(Securable::Column(RelationId(class.oid), column.id())),
+        attoptions: _text, attfdwoptions: _text, attmissingval: text,
+    };
+    let defaults = declare! { pg_attrdef(cx) for (class, column) in with_defaults(cx, &classes_of(cx, "rpv")) =>
+        oid: oid = Address::default_of(class.oid, column.number).oid, adrelid: oid = class.oid,
+        adnum: int2 = column.number, adbin: pg_node_tree = column.default_expression(cx, class),
+    };
+    vec![attributes, defaults]
+}
+
+/// Returns the columns of the relations.
+pub(super) fn with_columns<'c, 'a>(cx: &Context<'_>, classes: &'c [Class<'a>]) -> Vec<(&'c Class<'a>, Attribute<'a>)> {
+    list(classes.iter().flat_map(|class| Attribute::of(cx, class).into_iter().map(move |column| (class, column))))
+}
+
+fn with_defaults<'c, 'a>(cx: &Context<'_>, classes: &'c [Class<'a>]) -> Vec<(&'c Class<'a>, Attribute<'a>)> {
+    list(with_columns(cx, classes).into_iter().filter(|(class, column)| column.has_default(cx.catalog, class)))
 }
 
 /// A column of any kind of relation.
 pub(super) struct Attribute<'a> {
-    pub(super) name: &'a str,
-    pub(super) ty: Type,
-    pub(super) not_null: bool,
+    pub name: Name,
+    pub number: i16,
+    pub ty: Type,
+    pub collation: Option<CollationRef>,
     /// The definition, if the relation is a table.
-    pub(super) stored: Option<&'a Column>,
+    pub stored: Option<&'a Column>,
 }
 
 impl<'a> Attribute<'a> {
-    pub(super) fn of_table(table: &'a Table) -> Vec<Self> {
-        table.columns.iter().filter(|column| !column.hidden).filter_map(Attribute::of_column).collect()
-    }
-
-    pub(super) fn of_view(columns: &'a [algebra::Column]) -> Vec<Self> {
-        columns.iter().map(|column| Attribute::nullable(&column.name, column.ty.clone())).collect()
-    }
-
-    fn of_column(column: &'a Column) -> Option<Self> {
-        let ty = datums::type_of(&column.ty).ok()?;
-        Some(Attribute { name: &column.name, ty, not_null: column.not_null, stored: Some(column) })
-    }
-
-    fn nullable(name: &'a str, ty: Type) -> Self {
-        Attribute { name, ty, not_null: false, stored: None }
-    }
-
-    /// Returns true for GENERATED ALWAYS. A column that is generated by default is shown like a serial column.
-    pub(super) fn is_identity(&self) -> bool {
-        self.stored.is_some_and(|column| matches!(column.generated, Some(Generated::Always(_))))
-    }
-
-    fn has_default(&self) -> bool {
-        !self.is_identity() && self.stored.is_some_and(|column| column.generated.is_some() || column.default.is_some())
-    }
-
-    /// Returns the default as SQL.
-    pub(super) fn default_expression(&self, catalog: &Catalog) -> Option<String> {
-        let column = self.stored?;
-        match &column.generated {
-            Some(Generated::ByDefault(id)) => {
-                let sequence = catalog.sequences.get(id)?;
-                Some(format!("nextval('{}'::regclass)", quote_identifier(&sequence.name).replace('\'', "''")))
+    pub fn of(cx: &Context<'_>, class: &Class<'a>) -> Vec<Self> {
+        let relations = cx.reader.relations;
+        let mut all = match (class.table, &class.index) {
+            (Some(entry), _) => list(entry.table.columns.iter().filter(|c| !c.hidden).map(|c| Self::of_column(cx, c))),
+            (_, Some(index)) => Attribute::of_index(cx, index),
+            _ if class.kind == 'c' => {
+                let row = relations.resolve_type(TypeRef::new(class.oid)).and_then(|ty| ty.row);
+                list(row.iter().flat_map(|row| &row.fields).map(|field| Attribute::new(&field.name, field.ty.clone())))
             }
-            Some(Generated::Always(_)) => None,
-            None => column.default.as_deref().map(|default| def::default_expression(default, &self.ty)),
-        }
-    }
-
-    fn row(&self, relation: u32, number: i16, is_inherited: bool) -> Row {
-        let info = self.ty.id.info();
-        vec![
-            o(relation),
-            t(self.name),
-            o(info.id.oid()),
-            Value::Int4(-1),
-            Value::Int2(info.length),
-            Value::Int2(number),
-            Value::Int4(i32::from(info.element.is_some())),
-            Value::Int4(-1),
-            Value::Int4(self.ty.modifier),
-            b(types::is_passed_by_value(info)),
-            t(types::alignment(info)),
-            t(types::storage(info)),
-            t(""),
-            b(self.not_null),
-            b(self.has_default()),
-            b(false),
-            t(if self.is_identity() { "a" } else { "" }),
-            t(""),
-            b(false),
-            b(!is_inherited),
-            Value::Int4(is_inherited.into()),
-            o(types::collation(info)),
-            Value::Null,
-            Value::Null,
-            Value::Null,
-            Value::Null,
-        ]
-    }
-}
-
-fn attributes(cx: &Context<'_>) -> Vec<Row> {
-    let mut rows = vec![];
-    let fragments: HashSet<u32> =
-        cx.user_tables().flat_map(|table| &table.fragments).map(|fragment| fragment.id.0).collect();
-    let mut add = |relation: u32, columns: &[Attribute<'_>]| {
-        let is_inherited = fragments.contains(&relation);
-        rows.extend((1..).zip(columns).map(|(number, column)| column.row(relation, number, is_inherited)));
-    };
-    for table in cx.user_tables() {
-        let columns = Attribute::of_table(table);
-        add(table.id.0, &columns);
-        if def::has_declared_fragments(cx.catalog, table) {
-            table.fragments.partitions().for_each(|fragment| add(fragment.id.0, &columns));
-        }
-        let key = table.primary_key.as_ref().map(|_| (None, &table.key));
-        for (index, ids) in key.into_iter().chain(table.indexes.iter().map(|index| (Some(index), &index.columns))) {
-            let columns = ids.iter().filter_map(|id| Attribute::of_column(&table.columns[table.position(*id)?]));
-            let columns: Vec<_> = columns.map(|column| Attribute::nullable(column.name, column.ty)).collect();
-            add(def::index_oid(table, index), &columns);
-        }
-    }
-    for view in cx.catalog.views.values() {
-        add(view.id.0, &Attribute::of_view(&cx.relations.view_columns(view)));
-    }
-    let columns = SEQUENCE_COLUMNS.map(|(name, ty)| Attribute { name, ty: ty.into(), not_null: true, stored: None });
-    cx.catalog.sequences.keys().for_each(|sequence| add(sequence.0, &columns));
-    rows
-}
-
-fn defaults(cx: &Context<'_>) -> Vec<Row> {
-    let mut rows = vec![];
-    for table in cx.user_tables() {
-        for (number, column) in (1..).zip(Attribute::of_table(table)) {
-            if let Some(default) = column.default_expression(cx.catalog) {
-                rows.push(vec![o(def::default_oid(table, number)), o(table.id.0), Value::Int2(number), t(default)]);
+            _ => {
+                let system = super::by_oid(class.oid).map(|table| table.definition().clone());
+                let table = system.or_else(|| relations.table(&class.name));
+                list(table.iter().flat_map(|table| &table.columns).map(|own| Attribute {
+                    collation: own.collation.as_ref().map(|collation| collation.reference.clone()),
+                    ..Attribute::new(&own.name, own.ty.clone())
+                }))
             }
-        }
+        };
+        (1..).zip(&mut all).for_each(|(number, column)| column.number = number);
+        all
     }
-    rows
+
+    fn new(name: &str, ty: Type) -> Self {
+        Attribute { name: name.into(), number: 0, ty, collation: None, stored: None }
+    }
+
+    fn of_column(cx: &Context<'_>, column: &'a Column) -> Self {
+        let ty = user_types::column_type(cx.catalog, column).unwrap_or(TypeId::UNKNOWN.into());
+        Attribute { collation: column.collation.clone(), stored: Some(column), ..Attribute::new(&column.name, ty) }
+    }
+
+    /// Returns the keys of an index, followed by its included columns.
+    pub fn of_index(cx: &Context<'_>, index: &IndexEntry<'a>) -> Vec<Self> {
+        let table = index.owner.table;
+        let column = |id: &ColumnId| {
+            Some(Attribute { stored: None, ..Self::of_column(cx, &table.columns[table.position(*id)?]) })
+        };
+        let keys = index.definition.keys.iter().filter_map(|key| {
+            let own = match &key.source {
+                KeySource::Column(id) => column(id)?,
+                KeySource::Expression { text, name } => {
+                    let resolved =
+                        StoredText::new(cx.reader.relations, &index.object(), 0, text).and_then(|text| text.resolve());
+                    Attribute::new(name, resolved.ok()?.first()?.ty()?.clone())
+                }
+            };
+            let declared = key.collation.as_ref().and_then(|name| print::stored_collation(cx.reader, name));
+            Some(Attribute { collation: declared.or(own.collation), ..own })
+        });
+        list(keys.chain(index.definition.include.iter().filter_map(column)))
+    }
+
+    pub fn id(&self) -> ColumnId {
+        self.stored.map_or(ColumnId(self.number.unsigned_abs()), |column| column.id)
+    }
+
+    pub fn is_required(&self) -> bool {
+        self.stored.is_some_and(|column| column.not_null)
+    }
+
+    pub fn is_generated(&self) -> bool {
+        self.stored.is_some_and(|column| column.expression.is_some())
+    }
+
+    pub fn collation_oid(&self) -> u32 {
+        self.collation.as_ref().map_or_else(|| types::collation(self.ty.id.info()), collations::oid)
+    }
+
+    /// Returns the sequence of a serial or identity column.
+    pub fn sequence(&self) -> Option<RelationId> {
+        self.stored?.generated.as_ref().map(|(Generated::Always(id) | Generated::ByDefault(id))| *id)
+    }
+
+    /// Returns the kind of an identity column, as its code in `pg_attribute` and its keywords.
+    pub fn identity(&self, catalog: &Catalog) -> Option<(&'static str, &'static str)> {
+        let column = self.stored.filter(|column| catalog.is_identity(column))?;
+        Some(if matches!(column.generated, Some(Generated::Always(_))) { ("a", "ALWAYS") } else { ("d", "BY DEFAULT") })
+    }
+
+    fn view_default<'c>(&self, catalog: &'c Catalog, class: &Class<'_>) -> Option<&'c String> {
+        catalog.view_options.get(&class.id)?.defaults.get(&usize::try_from(self.number - 1).ok()?)
+    }
+
+    pub fn has_default(&self, catalog: &Catalog, class: &Class<'_>) -> bool {
+        let Some(column) = self.stored else { return self.view_default(catalog, class).is_some() };
+        !catalog.is_identity(column) && (column.generated.is_some() || column.default.is_some() || self.is_generated())
+    }
+
+    /// Returns the default or the generation expression as SQL.
+    pub fn default_expression(&self, cx: &Context<'_>, class: &Class<'_>) -> Option<String> {
+        if let Some(column) = self.stored {
+            return print::column_default(cx.reader, class.id, column);
+        }
+        Some(texts::show(
+            cx.reader,
+            &ObjectId::Default(class.id, self.id()),
+            self.view_default(cx.catalog, class)?,
+            false,
+        ))
+    }
 }

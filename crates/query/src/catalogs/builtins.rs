@@ -1,81 +1,93 @@
 //! The `pg_catalog` tables that describe the database and the session: schemas, tablespaces, settings and others.
 
-use super::table::{Declaration, b, datum_table, o, t, table, texts};
-use crate::system::definitions as def;
-use crate::system::{acl, settings};
-use atoll_model::{Securable, Value};
+use super::declare::{declare, list};
+use super::table::{Context, Declaration, datum_table, table};
+use crate::system::operator_classes::{CLASSES, METHODS, method_oid};
+use crate::system::{acl, definitions as def, settings};
+use atoll_model::{RelationId, SchemaId, Securable};
+use atoll_ports::advisory::AdvisoryKey;
+use atoll_sql::functions::{list_abbreviations, list_zones};
+use atoll_sql::types::TimestampTz;
+
+const DEFAULT_TABLESPACE: u32 = 1663;
+const UTF8: i32 = 6;
 
 pub(super) fn tables() -> Vec<Declaration> {
+    let schemas = declare! { pg_namespace(cx) for (name, oid) in schemas(cx) =>
+        oid: oid = oid, nspname: name = name, nspowner: oid = cx.owner(RelationId(oid)),
+        nspacl: _aclitem = schema_acl(cx, SchemaId(oid)),
+    };
+    let databases = declare! { pg_database(cx) for database in cx.catalog.databases.values() =>
+        oid: oid = database.id.0, datname: name = &database.name,
+        datdba: oid = cx.role(cx.catalog.owner(Securable::Database(database.id))), encoding: int4 = UTF8,
+        datlocprovider: char = 'c', datistemplate: bool = false, datallowconn: bool = database.allows_connections,
+        datconnlimit: int4 = -1, datfrozenxid: xid = 0, datminmxid: xid = 1, dattablespace: oid = DEFAULT_TABLESPACE,
+        datcollate: text = "C", datctype: text = "C", daticulocale: text, datcollversion: text,
+        datacl: _aclitem = cx.acl(Securable::Database(database.id)),
+    };
+    let methods = declare! { pg_am(_) for (name, oid) in [("heap", 2)].into_iter().chain(METHODS) =>
+        oid: oid = oid, amname: name = name, amhandler: regproc = if name == "btree" { "bthandler" } else { "-" },
+        amtype: char = if name == "heap" { 't' } else { 'i' },
+    };
+    let classes = declare! { pg_opclass(_) for class in CLASSES.iter() =>
+        oid: oid = class.oid, opcmethod: oid = method_oid(class.method), opcname: name = &class.name,
+        opcnamespace: oid = def::PG_CATALOG, opcowner: oid = def::OWNER, opcfamily: oid = 0,
+        opcintype: oid = class.input.oid(), opcdefault: bool = class.is_default, opckeytype: oid = 0,
+    };
+    let tablespaces = declare! { pg_tablespace(cx) for (name, oid) in tablespaces(cx) =>
+        oid: oid = oid, spcname: name = name, spcowner: oid = def::OWNER, spcacl: _aclitem, spcoptions: _text,
+    };
+    [schemas, databases, methods, classes, tablespaces].into_iter().chain(session_tables()).collect()
+}
+
+/// Returns the names and OIDs of the schemas in the current database.
+pub(super) fn schemas<'a>(cx: &Context<'a>) -> Vec<(&'a str, u32)> {
+    let mut all: Vec<(&str, u32)> = def::SCHEMAS.to_vec();
+    all.extend(cx.reader.catalog.schemas_of(cx.reader.path.database()).map(|own| (own.name.as_str(), own.id.0)));
+    all.sort_by_key(|(_, oid)| *oid);
+    all
+}
+
+/// NULL would mean that only the owner has privileges, which is not the default for `public`.
+fn schema_acl(cx: &Context<'_>, schema: SchemaId) -> Option<Vec<String>> {
+    let object = Securable::Schema(schema);
+    let initial = || list(cx.catalog.effective_acl(object).iter().rev().map(acl::format_entry));
+    cx.acl(object).or_else(|| (schema == SchemaId::PUBLIC).then(initial))
+}
+
+/// Sites are listed as tablespaces, because `TABLESPACE` selects a site.
+fn tablespaces<'a>(cx: &Context<'a>) -> Vec<(&'a str, u32)> {
+    let sites = cx.reader.catalog.sites.values().map(|site| (site.name.as_str(), site.id.0));
+    list([("pg_default", DEFAULT_TABLESPACE)].into_iter().chain(sites))
+}
+
+/// Lists the advisory locks that the sessions of this node hold.
+fn locks() -> Declaration {
+    declare! { pg_locks(cx) for (pid, database, lock) in cx.session.advisory_locks() =>
+        locktype: text = "advisory", database: oid = database.0, relation: oid, page: int4, tuple: int2,
+        virtualxid: text, transactionid: xid, classid: oid = key_parts(lock.key)[0],
+        objid: oid = key_parts(lock.key)[1], objsubid: int2 = key_parts(lock.key)[2], virtualtransaction: text,
+        pid: int4 = pid, mode: text = if lock.shared { "ShareLock" } else { "ExclusiveLock" }, granted: bool = true,
+        fastpath: bool = false, waitstart: timestamptz,
+    }
+}
+
+/// Returns the two halves of a key, and the number of arguments that it was given as.
+fn key_parts(key: AdvisoryKey) -> [u32; 3] {
+    match key {
+        AdvisoryKey::One(key) => [(key >> 32) as u32, key as u32, 1],
+        AdvisoryKey::Two(high, low) => [high.cast_unsigned(), low.cast_unsigned(), 2],
+    }
+}
+
+fn session_tables() -> Vec<Declaration> {
     vec![
-        table("pg_namespace", "oid:oid nspname:name nspowner:oid nspacl:aclitem[]", |s| {
-            def::SCHEMAS
-                .into_iter()
-                .map(|(name, oid)| {
-                    let list = acl::format_acl(s.catalog, Securable::Schema).filter(|_| oid == def::PUBLIC);
-                    vec![o(oid), t(name), o(def::OWNER), list.map_or(Value::Null, texts)]
-                })
-                .collect()
+        locks(),
+        datum_table("pg_timezone_names", "name:text abbrev:text utc_offset:interval is_dst:bool", |s| {
+            list(list_zones(TimestampTz::from_unix_micros(s.session.transaction_start())).flatten())
         }),
-        table(
-            "pg_database",
-            "oid:oid datname:name datdba:oid encoding:int4 datlocprovider:char datistemplate:bool datallowconn:bool \
-             datconnlimit:int4 datfrozenxid:xid datminmxid:xid dattablespace:oid datcollate:text datctype:text \
-             daticulocale:text datcollversion:text datacl:aclitem[]",
-            |_| {
-                vec![vec![
-                    o(1),
-                    t("atoll"),
-                    o(def::OWNER),
-                    Value::Int4(6),
-                    t("c"),
-                    b(false),
-                    b(true),
-                    Value::Int4(-1),
-                    o(0),
-                    o(1),
-                    o(1663),
-                    t("C"),
-                    t("C"),
-                    Value::Null,
-                    Value::Null,
-                    Value::Null,
-                ]]
-            },
-        ),
-        table("pg_am", "oid:oid amname:name amhandler:regproc amtype:char", |_| {
-            vec![vec![o(2), t("heap"), t("-"), t("t")], vec![o(403), t("btree"), t("bthandler"), t("i")]]
-        }),
-        table(
-            "pg_collation",
-            "oid:oid collname:name collnamespace:oid collowner:oid collprovider:char collisdeterministic:bool \
-             collencoding:int4 collcollate:text collctype:text colliculocale:text collversion:text",
-            |_| {
-                [(100, "default", "d"), (950, "C", "c"), (951, "POSIX", "c")]
-                    .into_iter()
-                    .map(|(oid, name, provider)| {
-                        vec![
-                            o(oid),
-                            t(name),
-                            o(def::PG_CATALOG),
-                            o(def::OWNER),
-                            t(provider),
-                            b(true),
-                            Value::Int4(-1),
-                            t("C"),
-                            t("C"),
-                            Value::Null,
-                            Value::Null,
-                        ]
-                    })
-                    .collect()
-            },
-        ),
-        // Sites are listed as tablespaces, because `TABLESPACE` selects a site.
-        table("pg_tablespace", "oid:oid spcname:name spcowner:oid spcacl:aclitem[] spcoptions:text[]", |s| {
-            let site = |oid: u32, name: &str| vec![o(oid), t(name), o(def::OWNER), Value::Null, Value::Null];
-            std::iter::once(site(1663, "pg_default"))
-                .chain(s.catalog.sites.values().map(|x| site(x.id.0, &x.name)))
-                .collect()
+        datum_table("pg_timezone_abbrevs", "abbrev:text utc_offset:interval is_dst:bool", |s| {
+            list(list_abbreviations(TimestampTz::from_unix_micros(s.session.transaction_start())).flatten())
         }),
         table(
             "pg_prepared_statements",

@@ -1,132 +1,165 @@
 //! `pg_index` and `pg_constraint`.
 
-use super::table::{Context, Declaration, b, o, t, table};
-use super::types::collation;
-use crate::system::definitions as def;
-use atoll_model::{ColumnId, Deferral, Row, Table, Value};
-use atoll_sql::catalog::TypeId;
+use super::attributes::Attribute;
+use super::declare::{declare, list, nonempty};
+use super::rules::triggers;
+use super::table::{Context, Declaration};
+use crate::system::addresses::domain_checks;
+use crate::system::members::{ConstraintEntry, ConstraintKind, IndexEntry, TableEntry};
+use crate::system::{definitions as def, operator_classes, print, texts};
+use atoll_model::{
+    ColumnId, Deferral, DomainCheck, ForeignKey, IndexKey, KeySource, ObjectId, RelationId, RelationName,
+};
 
 pub(super) fn tables() -> Vec<Declaration> {
-    vec![
-        table(
-            "pg_index",
-            "indexrelid:oid indrelid:oid indnatts:int2 indnkeyatts:int2 indisunique:bool indnullsnotdistinct:bool \
-             indisprimary:bool indisexclusion:bool indimmediate:bool indisclustered:bool indisvalid:bool \
-             indcheckxmin:bool indisready:bool indislive:bool indisreplident:bool indkey:int2vector \
-             indcollation:oidvector indclass:oidvector indoption:int2vector indexprs:pg_node_tree \
-             indpred:pg_node_tree",
-            indexes,
-        ),
-        table(
-            "pg_constraint",
-            "oid:oid conname:name connamespace:oid contype:char condeferrable:bool condeferred:bool convalidated:bool \
-             conrelid:oid contypid:oid conindid:oid conparentid:oid confrelid:oid confupdtype:char confdeltype:char \
-             confmatchtype:char conislocal:bool coninhcount:int4 connoinherit:bool conkey:int2[] confkey:int2[] \
-             conpfeqop:oid[] conppeqop:oid[] conffeqop:oid[] confdelsetcols:int2[] conexclop:oid[] \
-             conbin:pg_node_tree",
-            constraints,
-        ),
-    ]
+    vec![index_table(), constraint_table()]
 }
 
-fn attnums(table: &Table, columns: &[ColumnId]) -> Vec<Value> {
-    def::attnums(table, columns).into_iter().map(Value::Int2).collect()
+fn index_table() -> Declaration {
+    declare! { pg_index(cx) for index in cx.reader.entries().flat_map(TableEntry::indexes) =>
+        indexrelid: oid = index.oid, indrelid: oid = index.owner.oid(), indnatts: int2 = index.column_names().len(),
+        indnkeyatts: int2 = index.definition.keys.len(), indisunique: bool = index.definition.unique,
+        indnullsnotdistinct: bool = index.definition.nulls_not_distinct, indisprimary: bool = index.is_primary,
+        indisexclusion: bool = index.definition.is_exclusion(),
+        indimmediate: bool = index.definition.deferral.is_never(), indisclustered: bool = false,
+        indisvalid: bool = true, indcheckxmin: bool = false, indisready: bool = true, indislive: bool = true,
+        indisreplident: bool = false,
+        indkey: int2vector = [key_numbers(&index), def::attnums(index.owner.table, &index.definition.include)].concat(),
+        indcollation: oidvector = of_keys(cx, &index, |_, column| column.collation_oid()),
+        indclass: oidvector = of_keys(cx, &index, |key, column| {
+            operator_classes::class_oid(&index.definition.method, key.operator_class.as_deref(), column.ty.id)
+        }),
+        indoption: int2vector = list(index.definition.keys.iter().map(order_flags)),
+        indexprs: pg_node_tree = expressions(cx, &index),
+        indpred: pg_node_tree = print::index_predicate(cx.reader, &index, false),
+    }
 }
 
-fn indexes(s: &Context<'_>) -> Vec<Row> {
-    let mut rows = vec![];
-    for x in s.user_tables() {
-        let key = x.primary_key.as_ref().map(|_| (None, &x.key, true));
-        for (index, ids, unique) in key.into_iter().chain(x.indexes.iter().map(|i| (Some(i), &i.columns, i.unique))) {
-            let count = Value::Int2(ids.len() as i16);
-            let zeros: Vec<Value> = ids.iter().map(|_| Value::Int2(0)).collect();
-            let types = ids.iter().filter_map(|id| TypeId::from_oid(x.columns[x.position(*id)?].ty.pg_oid()));
-            let collations = types.map(|ty| o(collation(ty.info()))).collect();
-            rows.push(vec![
-                o(def::index_oid(x, index)),
-                o(x.id.0),
-                count.clone(),
-                count,
-                b(unique),
-                b(false),
-                b(index.is_none()),
-                b(false),
-                b(true),
-                b(false),
-                b(true),
-                b(false),
-                b(true),
-                b(true),
-                b(false),
-                Value::Array(attnums(x, ids)),
-                Value::Array(collations),
-                Value::Array(ids.iter().map(|_| o(0)).collect()),
-                Value::Array(zeros),
-                Value::Null,
-                Value::Null,
-            ]);
+/// Returns the `attnum` of each key, which is 0 for an expression.
+fn key_numbers(index: &IndexEntry<'_>) -> Vec<i16> {
+    let number = |key: &IndexKey| def::attnum(index.owner.table, *key.column()?);
+    list(index.definition.keys.iter().map(|key| number(key).unwrap_or(0)))
+}
+
+fn order_flags(key: &IndexKey) -> i16 {
+    i16::from(key.descending) + 2 * i16::from(key.nulls_first)
+}
+
+fn of_keys(cx: &Context<'_>, index: &IndexEntry<'_>, oid: impl Fn(&IndexKey, &Attribute<'_>) -> u32) -> Vec<u32> {
+    list(index.definition.keys.iter().zip(Attribute::of_index(cx, index)).map(|(key, column)| oid(key, &column)))
+}
+
+fn expressions(cx: &Context<'_>, index: &IndexEntry<'_>) -> Option<String> {
+    let all = index.definition.keys.iter().filter_map(|key| match &key.source {
+        KeySource::Expression { text, .. } => Some(texts::show(cx.reader, &index.object(), text, false)),
+        KeySource::Column(_) => None,
+    });
+    nonempty(all).map(print::commas)
+}
+
+fn constraint_table() -> Declaration {
+    declare! { pg_constraint(cx) for own in constraints(cx) =>
+        oid: oid = own.oid, conname: name = &own.name, connamespace: oid = own.name.schema().0,
+        contype: char = own.code, condeferrable: bool = !own.deferral.is_never(),
+        condeferred: bool = own.deferral == Deferral::Deferred,
+        convalidated: bool = own.entry.iter().all(ConstraintEntry::is_valid) && own.domain.is_none_or(|d| d.1.valid),
+        conrelid: oid = own.relation, contypid: oid = own.domain.map_or(0, |(domain, _)| domain.0),
+        conindid: oid = own.index(cx).unwrap_or(0),
+        conparentid: oid = own.parent().filter(|_| own.code != 'c').unwrap_or(0),
+        confrelid: oid = own.foreign_key().map_or(0, |key| key.parent.0),
+        confupdtype: char = own.foreign_key().map_or(' ', |key| print::actions(key)[0].0),
+        confdeltype: char = own.foreign_key().map_or(' ', |key| print::actions(key)[1].0),
+        confmatchtype: char = own.foreign_key().map_or(' ', |key| if key.options.match_full { 'f' } else { 's' }),
+        conislocal: bool = own.parent().is_none(), coninhcount: int4 = i32::from(own.parent().is_some()),
+        connoinherit: bool = own.code != 'c', conkey: _int2 = own.numbers(cx),
+        confkey: _int2 = own.foreign_key().and_then(|key| {
+            Some(def::attnums(cx.catalog.tables.get(&key.parent)?, &key.parent_columns))
+        }),
+        conpfeqop: _oid, conppeqop: _oid, conffeqop: _oid,
+        confdelsetcols: _int2 = own.foreign_key().zip(own.numbers(cx)).and_then(|(key, numbers)| {
+            nonempty(key.options.delete_columns.iter().map(|position| numbers[*position]))
+        }),
+        conexclop: _oid, conbin: pg_node_tree = own.condition(cx),
+    }
+}
+
+/// A constraint of a table or domain, or a constraint trigger.
+pub(super) struct Constraint<'a> {
+    oid: u32,
+    pub name: RelationName,
+    pub code: char,
+    deferral: Deferral,
+    relation: u32,
+    entry: Option<ConstraintEntry<'a>>,
+    domain: Option<(RelationId, &'a DomainCheck)>,
+}
+
+impl<'a> Constraint<'a> {
+    fn new(oid: u32, name: RelationName, code: char) -> Self {
+        Constraint { oid, name, code, deferral: Deferral::Never, relation: 0, entry: None, domain: None }
+    }
+
+    fn foreign_key(&self) -> Option<&'a ForeignKey> {
+        self.entry.as_ref()?.foreign_key()
+    }
+
+    fn parent(&self) -> Option<u32> {
+        self.entry.as_ref()?.parent
+    }
+
+    fn index(&self, cx: &Context<'_>) -> Option<u32> {
+        match &self.entry.as_ref()?.kind {
+            ConstraintKind::Index(index) => Some(index.oid),
+            _ => IndexEntry::referenced_by(cx.catalog, self.foreign_key()?).map(|index| index.oid),
         }
     }
-    rows
+
+    fn numbers(&self, cx: &Context<'_>) -> Option<Vec<i16>> {
+        let entry = self.entry.as_ref()?;
+        match &entry.kind {
+            ConstraintKind::Index(index) => Some(key_numbers(index)),
+            _ => nonempty(def::attnums(entry.owner.table, &columns(cx, entry))),
+        }
+    }
+
+    pub fn condition(&self, cx: &Context<'_>) -> Option<String> {
+        match self.domain {
+            Some((domain, check)) => Some(print::domain_condition(cx.reader, domain, check, false)),
+            None => print::check_condition(cx.reader, self.entry.as_ref()?, false),
+        }
+    }
 }
 
-fn constraints(s: &Context<'_>) -> Vec<Row> {
-    let action = |a: atoll_model::ReferentialAction| match a {
-        atoll_model::ReferentialAction::NoAction => "a",
-        atoll_model::ReferentialAction::Cascade => "c",
-        atoll_model::ReferentialAction::SetNull => "n",
-    };
-    let mut rows = vec![];
-    for x in s.user_tables() {
-        for (constraint_index, constraint) in def::constraints(x).iter().enumerate() {
-            let (name, kind, index, columns) = match constraint {
-                def::Constraint::Primary(name) => (*name, "p", def::index_oid(x, None), attnums(x, &x.key)),
-                def::Constraint::Unique(i) => {
-                    (i.name.as_str(), "u", def::index_oid(x, Some(i)), attnums(x, &i.columns))
-                }
-                def::Constraint::Check(name, _) => {
-                    (*name, "c", 0, attnums(x, &s.relations.check_columns(x, name).unwrap_or_default()))
-                }
-                def::Constraint::Foreign(key) => (key.name.as_str(), "f", 0, attnums(x, &key.columns)),
-            };
-            let foreign = match constraint {
-                def::Constraint::Foreign(key) => s.catalog.tables.get(&key.parent).map(|p| (*key, p)),
+pub(super) fn constraints<'a>(cx: &Context<'a>) -> Vec<Constraint<'a>> {
+    let mut all = vec![];
+    for entry in cx.reader.entries().flat_map(TableEntry::constraints) {
+        let own = Constraint::new(entry.oid, entry.owner.table.name.sibling(&entry.name), entry.code());
+        all.push(Constraint { deferral: entry.deferral(), relation: entry.owner.oid(), entry: Some(entry), ..own });
+    }
+    for ty in cx.reader.types() {
+        for check in domain_checks(ty) {
+            let own = Constraint::new(check.oid, ty.name.sibling(&check.name), 'c');
+            all.push(Constraint { domain: Some((ty.id, check)), ..own });
+        }
+    }
+    for (table, name, trigger) in triggers(cx) {
+        let own = Constraint::new(trigger.id.0, name.sibling(&trigger.name), 't');
+        all.extend(trigger.constraint.map(|deferral| Constraint { deferral, relation: table.0, ..own }));
+    }
+    all
+}
+
+/// Returns the columns of its own table that a constraint restricts.
+pub(super) fn columns(cx: &Context<'_>, constraint: &ConstraintEntry<'_>) -> Vec<ColumnId> {
+    match &constraint.kind {
+        ConstraintKind::Index(index) => list(index.definition.keys.iter().filter_map(IndexKey::column).copied()),
+        ConstraintKind::Foreign(key) => key.columns.clone(),
+        ConstraintKind::Check(check) => {
+            let used = texts::dependencies(cx.reader.relations, &constraint.object(), &[&check.expression]);
+            list(used.into_iter().filter_map(|object| match object {
+                ObjectId::Column(table, column) if table == constraint.owner.table.id => Some(column),
                 _ => None,
-            };
-            let (on_update, on_delete, matching) =
-                foreign.map_or((" ", " ", " "), |(key, _)| (action(key.on_update), action(key.on_delete), "s"));
-            rows.push(vec![
-                o(def::constraint_oid(x, constraint_index)),
-                t(name),
-                o(def::PUBLIC),
-                t(kind),
-                b(foreign.is_some_and(|(key, _)| key.deferral != Deferral::Never)),
-                b(foreign.is_some_and(|(key, _)| key.deferral == Deferral::Deferred)),
-                b(true),
-                o(x.id.0),
-                o(0),
-                o(index),
-                o(0),
-                o(foreign.map_or(0, |(_, p)| p.id.0)),
-                t(on_update),
-                t(on_delete),
-                t(matching),
-                b(true),
-                Value::Int4(0),
-                b(kind != "c"),
-                Value::Array(columns),
-                foreign.map_or(Value::Null, |(key, p)| Value::Array(attnums(p, &key.parent_columns))),
-                Value::Null,
-                Value::Null,
-                Value::Null,
-                Value::Null,
-                Value::Null,
-                match constraint {
-                    def::Constraint::Check(_, expression) => t(*expression),
-                    _ => Value::Null,
-                },
-            ]);
+            }))
         }
     }
-    rows
 }

@@ -45,7 +45,7 @@ fn row(s: &Context<'_>, x: &Table, f: &Fragment, load: Option<&FragmentLoad>) ->
     };
     vec![
         o(f.id.0),
-        t(&x.name),
+        t(s.catalog.display_name(&x.name)),
         t(&f.name),
         t(super::bounds::format_bounds(s, x, &f.bounds)),
         Value::Array(sites.collect()),

@@ -3,7 +3,7 @@
 use super::table::{Context, Declaration, async_table, b, optional_text, t, table, texts, time};
 use crate::rows::number;
 use atoll_model::leaderless::{Clock, ReplicaRole};
-use atoll_model::{Catalog, FragmentId, Row, Table, Topology, Value};
+use atoll_model::{Catalog, FragmentId, Row, Table, Value};
 use atoll_ports::leaderless::{LeaderlessReplicaInfo, LostUpdate};
 use futures::FutureExt as _;
 
@@ -47,17 +47,16 @@ pub(super) fn tables() -> Vec<Declaration> {
 
 fn options(catalog: &Catalog, table: &Table) -> Option<Row> {
     let options = table.leaderless()?;
-    let topology = match &options.topology {
-        Topology::Mesh => "mesh".to_owned(),
-        Topology::Ring => "ring".to_owned(),
-        Topology::Star => "star".to_owned(),
-        Topology::Edges(edges) => {
-            let edge = |(from, to): &(_, _)| format!("{} -> {}", catalog.site_name(*from), catalog.site_name(*to));
-            edges.iter().map(edge).collect::<Vec<_>>().join(", ")
-        }
-    };
+    let topology = super::show_create::topology(catalog, &options.topology);
     let (write, read) = (number(options.write_quorum.into()), number(options.read_quorum.into()));
-    Some(vec![t(&table.name), write, read, b(options.sloppy_quorum), t(options.conflict.name()), t(topology)])
+    Some(vec![
+        t(catalog.display_name(&table.name)),
+        write,
+        read,
+        b(options.sloppy_quorum),
+        t(options.conflict.name()),
+        t(topology),
+    ])
 }
 
 /// Returns one row per replica: its table, fragment and site, followed by the columns that the callback returns. The
@@ -71,8 +70,11 @@ fn replica_rows(
     for fragment_replicas in replicas.chunk_by(|a, b| a.fragment == b.fragment) {
         let Some((table, fragment_index)) = catalog.fragment_by_id(fragment_replicas[0].fragment) else { continue };
         rows.extend(fragment_replicas.iter().map(|replica| {
-            let names =
-                vec![t(&table.name), t(&table.fragments[fragment_index].name), t(catalog.site_name(replica.site))];
+            let names = vec![
+                t(catalog.display_name(&table.name)),
+                t(&table.fragments[fragment_index].name),
+                t(catalog.site_name(replica.site)),
+            ];
             [names, extra_columns(catalog, replica, fragment_replicas)].concat()
         }));
     }
@@ -128,7 +130,7 @@ async fn lost_updates(Context { cluster, session, .. }: Context<'_>) -> Vec<Row>
         rows.extend(cluster.views().lost_updates(table.id).await.into_iter().map(
             |LostUpdate { loss, detected_at }| {
                 vec![
-                    t(&table.name),
+                    t(catalog.display_name(&table.name)),
                     t(&loss.key),
                     t(loss.operation.name()),
                     optional_text(loss.lost_values()),

@@ -29,7 +29,7 @@ fn row(source: &Context<'_>, table: &Table) -> Option<Row> {
         }
     }
     let map = with_base_types(&stripped).unwrap_or(stripped);
-    Some(vec![t(&table.name), t(serde_json::to_string(&map).ok()?)])
+    Some(vec![t(source.catalog.display_name(&table.name)), t(serde_json::to_string(&map).ok()?)])
 }
 
 /// Replaces exact types by their base types, because older drivers cannot read a map that has them. Returns `None` if

@@ -9,6 +9,8 @@ mod attributes;
 mod bounds;
 mod builtins;
 mod constraints;
+mod declare;
+mod dependencies;
 mod fragments;
 mod groups;
 mod information_schema;
@@ -17,10 +19,15 @@ mod lookup;
 mod maps;
 mod moves;
 mod nodes;
+mod operators;
 mod relations;
 mod roles;
+mod routines;
+mod rules;
+mod sequences;
 mod show_create;
 mod table;
+mod text;
 mod topics;
 mod transactions;
 mod types;
@@ -28,7 +35,8 @@ mod unsupported;
 mod views;
 
 pub use lookup::SystemRows;
-pub use table::{Context, Relations, SystemTable};
+pub(crate) use sequences::SEQUENCE;
+pub use table::{Context, SystemTable};
 
 use atoll_sql::algebra;
 use std::collections::BTreeMap;
@@ -39,7 +47,8 @@ pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";
 pub(crate) const ATOLL: &str = "atoll";
 
 /// The tables of `pg_catalog` that have the same OID as in PostgreSQL.
-const WELL_KNOWN_OIDS: [(&str, u32); 20] = [
+const WELL_KNOWN_OIDS: [(&str, u32); 21] = [
+    ("pg_policy", 3256),
     ("pg_class", 1259),
     ("pg_type", 1247),
     ("pg_attribute", 1249),
@@ -63,7 +72,7 @@ const WELL_KNOWN_OIDS: [(&str, u32); 20] = [
 ];
 
 /// The other system tables are numbered from here. The IDs of user objects start at 16,384.
-const FIRST_ASSIGNED_OID: u32 = 14_000;
+const FIRST_ASSIGNED_OID: u32 = 13_100;
 
 /// All system tables by OID.
 static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
@@ -73,14 +82,19 @@ static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
         (PG_CATALOG, constraints::tables()),
         (PG_CATALOG, types::tables()),
         (PG_CATALOG, builtins::tables()),
+        (PG_CATALOG, dependencies::tables()),
+        (PG_CATALOG, routines::tables()),
+        (PG_CATALOG, rules::tables()),
+        (PG_CATALOG, sequences::tables()),
+        (PG_CATALOG, text::tables()),
         (PG_CATALOG, roles::tables()),
         (PG_CATALOG, views::tables()),
         (PG_CATALOG, activity::tables()),
         (PG_CATALOG, unsupported::tables()),
         (INFORMATION_SCHEMA, information_schema::tables()),
-        (INFORMATION_SCHEMA, roles::information_schema_tables()),
         (ATOLL, atoll::tables()),
         (ATOLL, topics::tables()),
+        (ATOLL, show_create::tables()),
         (ATOLL, activity::atoll_views()),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));

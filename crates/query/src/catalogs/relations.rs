@@ -1,291 +1,203 @@
-//! The `pg_catalog` tables that describe relations, as read by psql's `\d`.
+//! `pg_class`, and the tables that describe partitioning.
 
-use super::table::{Context, Declaration, b, empty, o, optional_text, t, table, texts};
-use crate::system::acl;
-use crate::system::definitions as def;
-use atoll_model::{Column, Generated, RelationId, Row, Securable, Sequence, SqlType, Table, Value};
-use atoll_sql::catalog::{TypeId, TypeInfo};
+use super::attributes::Attribute;
+use super::declare::{assignments, declare, list};
+use super::table::{Context, Declaration};
+use crate::system::members::{IndexEntry, TableEntry};
+use crate::system::{definitions as def, operator_classes};
+use atoll_model::{
+    Catalog, CheckOption, Fragment, FragmentBounds, RelationId, RelationName, SchemaId, Securable, Table, TypeKind,
+};
 use std::collections::HashSet;
 
-const CLASS: &str = "oid:oid relname:name relnamespace:oid reltype:oid reloftype:oid relowner:oid relam:oid \
-    relfilenode:oid reltablespace:oid relpages:int4 reltuples:float4 relallvisible:int4 reltoastrelid:oid \
-    relhasindex:bool relisshared:bool relpersistence:char relkind:char relnatts:int2 relchecks:int2 relhasrules:bool \
-    relhastriggers:bool relhassubclass:bool relrowsecurity:bool relforcerowsecurity:bool relispopulated:bool \
-    relreplident:char relispartition:bool relrewrite:oid relfrozenxid:xid relminmxid:xid relacl:aclitem[] \
-    reloptions:text[] relpartbound:pg_node_tree";
+const HEAP_METHOD: u32 = 2;
+const PAGE_BYTES: i64 = 8192;
 
 pub(super) fn tables() -> Vec<Declaration> {
-    vec![
-        table("pg_class", CLASS, classes),
-        table("pg_inherits", "inhrelid:oid inhparent:oid inhseqno:int4 inhdetachpending:bool", |s| {
-            fragments(s).map(|(table, f)| vec![o(f.id.0), o(table.id.0), Value::Int4(1), b(false)]).collect()
-        }),
-        table(
-            "pg_partitioned_table",
-            "partrelid:oid partstrat:char partnatts:int2 partdefid:oid partattrs:int2vector partclass:oidvector \
-             partcollation:oidvector partexprs:pg_node_tree",
-            |s| {
-                s.user_tables()
-                    .filter(|x| def::has_declared_fragments(s.catalog, x))
-                    .map(|x| {
-                        let strategy = def::partition_key(x)
-                            .unwrap_or_default()
-                            .chars()
-                            .next()
-                            .unwrap_or('h')
-                            .to_ascii_lowercase();
-                        vec![
-                            o(x.id.0),
-                            t(strategy.to_string()),
-                            Value::Int2(x.fragmentation_positions().len() as i16),
-                            o(0),
-                            Value::Array(
-                                x.fragmentation_positions()
-                                    .iter()
-                                    .filter_map(|p| def::attnum(x, x.columns[*p].id))
-                                    .map(Value::Int2)
-                                    .collect(),
-                            ),
-                            Value::Array(vec![]),
-                            Value::Array(vec![]),
-                            Value::Null,
-                        ]
-                    })
-                    .collect()
-            },
-        ),
-        table(
-            "pg_sequence",
-            "seqrelid:oid seqtypid:oid seqstart:int8 seqincrement:int8 seqmax:int8 seqmin:int8 seqcache:int8 \
-             seqcycle:bool",
-            |s| {
-                s.catalog
-                    .sequences
-                    .values()
-                    .map(|q| {
-                        vec![
-                            o(q.id.0),
-                            o(sequence_type(s, q).id.oid()),
-                            Value::Int8(q.start),
-                            Value::Int8(q.increment),
-                            Value::Int8(q.max),
-                            Value::Int8(q.min),
-                            Value::Int8(1),
-                            b(q.cycle),
-                        ]
-                    })
-                    .collect()
-            },
-        ),
-        table(
-            "pg_depend",
-            "classid:oid objid:oid objsubid:int4 refclassid:oid refobjid:oid refobjsubid:int4 deptype:char",
-            |s| {
-                s.catalog
-                    .sequences
-                    .values()
-                    .filter_map(|q| {
-                        let (table, column) = q.owned_by?;
-                        let table = s.catalog.tables.get(&table)?;
-                        let kind = if is_identity_sequence(s, q) { "i" } else { "a" };
-                        let number = i32::from(def::attnum(table, column)?);
-                        Some(vec![
-                            o(1259),
-                            o(q.id.0),
-                            Value::Int4(0),
-                            o(1259),
-                            o(table.id.0),
-                            Value::Int4(number),
-                            t(kind),
-                        ])
-                    })
-                    .collect()
-            },
-        ),
-        table(
-            "pg_rewrite",
-            "oid:oid rulename:name ev_class:oid ev_type:char ev_enabled:char is_instead:bool ev_qual:pg_node_tree \
-             ev_action:pg_node_tree",
-            |_| vec![],
-        ),
-        empty("pg_description", "objoid:oid classoid:oid objsubid:int4 description:text"),
-        empty("pg_shdescription", "objoid:oid classoid:oid description:text"),
-    ]
+    let inherits = declare! { pg_inherits(cx)
+        for class in classes(cx).iter().filter(|class| class.parent().is_some()) =>
+        inhrelid: oid = class.oid, inhparent: oid = class.parent(), inhseqno: int4 = 1, inhdetachpending: bool = false,
+    };
+    let partitioned = declare! { pg_partitioned_table(cx)
+        for TableEntry { table, .. } in cx.reader.entries().filter(|entry| entry.is_partitioned()) =>
+        partrelid: oid = table.id.0,
+        partstrat: char = def::partition_key(table).map(|key| key.to_lowercase()),
+        partnatts: int2 = table.fragmentation_positions().len(),
+        partdefid: oid = table.fragments.iter().find(|f| f.bounds == FragmentBounds::Default).map_or(0, |f| f.id.0),
+        partattrs: int2vector = key_numbers(table),
+        partclass: oidvector = vec![0; key_numbers(table).len()],
+        partcollation: oidvector = vec![0; key_numbers(table).len()], partexprs: pg_node_tree,
+    };
+    vec![class_table(), inherits, partitioned]
 }
 
-/// Returns the serial or identity column that owns a sequence.
-fn owning_column<'a>(s: &Context<'a>, sequence: &Sequence) -> Option<&'a Column> {
-    let (table, column) = sequence.owned_by?;
-    s.catalog.tables.get(&table)?.columns.iter().find(|candidate| candidate.id == column)
+fn key_numbers(table: &Table) -> Vec<i16> {
+    list(table.fragmentation_positions().iter().filter_map(|position| def::attnum(table, table.columns[*position].id)))
 }
 
-/// Returns the type of a sequence. The catalog does not store it, so it is that of the owning column, or `bigint`.
-pub(super) fn sequence_type(s: &Context<'_>, sequence: &Sequence) -> &'static TypeInfo {
-    match owning_column(s, sequence).map(|column| &column.ty) {
-        Some(SqlType::Int2) if sequence.max <= i64::from(i16::MAX) => TypeId::INT2.info(),
-        Some(SqlType::Int4) if sequence.max <= i64::from(i32::MAX) => TypeId::INT4.info(),
-        _ => TypeId::INT8.info(),
+fn class_table() -> Declaration {
+    declare! { pg_class(cx) for class in all_classes(cx) =>
+        oid: oid = class.oid, relname: name = &class.name, relnamespace: oid = class.name.schema().0,
+        reltype: oid = if class.has_row_type() { class.oid } else { 0 },
+        reloftype: oid = 0, relowner: oid = cx.owner(class.id), relam: oid = class.method(),
+        relfilenode: oid = class.oid, reltablespace: oid = 0,
+        relpages: int4 = class.table.map_or(0, |entry| size(cx, entry).1 / PAGE_BYTES),
+        reltuples: float4 = class.table.map_or(-1, |entry| size(cx, entry).0),
+        relallvisible: int4 = 0, reltoastrelid: oid = 0, relhasindex: bool = class.has_indexes(),
+        relisshared: bool = false, relpersistence: char = class.persistence(cx.catalog), relkind: char = class.kind,
+        relnatts: int2 = Attribute::of(cx, &class).len(),
+        relchecks: int2 = class.table.into_iter().flat_map(TableEntry::constraints).filter(|c| c.code() == 'c').count(),
+        relhasrules: bool = matches!(class.kind, 'v' | 'm'), relhastriggers: bool = class.has_triggers,
+        relhassubclass: bool = matches!(class.kind, 'p' | 'I'),
+        relrowsecurity: bool = cx.catalog.row_security.get(&RelationId(class.oid)).is_some_and(|own| own.enabled),
+        relforcerowsecurity: bool = cx.catalog.row_security.get(&RelationId(class.oid)).is_some_and(|own| own.forced),
+        relispopulated: bool = class.is_populated(cx.catalog),
+        relreplident: char = if class.table.is_some() { 'd' } else { 'n' },
+        relispartition: bool = class.parent().is_some(), relrewrite: oid = 0, relfrozenxid: xid = 0,
+        relminmxid: xid = 0,
+        relacl: _aclitem = cx.acl(Securable::Relation(RelationId(class.oid))).filter(|_| class.kind != 'c'),
+        reloptions: _text = assignments(&class.options(cx.catalog)),
+        relpartbound: pg_node_tree = class.bounds(cx),
     }
 }
 
-/// Returns true for the sequence of a GENERATED ALWAYS column.
-pub(super) fn is_identity_sequence(s: &Context<'_>, sequence: &Sequence) -> bool {
-    owning_column(s, sequence).is_some_and(|column| matches!(column.generated, Some(Generated::Always(_))))
+/// A row of `pg_class`.
+pub(super) struct Class<'a> {
+    pub oid: u32,
+    /// The object itself, or the table of a partition or index.
+    pub id: RelationId,
+    pub name: RelationName,
+    pub kind: char,
+    /// Also true on either side of a foreign key, which PostgreSQL implements with triggers.
+    pub has_triggers: bool,
+    pub table: Option<TableEntry<'a>>,
+    pub index: Option<IndexEntry<'a>>,
+}
+
+impl<'a> Class<'a> {
+    pub fn new(id: RelationId, name: &RelationName, kind: char) -> Self {
+        Class { oid: id.0, id, name: name.clone(), kind, has_triggers: false, table: None, index: None }
+    }
+
+    pub fn of_table(entry: TableEntry<'a>) -> Self {
+        let kind = match (entry.is_materialized(), entry.is_partitioned()) {
+            (true, _) => 'm',
+            (false, true) => 'p',
+            (false, false) => 'r',
+        };
+        Class { oid: entry.oid(), table: Some(entry), ..Class::new(entry.table.id, &entry.name(), kind) }
+    }
+
+    fn of_index(index: IndexEntry<'a>) -> Self {
+        let (table, kind) = (index.owner.table, if index.owner.is_partitioned() { 'I' } else { 'i' });
+        let class = Class::new(table.id, &table.name.sibling(&index.name), kind);
+        Class { oid: index.oid, index: Some(index), ..class }
+    }
+
+    /// Returns the table of a partition, or the index that this one is a copy of.
+    pub fn parent(&self) -> Option<u32> {
+        self.index.as_ref().map_or_else(|| self.table?.partition.map(|_| self.id.0), |index| index.parent)
+    }
+
+    pub fn has_indexes(&self) -> bool {
+        self.table.is_some_and(|entry| !entry.indexes().is_empty())
+    }
+
+    pub fn is_populated(&self, catalog: &Catalog) -> bool {
+        catalog.materialized.get(&RelationId(self.oid)).is_none_or(|view| view.as_of.is_some())
+    }
+
+    fn has_row_type(&self) -> bool {
+        self.oid == self.id.0 && self.kind != 'S' && super::by_oid(self.oid).is_none()
+    }
+
+    fn method(&self) -> u32 {
+        match &self.index {
+            Some(index) => operator_classes::method_oid(&index.definition.method),
+            None if matches!(self.kind, 'r' | 'm') => HEAP_METHOD,
+            None => 0,
+        }
+    }
+
+    pub fn persistence(&self, catalog: &Catalog) -> char {
+        match (catalog.is_temporary(self.name.schema()), catalog.unlogged.contains(&self.id)) {
+            (true, _) => 't',
+            (false, true) => 'u',
+            (false, false) => 'p',
+        }
+    }
+
+    pub fn options(&self, catalog: &Catalog) -> Vec<(String, String)> {
+        if let Some(index) = &self.index {
+            return index.definition.options.clone();
+        }
+        let Some(view) = catalog.view_options.get(&self.id) else {
+            return catalog.storage_parameters(RelationId(self.oid)).to_vec();
+        };
+        let check = view.check_option.map(|check| if check == CheckOption::Local { "local" } else { "cascaded" });
+        let options = [
+            ("security_barrier", view.security_barrier.then_some("true")),
+            ("security_invoker", view.security_invoker.then_some("true")),
+            ("check_option", check),
+        ];
+        list(options.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned()))))
+    }
+
+    fn bounds(&self, cx: &Context<'_>) -> Option<String> {
+        Some(super::bounds::format_bounds(cx, self.table?.table, &self.table?.partition?.bounds))
+    }
+}
+
+/// Returns the user-defined relations of the current database.
+pub(super) fn classes<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
+    let reader = cx.reader;
+    let mut all = vec![];
+    for entry in reader.entries() {
+        all.push(Class::of_table(entry));
+        all.extend(entry.indexes().into_iter().map(Class::of_index));
+    }
+    all.extend(reader.views().map(|view| Class::new(view.id, &view.name, 'v')));
+    all.extend(reader.sequences().map(|sequence| Class::new(sequence.id, &sequence.name, 'S')));
+    let composites = reader.types().filter(|ty| matches!(ty.kind, TypeKind::Composite(_)));
+    all.extend(composites.map(|ty| Class::new(ty.id, &ty.name, 'c')));
+    let related = reader.tables().flat_map(|table| table.foreign_keys.iter().flat_map(|key| [table.id, key.parent]));
+    let with_triggers: HashSet<RelationId> = related.chain(cx.catalog.triggers.keys().copied()).collect();
+    for class in &mut all {
+        class.has_triggers = class.index.is_none() && with_triggers.contains(&class.id);
+    }
+    all
+}
+
+/// Like [`classes`], with PostgreSQL's system tables. Tools would take the views of the schema `atoll` for the user's.
+pub(super) fn all_classes<'a>(cx: &Context<'a>) -> Vec<Class<'a>> {
+    let system = super::TABLES.values().map(|table| table.definition()).filter_map(|table| {
+        let (schema, kind) = match table.schema.as_str() {
+            super::PG_CATALOG => (def::PG_CATALOG, 'r'),
+            super::INFORMATION_SCHEMA => (def::INFORMATION_SCHEMA, 'v'),
+            _ => return None,
+        };
+        Some(Class::new(RelationId(table.oid), &RelationName::new(SchemaId(schema), &table.name), kind))
+    });
+    list(classes(cx).into_iter().chain(system))
+}
+
+/// Returns the relations whose `relkind` is among `kinds`.
+pub(super) fn classes_of<'a>(cx: &Context<'a>, kinds: &str) -> Vec<Class<'a>> {
+    list(classes(cx).into_iter().filter(|class| kinds.contains(class.kind)))
 }
 
 /// Returns the row, byte and modification counts of a table.
-pub(super) fn table_size(s: &Context<'_>, table: &Table) -> (i64, i64, i64) {
+pub(super) fn table_size(cx: &Context<'_>, table: &Table) -> (i64, i64, i64) {
+    size(cx, TableEntry::of(cx.catalog, table))
+}
+
+fn size(cx: &Context<'_>, entry: TableEntry<'_>) -> (i64, i64, i64) {
+    let fragments: Vec<&Fragment> = entry.partition.map_or_else(|| list(&entry.table.fragments), |own| vec![own]);
     let mut sum = (0u64, 0u64, 0u64);
-    for fragment in &table.fragments {
-        let statistics = s.cluster.sites().statistics(table, fragment.id);
+    for fragment in fragments {
+        let statistics = cx.cluster.sites().statistics(entry.table, fragment.id);
         sum = (sum.0 + statistics.rows, sum.1 + statistics.bytes, sum.2 + statistics.change_version);
     }
     let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     (signed(sum.0), signed(sum.1), signed(sum.2))
-}
-
-/// Returns the explicitly declared fragments, with their tables.
-fn fragments<'s>(s: &'s Context<'_>) -> impl Iterator<Item = (&'s Table, &'s atoll_model::Fragment)> {
-    s.user_tables()
-        .filter(|x| def::has_declared_fragments(s.catalog, x))
-        .flat_map(|x| x.fragments.partitions().map(move |f| (x, f)))
-}
-
-/// Returns the tables on either side of a foreign key, which PostgreSQL implements with triggers.
-pub(super) fn tables_with_triggers(s: &Context<'_>) -> HashSet<RelationId> {
-    s.user_tables().flat_map(|table| table.foreign_keys.iter().flat_map(|key| [table.id, key.parent])).collect()
-}
-
-struct Class {
-    oid: u32,
-    name: String,
-    kind: &'static str,
-    am: u32,
-    natts: usize,
-    checks: usize,
-    has_indexes: bool,
-    has_triggers: bool,
-    has_children: bool,
-    tuples: i64,
-    bytes: i64,
-    partition: Option<String>,
-    owner: u32,
-    /// The access control list, as an array or NULL.
-    acl: Value,
-}
-
-impl Class {
-    fn row(self) -> Row {
-        let pages = i32::try_from(self.bytes / 8192).unwrap_or(i32::MAX);
-        vec![
-            o(self.oid),
-            t(self.name),
-            o(def::PUBLIC),
-            o(0),
-            o(0),
-            o(self.owner),
-            o(self.am),
-            o(self.oid),
-            o(0),
-            Value::Int4(pages),
-            Value::Float4(self.tuples as f32),
-            Value::Int4(0),
-            o(0),
-            b(self.has_indexes),
-            b(false),
-            t("p"),
-            t(self.kind),
-            Value::Int2(i16::try_from(self.natts).unwrap_or(i16::MAX)),
-            Value::Int2(i16::try_from(self.checks).unwrap_or(i16::MAX)),
-            b(self.kind == "v"),
-            b(self.has_triggers),
-            b(self.has_children),
-            b(false),
-            b(false),
-            b(true),
-            t(if matches!(self.kind, "r" | "p") { "d" } else { "n" }),
-            b(self.partition.is_some()),
-            o(0),
-            o(0),
-            o(0),
-            self.acl,
-            Value::Null,
-            optional_text(self.partition),
-        ]
-    }
-}
-
-fn classes(s: &Context<'_>) -> Vec<Row> {
-    let mut rows = vec![];
-    let with_triggers = tables_with_triggers(s);
-    let default_class = |relation_id: RelationId, oid: u32, name: &str, kind, natts| Class {
-        owner: def::role_oid(s.catalog, s.catalog.owner_of(relation_id)),
-        // Indexes have no access control list.
-        acl: match acl::format_acl(s.catalog, Securable::Relation(relation_id)) {
-            Some(list) if kind != "i" => texts(list),
-            _ => Value::Null,
-        },
-        oid,
-        name: name.into(),
-        kind,
-        am: 0,
-        natts,
-        checks: 0,
-        has_indexes: false,
-        has_triggers: false,
-        has_children: false,
-        tuples: -1,
-        bytes: 0,
-        partition: None,
-    };
-    for x in s.user_tables() {
-        let declared = def::has_declared_fragments(s.catalog, x);
-        let natts = x.columns.iter().filter(|c| !c.hidden).count();
-        let (tuples, bytes, _) = table_size(s, x);
-        let class = |oid: u32, name: &str, kind| Class {
-            am: if kind == "r" { 2 } else { 0 },
-            checks: x.checks.len(),
-            has_indexes: x.primary_key.is_some() || !x.indexes.is_empty(),
-            has_triggers: with_triggers.contains(&x.id),
-            ..default_class(x.id, oid, name, kind, natts)
-        };
-        let kind = match s.catalog.materialized.contains_key(&x.id) {
-            true => "m",
-            false if declared => "p",
-            false => "r",
-        };
-        rows.push(Class { has_children: declared, tuples, bytes, ..class(x.id.0, &x.name, kind) }.row());
-        if declared {
-            for f in x.fragments.partitions() {
-                let statistics = s.cluster.sites().statistics(x, f.id);
-                let bounds = super::bounds::format_bounds(s, x, &f.bounds);
-                rows.push(
-                    Class {
-                        tuples: i64::try_from(statistics.rows).unwrap_or(i64::MAX),
-                        bytes: i64::try_from(statistics.bytes).unwrap_or(i64::MAX),
-                        partition: Some(bounds),
-                        ..class(f.id.0, &f.name, "r")
-                    }
-                    .row(),
-                );
-            }
-        }
-        if let Some(key) = &x.primary_key {
-            rows.push(Class { am: 403, ..default_class(x.id, def::index_oid(x, None), key, "i", x.key.len()) }.row());
-        }
-        for i in &x.indexes {
-            rows.push(
-                Class { am: 403, ..default_class(x.id, def::index_oid(x, Some(i)), &i.name, "i", i.columns.len()) }
-                    .row(),
-            );
-        }
-    }
-    for v in s.catalog.views.values() {
-        let natts = s.relations.view_columns(v).len();
-        rows.push(default_class(v.id, v.id.0, &v.name, "v", natts).row());
-    }
-    for q in s.catalog.sequences.values() {
-        rows.push(default_class(q.id, q.id.0, &q.name, "S", 3).row());
-    }
-    rows
 }

@@ -1,28 +1,22 @@
 //! System tables, each declared by its columns and a function that generates its rows.
 //!
-//! Most generators return stored values: an OID as a `bigint`, a vector as an array, and a `"char"` or `regproc` as its
-//! text.
+//! [`declare!`](super::declare) builds rows column by column. Most other generators return stored values: an OID as a
+//! `bigint`, a vector as an array, and a `"char"` or `regproc` as its text.
 //!
 //! Invariant: [`SystemTable::rows`] returns values of the declared types.
 
+use super::declare::Rows;
 use crate::access::SessionAccess;
 use crate::datums;
-use crate::system::functions::regproc;
-use atoll_model::{Catalog, ColumnId, Error, Result, Row, SYSTEM_SCHEMA, SqlType, Table, Value, View};
+use crate::system::lookup::{self, regproc};
+use crate::system::{Reader, acl, definitions};
+use atoll_model::{Catalog, Error, RelationId, RelationName, Result, Row, Securable, SqlType, Value};
 use atoll_ports::cluster::Cluster;
 use atoll_sql::algebra;
 use atoll_sql::catalog::{TypeId, type_named};
 use atoll_sql::types::{Array, Datum};
 use futures::future::BoxFuture;
 use std::sync::Arc;
-
-/// The facts about relations that only the binder can determine.
-pub trait Relations: Sync {
-    /// Returns the columns of a view, or none if its query no longer binds.
-    fn view_columns(&self, view: &View) -> Vec<algebra::Column>;
-    /// Returns the columns that a table's CHECK constraint reads, in order of appearance.
-    fn check_columns(&self, table: &Table, constraint: &str) -> Option<Vec<ColumnId>>;
-}
 
 /// The inputs from which a system table's rows are generated.
 #[derive(Clone, Copy)]
@@ -33,8 +27,10 @@ pub struct Context<'a> {
     pub cluster: &'a Arc<dyn Cluster>,
     /// The current session.
     pub session: &'a dyn SessionAccess,
-    /// The bound definitions of `catalog`.
-    pub relations: &'a dyn Relations,
+    /// The catalog as the session's search path shows it.
+    pub reader: &'a Reader<'a>,
+    /// The OID of the relation that is read.
+    pub oid: u32,
     /// The current role.
     pub user: &'a str,
     /// The indexes of the columns that the statement reads. The other columns have arbitrary values.
@@ -42,15 +38,40 @@ pub struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    /// Returns the stored tables of the schema `public`.
-    pub(super) fn user_tables(&self) -> impl Iterator<Item = &'a Table> + use<'a> {
-        self.catalog.tables.values().map(Arc::as_ref).filter(|table| !table.name.starts_with(SYSTEM_SCHEMA))
+    /// Returns the name of the current database.
+    pub(super) fn database(&self) -> &'a str {
+        self.catalog.database_name(self.reader.path.database())
+    }
+
+    /// Returns the name of an object's schema.
+    pub(super) fn schema(&self, name: &RelationName) -> &'a str {
+        lookup::schema_name(self.catalog, name.schema().0).unwrap_or_default()
+    }
+
+    pub(super) fn role(&self, name: &str) -> u32 {
+        definitions::role_oid(self.catalog, name)
+    }
+
+    /// Returns the OID of the role that owns an object.
+    pub(super) fn owner(&self, id: RelationId) -> u32 {
+        self.role(self.catalog.owner_of(id))
+    }
+
+    /// Returns an access control list, unless it is the default one.
+    pub(super) fn acl(&self, object: Securable) -> Option<Vec<String>> {
+        acl::format_acl(self.catalog, object)
     }
 }
 
+type PendingRows<'a> = BoxFuture<'a, Result<Vec<Vec<Datum>>>>;
+
 /// The function that generates a system table's rows.
 #[derive(Clone, Copy)]
-enum RowGenerator {
+pub(super) enum RowGenerator {
+    /// Uses only local state, and computes only the columns that are read.
+    Columns(fn(&Context<'_>, &mut Rows<'_>)),
+    /// Queries other nodes, and fails if they do.
+    Fallible(fn(Context<'_>) -> PendingRows<'_>),
     /// Uses only local state.
     Local(fn(&Context<'_>) -> Vec<Row>),
     /// Uses only local state, and returns values that already have the declared types.
@@ -63,8 +84,8 @@ enum RowGenerator {
 #[derive(Clone, Copy)]
 pub(super) struct Declaration {
     pub(super) name: &'static str,
-    columns: &'static str,
-    rows: RowGenerator,
+    pub(super) columns: &'static str,
+    pub(super) rows: RowGenerator,
 }
 
 /// Declares a table. Each column is written as `name:type` or `name:type[]`, with the type's name in `pg_type`.
@@ -105,9 +126,10 @@ impl SystemTable {
     pub(super) fn new(oid: u32, schema: &str, Declaration { name, columns, rows }: Declaration) -> Self {
         let columns = columns.split_whitespace().map(parse_column).collect::<Option<Vec<_>>>();
         let columns = columns.expect("every declared column has a built-in type");
-        let (unique_keys, indexes, checks) = Default::default();
+        let (unique_keys, indexes, computed, checks) = Default::default();
         let (schema, name) = (schema.into(), name.into());
-        let definition = algebra::Table { oid, schema, name, columns, unique_keys, indexes, checks, view: None };
+        let definition =
+            algebra::Table { oid, schema, name, columns, unique_keys, indexes, computed, checks, view: None };
         SystemTable { definition: Arc::new(definition), rows }
     }
 
@@ -122,6 +144,12 @@ impl SystemTable {
     /// Those of converting a value to its column's type.
     pub async fn rows(&self, cx: &Context<'_>) -> Result<Vec<Vec<Datum>>> {
         let rows = match self.rows {
+            RowGenerator::Columns(generate) => {
+                let mut rows = Rows::new(&self.definition.columns, cx.read);
+                generate(cx, &mut rows);
+                return Ok(rows.finish());
+            }
+            RowGenerator::Fallible(rows) => return rows(*cx).await,
             RowGenerator::Local(rows) => rows(cx),
             RowGenerator::Typed(rows) => return Ok(rows(cx)),
             RowGenerator::Remote(rows) => rows(*cx).await,
@@ -144,7 +172,7 @@ fn parse_column(declaration: &str) -> Option<algebra::Column> {
         Some(element) => type_named(element)?.array()?,
         None => type_named(ty)?,
     };
-    Some(algebra::Column { name: name.into(), ty: ty.into(), not_null: false, default: None })
+    Some(algebra::Column { name: name.into(), ty: ty.into(), not_null: false, default: None, collation: None })
 }
 
 fn convert(value: Value, ty: TypeId) -> Result<Datum> {

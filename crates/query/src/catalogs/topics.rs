@@ -60,7 +60,7 @@ pub(super) fn tables() -> Vec<Declaration> {
                     .map(|(table, view)| {
                         vec![
                             o(table.id.0),
-                            t(&table.name),
+                            t(s.catalog.display_name(&table.name)),
                             t(s.catalog.owner_of(table.id)),
                             Value::Int8(table_size(s, table).0),
                             view.refresh.map_or(Value::Null, rows::number),
@@ -182,7 +182,7 @@ async fn count_events(
 }
 
 /// Returns the CREATE CONSUMER statement for a consumer.
-fn consumer_ddl(definition: &ConsumerDefinition) -> String {
+pub(super) fn consumer_ddl(definition: &ConsumerDefinition) -> String {
     let (name, topic, body) =
         (quote_identifier(&definition.name), quote_identifier(&definition.topic), &definition.body);
     if definition.statements.len() > 1 {

@@ -1,69 +1,166 @@
-//! `pg_type`, and the physical properties of types that `pg_attribute` repeats.
+//! `pg_type`, `pg_enum` and `pg_range`, and the physical properties of types that `pg_attribute` repeats.
 //!
-//! Invariant: `pg_type` lists exactly the types that a value can have.
+//! Invariant: of the built-in types, `pg_type` lists the pseudo-types and those that a value can have.
 
-use super::table::{Declaration, b, o, t, table};
-use crate::system::definitions as def;
-use atoll_model::{Row, Value};
+use super::declare::declare;
+use super::table::{Context, Declaration};
+use crate::system::reader::{type_oid, type_ref};
+use crate::system::{definitions as def, operator_classes, texts};
+use atoll_model::{DomainType, EnumLabel, ObjectId, RelationId, RelationName, Securable, TypeKind, TypeRef, UserType};
 use atoll_sql::catalog::{self, TypeId, TypeInfo};
+use atoll_sql::syntax::truncate_identifier;
 use atoll_sql::types::Type;
 
 /// The OID of the database's default collation.
 const DEFAULT_COLLATION: u32 = 100;
 /// The OID of the collation `C`.
 const C_COLLATION: u32 = 950;
-
-const TYPE: &str = "oid:oid typname:name typnamespace:oid typowner:oid typlen:int2 typbyval:bool typtype:char \
-    typcategory:char typispreferred:bool typisdefined:bool typdelim:char typrelid:oid typsubscript:regproc \
-    typelem:oid typarray:oid typinput:regproc typoutput:regproc typreceive:regproc typsend:regproc typmodin:regproc \
-    typmodout:regproc typanalyze:regproc typalign:char typstorage:char typnotnull:bool typbasetype:oid typtypmod:int4 \
-    typndims:int4 typcollation:oid typdefaultbin:pg_node_tree typdefault:text typacl:aclitem[]";
+/// The OIDs of the built-in range types, their subtypes and their multirange types.
+const RANGES: [(u32, u32, u32); 6] = [
+    (3904, 23, 4451),
+    (3906, 1700, 4532),
+    (3908, 1114, 4533),
+    (3910, 1184, 4534),
+    (3912, 1082, 4535),
+    (3926, 20, 4536),
+];
 
 pub(super) fn tables() -> Vec<Declaration> {
-    vec![table("pg_type", TYPE, |_| catalog::types().iter().filter(|info| is_listed(info.id)).map(row).collect())]
+    let enums = declare! { pg_enum(cx) for (ty, label) in cx.reader.types().flat_map(labels) =>
+        oid: oid = label.oid, enumtypid: oid = ty, enumsortorder: float4 = label.order, enumlabel: name = &label.label,
+    };
+    let ranges = declare! { pg_range(cx) for (range, subtype, multirange) in ranges(cx) =>
+        rngtypid: oid = range, rngsubtype: oid = subtype, rngmultitypid: oid = multirange,
+        rngcollation: oid = collation(carrier(cx, type_ref(subtype))),
+        rngsubopc: oid = operator_classes::class_oid("btree", None, carrier(cx, type_ref(subtype)).id),
+        rngcanonical: regproc = "-", rngsubdiff: regproc = "-",
+    };
+    vec![types(), enums, ranges]
+}
+
+fn types() -> Declaration {
+    declare! { pg_type(cx) for ty in entries(cx) =>
+        oid: oid = ty.oid, typname: name = &ty.name, typnamespace: oid = ty.schema,
+        typowner: oid = type_ref(ty.oid).object().map_or(def::OWNER, |id| cx.owner(id)),
+        typlen: int2 = ty.info.length, typbyval: bool = is_passed_by_value(ty.info), typtype: char = ty.kind,
+        typcategory: char = ty.category, typispreferred: bool = ty.info.preferred && ty.domain.is_none(),
+        typisdefined: bool = true, typdelim: char = ',', typrelid: oid = if ty.kind == 'c' { ty.oid } else { 0 },
+        typsubscript: regproc = if ty.element == 0 { "-" } else { "array_subscript_handler" },
+        typelem: oid = ty.element, typarray: oid = ty.array,
+        typinput: regproc = ty.function("in"), typoutput: regproc = ty.function("out"),
+        typreceive: regproc = ty.function("recv"), typsend: regproc = ty.function("send"),
+        typmodin: regproc = "-", typmodout: regproc = "-", typanalyze: regproc = "-",
+        typalign: char = alignment(ty.info), typstorage: char = storage(ty.info),
+        typnotnull: bool = ty.domain.is_some_and(|domain| domain.not_null),
+        typbasetype: oid = ty.domain.map_or(0, |domain| type_oid(domain.base)),
+        typtypmod: int4 = ty.domain.map_or(-1, |domain| domain.base.modifier),
+        typndims: int4 = i32::from(ty.domain.is_some_and(|domain| domain.base.array)),
+        typcollation: oid = collation(ty.info),
+        typdefaultbin: pg_node_tree = ty.domain.and_then(|domain| domain_default(cx, RelationId(ty.oid), domain)),
+        typdefault: text = ty.domain.and_then(|domain| domain_default(cx, RelationId(ty.oid), domain)),
+        typacl: _aclitem = cx.catalog.types.get(&RelationId(ty.oid)).and_then(|ty| cx.acl(Securable::Relation(ty.id))),
+    }
+}
+
+/// A row of `pg_type`.
+pub(super) struct Entry<'a> {
+    pub oid: u32,
+    name: String,
+    schema: u32,
+    /// The built-in type that has the same physical properties.
+    info: &'static TypeInfo,
+    pub kind: char,
+    category: char,
+    pub element: u32,
+    array: u32,
+    domain: Option<&'a DomainType>,
+}
+
+impl Entry<'_> {
+    fn function(&self, suffix: &str) -> String {
+        match (self.kind, suffix) {
+            ('e', _) => format!("enum_{suffix}"),
+            ('r', _) => format!("range_{suffix}"),
+            ('m', _) => format!("multirange_{suffix}"),
+            ('d', "in" | "recv") => format!("domain_{suffix}"),
+            _ => function_prefix(self.info) + suffix,
+        }
+    }
+}
+
+pub(super) fn entries<'a>(cx: &Context<'a>) -> Vec<Entry<'a>> {
+    let installed = catalog::extensions().iter().flat_map(|extension| extension.types());
+    let installed = installed.filter_map(|info| Some(built_in(info, cx.reader.extension_schema(info.id.oid())?.0)));
+    let listed = catalog::types().iter().filter(|info| is_listed(info.id));
+    let mut all: Vec<Entry<'a>> = listed.map(|info| built_in(info, def::PG_CATALOG)).chain(installed).collect();
+    for ty in cx.reader.types() {
+        for (name, oid) in ty.names() {
+            let (kind, domain) = match &ty.kind {
+                TypeKind::Enum(_) => ('e', None),
+                TypeKind::Domain(domain) => ('d', Some(domain)),
+                TypeKind::Composite(_) => ('c', None),
+                TypeKind::Range { .. } => (if oid == ty.id.0 { 'r' } else { 'm' }, None),
+            };
+            let [own, array] = defined(oid, &ty.name.sibling(name), kind, carrier(cx, TypeRef::new(oid)));
+            all.extend([Entry { domain, ..own }, array]);
+        }
+    }
+    let tables = cx.reader.tables().map(|table| (table.id, &table.name));
+    let relations = tables.chain(cx.reader.views().map(|view| (view.id, &view.name)));
+    all.extend(relations.flat_map(|(id, name)| defined(id.0, name, 'c', TypeId::RECORD.info())));
+    all
+}
+
+/// Returns the built-in type whose values represent those of `ty`.
+pub(super) fn carrier(cx: &Context<'_>, ty: TypeRef) -> &'static TypeInfo {
+    cx.reader.relations.resolve_type(ty).map_or(TypeId::RECORD, |ty| ty.id).info()
 }
 
 fn is_listed(ty: TypeId) -> bool {
-    Type::from(ty).is_supported()
+    let is_carrier = matches!(ty.element().unwrap_or(ty), TypeId::ENUM | TypeId::RANGE | TypeId::MULTIRANGE);
+    ty.is_polymorphic() || (!is_carrier && (ty.info().pseudo || Type::from(ty).is_supported()))
 }
 
-fn row(info: &TypeInfo) -> Row {
-    let prefix = function_prefix(info);
-    let function = |suffix: &str| t(format!("{prefix}{suffix}"));
-    vec![
-        o(info.id.oid()),
-        t(info.name),
-        o(def::PG_CATALOG),
-        o(def::OWNER),
-        Value::Int2(info.length),
-        b(is_passed_by_value(info)),
-        t(if info.pseudo { "p" } else { "b" }),
-        t(char::from(info.category.0)),
-        b(info.preferred),
-        b(true),
-        t(","),
-        o(0),
-        t("-"),
-        o(info.element.map_or(0, TypeId::oid)),
-        o(info.array.filter(|array| is_listed(*array)).map_or(0, TypeId::oid)),
-        function("in"),
-        function("out"),
-        function("recv"),
-        function("send"),
-        t("-"),
-        t("-"),
-        t("-"),
-        t(alignment(info)),
-        t(storage(info)),
-        b(false),
-        o(0),
-        Value::Int4(-1),
-        Value::Int4(0),
-        o(collation(info)),
-        Value::Null,
-        Value::Null,
-        Value::Null,
-    ]
+fn built_in(info: &'static TypeInfo, schema: u32) -> Entry<'static> {
+    let (oid, category) = (info.id.oid(), char::from(info.category.0));
+    let kind = match category {
+        _ if info.pseudo => 'p',
+        'R' if info.name.ends_with("multirange") => 'm',
+        'R' => 'r',
+        _ => 'b',
+    };
+    let [element, array] = [info.element, info.array.filter(|id| is_listed(*id))].map(|id| id.map_or(0, TypeId::oid));
+    Entry { oid, name: info.name.to_owned(), schema, info, kind, category, element, array, domain: None }
+}
+
+/// Returns a user-defined type and its array type.
+fn defined(oid: u32, name: &RelationName, kind: char, info: &'static TypeInfo) -> [Entry<'static>; 2] {
+    let (schema, array) = (name.schema().0, atoll_model::array_oid(oid));
+    let category = match kind {
+        'd' => char::from(info.category.0),
+        'm' => 'R',
+        _ => kind.to_ascii_uppercase(),
+    };
+    let own = Entry { oid, name: name.to_string(), schema, info, kind, category, element: 0, array, domain: None };
+    let (name, info) = (truncate_identifier(&format!("_{name}")).to_owned(), info.array.map_or(info, TypeId::info));
+    [own, Entry { oid: array, name, schema, info, kind: 'b', category: 'A', element: oid, array: 0, domain: None }]
+}
+
+pub(super) fn domain_default(cx: &Context<'_>, id: RelationId, domain: &DomainType) -> Option<String> {
+    Some(texts::show(cx.reader, &ObjectId::Type(id), domain.default.as_ref()?, false))
+}
+
+fn labels(ty: &UserType) -> Vec<(u32, &EnumLabel)> {
+    let TypeKind::Enum(labels) = &ty.kind else { return vec![] };
+    labels.iter().map(|label| (ty.id.0, label)).collect()
+}
+
+fn ranges(cx: &Context<'_>) -> Vec<(u32, u32, u32)> {
+    let defined = cx.reader.types().filter_map(|ty| match &ty.kind {
+        TypeKind::Range { subtype, .. } => Some((ty.id.0, type_oid(*subtype), atoll_model::multirange_oid(ty.id.0))),
+        _ => None,
+    });
+    RANGES.into_iter().chain(defined).collect()
 }
 
 /// Returns the start of the names of a type's input and output functions, as in `int4in` and `date_in`.

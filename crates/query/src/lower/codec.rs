@@ -24,6 +24,8 @@ pub(super) enum Form {
     Stored(SqlType),
     /// A finite `numeric` as a `Decimal128`.
     Decimal(Digits, DisplayScale),
+    /// The text in which a column stores a type that sites do not know.
+    Printed(Type),
     /// PostgreSQL's binary format, which holds every value.
     Encoded,
 }
@@ -66,16 +68,36 @@ impl Form {
         }
     }
 
+    /// Returns the form of a table's column whose type in SQL is `ty`.
+    pub fn of_declared(stored: &SqlType, ty: &Type) -> Option<Form> {
+        match (stored, ty.id) {
+            (_, TypeId::OID) => None,
+            (SqlType::Text, id) if !matches!(id, TypeId::TEXT | TypeId::NAME) => Some(Form::Printed(ty.base().clone())),
+            _ => Some(Form::of_column(stored)),
+        }
+    }
+
+    /// Returns true for text that is equal exactly if the values are, although it has another order.
+    pub fn has_only_equality(&self) -> bool {
+        matches!(self, Form::Printed(ty) if datums::has_text_equality(ty))
+    }
+
     /// Returns true if Arrow compares the values as SQL does.
     pub fn is_ordered(&self) -> bool {
         use SqlType::{Array, Exact, Inet, Interval, Json, Jsonb, Numeric};
-        !matches!(self, Form::Encoded | Form::Stored(Array(_) | Exact(_) | Inet | Interval | Json | Jsonb | Numeric(_)))
+        !matches!(
+            self,
+            Form::Encoded
+                | Form::Printed(_)
+                | Form::Stored(Array(_) | Exact(_) | Inet | Interval | Json | Jsonb | Numeric(_))
+        )
     }
 
     pub fn arrow(&self) -> DataType {
         match self {
             Form::Stored(ty) => ty.arrow(),
             Form::Decimal(digits, _) => DataType::Decimal128(digits.precision, digits.scale),
+            Form::Printed(_) => DataType::Utf8,
             Form::Encoded => DataType::Binary,
         }
     }
@@ -85,6 +107,9 @@ impl Codec {
     /// Returns the codec for computed values of a type.
     pub(super) fn of(ty: &Type) -> Option<Codec> {
         let form = match datums::stored_type(ty) {
+            None if ty.user.is_some() && needs_definition(ty.id) && datums::is_readable(ty) => {
+                return Some(Codec { ty: ty.id, form: Form::Printed(ty.base().clone()) });
+            }
             None if matches!(ty.id, TypeId::NAME | TypeId::UNKNOWN) => Form::Stored(SqlType::Text),
             None | Some(SqlType::Numeric(None)) => Form::Encoded,
             Some(stored) => Form::of_column(&stored),
@@ -94,10 +119,9 @@ impl Codec {
 
     /// Returns the codec that holds every value of a type.
     pub(super) fn encoded(ty: TypeId) -> Option<Codec> {
-        // The binary format has neither the field names of a row value nor the name that an object ID displays.
+        // The binary format lacks the name that an object ID displays.
         let element = ty.element().unwrap_or(ty);
-        (element != TypeId::RECORD && !element.info().name.starts_with("reg"))
-            .then_some(Codec { ty, form: Form::Encoded })
+        (!needs_definition(ty) && !element.info().name.starts_with("reg")).then_some(Codec { ty, form: Form::Encoded })
     }
 
     /// Returns true if the arrays hold the text format that a client receives, whatever its settings.
@@ -120,6 +144,11 @@ impl Codec {
         let array = arrays.next().ok_or_else(mismatch)?;
         match &self.form {
             Form::Stored(ty) => datums::from_array(array, ty),
+            Form::Printed(ty) => {
+                let parse = |text: &str| Datum::parse(text, ty, &datums::STORED_FORM);
+                let texts = rows::cast_to_sql_type(array, &SqlType::Text)?;
+                texts.as_string::<i32>().iter().map(|text| text.map_or(Ok(Datum::Null), parse)).collect()
+            }
             Form::Encoded => {
                 let decode = |bytes| Datum::decode(bytes, &self.ty.into(), settings);
                 let values = array.as_binary_opt::<i32>().ok_or_else(mismatch)?;
@@ -166,12 +195,18 @@ impl Codec {
                 });
                 Ok(Arc::new(scaled.collect::<Result<Decimal128Array>>()?.with_data_type(self.form.arrow())))
             }
+            Form::Printed(_) => Codec { ty: TypeId::TEXT, form: Form::Stored(SqlType::Text) }.encode(values),
             Form::Encoded => binary_array(values, |value, bytes| {
                 value.encode(bytes);
                 Ok(())
             }),
         }
     }
+}
+
+/// Returns true if the ID of a type does not suffice to read its values.
+fn needs_definition(ty: TypeId) -> bool {
+    matches!(ty.element().unwrap_or(ty), TypeId::RECORD | TypeId::ENUM | TypeId::RANGE | TypeId::MULTIRANGE)
 }
 
 /// Returns the digits of a number, if they fit without rounding.

@@ -42,6 +42,12 @@ pub(super) fn operands(scope: Scope<'_>, call: &FunctionCall) -> Option<(Expr, E
         return Some(integers);
     }
     let (left, right) = (scope.value(a)?, scope.value(b)?);
+    if left.form().has_only_equality() || right.form().has_only_equality() {
+        matches!(operator, Operator::Eq | Operator::NotEq).then_some(())?;
+        if left.form() == right.form() {
+            return Some((left.expr, right.expr));
+        }
+    }
     let converted = |constant: &algebra::Expr, other| literal(scope, constant.as_constant()?, constant.ty.id, other);
     if let Some(constant) = converted(b, &left) {
         return Some((operand(&left), constant));
@@ -106,6 +112,7 @@ fn literal(scope: Scope<'_>, value: &Datum, ty: TypeId, other: &Value) -> Option
     use TypeId as T;
     let target = other.codec.ty;
     let converted = match (ty, target, other.form()) {
+        (.., form) if form.has_only_equality() && ty == target => value.clone(),
         (.., form) if !form.is_ordered() && *form != Form::EXACT_NUMERIC => return None,
         _ if ty == target || value.is_null() => value.clone(),
         (T::INT2 | T::INT4 | T::INT8, _, Form::Stored(stored)) => {

@@ -29,6 +29,7 @@ fn operator(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {
     match relation {
         Relation::Scan(scan) => source::scan(cx, scan),
         Relation::Project(input, _) | Relation::With(input, _) => lower(cx, input),
+        Relation::Filter(..) if super::needs_computed_index(relation, &cx.inputs.parameters) => None,
         Relation::Filter(input, condition) => lower(cx, input).and_then(|node| filter(cx, node, &cx.fold(condition))),
         Relation::Map(input, columns) => {
             let mut node = lower(cx, input)?;

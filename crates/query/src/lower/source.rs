@@ -50,7 +50,8 @@ pub(super) fn scan(cx: &mut Context<'_>, scan: &algebra::Scan) -> Option<Node> {
     let mut values = Vec::new();
     for (id, own) in scan.read.iter().map(|index| (scan.columns[*index], &scan.table.columns[*index])) {
         let position = table.position_of(&own.name)?;
-        values.push((id, Value::new(column(position), own.ty.id, Form::of_column(&table.columns[position].ty))));
+        let form = Form::of_declared(&table.columns[position].ty, &own.ty)?;
+        values.push((id, Value::new(column(position), own.ty.id, form)));
     }
     if scan.identifies_rows {
         let columns = row_id::identifying_columns(table).into_iter();

@@ -4,7 +4,7 @@
 //! scanning them in sequence returns each row once, in index order.
 
 use super::predicate::Domains;
-use atoll_model::{ColumnId, Domain, IndexId, Table, Value};
+use atoll_model::{ColumnId, Domain, HiddenValue, IndexId, Table, Value};
 use atoll_ports::site::KeyRange;
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -48,20 +48,24 @@ impl AccessPath {
         if best.equality_columns == table.key.len() {
             return AccessPath { unique: true, ..best };
         }
+        let mut most_equalities = best.equality_columns;
         for index in &table.indexes {
             let Some(access) = Self::for_key_within(&index.columns, Some(index.id), domains, max_ranges) else {
                 continue;
             };
             let is_unique_match = index.unique && access.equality_columns == index.columns.len();
-            let bounded_both_sides =
-                access.ranges.iter().all(|r| r.lower != Bound::Unbounded && r.upper != Bound::Unbounded);
+            // The first column of a partial index says nothing about how many rows it has.
+            let skipped = usize::from(index.hidden_column(HiddenValue::Member).is_some());
+            let equalities = access.equality_columns.saturating_sub(skipped);
+            let is_bound = |bound: &Bound<Vec<Value>>| matches!(bound, Bound::Included(key) | Bound::Excluded(key) if key.len() > skipped);
+            let bounded_both_sides = access.ranges.iter().all(|r| is_bound(&r.lower) && is_bound(&r.upper));
+            let wins_tie = !best.is_bounded() || (skipped > 0 && equalities > 0);
             let better = is_unique_match
                 || rows >= MIN_ROWS_FOR_INDEX
-                    && (access.equality_columns > best.equality_columns
-                        || (access.equality_columns == best.equality_columns
-                            && bounded_both_sides
-                            && !best.is_bounded()));
+                    && (equalities > most_equalities
+                        || (equalities == most_equalities && bounded_both_sides && wins_tie));
             if better {
+                most_equalities = equalities;
                 best = AccessPath { unique: is_unique_match, ..access };
             }
             if is_unique_match {

@@ -7,6 +7,7 @@ use super::changes::{self, Change, TableChanges};
 use super::conflicts::Conflicts;
 use super::identities::Identities;
 use super::lookup::KeyLookup;
+use super::nested::{Frame, LockedRows};
 use super::plan::{RowPlan, WriteTiming};
 use super::scan::{self, TableScan};
 use super::virtual_tables::{self, SystemTables};
@@ -15,14 +16,16 @@ use crate::schema::Source;
 use crate::system::functions;
 use crate::{datums, row_id};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Result, Value};
+use atoll_model::{Error, ErrorKind, RelationId, Result, Value};
 use atoll_ports::site::{LockMode, LockWait};
-use atoll_sql::algebra::{self, LockStrength, Relation, UniqueKey};
+use atoll_sql::algebra::{self, LockStrength, Modify, Relation, RoutineCall, UniqueKey};
 use atoll_sql::catalog::Function;
 use atoll_sql::eval::{
-    Backend, LockRequest, Locked, MemoryPool, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize,
+    Backend, LockRequest, Locked, MemoryPool, Restriction, RowEvent, RowId, ScanRequest, StoredRow, TableRows,
+    TableSize,
 };
 use atoll_sql::types::Datum;
+use std::sync::Arc;
 
 /// The size of the new rows at which an INSERT writes them, if it [may](WriteTiming::WhenBufferIsFull).
 const FLUSH_BYTES: usize = 32 << 20;
@@ -34,6 +37,9 @@ pub(super) struct TransactionBackend<'a> {
     is_cursor: bool,
     changes: Vec<TableChanges>,
     usage: Usage,
+    /// Present if the statement has routines or triggers, or if other statements wait for its writes.
+    frame: Option<Arc<Frame>>,
+    locked_rows: LockedRows,
     /// Present if the statement has ON CONFLICT.
     conflicts: Option<Conflicts>,
     identities: Identities,
@@ -56,6 +62,9 @@ impl<'a> TransactionBackend<'a> {
             is_cursor,
             changes: plan.targets.iter().map(TableChanges::new).collect(),
             usage: Usage::default(),
+            frame: (plan.summary.needs_frame() || (plan.writes() && cx.nesting.records_writes()))
+                .then(|| Frame::new(plan, cx)),
+            locked_rows: LockedRows::default(),
             conflicts: plan.updates_on_conflict.map(Conflicts::new),
             identities: Identities::default(),
             system_tables: SystemTables::default(),
@@ -65,6 +74,13 @@ impl<'a> TransactionBackend<'a> {
             has_stale_snapshot: false,
             has_flushed: false,
         }
+    }
+
+    /// Creates a backend for single expressions, which does not count as a statement in the metrics.
+    pub(super) fn for_expressions(plan: &'a RowPlan, cx: &'a RunContext) -> Self {
+        let mut backend = TransactionBackend::new(plan, cx, false);
+        backend.is_abandoned = true;
+        backend
     }
 
     pub(super) fn set_parts(&mut self, parts: Parts) {
@@ -77,8 +93,17 @@ impl<'a> TransactionBackend<'a> {
         self.is_abandoned = true;
     }
 
-    /// Locks and writes the changed rows.
-    pub(super) async fn finish(&mut self) -> Result<()> {
+    /// Locks and writes the changed rows. Returns the frame that has the events of the AFTER triggers.
+    pub(super) async fn finish(&mut self) -> Result<Option<Arc<Frame>>> {
+        if let Some(frame) = &self.frame {
+            for (relation, event, columns) in frame.summary.triggered.iter().rev() {
+                frame.events.add_statement(&frame.summary.rules.table(*relation)?, *event, columns);
+            }
+        }
+        self.write().await.map(|()| self.frame.take())
+    }
+
+    async fn write(&mut self) -> Result<()> {
         let mut is_unchanged = true;
         for table in &mut self.changes {
             is_unchanged &= table.lock(&*self.cx.txn).await?;
@@ -86,7 +111,27 @@ impl<'a> TransactionBackend<'a> {
         if !is_unchanged {
             return Err(self.stale_snapshot());
         }
-        changes::write(std::mem::take(&mut self.changes), &*self.cx.txn, &*self.cx.cluster).await
+        let pending = std::mem::take(&mut self.changes);
+        match &self.frame {
+            Some(frame) => Box::pin(frame.write(self.plan, pending, false)).await,
+            None => changes::write(pending, self.plan, self.cx, None).await,
+        }
+    }
+
+    /// Returns the frame if nested statements can run while scans are open.
+    fn scanning_frame(&self) -> Option<&Arc<Frame>> {
+        self.frame.as_ref().filter(|frame| frame.summary.locks_ahead())
+    }
+
+    fn registered(&self, rows: Box<dyn TableRows>, is_batch: bool) -> Box<dyn TableRows> {
+        match self.scanning_frame() {
+            Some(frame) => frame.scans.register(rows, is_batch),
+            None => rows,
+        }
+    }
+
+    fn frame(&mut self) -> Arc<Frame> {
+        self.frame.get_or_insert_with(|| Frame::new(self.plan, self.cx)).clone()
     }
 
     fn stale_snapshot(&mut self) -> Error {
@@ -102,7 +147,7 @@ impl<'a> TransactionBackend<'a> {
     fn change(&mut self, table: &algebra::Table, id: &RowId, assigned: Option<Vec<(usize, Value)>>) -> Result<()> {
         let old = self.conflicts.as_mut().and_then(|conflicts| conflicts.record_old_version(table, id));
         // With several changes, the row that ON CONFLICT has locked may belong to another of them.
-        let old = old.filter(|_| !self.plan.writes_in_with);
+        let old = self.locked_rows.take(table, id).or(old.filter(|_| !self.plan.writes_in_with));
         self.usage.add(assigned.iter().flatten().map(|(_, value)| value).chain(old.iter().flatten()))?;
         self.changes_of(table)?.changed.push(Change { id: id.clone(), old, assigned });
         Ok(())
@@ -148,18 +193,24 @@ impl Backend for TransactionBackend<'_> {
             Source::Broker(_) => return virtual_tables::scan_broker(&request, plan, cx),
             Source::Input => return virtual_tables::scan_input(&request, cx),
         };
+        if let Some(originals) = self.scanning_frame().and_then(|frame| frame.originals(table.table.id)) {
+            let request = ScanRequest { identifies_rows: true, order: Vec::new(), ..request };
+            let scan = TableScan::start(&cx.txn, &*cx.cluster, table, &request, false);
+            return Ok(self.registered(originals.restore(scan, &cx.txn, table, &request), false));
+        }
         if let Some(lookup) = KeyLookup::start(&cx.txn, table, &request) {
             self.fragments_read += 1;
-            return Ok(Box::new(lookup));
+            return Ok(self.registered(Box::new(lookup), false));
         }
         let is_eager = self.is_cursor && plan.reads_before_locking();
         let scan = TableScan::start(&cx.txn, &*cx.cluster, table, &request, is_eager);
         self.fragments_read += scan.fragments;
-        Ok(Box::new(scan))
+        Ok(self.registered(Box::new(scan), false))
     }
 
     fn compute(&mut self, relation: &Relation) -> Option<(Vec<algebra::ColumnId>, Box<dyn TableRows>)> {
-        self.parts.as_mut()?.start(relation, self.cx)
+        let (columns, rows) = self.parts.as_mut()?.start(relation, self.cx)?;
+        Some((columns, self.registered(rows, true)))
     }
 
     fn is_grouped(&self, input: &Relation) -> bool {
@@ -176,8 +227,14 @@ impl Backend for TransactionBackend<'_> {
         key: &UniqueKey,
         row: &[Datum],
     ) -> Result<Option<StoredRow>> {
+        if let Some(frame) = self.frame.as_ref().filter(|frame| frame.has_flushed()) {
+            // Nested statements may have changed the statement's earlier rows, so only the table is up to date.
+            let _suspension = frame.suspend(&mut self.changes);
+            self.cx.nesting.settle(self.cx).await?;
+            self.conflicts = self.plan.updates_on_conflict.map(Conflicts::new);
+        }
         let Some(conflicts) = &mut self.conflicts else { return Ok(None) };
-        conflicts.find(&*self.cx.txn, self.plan.table(table)?, key, row).await
+        conflicts.find(self.plan, self.cx, self.plan.table(table)?, key, row).await
     }
 
     fn normalize(&self, table: &algebra::Table, values: &mut [Datum]) -> Result<()> {
@@ -190,8 +247,40 @@ impl Backend for TransactionBackend<'_> {
         Ok(())
     }
 
+    fn locks_ahead(&self) -> bool {
+        self.plan.summary.locks_ahead()
+    }
+
+    async fn lock_ahead(&mut self, change: &Modify, rows: Vec<(RowId, Vec<Datum>)>) -> Result<()> {
+        let frame = self.frame();
+        if self.locked_rows.lock(&frame, self.plan, change, rows).await? { Ok(()) } else { Err(self.stale_snapshot()) }
+    }
+
+    fn has_triggers(&self, table: &algebra::Table) -> bool {
+        self.plan.summary.triggered.iter().any(|(relation, ..)| relation.0 == table.oid)
+    }
+
+    async fn before_row(&mut self, event: RowEvent<'_>) -> Result<Option<Vec<Datum>>> {
+        let (frame, rules) = (self.frame(), self.plan.summary.rules.table(RelationId(event.table.oid))?);
+        let _suspension = frame.suspend(&mut self.changes);
+        rules.fire_before_row(self.cx, event).await
+    }
+
+    async fn after_row(&mut self, event: RowEvent<'_>) -> Result<()> {
+        let (frame, rules) = (self.frame(), self.plan.summary.rules.table(RelationId(event.table.oid))?);
+        let _suspension = frame.suspend(&mut self.changes);
+        frame.events.add_row(self.cx, &rules, event).await
+    }
+
+    async fn call_routine(&mut self, call: &RoutineCall, arguments: Vec<Datum>) -> Result<Vec<Datum>> {
+        let frame = self.frame();
+        let _suspension = frame.suspend(&mut self.changes);
+        self.cx.session.call_routine(call, arguments).await
+    }
+
     fn insert(&mut self, table: &algebra::Table, values: Vec<Datum>) -> Result<RowId> {
         let row = self.plan.table(table)?.to_row(&values)?;
+        self.plan.table(table)?.check_bounds(&row)?;
         self.usage.add(&row)?;
         let inserted = &mut self.changes_of(table)?.inserted;
         inserted.push(row);
@@ -207,7 +296,9 @@ impl Backend for TransactionBackend<'_> {
         let assigned = assigned.iter().map(|at| {
             datums::to_stored(&values[*at], &stored.column(*at).ty).map(|value| (stored.visible[*at], value))
         });
-        self.change(table, id, Some(assigned.collect::<Result<_>>()?))?;
+        let assigned = assigned.collect::<Result<Vec<_>>>()?;
+        stored.check_assigned(&assigned)?;
+        self.change(table, id, Some(assigned))?;
         self.conflicts.as_mut().map_or(Ok(()), |conflicts| conflicts.record_new_version(table, id, &values))
     }
 
@@ -228,7 +319,7 @@ impl Backend for TransactionBackend<'_> {
 
     async fn flush(&mut self) -> Result<()> {
         self.has_flushed = true;
-        self.finish().await?;
+        self.write().await?;
         self.changes = self.plan.targets.iter().map(TableChanges::new).collect();
         (self.usage, self.conflicts) = (Usage::default(), self.plan.updates_on_conflict.map(Conflicts::new));
         Ok(())
@@ -254,7 +345,7 @@ impl Backend for TransactionBackend<'_> {
         let locked = self.cx.txn.lock(&table.fragment(position), &[key], mode, wait).await?.pop();
         let Some(locked) = locked.filter(|locked| locked.locked) else { return Ok(Locked::Skipped) };
         // Later statements have renewed the snapshot that `changed` refers to.
-        let outlives_snapshot = self.is_cursor && request.accepts_change;
+        let outlives_snapshot = (self.is_cursor || self.scanning_frame().is_some()) && request.accepts_change;
         match locked.row {
             Some(_) if !locked.changed && !outlives_snapshot => Ok(Locked::Unchanged),
             Some(row) if request.accepts_change => table.to_datums(row).map(Locked::Changed),

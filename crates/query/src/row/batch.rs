@@ -178,10 +178,6 @@ struct PartRows {
 
 #[dyn_async]
 impl TableRows for PartRows {
-    fn is_ordered(&self) -> bool {
-        false
-    }
-
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
         let mut rows = Vec::new();
         while rows.is_empty()

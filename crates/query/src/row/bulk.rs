@@ -9,7 +9,7 @@ use super::environment::StatementEnvironment;
 use super::identities::Identities;
 use super::plan::{BindOptions, RowPlan};
 use super::stored_table::StoredTable;
-use super::{RunContext, changes};
+use super::{RunContext, changes, computed};
 use crate::access::Identity;
 use crate::schema::Definitions;
 use crate::{datums, rows};
@@ -72,6 +72,16 @@ impl BulkInsert {
         Ok(BulkInsert { cx, plan, table: stored, positions, types, defaults, constraints, rows: 0 })
     }
 
+    /// Accepts only the rows that belong to the target of `insert`, which may be a single fragment.
+    #[must_use]
+    pub fn within(mut self, insert: &RowPlan) -> Self {
+        let mut targets = insert.accesses().iter().filter(|access| access.insert.is_some());
+        if let Some(target) = targets.find_map(|access| insert.table(&access.table).ok()) {
+            self.table = target.clone();
+        }
+        self
+    }
+
     /// Returns an INSERT that binds only if rows with these columns can be inserted into the table.
     pub fn statement(table: tree::QualifiedName, columns: &[tree::Name]) -> tree::Dml {
         tree::Dml::from(tree::Insert {
@@ -119,7 +129,7 @@ impl BulkInsert {
         completed?;
         self.rows += rows.len() as u64;
         let changes = rows.into_iter().map(RowChange::Insert).collect();
-        self.cx.txn.write(table, changes).await
+        computed::write(&self.plan, &self.cx, table, changes, None).await
     }
 
     /// Fills in the defaults, and checks the constraints.
@@ -139,6 +149,7 @@ impl BulkInsert {
                 rows.iter_mut().for_each(|row| row[*position] = value.clone());
             }
         }
+        computed::fill_generated(&self.plan, &self.cx, &self.table.table, rows).await?;
         self.constraints.check(&mut evaluator, &self.table, rows).await
     }
 

@@ -2,10 +2,12 @@
 //!
 //! Invariant: nothing is written until every row to update or delete is locked and known to be unchanged.
 
+use super::plan::RowPlan;
+use super::{RunContext, computed};
 use crate::{datums, row_id};
 use atoll_model::leaderless::Rules;
 use atoll_model::{Result, Row, Table, Value};
-use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
+use atoll_ports::cluster::{Cluster, FragmentRef, RowRules, Transaction};
 use atoll_ports::site::{LockMode, LockWait, RowChange};
 use atoll_sql::eval::RowId;
 use std::cmp::Ordering;
@@ -34,6 +36,16 @@ pub(super) struct TableChanges {
 impl TableChanges {
     pub(super) fn new(table: &Arc<Table>) -> Self {
         TableChanges { table: table.clone(), inserted: Vec::new(), changed: Vec::new() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.inserted.is_empty() && self.changed.is_empty()
+    }
+
+    /// Removes and returns all changes.
+    pub(super) fn take(&mut self) -> Self {
+        let empty = TableChanges::new(&self.table);
+        std::mem::replace(self, empty)
     }
 
     /// Locks the rows whose latest version is unknown, and reads it. Returns false if one of them has changed.
@@ -91,8 +103,8 @@ impl TableChanges {
         TableChanges { inserted, ..TableChanges::new(&self.table) }
     }
 
-    async fn write(mut self, txn: &dyn Transaction, cluster: &dyn Cluster) -> Result<()> {
-        assign_hidden_keys(&self.table, &mut self.inserted, cluster);
+    async fn write(mut self, plan: &RowPlan, cx: &RunContext, rules: Option<&dyn RowRules>) -> Result<()> {
+        assign_hidden_keys(&self.table, &mut self.inserted, &*cx.cluster);
         // A row can refer to any other row of the same call, but not to one of a later call.
         let chunk_rows =
             if self.changed.is_empty() && !self.references(&self) { INSERT_CHUNK_ROWS } else { usize::MAX };
@@ -106,10 +118,11 @@ impl TableChanges {
         });
         let mut changes: Vec<RowChange> = changed.collect();
         changes.extend(self.inserted.into_iter().map(RowChange::Insert));
+        cx.nesting.record(&self.table, changes.iter())?;
         let mut changes = changes.into_iter();
         // Even an empty call checks that the transaction may write.
         loop {
-            txn.write(&self.table, changes.by_ref().take(chunk_rows).collect()).await?;
+            computed::write(plan, cx, &self.table, changes.by_ref().take(chunk_rows).collect(), rules).await?;
             if changes.len() == 0 {
                 return Ok(());
             }
@@ -119,7 +132,8 @@ impl TableChanges {
 
 /// Gives new rows their keys, if the table has no primary key.
 pub(super) fn assign_hidden_keys(table: &Table, rows: &mut [Row], cluster: &dyn Cluster) {
-    if let Some(hidden) = table.columns.iter().position(|column| column.hidden).filter(|_| !rows.is_empty()) {
+    if table.has_hidden_key() && !rows.is_empty() {
+        let hidden = table.key_positions()[0];
         let first = cluster.sequences().row_ids(rows.len() as u32);
         rows.iter_mut().zip(first..).for_each(|(row, id)| row[hidden] = Value::Int8(id));
     }
@@ -134,7 +148,12 @@ pub(super) fn normalize(table: &Table, row: &mut Row) {
 
 /// Writes locked changes. Foreign keys are checked for each table in turn, so a referenced table comes first, unless
 /// the statement deletes from it.
-pub(super) async fn write(mut pending: Vec<TableChanges>, txn: &dyn Transaction, cluster: &dyn Cluster) -> Result<()> {
+pub(super) async fn write(
+    mut pending: Vec<TableChanges>,
+    plan: &RowPlan,
+    cx: &RunContext,
+    rules: Option<&dyn RowRules>,
+) -> Result<()> {
     let must_precede = |a: &TableChanges, b: &TableChanges| {
         a.table.id != b.table.id && ((b.references(a) && !a.deletes()) || (a.references(b) && b.deletes()))
     };
@@ -149,12 +168,12 @@ pub(super) async fn write(mut pending: Vec<TableChanges>, txn: &dyn Transaction,
     while !pending.is_empty() {
         let next = pending.iter().position(|table| !pending.iter().any(|other| must_precede(other, table)));
         let mut table = pending.remove(next.unwrap_or(0));
-        if std::mem::replace(&mut has_written, true) && !table.table.foreign_keys.is_empty() {
+        if std::mem::replace(&mut has_written, true) && (rules.is_some() || !table.table.foreign_keys.is_empty()) {
             // A cascade from an earlier table may have changed or deleted these rows.
             table.changed.iter_mut().for_each(|change| change.old = None);
-            table.lock(txn).await?;
+            table.lock(&*cx.txn).await?;
         }
-        table.write(txn, cluster).await?;
+        table.write(plan, cx, rules).await?;
     }
     Ok(())
 }

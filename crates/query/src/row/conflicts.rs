@@ -4,9 +4,12 @@
 //! - A lookup sees the statement's buffered changes as if they had been written.
 //! - A lookup locks its values, so no other transaction can create a conflict before the write.
 
+use super::RunContext;
+use super::computed::{self, Computer};
+use super::plan::RowPlan;
 use super::stored_table::StoredTable;
 use crate::{datums, row_id};
-use atoll_model::{Result, Row};
+use atoll_model::{Exclusion, Index, Result, Row, Table, Value, hash_values};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::site::{LockMode, LockWait};
 use atoll_sql::algebra::{self, UniqueKey};
@@ -14,13 +17,26 @@ use atoll_sql::eval::{RowId, StoredRow};
 use atoll_sql::syntax::tree::Name;
 use atoll_sql::types::Datum;
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+type BufferedRow = (RowId, Arc<Row>);
+
+enum Conflict {
+    Buffered(RowId),
+    /// The position of the fragment, and the row.
+    Stored((usize, Row)),
+}
 
 #[derive(Default)]
 pub(super) struct Conflicts {
     /// True if the statement has DO UPDATE.
     updates: bool,
-    /// The rows that the statement has inserted or updated, by the name of a unique key and their value in it.
-    written: HashMap<(Name, Vec<u8>), RowId>,
+    /// The rows that the statement has inserted or updated, by their table, a unique key and their value in it.
+    written: HashMap<(u32, (Name, Vec<u8>)), RowId>,
+    /// The same rows for indexes with hidden columns, by their table and their [`bucket`].
+    buckets: HashMap<(u32, u64), Vec<BufferedRow>>,
+    /// The rows that are not in `buckets` yet, by their table.
+    uncomputed: HashMap<u32, Vec<(RowId, Vec<Datum>)>>,
     /// The stored rows that the statement has updated or deleted.
     replaced: HashSet<(u32, RowId)>,
     /// The stored row that the last lookup found and locked.
@@ -34,8 +50,11 @@ impl Conflicts {
 
     /// Records a row that the statement has inserted or updated.
     pub(super) fn record_new_version(&mut self, table: &algebra::Table, id: &RowId, values: &[Datum]) -> Result<()> {
+        if table.unique_keys.iter().any(|key| table.computed.index(&key.name).is_some()) {
+            self.uncomputed.entry(table.oid).or_default().push((id.clone(), values.to_vec()));
+        }
         for key in &table.unique_keys {
-            self.written.extend(unique_value(key, values)?.map(|value| (value, id.clone())));
+            self.written.extend(unique_value(key, values)?.map(|value| ((table.oid, value), id.clone())));
         }
         Ok(())
     }
@@ -46,23 +65,27 @@ impl Conflicts {
         self.found.take().filter(|(found, _)| found == id).map(|(_, row)| row)
     }
 
-    /// Returns the latest row that equals `row` in the columns of `key`.
+    /// Returns the latest row that conflicts with `row` under `key`.
     pub(super) async fn find(
         &mut self,
-        txn: &dyn Transaction,
+        plan: &RowPlan,
+        cx: &RunContext,
         stored: &StoredTable,
         key: &UniqueKey,
         row: &[Datum],
     ) -> Result<Option<StoredRow>> {
-        let (table, Some(value)) = (&stored.table, unique_value(key, row)?) else { return Ok(None) };
-        if let Some(id) = self.written.get(&value) {
+        let (table, txn) = (&stored.table, &*cx.txn);
+        let index = table.indexes.iter().find(|index| index.name == key.name);
+        let conflict = match index.filter(|index| !index.hidden.is_empty()) {
+            Some(index) => Box::pin(self.find_computed(plan, cx, stored, index, row)).await?,
+            None => self.find_plain(txn, stored, key, index, row).await?,
+        };
+        let (position, mut found) = match conflict {
+            None => return Ok(None),
             // The evaluator skips or rejects a row that it has written, so it needs no values.
-            return Ok(Some(StoredRow { id: Some(id.clone()), values: Vec::new() }));
-        }
-        let values = key.columns.iter().map(|at| datums::to_stored(&row[*at], &stored.column(*at).ty));
-        let values = values.collect::<Result<Vec<_>>>()?;
-        let index = table.indexes.iter().find(|index| !key.primary && index.name == key.name).map(|index| index.id);
-        let Some((position, mut found)) = txn.find_unique(table, index, &values).await? else { return Ok(None) };
+            Some(Conflict::Buffered(id)) => return Ok(Some(StoredRow { id: Some(id), values: Vec::new() })),
+            Some(Conflict::Stored(found)) => found,
+        };
         let keys = [table.key_of(&found)];
         // The lock on the value of an index keeps the row in its place, but does not protect its other columns.
         if self.updates && index.is_some() {
@@ -79,6 +102,75 @@ impl Conflicts {
         self.found = Some((id.clone(), found));
         Ok(Some(StoredRow { id: Some(id), values }))
     }
+
+    async fn find_plain(
+        &self,
+        txn: &dyn Transaction,
+        stored: &StoredTable,
+        key: &UniqueKey,
+        index: Option<&Index>,
+        row: &[Datum],
+    ) -> Result<Option<Conflict>> {
+        let Some(value) = unique_value(key, row)? else { return Ok(None) };
+        if let Some(id) = self.written.get(&(stored.table.id.0, value)) {
+            return Ok(Some(Conflict::Buffered(id.clone())));
+        }
+        let values = key.columns.iter().map(|at| datums::to_stored(&row[*at], &stored.column(*at).ty));
+        let values = values.collect::<Result<Vec<_>>>()?;
+        Ok(txn.find_unique(&stored.table, index.map(|index| index.id), &values).await?.map(Conflict::Stored))
+    }
+
+    async fn find_computed(
+        &mut self,
+        plan: &RowPlan,
+        cx: &RunContext,
+        stored: &StoredTable,
+        index: &Index,
+        row: &[Datum],
+    ) -> Result<Option<Conflict>> {
+        let table = &stored.table;
+        for (id, values) in self.uncomputed.remove(&table.id.0).unwrap_or_default() {
+            let mut row = stored.to_row(&values)?;
+            computed::fill_hidden(plan, cx, table, std::slice::from_mut(&mut row)).await?;
+            let row = Arc::new(row);
+            for index in table.indexes.iter().filter(|index| index.unique && !index.hidden.is_empty()) {
+                let Some(values) = equal_values(table, index, &row) else { continue };
+                self.buckets.entry(bucket(table, index, &values)).or_default().push((id.clone(), row.clone()));
+            }
+        }
+        let mut row = stored.to_row(row)?;
+        Computer::new(plan, cx, table)?.fill(std::slice::from_ref(index), std::slice::from_mut(&mut row)).await?;
+        let Some(values) = equal_values(table, index, &row) else { return Ok(None) };
+        let exclusion = Exclusion::of(table, index);
+        let is_equal = |other: Vec<Value>| other.iter().zip(&values).all(|(a, b)| a.matches(b));
+        let conflicts = |other: &Row| match &exclusion {
+            Some(exclusion) => exclusion.conflicts(&row, other),
+            None => equal_values(table, index, other).is_some_and(is_equal),
+        };
+        let buffered = self.buckets.get(&bucket(table, index, &values));
+        if let Some((id, _)) = buffered.and_then(|rows| rows.iter().find(|(_, other)| conflicts(other))) {
+            return Ok(Some(Conflict::Buffered(id.clone())));
+        }
+        let found = match &exclusion {
+            Some(exclusion) => cx.txn.find_excluding(table, exclusion, &row).await?,
+            None => cx.txn.find_unique(table, Some(index.id), &values).await?,
+        };
+        Ok(found.map(Conflict::Stored))
+    }
+}
+
+/// Returns the values that a conflicting row has too, or `None` if no row can conflict.
+fn equal_values(table: &Table, index: &Index, row: &Row) -> Option<Vec<Value>> {
+    let value = |id| Some(row[table.position(id)?].clone()).filter(|value| !value.is_null());
+    match Exclusion::of(table, index) {
+        Some(exclusion) => exclusion.applies_to(row).then(|| exclusion.prefix(row)),
+        None => index.columns.iter().copied().map(value).collect(),
+    }
+}
+
+/// Returns a key that is the same for the rows with [`equal_values`].
+fn bucket(table: &Table, index: &Index, values: &[Value]) -> (u32, u64) {
+    (table.id.0, hash_values(&values.iter().collect::<Vec<_>>()) ^ u64::from(index.id.0))
 }
 
 /// Returns what identifies a row's value in a unique key, or `None` if a part is NULL.

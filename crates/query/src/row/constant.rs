@@ -7,6 +7,7 @@ use super::rounding;
 use crate::access::{Identity, SessionAccess};
 use crate::schema::{CatalogSchema, Definitions};
 use crate::system::functions::{self, CallContext};
+use crate::user_types::ColumnType;
 use crate::{clock, datums};
 use atoll_model::{Error, Result, SqlType, Value};
 use atoll_sql::algebra::Expr;
@@ -28,11 +29,22 @@ pub fn evaluate_constant(
     identity: &Identity,
     session: Option<&dyn SessionAccess>,
 ) -> Result<Value> {
+    evaluate_for_column(expr, &ColumnType::plain(ty)?, definitions, identity, session)
+}
+
+/// Like [`evaluate_constant`], for a column that may have a declared type.
+pub fn evaluate_for_column(
+    expr: &tree::Expr,
+    column: &ColumnType,
+    definitions: &Definitions,
+    identity: &Identity,
+    session: Option<&dyn SessionAccess>,
+) -> Result<Value> {
     let now = TimestampTz::from_unix_micros(session.map_or_else(clock::now, |session| session.transaction_start()));
     let environment = StatementEnvironment::detached(Settings { now, ..Settings::with_zone(&identity.zone)? });
-    let (settings, column_type) = (&environment.settings, datums::type_of(ty)?);
+    let (settings, ty) = (&environment.settings, &column.stored);
     let context = Context { schema: &CatalogSchema::new(definitions, identity), settings, text: "" };
-    let plan = context.value(expr, &column_type).map_err(Error::without_position)?;
+    let plan = context.value(expr, &column.ty).map_err(Error::without_position)?;
     let mut value = Expr::default();
     plan.root.walk_exprs(&mut |bound| value = bound.clone());
     rounding::round_value(&mut value, ty)?;

@@ -3,7 +3,6 @@
 //! Invariant: a value is converted only if an expression reads it, or for an error message.
 
 use super::stored_table::StoredTable;
-use crate::datums;
 use atoll_model::{Result, Row};
 use atoll_sql::algebra::{self, ColumnId, Expr, Modify};
 use atoll_sql::eval::Evaluator;
@@ -24,7 +23,7 @@ impl ReadColumns {
     /// Passes the values of a row to an evaluator.
     pub(super) fn load(&self, evaluator: &mut Evaluator<'_>, table: &StoredTable, row: &Row) -> Result<()> {
         for (index, column) in &self.0 {
-            evaluator.set(*column, datums::from_stored(row[table.visible[*index]].clone(), &table.column(*index).ty)?);
+            evaluator.set(*column, table.datum(*index, row[table.visible[*index]].clone())?);
         }
         Ok(())
     }
@@ -61,6 +60,7 @@ impl Constraints {
             if let Some(index) = self.not_null.iter().find(|index| row[table.visible[**index]].is_null()) {
                 return Err(self.table.not_null_violation(*index, &table.to_datums(row.clone())?, settings));
             }
+            table.check_bounds(row)?;
             self.read.load(evaluator, table, row)?;
             for (name, check) in &self.checks {
                 if evaluator.evaluate(check).await? == Datum::Bool(false) {

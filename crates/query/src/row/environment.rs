@@ -2,7 +2,7 @@
 
 use super::RunContext;
 use super::plan::RowPlan;
-use crate::access::RandomGenerator;
+use crate::access::SessionAccess;
 use crate::clock;
 use crate::read::Interrupt;
 use atoll_model::{Error, Result};
@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 pub(super) struct StatementEnvironment {
     pub(super) settings: Settings,
     started_at: TimestampTz,
-    /// `None` outside a session, as is `random`.
+    /// `None` outside a session, as is `session`.
     interrupt: Option<Interrupt>,
-    random: Option<Arc<RandomGenerator>>,
+    session: Option<Arc<dyn SessionAccess>>,
     /// The number of checks for an interrupt after which the statement is stopped.
     budget: Option<AtomicI64>,
 }
@@ -25,14 +25,14 @@ impl StatementEnvironment {
     pub(super) fn new(plan: &RowPlan, cx: &RunContext) -> Self {
         let settings = plan.settings_at(cx.session.transaction_start());
         let started_at = TimestampTz::from_unix_micros(cx.started_at);
-        let (interrupt, random) = (Some(cx.interrupt.clone()), Some(cx.session.random().clone()));
-        StatementEnvironment { settings, started_at, interrupt, random, budget: None }
+        let (interrupt, session) = (Some(cx.interrupt.clone()), Some(cx.session.clone()));
+        StatementEnvironment { settings, started_at, interrupt, session, budget: None }
     }
 
     /// Creates the environment of expressions that need no session. They cannot be interrupted.
     pub(super) fn detached(settings: Settings) -> Self {
         let started_at = TimestampTz::from_unix_micros(clock::now());
-        StatementEnvironment { settings, started_at, interrupt: None, random: None, budget: None }
+        StatementEnvironment { settings, started_at, interrupt: None, session: None, budget: None }
     }
 
     pub(super) fn with_budget(self, checks: u32) -> Self {
@@ -49,6 +49,10 @@ impl Environment for StatementEnvironment {
         &self.settings
     }
 
+    fn parameter(&self, name: &str) -> Option<String> {
+        self.session.as_ref()?.setting(name)
+    }
+
     fn statement_time(&self) -> TimestampTz {
         self.started_at
     }
@@ -58,12 +62,12 @@ impl Environment for StatementEnvironment {
     }
 
     fn random(&self) -> u64 {
-        self.random.as_ref().map_or_else(rand::random, |random| random.next_u64())
+        self.session.as_ref().map_or_else(rand::random, |session| session.random().next_u64())
     }
 
     fn set_seed(&self, seed: u64) {
-        if let Some(random) = &self.random {
-            random.set_seed(seed);
+        if let Some(session) = &self.session {
+            session.random().set_seed(seed);
         }
     }
 

@@ -24,12 +24,14 @@ pub async fn explain(
 ) -> Result<Vec<String>> {
     let started_at = Instant::now();
     // A small change runs on the row executor, but only the parts show its fragments and sites.
-    let uses_batches = cx.allows_batches && (!options.analyze || plan.may_be_large || !plan.writes_or_locks());
+    let uses_batches = cx.allows_batches
+        && plan.allows_batches()
+        && (!options.analyze || plan.may_be_large || !plan.writes_or_locks());
     let parts = if uses_batches { Parts::plan(plan, &cx, parameters).await? } else { Parts::default() };
-    let (steps, planning, mut execution) = (steps(plan, &parts), started_at.elapsed(), None);
+    let (steps, planning, mut execution) = (steps(plan, &parts, parameters), started_at.elapsed(), None);
     if options.analyze {
         let rows = if plan.writes_or_locks() {
-            super::run_to_completion(plan, &cx, parameters).await?.count as usize
+            super::run_to_completion(plan, &cx, parameters).await?.0 as usize
         } else {
             let batches = query::start(plan, &cx, parameters, parts);
             batches.try_fold(0, |rows, batch| std::future::ready(Ok(rows + batch.num_rows()))).await?
@@ -39,12 +41,12 @@ pub async fn explain(
     Report { options, catalog: &plan.catalog, steps, planning, execution }.lines()
 }
 
-fn steps(plan: &RowPlan, parts: &Parts) -> Vec<(usize, Step)> {
+fn steps(plan: &RowPlan, parts: &Parts, parameters: &[Datum]) -> Vec<(usize, Step)> {
     if let Some(whole) = parts.get(&plan.algebra.root) {
         return vec![(0, Step::Batches(whole.clone()))];
     }
     let scans = algebra::scans(&plan.algebra.root).into_iter().map(|(scan, conditions)| {
-        (std::ptr::from_ref(scan), Reach::of(&scan.table, &algebra::bounds(scan, &conditions, &mut |_| true)))
+        (std::ptr::from_ref(scan), Reach::of(&scan.table, &algebra::index_bounds(scan, &conditions, parameters)))
     });
     let reaches: HashMap<*const Scan, Reach> = scans.collect();
     let (mut lines, mut pending) =

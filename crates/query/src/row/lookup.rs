@@ -3,7 +3,7 @@
 //! Invariant: a lookup returns the same row as a [`TableScan`](super::scan::TableScan) would.
 
 use super::stored_table::StoredTable;
-use crate::datums;
+use crate::{datums, schema};
 use atoll_macros::dyn_async;
 use atoll_model::{Result, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
@@ -31,9 +31,9 @@ impl KeyLookup {
             return None;
         }
         let value_at = |position: &usize| {
-            let ty = Some(&table.table.columns[*position].ty).filter(|ty| datums::is_searchable(ty))?;
+            let ty = &Some(&table.table.columns[*position]).filter(|column| schema::is_searchable(column))?.ty;
             request.restrictions.iter().find_map(|(index, restriction)| match restriction {
-                Restriction::OneOf(values) if table.visible[*index] == *position && values.len() == 1 => {
+                Restriction::OneOf(values) if table.visible.get(*index) == Some(position) && values.len() == 1 => {
                     datums::equal_stored(&values[0], ty)
                 }
                 _ => None,
@@ -49,8 +49,8 @@ impl KeyLookup {
 
 #[dyn_async]
 impl TableRows for KeyLookup {
-    fn is_ordered(&self) -> bool {
-        true
+    fn sorted_prefix(&self) -> usize {
+        usize::MAX
     }
 
     fn is_finished(&self) -> bool {

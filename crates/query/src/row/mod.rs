@@ -5,12 +5,15 @@
 //! - A statement's scans never see its changes. These are buffered until it has read all its input, unless it only
 //!   inserts into a table that it does not read.
 //! - In READ COMMITTED, a statement whose target row has changed since its snapshot runs again on a newer one. It keeps
-//!   its locks, and has written nothing by then.
+//!   its locks, unless the writes of its routines must be undone.
 
+mod access_plan;
+mod attempts;
 mod backend;
 mod batch;
 mod bulk;
 mod changes;
+mod computed;
 mod conflicts;
 mod constant;
 mod constraints;
@@ -18,43 +21,51 @@ mod environment;
 mod explain;
 mod history;
 mod identities;
+mod index_build;
 mod lookup;
+mod nested;
 mod output;
 mod plan;
 mod point;
 mod query;
 mod rounding;
+mod scalar;
 mod scan;
 mod sources;
 mod stored_table;
 mod suitability;
+mod terms;
+mod triggers;
 mod virtual_tables;
 
+pub use crate::access::{TransitionTable, TriggerCall};
 pub use bulk::BulkInsert;
-pub use constant::evaluate_constant;
+pub use constant::{evaluate_constant, evaluate_for_column};
 pub use explain::explain;
+pub use index_build::build_index;
+pub use nested::{NestedOptions, NestedResult, Nesting, run_nested};
 pub use plan::{BindOptions, RowPlan};
 pub use point::{PointContext, run_point};
 pub use query::query_rows;
+pub use scalar::evaluate_scalar;
+pub use triggers::{BUILT_IN_TRIGGER_FUNCTIONS, TriggeredCopy, fire_deferred_triggers, fire_truncate_triggers};
 
 use crate::access::SessionAccess;
 use crate::broker::ExternalServices;
 use crate::read::{Engine, Interrupt, PartialAggregateCache};
 use crate::system::functions::CallContext;
 use atoll_model::{Error, ErrorKind, Result, Row, Value};
-use atoll_ports::cluster::{Cluster, TableLock, Transaction};
+use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::session::{BatchStream, Execution};
-use atoll_sql::algebra::{Command, Relation};
+use atoll_sql::algebra::Command;
 use atoll_sql::eval;
 use atoll_sql::types::{Datum, Settings};
 use backend::TransactionBackend;
-use batch::Parts;
 use datafusion::arrow::datatypes::Schema;
 use datafusion::common::runtime::SpawnedTask;
 use environment::StatementEnvironment;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use output::Chunk;
-use plan::WriteTiming;
 use query::{Mode, chunks, run_large};
 use std::sync::Arc;
 use std::time::Instant;
@@ -89,6 +100,10 @@ pub struct RunContext {
     pub small_plans: bool,
     /// The rows of [`BindOptions::input`], with their values in stored form.
     pub input: Option<Arc<[Row]>>,
+    /// The rows of [`BindOptions::transition_tables`].
+    pub transition_tables: Vec<TransitionTable>,
+    /// The session's statements that wait for this one.
+    pub nesting: Arc<Nesting>,
     /// The threads to which a query moves if it has started on a connection's thread and proves large.
     pub workers: Option<Handle>,
     /// The cache with which [`query_rows`] aggregates only the fragments that have changed.
@@ -107,7 +122,7 @@ impl RunContext {
 /// # Errors
 /// Any error from evaluation, locking, constraint checks or writing.
 pub async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
-    if plan.is_point() {
+    if plan.is_point() && !cx.nesting.records_writes() {
         let transaction_start = cx.session.transaction_start();
         return run_point(plan, PointContext { txn: &*cx.txn, cluster: &*cx.cluster, transaction_start }, &parameters)
             .await;
@@ -126,7 +141,7 @@ pub async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) ->
 async fn run_in_evaluator(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
     let (columns, tag) = (plan.columns.clone(), tag(plan.algebra.command));
     if plan.writes_or_locks() {
-        let Outcome { count, rows } = run_to_completion(plan, &cx, &parameters).await?;
+        let (count, rows) = run_to_completion(plan, &cx, &parameters).await?;
         return Ok(match plan.algebra.output {
             Some(_) => Execution::Rows { columns, rows, tag },
             None => Execution::Done { tag, rows: Some(count) },
@@ -193,7 +208,7 @@ pub async fn run_to_batches(plan: Arc<RowPlan>, cx: RunContext, parameters: Vec<
     if !plan.writes_or_locks() {
         return open_cursor(&plan, cx, parameters).await;
     }
-    let Outcome { rows, .. } = run_to_completion(&plan, &cx, &parameters).await?;
+    let (_, rows) = run_to_completion(&plan, &cx, &parameters).await?;
     Ok(output::batches(&plan.columns, stream::iter([Ok(Chunk { rows, is_last: true })]).boxed()))
 }
 
@@ -213,88 +228,11 @@ fn better_error(first: Error, second: Error) -> Error {
     if second.kind().sqlstate().starts_with("25") || second.kind() == ErrorKind::OutOfMemory { first } else { second }
 }
 
-/// The result of a statement that writes or locks.
-struct Outcome {
-    /// The number of affected rows.
-    count: u64,
-    /// The rows that the statement returns.
-    rows: Vec<Row>,
-}
-
-/// Runs a statement that writes or locks.
-async fn run_to_completion(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Outcome> {
-    for table in &plan.targets {
-        cx.txn.lock_table(table, TableLock::Write).await?;
-    }
-    let environment = StatementEnvironment::new(plan, cx);
-    // The batch executor would not keep the order of the rows.
-    let may_use_batches = plan.may_be_large && cx.allows_batches && plan.write_timing != WriteTiming::AfterEachRow;
-    let (mut batch_error, mut sorts_groups) = (None, false);
-    for _ in 0..MAX_ATTEMPTS {
-        let mut backend = TransactionBackend::new(plan, cx, false);
-        let uses_batches = may_use_batches && batch_error.is_none();
-        let attempt = async {
-            if uses_batches {
-                backend.set_parts(Box::pin(Parts::plan_with(plan, cx, parameters, sorts_groups)).await?);
-            }
-            if !plan.returns_rows() {
-                let count = count_rows(plan, parameters, &mut backend, &environment).await?;
-                return Ok(Outcome { count, rows: Vec::new() });
-            }
-            let rows = collect(plan, parameters, &mut backend, &environment, Usage::default()).await;
-            rows.map(|rows| Outcome { count: rows.len() as u64, rows })
-        };
-        let result = match attempt.await {
-            Ok(outcome) => backend.finish().await.map(|()| outcome),
-            Err(error) if backend.has_flushed || !uses_batches || plan.has_effects => Err(error),
-            Err(error) if error.kind() == ErrorKind::OutOfMemory && !sorts_groups && has_aggregate(plan) => {
-                sorts_groups = true;
-                continue;
-            }
-            Err(error) if batch::may_be_own_limit(&error) => {
-                batch_error = Some(error);
-                continue;
-            }
-            Err(error) => Err(error),
-        };
-        if backend.has_flushed {
-            return result.map_err(after_effects);
-        }
-        if !backend.has_stale_snapshot {
-            return result
-                .map_err(|error| batch_error.into_iter().fold(error, |second, first| better_error(first, second)));
-        }
-        cx.txn.begin_statement().await?;
-    }
-    Err(Error::new(ErrorKind::SerializationFailure, "could not serialize access due to repeated concurrent updates")
-        .hint("Retry the statement."))
-}
-
-fn has_aggregate(plan: &RowPlan) -> bool {
-    plan.algebra.root.operators().iter().any(|operator| matches!(operator, Relation::Aggregate(..)))
-}
-
-/// Removes the mark that would let the session run the statement again.
-fn after_effects(error: Error) -> Error {
-    if !error.is_before_any_effect() {
-        return error;
-    }
-    let unmarked = Error::new(error.kind(), error.message().to_owned());
-    let unmarked = error.detail_text().into_iter().fold(unmarked, Error::detail);
-    error.hint_text().into_iter().fold(unmarked, Error::hint)
-}
-
-async fn count_rows(
-    plan: &RowPlan,
-    parameters: &[Datum],
-    backend: &mut TransactionBackend<'_>,
-    environment: &StatementEnvironment,
-) -> Result<u64> {
-    let (mut execution, mut count) = (eval::Execution::new(&plan.algebra, parameters, backend, environment)?, 0);
-    while execution.advance().await? {
-        count += 1;
-    }
-    Ok(count)
+/// Runs a statement that writes or locks. Returns the number of affected rows, and the rows for the client.
+async fn run_to_completion(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<(u64, Vec<Row>)> {
+    let outcome = attempts::run(plan, cx, parameters, None).await?;
+    let rows = outcome.rows.into_iter().map(|row| output::row(plan, &row, &plan.settings));
+    Ok((outcome.count, rows.collect::<Result<_>>()?))
 }
 
 async fn collect(
@@ -315,6 +253,7 @@ async fn collect(
 }
 
 /// The size of the rows in a buffer.
+#[derive(Clone)]
 struct Usage {
     bytes: usize,
     limit: usize,

@@ -3,18 +3,20 @@
 //! Invariant: a plan is valid for one catalog, one role and one time zone.
 
 use super::history::History;
+use super::nested::Summary;
 use super::point::{self, Point};
 use super::sources::Sources;
 use super::stored_table::StoredTable;
+use super::triggers::RuleCache;
 use super::{rounding, suitability};
-use crate::access::{FilterColumns, Identity};
-use crate::schema::{CatalogSchema, Definitions, Source};
+use crate::access::{FilterColumns, Identity, TransitionTable};
+use crate::schema::{Caller, CatalogSchema, Definitions, Source};
 use crate::{catalogs, datums};
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value};
 use atoll_ports::cluster::Cluster;
-use atoll_ports::session::ResultColumn;
+use atoll_ports::session::{ParameterType, ResultColumn};
 use atoll_sql::algebra::{self, Action, Command, Conversion, Expr, ExprKind, Relation, TableAccess};
-use atoll_sql::bind::Context;
+use atoll_sql::bind::{Context, Variables};
 use atoll_sql::catalog::{TypeId, Volatility};
 use atoll_sql::syntax::tree;
 use atoll_sql::types::{Datum, Settings, Type};
@@ -27,17 +29,21 @@ pub struct BindOptions<'a> {
     /// The text that the statement was parsed from, for the positions of errors.
     pub text: &'a str,
     /// The parameter types that the client declared. The others are inferred.
-    pub declared_types: &'a [Option<SqlType>],
+    pub declared_types: &'a [Option<ParameterType>],
     /// The table whose rows are [`RunContext::input`](super::RunContext::input).
     pub input: Option<Arc<algebra::Table>>,
-    /// True for a statement of the server, which may write to a materialized view.
+    /// The transition tables of the trigger that runs the statement.
+    pub transition_tables: &'a [TransitionTable],
+    /// The variables and parameters of the routine that runs the statement.
+    pub variables: Option<&'a dyn Variables>,
+    /// True for a statement of the server, which may write to a materialized view, and ignores triggers and policies.
     pub is_internal: bool,
     /// True if ON CONFLICT handles each row as if it had a statement of its own, so that it can update a row twice.
     pub allows_repeated_upserts: bool,
 }
 
 /// Produces the algebra, given the declared parameter types.
-type Bind<'a> = dyn Fn(Context<'_>, &[Option<TypeId>]) -> Result<algebra::Plan> + 'a;
+type Bind<'a> = dyn Fn(Context<'_>, &[Option<Type>]) -> Result<algebra::Plan> + 'a;
 
 /// When a statement writes its changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,7 +68,7 @@ pub struct RowPlan {
     /// The types in which clients send the parameters.
     pub parameter_types: Vec<SqlType>,
     /// The parameter types that the client declared.
-    pub declared_types: Vec<Option<SqlType>>,
+    pub declared_types: Vec<Option<ParameterType>>,
     /// True if the statement calls a function that changes something or waits, so that it must run only once.
     pub has_effects: bool,
     /// True for a statement that may read enough rows to need the batch executor.
@@ -71,6 +77,7 @@ pub struct RowPlan {
     pub(super) identity: Identity,
     pub(super) settings: Settings,
     pub(super) sources: Sources,
+    pub(super) summary: Arc<Summary>,
     /// Present if the statement has ON CONFLICT, and true if it has DO UPDATE.
     pub(super) updates_on_conflict: Option<bool>,
     pub(super) writes_in_with: bool,
@@ -109,7 +116,11 @@ impl RowPlan {
         RowPlan::new(definitions, identity, options, &|context, declared| context.arguments(exprs, types, declared))
     }
 
-    fn new(
+    /// Creates a plan from the algebra that `bind` produces for the declared parameter types.
+    ///
+    /// # Errors
+    /// As for [`RowPlan::bind`].
+    pub fn new(
         definitions: &Arc<Definitions>,
         identity: &Identity,
         options: BindOptions<'_>,
@@ -117,9 +128,12 @@ impl RowPlan {
     ) -> Result<RowPlan> {
         let schema =
             options.input.into_iter().fold(CatalogSchema::new(definitions, identity), CatalogSchema::with_input);
+        let caller = Caller { identity, transition_tables: options.transition_tables };
+        let schema = schema.for_role((!options.is_internal).then_some(caller));
+        let schema = options.variables.into_iter().fold(schema, |schema, variables| schema.with_variables(variables));
         let settings = Settings::with_zone(&identity.zone)?;
-        let declared: Vec<Option<TypeId>> =
-            options.declared_types.iter().map(|ty| Some(datums::type_of(ty.as_ref()?).ok()?.id)).collect();
+        let declared: Vec<_> =
+            options.declared_types.iter().map(|ty| declared_type(ty.as_ref()?, definitions)).collect();
         let mut algebra = bind(Context { schema: &schema, settings: &settings, text: options.text }, &declared)?;
         rounding::round_assignments(&mut algebra.root, definitions.catalog(), options.text)?;
         algebra.optimize();
@@ -128,6 +142,7 @@ impl RowPlan {
         for operator in algebra.root.operators() {
             match operator {
                 Relation::Scan(scan) => sources.add_scan(&scan.table, definitions)?,
+                Relation::Modify(_, modify) if modify.table.view.is_some() => changes += 1,
                 Relation::Modify(_, modify) => {
                     changes += 1;
                     let table = sources.add_target(modify, definitions, options.is_internal)?;
@@ -146,10 +161,17 @@ impl RowPlan {
             }
         }
         let parameter_type = |(index, ty): (usize, _)| match options.declared_types.get(index) {
-            Some(Some(declared)) => declared.without_second_digits(),
+            Some(Some(ParameterType::Stored(declared))) => declared.without_second_digits(),
             _ => datums::parameter_type(ty),
         };
-        let point = Point::of(&algebra.root, &sources);
+        let summary = Arc::new(Summary::of(&algebra.root, RuleCache::new(definitions, identity, options.is_internal)));
+        // The errors of a point plan show whole rows.
+        let hides_values = |access: &TableAccess| {
+            let has_column_grants = || definitions.catalog().granted_columns(RelationId(access.table.oid)).count() > 0;
+            !targets.is_empty() && (access.is_barrier || access.view.is_some() || has_column_grants())
+        };
+        let is_plain = !summary.needs_frame() && !algebra.accesses.iter().any(hides_values);
+        let point = Point::of(&algebra.root, &sources).filter(|_| is_plain);
         let mut plan = RowPlan {
             columns: algebra.output.iter().flatten().map(result_column).collect(),
             parameter_types: algebra.parameters.iter().enumerate().map(parameter_type).collect(),
@@ -162,7 +184,8 @@ impl RowPlan {
             writes_in_with: changes > usize::from(algebra.command != Command::Select),
             write_timing: WriteTiming::AtEnd,
             history: History::default(),
-            is_always_short: point.is_some() || point::is_short_insert(&algebra.root),
+            is_always_short: point.is_some() || (is_plain && point::is_short_insert(&algebra.root)),
+            summary,
             point,
             algebra,
             settings,
@@ -176,6 +199,7 @@ impl RowPlan {
             "uuidv7" => false,
             _ => call.code.is_none() && call.function.volatility == Volatility::Volatile,
         });
+        plan.has_effects |= plan.summary.calls_volatile_routines;
         plan.may_be_large = plan.point.is_none() && suitability::may_be_large(&plan);
         let repeats_upserts = options.allows_repeated_upserts && updates_on_conflict == Some(true);
         if suitability::can_write_early(&plan, repeats_upserts) {
@@ -199,14 +223,26 @@ impl RowPlan {
         self.is_always_short || (self.sources.are_all_stored() && self.history.is_likely_short())
     }
 
-    /// Returns true if the statement changes a table.
-    pub fn writes(&self) -> bool {
-        !self.targets.is_empty()
+    /// Returns false if only the row executor keeps the guarantees of the statement's routines, triggers or policies.
+    pub(super) fn allows_batches(&self) -> bool {
+        // The batch executor gives a row another ID, from which `ctid` cannot be derived.
+        let reads_address = self.any_expr(|expr| algebra::addressed_row(expr).is_some());
+        !reads_address && self.summary.allows_batches() && self.algebra.can_reorder_conditions()
     }
 
-    /// Returns true if the statement changes a table or locks rows.
+    /// Returns true if the statement changes a table or a view.
+    pub fn writes(&self) -> bool {
+        self.algebra.command != Command::Select || self.writes_in_with
+    }
+
+    /// Returns true if the statement calls a routine that may write.
+    pub fn calls_volatile_routines(&self) -> bool {
+        self.summary.calls_volatile_routines
+    }
+
+    /// Returns true if the statement changes a table, locks rows, or calls a routine that may do either.
     pub fn writes_or_locks(&self) -> bool {
-        self.writes() || self.locks_rows
+        self.writes() || self.locks_rows || self.summary.calls_volatile_routines
     }
 
     /// Returns true for a query, and for a change with RETURNING.
@@ -304,6 +340,15 @@ fn result_column(column: &algebra::OutputColumn) -> ResultColumn {
     ResultColumn { is_oid: result.is_oid || catalogs::is_object_id(column), ..result }
 }
 
+/// Returns the type of a parameter, or `None` if it is inferred. No client is trusted to have checked a domain.
+fn declared_type(declared: &ParameterType, definitions: &Definitions) -> Option<Type> {
+    let ty = match declared {
+        ParameterType::Stored(ty) => datums::type_of(ty),
+        ParameterType::Oid(oid) => definitions.type_of(atoll_model::TypeRef::from_oid(*oid)),
+    };
+    Some(ty.ok()?.base().without_modifier()).filter(|ty| datums::is_readable(ty) && !ty.has_constraints())
+}
+
 /// Returns true if an operation can have another result in a later statement with the same time zone and date style.
 fn varies(expr: &Expr) -> bool {
     let is_time = |ty: TypeId| ty.element().unwrap_or(ty).info().category == TypeId::DATE.info().category;
@@ -314,10 +359,11 @@ fn varies(expr: &Expr) -> bool {
                 || call.function.name == "age"
                 || expr.ty.id == TypeId::TIMETZ
                 || expr.ty.id == TypeId::RECORD;
-            call.code.is_none() || reads_clock
+            call.code.is_none() || reads_clock || call.function.reads_search_settings()
         }
         ExprKind::Call(call) => call.function.volatility == Volatility::Volatile,
-        ExprKind::Convert(Conversion::ViaText, _) => is_time(expr.ty.id) || expr.ty.row.is_some(),
+        ExprKind::Any(call) | ExprKind::All(call) => call.function.reads_search_settings(),
+        ExprKind::Convert(Conversion::ViaText, _) => expr.ty.any(&|part| is_time(part.id)),
         _ => false,
     }
 }

@@ -1,24 +1,25 @@
-//! Table scans: chooses the fragments and the index for a request, and reads them.
+//! Table scans: chooses the fragments for a request, and reads them.
 //!
-//! Invariant: the parts of a scan are disjoint, and cover every row that satisfies the request's restrictions.
+//! Invariant: a scan returns every row that satisfies the request's restrictions, and no row twice.
 
 use super::Usage;
+pub(super) use super::access_plan::domains;
+use super::access_plan::{AccessPlan, Domains, index_columns};
 use super::stored_table::StoredTable;
-use crate::datums;
-use crate::read::{AccessPath, narrow_domain};
+use super::terms::Cover;
+use crate::read::AccessPath;
 use crate::row_id;
 use crate::rows;
 use atoll_macros::dyn_async;
-use atoll_model::{ColumnId, Domain, IndexId, Result, Row, SqlType, Table, Value};
+use atoll_model::{Domain, IndexId, Result, Row, Table, Value};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{self, KeyRange};
-use atoll_sql::algebra::Order;
-use atoll_sql::eval::{Restriction, ScanRequest, StoredRow, TableRows, TableSize};
+use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows, TableSize};
 use datafusion::arrow::array::RecordBatch;
 use futures::TryStreamExt;
 use std::cmp::Ordering;
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -32,43 +33,10 @@ const ROWS_PER_LOOKUP: u64 = 16;
 const MIN_RANGE_LIMIT: u64 = 512;
 const MAX_RANGE_LIMIT: u64 = 1 << 20;
 
-type Domains = Vec<(ColumnId, Domain)>;
-
 pub(super) fn size(cluster: &dyn Cluster, table: &Table) -> TableSize {
     let fragments = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id));
     fragments
         .fold(TableSize::default(), |sum, next| TableSize { rows: sum.rows + next.rows, bytes: sum.bytes + next.bytes })
-}
-
-/// Returns the values that the restrictions allow in each column.
-pub(super) fn domains(table: &StoredTable, restrictions: &[(usize, Restriction)]) -> Domains {
-    let mut domains = Domains::new();
-    for (index, restriction) in restrictions {
-        let column = table.column(*index);
-        let stored = |value| datums::equal_stored(value, &column.ty);
-        let bound = |value, inclusive: bool| {
-            stored(value).map_or(Bound::Unbounded, if inclusive { Bound::Included } else { Bound::Excluded })
-        };
-        let domain = match restriction {
-            _ if !datums::is_searchable(&column.ty) => continue,
-            Restriction::OneOf(values) => {
-                let mut values: Vec<Value> = values.iter().filter_map(stored).collect();
-                values.sort_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
-                values.dedup_by(|a, b| a.matches(b));
-                Domain::Values(values)
-            }
-            _ if !has_stored_order(&column.ty) => continue,
-            Restriction::Above(value, inclusive) => Domain::Range(bound(value, *inclusive), Bound::Unbounded),
-            Restriction::Below(value, inclusive) => Domain::Range(Bound::Unbounded, bound(value, *inclusive)),
-        };
-        narrow_domain(&mut domains, column.id, domain);
-    }
-    domains
-}
-
-/// Returns true if every site orders the values of a type as SQL does.
-fn has_stored_order(ty: &SqlType) -> bool {
-    datums::is_searchable(ty) && !matches!(ty, SqlType::Char(_) | SqlType::Bytea | SqlType::Time(_))
 }
 
 /// A running scan of a table.
@@ -79,6 +47,12 @@ pub(super) struct TableScan {
     order: Vec<usize>,
     /// True if all rows are read by the first call.
     is_eager: bool,
+    /// The ranges of inverted indexes that may replace the parts, until the first rows are requested.
+    covers: Vec<Cover>,
+    /// See [`Cover::choose`].
+    other_rows: Option<usize>,
+    /// The rows that an inverted index has led to, if it can lead to one twice.
+    returned: Option<(HashSet<RowId>, Usage)>,
     /// The number of fragments that the scan reads.
     pub(super) fragments: usize,
 }
@@ -86,12 +60,13 @@ pub(super) struct TableScan {
 /// What the parts of a scan have in common.
 struct Reader {
     txn: Arc<dyn Transaction>,
-    table: Arc<Table>,
+    stored: Arc<StoredTable>,
     /// The positions that are read: the requested columns, then the key if rows need an ID, then the sort columns.
     positions: Vec<usize>,
     /// The same positions in ascending order and without duplicates, as a site returns them.
     scanned: Vec<usize>,
-    requested: usize,
+    /// The indexes of the requested columns.
+    requested: Vec<usize>,
     identifies_rows: bool,
     index: Option<IndexId>,
     /// True if each range is a complete primary key, which is cheaper to look up than to scan.
@@ -107,6 +82,12 @@ struct Part {
     rows: VecDeque<Row>,
 }
 
+impl Part {
+    fn new(fragment: usize, range: &KeyRange) -> Part {
+        Part { fragment, state: PartState::Unopened(range.clone()), rows: VecDeque::new() }
+    }
+}
+
 enum PartState {
     Unopened(KeyRange),
     Open(BatchStream),
@@ -117,7 +98,7 @@ impl TableScan {
     pub(super) fn start(
         txn: &Arc<dyn Transaction>,
         cluster: &dyn Cluster,
-        stored: &StoredTable,
+        stored: &Arc<StoredTable>,
         request: &ScanRequest<'_>,
         is_eager: bool,
     ) -> TableScan {
@@ -125,13 +106,11 @@ impl TableScan {
         let has_long_list = domains.iter().any(|(_, domain)| matches!(domain, Domain::Values(list) if list.len() > 1));
         let lookups = if has_long_list { size(cluster, table).rows / ROWS_PER_LOOKUP } else { 0 };
         let max_ranges = lookups.clamp(MIN_RANGE_LIMIT, MAX_RANGE_LIMIT) as usize;
-        // An index is used however small the table seems, because the statistics of external sites can be outdated.
-        let mut access = AccessPath::choose_within(table, &domains, u64::MAX, max_ranges);
-        let order: Vec<(usize, Order)> = request.order.iter().map(|(index, order)| (visible[*index], *order)).collect();
-        let direction = ordered_access(table, &domains, &order, request.expected_rows.is_some(), &mut access);
+        let AccessPlan { path: access, sorted_keys, covers } =
+            AccessPlan::choose(stored, request, &domains, max_ranges);
         let fragments = stored.reduce(&domains);
         let parts = parts(table, &access, &fragments);
-        let direction = direction.filter(|_| parts.len() <= MAX_MERGED_PARTS);
+        let sort_keys = &request.order[..if parts.len() <= MAX_MERGED_PARTS { sorted_keys } else { 0 }];
         let mut touched: Vec<usize> = parts.iter().map(|part| part.fragment).collect();
         touched.dedup();
         for position in &touched {
@@ -139,27 +118,50 @@ impl TableScan {
         }
 
         let mut positions: Vec<usize> = request.columns.iter().map(|index| visible[*index]).collect();
-        positions.extend(stored.key.iter().filter(|_| request.identifies_rows));
+        positions.extend(stored.key.iter().filter(|_| request.identifies_rows || !covers.is_empty()));
         let first_sort_column = positions.len();
-        positions.extend(order.iter().map(|(position, _)| *position).filter(|_| direction.is_some()));
+        positions.extend(sort_keys.iter().map(|(number, _)| stored.position(*number)));
         let order = (first_sort_column..positions.len()).collect();
         let mut scanned = positions.clone();
         scanned.sort_unstable();
         scanned.dedup();
         let reader = Reader {
             txn: txn.clone(),
-            table: table.clone(),
+            stored: stored.clone(),
             scanned,
             positions,
-            requested: request.columns.len(),
+            requested: request.columns.to_vec(),
             identifies_rows: request.identifies_rows,
             index: access.index,
             // A lock reports a concurrent change only for a row that was scanned.
             gets_rows: access.unique && access.index.is_none() && !request.identifies_rows,
-            reverse: direction == Some(true),
+            reverse: sort_keys.first().is_some_and(|(_, order)| order.descending),
             batch_size: request.expected_rows.map_or(MAX_BATCH_ROWS, |rows| rows.clamp(MIN_BATCH_ROWS, MAX_BATCH_ROWS)),
         };
-        TableScan { reader, parts, order, is_eager, fragments: touched.len() }
+        let sample = touched.first().filter(|_| !covers.is_empty() && access.equality_columns == 0);
+        let other_rows = sample.map(|at| cluster.sites().statistics(table, table.fragments[*at].id).rows as usize);
+        TableScan { reader, parts, order, is_eager, covers, other_rows, returned: None, fragments: touched.len() }
+    }
+
+    /// Switches to an inverted index, if that reads fewer rows.
+    async fn choose_cover(&mut self) -> Result<()> {
+        let mut fragments: Vec<usize> = self.parts.iter().map(|part| part.fragment).collect();
+        fragments.dedup();
+        let covers = std::mem::take(&mut self.covers);
+        let Some(sample) = fragments.first().map(|first| self.reader.stored.fragment(*first)) else { return Ok(()) };
+        if let Some(cover) = Cover::choose(covers, &*self.reader.txn, &sample, self.other_rows).await? {
+            (self.reader.index, self.returned) = (Some(cover.index), (!cover.is_one_term()).then(Default::default));
+            self.parts =
+                fragments.iter().flat_map(|at| cover.ranges.iter().map(|range| Part::new(*at, range))).collect();
+        }
+        Ok(())
+    }
+
+    /// Returns false for a row that the scan has already returned.
+    fn is_new(&mut self, fragment: usize, row: &Row) -> Result<bool> {
+        let Some((returned, usage)) = &mut self.returned else { return Ok(true) };
+        let id = self.reader.id(fragment, row)?;
+        usage.add_bytes(id.len()).map(|()| returned.insert(id))
     }
 
     /// Returns the next rows, each with the position of its fragment.
@@ -200,21 +202,26 @@ impl TableScan {
 
 #[dyn_async]
 impl TableRows for TableScan {
-    fn is_ordered(&self) -> bool {
-        !self.order.is_empty()
+    fn sorted_prefix(&self) -> usize {
+        self.order.len()
     }
 
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
+        if !self.covers.is_empty() {
+            Box::pin(self.choose_cover()).await?;
+        }
         let (mut rows, mut usage) = (Vec::new(), Usage::default());
         loop {
             let batch = self.read().await?;
-            let is_last = batch.is_empty() || !self.is_eager;
+            let is_last = batch.is_empty();
             rows.reserve(batch.len());
             for (fragment, row) in batch {
-                usage.add(&row)?;
-                rows.push(self.reader.convert(fragment, row)?);
+                if self.is_new(fragment, &row)? {
+                    usage.add(&row)?;
+                    rows.push(self.reader.convert(fragment, row)?);
+                }
             }
-            if is_last {
+            if is_last || !(self.is_eager || rows.is_empty()) {
                 return Ok(rows);
             }
         }
@@ -225,7 +232,7 @@ impl Reader {
     /// Reads more rows of a part unless it still has some. Returns false if it has none left.
     async fn fill(&self, part: &mut Part) -> Result<bool> {
         while part.rows.is_empty() {
-            let fragment = FragmentRef { table: self.table.clone(), position: part.fragment };
+            let fragment = self.stored.fragment(part.fragment);
             match std::mem::replace(&mut part.state, PartState::Finished) {
                 PartState::Unopened(KeyRange { lower: Bound::Included(key), .. }) if self.gets_rows => {
                     let row = self.txn.get(&fragment, &key).await?;
@@ -250,7 +257,7 @@ impl Reader {
     fn rows_of(&self, batch: &RecordBatch) -> Result<Vec<Row>> {
         let mut rows: Vec<Row> = (0..batch.num_rows()).map(|_| Vec::with_capacity(self.positions.len())).collect();
         for position in &self.positions {
-            let ty = &self.table.columns[*position].ty;
+            let ty = &self.stored.table.columns[*position].ty;
             let array = rows::cast_to_sql_type(batch.column(self.scanned.partition_point(|at| at < position)), ty)?;
             for (index, row) in rows.iter_mut().enumerate() {
                 row.push(rows::read(&array, index, ty)?);
@@ -259,12 +266,15 @@ impl Reader {
         Ok(rows)
     }
 
+    fn id(&self, fragment: usize, row: &Row) -> Result<RowId> {
+        row_id::encode(fragment, &row[self.requested.len()..][..self.stored.key.len()])
+    }
+
     fn convert(&self, fragment: usize, row: Row) -> Result<StoredRow> {
-        let key = || &row[self.requested..self.requested + self.table.key.len()];
-        let id = self.identifies_rows.then(|| row_id::encode(fragment, key())).transpose()?;
-        let mut values = Vec::with_capacity(self.requested);
-        for (value, position) in row.into_iter().zip(&self.positions[..self.requested]) {
-            values.push(datums::from_stored(value, &self.table.columns[*position].ty)?);
+        let id = self.identifies_rows.then(|| self.id(fragment, &row)).transpose()?;
+        let mut values = Vec::with_capacity(self.requested.len());
+        for (value, index) in row.into_iter().zip(&self.requested) {
+            values.push(self.stored.datum(*index, value)?);
         }
         Ok(StoredRow { id, values })
     }
@@ -273,10 +283,6 @@ impl Reader {
 /// Compares values in index order, in which NULL comes last.
 fn compare(a: &Value, b: &Value) -> Ordering {
     a.compare(b).unwrap_or_else(|| a.is_null().cmp(&b.is_null()))
-}
-
-fn index_columns<'t>(table: &'t Table, access: &AccessPath) -> &'t [ColumnId] {
-    access.index.and_then(|id| table.index(id)).map_or(&table.key, |index| &index.columns)
 }
 
 /// Returns the ranges that each fragment can have rows in, by fragment.
@@ -292,40 +298,8 @@ fn parts(table: &Table, access: &AccessPath, fragments: &[usize]) -> VecDeque<Pa
             _ => None,
         };
         let candidates = fragments.iter().filter(|at| narrowed.as_ref().is_none_or(|kept| kept.contains(at)));
-        let part =
-            |at: &usize| Part { fragment: *at, state: PartState::Unopened(range.clone()), rows: VecDeque::new() };
-        parts.extend(candidates.map(part));
+        parts.extend(candidates.map(|at| Part::new(*at, range)));
     }
     parts.sort_by_key(|part| part.fragment);
     parts.into()
-}
-
-/// Returns whether the ranges must be read backwards to be in the given order, or `None` if they cannot be. If only the
-/// first rows are needed, a scan of all rows is replaced by one of an index that has the order.
-fn ordered_access(
-    table: &Table,
-    domains: &Domains,
-    order: &[(usize, Order)],
-    needs_few_rows: bool,
-    access: &mut AccessPath,
-) -> Option<bool> {
-    let reverse = order.first().filter(|_| !access.unique)?.1.descending;
-    let has_order = |columns: &[ColumnId]| {
-        order.iter().enumerate().all(|(nth, (position, order))| {
-            let column = &table.columns[*position];
-            columns.get(nth) == Some(&column.id)
-                && has_stored_order(&column.ty)
-                && order.descending == reverse
-                && (column.not_null || order.nulls_first == reverse)
-        })
-    };
-    let columns = index_columns(table, access);
-    if has_order(columns) || has_order(&columns[access.equality_columns..]) {
-        return Some(reverse);
-    }
-    let index =
-        table.indexes.iter().find(|index| needs_few_rows && !access.is_bounded() && has_order(&index.columns))?;
-    let all_rows = AccessPath { index: Some(index.id), ..AccessPath::full_scan() };
-    *access = AccessPath::for_key(&index.columns, all_rows.index, domains).unwrap_or(all_rows);
-    Some(reverse)
 }

@@ -69,6 +69,13 @@ impl Sources {
                 "cannot update or delete events of topic \"{name}\" because it is stored at a broker"
             )),
             Source::Table(table) | Source::Broker(table) => return Ok(table),
+            Source::Fragment(table, _)
+                if table.leaderless().is_none()
+                    && !table.fragments.are_salted()
+                    && definitions.catalog().materialized(&table.name).is_none() =>
+            {
+                return Ok(table);
+            }
             Source::Fragment(table, _) => {
                 let table = &table.name;
                 Error::unsupported(format!("cannot write directly to fragment \"{name}\" of table \"{table}\""))
@@ -83,8 +90,8 @@ impl Sources {
         let source = definitions.source(table)?;
         self.tables.entry(address(table)).or_insert_with(|| {
             let stored = match &source {
-                Source::Table(table) | Source::Broker(table) => Some(StoredTable::new(table, None)),
-                Source::Fragment(table, position) => Some(StoredTable::new(table, Some(*position))),
+                Source::Table(own) | Source::Broker(own) => Some(StoredTable::new(table, own, None)),
+                Source::Fragment(own, position) => Some(StoredTable::new(table, own, Some(*position))),
                 Source::System(_) | Source::Input => None,
             };
             (source.clone(), stored.map(Arc::new))

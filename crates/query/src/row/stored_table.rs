@@ -1,12 +1,13 @@
 //! What a plan knows about the layout of a stored table.
 //!
 //! Invariant: an *index* counts the columns that statements can name, as the binder does. A *position* counts all
-//! columns of a stored row, including the hidden key.
+//! columns of a stored row, including the hidden ones.
 
 use crate::datums;
 use atoll_model::{Column, ColumnId, Domain, Fragmentation, Result, Row, Table, Value};
 use atoll_ports::cluster::FragmentRef;
-use atoll_sql::types::Datum;
+use atoll_sql::algebra;
+use atoll_sql::types::{Datum, Type};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -15,6 +16,8 @@ pub(super) struct StoredTable {
     pub(super) table: Arc<Table>,
     /// The position for each index.
     pub(super) visible: Vec<usize>,
+    /// The type for each index.
+    types: Vec<Type>,
     /// The positions of the key columns.
     pub(super) key: Vec<usize>,
     /// The offsets in the key of the values that place a row, if the key has them all.
@@ -24,18 +27,41 @@ pub(super) struct StoredTable {
 }
 
 impl StoredTable {
-    pub(super) fn new(table: &Arc<Table>, fragment: Option<usize>) -> Self {
+    pub(super) fn new(bound: &algebra::Table, table: &Arc<Table>, fragment: Option<usize>) -> Self {
         let key = table.key_positions();
         let placement = match table.fragmentation {
             Fragmentation::Derived { direct: false, .. } => None,
             _ => table.placement_positions().iter().map(|at| key.iter().position(|own| own == at)).collect(),
         };
         let fragments = fragment.map_or(0..table.fragments.len(), |position| position..position + 1);
-        StoredTable { table: table.clone(), visible: datums::visible_positions(table), key, placement, fragments }
+        let types = bound.columns.iter().map(|column| column.ty.clone()).collect();
+        StoredTable {
+            table: table.clone(),
+            visible: datums::visible_positions(table),
+            types,
+            key,
+            placement,
+            fragments,
+        }
     }
 
     pub(super) fn column(&self, index: usize) -> &Column {
         &self.table.columns[self.visible[index]]
+    }
+
+    /// Returns the column that a restriction refers to, which can be a hidden column of an index.
+    pub(super) fn restricted_column(&self, number: usize) -> &Column {
+        &self.table.columns[self.position(number)]
+    }
+
+    /// Returns the position of a [restricted column](StoredTable::restricted_column).
+    pub(super) fn position(&self, number: usize) -> usize {
+        number.checked_sub(self.visible.len()).unwrap_or_else(|| self.visible[number])
+    }
+
+    /// Converts a stored value of the column with this index.
+    pub(super) fn datum(&self, index: usize, value: Value) -> Result<Datum> {
+        datums::from_column(value, self.column(index), &self.types[index])
     }
 
     pub(super) fn fragment(&self, position: usize) -> FragmentRef {
@@ -64,13 +90,38 @@ impl StoredTable {
         positions
     }
 
-    /// Converts the values of all visible columns to a stored row. Its hidden key is NULL.
+    /// Converts the values of all visible columns to a stored row. Its hidden columns are NULL.
     pub(super) fn to_row(&self, values: &[Datum]) -> Result<Row> {
         let mut row = vec![Value::Null; self.table.columns.len()];
         for (value, position) in values.iter().zip(&self.visible) {
             row[*position] = datums::to_stored(value, &self.table.columns[*position].ty)?;
         }
         Ok(row)
+    }
+
+    /// Checks that a row that is written to a fragment by its name belongs there.
+    pub(super) fn check_bounds(&self, row: &Row) -> Result<()> {
+        let is_inside = || self.table.place(row) == atoll_model::RowPlacement::Fragment(self.fragments.start);
+        if self.fragments.len() == self.table.fragments.len() || is_inside() {
+            return Ok(());
+        }
+        let name = &self.table.fragments[self.fragments.start].name;
+        let message = format!("new row for relation \"{name}\" violates partition constraint");
+        Err(atoll_model::Error::new(atoll_model::ErrorKind::CheckViolation, message).table(name))
+    }
+
+    /// Like [`StoredTable::check_bounds`], for the positions and values that an update assigns.
+    pub(super) fn check_assigned(&self, assigned: &[(usize, Value)]) -> Result<()> {
+        if self.fragments.len() == self.table.fragments.len() {
+            return Ok(());
+        }
+        let (key, mut row) = (self.table.placement_positions(), vec![Value::Null; self.table.columns.len()]);
+        assigned.iter().for_each(|(position, value)| row[*position] = value.clone());
+        match assigned.iter().filter(|(position, _)| key.contains(position)).count() {
+            0 => Ok(()),
+            count if count == key.len() => self.check_bounds(&row),
+            _ => Err(atoll_model::Error::unsupported("cannot update a part of the partition key through a fragment")),
+        }
     }
 
     /// Converts all visible columns of a stored row.
@@ -83,7 +134,7 @@ impl StoredTable {
         let mut values = Vec::with_capacity(indexes.len());
         for index in indexes {
             let value = std::mem::replace(&mut row[self.visible[index]], Value::Null);
-            values.push(datums::from_stored(value, &self.column(index).ty)?);
+            values.push(self.datum(index, value)?);
         }
         Ok(values)
     }

@@ -50,7 +50,7 @@ pub(super) fn may_be_large(plan: &RowPlan) -> bool {
         stored_scans(plan).len() <= 1 && reach(plan, 1) == Reach::Key
     };
     // The two executors give a row different IDs, so two changes would not recognize it.
-    !plan.locks_rows && !is_small && !plan.writes_in_with
+    !plan.locks_rows && !is_small && !plan.writes_in_with && plan.allows_batches()
 }
 
 /// Returns the greatest reach of a statement's scans, if each may look up this many values.
@@ -71,7 +71,7 @@ fn lookups(kind: &BoundKind<'_>) -> Option<usize> {
     match kind {
         BoundKind::OneOf(values) => Some(values.len()),
         BoundKind::InArray(Expr { kind: ExprKind::Array(elements), .. }) => Some(elements.len()),
-        BoundKind::InArray(_) | BoundKind::InSubquery(..) => None,
+        BoundKind::InArray(_) | BoundKind::InSubquery(..) | BoundKind::Matches(..) => None,
         BoundKind::Is(_) | BoundKind::Above(..) | BoundKind::Below(..) => Some(1),
     }
 }

@@ -33,20 +33,22 @@ impl SystemTables {
     ) -> Box<dyn TableRows> {
         let (columns, restrictions) = (request.columns.to_vec(), request.restrictions);
         let entry = self.0.entry((request.table.oid, columns.clone()));
-        let rows = entry.or_insert_with(|| generate(table, columns.clone(), plan, cx)).clone();
+        let rows = entry.or_insert_with(|| generate(table, request.table.oid, columns.clone(), plan, cx)).clone();
         Box::new(Streamed(stream::once(async move { rows.await?.select(&columns, &restrictions) }).boxed()))
     }
 }
 
-fn generate(table: &'static SystemTable, read: Vec<usize>, plan: &RowPlan, cx: &RunContext) -> GeneratedRows {
+fn generate(table: &'static SystemTable, oid: u32, read: Vec<usize>, plan: &RowPlan, cx: &RunContext) -> GeneratedRows {
     let (definitions, user) = (plan.definitions.clone(), plan.identity.current_user.clone());
     let (cluster, session) = (cx.cluster.clone(), cx.session.clone());
+    let path = crate::names::SearchPath::new(definitions.catalog(), &plan.identity);
     let rows = async move {
         let context = catalogs::Context {
             catalog: definitions.catalog(),
             cluster: &cluster,
             session: &*session,
-            relations: &*definitions,
+            reader: &crate::system::Reader::new(&*definitions, path),
+            oid,
             user: &user,
             read: &read,
         };
@@ -65,13 +67,19 @@ pub(super) fn scan_broker(request: &ScanRequest<'_>, plan: &RowPlan, cx: &RunCon
 }
 
 pub(super) fn scan_input(request: &ScanRequest<'_>, cx: &RunContext) -> Result<Box<dyn TableRows>> {
+    let is_requested =
+        |table: &atoll_sql::algebra::Table| request.table.schema.is_empty() && table.name == request.table.name;
+    if let Some(transition) = cx.transition_tables.iter().find(|transition| is_requested(&transition.table)) {
+        let rows = transition.rows.iter().map(|row| request.columns.iter().map(|index| row[*index].clone()).collect());
+        return Ok(Box::new(Streamed(stream::iter([Ok(rows.map(numbering(request)).collect())]).boxed())));
+    }
     let input = cx.input.as_ref().ok_or_else(|| Error::internal("the statement has no input rows"))?;
-    let types = request.columns.iter().map(|index| datums::stored_type(&request.table.columns[*index].ty));
-    let types: Vec<SqlType> =
-        types.collect::<Option<_>>().ok_or_else(|| Error::internal("an input column has no stored type"))?;
+    let types = request.columns.iter().map(|index| &request.table.columns[*index].ty);
+    let types: Vec<_> = types.map(|ty| (datums::stored_type(ty).unwrap_or(SqlType::Text), ty)).collect();
     let mut identify = numbering(request);
     let rows = input.iter().map(|row| {
-        let values = request.columns.iter().zip(&types).map(|(index, ty)| datums::from_stored(row[*index].clone(), ty));
+        let values = request.columns.iter().zip(&types);
+        let values = values.map(|(index, (stored, ty))| datums::from_stored_as(row[*index].clone(), stored, ty));
         values.collect::<Result<_>>().map(&mut identify)
     });
     Ok(Box::new(Streamed(stream::iter([rows.collect::<Result<Vec<_>>>()]).boxed())))
@@ -90,10 +98,6 @@ struct Streamed(BoxStream<'static, Result<Vec<StoredRow>>>);
 
 #[dyn_async]
 impl TableRows for Streamed {
-    fn is_ordered(&self) -> bool {
-        false
-    }
-
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
         while let Some(rows) = self.0.try_next().await? {
             if !rows.is_empty() {

@@ -9,7 +9,7 @@ pub(crate) fn format_acl(catalog: &Catalog, object: Securable) -> Option<Vec<Str
 }
 
 /// Formats an entry as `grantee=privileges/grantor`. An asterisk follows each privilege that has the grant option.
-fn format_entry(entry: &AccessEntry) -> String {
+pub(crate) fn format_entry(entry: &AccessEntry) -> String {
     let letters: String = entry
         .privileges
         .iter()
@@ -95,7 +95,7 @@ mod tests {
             entry(None, Privileges::USAGE, Privileges::NONE),
             entry(Some("a b"), Privileges::SCHEMA, Privileges::CREATE),
         ]);
-        let list = format_acl(&catalog, Securable::Schema);
+        let list = format_acl(&catalog, Securable::Schema(atoll_model::SchemaId::PUBLIC));
         assert_eq!(list, Some(vec!["=U/ann".to_owned(), "\"a b\"=UC*/ann".to_owned()]));
         assert!(parse_privileges(Privileges::TABLE, "select, INSERT with grant option").is_ok());
         assert!(parse_privileges(Privileges::TABLE, "usage").is_err());

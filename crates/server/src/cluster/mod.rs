@@ -19,6 +19,7 @@ mod services;
 #[cfg(test)]
 mod simulation;
 mod startup;
+mod statement_runtime;
 mod term;
 mod waiting;
 
@@ -46,6 +47,7 @@ use atoll_ports::site::{Branch, ParticipantId, Replica, Site};
 use atoll_ports::transport::{Service, Transport};
 use atoll_query::Workspace;
 use atoll_storage::Store;
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -102,7 +104,9 @@ pub async fn start(
     };
     let password_pending = password::set_in_background(availability.clone(), initial_password);
     let front = FrontConfig { has_password: has_initial_password, password_pending, ..wiring::front(config)? };
-    let front = atoll_front::serve(front, availability, member.process.clone()).await?;
+    let listeners = statement_runtime::handle()?.spawn(atoll_front::serve(front, availability, member.process.clone()));
+    let front =
+        listeners.await.map_err(|error| Error::internal(format!("could not start the listeners: {error}")))??;
     Ok((member, front))
 }
 
@@ -133,7 +137,7 @@ fn has_password(value: impl FnOnce(&[u8]) -> Option<Vec<u8>>) -> bool {
 }
 
 /// Starts a node without its client listeners, and returns once it listens for other nodes. `event_loop` is an optional
-/// dedicated thread that serves their requests.
+/// dedicated thread that serves their requests. Without it, the whole node runs on the current runtime.
 async fn start_without_listeners(
     config: &ServeConfig,
     me: NodeId,
@@ -194,6 +198,7 @@ async fn start_without_listeners(
         set_cluster,
         process: process.clone(),
         availability,
+        statements: if event_loop.is_some() { statement_runtime::handle()? } else { Handle::current() },
         consensus: OnceLock::new(),
         started_at: tokio::time::Instant::now(),
     };

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use super::joining::ClusterJoiner;
 use super::process::ThisNode;
 use super::services::Services;
+use super::statement_runtime::create_on;
 use super::term::TermManager;
 use super::{EmbeddedSiteHost, groups, majority_errors, policy, recovery, waiting};
 use crate::config::ServeConfig;
@@ -40,6 +41,8 @@ type StartupSender = Option<oneshot::Sender<Result<()>>>;
 /// The parts of a node that exist before it uses its store.
 pub(super) struct Startup {
     pub(super) config: ServeConfig,
+    /// The runtime for statements.
+    pub(super) statements: tokio::runtime::Handle,
     pub(super) me: NodeId,
     pub(super) address: String,
     pub(super) engine: Arc<EmbeddedEngine>,
@@ -143,13 +146,14 @@ impl Startup {
         let incarnation = recovery::begin_incarnation(marks, engine, &consensus, cluster, *me).await?;
 
         let workspace = wiring::workspace(config)?;
-        let sites =
-            SiteServer::new(Arc::new(EmbeddedSiteHost { engine: engine.clone(), workspace: workspace.clone() }));
+        let sites = create_on(&self.statements, || {
+            SiteServer::new(Arc::new(EmbeddedSiteHost { engine: engine.clone(), workspace: workspace.clone() }))
+        });
         if marks.phase() == Phase::Trusted {
             services.sites.set(sites.clone());
         }
         let groups = groups::GroupHost::new(workspace.clone());
-        let group_sites = SiteServer::new(groups.clone());
+        let group_sites = create_on(&self.statements, || SiteServer::new(groups.clone()));
         services.groups.set(group_sites.clone());
         let address_source = consensus.clone();
         let peers = Peers {
@@ -186,6 +190,7 @@ impl Startup {
             engine: engine.clone(),
             replicator,
             workspace,
+            statements: self.statements.clone(),
             transport: transport.clone(),
             consensus,
             marks: marks.clone(),

@@ -63,6 +63,8 @@ pub struct TermManager {
     pub(super) engine: Arc<EmbeddedEngine>,
     pub(super) replicator: Arc<atoll_node::Replicator>,
     pub(super) workspace: Workspace,
+    /// The runtime for statements.
+    pub(super) statements: tokio::runtime::Handle,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) consensus: Arc<Consensus>,
     pub(super) marks: Arc<HighWaterMarks>,
@@ -225,8 +227,8 @@ impl TermManager {
             return database.clone();
         }
         let current = CurrentNode::new(node.clone());
-        let database: Arc<dyn Database> =
-            Arc::new(wiring::sql_engine(current.clone(), self.workspace.clone(), &self.config));
+        let engine = || wiring::sql_engine(current.clone(), self.workspace.clone(), &self.config);
+        let database: Arc<dyn Database> = Arc::new(super::statement_runtime::create_on(&self.statements, engine));
         *sessions = Some((current, database.clone()));
         database
     }

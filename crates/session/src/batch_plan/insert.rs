@@ -60,6 +60,10 @@ impl BatchInsert {
         // A batch lets DO UPDATE change a row repeatedly, which is correct only if each event yields at most one row.
         let is_batchable = insert.with.is_none()
             && target.leaderless().is_none()
+            // Triggers, policies and views may read the rows that earlier events have written.
+            && definitions.catalog().triggers_of(target.id).is_empty()
+            && definitions.catalog().row_security.keys().all(|id| *id != target.id && !joined_tables.contains(id))
+            && plan.accesses.iter().all(|access| access.view.is_none())
             && operators.iter().copied().all(allows_operator)
             && modify.table.columns.iter().all(|column| analyzer.allows_default(column))
             && update.is_none_or(|update| !has_joins && allows_update(update))
@@ -197,7 +201,10 @@ fn allows_assignments(action: &ConflictAction, target: &Table) -> bool {
     let ConflictAction::Update { assignments, .. } = action else { return true };
     let is_key = |column: &ColumnId| {
         target.key.contains(column)
-            || target.indexes.iter().any(|index| index.unique && index.columns.contains(column))
+            || target
+                .indexes
+                .iter()
+                .any(|index| index.unique && (index.columns.contains(column) || !index.hidden.is_empty()))
             || target.foreign_keys.iter().any(|key| key.columns.contains(column))
     };
     assignments.iter().all(|assignment| match assignment {
@@ -230,7 +237,9 @@ fn copied_columns(operators: &[&Relation], values: &[Expr], topic: &Table, targe
     }
     let copies = visible_columns(target).zip(values).filter_map(|(column, value)| {
         let position = *positions.get(&value.as_column()?)?;
-        let has_same_type = visible_columns(topic).nth(position)?.ty == column.ty;
+        let source = visible_columns(topic).nth(position)?;
+        let has_same_type =
+            (&source.ty, source.declared) == (&column.ty, column.declared) && column.has_stored_equality();
         (has_same_type && column.generated.is_none() && has_key_text(&column.ty)).then_some((column.id, position))
     });
     copies.collect()

@@ -7,7 +7,7 @@ use arrow_schema::Schema;
 use atoll_model::{Error, ErrorKind, Result, text};
 use atoll_ports::session::{CopyFormat, CopyIn, CopyOptions, Execution, ResultColumn};
 use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan};
-use atoll_query::{datums, rows};
+use atoll_query::{datums, rows, user_types};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{
     CopyLocation, CopyRelation, CopyStatement, Dml, Name, OptionValue, QualifiedName, UtilityOption,
@@ -31,8 +31,11 @@ pub(crate) async fn run(
     }
     let options = copy_options(options)?;
     let (plan, parameters) = match relation {
-        CopyRelation::Table { name, columns } if *from => return copy_from(cx, name, columns, options).await,
         CopyRelation::Table { name, columns } => {
+            let columns = &super::computed::copied_columns(cx, name, columns)?;
+            if *from {
+                return copy_from(cx, name, columns, options).await;
+            }
             let targets = columns.iter().map(|name| build::column(name)).chain(columns.is_empty().then(build::star));
             (authorized_plan(cx, &build::select(targets, build::table(name.clone()), None).into())?, Vec::new())
         }
@@ -58,17 +61,22 @@ async fn copy_from(
     options: CopyOptions,
 ) -> Result<Execution> {
     let plan = authorized_plan(cx, &BulkInsert::statement(name.clone(), names))?;
+    super::triggers::check_copy_target(&plan)?;
     let table = plan.targets.first().ok_or_else(|| Error::internal("COPY FROM has no target table"))?;
     let positions = match names {
         [] => datums::visible_positions(table),
         _ => names.iter().filter_map(|name| table.position_of(name)).collect(),
     };
-    let columns: Vec<ResultColumn> = positions
-        .iter()
-        .map(|at| ResultColumn::new(table.columns[*at].name.clone(), table.columns[*at].ty.clone()))
-        .collect();
+    let columns = positions.iter().map(|at| user_types::input_column(plan.definitions.catalog(), &table.columns[*at]));
+    let columns: Vec<ResultColumn> = columns.collect::<Result<_>>()?;
     let schema = rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)));
-    let sink = Box::new(BulkInsert::new(cx.run_context(), &plan.definitions, cx.identity(), table, positions).await?);
+    let sink: Box<dyn atoll_ports::session::RowSink> = if row::TriggeredCopy::is_needed(&plan, table) {
+        Box::new(row::TriggeredCopy::new(cx.run_context(), &plan, table, &positions).await?)
+    } else {
+        Box::new(
+            BulkInsert::new(cx.run_context(), &plan.definitions, cx.identity(), table, positions).await?.within(&plan),
+        )
+    };
     Ok(Execution::CopyIn(Box::new(CopyIn { options, table: table.name.to_string(), columns, schema, sink })))
 }
 

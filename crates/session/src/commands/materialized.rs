@@ -30,17 +30,32 @@ pub(crate) async fn create_table_as(
     plan: &Arc<RowPlan>,
     parameters: &[Datum],
 ) -> Result<Execution> {
+    let (mut cx, mut create) = (cx.clone(), create.clone());
+    let clauses = super::temporary::prepare_table(&mut cx, &mut create).await?;
+    let execution = Box::pin(create_and_populate(&cx, &create, text, plan, parameters)).await?;
+    clauses.apply(&cx).await.map(|()| execution)
+}
+
+async fn create_and_populate(
+    cx: &StatementContext,
+    create: &CreateTable,
+    text: &str,
+    plan: &Arc<RowPlan>,
+    parameters: &[Datum],
+) -> Result<Execution> {
     cx.with_binder(|binder| privileges::check_like_clauses(create, &cx.authorization(), binder))?;
     let query = create.query.as_ref().ok_or_else(|| Error::internal("CREATE TABLE AS has no query"))?;
-    let (name, is_view) =
-        (cx.with_binder(|binder| binder.new_name(&create.name))?, create.kind == ObjectKind::MaterializedView);
+    let (name, is_view) = (
+        cx.with_binder(|binder| binder.new_relation_name(&create.name, create.if_not_exists))?,
+        create.kind == ObjectKind::MaterializedView,
+    );
     let tag = if is_view { "CREATE MATERIALIZED VIEW" } else { "CREATE TABLE AS" };
     if cx.catalog().names.contains_key(&name) {
         let message = format!("relation \"{name}\" already exists");
         if !create.if_not_exists {
             return Err(Error::new(ErrorKind::DuplicateTable, message));
         }
-        cx.notice(Notice { severity: "NOTICE", sqlstate: "42P07", message: message + ", skipping", hint: None });
+        cx.notice(Notice::new("NOTICE", "42P07", message + ", skipping"));
         return Ok(Execution::Done { tag, rows: None });
     }
     if plan.writes() {
@@ -75,7 +90,7 @@ pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_da
     };
     let command = CatalogCommand::Refresh { name: name.clone(), as_of: with_data.then(clock::now) };
     privileges::check_steps(&[DdlStep::Apply(command.clone())], &catalog, cx.identity())?;
-    let truncate = steps::apply_as_owner(&cx.txn, command, &cx.identity().current_user);
+    let truncate = cx.txn.apply(command);
     if with_data {
         let (owner_cx, plan) = bind_view(cx, catalog.owner_of(table.id), view)?;
         owner_cx.authorize(&plan)?;
@@ -96,7 +111,8 @@ pub(crate) fn bind_view(
     view: &MaterializedView,
 ) -> Result<(StatementContext, Arc<RowPlan>)> {
     let mut settings = Settings::clone(cx.settings());
-    settings.set_role(Some(owner), cx.catalog().is_superuser(owner), false);
+    settings.restrict_to(owner, cx.catalog().is_superuser(owner));
+    settings.use_stored_path();
     // A view with automatic refresh uses its stored settings, so that manual and automatic refreshes produce the same
     // rows. Other views use the session's settings, as in PostgreSQL.
     if let Some(stored) = view.settings.as_ref().filter(|_| view.refresh.is_some()) {
@@ -137,7 +153,7 @@ async fn populate(
     positions.truncate(columns.len());
     let settings = types::Settings::with_zone(&cx.identity().zone)?;
     let conversions: Vec<Conversion<'_>> = std::iter::zip(columns, &positions)
-        .map(|(column, position)| Conversion::new(&column.ty, &table.columns[*position].ty))
+        .map(|(column, position)| Conversion::new(&column.ty, &table.columns[*position]))
         .collect::<Result<_>>()?;
     let convert = |row: Vec<Datum>| -> Result<Vec<Value>> {
         row.into_iter().zip(&conversions).map(|(value, conversion)| conversion.apply(value, &settings)).collect()
@@ -160,7 +176,11 @@ struct Conversion<'a> {
 }
 
 impl<'a> Conversion<'a> {
-    fn new(source: &Type, stored: &'a SqlType) -> Result<Self> {
+    fn new(source: &Type, column: &'a atoll_model::Column) -> Result<Self> {
+        let stored = &column.ty;
+        if column.declared.is_some() {
+            return Ok(Conversion { stored, changes_type: false, target: source.clone() });
+        }
         let target = datums::type_of(&scales::with_declared_scale(stored))?;
         Ok(Conversion { stored, changes_type: source.id != target.id, target })
     }

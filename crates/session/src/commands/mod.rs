@@ -3,14 +3,23 @@
 //! Invariant: each command checks its own privileges before it changes anything.
 
 pub(crate) mod cluster;
+mod computed;
 pub(crate) mod copy;
+mod data_steps;
 pub(crate) mod materialized;
+mod namespaces;
+mod ownership;
 mod steps;
+pub(crate) mod temporary;
+pub(crate) mod triggers;
 mod unreplicated;
 mod unsupported;
+pub(crate) mod utility;
+
+pub(crate) use namespaces::run_ddl;
 
 use crate::ddl::{self, BoundDdl};
-use crate::statement::StatementContext;
+use crate::statement::{StatementContext, channels};
 use crate::{privileges, services};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::Execution;
@@ -18,16 +27,19 @@ use atoll_ports::site::Isolation;
 use atoll_sql::syntax::tree::{ImportForeignSchema, Statement};
 
 /// Binds and runs a DDL statement that was parsed from `text`.
-///
-/// # Errors
-/// The statement's error, or `NotSupported` for a statement that is not implemented.
-pub(crate) async fn run_ddl(cx: &StatementContext, statement: &Statement, text: &str) -> Result<Execution> {
+async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) -> Result<Execution> {
     cx.with_binder(|binder| privileges::check_before_binding(statement, &cx.authorization(), binder))?;
     let bound = match statement {
         // A refresh never blocks readers, with or without CONCURRENTLY.
         Statement::RefreshMaterializedView { name, with_data, concurrently: _ } => {
             return materialized::refresh(cx, name, *with_data).await;
         }
+        Statement::Listen(name) => return channels::listen(&cx.view, name).map(|()| done("LISTEN")),
+        Statement::Unlisten(name) => return channels::unlisten(&cx.view, name.as_deref()).map(|()| done("UNLISTEN")),
+        Statement::Notify { channel, payload } => {
+            return channels::notify(&cx.view, channel, payload.as_deref().unwrap_or("")).map(|()| done("NOTIFY"));
+        }
+        Statement::Reindex(reindex) => return computed::reindex(cx, reindex).await,
         Statement::ImportForeignSchema(import) => bind_import(cx, import, text).await?,
         _ => {
             check_consumer(cx, statement).await?;
@@ -38,6 +50,10 @@ pub(crate) async fn run_ddl(cx: &StatementContext, statement: &Statement, text: 
     let tag = bound.tag;
     steps::execute(cx, bound).await?;
     Ok(Execution::Done { tag, rows: None })
+}
+
+fn done(tag: &'static str) -> Execution {
+    Execution::Done { tag, rows: None }
 }
 
 /// Fetches the definitions of a site's tables, and binds their adoption.

@@ -3,25 +3,47 @@
 //! Invariant: privileges are checked before the first step, and again once the catalog is locked. The generated queries
 //! and changes are not checked separately, because the role need not be able to read a table that it owns.
 
-use super::unreplicated;
-use crate::ddl::{self, Binder, BoundDdl, DdlStep};
+use super::{computed, data_steps, ownership, unreplicated};
+use crate::ddl::{Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
-use atoll_model::{
-    BOOTSTRAP_ROLE, Catalog, CatalogCommand, EXACT_TYPES_FORMAT, Error, RelationName, Result, TableChange,
-};
-use atoll_ports::cluster::Transaction;
+use atoll_model::{Catalog, CatalogCommand, EXACT_TYPES_FORMAT, ObjectCommand, Result, TableChange};
 use atoll_ports::session::Notice;
-use atoll_query::row::{BindOptions, RowPlan};
-use atoll_sql::syntax::tree::Dml;
-use std::sync::Arc;
 
-/// Binds a statement against the transaction's current catalog. New columns get exact types, unless a node may be
-/// unable to read them.
+/// Binds a statement and takes the catalog lock. Binds it again if other DDL has committed in the meantime, because the
+/// steps depend on the whole catalog.
 pub(super) async fn bind_with(
     cx: &StatementContext,
     text: &str,
-    bind: impl Fn(&Binder<'_>) -> Result<BoundDdl>,
+    bind: impl Fn(&Binder<'_>) -> Result<BoundDdl> + Sync,
+) -> Result<BoundDdl> {
+    let catalog = cx.catalog();
+    let bound = bind_once(cx, text, &bind).await?;
+    // The replica groups for new fragments are created by another transaction, which needs the lock.
+    let may_create_groups = bound.steps.iter().any(creates_fragments)
+        && !bound.steps.iter().any(|step| matches!(step, DdlStep::Copy { .. }));
+    if bound.steps.is_empty() || may_create_groups || cx.txn.options().read_only {
+        return Ok(bound);
+    }
+    privileges::check_steps(&bound.steps, &catalog, cx.identity())?;
+    cx.txn.lock_definitions(&[]).await?;
+    if cx.catalog().version == catalog.version { Ok(bound) } else { bind_once(cx, text, &bind).await }
+}
+
+fn creates_fragments(step: &DdlStep) -> bool {
+    use CatalogCommand::{CreateFragment, CreateMaterialized, CreateTable, CreateTopic};
+    matches!(
+        step.command(),
+        Some(CreateTable(_) | CreateTopic { .. } | CreateMaterialized { .. } | CreateFragment { .. })
+    )
+}
+
+/// Binds a statement against the transaction's current catalog. New columns get exact types, unless a node may be
+/// unable to read them.
+async fn bind_once(
+    cx: &StatementContext,
+    text: &str,
+    bind: &(dyn Fn(&Binder<'_>) -> Result<BoundDdl> + Sync),
 ) -> Result<BoundDdl> {
     let definitions = cx.definitions();
     let binder = |exact_types| Binder {
@@ -35,22 +57,25 @@ pub(super) async fn bind_with(
         return Ok(bound);
     }
     let mut bound = bind(&binder(false))?;
-    bound.notices.push(Notice {
-        severity: "NOTICE",
-        sqlstate: "00000",
-        message: "the new numeric, interval, jsonb and array columns have the limits of earlier releases".to_owned(),
-        hint: Some("To avoid these limits, create the columns while all nodes are upgraded and running."),
-    });
+    bound.notices.push(
+        Notice::new(
+            "NOTICE",
+            "00000",
+            "the new numeric, interval, jsonb and array columns have the limits of earlier releases",
+        )
+        .hint("To avoid these limits, create the columns while all nodes are upgraded and running."),
+    );
     Ok(bound)
 }
 
 fn adds_exact_column(step: &DdlStep) -> bool {
-    let DdlStep::Apply(command) = step else { return false };
+    let Some(command) = step.command() else { return false };
     let columns = match command {
         CatalogCommand::CreateTable(table)
         | CatalogCommand::CreateTopic { table, .. }
         | CatalogCommand::CreateMaterialized { table, .. } => table.columns.as_slice(),
         CatalogCommand::AlterTable { change: TableChange::AddColumn(column), .. } => std::slice::from_ref(column),
+        CatalogCommand::Object(ObjectCommand::BeginRebuild { layout, .. }) => layout.columns.as_slice(),
         _ => &[],
     };
     columns.iter().any(|column| column.ty.is_exact())
@@ -67,28 +92,37 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     let mut is_first_command = true;
     for step in &steps {
         match step {
-            DdlStep::Apply(command) => {
-                apply_as_owner(&cx.txn, command.clone(), &cx.identity().current_user).await?;
+            DdlStep::Apply(command) | DdlStep::Cascade(command) => {
+                let truncation = Some(command).filter(|_| tag == "TRUNCATE TABLE");
+                super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::Before).await?;
+                let before = cx.catalog();
+                ownership::apply_as_owner(&cx.txn, command.clone(), &cx.identity().current_user).await?;
                 if std::mem::take(&mut is_first_command) {
                     recheck_privileges(cx, &steps, &initial_catalog)?;
                 }
                 cx.shared.external.prepare(&cx.catalog(), command).await?;
-                // ALTER TABLE also creates a table when it rewrites one, but sends no notice.
+                cx.view.session.nesting.check_unused(&before, &cx.catalog(), tag)?;
+                data_steps::check_mergeable(cx, command)?;
+                Box::pin(computed::backfill(cx, &before, command)).await?;
+                super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::After).await?;
                 if tag == "CREATE TABLE" {
                     unreplicated::notify(cx, command);
                 }
             }
             DdlStep::Check { locked_tables, query, error } => {
-                if finds_row(cx, locked_tables, query).await? {
+                if data_steps::finds_row(cx, locked_tables, query).await? {
                     return Err(error.clone());
                 }
             }
-            DdlStep::Run(statement) => drop(cx.execute(&bind_generated(cx, statement)?, vec![]).await?),
-            DdlStep::Restart { sequence, value } => restart_sequence(cx, &initial_catalog, sequence, *value).await?,
+            DdlStep::Run(statement) => data_steps::run(cx, statement).await?,
+            DdlStep::Copy { source, statement } => data_steps::copy(cx, source, statement).await?,
+            DdlStep::Restart { sequence, value } => {
+                data_steps::restart_sequence(cx, &initial_catalog, sequence, *value).await?
+            }
         }
     }
     for message in cx.catalog().newly_disabled_endpoints(&initial_catalog) {
-        cx.notice(Notice { severity: "WARNING", sqlstate: "01000", message, hint: None });
+        cx.notice(Notice::new("WARNING", "01000", message));
     }
     Ok(())
 }
@@ -98,58 +132,4 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
 fn recheck_privileges(cx: &StatementContext, steps: &[DdlStep], checked: &Catalog) -> Result<()> {
     let latest = cx.shared.cluster.catalog();
     if latest.version <= checked.version { Ok(()) } else { privileges::check_steps(steps, &latest, cx.identity()) }
-}
-
-fn bind_generated(cx: &StatementContext, statement: &Dml) -> Result<Arc<RowPlan>> {
-    cx.bind(statement, BindOptions { is_internal: true, ..BindOptions::default() }).map_err(Error::without_position)
-}
-
-/// Locks tables against writes, and then returns true if `query` finds a row.
-async fn finds_row(cx: &StatementContext, locked_tables: &[RelationName], query: &Dml) -> Result<bool> {
-    let catalog = cx.catalog();
-    let tables: Vec<_> = locked_tables.iter().filter_map(|name| catalog.table(name).cloned()).collect();
-    cx.txn.lock_definitions(&tables).await?;
-    Ok(!cx.rows(&bind_generated(cx, query)?, &[]).await?.is_empty())
-}
-
-async fn restart_sequence(
-    cx: &StatementContext,
-    initial_catalog: &Catalog,
-    name: &RelationName,
-    value: i64,
-) -> Result<()> {
-    let id = cx.catalog().sequence(name).map(|sequence| sequence.id).ok_or_else(|| ddl::undefined_table(name))?;
-    cx.shared.cluster.sequences().set_sequence(id, value, false).await?;
-    // RESTART gives the sequence a new ID, but must not change its `currval`.
-    if let Some(previous) = initial_catalog.sequence(name) {
-        cx.carry_over_currval(previous.id, id);
-    }
-    Ok(())
-}
-
-/// Applies an authorized catalog command, and makes `owner` the owner of the objects that it creates.
-pub(super) async fn apply_as_owner(txn: &Arc<dyn Transaction>, command: CatalogCommand, owner: &str) -> Result<()> {
-    let created = match &command {
-        CatalogCommand::CreateTable(new) => vec![new.name.clone()],
-        CatalogCommand::CreateTopic { table, .. } | CatalogCommand::CreateMaterialized { table, .. } => {
-            vec![table.name.clone()]
-        }
-        CatalogCommand::CreateSequence(new) => vec![new.name.clone()],
-        // A replaced object keeps its owner.
-        CatalogCommand::CreateView { name, .. } if txn.catalog().view(name).is_none() => vec![name.clone()],
-        CatalogCommand::CreateEndpoint { definition, .. } if txn.catalog().endpoint(&definition.name()).is_none() => {
-            vec![RelationName::public(&definition.name())]
-        }
-        CatalogCommand::CreateConsumer { definition, .. } if txn.catalog().consumer(&definition.name).is_none() => {
-            vec![definition.queue_table_name(), definition.dead_letter_table_name()]
-        }
-        _ => vec![],
-    };
-    txn.apply(command).await?;
-    if owner != BOOTSTRAP_ROLE {
-        for relation in created {
-            txn.apply(CatalogCommand::SetOwner { relation, owner: owner.into() }).await?;
-        }
-    }
-    Ok(())
 }

@@ -28,7 +28,7 @@ pub(super) fn notify(cx: &StatementContext, command: &CatalogCommand) {
     };
     let hint = "Its rows are lost if a node loses its disk. To replicate a table, create it \
                 WITH (replicas = 3, replication = 'quorum') or WITH (replicas = 2, replication = 'all').";
-    cx.notice(Notice { severity: "NOTICE", sqlstate: "00000", message, hint: Some(hint) });
+    cx.notice(Notice::new("NOTICE", "00000", message).hint(hint));
 }
 
 /// Returns true for a fragment whose only replica is at an embedded site. Replica groups and external databases may

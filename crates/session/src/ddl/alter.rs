@@ -1,189 +1,235 @@
-//! Binds ALTER TABLE and ALTER MATERIALIZED VIEW.
+//! Binds the actions of ALTER TABLE, which indexes, sequences and views share.
 //!
-//! Invariants: a change applies to all fragments of a table, with or without ONLY. Each action sees the effects of the
-//! earlier ones.
+//! Invariants: a change applies to all fragments of a table, with or without ONLY. As in PostgreSQL, the actions run in
+//! passes rather than in the order of the statement, and each sees the effects of the earlier ones.
 
-use super::names::wrong_kind;
+use super::column_type::{self, TypeChange};
 use super::steps::CatalogPreview;
 use super::{
-    Binder, BoundDdl, alter_column, alter_constraint, constraint, leaderless, options, plain_name, undefined_table,
+    Binder, BoundDdl, alter_column, alter_constraint, alter_options, cascade, object, partition, partition_member,
+    rebuild, rename, rules,
 };
-use atoll_model::{Catalog, CatalogCommand, Error, NamedObject, RelationName, Result, Table, TableChange};
-use atoll_sql::syntax::build;
-use atoll_sql::syntax::tree::{AlterObject, AlterTable, ObjectAction, ObjectKind, Phrase, TableAction};
-use std::sync::Arc;
+use atoll_model::{CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectId, Result, Table, TableChange};
+use atoll_sql::syntax::tree::{
+    AlterTable, ColumnAction, ConstraintKind, ObjectKind, ObjectName, Phrase, TableAction, TableToggle,
+};
 
-const TAG: &str = "ALTER TABLE";
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Pass {
+    Drop,
+    ChangeType,
+    /// Drops the columns that a type change may read.
+    DropSource,
+    AddColumn,
+    SetNotNull,
+    AddKey,
+    AddConstraint,
+    Other,
+}
+
+impl Pass {
+    /// An action on something that the statement itself adds comes last.
+    fn of(table: &Table, action: &TableAction, all: &[TableAction]) -> Pass {
+        match action {
+            TableAction::DropColumn { name, .. } if all.iter().any(|other| may_convert_from(other, name)) => {
+                Pass::DropSource
+            }
+            TableAction::DropColumn { name, if_exists, .. } if *if_exists || table.position_of(name).is_some() => {
+                Pass::Drop
+            }
+            TableAction::DropConstraint { name, if_exists, .. } if *if_exists || table.has_constraint(name) => {
+                Pass::Drop
+            }
+            TableAction::AlterColumn { name, action, .. } => match **action {
+                ColumnAction::SetType { .. } => Pass::ChangeType,
+                ColumnAction::SetNotNull => Pass::SetNotNull,
+                ColumnAction::DropDefault
+                | ColumnAction::DropNotNull
+                | ColumnAction::DropIdentity { .. }
+                | ColumnAction::DropExpression { .. }
+                    if table.position_of(&name.name).is_some() =>
+                {
+                    Pass::Drop
+                }
+                _ => Pass::Other,
+            },
+            TableAction::AddColumn { .. } => Pass::AddColumn,
+            TableAction::AddConstraint(constraint) => match constraint.kind {
+                ConstraintKind::Check(_) | ConstraintKind::ForeignKey(_) => Pass::AddConstraint,
+                _ => Pass::AddKey,
+            },
+            _ => Pass::Other,
+        }
+    }
+}
+
+/// Returns true for a type change whose USING clause may read `column`.
+fn may_convert_from(action: &TableAction, column: &str) -> bool {
+    let TableAction::AlterColumn { action, .. } = action else { return false };
+    matches!(&**action, ColumnAction::SetType { using: Some(using), .. } if using.to_string().contains(column))
+}
 
 pub(super) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<BoundDdl> {
-    let AlterTable { kind, table, if_exists, actions } = alter;
-    match kind {
-        ObjectKind::Table => {}
-        ObjectKind::MaterializedView => return alter_materialized(binder, alter),
-        other => return Err(unsupported_kind(*other)),
+    let AlterTable { kind, table: target, if_exists, actions } = alter;
+    let mut bound = BoundDdl::empty(object::tags(*kind)?.0);
+    if *if_exists && binder.find_relation(&target.name)?.is_none() {
+        return Ok(BoundDdl::skipped_missing(bound.tag, &target.name.name));
     }
-    let name = binder.relation_name(&table.name)?;
-    if *if_exists && !binder.catalog.names.contains_key(&name) {
-        return Ok(BoundDdl::skipped_missing(TAG, &name));
+    let object = match kind {
+        ObjectKind::Table => object::relation(binder, &target.name)?,
+        _ => object::resolve(binder, *kind, &ObjectName::Plain(target.name.clone()))?,
+    };
+    object::check_owner(binder, &object)?;
+    let table = object.root().and_then(|id| binder.catalog.tables.get(&id));
+    let pass = |action: &TableAction| table.map_or(Pass::Other, |table| Pass::of(table, action, &alter.actions));
+    let mut actions: Vec<&TableAction> = actions.iter().collect();
+    actions.sort_by_key(|action| pass(action));
+    let mut preview = CatalogPreview::new(binder, &bound);
+    for group in actions.chunk_by(|a, b| pass(a) == Pass::ChangeType && pass(b) == Pass::ChangeType) {
+        bind_actions(&preview.after(&bound)?, &object, group, &mut bound)?;
     }
-    let only_sets_options = actions.iter().all(|action| matches!(action, TableAction::SetOptions(_)));
-    let mut bound = BoundDdl::empty(TAG);
-    let mut preview = CatalogPreview::new(binder.catalog);
-    for action in actions {
-        let table = Arc::clone(find_table(preview.after(&bound)?, &name, only_sets_options)?);
-        bind_action(binder, &table, action, &mut preview, &mut bound)?;
-    }
+    rebuild::absorb_indexes(binder, &mut bound)?;
     Ok(bound)
 }
 
-/// Binds RENAME and the other forms of ALTER that many kinds of objects share.
-pub(super) fn alter_object(binder: &Binder<'_>, alter: &AlterObject) -> Result<BoundDdl> {
-    let catalog = binder.catalog;
-    let AlterObject { object, if_exists, only: _, action } = alter;
-    if object.kind != ObjectKind::Table {
-        return Err(unsupported_kind(object.kind));
+/// Binds one action, or all type changes.
+fn bind_actions(binder: &Binder<'_>, object: &ObjectId, actions: &[&TableAction], bound: &mut BoundDdl) -> Result<()> {
+    let (Some(id), Some(&action)) = (object.root(), actions.first()) else { return Ok(()) };
+    let (name, kind) = (object::name_of(binder.catalog, id), object::kind_of(binder.catalog, object));
+    if object.parent().is_none()
+        && let Some(commands) = rules::bind_action(binder, &name, action)?
+    {
+        commands.into_iter().for_each(|command| bound.apply(command));
+        return Ok(());
     }
-    let name = binder.relation_name(plain_name(&object.name)?)?;
-    if *if_exists && !catalog.names.contains_key(&name) {
-        return Ok(BoundDdl::skipped_missing(TAG, &name));
+    match (action, object, binder.catalog.tables.get(&id)) {
+        (TableAction::OwnerTo(owner), ..) => rename::set_owner(binder, object, owner, bound),
+        (TableAction::SetOptions(_) | TableAction::ResetOptions(_), _, Some(table)) => {
+            alter_options::set_options(binder.catalog, table, object, action, bound)
+        }
+        (_, _, Some(table)) if alter_options::is_tuning(table, action)? => Ok(()),
+        (TableAction::Toggle(TableToggle::SetLogged | TableToggle::SetUnlogged), ..)
+            if kind == ObjectKind::Sequence =>
+        {
+            Ok(())
+        }
+        (TableAction::AttachIndex(child), ObjectId::Index(_, index), Some(table)) => {
+            partition_member::attach_index(table, index, &child.name, bound)
+        }
+        (_, ObjectId::Fragment(_, fragment), Some(table)) => alter_fragment(binder, table, fragment, action, bound),
+        (_, _, Some(table)) if matches!(kind, ObjectKind::Table | ObjectKind::Topic) => {
+            let mut changes = vec![];
+            for action in actions {
+                if let TableAction::AlterColumn { name, action, .. } = action
+                    && let ColumnAction::SetType { ty, collation, using } = &**action
+                {
+                    changes.push(TypeChange::bind(
+                        binder,
+                        table,
+                        &name.name,
+                        ty,
+                        collation.as_ref(),
+                        using.as_deref(),
+                    )?);
+                }
+            }
+            if changes.is_empty() {
+                bind_action(binder, table, action, bound)
+            } else {
+                column_type::apply(binder, table, &changes, bound)
+            }
+        }
+        _ => {
+            let name = if let ObjectId::Index(_, index) = object { index } else { name.as_str() };
+            let message = format!("ALTER action {} cannot be performed on relation \"{name}\"", action_name(action));
+            Err(Error::new(ErrorKind::WrongObjectType, message))
+        }
     }
-    find_table(catalog, &name, false)?;
-    let change = match action {
-        ObjectAction::Rename(to) => TableChange::Rename(binder.relation_name(&build::name(to))?.to_string()),
-        ObjectAction::RenameColumn { from, to, .. } => {
-            TableChange::RenameColumn { from: from.to_string(), to: to.to_string() }
-        }
-        ObjectAction::RenameConstraint { .. } => return Err(unsupported_action("RENAME CONSTRAINT")),
-        ObjectAction::SetSchema(_) => return Err(unsupported_action("SET SCHEMA")),
-        ObjectAction::OwnerTo(_) | ObjectAction::DependsOnExtension { .. } | ObjectAction::RefreshVersion => {
-            return Err(unsupported_kind(object.kind));
-        }
-    };
-    Ok(BoundDdl::single(TAG, CatalogCommand::AlterTable { table: name, change }))
 }
 
-fn find_table<'c>(catalog: &'c Catalog, name: &RelationName, may_be_materialized: bool) -> Result<&'c Arc<Table>> {
-    match (catalog.names.get(name), catalog.table(name)) {
-        (None, _) => Err(undefined_table(name)),
-        (Some(NamedObject::Fragment(_)), _) => {
-            Err(Error::unsupported("cannot alter a fragment separately from its table"))
-        }
-        (_, Some(table)) if may_be_materialized || catalog.materialized(name).is_none() => Ok(table),
-        _ => Err(wrong_kind(name, "table")),
-    }
-}
-
-fn bind_action(
-    binder: &Binder<'_>,
-    table: &Table,
-    action: &TableAction,
-    preview: &mut CatalogPreview,
-    bound: &mut BoundDdl,
-) -> Result<()> {
-    let skipped = |kind: &str, name: &str, state: &str| {
-        format!("{kind} \"{name}\" of relation \"{}\" {state}, skipping", table.name)
+fn bind_action(binder: &Binder<'_>, table: &Table, action: &TableAction, bound: &mut BoundDdl) -> Result<()> {
+    let mut skip = |sqlstate, kind: &str, name: &str, state: &str| {
+        bound.notice(sqlstate, format!("{kind} \"{name}\" of relation \"{}\" {state}, skipping", table.name));
+        Ok(())
     };
     match action {
         TableAction::AddColumn { column, if_not_exists: true, .. }
             if table.position_of(&column.name.name).is_some() =>
         {
-            bound.notice("42701", skipped("column", &column.name.name, "already exists"));
+            skip("42701", "column", &column.name.name, "already exists")
         }
-        TableAction::AddColumn { column, .. } => alter_column::add_column(binder, table, column, preview, bound)?,
         TableAction::DropColumn { name, if_exists: true, .. } if table.position_of(name).is_none() => {
-            bound.notice("00000", skipped("column", name, "does not exist"));
+            skip("00000", "column", name, "does not exist")
         }
+        TableAction::DropConstraint { name, if_exists: true, .. } if !table.has_constraint(name) => {
+            skip("00000", "constraint", name, "does not exist")
+        }
+        TableAction::AddColumn { column, .. } => alter_column::add_column(binder, table, column, bound),
         TableAction::DropColumn { name, cascade, .. } => {
-            bound.alter(table, TableChange::DropColumn { name: name.to_string(), cascade: *cascade });
+            let column = [object::column(binder.catalog, table.id, name)?];
+            // If CASCADE would not help, as for a partition key, report that instead of the dependents.
+            if table.position_of(name).is_some_and(|position| !table.key_positions().contains(&position)) {
+                let change = TableChange::DropColumn { name: name.to_string(), cascade: true };
+                binder.catalog.apply(&CatalogCommand::AlterTable { table: table.name.clone(), change })?;
+            }
+            cascade::drop_with_dependents(binder, &column, *cascade, bound)
         }
         TableAction::AlterColumn { name, action, .. } => {
-            alter_column::alter_column(binder, table, &name.name, action, bound)?;
+            alter_column::alter_column(binder, table, &name.name, action, bound)
         }
+        TableAction::AddConstraint(constraint) => alter_constraint::add(binder, table, None, constraint, None, bound),
+        TableAction::DropConstraint { name, cascade, .. } => {
+            cascade::drop_with_dependents(binder, &[alter_constraint::find(table, name)?], *cascade, bound)
+        }
+        TableAction::ValidateConstraint(name) => alter_constraint::validate(binder, table, name, bound),
+        TableAction::AlterConstraint { name, attributes } => {
+            alter_constraint::set_deferral(table, name, *attributes, bound)
+        }
+        TableAction::AttachPartition(partition) => partition::attach(binder, table, partition, bound),
+        TableAction::DetachPartition { name, mode: _ } => partition::detach(binder, table, name, bound),
+        TableAction::Toggle(toggle @ (TableToggle::SetLogged | TableToggle::SetUnlogged)) => {
+            let (table, unlogged) = (table.name.clone(), *toggle == TableToggle::SetUnlogged);
+            bound.apply(CatalogCommand::Namespace(NamespaceCommand::SetUnlogged { table, unlogged }));
+            Ok(())
+        }
+        other => Err(Error::unsupported(format!("ALTER TABLE … {} is not supported", action_name(other)))),
+    }
+}
+
+fn alter_fragment(
+    binder: &Binder<'_>,
+    table: &Table,
+    fragment: &str,
+    action: &TableAction,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    match action {
         TableAction::AddConstraint(constraint) => {
-            if let Some(constraint) = constraint::resolve(binder, &table.name, constraint, None)? {
-                alter_constraint::add_constraint(binder, table, constraint, preview, bound)?;
-            }
+            alter_constraint::add(binder, table, Some(fragment), constraint, None, bound)
         }
-        TableAction::DropConstraint { name, if_exists: true, .. } if !alter_constraint::exists(table, name) => {
-            bound.notice("00000", skipped("constraint", name, "does not exist"));
+        TableAction::DropConstraint { name, .. }
+        | TableAction::ValidateConstraint(name)
+        | TableAction::AlterConstraint { name, .. }
+            if table.partition_member(name).map_or(!table.has_constraint(name), |own| own.fragment == fragment) =>
+        {
+            bind_action(binder, table, action, bound)
         }
-        // Even with CASCADE, the catalog rejects the change if a foreign key depends on the constraint.
-        TableAction::DropConstraint { name, .. } => {
-            bound.alter(table, TableChange::DropConstraint { name: name.to_string() });
+        // A dump repeats the defaults of a table for each partition.
+        TableAction::AlterColumn { action, .. } if matches!(**action, ColumnAction::SetDefault(_)) => {
+            bound.warning("01000", format!("SET DEFAULT has no effect: \"{fragment}\" has the defaults of its table"));
+            Ok(())
         }
-        TableAction::SetOptions(options) => {
-            for (name, value) in options::pairs(options) {
-                bound.alter(table, set_option(binder.catalog, &name, &value)?);
-            }
-        }
-        TableAction::OwnerTo(_) => {
-            return Err(Error::unsupported("cannot combine OWNER TO with other ALTER TABLE actions")
-                .hint("Use a separate ALTER TABLE statement."));
-        }
-        other => return Err(unsupported_action(action_name(other))),
-    }
-    Ok(())
-}
-
-/// Converts `SET (name = value)` to a table change.
-fn set_option(catalog: &Catalog, name: &str, value: &str) -> Result<TableChange> {
-    match name {
-        "on_replica_down" => options::on_replica_down(value).map(TableChange::SetOnReplicaDown),
-        "auto_split" => options::parse_boolean(name, value).map(TableChange::SetAutoSplit),
-        "cache_ttl" => options::parse_seconds(name, value).map(TableChange::SetCacheTtl),
-        _ if leaderless::OPTIONS.contains(&name) => {
-            leaderless::parse_change(name, value, catalog).map(TableChange::SetLeaderless)
-        }
-        _ => Err(unsupported_action(&format!("SET ({name} = …)")).hint(
-            "Valid options are on_replica_down, auto_split, cache_ttl, write_quorum, read_quorum, sloppy_quorum and \
-             topology.",
-        )),
-    }
-}
-
-fn alter_materialized(binder: &Binder<'_>, alter: &AlterTable) -> Result<BoundDdl> {
-    let catalog = binder.catalog;
-    let mut bound = BoundDdl::empty("ALTER MATERIALIZED VIEW");
-    let name = binder.relation_name(&alter.table.name)?;
-    if alter.if_exists && !catalog.names.contains_key(&name) {
-        return Ok(BoundDdl::skipped_missing(bound.tag, &name));
-    }
-    for action in &alter.actions {
-        let TableAction::SetOptions(changes) = action else { return Err(unsupported_kind(alter.kind)) };
-        for (option, value) in options::pairs(changes) {
-            if option != "refresh" {
-                return Err(options::unrecognized(&option).hint(
-                    "ALTER MATERIALIZED VIEW … SET accepts only refresh. Use ALTER TABLE … SET for table options.",
-                ));
-            }
-            let refresh = options::parse_seconds(&option, &value)?;
-            bound.apply(CatalogCommand::SetRefresh { name: name.clone(), refresh });
-        }
-    }
-    Ok(bound)
-}
-
-fn unsupported_action(action: &str) -> Error {
-    Error::unsupported(format!("ALTER TABLE … {action} is not supported"))
-}
-
-fn unsupported_kind(kind: ObjectKind) -> Error {
-    let message = format!("ALTER {} is not supported", kind.keywords());
-    let this_form = Error::unsupported(format!("this form of {message}"));
-    match kind {
-        ObjectKind::Index => Error::unsupported(message).hint("Drop the index and create a new one."),
-        ObjectKind::View => Error::unsupported(message).hint("Use CREATE OR REPLACE VIEW."),
-        ObjectKind::MaterializedView => this_form.hint("Only the option refresh and the owner can be changed."),
-        ObjectKind::Table | ObjectKind::Sequence | ObjectKind::Topic => this_form,
-        _ => Error::unsupported(message),
+        _ => Err(Error::unsupported("cannot alter a fragment separately from its table")),
     }
 }
 
 /// Returns the keywords that identify an action.
 fn action_name(action: &TableAction) -> &'static str {
     match action {
-        TableAction::AddColumn { .. } | TableAction::AddConstraint(_) => "ADD",
-        TableAction::DropColumn { .. } | TableAction::DropConstraint { .. } => "DROP",
+        TableAction::AddColumn { .. } => "ADD COLUMN",
+        TableAction::AddConstraint(_) => "ADD CONSTRAINT",
+        TableAction::DropColumn { .. } => "DROP COLUMN",
+        TableAction::DropConstraint { .. } => "DROP CONSTRAINT",
         TableAction::AlterColumn { .. } => "ALTER COLUMN",
         TableAction::SetKeyStatistics { .. } => "SET STATISTICS",
         TableAction::AlterConstraint { .. } => "ALTER CONSTRAINT",

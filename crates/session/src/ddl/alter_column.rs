@@ -1,55 +1,86 @@
-//! Binds ADD COLUMN and ALTER COLUMN.
+//! Binds ADD COLUMN, and ALTER COLUMN except for type changes.
 //!
-//! Invariant: no row is rewritten. Existing rows read a new column as one constant, which the catalog stores.
+//! Invariant: a new column rewrites the table only if its value differs between rows. Otherwise the existing rows read
+//! one constant, which the catalog stores.
 
-use super::constraint::{self, TableConstraint};
 use super::steps::CatalogPreview;
-use super::{Binder, BoundDdl, alter_constraint, column, expression, sequence, validation};
-use atoll_model::{Error, ErrorKind, Generated, Result, Table, TableChange, Value};
-use atoll_sql::syntax::tree::{ColumnAction, ColumnDefinition, ConstraintKind, Identity};
+use super::{
+    Binder, BoundDdl, alter_constraint, cascade, column, expression, generated, rebuild, sequence, validation,
+};
+use atoll_model::{
+    Column, Error, ErrorKind, Generated, NewColumn, NewLayout, ObjectId, Result, Table, TableChange, Value,
+};
+use atoll_query::user_types::ColumnType;
+use atoll_sql::syntax::parse_expression;
+use atoll_sql::syntax::tree::{ColumnAction, ColumnDefinition, ExprKind, Identity, IdentityChange, Literal};
 
 pub(super) fn add_column(
     binder: &Binder<'_>,
     table: &Table,
     definition: &ColumnDefinition,
-    preview: &mut CatalogPreview,
     bound: &mut BoundDdl,
 ) -> Result<()> {
+    let (catalog, name) = (binder.catalog, definition.name.name.as_str());
     let mut column = column::define(binder, &table.name, definition)?;
-    let name = definition.name.name.as_str();
     if table.position_of(name).is_some() {
-        let message = format!("column \"{name}\" of relation \"{}\" already exists", table.name);
-        return Err(Error::new(ErrorKind::DuplicateColumn, message));
+        return Err(Error::new(ErrorKind::DuplicateColumn, describe(table, name, "already exists")));
     }
-    let require_empty = |error: Error| validation::no_rows(binder.catalog, &table.name, None, error.table(&table.name));
-    for constraint in &definition.constraints {
-        let ConstraintKind::Default(default) = &constraint.kind else { continue };
-        if expression::is_volatile(binder, default, &column.ty)? {
-            let error = Error::unsupported("cannot add a column with a volatile default to a non-empty table")
-                .hint("Add the column without a default, UPDATE the rows, then SET DEFAULT.");
-            bound.steps.push(require_empty(error));
-        } else {
-            column.missing = binder.constant(default, &column.ty)?;
-        }
-    }
-    if column.identity.is_some() {
-        let error = Error::unsupported("cannot add a serial or identity column to a non-empty table");
-        bound.steps.push(require_empty(error));
-    } else if column.not_null && column.missing == Value::Null {
-        bound.steps.push(require_empty(validation::contains_nulls(&table.name, name)));
-    }
-    bound.alter(table, TableChange::AddColumn(column));
-    for constraint in &definition.constraints {
-        match constraint::resolve(binder, &table.name, constraint, Some(name))? {
-            Some(TableConstraint::PrimaryKey { .. }) => {
-                return Err(Error::unsupported("ADD COLUMN … PRIMARY KEY is not supported")
-                    .hint("Add the column first, then add the primary key."));
+    generated::bind(binder, table, &mut column)?;
+    let mut preview = CatalogPreview::new(binder, bound);
+    let require_empty = |error: Error| validation::no_rows(catalog, &table.name, None, error);
+    match (
+        validation::with_stored_path(binder, |binder| constant_value(binder, &column))?,
+        catalog.check_can_rebuild(table),
+    ) {
+        (Some(missing), _) => {
+            if column.not_null && missing.is_null() {
+                bound.steps.push(require_empty(validation::contains_nulls(&table.name, name)));
             }
-            Some(constraint) => alter_constraint::add_constraint(binder, table, constraint, preview, bound)?,
-            None => {}
+            bound.alter(table, TableChange::AddColumn(NewColumn { missing, ..column }));
         }
+        (None, Ok(())) => {
+            rebuild::rebuild(
+                binder,
+                table,
+                NewLayout { columns: vec![column], ..rebuild::layout_of(table) },
+                &[],
+                bound,
+            );
+        }
+        (None, Err(error)) => {
+            bound.steps.push(require_empty(error));
+            bound.alter(table, TableChange::AddColumn(column));
+        }
+    }
+    if !(catalog.views.is_empty() && catalog.materialized.is_empty()) {
+        let (after, _) = preview.table_after(bound, &table.name)?;
+        atoll_query::references::check_new_column(binder.definitions, after.definitions, table.id)?;
+    }
+    for constraint in &definition.constraints {
+        let (binder, table) = preview.table_after(bound, &table.name)?;
+        alter_constraint::add(&binder, table, None, constraint, Some(name), bound)?;
     }
     Ok(())
+}
+
+/// Returns the value of a new column in the existing rows, or `None` if it must be computed for each row.
+fn constant_value(binder: &Binder<'_>, column: &NewColumn) -> Result<Option<Value>> {
+    let ty = ColumnType::of(binder.catalog, &column.ty, column.declared)?;
+    let default = match (&column.default, ty.ty.domain()) {
+        _ if column.identity.is_some() || column.expression.is_some() => return Ok(None),
+        (Some(default), _) => parse_expression(default)?,
+        (None, Some(domain)) => domain.default.clone().unwrap_or_else(|| ExprKind::Literal(Literal::Null).into()),
+        (None, None) => return Ok(Some(Value::Null)),
+    };
+    if expression::is_volatile(binder, &default, &ty.ty)? {
+        return Ok(None);
+    }
+    // A default that fails is an error only if the table has rows.
+    Ok(binder.column_constant(&default, &ty).ok())
+}
+
+fn describe(table: &Table, column: &str, state: &str) -> String {
+    format!("column \"{column}\" of relation \"{}\" {state}", table.name)
 }
 
 pub(super) fn alter_column(
@@ -59,44 +90,77 @@ pub(super) fn alter_column(
     action: &ColumnAction,
     bound: &mut BoundDdl,
 ) -> Result<()> {
-    let stored = column::find(table, name)?;
-    let column = name.to_owned();
-    let unsupported = |action: &str| Err(Error::unsupported(format!("ALTER COLUMN … {action} is not supported")));
+    use ColumnAction::{
+        AddIdentity, AlterIdentity, DropDefault, DropExpression, DropIdentity, DropNotNull, SetDefault, SetNotNull,
+    };
+    let (stored, column) = (column::find(table, name)?, name.to_owned());
+    let (is_identity, is_generated) = (binder.catalog.is_identity(stored), stored.expression.is_some());
+    let mut not_applicable = |if_exists: bool, state: &str| {
+        let message = describe(table, name, state);
+        bound.notice("00000", format!("{message}, skipping"));
+        if if_exists { Ok(()) } else { Err(Error::new(ErrorKind::NotInPrerequisiteState, message)) }
+    };
     let change = match action {
-        ColumnAction::SetNotNull => {
-            bound.steps.push(validation::not_null(binder.catalog, &table.name, name));
+        SetDefault(_) | DropDefault | DropNotNull if matches!(stored.generated, Some(Generated::Always(_))) => {
+            return Err(Error::new(ErrorKind::Syntax, describe(table, name, "is an identity column")));
+        }
+        SetDefault(_) | DropDefault if is_generated => {
+            return Err(Error::new(ErrorKind::Syntax, describe(table, name, "is a generated column")));
+        }
+        DropExpression { if_exists } if !is_generated => {
+            return not_applicable(*if_exists, "is not a stored generated column");
+        }
+        DropIdentity { if_exists } if !is_identity => return not_applicable(*if_exists, "is not an identity column"),
+        AlterIdentity(_) if !is_identity => return not_applicable(false, "is not an identity column"),
+        AlterIdentity(_) | DropIdentity { .. } => return alter_identity(binder, table, stored, action, bound),
+        SetNotNull => {
+            bound.steps.extend((!stored.not_null).then(|| validation::not_null(binder.catalog, &table.name, name)));
             TableChange::SetNotNull { column, not_null: true }
         }
-        ColumnAction::DropNotNull => TableChange::SetNotNull { column, not_null: false },
-        ColumnAction::SetDefault(_) if matches!(stored.generated, Some(Generated::Always(_))) => {
-            let message = format!("column \"{name}\" of relation \"{}\" is an identity column", table.name);
-            return Err(Error::new(ErrorKind::Syntax, message));
+        DropNotNull => TableChange::SetNotNull { column, not_null: false },
+        SetDefault(expr) => {
+            let ty = ColumnType::of(binder.catalog, &stored.ty, stored.declared)?;
+            TableChange::SetDefault { column, default: expression::bind_default(binder, name, &ty, expr)? }
         }
-        ColumnAction::SetDefault(expr) => {
-            TableChange::SetDefault { column, default: expression::bind_default(binder, name, &stored.ty, expr)? }
-        }
-        ColumnAction::DropDefault => TableChange::SetDefault { column, default: None },
-        ColumnAction::AddIdentity(Identity { always, options }) => {
+        DropDefault => TableChange::SetDefault { column, default: None },
+        DropExpression { .. } => TableChange::DropExpression(column),
+        AddIdentity(Identity { always, options }) => {
             let sequence = sequence::define_owned(binder, &table.name, name, &stored.ty, options)?;
             TableChange::AddIdentity { column, always: *always, sequence }
         }
-        ColumnAction::SetType { .. } => {
-            return Err(Error::unsupported("changing a column's type is not supported").hint(
-                "Add a column of the new type, fill it with UPDATE, drop the old column, and rename the new one.",
-            ));
-        }
-        ColumnAction::AlterIdentity(_) => {
-            return Err(Error::unsupported("changing the options of an identity column is not supported"));
-        }
-        ColumnAction::DropExpression { .. } => return unsupported("DROP EXPRESSION"),
-        ColumnAction::DropIdentity { .. } => return unsupported("DROP IDENTITY"),
-        ColumnAction::SetStatistics(_) => return unsupported("SET STATISTICS"),
-        ColumnAction::SetOptions(_) => return unsupported("SET (…)"),
-        ColumnAction::ResetOptions(_) => return unsupported("RESET (…)"),
-        ColumnAction::SetStorage(_) => return unsupported("SET STORAGE"),
-        ColumnAction::SetCompression(_) => return unsupported("SET COMPRESSION"),
-        ColumnAction::ForeignOptions(_) => return unsupported("OPTIONS"),
+        _ => return Err(Error::unsupported("ALTER COLUMN … OPTIONS is not supported")),
     };
+    if let Some(own) = binder.catalog.sequence_of(stored).filter(|_| is_identity)
+        && matches!(action, SetDefault(_) | DropDefault | DropNotNull)
+    {
+        bound.warning("01000", describe(table, name, "is no longer an identity column"));
+        sequence::clear_identity(own, bound)?;
+    }
     bound.alter(table, change);
     Ok(())
+}
+
+/// Changes or drops the identity of a column.
+fn alter_identity(
+    binder: &Binder<'_>,
+    table: &Table,
+    column: &Column,
+    action: &ColumnAction,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let own = binder.catalog.sequence_of(column).ok_or_else(|| Error::internal("identity column has no sequence"))?;
+    let ColumnAction::AlterIdentity(changes) = action else {
+        let objects = [ObjectId::Default(table.id, column.id), ObjectId::Relation(own.id)];
+        return cascade::drop_with_dependents(binder, &objects, false, bound);
+    };
+    let mut options = vec![];
+    for change in changes {
+        match change {
+            IdentityChange::Generated { always } => {
+                bound.alter(table, TableChange::SetIdentity { column: column.name.clone(), always: *always });
+            }
+            IdentityChange::Sequence(option) => options.push(option.clone()),
+        }
+    }
+    sequence::alter(binder, own, &options, bound)
 }

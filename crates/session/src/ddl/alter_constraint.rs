@@ -1,86 +1,153 @@
-//! Adds constraints to an existing table.
+//! Adds, validates and alters the constraints of an existing table or fragment.
 //!
-//! Invariant: a constraint is added only after a query has verified that every row satisfies it, in the same
-//! transaction and under the table's exclusive lock.
+//! Invariant: a constraint is committed as valid only after a query has verified that every row satisfies it, in the
+//! same transaction and under the table's exclusive lock.
 
-use super::constraint::TableConstraint;
-use super::names::column_names;
+use super::constraint::{self, TableConstraint};
 use super::steps::CatalogPreview;
-use super::{Binder, BoundDdl, column, expression, primary_key, undefined_table, validation};
-use atoll_model::{BLOBS_TABLE, Catalog, CatalogCommand, Error, ErrorKind, NewForeignKey, Result, Table, TableChange};
-use atoll_sql::syntax::tree::Expr;
+use super::{Binder, BoundDdl, column, index, index_constraint, partition_member, rebuild, validation};
+use atoll_model::{
+    BLOBS_TABLE, CatalogCommand, Error, ErrorKind, NewIndex, ObjectCommand, ObjectId, Result, Table, TableChange,
+    choose_name,
+};
+use atoll_sql::syntax::tree::{Constraint, ConstraintAttributes, ConstraintKind};
 
-/// Returns true if the table has a constraint with this name.
-pub(super) fn exists(table: &Table, name: &str) -> bool {
-    table.checks.iter().any(|check| check.name == name)
-        || table.foreign_keys.iter().any(|key| key.name == name)
-        || table.indexes.iter().any(|index| index.constraint && index.name == name)
-        || table.primary_key.as_deref() == Some(name)
+/// Looks up a constraint.
+pub(super) fn find(table: &Table, name: &str) -> Result<ObjectId> {
+    if table.has_constraint(name) {
+        return Ok(ObjectId::Constraint(table.id, name.to_owned()));
+    }
+    Err(constraint_error(ErrorKind::UndefinedObject, table, name, "does not exist"))
 }
 
-/// Appends the steps that add a constraint. The constraint sees the effects of the steps that `bound` already has.
-pub(super) fn add_constraint(
+fn constraint_error(kind: ErrorKind, table: &Table, name: &str, problem: &str) -> Error {
+    Error::new(kind, format!("constraint \"{name}\" of relation \"{}\" {problem}", table.name))
+}
+
+/// Binds a constraint of a table, or of only one `fragment`. It is part of the definition of `column` if that is given.
+pub(super) fn add(
     binder: &Binder<'_>,
     table: &Table,
+    fragment: Option<&str>,
+    syntax: &Constraint,
+    column: Option<&str>,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let mut preview = CatalogPreview::new(binder, bound);
+    let resolved = if let ConstraintKind::PrimaryKey(key) | ConstraintKind::Unique(key) = &syntax.kind
+        && let Some(existing) = &key.existing_index
+    {
+        let (name, deferral) = (syntax.name.as_deref().map(str::to_owned), constraint::deferral(syntax.attributes));
+        let index = index_constraint::take_existing(table, existing, name, deferral, bound)?;
+        if matches!(syntax.kind, ConstraintKind::PrimaryKey(_)) {
+            index_constraint::check_primary_key(key, deferral)?;
+            Some(TableConstraint::PrimaryKey { name: index.name, columns: index.columns })
+        } else if deferral.is_never() {
+            // The index keeps its layout, so it need not be dropped.
+            bound.steps.pop();
+            bound.alter(table, TableChange::PromoteIndex(existing.to_string()));
+            if let Some(name) = index.name.filter(|name| name != existing) {
+                bound.object(ObjectCommand::Rename { object: ObjectId::Index(table.id, existing.to_string()), name });
+            }
+            None
+        } else {
+            Some(TableConstraint::Unique(index))
+        }
+    } else {
+        constraint::resolve(binder, &table.name, syntax, column)?
+    };
+    let Some(resolved) = resolved else { return Ok(()) };
+    let (binder, table) = preview.table_after(bound, &table.name)?;
+    add_resolved(&binder, table, fragment, resolved, !syntax.attributes.not_valid, bound)
+}
+
+/// Appends the steps that add a constraint or index. Unless `is_valid`, the existing rows are not checked.
+pub(super) fn add_resolved(
+    binder: &Binder<'_>,
+    table: &Table,
+    fragment: Option<&str>,
     constraint: TableConstraint<'_>,
-    preview: &mut CatalogPreview,
+    is_valid: bool,
     bound: &mut BoundDdl,
 ) -> Result<()> {
-    let refers_to_blobs = matches!(&constraint, TableConstraint::ForeignKey(key) if key.parent.as_str() == BLOBS_TABLE);
-    if refers_to_blobs && binder.catalog.table(BLOBS_TABLE).is_none() {
-        bound.apply(CatalogCommand::CreateBlobs);
-    }
-    let catalog = preview.after(bound)?;
-    let table = catalog.table(&table.name).ok_or_else(|| undefined_table(&table.name))?;
-    match constraint {
-        TableConstraint::Check { name, expr } => add_check(binder, table, name, expr, bound),
-        TableConstraint::ForeignKey(key) => add_foreign_key(catalog, table, key, bound),
-        TableConstraint::PrimaryKey { name, columns } => {
-            primary_key::add_primary_key(catalog, table, name, columns, bound)
+    let mut preview = CatalogPreview::new(binder, bound);
+    let (owner, is_taken) = (fragment.unwrap_or(&table.name), |name: &str| table.has_constraint(name));
+    let free = |name: Option<String>| name.map(|name| partition_member::stored_name(table, fragment, name));
+    let (name, guards) = match (constraint, fragment) {
+        (TableConstraint::PrimaryKey { name, columns }, None) => {
+            binder.check_create(table.name.schema())?;
+            return rebuild::set_primary_key(binder, table, Some((name, columns)), bound);
         }
-        TableConstraint::Unique(index) => {
-            bound.apply(CatalogCommand::CreateIndex { table: table.name.clone(), index });
-            Ok(())
+        (TableConstraint::PrimaryKey { name, columns }, Some(fragment)) => {
+            if columns.iter().any(|name| column::find(table, name).is_ok_and(|column| !column.not_null)) {
+                return Err(Error::unsupported("the primary key columns of a fragment must be NOT NULL in its table"));
+            }
+            let index = NewIndex { name, unique: true, constraint: true, ..NewIndex::new(columns) };
+            return partition_member::add_index(binder, table, fragment, index, bound);
         }
+        (TableConstraint::Unique(index), None) => return index::add(binder, table, index, bound),
+        (TableConstraint::Unique(index), Some(fragment)) => {
+            return partition_member::add_index(binder, table, fragment, index, bound);
+        }
+        (TableConstraint::Check { name, expr }, _) => {
+            let columns: Vec<_> = column::visible(table).map(rebuild::same_type).collect();
+            let check = constraint::bind_check(binder, &table.name.sibling(owner), &columns, expr)?;
+            let name = free(name).unwrap_or_else(|| check.default_name(owner, is_taken));
+            let expression = partition_member::guard_check(binder.catalog, table, fragment, check.expression)?;
+            bound.alter(table, TableChange::AddCheck { name: name.clone(), expression });
+            (name, 1)
+        }
+        (TableConstraint::ForeignKey(mut key), _) => {
+            if key.parent.as_str() == BLOBS_TABLE && binder.catalog.table(BLOBS_TABLE).is_none() {
+                bound.apply(CatalogCommand::CreateBlobs);
+            }
+            for own in column::visible(table).filter(|own| key.columns.contains(&own.name)) {
+                if binder.catalog.needs_sort_key(own) && table.indexes.iter().all(|i| i.sort_key_of(own.id).is_none()) {
+                    index::add(binder, table, NewIndex::new(vec![own.name.clone()]), bound)?;
+                }
+            }
+            let name = free(key.name).unwrap_or_else(|| choose_name(owner, &key.columns.join("_"), "fkey", is_taken));
+            key.name = Some(name.clone());
+            bound.alter(table, TableChange::AddForeignKey(key));
+            (name, 0)
+        }
+    };
+    if let Some(fragment) = fragment {
+        partition_member::assign(table, fragment, &name, guards, bound);
     }
-}
-
-fn add_check(
-    binder: &Binder<'_>,
-    table: &Table,
-    name: Option<String>,
-    expr: &Expr,
-    bound: &mut BoundDdl,
-) -> Result<()> {
-    let columns: Vec<_> = column::visible(table).map(|column| (column.name.as_str(), &column.ty)).collect();
-    let check = expression::bind_check(binder, expr, &columns)?;
-    let name = name.unwrap_or_else(|| check.default_name(&table.name, |name| exists(table, name)));
-    if exists(table, &name) {
-        let message = format!("constraint \"{name}\" for relation \"{}\" already exists", table.name);
-        return Err(Error::new(ErrorKind::DuplicateObject, message));
+    let (binder, table) = preview.table_after(bound, &table.name)?;
+    if is_valid {
+        bound.steps.extend(validation::constraint(binder.catalog, table, &name)?);
+    } else {
+        bound.alter(table, TableChange::SetValid { name, valid: false });
     }
-    bound.steps.push(validation::check(binder.catalog, &table.name, &name, &check.expression)?);
-    bound.alter(table, TableChange::AddCheck { name, expression: check.expression });
     Ok(())
 }
 
-fn add_foreign_key(catalog: &Catalog, table: &Table, mut key: NewForeignKey, bound: &mut BoundDdl) -> Result<()> {
-    let parent = catalog.table(&key.parent).ok_or_else(|| undefined_table(&key.parent))?;
-    if key.parent_columns.is_empty() {
-        if parent.has_hidden_key() {
-            let message = format!("there is no primary key for referenced table \"{}\"", parent.name);
-            return Err(Error::new(ErrorKind::UndefinedObject, message));
-        }
-        key.parent_columns = column_names(parent, &parent.key);
+/// Binds VALIDATE CONSTRAINT.
+pub(super) fn validate(binder: &Binder<'_>, table: &Table, name: &str, bound: &mut BoundDdl) -> Result<()> {
+    find(table, name)?;
+    let wrong_kind =
+        || constraint_error(ErrorKind::WrongObjectType, table, name, "is not a foreign key or check constraint");
+    let step = validation::constraint(binder.catalog, table, name)?.ok_or_else(wrong_kind)?;
+    if !validation::is_valid(table, name) {
+        bound.steps.push(step);
+        bound.alter(table, TableChange::SetValid { name: name.to_owned(), valid: true });
     }
-    if key.parent_columns.len() != key.columns.len() {
-        let message = "number of referencing and referenced columns for foreign key disagree";
-        return Err(Error::new(ErrorKind::InvalidForeignKey, message));
+    Ok(())
+}
+
+/// Binds ALTER CONSTRAINT.
+pub(super) fn set_deferral(
+    table: &Table,
+    name: &str,
+    attributes: ConstraintAttributes,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    find(table, name)?;
+    if table.foreign_keys.iter().all(|key| key.name != name) {
+        return Err(constraint_error(ErrorKind::WrongObjectType, table, name, "is not a foreign key constraint"));
     }
-    bound.steps.push(validation::foreign_key(catalog, &table.name, &key));
-    let command = CatalogCommand::AlterTable { table: table.name.clone(), change: TableChange::AddForeignKey(key) };
-    // The catalog reports unsuitable columns more clearly than the validation query would.
-    catalog.apply(&command)?;
-    bound.apply(command);
+    bound.alter(table, TableChange::SetDeferral { name: name.to_owned(), deferral: constraint::deferral(attributes) });
     Ok(())
 }

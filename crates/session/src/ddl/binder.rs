@@ -7,6 +7,7 @@ use atoll_model::{Catalog, Error, ErrorKind, RelationName, Result, SqlType, Valu
 use atoll_query::access::{Identity, SessionAccess};
 use atoll_query::row;
 use atoll_query::schema::{CatalogSchema, DEFINITION_SETTINGS, Definitions, Source};
+use atoll_query::user_types::ColumnType;
 use atoll_sql::algebra::{self, Plan, TableAccess};
 use atoll_sql::bind::Context;
 use atoll_sql::syntax::tree::{Dml, Expr};
@@ -75,7 +76,12 @@ impl<'a> Binder<'a> {
 
     /// Evaluates an expression without column references, and converts it as for an assignment to `ty`.
     pub(crate) fn constant(&self, expr: &Expr, ty: &SqlType) -> Result<Value> {
-        let value = row::evaluate_constant(expr, ty, self.definitions, self.identity, self.session);
+        self.column_constant(expr, &ColumnType::plain(ty)?)
+    }
+
+    /// Like [`Binder::constant`], for a column that may have a declared type.
+    pub(crate) fn column_constant(&self, expr: &Expr, ty: &ColumnType) -> Result<Value> {
+        let value = row::evaluate_for_column(expr, ty, self.definitions, self.identity, self.session);
         value.map_err(|error| match error.kind() {
             ErrorKind::UndefinedColumn => {
                 Error::new(ErrorKind::InvalidTableDefinition, "cannot use column reference in constant expression")

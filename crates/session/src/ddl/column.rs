@@ -5,6 +5,7 @@
 use super::names::duplicate_column;
 use super::{Binder, expression, leaderless, sequence, types};
 use atoll_model::{Column, Error, ErrorKind, NewColumn, ROW_ID_COLUMN, RelationName, Result, SqlType, Table};
+use atoll_query::user_types::ColumnType;
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::syntax::tree::{ColumnDefinition, ConstraintKind, Identity, Name};
 use std::collections::HashSet;
@@ -23,7 +24,8 @@ pub(crate) fn columns_from_query(output: &[OutputColumn], names: &[Name], exact_
         let ty = types::result_type(&column.ty, exact_types).ok_or_else(|| {
             Error::unsupported(format!("cannot store column \"{name}\" of type {} in a table", column.ty))
         })?;
-        append(&mut columns, plain(name, ty))?;
+        let collation = column.collation.as_ref().map(|collation| collation.reference.clone());
+        append(&mut columns, NewColumn { collation, ..ty.column(name) })?;
     }
     Ok(columns)
 }
@@ -45,10 +47,16 @@ pub(super) fn append(columns: &mut Vec<NewColumn>, column: NewColumn) -> Result<
     if columns.iter().any(|other| other.name == column.name) {
         return Err(duplicate_column(&column.name));
     }
-    if columns.len() == MAX_COLUMNS {
+    check_count(columns.len())?;
+    columns.push(column);
+    Ok(())
+}
+
+/// Checks that a row with `count` columns can have another one.
+pub(super) fn check_count(count: usize) -> Result<()> {
+    if count >= MAX_COLUMNS {
         return Err(Error::new(ErrorKind::ProgramLimit, format!("tables can have at most {MAX_COLUMNS} columns")));
     }
-    columns.push(column);
     Ok(())
 }
 
@@ -78,23 +86,29 @@ pub(super) fn define(binder: &Binder<'_>, table: &RelationName, definition: &Col
             ConstraintKind::Null => is_nullable = true,
             ConstraintKind::NotNull => column.not_null = true,
             ConstraintKind::Default(_) if has_default => return Err(conflict("multiple default values specified")),
-            ConstraintKind::Default(expr) => column.default = expression::bind_default(binder, name, &column.ty, expr)?,
+            ConstraintKind::Default(expr) => {
+                let ty = ColumnType::of(binder.catalog, &column.ty, column.declared)?;
+                column.default = expression::bind_default(binder, name, &ty, expr)?;
+            }
             ConstraintKind::Identity(_) if has_default => return Err(conflict("both default and identity specified")),
             ConstraintKind::Identity(Identity { always, options }) => {
                 let sequence = sequence::define_owned(binder, table, name, &column.ty, options)?;
                 column.identity = Some((*always, sequence));
             }
-            ConstraintKind::Generated(_) => {
-                return Err(
-                    Error::unsupported("generated columns are not supported").hint("Use a view to compute the value.")
-                );
+            ConstraintKind::Generated(_) if column.expression.is_some() => {
+                return Err(conflict("multiple generation clauses specified"));
             }
+            ConstraintKind::Generated(expr) => column.expression = Some(expr.to_string()),
             ConstraintKind::Check(_)
             | ConstraintKind::Unique(_)
             | ConstraintKind::PrimaryKey(_)
             | ConstraintKind::Exclude(_)
             | ConstraintKind::ForeignKey(_) => {}
         }
+    }
+    if column.expression.is_some() && (column.default.is_some() || column.identity.is_some()) {
+        let other = if column.default.is_some() { "default" } else { "identity" };
+        return Err(conflict(&format!("both {other} and generation expression specified")));
     }
     column.not_null |= column.identity.is_some();
     leaderless::apply_merge_defaults(&mut column);
@@ -117,14 +131,16 @@ fn without_constraints(binder: &Binder<'_>, table: &RelationName, definition: &C
     if !foreign_options.is_empty() {
         return Err(Error::unsupported("OPTIONS is not supported for columns"));
     }
-    types::check_collation(collation.as_ref())?;
     let declared = ty.as_ref().ok_or_else(|| Error::internal("column definition has no type"))?;
     if let Some(ty) = types::serial_base_type(declared) {
-        let sequence = sequence::define_owned(binder, table, name, &ty, &[])?;
+        let sequence = sequence::define_serial(binder, table, name, &ty)?;
         return Ok(NewColumn { identity: Some((false, sequence)), ..plain(name, ty) });
     }
     Ok(match types::bare_name(declared).and_then(leaderless::crdt_column_type) {
         Some((merge, ty)) => NewColumn { merge: Some(merge), ..plain(name, ty) },
-        None => plain(name, types::column_type(declared, binder.exact_types)?),
+        None => {
+            let ty = types::column_type(binder, declared)?;
+            NewColumn { collation: super::collation::resolve(binder, collation.as_ref(), ty.ty.id)?, ..ty.column(name) }
+        }
     })
 }

@@ -1,35 +1,30 @@
 //! Binds COMMENT ON.
 //!
-//! Invariant: a comment is stored or rejected, except on an extension. Dumps contain those for built-in extensions.
+//! Invariant: a comment is stored or rejected, except on an extension that is built in or not installed.
 
-use super::names::{split_column, wrong_kind};
-use super::{Binder, BoundDdl, plain_name, undefined_table};
-use atoll_model::{CatalogCommand, Error, NamedObject, Result};
-use atoll_sql::syntax::tree::{Object, ObjectKind, Phrase};
+use super::{Binder, BoundDdl, object, plain_name};
+use atoll_model::{ObjectCommand, Result};
+use atoll_sql::syntax::tree::{Object, ObjectKind};
 
-pub(super) fn comment(binder: &Binder<'_>, object: &Object, text: Option<&str>) -> Result<BoundDdl> {
-    let catalog = binder.catalog;
-    let (relation, column) = match object.kind {
-        ObjectKind::Table | ObjectKind::View | ObjectKind::Sequence => {
-            (binder.relation_name(plain_name(&object.name)?)?, None)
+pub(super) fn comment(binder: &Binder<'_>, target: &Object, text: Option<&str>) -> Result<BoundDdl> {
+    let mut bound = BoundDdl::empty("COMMENT");
+    let kind = match (target.kind, plain_name(&target.name)) {
+        (ObjectKind::Extension, Ok(name)) if name.name == "plpgsql" => return Ok(bound),
+        (ObjectKind::Extension, Ok(name))
+            if binder.catalog.extension(binder.identity.database, &name.name).is_none() =>
+        {
+            bound.warning("01000", format!("extension \"{}\" is not installed, so the comment is ignored", name.name));
+            return Ok(bound);
         }
-        ObjectKind::Column => {
-            let (table, column) = split_column(plain_name(&object.name)?)?;
-            (binder.relation_name(&table)?, Some(column))
-        }
-        ObjectKind::Extension => return Ok(BoundDdl::empty("COMMENT")),
-        other => {
-            return Err(Error::unsupported(format!("COMMENT ON {} is not supported", other.keywords()))
-                .hint("Comments are supported on tables, table columns, views and sequences."));
-        }
+        // TABLE also names topics and materialized views.
+        (ObjectKind::Table, Ok(name)) => match object::kind_of(binder.catalog, &object::relation(binder, name)?) {
+            kind @ (ObjectKind::Topic | ObjectKind::MaterializedView) => kind,
+            _ => ObjectKind::Table,
+        },
+        (kind, _) => kind,
     };
-    match (object.kind, catalog.names.get(&relation).ok_or_else(|| undefined_table(&relation))?) {
-        (ObjectKind::Table, NamedObject::Table(_))
-        | (ObjectKind::View, NamedObject::View(_))
-        | (ObjectKind::Sequence, NamedObject::Sequence(_))
-        | (ObjectKind::Column, _) => {
-            Ok(BoundDdl::single("COMMENT", CatalogCommand::Comment { relation, column, text: text.map(str::to_owned) }))
-        }
-        (kind, _) => Err(wrong_kind(&relation, &kind.keywords().to_lowercase())),
-    }
+    let object = object::resolve(binder, kind, &target.name)?;
+    object::check_owner(binder, &object)?;
+    bound.object(ObjectCommand::Comment { object, text: text.map(str::to_owned) });
+    Ok(bound)
 }

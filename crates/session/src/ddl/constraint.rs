@@ -1,14 +1,16 @@
 //! Binds CHECK, UNIQUE, PRIMARY KEY and FOREIGN KEY, and adds them to a new table.
 //!
-//! Invariant: every accepted constraint is enforced. Modifiers that Atoll cannot honor, such as NOT VALID, MATCH FULL
-//! or a deferred unique constraint, are rejected.
+//! Invariant: every accepted constraint is enforced. NOT VALID exempts only the rows that exist when it is added.
 
+use super::expression::BoundCheck;
 use super::names::strings;
-use super::{Binder, expression, index, public_name};
+use super::{Binder, expression, index_constraint, public_name};
 use atoll_model::{
-    BLOBS_TABLE, Deferral, Error, ErrorKind, NewForeignKey, NewIndex, NewTable, ReferentialAction, RelationName, Result,
+    BLOBS_TABLE, Deferral, Error, ErrorKind, ForeignKeyOptions, NewColumn, NewForeignKey, NewIndex, NewTable,
+    ReferentialAction, RelationName, Result,
 };
-use atoll_sql::syntax::tree::{self, ConstraintAttributes, ConstraintKind, Expr, IndexParameters, Name, UniqueKey};
+use atoll_query::user_types::ColumnType;
+use atoll_sql::syntax::tree::{self, ConstraintAttributes, ConstraintKind, Expr, Name};
 
 /// A supported constraint that belongs to a table, even if it was written in a column's definition.
 pub(super) enum TableConstraint<'a> {
@@ -26,27 +28,19 @@ pub(super) fn resolve<'a>(
     constraint: &'a tree::Constraint,
     column: Option<&str>,
 ) -> Result<Option<TableConstraint<'a>>> {
-    let ConstraintAttributes { deferrable, initially_deferred, not_valid, no_inherit } = constraint.attributes;
-    if not_valid {
-        return Err(Error::unsupported("NOT VALID constraints are not supported"));
-    }
-    if no_inherit {
-        return Err(Error::unsupported("NO INHERIT constraints are not supported"));
-    }
-    let deferral = match (deferrable, initially_deferred) {
-        (_, true) => Deferral::Deferred,
-        (true, false) => Deferral::Immediate,
-        (false, false) => Deferral::Never,
-    };
+    let deferral = deferral(constraint.attributes);
     let name = constraint.name.as_deref().map(str::to_owned);
     let columns = |listed: &[Name]| column.map_or_else(|| strings(listed), |column| vec![column.to_owned()]);
     Ok(Some(match &constraint.kind {
+        ConstraintKind::PrimaryKey(key) | ConstraintKind::Unique(key) if key.existing_index.is_some() => {
+            return Err(Error::unsupported("cannot use an existing index in CREATE TABLE"));
+        }
         ConstraintKind::PrimaryKey(key) => {
-            TableConstraint::PrimaryKey { name, columns: columns(key_columns(key, deferral)?) }
+            index_constraint::check_primary_key(key, deferral)?;
+            TableConstraint::PrimaryKey { name, columns: columns(&key.columns) }
         }
         ConstraintKind::Unique(key) => {
-            let columns = columns(key_columns(key, deferral)?);
-            TableConstraint::Unique(NewIndex { name, columns, unique: true, constraint: true })
+            TableConstraint::Unique(index_constraint::unique(name, columns(&key.columns), key, deferral)?)
         }
         ConstraintKind::Check(expr) => TableConstraint::Check { name, expr },
         ConstraintKind::ForeignKey(key) => TableConstraint::ForeignKey(foreign_key(
@@ -56,7 +50,7 @@ pub(super) fn resolve<'a>(
             columns(&key.columns),
             deferral,
         )?),
-        ConstraintKind::Exclude(_) => return Err(Error::unsupported("exclusion constraints are not supported")),
+        ConstraintKind::Exclude(key) => TableConstraint::Unique(index_constraint::exclusion(name, key, deferral)?),
         ConstraintKind::Null
         | ConstraintKind::NotNull
         | ConstraintKind::Default(_)
@@ -65,20 +59,12 @@ pub(super) fn resolve<'a>(
     }))
 }
 
-/// Validates a primary key or unique constraint, and returns the columns that it lists.
-fn key_columns(key: &UniqueKey, deferral: Deferral) -> Result<&[Name]> {
-    let UniqueKey { columns, nulls_not_distinct, index, existing_index } = key;
-    let IndexParameters { include, options, tablespace } = index;
-    // Keys are checked after each statement, which also satisfies plain DEFERRABLE.
-    if deferral == Deferral::Deferred {
-        return Err(Error::unsupported("INITIALLY DEFERRED is not supported for primary key and unique constraints")
-            .hint("Only foreign keys can be deferred."));
+pub(super) fn deferral(attributes: ConstraintAttributes) -> Deferral {
+    match (attributes.deferrable, attributes.initially_deferred) {
+        (_, true) => Deferral::Deferred,
+        (true, false) => Deferral::Immediate,
+        (false, false) => Deferral::Never,
     }
-    if existing_index.is_some() {
-        return Err(Error::unsupported("USING INDEX is not supported in constraints"));
-    }
-    index::check_clauses(*nulls_not_distinct, include, options, tablespace.as_deref())?;
-    Ok(columns)
 }
 
 fn foreign_key(
@@ -97,19 +83,28 @@ fn foreign_key(
         on_delete,
         on_delete_columns,
     } = key;
-    if *match_full {
-        return Err(Error::unsupported("MATCH FULL and MATCH PARTIAL are not supported"));
-    }
-    if !on_delete_columns.is_empty() {
-        return Err(Error::unsupported("a column list in ON DELETE is not supported"));
-    }
+    let position = |name: &Name| {
+        columns.iter().position(|column| column == name).ok_or_else(|| {
+            let message = format!("column \"{name}\" referenced in ON DELETE SET action must be part of foreign key");
+            Error::new(ErrorKind::InvalidColumnReference, message)
+        })
+    };
+    let options = ForeignKeyOptions {
+        not_valid: false,
+        compared: None,
+        match_full: *match_full,
+        restricts_delete: *on_delete == tree::ReferentialAction::Restrict,
+        restricts_update: *on_update == tree::ReferentialAction::Restrict,
+        delete_columns: on_delete_columns.iter().map(position).collect::<Result<_>>()?,
+    };
     Ok(NewForeignKey {
         name,
         columns,
         parent,
         parent_columns: strings(referenced_columns),
-        on_delete: referential_action(*on_delete, deferral)?,
-        on_update: referential_action(*on_update, deferral)?,
+        on_delete: referential_action(*on_delete),
+        on_update: referential_action(*on_update),
+        options,
         deferral,
     })
 }
@@ -124,17 +119,13 @@ fn referenced_table(binder: &Binder<'_>, child: &RelationName, name: &tree::Qual
     found.map_or_else(|| binder.relation_name(name), Ok)
 }
 
-fn referential_action(action: tree::ReferentialAction, deferral: Deferral) -> Result<ReferentialAction> {
+fn referential_action(action: tree::ReferentialAction) -> ReferentialAction {
     use tree::ReferentialAction::{Cascade, NoAction, Restrict, SetDefault, SetNull};
     match action {
-        Restrict if deferral != Deferral::Never => {
-            Err(Error::unsupported("RESTRICT is not supported in a deferrable foreign key")
-                .hint("Use NO ACTION, which rejects the same changes when the constraint is checked."))
-        }
-        NoAction | Restrict => Ok(ReferentialAction::NoAction),
-        Cascade => Ok(ReferentialAction::Cascade),
-        SetNull => Ok(ReferentialAction::SetNull),
-        SetDefault => Err(Error::unsupported("foreign key action SET DEFAULT is not supported")),
+        NoAction | Restrict => ReferentialAction::NoAction,
+        Cascade => ReferentialAction::Cascade,
+        SetNull => ReferentialAction::SetNull,
+        SetDefault => ReferentialAction::SetDefault,
     }
 }
 
@@ -151,8 +142,7 @@ pub(super) fn add(binder: &Binder<'_>, table: &mut NewTable, constraint: TableCo
             table.foreign_keys.push(key);
         }
         TableConstraint::Check { name, expr } => {
-            let columns: Vec<_> = table.columns.iter().map(|column| (column.name.as_str(), &column.ty)).collect();
-            let check = expression::bind_check(binder, expr, &columns)?;
+            let check = bind_check(binder, &table.name, &table.columns, expr)?;
             let is_taken = |name: &str| table.checks.iter().any(|(other, _)| other == name);
             let name = name.unwrap_or_else(|| check.default_name(&table.name, is_taken));
             if is_taken(&name) {
@@ -163,6 +153,30 @@ pub(super) fn add(binder: &Binder<'_>, table: &mut NewTable, constraint: TableCo
         }
     }
     Ok(())
+}
+
+/// Adds the indexes whose sort keys the foreign keys of a new table compare.
+pub(super) fn add_supporting_indexes(binder: &Binder<'_>, table: &mut NewTable) {
+    for column in &table.columns {
+        let is_referencing = table.foreign_keys.iter().any(|key| key.columns.contains(&column.name));
+        if is_referencing && binder.catalog.needs_sort_key(&super::generated::draft_column(column, 0)) {
+            table.uniques.push(NewIndex::new(vec![column.name.clone()]));
+        }
+    }
+}
+
+/// Binds the condition of a CHECK constraint over the columns of a table.
+pub(super) fn bind_check(
+    binder: &Binder<'_>,
+    table: &RelationName,
+    columns: &[NewColumn],
+    expr: &Expr,
+) -> Result<BoundCheck> {
+    let mut typed = Vec::with_capacity(columns.len());
+    for column in columns {
+        typed.push((column.name.as_str(), ColumnType::of(binder.catalog, &column.ty, column.declared)?.ty));
+    }
+    expression::bind_check(binder, table, expr, &typed)
 }
 
 /// Sets the primary key of a new table, and makes its columns NOT NULL.

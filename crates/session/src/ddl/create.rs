@@ -3,17 +3,17 @@
 //! Invariant: binding produces the final definition of every column, constraint and sequence of the new table.
 //! [`atoll_model::Catalog::apply`] adds only IDs and fragments.
 
-use super::names::column_names;
 use super::options::{self, TableOptions};
+use super::steps::CatalogPreview;
 use super::{
-    Binder, BoundDdl, column, constraint, fragment, own_name, placement, topic, types, undefined_table, validation,
-    view,
+    Binder, BoundDdl, alter_constraint, column, constraint, fragment, index, like, own_name, placement, topic, types,
+    validation, view,
 };
 use atoll_model::{
-    BLOBS_TABLE, CatalogCommand, EVENT_AT, EVENT_ID, Error, ErrorKind, NewColumn, NewFragmentation, NewIndex, NewTable,
-    RelationName, Result, SiteEngine, SqlType,
+    BLOBS_TABLE, CatalogCommand, EVENT_AT, EVENT_ID, Error, ErrorKind, NewColumn, NewFragmentation, NewTable,
+    ObjectCommand, RelationName, Result, SiteEngine, SqlType, TableChange,
 };
-use atoll_sql::syntax::tree::{CreateTable, LikeOption, ObjectKind, Persistence, Phrase, TableElement};
+use atoll_sql::syntax::tree::{CreateTable, LikeOption, ObjectKind, TableElement};
 
 /// Binds the statement. If it has a query, `columns` holds the query's result columns.
 pub(crate) fn create_table(
@@ -27,7 +27,7 @@ pub(crate) fn create_table(
         bound.warning("01000", format!("table access method \"{method}\" has no effect"));
     }
     let mut keys = create.partition_by.iter().flat_map(|partition_by| &partition_by.keys);
-    if keys.any(|key| types::check_collation(key.collation.as_ref()).is_err()) {
+    if keys.any(|key| key.collation.as_ref().is_some_and(|c| !matches!(c.name.as_str(), "C" | "POSIX" | "default"))) {
         bound.warning("01000", "COLLATE has no effect: partition keys are compared with the collation C".into());
     }
     Ok(bound)
@@ -37,7 +37,7 @@ fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColu
     let name = if create.kind == ObjectKind::Topic {
         own_name(binder, &create.name)?
     } else {
-        binder.new_name(&create.name)?
+        binder.new_relation_name(&create.name, create.if_not_exists)?
     };
     let tag = match create.kind {
         ObjectKind::Topic => "CREATE TOPIC",
@@ -50,7 +50,8 @@ fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColu
     let options = options::parse_table_options(&options::pairs(&create.options), create.tablespace.as_deref())?;
     let adopted = options::adopted_table(&create.site_options)?;
     if let Some(partition) = &create.partition_of {
-        return fragment::create_fragment(binder, &name, partition, options, adopted);
+        let bound = fragment::create_fragment(binder, &name, partition, options, adopted)?;
+        return constrain_fragment(binder, &name, &binder.relation_name(&partition.table)?, &create.elements, bound);
     }
     let broker = topic::broker_topic_definition(binder, create, &options)?;
     check_intervals(create.kind, &options)?;
@@ -62,6 +63,8 @@ fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColu
     add_columns(binder, &mut table, create)?;
     add_constraints(binder, &mut table, &create.elements)?;
     types::narrow_key(binder.catalog, &mut table);
+    constraint::add_supporting_indexes(binder, &mut table);
+    index::bind_new_table(binder, &mut table)?;
     let (retention, refresh) = (options.retention.flatten(), options.refresh.flatten());
     if let Some(broker) = broker {
         return Ok(topic::create_broker_topic(table, broker, retention));
@@ -80,14 +83,54 @@ fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColu
         (ObjectKind::MaterializedView, Some(query)) => view::create_materialized(binder, table, query, refresh)?,
         _ => CatalogCommand::CreateTable(table),
     });
+    annotate(binder, &name, create, &mut bound)?;
     Ok(bound)
+}
+
+/// Adds the constraints of PARTITION OF to the steps that create the fragment.
+fn constrain_fragment(
+    binder: &Binder<'_>,
+    fragment: &str,
+    table: &RelationName,
+    elements: &[TableElement],
+    mut bound: BoundDdl,
+) -> Result<BoundDdl> {
+    let mut preview = CatalogPreview::new(binder, &BoundDdl::empty(bound.tag));
+    for element in elements {
+        if let TableElement::Constraint(constraint) = element {
+            let (binder, table) = preview.table_after(&bound, table)?;
+            alter_constraint::add(&binder, table, Some(fragment), constraint, None, &mut bound)?;
+        }
+    }
+    Ok(bound)
+}
+
+/// Records the storage parameters of a new table, and the comments that it copies.
+fn annotate(binder: &Binder<'_>, name: &RelationName, create: &CreateTable, bound: &mut BoundDdl) -> Result<()> {
+    let mut parameters = options::pairs(&create.options);
+    parameters.retain(|(name, _)| options::is_storage_parameter(name));
+    if !parameters.is_empty() {
+        bound.cascade(CatalogCommand::AlterTable {
+            table: name.clone(),
+            change: TableChange::SetParameters(parameters),
+        });
+    }
+    for element in &create.elements {
+        if let TableElement::Like { table, options } = element
+            && like::includes(options, LikeOption::Comments)
+            && let Some(source) = binder.catalog.table(binder.relation_name(table)?)
+        {
+            bound.object(ObjectCommand::CopyComments { from: source.name.clone(), to: name.clone() });
+        }
+    }
+    Ok(())
 }
 
 fn reject_unsupported_clauses(create: &CreateTable) -> Result<()> {
     let CreateTable {
         kind,
         name: _,
-        persistence,
+        persistence: _,
         if_not_exists: _,
         of_type,
         partition_of,
@@ -96,23 +139,17 @@ fn reject_unsupported_clauses(create: &CreateTable) -> Result<()> {
         partition_by,
         access_method: _,
         options: _,
-        on_commit,
+        on_commit: _,
         tablespace: _,
         site_options,
         query,
     } = create;
-    Err(if *persistence == Persistence::Temporary || on_commit.is_some() {
-        Error::unsupported("temporary tables are not supported")
-            .hint("Use a regular table with a unique name and drop it afterwards, or use a CTE (WITH …).")
-    } else if *persistence == Persistence::Unlogged {
-        Error::unsupported("UNLOGGED tables are not supported")
-            .detail("Every commit is durable unless synchronous_commit is off.")
-    } else if of_type.is_some() {
+    Err(if of_type.is_some() {
         Error::unsupported("CREATE TABLE … OF is not supported")
     } else if !inherits.is_empty() {
         Error::unsupported("table inheritance is not supported").hint("Use PARTITION BY to split a table.")
-    } else if partition_of.is_some() && !elements.is_empty() {
-        Error::unsupported("a fragment cannot have its own columns or constraints").hint("Declare them on its table.")
+    } else if partition_of.is_some() && elements.iter().any(|element| !matches!(element, TableElement::Constraint(_))) {
+        Error::unsupported("a fragment cannot have its own column options").hint("Declare them on its table.")
     } else if partition_of.is_some() && partition_by.is_some() {
         Error::unsupported("a fragment cannot be fragmented further")
     } else if *kind == ObjectKind::Topic && (query.is_some() || !site_options.is_empty()) {
@@ -141,7 +178,7 @@ fn add_columns(binder: &Binder<'_>, table: &mut NewTable, create: &CreateTable) 
                 column::append(&mut table.columns, column::define(binder, &table.name, definition)?)?;
             }
             TableElement::Like { table: source, options } => {
-                copy_definition(binder, table, &binder.relation_name(source)?, options)?;
+                like::copy_definition(binder, table, &binder.relation_name(source)?, options)?;
             }
             TableElement::Constraint(_) => {}
         }
@@ -171,51 +208,6 @@ fn add_constraints(binder: &Binder<'_>, table: &mut NewTable, elements: &[TableE
                 constraint::add(binder, table, constraint)?;
             }
         }
-    }
-    Ok(())
-}
-
-/// Binds `LIKE source`.
-fn copy_definition(
-    binder: &Binder<'_>,
-    table: &mut NewTable,
-    source: &RelationName,
-    options: &[(LikeOption, bool)],
-) -> Result<()> {
-    for option in [LikeOption::Generated, LikeOption::Identity] {
-        if options.contains(&(option, true)) {
-            return Err(Error::unsupported(format!("LIKE … INCLUDING {} is not supported", option.keywords())));
-        }
-    }
-    let includes = |wanted: LikeOption| {
-        let last = options.iter().rfind(|(option, _)| *option == wanted || *option == LikeOption::All);
-        last.is_some_and(|(_, including)| *including)
-    };
-    let source = binder.catalog.table(source).ok_or_else(|| undefined_table(source))?;
-    for original in column::visible(source) {
-        let merge = source.leaderless().and_then(|options| options.merge_of(original.id));
-        let ty = types::for_new_column(&original.ty, binder.exact_types && merge.is_none())?;
-        let copy = NewColumn {
-            not_null: original.not_null,
-            default: original.default.clone().filter(|_| includes(LikeOption::Defaults)),
-            merge,
-            ..column::plain(&original.name, ty)
-        };
-        column::append(&mut table.columns, copy)?;
-    }
-    if includes(LikeOption::Constraints) {
-        table.checks.extend(source.checks.iter().map(|check| (check.name.clone(), check.expression.clone())));
-    }
-    if includes(LikeOption::Indexes) {
-        if source.primary_key.is_some() {
-            constraint::set_primary_key(table, None, column_names(source, &source.key))?;
-        }
-        table.uniques.extend(source.indexes.iter().filter(|index| index.unique).map(|index| NewIndex {
-            name: None,
-            columns: column_names(source, &index.columns),
-            unique: true,
-            constraint: index.constraint,
-        }));
     }
     Ok(())
 }

@@ -1,61 +1,253 @@
-//! Binds DDL for the kinds of objects that users cannot define: schemas, databases, types and extensions.
+//! Binds CREATE SCHEMA, the DDL of databases, and the initial settings of roles and databases.
 //!
-//! Invariant: such a statement succeeds only if it has nothing to do.
+//! Invariant: these statements are authorized here, when they are bound.
 
-use super::{BoundDdl, plain_name};
-use atoll_model::{Error, ErrorKind, Result};
-use atoll_query::names::DATABASE;
-use atoll_sql::syntax::tree::{CreateExtension, CreateSchema, ObjectKind, ObjectName, Phrase};
+use super::roles::role_name;
+use super::{Binder, BoundDdl, cascade, plain_name};
+use crate::settings::{self, Settings};
+use atoll_model::text::parse_bool;
+use atoll_model::{
+    Catalog, CatalogCommand, Database, DatabaseId, Error, ErrorKind, NamespaceCommand, ObjectId, Privileges,
+    RelationId, Result, Securable, SessionDefault,
+};
+use atoll_query::access::Identity;
+use atoll_query::names::is_system_schema;
+use atoll_sql::syntax::tree::{
+    CreateSchema, DatabaseAction, DropObjects, ObjectAction, ObjectKind, Setting, SettingChange, Statement,
+    UtilityOption,
+};
+use std::time::Duration;
 
-/// The extensions that count as installed. Those of their functions that Atoll supports are built in.
-const EXTENSIONS: [&str; 4] = ["plpgsql", "pgcrypto", "uuid-ossp", "pg_stat_statements"];
-
-fn is_schema(name: &str) -> bool {
-    name == "public" || atoll_query::names::is_system_schema(name)
+/// Binds one of these statements. Returns `None` for any other.
+pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<BoundDdl>> {
+    Ok(Some(match statement {
+        Statement::CreateSchema(create) => create_schema(binder, create)?,
+        Statement::CreateDatabase { name, options } => create_database(binder, name, options)?,
+        Statement::AlterDatabase { name, action } => alter_database(binder, owned_database(binder, name)?, action)?,
+        Statement::AlterObject(alter) if alter.object.kind == ObjectKind::Database => {
+            rename_or_transfer(binder, owned_database(binder, &plain_name(&alter.object.name)?.name)?, &alter.action)?
+        }
+        Statement::Drop(drop) if drop.kind == ObjectKind::Database => drop_database(binder, drop)?,
+        Statement::AlterRoleSetting { role, database, change } => {
+            let role = role.as_ref().map(|role| role_name(role, binder.identity)).transpose()?;
+            check_role_setting(binder, role.as_deref(), database.as_deref())?;
+            let database = database.as_ref().map(|name| database_named(binder.catalog, name)).transpose()?;
+            single("ALTER ROLE", change_default(binder, database.map(|database| database.id), role, change)?)
+        }
+        _ => return Ok(None),
+    }))
 }
 
-pub(super) fn create_schema(create: &CreateSchema) -> Result<BoundDdl> {
-    let unsupported = |form: &str| {
-        Err(Error::unsupported(format!("{form} is not supported")).detail("All tables are in schema \"public\"."))
-    };
-    let CreateSchema { name: Some(name), if_not_exists, owner: None, elements } = create else {
-        return unsupported("CREATE SCHEMA … AUTHORIZATION");
-    };
-    if !is_schema(name) || !elements.is_empty() {
-        return unsupported("CREATE SCHEMA");
+fn single(tag: &'static str, command: NamespaceCommand) -> BoundDdl {
+    BoundDdl::single(tag, CatalogCommand::Namespace(command))
+}
+
+fn denied(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InsufficientPrivilege, message.into())
+}
+
+pub(super) fn database_named<'c>(catalog: &'c Catalog, name: &str) -> Result<&'c Database> {
+    let missing = || Error::new(ErrorKind::InvalidCatalog, format!("database \"{name}\" does not exist"));
+    catalog.database(name).map(|database| &**database).ok_or_else(missing)
+}
+
+fn owned_database<'c>(binder: &Binder<'c>, name: &str) -> Result<&'c Database> {
+    let database = database_named(binder.catalog, name)?;
+    binder.check_owner(RelationId(database.id.0), "database", name).map(|()| database)
+}
+
+/// Checks that the current role can become `role`.
+pub(super) fn check_member(binder: &Binder<'_>, role: &str) -> Result<()> {
+    binder.catalog.role_named(role)?;
+    let is_member = binder.catalog.is_member(&binder.identity.current_user, role);
+    if is_member { Ok(()) } else { Err(denied(format!("must be member of role \"{role}\""))) }
+}
+
+fn check_create_db(binder: &Binder<'_>, action: &str) -> Result<()> {
+    let role = binder.catalog.role_named(&binder.identity.current_user)?;
+    if role.superuser || role.create_db {
+        Ok(())
+    } else {
+        Err(denied(format!("permission denied to {action} database")))
     }
-    if *if_not_exists {
+}
+
+/// Returns the names of a new schema and of its owner.
+pub(crate) fn schema_and_owner(create: &CreateSchema, identity: &Identity) -> Result<(String, String)> {
+    let owner = create.owner.as_ref().map(|owner| role_name(owner, identity)).transpose()?;
+    let owner = owner.unwrap_or_else(|| identity.current_user.to_string());
+    Ok((create.name.as_deref().unwrap_or(&owner).to_owned(), owner))
+}
+
+fn create_schema(binder: &Binder<'_>, create: &CreateSchema) -> Result<BoundDdl> {
+    let ((name, owner), database) = (schema_and_owner(create, binder.identity)?, binder.identity.database);
+    if create.if_not_exists && (is_system_schema(&name) || binder.catalog.schema(database, &name).is_some()) {
         return Ok(BoundDdl::skipped("CREATE SCHEMA", "42P06", format!("schema \"{name}\" already exists, skipping")));
     }
-    Err(Error::new(ErrorKind::DuplicateSchema, format!("schema \"{name}\" already exists")))
+    binder.catalog.check_privileges(
+        &binder.identity.current_user,
+        Securable::Database(database),
+        Privileges::CREATE,
+    )?;
+    check_member(binder, &owner)?;
+    Ok(single("CREATE SCHEMA", NamespaceCommand::CreateSchema { database, name, owner, temporary: None }))
 }
 
-/// Binds CREATE EXTENSION. Nothing is installed, so the schema and version have no effect.
-pub(super) fn create_extension(create: &CreateExtension) -> Result<BoundDdl> {
-    if !EXTENSIONS.contains(&create.name.as_str()) {
-        return Err(Error::unsupported(format!("extension \"{}\" is not available", create.name)));
-    }
-    Ok(BoundDdl::empty("CREATE EXTENSION"))
-}
-
-/// Binds DROP … IF EXISTS for schemas, databases or types.
-pub(super) fn drop_if_exists(kind: ObjectKind, names: &[ObjectName]) -> Result<BoundDdl> {
-    let (tag, exists): (_, fn(&str) -> bool) = match kind {
-        ObjectKind::Schema => ("DROP SCHEMA", is_schema),
-        ObjectKind::Database => ("DROP DATABASE", |name| name == DATABASE),
-        _ => ("DROP TYPE", |_| false),
-    };
-    let kind = kind.keywords().to_lowercase();
-    let mut bound = BoundDdl::empty(tag);
-    for name in names {
-        let name = match name {
-            ObjectName::Type(ty) => &ty.name.name,
-            other => &plain_name(other)?.name,
-        };
-        if exists(name) {
-            return Err(Error::unsupported(format!("cannot drop {kind} {name}")));
+fn create_database(binder: &Binder<'_>, name: &str, options: &[UtilityOption]) -> Result<BoundDdl> {
+    let (mut owner, mut allows_connections) = (binder.identity.current_user.to_string(), true);
+    for (option, value) in option_values(options) {
+        match option {
+            "owner" => owner = value,
+            "allow_connections" => allows_connections = parse_bool(&value)?,
+            _ => check_fixed_option(option, &value)?,
         }
-        bound.notice("00000", format!("{kind} \"{name}\" does not exist, skipping"));
     }
+    check_create_db(binder, "create")?;
+    check_member(binder, &owner)?;
+    Ok(single("CREATE DATABASE", NamespaceCommand::CreateDatabase { name: name.into(), owner, allows_connections }))
+}
+
+/// Returns the options whose value is not DEFAULT.
+fn option_values(options: &[UtilityOption]) -> impl Iterator<Item = (&str, String)> {
+    options.iter().filter_map(|option| {
+        Some((option.name.as_str(), settings::text_of("", std::slice::from_ref(option.value.as_ref()?))))
+    })
+}
+
+/// Checks an option that has the same effective value for all databases.
+fn check_fixed_option(option: &str, value: &str) -> Result<()> {
+    let allowed: &[&str] = match option {
+        "template" => &["template0", "template1"],
+        "encoding" => &["utf8", "utf-8", "unicode"],
+        "locale" | "lc_collate" | "lc_ctype" => &["c", "posix", "c.utf8", "c.utf-8"],
+        "locale_provider" => &["libc"],
+        "tablespace" => &["pg_default"],
+        "connection_limit" => &["-1"],
+        "is_template" => &["false", "off", "0"],
+        "strategy" => &["wal_log", "file_copy"],
+        "icu_locale" | "collation_version" | "oid" => &[],
+        _ => return Err(Error::new(ErrorKind::Syntax, format!("option \"{option}\" not recognized"))),
+    };
+    if allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(value)) {
+        return Ok(());
+    }
+    Err(Error::unsupported(format!("database option {} = {value} is not supported", option.to_uppercase()))
+        .detail("Every database starts empty, and has the encoding UTF8 and the collation C."))
+}
+
+fn alter_database(binder: &Binder<'_>, database: &Database, action: &DatabaseAction) -> Result<BoundDdl> {
+    let mut altered = database.clone();
+    match action {
+        DatabaseAction::Setting(change) => {
+            return Ok(single("ALTER DATABASE", change_default(binder, Some(database.id), None, change)?));
+        }
+        DatabaseAction::Options(options) => {
+            for (option, value) in option_values(options) {
+                match option {
+                    "allow_connections" => altered.allows_connections = parse_bool(&value)?,
+                    _ => check_fixed_option(option, &value)?,
+                }
+            }
+        }
+        DatabaseAction::RefreshCollationVersion => {}
+    }
+    if altered == *database {
+        return Ok(BoundDdl::empty("ALTER DATABASE"));
+    }
+    if !altered.allows_connections && database.id == binder.identity.database {
+        return Err(Error::new(ErrorKind::InvalidParameterValue, "cannot disallow connections for current database"));
+    }
+    Ok(single("ALTER DATABASE", NamespaceCommand::AlterDatabase(altered)))
+}
+
+fn rename_or_transfer(binder: &Binder<'_>, database: &Database, action: &ObjectAction) -> Result<BoundDdl> {
+    let command = match action {
+        ObjectAction::Rename(_) if database.id == binder.identity.database => {
+            return Err(Error::unsupported("current database cannot be renamed"));
+        }
+        ObjectAction::Rename(name) => {
+            check_create_db(binder, "rename")?;
+            CatalogCommand::Namespace(NamespaceCommand::AlterDatabase(Database { name: name.to_string(), ..*database }))
+        }
+        ObjectAction::OwnerTo(owner) => {
+            let (object, owner) = (Securable::Database(database.id), role_name(owner, binder.identity)?);
+            if binder.catalog.owner(object) != owner {
+                check_create_db(binder, "change owner of")?;
+            }
+            CatalogCommand::ChangeOwner { object, owner }
+        }
+        _ => return Err(Error::unsupported("this form of ALTER DATABASE is not supported")),
+    };
+    Ok(BoundDdl::single("ALTER DATABASE", command))
+}
+
+fn drop_database(binder: &Binder<'_>, drop: &DropObjects) -> Result<BoundDdl> {
+    let name = &plain_name(drop.names.first().ok_or_else(|| Error::internal("DROP has no name"))?)?.name;
+    if drop.if_exists && binder.catalog.database(name).is_none() {
+        return Ok(BoundDdl::skipped(
+            "DROP DATABASE",
+            "00000",
+            format!("database \"{name}\" does not exist, skipping"),
+        ));
+    }
+    let database = owned_database(binder, name)?.id;
+    if database == binder.identity.database {
+        return Err(Error::new(ErrorKind::ObjectInUse, "cannot drop the currently open database"));
+    }
+    let schemas: Vec<_> = binder.catalog.schemas_of(database).map(|schema| ObjectId::Schema(schema.id)).collect();
+    // The catalog refuses to drop the default database.
+    let schemas = if database == DatabaseId::DEFAULT { vec![] } else { schemas };
+    let identity = Identity { database, ..binder.identity.clone() };
+    let mut bound = drop_silently(&Binder { identity: &identity, ..*binder }, &schemas, "DROP DATABASE")?;
+    bound.apply(CatalogCommand::Namespace(NamespaceCommand::DropDatabase(database)));
     Ok(bound)
+}
+
+/// Drops objects and their dependents, without notices or checks of privileges.
+pub(crate) fn drop_silently(binder: &Binder<'_>, objects: &[ObjectId], tag: &'static str) -> Result<BoundDdl> {
+    let mut bound = BoundDdl::empty(tag);
+    cascade::drop_cascade(binder, objects, &mut bound).map(|()| bound)
+}
+
+fn check_role_setting(binder: &Binder<'_>, role: Option<&str>, database: Option<&str>) -> Result<()> {
+    let (catalog, current) = (binder.catalog, binder.catalog.role_named(&binder.identity.current_user)?);
+    match (role.map(|role| catalog.role_named(role)).transpose()?, database) {
+        _ if current.superuser => Ok(()),
+        (None, None) => Err(denied("must be superuser to alter settings globally")),
+        (None, Some(database)) => owned_database(binder, database).map(drop),
+        (Some(role), _) if role.superuser => Err(denied("must be superuser to alter superusers")),
+        (Some(role), _)
+            if role == current || (current.create_role && !catalog.may_become_administrator(&role.name)) =>
+        {
+            Ok(())
+        }
+        (Some(_), _) => Err(denied("permission denied")),
+    }
+}
+
+fn change_default(
+    binder: &Binder<'_>,
+    database: Option<DatabaseId>,
+    role: Option<String>,
+    change: &SettingChange,
+) -> Result<NamespaceCommand> {
+    let (name, value) = match change {
+        SettingChange::Reset(None) => return Ok(NamespaceCommand::ResetDefaults { database, role, name: None }),
+        SettingChange::Reset(Some(name)) | SettingChange::Set(Setting::Default(name)) => (name, None),
+        SettingChange::Set(Setting::Value { name, values }) => (name, Some(settings::text_of(name, values))),
+        SettingChange::Set(Setting::FromCurrent(name)) => {
+            (name, binder.session.and_then(|session| session.setting(name)))
+        }
+        SettingChange::Set(_) => {
+            return Err(Error::unsupported("this form of SET is not supported for a role or database"));
+        }
+    };
+    let (mut probe, user) = (Settings::new(Duration::ZERO, true), &binder.identity.current_user);
+    probe.set_session_user(user, binder.catalog.is_superuser(user));
+    probe.set(name, value.as_deref())?;
+    let name = Settings::display_name(name);
+    Ok(match value {
+        Some(value) => NamespaceCommand::SetDefault(SessionDefault { database, role, name, value }),
+        None => NamespaceCommand::ResetDefaults { database, role, name: Some(name) },
+    })
 }

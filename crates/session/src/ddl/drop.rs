@@ -1,113 +1,85 @@
-//! Binds DROP and TRUNCATE for relations.
+//! Binds DROP and TRUNCATE.
 //!
 //! Invariant: IF EXISTS suppresses only the error for a missing object. A name that refers to another kind of object is
 //! rejected with 42809.
 
 use super::names::wrong_kind;
-use super::{Binder, BoundDdl, database, plain_name, undefined_table};
-use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, NamedObject, RelationName, Result, Table, TableChange,
-};
-use atoll_sql::syntax::tree::{DropObjects, ObjectKind, Phrase, TableReference};
-use std::collections::BTreeSet;
+use super::{Binder, BoundDdl, DdlStep, cascade, object, plain_name, table_name, undefined_table};
+use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, ObjectId, RelationName, Result, Securable};
+use atoll_sql::syntax::build;
+use atoll_sql::syntax::tree::{DropObjects, ObjectKind, ObjectName, Phrase, TableReference};
 
 pub(super) fn drop_objects(binder: &Binder<'_>, objects: &DropObjects) -> Result<BoundDdl> {
-    let catalog = binder.catalog;
-    // FORCE applies only to a database that exists.
+    // FORCE applies only to databases. No DROP blocks readers, with or without CONCURRENTLY.
     let DropObjects { kind, ref names, if_exists, cascade, concurrently, force: _ } = *objects;
-    let mut bound = BoundDdl::empty(match kind {
-        _ if concurrently => return Err(Error::unsupported("DROP INDEX CONCURRENTLY is not supported")),
-        ObjectKind::Table => "DROP TABLE",
-        ObjectKind::View => "DROP VIEW",
-        ObjectKind::Index => "DROP INDEX",
-        ObjectKind::Sequence => "DROP SEQUENCE",
-        ObjectKind::MaterializedView => "DROP MATERIALIZED VIEW",
-        ObjectKind::Schema | ObjectKind::Database | ObjectKind::Type if if_exists => {
-            return database::drop_if_exists(kind, names);
-        }
-        other => return Err(Error::unsupported(format!("DROP {} is not supported", other.keywords()))),
-    });
-    let (mut seen, mut commands) = (BTreeSet::new(), vec![]);
+    if concurrently && (cascade || names.len() > 1) {
+        let feature = if cascade { "CASCADE" } else { "dropping multiple objects" };
+        return Err(Error::unsupported(format!("DROP INDEX CONCURRENTLY does not support {feature}")));
+    }
+    let (mut bound, mut targets) = (BoundDdl::empty(object::tags(kind)?.1), vec![]);
     for name in names {
-        let name = binder.relation_name(plain_name(name)?)?;
-        if !seen.insert(name.clone()) {
-            continue;
-        }
-        let missing = format!("{} \"{name}\" does not exist", kind.keywords().to_lowercase());
-        match catalog.names.get(&name) {
-            Some(object) => commands.push(drop_command(catalog, kind, object, name, cascade)?),
-            None if if_exists => bound.notice("00000", format!("{missing}, skipping")),
-            None if kind == ObjectKind::Index => return Err(Error::new(ErrorKind::UndefinedObject, missing)),
-            None => return Err(Error::new(ErrorKind::UndefinedTable, missing)),
+        match resolve(binder, kind, name) {
+            Ok(target) if targets.contains(&target) => {}
+            Ok(target) => targets.push(target),
+            Err(error) if if_exists && object::is_missing(&error) => {
+                bound.notice(
+                    "00000",
+                    format!("{}, skipping", error.message().replace("\" for table", "\" for relation")),
+                );
+            }
+            Err(error) => return Err(error),
         }
     }
-    if kind == ObjectKind::Table {
-        order_table_drops(catalog, &mut commands, &mut bound);
-    }
-    commands.into_iter().for_each(|command| bound.apply(command));
+    targets.iter().try_for_each(|target| check_can_drop(binder, target))?;
+    cascade::drop_with_dependents(binder, &targets, cascade, &mut bound)?;
     Ok(bound)
 }
 
-fn drop_command(
-    catalog: &Catalog,
-    kind: ObjectKind,
-    object: &NamedObject,
-    name: RelationName,
-    cascade: bool,
-) -> Result<CatalogCommand> {
-    let is_materialized = catalog.materialized(&name).is_some();
-    match (kind, object) {
-        (ObjectKind::MaterializedView, _) if is_materialized => Ok(CatalogCommand::DropTable { name, cascade }),
-        (ObjectKind::Table, _) if is_materialized => {
-            Err(wrong_kind(&name, "table").hint("Use DROP MATERIALIZED VIEW to remove a materialized view."))
+/// Resolves a name. Unlike other statements, DROP reports a missing relation by its kind.
+fn resolve(binder: &Binder<'_>, kind: ObjectKind, name: &ObjectName) -> Result<ObjectId> {
+    let resolved = object::resolve(binder, kind, name);
+    let (Err(error), Ok(name)) = (&resolved, plain_name(name)) else { return resolved };
+    match error.kind() {
+        ErrorKind::UndefinedTable => {
+            let missing = if kind == ObjectKind::Index { ErrorKind::UndefinedObject } else { error.kind() };
+            Err(Error::new(missing, format!("{} \"{}\" does not exist", object::noun(kind), name.name)))
         }
-        (ObjectKind::Table, _) if catalog.is_topic(&name) => {
-            Err(wrong_kind(&name, "table").hint("Use DROP TOPIC to remove a topic."))
+        ErrorKind::WrongObjectType => {
+            let actual = object::kind_of(binder.catalog, &object::relation(binder, name)?);
+            let article = if actual == ObjectKind::Index { "an" } else { "a" };
+            Err(error.clone().hint(format!(
+                "Use DROP {} to remove {article} {}.",
+                actual.keywords(),
+                object::noun(actual)
+            )))
         }
-        (ObjectKind::Table, NamedObject::Table(_)) => Ok(CatalogCommand::DropTable { name, cascade }),
-        (ObjectKind::Table, NamedObject::Fragment(_)) => Ok(CatalogCommand::DropFragment { name }),
-        (ObjectKind::View, NamedObject::View(_)) => Ok(CatalogCommand::DropView { name, cascade }),
-        (ObjectKind::Index, NamedObject::Index(_)) => Ok(CatalogCommand::DropIndex { name }),
-        (ObjectKind::Sequence, NamedObject::Sequence(_)) => Ok(CatalogCommand::DropSequence { name }),
-        _ => Err(wrong_kind(&name, &kind.keywords().to_lowercase())),
+        _ => resolved,
     }
 }
 
-/// Sorts `commands` so that fragments are dropped first, and children before their parents. Adds steps to `bound` that
-/// drop the foreign keys which still block a drop, because they form a cycle.
-fn order_table_drops(catalog: &Catalog, commands: &mut [CatalogCommand], bound: &mut BoundDdl) {
-    let dropped_table = |command: &CatalogCommand| match command {
-        CatalogCommand::DropTable { name, .. } => catalog.table(name),
+fn check_can_drop(binder: &Binder<'_>, target: &ObjectId) -> Result<()> {
+    let catalog = binder.catalog;
+    // The owner of a schema may drop its members, but not their triggers and policies.
+    let member = target.root().filter(|_| !matches!(target, ObjectId::Trigger(..) | ObjectId::Policy(..)));
+    if !member.is_some_and(|id| object::owns(binder, Securable::Schema(object::name_of(catalog, id).schema()))) {
+        object::check_owner(binder, target)?;
+    }
+    let user = match target {
+        ObjectId::Index(id, name) => (catalog.tables.get(id))
+            .filter(|table| table.declared_indexes().all(|index| index.name != *name || index.constraint))
+            .map(|_| ObjectId::Constraint(*id, name.clone())),
+        ObjectId::Relation(id) => (catalog.sequences.get(id).filter(|sequence| sequence.traits.identity))
+            .and_then(|sequence| sequence.owned_by)
+            .map(|(table, column)| ObjectId::Column(table, column)),
         _ => None,
     };
-    commands.sort_by_cached_key(|command| dropped_table(command).map_or(usize::MAX, |table| depth(catalog, table)));
-    commands.reverse();
-    let mut dropped = BTreeSet::new();
-    for table in commands.iter().filter_map(dropped_table) {
-        for key in table.foreign_keys.iter().filter(|key| dropped.contains(&key.parent)) {
-            bound.alter(table, TableChange::DropConstraint { name: key.name.clone() });
-        }
-        dropped.insert(table.id);
-    }
+    let Some(user) = user.map(|user| object::describe(binder, &user)) else { return Ok(()) };
+    let message = format!("cannot drop {} because {user} requires it", object::describe(binder, target));
+    Err(Error::new(ErrorKind::DependentObjects, message).hint(format!("You can drop {user} instead.")))
 }
 
-/// Returns the length of the longest chain of parent tables above a table. A cycle counts as longer than any chain.
-fn depth(catalog: &Catalog, table: &Table) -> usize {
-    let mut level = BTreeSet::from([table.id]);
-    let mut depth = 0;
-    while !level.is_empty() && depth <= catalog.tables.len() {
-        depth += 1;
-        for child in std::mem::take(&mut level).iter().filter_map(|id| catalog.tables.get(id)) {
-            level.extend(child.foreign_keys.iter().map(|key| key.parent).filter(|parent| *parent != child.id));
-            if let Fragmentation::Derived { parent, .. } = &child.fragmentation {
-                level.insert(*parent);
-            }
-        }
-    }
-    depth
-}
-
-/// Binds TRUNCATE. It empties all fragments of each table, with or without ONLY.
+/// Binds TRUNCATE. It empties all fragments of each table, with or without ONLY. The rows of a single fragment are
+/// deleted instead.
 pub(super) fn truncate(
     binder: &Binder<'_>,
     targets: &[TableReference],
@@ -115,14 +87,19 @@ pub(super) fn truncate(
     cascade: bool,
 ) -> Result<BoundDdl> {
     let catalog = binder.catalog;
+    let mut bound = BoundDdl::empty("TRUNCATE TABLE");
     let mut tables: Vec<RelationName> = vec![];
     for target in targets {
         let name = binder.relation_name(&target.name)?;
         match catalog.names.get(&name).ok_or_else(|| undefined_table(&name))? {
             NamedObject::Table(_) if catalog.materialized(&name).is_none() => {}
-            NamedObject::Fragment(_) => {
-                return Err(Error::unsupported("cannot truncate a single fragment")
-                    .hint("Use DELETE to remove the rows of one fragment."));
+            NamedObject::Fragment(id) => {
+                if catalog.tables.values().flat_map(|table| &table.foreign_keys).any(|key| key.parent == *id) {
+                    return Err(Error::unsupported("cannot truncate a table referenced in a foreign key constraint")
+                        .hint("Use DELETE to remove the rows of one fragment."));
+                }
+                bound.steps.push(DdlStep::Run(build::delete(table_name(catalog, &name), None).into()));
+                continue;
             }
             _ => return Err(wrong_kind(&name, "table")),
         }
@@ -144,9 +121,11 @@ pub(super) fn truncate(
                         child.name
                     )));
             }
+            bound.notice("00000", format!("truncate cascades to table \"{}\"", child.name));
             tables.push(child.name.clone());
         }
         next += 1;
     }
-    Ok(BoundDdl::single("TRUNCATE TABLE", CatalogCommand::Truncate { tables, restart_identity }))
+    bound.apply(CatalogCommand::Truncate { tables, restart_identity });
+    Ok(bound)
 }

@@ -4,6 +4,7 @@
 
 use super::{Binder, BoundDdl};
 use atoll_model::{CatalogCommand, EndpointDefinition, Error, ErrorKind, Method, Result, Returns};
+use atoll_ports::session::ParameterType;
 use atoll_query::row::{BindOptions, RowPlan};
 use atoll_sql::algebra::TableAccess;
 use atoll_sql::syntax;
@@ -66,7 +67,8 @@ fn endpoint_definition(create: &CreateEndpoint) -> Result<EndpointDefinition> {
 fn bind_statements(endpoint: &EndpointDefinition, binder: &Binder<'_>) -> Result<Vec<TableAccess>> {
     let mut accesses = vec![];
     for statement in &endpoint.statements {
-        let declared_types: Vec<_> = statement.parameters.iter().map(|name| endpoint.type_of(name)).collect();
+        let declared_types: Vec<_> =
+            statement.parameters.iter().map(|name| endpoint.type_of(name).map(ParameterType::Stored)).collect();
         for parsed in syntax::parse(&statement.sql)? {
             let Statement::Dml(dml) = &parsed.statement else {
                 return Err(Error::unsupported("endpoints only support queries, INSERT, UPDATE, DELETE and MERGE"));
@@ -78,6 +80,13 @@ fn bind_statements(endpoint: &EndpointDefinition, binder: &Binder<'_>) -> Result
                 // Web pages can make browsers send GET requests without the user's consent.
                 return Err(Error::new(ErrorKind::InvalidObjectDefinition, "GET endpoint cannot modify data")
                     .hint("Use POST, PUT, PATCH or DELETE instead."));
+            }
+            if plan.calls_volatile_routines() && endpoint.method == Method::Get {
+                return Err(Error::new(
+                    ErrorKind::InvalidObjectDefinition,
+                    "GET endpoint cannot call a volatile function",
+                )
+                .hint("Declare the function STABLE if it does not modify data."));
             }
             accesses.extend_from_slice(plan.accesses());
         }

@@ -4,12 +4,15 @@
 //! name or type.
 
 use super::binder::{Binder, expressions};
-use atoll_model::{Error, ErrorKind, Result, SqlType, choose_name, text};
+use super::stored;
+use atoll_model::{Error, ErrorKind, RelationName, Result, SqlType, choose_name, text};
+use atoll_query::user_types::ColumnType;
 use atoll_query::{datums, schema};
 use atoll_sql::algebra::{self, Plan};
 use atoll_sql::catalog::Volatility;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Expr, ExprKind, Literal, Name, Query, Select};
+use atoll_sql::types::Type;
 
 /// A validated CHECK constraint.
 pub(super) struct BoundCheck {
@@ -27,36 +30,40 @@ impl BoundCheck {
 }
 
 /// Validates the expression of a CHECK constraint over `columns`.
-pub(super) fn bind_check(binder: &Binder<'_>, expr: &Expr, columns: &[(&str, &SqlType)]) -> Result<BoundCheck> {
-    let typed = columns.iter().map(|(name, ty)| Ok((Name::from(*name), datums::type_of(ty)?)));
-    // The row has no name, because the stored text must remain valid if the table is renamed or copied.
-    let row = schema::input_table("", typed.collect::<Result<Vec<_>>>()?);
-    let plan = binder.stored_plan(|context| context.check(&row, expr)).map_err(|error| match error.kind() {
-        ErrorKind::UndefinedTable => Error::unsupported("cannot use a qualified column name in check constraint"),
-        _ => error,
-    })?;
+pub(super) fn bind_check(
+    binder: &Binder<'_>,
+    table: &RelationName,
+    expr: &Expr,
+    columns: &[(&str, Type)],
+) -> Result<BoundCheck> {
+    let typed = columns.iter().map(|(name, ty)| (Name::from(*name), ty.clone()));
+    let mut row = schema::input_table(table, typed);
+    std::sync::Arc::make_mut(&mut row).schema = binder.catalog.schema_name(table.schema()).into();
+    let plan = binder.stored_plan(|context| context.check(&row, expr))?;
     reject_parameters(&plan)?;
-    if plan.root.is_volatile() {
-        return Err(Error::unsupported("cannot use volatile functions in check constraint"));
-    }
+
     let read: Vec<usize> = plan.accesses.iter().flat_map(|access| &access.select).flatten().copied().collect();
     let only_column = if let [index] = read[..] { Some(columns[index].0.to_owned()) } else { None };
-    Ok(BoundCheck { expression: expr.to_string(), only_column })
+    Ok(BoundCheck { expression: stored::expression(binder, expr, &[row], None)?, only_column })
 }
 
 /// Validates a DEFAULT expression. Returns the text to store, or `None` for NULL.
-pub(super) fn bind_default(binder: &Binder<'_>, column: &str, ty: &SqlType, expr: &Expr) -> Result<Option<String>> {
+pub(super) fn bind_default(binder: &Binder<'_>, column: &str, ty: &ColumnType, expr: &Expr) -> Result<Option<String>> {
+    // The constraints of a domain apply only when the default is used.
+    let target = ty.ty.base().clone();
     match &expr.kind {
-        ExprKind::Literal(Literal::Null) => return Ok(None),
-        ExprKind::Literal(Literal::String(input)) => return literal_default(binder, ty, input).map(Some),
+        // NULL overrides the default of a domain.
+        ExprKind::Literal(Literal::Null) => return Ok(ty.ty.domain().map(|_| expr.to_string())),
+        ExprKind::Literal(Literal::String(input)) if datums::type_of(&ty.stored)? == target => {
+            return literal_default(binder, &ty.stored, input).map(Some);
+        }
         _ => {}
     }
-    let target = datums::type_of(ty)?;
     let plan = binder.stored_plan(|context| context.value(expr, &target)).map_err(|error| match error.kind() {
         ErrorKind::UndefinedColumn | ErrorKind::UndefinedTable => {
             Error::unsupported("cannot use column reference in DEFAULT expression")
         }
-        ErrorKind::DatatypeMismatch => default_mismatch(binder, column, ty, expr).unwrap_or(error),
+        ErrorKind::DatatypeMismatch => default_mismatch(binder, column, &ty.ty, expr).unwrap_or(error),
         _ => error,
     })?;
     reject_parameters(&plan)?;
@@ -66,9 +73,9 @@ pub(super) fn bind_default(binder: &Binder<'_>, column: &str, ty: &SqlType, expr
     };
     if expressions(&plan).into_iter().all(is_immutable) {
         // If the value does not fit the column, fail now rather than at the first INSERT.
-        binder.constant(expr, ty)?;
+        binder.column_constant(expr, &ColumnType { ty: target, ..ty.clone() })?;
     }
-    Ok(Some(expr.to_string()))
+    stored::expression(binder, expr, &[], Some(&ty.ty)).map(Some)
 }
 
 /// Returns the text to store for a string literal. A date or timestamp that depends on the session is normalized.
@@ -84,17 +91,16 @@ fn literal_default(binder: &Binder<'_>, ty: &SqlType, input: &str) -> Result<Str
 }
 
 /// Returns the error for a default that cannot be assigned to its column, or `None` if the default itself is invalid.
-fn default_mismatch(binder: &Binder<'_>, column: &str, ty: &SqlType, expr: &Expr) -> Option<Error> {
+fn default_mismatch(binder: &Binder<'_>, column: &str, ty: &Type, expr: &Expr) -> Option<Error> {
     let query = Query::from(Select { targets: build::targets([expr.clone()]), ..Select::default() });
-    let given = binder.statement(&query.into()).ok()?.output?.pop()?.ty.id;
+    let given = binder.statement(&query.into()).ok()?.output?.pop()?.ty.name();
     let message = format!("column \"{column}\" is of type {ty} but default expression is of type {given}");
     Some(Error::new(ErrorKind::DatatypeMismatch, message))
 }
 
 /// Returns true if a default is volatile, such as `random()` or `nextval(…)`.
-pub(super) fn is_volatile(binder: &Binder<'_>, expr: &Expr, ty: &SqlType) -> Result<bool> {
-    let target = datums::type_of(ty)?;
-    Ok(binder.plan(|context| context.value(expr, &target))?.root.is_volatile())
+pub(super) fn is_volatile(binder: &Binder<'_>, expr: &Expr, ty: &Type) -> Result<bool> {
+    Ok(binder.plan(|context| context.value(expr, ty))?.root.is_volatile())
 }
 
 fn reject_parameters(plan: &Plan) -> Result<()> {

@@ -10,6 +10,7 @@ use atoll_model::{
     Allocation, Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, Fragmentation, NewFragment,
     RangeBound, RelationName, Replication, Result, Table, Value,
 };
+use atoll_query::user_types::ColumnType;
 use atoll_sql::syntax::tree::{self, Expr, Partition, PartitionBound};
 
 pub(super) fn create_fragment(
@@ -88,7 +89,7 @@ fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -
     }
 }
 
-fn bounds(binder: &Binder<'_>, table: &Table, bound: &PartitionBound) -> Result<FragmentBounds> {
+pub(super) fn bounds(binder: &Binder<'_>, table: &Table, bound: &PartitionBound) -> Result<FragmentBounds> {
     let keys: Vec<_> = table.fragmentation_positions().into_iter().map(|position| &table.columns[position]).collect();
     match (&table.fragmentation, bound) {
         (Fragmentation::None | Fragmentation::Derived { .. }, _) => {
@@ -132,9 +133,13 @@ fn range_bound(binder: &Binder<'_>, bounds: &[tree::RangeBound], keys: &[&Column
 }
 
 fn bound_value(binder: &Binder<'_>, expr: &Expr, key: &Column) -> Result<Value> {
-    binder.constant(expr, &key.ty).map_err(|error| match error.kind() {
-        ErrorKind::InvalidTableDefinition => error,
-        kind => Error::new(kind, format!("invalid partition bound for column \"{}\": {}", key.name, error.message())),
+    binder.column_constant(expr, &ColumnType::of(binder.catalog, &key.ty, key.declared)?).map_err(|error| {
+        match error.kind() {
+            ErrorKind::InvalidTableDefinition => error,
+            kind => {
+                Error::new(kind, format!("invalid partition bound for column \"{}\": {}", key.name, error.message()))
+            }
+        }
     })
 }
 

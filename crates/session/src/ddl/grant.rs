@@ -1,59 +1,39 @@
-//! Binds GRANT and REVOKE of privileges: the catalog changes, the grantor, and PostgreSQL's warnings.
+//! Binds GRANT, REVOKE and ALTER DEFAULT PRIVILEGES: the catalog changes, the grantor, and PostgreSQL's warnings.
 //!
-//! Invariant: every grant that is accepted is enforced. Privileges on columns, functions and other kinds of objects
-//! are rejected by name.
+//! Invariant: every grant that is accepted is enforced. Privileges on other kinds of objects are rejected by name.
 
-use super::roles::{check_granted_by, grantee};
-use super::{Binder, BoundDdl, endpoint_name, plain_name, public_name, undefined_table};
+use super::database::{check_member, database_named};
+use super::roles::{check_granted_by, grantee, role_name};
+use super::{Binder, BoundDdl, endpoint_name, object, plain_name, public_name, undefined_table};
 use atoll_model::{
-    BLOBS_TABLE, Catalog, CatalogCommand, Error, ErrorKind, Grant, NamedObject, Privileges, RelationId, RelationName,
-    Result, SYSTEM_SCHEMA, Securable,
+    BLOBS_TABLE, CatalogCommand, DefaultKind, Error, ErrorKind, Grant, GrantObject, NamedObject, ObjectId, Privileges,
+    RelationId, RelationName, Result, RoutineKind, SchemaId, Securable,
 };
-use atoll_query::names::PUBLIC;
+use atoll_query::names::is_system_schema;
 use atoll_sql::syntax::tree::{
-    self, GrantChange, GrantTarget, ObjectClass, ObjectKind, ObjectName, Phrase, Privilege, QualifiedName, Statement,
+    self, GrantChange, GrantTarget, Name, ObjectClass, ObjectKind, ObjectName, Phrase, Privilege, QualifiedName,
+    RoleName, Statement,
 };
+use std::collections::BTreeMap;
 
-/// An object on which privileges are granted.
-struct Target {
-    /// `None` for the schema.
-    relation: Option<RelationName>,
-    securable: Securable,
-    /// The kind of object, as PostgreSQL's messages name it.
-    kind: &'static str,
-}
-
-impl Target {
-    fn relation(name: &RelationName, kind: &'static str, id: RelationId) -> Self {
-        Target { relation: Some(name.clone()), securable: Securable::Relation(id), kind }
-    }
-}
-
-/// Binds GRANT or REVOKE of privileges. Returns `None` for any other statement.
+/// Binds one of these statements. Returns `None` for any other.
 pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<BoundDdl>> {
-    let Statement::Grant(grant) = statement else { return Ok(None) };
-    if grant.privileges.iter().any(|privilege| !privilege.columns.is_empty()) {
-        return Err(Error::unsupported("column privileges are not supported")
-            .hint("Grant the privileges on the table, or on a view of the columns."));
+    if let Statement::AlterDefaultPrivileges { roles, schemas, grant } = statement {
+        return default_privileges(binder, roles, schemas, grant).map(Some);
     }
+    let Statement::Grant(grant) = statement else { return Ok(None) };
     let mut bound = BoundDdl::empty(if grant.change.revoke { "REVOKE" } else { "GRANT" });
     if targets_blob_table(&grant.target) && binder.catalog.table(BLOBS_TABLE).is_none() {
         bound.apply(CatalogCommand::CreateBlobs);
-        bind_privileges(
-            grant,
-            &Binder { catalog: &binder.catalog.apply(&CatalogCommand::CreateBlobs)?, ..*binder },
-            &mut bound,
-        )?;
+        let catalog = binder.catalog.apply(&CatalogCommand::CreateBlobs)?;
+        bind_privileges(&Binder { catalog: &catalog, ..*binder }, grant, &mut bound)?;
     } else {
-        bind_privileges(grant, binder, &mut bound)?;
+        bind_privileges(binder, grant, &mut bound)?;
     }
     Ok(Some(bound))
 }
 
-/// Returns the catalog name of a relation in schema `public`, or of the blob table.
-///
-/// # Errors
-/// `NotSupported` for any other relation.
+/// Resolves the name of a relation in a user schema, or of the blob table.
 pub(crate) fn user_relation_name(binder: &Binder<'_>, name: &QualifiedName) -> Result<RelationName> {
     if is_blob_table(name) { Ok(BLOBS_TABLE.into()) } else { binder.relation_name(name) }
 }
@@ -67,57 +47,116 @@ fn targets_blob_table(target: &GrantTarget) -> bool {
     names.iter().any(|name| plain_name(name).is_ok_and(is_blob_table))
 }
 
-fn bind_privileges(grant: &tree::Grant, binder: &Binder<'_>, bound: &mut BoundDdl) -> Result<()> {
-    let catalog = binder.catalog;
-    let GrantChange { revoke, ref grantees, with_option, ref granted_by, cascade } = grant.change;
-    check_granted_by(granted_by.as_ref())?;
-    let grantees: Vec<Option<String>> = grantees.iter().map(|role| grantee(role, binder.identity)).collect();
-    let targets = resolve_targets(grant, binder)?;
-    for name in grantees.iter().flatten() {
-        catalog.role_named(name)?;
+fn bind_privileges(binder: &Binder<'_>, grant: &tree::Grant, bound: &mut BoundDdl) -> Result<()> {
+    let (catalog, change) = (binder.catalog, &grant.change);
+    check_granted_by(change.granted_by.as_ref(), binder.identity)?;
+    let targets = resolve_targets(binder, grant, bound)?;
+    for name in change.grantees.iter().filter_map(|role| grantee(role, binder.identity)) {
+        catalog.role_named(&name)?;
     }
-    let is_all = grant.privileges.iter().any(|privilege| privilege.name.is_none());
+    let (whole, by_column): (Vec<_>, Vec<_>) = grant.privileges.iter().partition(|p| p.columns.is_empty());
     for object in targets {
-        let requested = requested_privileges(&grant.privileges, &object, catalog)?;
-        if object.securable == Securable::Schema && revoke && requested.contains(Privileges::USAGE) {
-            return Err(Error::unsupported("revoking USAGE on schema public is not supported")
-                .hint("Use REVOKE CREATE ON SCHEMA public, or revoke privileges on the objects in the schema."));
+        let noun = catalog.default_kind(object).map_or(catalog.kind_and_name(object).0, DefaultKind::noun);
+        let requested = parse_privileges(whole.iter().copied(), catalog.applicable_privileges(object), noun)?;
+        if !requested.is_empty() {
+            change_privileges(binder, grant, object, None, requested, bound)?;
         }
-        let (grantor, grantable) = catalog.grantor_for(&binder.identity.current_user, object.securable, requested);
-        let granted = requested.intersection(grantable);
-        let name = object.relation.as_deref().unwrap_or(PUBLIC);
-        if grantable.is_empty() && catalog.privileges_of(&binder.identity.current_user, object.securable).is_empty() {
-            let message = format!("permission denied for {} {name}", object.kind);
-            return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
+        if !by_column.is_empty() {
+            change_columns(binder, grant, object, &by_column, bound)?;
         }
-        // ALL means all privileges that the grantor may grant.
-        if granted.is_empty() || (granted != requested && !is_all) {
-            let quantifier = if granted.is_empty() { "no" } else { "not all" };
-            let (verb, sqlstate) = if revoke { ("could be revoked", "01006") } else { ("were granted", "01007") };
-            bound.warning(sqlstate, format!("{quantifier} privileges {verb} for \"{name}\""));
-        }
-        if granted.is_empty() {
-            continue;
-        }
-        let change = Grant {
-            relation: object.relation,
-            privileges: granted,
-            grantees: grantees.clone(),
-            grantor,
-            grantable: with_option,
-        };
-        bound.apply(if revoke {
-            CatalogCommand::Revoke { from: change, cascade }
-        } else {
-            CatalogCommand::Grant(change)
-        });
     }
     Ok(())
 }
 
-/// Returns the privileges that the statement names. Fails if one does not apply to the object.
-fn requested_privileges(privileges: &[Privilege], object: &Target, catalog: &Catalog) -> Result<Privileges> {
-    let applicable = catalog.applicable_privileges(object.securable);
+fn change_columns(
+    binder: &Binder<'_>,
+    grant: &tree::Grant,
+    object: Securable,
+    privileges: &[&Privilege],
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let (Securable::Relation(id), Some(DefaultKind::Tables)) = (object, binder.catalog.default_kind(object)) else {
+        return Err(Error::new(ErrorKind::InvalidGrant, "column privileges are only valid for relations"));
+    };
+    let (columns, mut requested) = (binder.catalog.securable_columns(id), BTreeMap::<_, Privileges>::new());
+    for privilege in privileges {
+        for name in &privilege.columns {
+            let column = columns.iter().find(|(_, other)| name == other).ok_or_else(|| {
+                let (_, relation) = binder.catalog.kind_and_name(object);
+                let message = format!("column \"{name}\" of relation \"{relation}\" does not exist");
+                Error::new(ErrorKind::UndefinedColumn, message)
+            })?;
+            let sum = requested.entry(*column).or_default();
+            *sum = sum.union(parse_privileges([*privilege], Privileges::COLUMN, "column")?);
+        }
+    }
+    requested.into_iter().try_for_each(|((column, name), requested)| {
+        change_privileges(binder, grant, Securable::Column(id, column), Some(name), requested, bound)
+    })
+}
+
+/// Grants or revokes as many of the requested privileges as the role may.
+fn change_privileges(
+    binder: &Binder<'_>,
+    grant: &tree::Grant,
+    object: Securable,
+    column: Option<&str>,
+    requested: Privileges,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let (catalog, role, change) = (binder.catalog, &binder.identity.current_user, &grant.change);
+    let (grantor, grantable) = catalog.grantor_for(role, object, requested);
+    let granted = requested.intersection(grantable);
+    if grantable.is_empty() && catalog.privileges_of(role, object).is_empty() {
+        return Err(catalog.permission_denied(object));
+    }
+    // ALL means all privileges that the grantor may grant.
+    if granted.is_empty() || (granted != requested && grant.privileges.iter().all(|p| p.name.is_some())) {
+        let quantifier = if granted.is_empty() { "no" } else { "not all" };
+        let (verb, sqlstate) = if change.revoke { ("could be revoked", "01006") } else { ("were granted", "01007") };
+        let column = column.map(|name| format!("column \"{name}\" of relation ")).unwrap_or_default();
+        let (_, name) = catalog.kind_and_name(object);
+        bound.warning(sqlstate, format!("{quantifier} privileges {verb} for {column}\"{name}\""));
+    }
+    if granted.is_empty() {
+        return Ok(());
+    }
+    let mut target = GrantObject::Existing(object);
+    if let Securable::Relation(id) = object
+        && let Some(name) = catalog.relation_name(id)
+    {
+        target = GrantObject::Named(name.clone());
+        // Revoking a privilege on a table also revokes it on each column.
+        for column in catalog.granted_columns(id).filter(|_| change.revoke) {
+            bound.cascade(command(binder, change, GrantObject::Existing(column), granted, &grantor));
+        }
+    }
+    bound.apply(command(binder, change, target, granted, &grantor));
+    Ok(())
+}
+
+fn command(
+    binder: &Binder<'_>,
+    change: &GrantChange,
+    object: GrantObject,
+    privileges: Privileges,
+    grantor: &str,
+) -> CatalogCommand {
+    let grantees = change.grantees.iter().map(|role| grantee(role, binder.identity)).collect();
+    let grant = Grant { object, privileges, grantees, grantor: grantor.into(), grantable: change.with_option };
+    if change.revoke {
+        CatalogCommand::Revoke { from: grant, cascade: change.cascade }
+    } else {
+        CatalogCommand::Grant(grant)
+    }
+}
+
+/// Returns the privileges that a statement names. Fails if one does not apply to this kind of object.
+fn parse_privileges<'p>(
+    privileges: impl IntoIterator<Item = &'p Privilege>,
+    applicable: Privileges,
+    kind: &str,
+) -> Result<Privileges> {
     let mut requested = Privileges::NONE;
     for privilege in privileges {
         let Some(name) = privilege.name.as_deref() else { return Ok(applicable) };
@@ -125,7 +164,6 @@ fn requested_privileges(privileges: &[Privilege], object: &Target, catalog: &Cat
         let privilege = Privileges::from_name(&keyword)
             .ok_or_else(|| Error::new(ErrorKind::Syntax, format!("unrecognized privilege type \"{name}\"")))?;
         if !applicable.contains(privilege) {
-            let kind = if matches!(object.kind, "table" | "view") { "relation" } else { object.kind };
             return Err(Error::new(ErrorKind::InvalidGrant, format!("invalid privilege type {keyword} for {kind}")));
         }
         requested = requested.union(privilege);
@@ -133,63 +171,128 @@ fn requested_privileges(privileges: &[Privilege], object: &Target, catalog: &Cat
     Ok(requested)
 }
 
-fn resolve_targets(grant: &tree::Grant, binder: &Binder<'_>) -> Result<Vec<Target>> {
-    let catalog = binder.catalog;
+fn default_privileges(
+    binder: &Binder<'_>,
+    roles: &[RoleName],
+    schemas: &[Name],
+    grant: &tree::Grant,
+) -> Result<BoundDdl> {
+    let invalid = |message: &'static str| Err(Error::new(ErrorKind::InvalidGrant, message));
+    let kind = match grant.target {
+        GrantTarget::Future(ObjectClass::Tables) => DefaultKind::Tables,
+        GrantTarget::Future(ObjectClass::Sequences) => DefaultKind::Sequences,
+        GrantTarget::Future(ObjectClass::Types) => DefaultKind::Types,
+        GrantTarget::Future(ObjectClass::Schemas) => DefaultKind::Schemas,
+        _ => DefaultKind::Routines,
+    };
+    if kind == DefaultKind::Schemas && !schemas.is_empty() {
+        return invalid("cannot use IN SCHEMA clause when using GRANT/REVOKE ON SCHEMAS");
+    }
+    if grant.privileges.iter().any(|privilege| !privilege.columns.is_empty()) {
+        return invalid("default privileges cannot be set for columns");
+    }
+    let privileges = parse_privileges(&grant.privileges, kind.privileges(), kind.noun())?;
+    let mut bound = BoundDdl::empty("ALTER DEFAULT PRIVILEGES");
+    for role in roles.iter().chain(roles.is_empty().then_some(&RoleName::CurrentUser)) {
+        let role = role_name(role, binder.identity)?;
+        check_member(binder, &role)?;
+        for schema in schemas.iter().map(Some).chain(schemas.is_empty().then_some(None)) {
+            let schema = schema.map(|name| binder.schema_named(name)).transpose()?;
+            let object = GrantObject::Future(binder.identity.database, schema, kind);
+            bound.apply(command(binder, &grant.change, object, privileges, &role));
+        }
+    }
+    Ok(bound)
+}
+
+fn resolve_targets(binder: &Binder<'_>, grant: &tree::Grant, bound: &mut BoundDdl) -> Result<Vec<Securable>> {
     match &grant.target {
-        GrantTarget::Objects { kind: ObjectKind::Database, .. } => check_database_grant(grant).map(|()| vec![]),
-        GrantTarget::Objects { kind, names } => names.iter().map(|name| resolve_target(*kind, name, binder)).collect(),
+        GrantTarget::Objects { kind, names } => {
+            let names = names.iter().filter(|name| !is_skipped(binder, grant, *kind, name, bound));
+            names.map(|name| resolve_target(binder, *kind, name)).collect()
+        }
         GrantTarget::AllInSchemas { class, schemas } => {
-            schemas.iter().try_for_each(|schema| check_schema(schema))?;
-            all_of_class(*class, catalog)
+            let schemas = schemas.iter().map(|name| binder.schema_named(name)).collect::<Result<Vec<_>>>()?;
+            Ok(all_of_class(binder, *class, &schemas))
         }
-        GrantTarget::Future(_) => Err(Error::unsupported("default privileges are not supported")),
+        GrantTarget::Future(_) => Err(Error::internal("GRANT names no objects")),
     }
 }
 
-fn all_of_class(class: ObjectClass, catalog: &Catalog) -> Result<Vec<Target>> {
-    match class {
-        ObjectClass::Tables => {
-            let tables = catalog.tables.values().filter(|table| !table.name.starts_with(SYSTEM_SCHEMA));
-            let views = catalog.views.values().map(|view| Target::relation(&view.name, "view", view.id));
-            Ok(tables.map(|table| Target::relation(&table.name, "table", table.id)).chain(views).collect())
+/// Returns true for a grant of what every role has anyway, on an object that is not in the catalog.
+fn is_skipped(
+    binder: &Binder<'_>,
+    grant: &tree::Grant,
+    kind: ObjectKind,
+    name: &ObjectName,
+    bound: &mut BoundDdl,
+) -> bool {
+    let ObjectName::Plain(QualifiedName { name, .. }) = name else { return false };
+    let grants = |only: &str| grant.privileges.iter().all(|privilege| privilege.name.as_deref() == Some(only));
+    match kind {
+        _ if grant.change.revoke || grant.change.with_option => false,
+        ObjectKind::Schema => grants("usage") && is_system_schema(name),
+        ObjectKind::Language => grants("usage") && matches!(name.as_str(), "sql" | "plpgsql"),
+        ObjectKind::Database if grants("connect") && binder.catalog.database(name).is_none() => {
+            bound.warning("01007", format!("no privileges were granted, because database \"{name}\" does not exist"));
+            true
         }
-        ObjectClass::Sequences => Ok(catalog
-            .sequences
-            .values()
-            .map(|sequence| Target::relation(&sequence.name, "sequence", sequence.id))
-            .collect()),
-        _ => Err(Error::unsupported(format!("privileges ON ALL {} are not supported", class.keywords()))),
+        _ => false,
     }
 }
 
-fn resolve_target(kind: ObjectKind, name: &ObjectName, binder: &Binder<'_>) -> Result<Target> {
+fn all_of_class(binder: &Binder<'_>, class: ObjectClass, schemas: &[SchemaId]) -> Vec<Securable> {
     let catalog = binder.catalog;
+    let ids: Vec<&RelationId> = match class {
+        ObjectClass::Tables => catalog.tables.keys().chain(catalog.views.keys()).collect(),
+        ObjectClass::Sequences => catalog.sequences.keys().collect(),
+        ObjectClass::Functions | ObjectClass::Procedures => {
+            let is_in_class = |kind| (kind == RoutineKind::Procedure) == (class == ObjectClass::Procedures);
+            catalog
+                .routines
+                .values()
+                .filter(|routine| routine.kind.is_callable() && is_in_class(routine.kind))
+                .map(|routine| &routine.id)
+                .collect()
+        }
+        _ => catalog.routines.values().filter(|own| own.kind.is_callable()).map(|own| &own.id).collect(),
+    };
+    // System tables have no default kind.
+    let objects = ids.into_iter().map(|id| Securable::Relation(*id)).filter(|o| catalog.default_kind(*o).is_some());
+    objects.filter(|object| catalog.location_of(*object).1.is_some_and(|schema| schemas.contains(&schema))).collect()
+}
+
+fn resolve_target(binder: &Binder<'_>, kind: ObjectKind, name: &ObjectName) -> Result<Securable> {
+    use ObjectKind::{Database, Domain, Function, Procedure, Routine, Schema, Sequence, Table, Type};
+    let unsupported = || Err(Error::unsupported(format!("privileges ON {} are not supported", kind.keywords())));
     match (kind, name) {
-        (ObjectKind::Table | ObjectKind::Sequence, ObjectName::Plain(name)) => {
-            resolve_relation(kind, &user_relation_name(binder, name)?, catalog)
+        (Table | Sequence, ObjectName::Plain(name)) => {
+            resolve_relation(binder, kind, &user_relation_name(binder, name)?)
         }
-        (ObjectKind::Schema, ObjectName::Plain(schema)) => {
-            check_schema(&schema.name)?;
-            Ok(Target { relation: None, securable: Securable::Schema, kind: "schema" })
-        }
+        (Schema, ObjectName::Plain(name)) => binder.schema_named(&name.name).map(Securable::Schema),
+        (Database, ObjectName::Plain(name)) => Ok(Securable::Database(database_named(binder.catalog, &name.name)?.id)),
         (_, ObjectName::Endpoint(name)) => {
-            let name = RelationName::public(&endpoint_name(name));
-            match catalog.endpoint(&name) {
-                Some(endpoint) => Ok(Target::relation(&name, "endpoint", endpoint.id)),
-                None => Err(Error::new(ErrorKind::UndefinedObject, format!("endpoint {name} does not exist"))),
-            }
+            let name = endpoint_name(name);
+            let missing = || Error::new(ErrorKind::UndefinedObject, format!("endpoint {name} does not exist"));
+            Ok(Securable::Relation(binder.catalog.endpoint(&name).ok_or_else(missing)?.id))
         }
-        _ => Err(Error::unsupported(format!("privileges ON {} are not supported", kind.keywords()))),
+        (Function | Procedure | Routine | Type | Domain, _) => match object::resolve(binder, kind, name)? {
+            ObjectId::Type(id) | ObjectId::Routine(id) => Ok(Securable::Relation(id)),
+            _ => unsupported(),
+        },
+        _ => unsupported(),
     }
 }
 
-fn resolve_relation(kind: ObjectKind, name: &RelationName, catalog: &Catalog) -> Result<Target> {
+fn resolve_relation(binder: &Binder<'_>, kind: ObjectKind, name: &RelationName) -> Result<Securable> {
     let wrong_type = |problem: &str| Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" {problem}")));
-    match catalog.names.get(name) {
-        Some(NamedObject::Sequence(id)) => Ok(Target::relation(name, "sequence", *id)),
-        Some(_) if kind == ObjectKind::Sequence => wrong_type("is not a sequence"),
-        Some(NamedObject::Table(id)) => Ok(Target::relation(name, "table", *id)),
-        Some(NamedObject::View(id)) => Ok(Target::relation(name, "view", *id)),
+    match binder.catalog.names.get(name) {
+        Some(_) if kind == ObjectKind::Sequence && binder.catalog.sequence(name).is_none() => {
+            wrong_type("is not a sequence")
+        }
+        Some(NamedObject::Sequence(id) | NamedObject::Table(id) | NamedObject::View(id)) => {
+            Ok(Securable::Relation(*id))
+        }
         Some(NamedObject::Fragment(_)) => {
             Err(Error::unsupported(format!("privileges on fragment \"{name}\" are not supported"))
                 .hint("A fragment has the privileges of its table. Grant them on the table instead."))
@@ -198,24 +301,4 @@ fn resolve_relation(kind: ObjectKind, name: &RelationName, catalog: &Catalog) ->
         // An endpoint is not a relation, even though they share a namespace.
         Some(NamedObject::Endpoint(_)) | None => Err(undefined_table(name)),
     }
-}
-
-fn check_schema(name: &str) -> Result<()> {
-    if name == PUBLIC {
-        return Ok(());
-    }
-    Err(Error::unsupported(format!("privileges on schema \"{name}\" are not supported"))
-        .detail("All tables are in schema \"public\"."))
-}
-
-/// Accepts only GRANT CONNECT. It has no effect, because every role that can log in may connect.
-fn check_database_grant(grant: &tree::Grant) -> Result<()> {
-    let is_connect = grant.privileges.iter().all(|privilege| privilege.name.as_deref() == Some("connect"));
-    if is_connect && !grant.change.revoke && !grant.change.with_option {
-        return Ok(());
-    }
-    Err(Error::unsupported("privileges on the database other than GRANT CONNECT are not supported").hint(
-        "Use ALTER ROLE ... NOLOGIN to prevent a role from connecting. To allow creating tables, grant CREATE \
-         ON SCHEMA public.",
-    ))
 }

@@ -12,6 +12,7 @@ use atoll_model::{
     Result, Site, SiteEngine,
 };
 use atoll_ports::site::{SiteColumn, SiteTable};
+use atoll_query::user_types::ColumnType;
 use atoll_sql::syntax::tree::{ImportFilter, ImportForeignSchema, QualifiedName, TableReference};
 use atoll_sql::syntax::{build, parse_expression};
 
@@ -136,7 +137,7 @@ fn import_column(binder: &Binder<'_>, name: &RelationName, column: &SiteColumn) 
         new.identity = Some((false, NewSequence { name, ..sequence.clone() }));
     } else if let Some(default) = &column.default {
         new.default = parse_expression(default)
-            .and_then(|expr| expression::bind_default(binder, &new.name, &new.ty, &expr))
+            .and_then(|expr| expression::bind_default(binder, &new.name, &ColumnType::plain(&new.ty)?, &expr))
             .map_err(|error| format!("has unsupported default {default}: {}", error.message()))?;
     }
     Ok(new)

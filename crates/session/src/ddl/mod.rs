@@ -8,36 +8,53 @@
 mod alter;
 mod alter_column;
 mod alter_constraint;
+mod alter_options;
 mod binder;
+mod cascade;
+mod collation;
 mod column;
+mod column_type;
 mod comment;
 mod constraint;
 mod consumer;
 mod create;
 mod database;
+mod dependents;
+mod domain;
 mod drop;
 mod endpoint;
 mod expression;
+mod extension;
 mod fragment;
+mod generated;
 mod grant;
 mod import;
 mod index;
+mod index_constraint;
+mod index_method;
 mod leaderless;
+mod like;
 mod names;
+mod object;
 mod options;
 mod owner;
-mod parameters;
+mod partition;
+mod partition_member;
 mod placement;
-mod primary_key;
+mod rebuild;
+mod rename;
 mod roles;
+pub(crate) mod routine;
+mod rules;
 mod sequence;
 mod site;
-mod stars;
 mod steps;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod topic;
 mod types;
+mod user_type;
 mod validation;
 mod view;
 
@@ -45,12 +62,17 @@ pub(crate) use binder::Binder;
 pub(crate) use column::columns_from_query;
 pub(crate) use consumer::consumer_definition;
 pub(crate) use create::create_table;
+pub(crate) use database::{drop_silently, schema_and_owner};
 pub(crate) use endpoint::endpoint_name;
 pub(crate) use grant::user_relation_name;
 pub(crate) use import::{check_import, import_schema};
-pub(crate) use names::{own_name, plain_name, public_name, table_name, undefined_table};
+pub(crate) use index::reindex_targets;
+pub(crate) use index_constraint::constraint_names;
+pub(crate) use names::{check_schema_create, own_name, plain_name, public_name, table_name, undefined_table};
+pub(crate) use sequence::check_within_limits;
 pub(crate) use steps::{BoundDdl, DdlStep};
-pub(crate) use types::sql_type;
+pub(crate) use types::parameter_type;
+pub(crate) use validation::{contains_nulls, stored_path};
 
 use atoll_model::Result;
 use atoll_sql::syntax::tree::Statement;
@@ -58,7 +80,19 @@ use atoll_sql::syntax::tree::Statement;
 /// Binds a statement. Returns `None` if it is not supported DDL, or if the caller must first obtain the input for
 /// [`create_table`] (the columns of a query) or [`import_schema`] (the tables of a site).
 pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<BoundDdl>> {
-    for bind in [roles::bind, grant::bind, owner::bind, site::bind, endpoint::bind, topic::bind, consumer::bind] {
+    for bind in [
+        roles::bind,
+        rules::bind,
+        database::bind,
+        grant::bind,
+        owner::bind,
+        user_type::bind,
+        routine::bind,
+        site::bind,
+        endpoint::bind,
+        topic::bind,
+        consumer::bind,
+    ] {
         if let Some(bound) = bind(statement, binder)? {
             return Ok(Some(bound));
         }
@@ -66,8 +100,8 @@ pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
     let bound = match statement {
         Statement::CreateTable(create) if create.query.is_none() => create_table(binder, create, None),
         Statement::AlterTable(alter) => alter::alter_table(binder, alter),
-        Statement::AlterObject(alter) => alter::alter_object(binder, alter),
-        Statement::CreateIndex(create) => index::create_index(binder, create),
+        Statement::AlterObject(alter) => rename::alter_object(binder, alter),
+        Statement::CreateIndex(create) => partition_member::create_index(binder, create),
         Statement::CreateView(create) => view::create_view(binder, create),
         Statement::CreateSequence(create) => sequence::create_sequence(binder, create),
         Statement::AlterSequence { name, if_exists, options } => {
@@ -78,8 +112,12 @@ pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
             drop::truncate(binder, tables, *restart_identity, *cascade)
         }
         Statement::Comment { object, text } => comment::comment(binder, object, text.as_deref()),
-        Statement::CreateSchema(create) => database::create_schema(create),
-        Statement::CreateExtension(create) => database::create_extension(create),
+
+        Statement::CreateExtension(create) => extension::create(binder, create),
+        Statement::UpdateExtension { name, version } => extension::update(binder, name, version.as_deref()),
+        Statement::CreateCollation { name, if_not_exists, options } => {
+            collation::create(binder, name, *if_not_exists, options)
+        }
         _ => return Ok(None),
     };
     bound.map(Some)

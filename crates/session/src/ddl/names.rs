@@ -4,11 +4,12 @@
 
 use super::Binder;
 use atoll_model::{
-    Catalog, ColumnId, Error, ErrorKind, RelationId, RelationName, Result, SYSTEM_SCHEMA, SchemaId, Table,
+    Catalog, ColumnId, Error, ErrorKind, Privileges, RelationId, RelationName, Result, SYSTEM_SCHEMA, SchemaId,
+    Securable, Table,
 };
 use atoll_query::names::{self, PG_TEMP, PUBLIC, SearchPath, is_system_schema};
-use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Name, ObjectName, QualifiedName};
+use atoll_sql::syntax::{build, quote_identifier};
 
 /// The schema of a missing relation if the search path is empty. No schema has this ID.
 const NO_SCHEMA: SchemaId = SchemaId(0);
@@ -70,12 +71,23 @@ impl Binder<'_> {
 
     /// Resolves the name of a new object, and checks that the role may create objects in its schema.
     pub(crate) fn new_name(&self, name: &QualifiedName) -> Result<RelationName> {
+        let name = self.creation_name(name)?;
+        self.check_create(name.schema()).map(|()| name)
+    }
+
+    /// Like [`Binder::new_name`], but IF NOT EXISTS needs no privilege for a relation that exists.
+    pub(crate) fn new_relation_name(&self, name: &QualifiedName, if_not_exists: bool) -> Result<RelationName> {
+        let resolved = self.creation_name(name)?;
+        if if_not_exists && self.catalog.names.contains_key(&resolved) { Ok(resolved) } else { self.new_name(name) }
+    }
+
+    fn creation_name(&self, name: &QualifiedName) -> Result<RelationName> {
         let no_schema = || Error::new(ErrorKind::InvalidSchema, "no schema has been selected to create in");
         let schema = match self.qualifier(name)? {
             Some(schema) => self.schema_named(schema)?,
             None => self.path().creation_schema().ok_or_else(no_schema)?,
         };
-        self.check_create(schema)?;
+
         Ok(RelationName::new(schema, &name.name))
     }
 
@@ -85,7 +97,7 @@ impl Binder<'_> {
             let message = "cannot create relations in temporary schemas of other sessions";
             return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
         }
-        Ok(())
+        check_schema_create(self.catalog, &self.identity.current_user, schema)
     }
 
     /// Checks that the role has the privileges of an object's owner.
@@ -105,6 +117,19 @@ pub(crate) fn own_name(binder: &Binder<'_>, name: &QualifiedName) -> Result<Rela
     }
     Err(Error::unsupported(format!("schema \"{schema}\" is not supported in this statement"))
         .detail("Topics, consumers and endpoints are in schema \"public\" of database \"atoll\"."))
+}
+
+/// Checks that a role has CREATE on a schema, or TEMPORARY on the database of a temporary schema.
+pub(crate) fn check_schema_create(catalog: &Catalog, role: &str, schema: SchemaId) -> Result<()> {
+    // The latest catalog lacks a schema that the transaction has created.
+    let Some(schema) = catalog.schemas.get(&schema) else { return Ok(()) };
+    if schema.temporary.is_some() {
+        return catalog.check_privileges(role, Securable::Database(schema.database), Privileges::TEMPORARY);
+    }
+    catalog.check_privileges(role, Securable::Schema(schema.id), Privileges::CREATE).map_err(|error| {
+        let (schema, role) = (quote_identifier(&schema.name), quote_identifier(role));
+        error.hint(format!("A superuser can run GRANT CREATE ON SCHEMA {schema} TO {role}."))
+    })
 }
 
 pub(super) fn undefined_schema(name: &str) -> Error {

@@ -1,7 +1,7 @@
 //! Parses `WITH (…)` and `TABLESPACE` for tables and fragments.
 //!
 //! Invariant: every option is either honored or rejected, and unknown options fail with 22023. PostgreSQL's storage
-//! parameters cannot affect results, so they are accepted and ignored.
+//! parameters cannot affect results, so they are only recorded.
 
 use atoll_model::text::{Interval, parse_interval};
 use atoll_model::{Error, ErrorKind, OnReplicaDown, ReadBalance, Replication, Result, name_in_option};
@@ -130,8 +130,10 @@ pub(super) fn parse_table_options(options: &[(String, String)], tablespace: Opti
             name if super::leaderless::OPTIONS.contains(&name) => {
                 parsed.leaderless.push((name.to_owned(), value.clone()))
             }
-            "fillfactor" | "parallel_workers" | "user_catalog_table" => {}
-            name if name.starts_with("autovacuum_") || name.starts_with("toast.") || name.starts_with("toast_") => {}
+            "oids" if parse_boolean(name, value)? => {
+                return Err(Error::unsupported("tables declared WITH OIDS are not supported"));
+            }
+            name if name == "oids" || is_storage_parameter(name) => {}
             _ => {
                 return Err(unrecognized(name).hint(
                     "Valid table options are fragments, replicas, sites, replication, quorum, failures, election, \
@@ -156,6 +158,12 @@ auto_split, cache_ttl, colocate_with and colocate_on.",
         return Err(invalid("colocate_with and colocate_on must be specified together"));
     }
     Ok(parsed)
+}
+
+/// Returns true for one of PostgreSQL's storage parameters of tables.
+pub(super) fn is_storage_parameter(name: &str) -> bool {
+    matches!(name, "fillfactor" | "parallel_workers" | "user_catalog_table" | "log_autovacuum_min_duration")
+        || ["autovacuum_", "vacuum_", "toast.", "toast_"].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Parses the value of `on_replica_down`.

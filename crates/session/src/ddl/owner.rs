@@ -1,100 +1,56 @@
-//! Binds `ALTER … OWNER TO`, REASSIGN OWNED and DROP OWNED.
+//! Binds REASSIGN OWNED and DROP OWNED.
 //!
-//! Invariant: DROP OWNED only revokes privileges. It never drops an object.
+//! Invariant: they affect the objects of the current database, and the owners and privileges of all databases.
 
 use super::roles::role_name;
-use super::{Binder, BoundDdl, endpoint_name, undefined_table, user_relation_name};
-use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, RelationName, Result};
-use atoll_sql::syntax::tree::{ObjectAction, ObjectKind, ObjectName, Phrase, RoleName, Statement, TableAction};
+use super::{Binder, BoundDdl, cascade};
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, ObjectId, Result, Securable};
+use atoll_sql::syntax::tree::{RoleName, Statement};
 
-/// Binds a statement that only changes ownership. Returns `None` for any other statement.
+/// Binds one of these statements. Returns `None` for any other.
 pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<BoundDdl>> {
-    Ok(Some(match statement {
-        Statement::AlterTable(alter) => {
-            let [TableAction::OwnerTo(owner)] = alter.actions.as_slice() else { return Ok(None) };
-            let name = match alter.kind {
-                ObjectKind::Table => binder.relation_name(&alter.table.name)?,
-                _ => user_relation_name(binder, &alter.table.name)?,
-            };
-            set_owner(alter.kind, &name, alter.if_exists, owner, binder)?
-        }
-        Statement::AlterObject(alter) => {
-            let ObjectAction::OwnerTo(owner) = &alter.action else { return Ok(None) };
-            let name = match &alter.object.name {
-                ObjectName::Plain(name) => RelationName::public(&name.name),
-                ObjectName::Endpoint(name) => RelationName::public(&endpoint_name(name)),
-                _ => return Ok(None),
-            };
-            set_owner(alter.object.kind, &name, alter.if_exists, owner, binder)?
-        }
+    match statement {
         Statement::ReassignOwned { from, to } => {
             let mut bound = BoundDdl::empty("REASSIGN OWNED");
             for from in from {
                 let (from, to) = (role_name(from, binder.identity)?, role_name(to, binder.identity)?);
-                bound.apply(CatalogCommand::ReassignOwned { from, to });
+                bound.apply(CatalogCommand::ReassignOwned { database: binder.identity.database, from, to });
             }
-            bound
+            Ok(Some(bound))
         }
-        // CASCADE has no effect, because it concerns the dependents of dropped objects.
-        Statement::DropOwned { roles, cascade: _ } => {
-            let mut bound = BoundDdl::empty("DROP OWNED");
-            for role in roles {
-                bound.apply(CatalogCommand::RevokeAll { role: role_name(role, binder.identity)? });
-            }
-            bound
-        }
-        _ => return Ok(None),
-    }))
+        Statement::DropOwned { roles, cascade } => drop_owned(binder, roles, *cascade).map(Some),
+        _ => Ok(None),
+    }
 }
 
-fn set_owner(
-    kind: ObjectKind,
-    name: &RelationName,
-    if_exists: bool,
-    owner: &RoleName,
-    binder: &Binder<'_>,
-) -> Result<BoundDdl> {
-    let (catalog, owner) = (binder.catalog, role_name(owner, binder.identity)?);
-    let object = catalog.names.get(name);
-    let consumer = catalog.consumer(name).filter(|_| kind == ObjectKind::Consumer);
-    let (tag, kind_name, kind_matches) = match kind {
-        // As in PostgreSQL, ALTER TABLE accepts other kinds of relations.
-        ObjectKind::Table => ("ALTER TABLE", "table", object.is_some()),
-        ObjectKind::View => ("ALTER VIEW", "view", matches!(object, Some(NamedObject::View(_)))),
-        ObjectKind::Sequence => ("ALTER SEQUENCE", "sequence", matches!(object, Some(NamedObject::Sequence(_)))),
-        ObjectKind::MaterializedView => {
-            let kind_matches = catalog.table(name).is_some_and(|table| catalog.materialized.contains_key(&table.id));
-            ("ALTER MATERIALIZED VIEW", "materialized view", kind_matches)
-        }
-        ObjectKind::Topic => ("ALTER TOPIC", "topic", catalog.is_topic(name)),
-        ObjectKind::Consumer => ("ALTER CONSUMER", "consumer", consumer.is_some()),
-        ObjectKind::Endpoint => ("ALTER ENDPOINT", "endpoint", catalog.endpoint(name).is_some()),
-        _ => return Err(Error::unsupported(format!("ALTER {} ... OWNER TO is not supported", kind.keywords()))),
-    };
-    if !kind_matches {
-        let not_found_error = match (kind, object) {
-            (ObjectKind::Consumer | ObjectKind::Endpoint, _) => {
-                Error::new(ErrorKind::UndefinedObject, format!("{kind_name} {name} does not exist"))
-            }
-            (_, None) => undefined_table(name),
-            (_, Some(_)) => {
-                return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a {kind_name}")));
-            }
-        };
-        return if if_exists {
-            Ok(BoundDdl::skipped(tag, "00000", format!("{}, skipping", not_found_error.message())))
-        } else {
-            Err(not_found_error)
-        };
+fn drop_owned(binder: &Binder<'_>, roles: &[RoleName], cascades: bool) -> Result<BoundDdl> {
+    let (catalog, database) = (binder.catalog, binder.identity.database);
+    let roles = roles.iter().map(|role| role_name(role, binder.identity)).collect::<Result<Vec<_>>>()?;
+    if !roles.iter().all(|role| catalog.has_privileges_of_role(&binder.identity.current_user, role)) {
+        return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied to drop objects"));
     }
-    // A consumer's owner is the owner of its tables.
-    let relations = match consumer {
-        Some(consumer) => vec![consumer.definition.queue_table_name(), consumer.definition.dead_letter_table_name()],
-        None => vec![name.clone()],
-    };
-    let mut bound = BoundDdl::empty(tag);
-    for relation in relations {
-        bound.apply(CatalogCommand::SetOwner { relation, owner: owner.clone() });
-    }
+    let owned = roles.iter().flat_map(|role| catalog.objects_owned_by(role));
+    let local = owned.filter(|object| catalog.location_of(*object).0 == database);
+    let objects: Vec<_> = local.filter_map(|object| droppable(catalog, object)).collect();
+    let mut bound = BoundDdl::empty("DROP OWNED");
+    cascade::drop_with_dependents(binder, &objects, cascades, &mut bound)?;
+    roles.into_iter().for_each(|role| bound.apply(CatalogCommand::RevokeAll { database, role }));
     Ok(bound)
+}
+
+fn droppable(catalog: &Catalog, object: Securable) -> Option<ObjectId> {
+    Some(match object {
+        Securable::Database(_) | Securable::Column(..) => return None,
+        Securable::Schema(id) => ObjectId::Schema(id),
+        Securable::Relation(id) if catalog.types.contains_key(&id) => ObjectId::Type(id),
+        Securable::Relation(id) if catalog.routines.contains_key(&id) => ObjectId::Routine(id),
+        Securable::Relation(id) if catalog.collations.contains_key(&id) => ObjectId::Collation(id),
+        Securable::Relation(id) if catalog.extensions.contains_key(&id) => ObjectId::Extension(id),
+        // A consumer has the owner of its queue table.
+        Securable::Relation(id) if catalog.relation_name(id).is_some_and(|name| name.system_name().is_some()) => {
+            ObjectId::Consumer(catalog.consumers.values().find(|consumer| consumer.queue_table == id)?.id)
+        }
+        Securable::Relation(id) if catalog.sequences.get(&id).is_some_and(|s| s.owned_by.is_some()) => return None,
+        Securable::Relation(id) => ObjectId::Relation(id),
+    })
 }

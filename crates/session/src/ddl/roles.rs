@@ -2,11 +2,16 @@
 //!
 //! Invariant: a catalog command contains a password only as a SCRAM verifier.
 
-use super::{Binder, BoundDdl};
-use atoll_model::{CatalogCommand, Error, ErrorKind, Result, RoleChange, SqlType, Value, text};
+use super::{Binder, BoundDdl, plain_name};
+use atoll_model::{
+    Catalog, CatalogCommand, DatabaseId, Error, ErrorKind, Grant, GrantObject, Privileges, Result, RoleChange,
+    Securable, SqlType, Value, text,
+};
 use atoll_ports::scram;
 use atoll_query::access::Identity;
-use atoll_sql::syntax::tree::{GrantChange, Name, ObjectKind, Phrase, RoleAttribute, RoleName, RoleOption, Statement};
+use atoll_sql::syntax::tree::{
+    GrantChange, Name, ObjectAction, ObjectKind, Phrase, RoleAttribute, RoleName, RoleOption, Statement,
+};
 
 /// Binds a statement about roles. Returns `None` for any other statement.
 pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<BoundDdl>> {
@@ -14,17 +19,22 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
         Statement::CreateRole { name, if_not_exists, options } => create_role(name, *if_not_exists, options, binder)?,
         Statement::AlterRole { role, options } => {
             let (name, attributes) = (role_name(role, binder.identity)?, role_change(options)?);
-            BoundDdl::single("ALTER ROLE", CatalogCommand::AlterRole { name, attributes })
+            let bound = BoundDdl::single("ALTER ROLE", CatalogCommand::AlterRole { name: name.clone(), attributes });
+            with_memberships(bound, &name, options, binder)?
         }
         Statement::DropRole { roles, if_exists } => drop_roles(roles, *if_exists, binder)?,
         Statement::GrantRole { roles, change } => change_membership(roles, change, binder)?,
-        Statement::AlterRoleSetting { .. } => {
-            return Err(
-                Error::unsupported("ALTER ROLE ... SET and RESET are not supported").hint("Use SET in the session.")
-            );
+        Statement::AlterGroup { group, add, members } => {
+            let change = GrantChange { revoke: !add, ..membership(members, false) };
+            BoundDdl {
+                tag: "ALTER ROLE",
+                ..change_membership(&[role_name(group, binder.identity)?.into()], &change, binder)?
+            }
         }
         Statement::AlterObject(alter) if alter.object.kind == ObjectKind::Role => {
-            return Err(Error::unsupported("ALTER ROLE ... RENAME is not supported").hint("Create a new role."));
+            let ObjectAction::Rename(to) = &alter.action else { return Ok(None) };
+            let (name, to) = (plain_name(&alter.object.name)?.name.to_string(), to.to_string());
+            BoundDdl::single("ALTER ROLE", CatalogCommand::RenameRole { name, to })
         }
         _ => return Ok(None),
     }))
@@ -45,14 +55,16 @@ pub(super) fn grantee(role: &RoleName, identity: &Identity) -> Option<String> {
     }
 }
 
-/// Rejects GRANTED BY with anything but CURRENT_USER.
-pub(super) fn check_granted_by(granted_by: Option<&RoleName>) -> Result<()> {
-    match granted_by {
-        None | Some(RoleName::CurrentUser) => Ok(()),
-        Some(_) => {
-            Err(Error::unsupported("GRANTED BY is supported only with CURRENT_USER").hint("Use SET ROLE first."))
-        }
+/// Rejects GRANTED BY with any role but the current one.
+pub(super) fn check_granted_by(granted_by: Option<&RoleName>, identity: &Identity) -> Result<()> {
+    if granted_by.is_none_or(|role| grantee(role, identity).as_deref() == Some(&*identity.current_user)) {
+        return Ok(());
     }
+    Err(Error::unsupported("grantor must be current user").hint("Use SET ROLE first."))
+}
+
+fn membership(members: &[RoleName], with_option: bool) -> GrantChange {
+    GrantChange { revoke: false, grantees: members.to_vec(), with_option, granted_by: None, cascade: false }
 }
 
 fn create_role(name: &str, if_not_exists: bool, options: &[RoleOption], binder: &Binder<'_>) -> Result<BoundDdl> {
@@ -60,8 +72,17 @@ fn create_role(name: &str, if_not_exists: bool, options: &[RoleOption], binder: 
     if if_not_exists && binder.catalog.roles.contains_key(name) {
         return Ok(BoundDdl::skipped("CREATE ROLE", "42710", format!("role \"{name}\" already exists, skipping")));
     }
-    let mut bound = BoundDdl::single("CREATE ROLE", CatalogCommand::CreateRole { name: name.into(), attributes });
+    let bound = BoundDdl::single("CREATE ROLE", CatalogCommand::CreateRole { name: name.into(), attributes });
+    with_memberships(bound, name, options, binder)
+}
+
+/// Adds the commands for the options IN ROLE, ROLE and ADMIN.
+fn with_memberships(mut bound: BoundDdl, name: &str, options: &[RoleOption], binder: &Binder<'_>) -> Result<BoundDdl> {
     for option in options {
+        if let RoleOption::Members(members) | RoleOption::Admins(members) = option {
+            let change = membership(members, matches!(option, RoleOption::Admins(_)));
+            bound.steps.extend(change_membership(&[name.into()], &change, binder)?.steps);
+        }
         let RoleOption::InRoles(roles) = option else { continue };
         for role in roles {
             let (role, grantor) = (role_name(role, binder.identity)?, binder.identity.current_user.to_string());
@@ -80,16 +101,28 @@ fn drop_roles(roles: &[RoleName], if_exists: bool, binder: &Binder<'_>) -> Resul
         if if_exists && !binder.catalog.roles.contains_key(name.as_str()) {
             bound.notice("00000", format!("role \"{name}\" does not exist, skipping"));
         } else {
+            revoke_redundant_connect(binder.catalog, name, &mut bound);
             bound.apply(CatalogCommand::DropRole { name: name.to_string() });
         }
     }
     Ok(bound)
 }
 
+/// Revokes a role's CONNECT on the default database if PUBLIC has it too, so that it does not prevent DROP ROLE.
+fn revoke_redundant_connect(catalog: &Catalog, role: &str, bound: &mut BoundDdl) {
+    let (database, privileges) = (Securable::Database(DatabaseId::DEFAULT), Privileges::CONNECT);
+    let list = catalog.stored_acl(database).filter(|_| catalog.privileges_of("public", database).contains(privileges));
+    for entry in list.into_iter().flatten().filter(|entry| entry.grantee.as_deref() == Some(role)) {
+        let (grantees, grantor) = (vec![entry.grantee.clone()], entry.grantor.clone());
+        let from = Grant { object: GrantObject::Existing(database), privileges, grantees, grantor, grantable: false };
+        bound.cascade(CatalogCommand::Revoke { from, cascade: false });
+    }
+}
+
 fn change_membership(roles: &[Name], change: &GrantChange, binder: &Binder<'_>) -> Result<BoundDdl> {
     // As in PostgreSQL 15, no membership depends on another, so CASCADE has no effect.
     let GrantChange { revoke, ref grantees, with_option, ref granted_by, cascade: _ } = *change;
-    check_granted_by(granted_by.as_ref())?;
+    check_granted_by(granted_by.as_ref(), binder.identity)?;
     let (catalog, identity) = (binder.catalog, binder.identity);
     let mut bound = BoundDdl::empty(if revoke { "REVOKE ROLE" } else { "GRANT ROLE" });
     for role in roles {
@@ -129,18 +162,20 @@ fn role_change(options: &[RoleOption]) -> Result<RoleChange> {
                 RoleAttribute::Inherit => change.inherit = Some(value),
                 RoleAttribute::CreateRole => change.create_role = Some(value),
                 RoleAttribute::CreateDatabase => change.create_db = Some(value),
-                RoleAttribute::Replication | RoleAttribute::BypassRowSecurity if !value => {}
-                RoleAttribute::Replication | RoleAttribute::BypassRowSecurity => {
+                RoleAttribute::BypassRowSecurity => change.bypass_rls = Some(value),
+                RoleAttribute::Replication if !value => {}
+                RoleAttribute::Replication => {
                     return unsupported(attribute.keywords());
                 }
             },
             RoleOption::Password(password) => change.password = Some(password.as_ref().map(|text| text.0.to_string())),
             RoleOption::ValidUntil(time) => change.valid_until = Some(expiry_time(time)?),
-            // Only CREATE ROLE has this option, and binds it to separate commands.
-            RoleOption::InRoles(_) => {}
+            // Memberships are bound to separate commands, and -1 means no limit.
+            RoleOption::InRoles(_)
+            | RoleOption::Members(_)
+            | RoleOption::Admins(_)
+            | RoleOption::ConnectionLimit(-1) => {}
             RoleOption::ConnectionLimit(_) => return unsupported("CONNECTION LIMIT"),
-            RoleOption::Members(_) => return unsupported("ROLE"),
-            RoleOption::Admins(_) => return unsupported("ADMIN"),
             RoleOption::SystemId(_) => return unsupported("SYSID"),
         }
     }

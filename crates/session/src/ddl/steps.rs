@@ -2,16 +2,29 @@
 //!
 //! Invariant: the steps run in order within one transaction, and each sees the catalog that the previous ones produced.
 
-use atoll_model::{Catalog, CatalogCommand, Error, RelationName, Result, Table, TableChange};
+use super::Binder;
+use atoll_model::{CatalogCommand, Error, ObjectCommand, RelationName, Result, Table, TableChange};
 use atoll_ports::session::Notice;
+use atoll_query::schema::Definitions;
 use atoll_sql::syntax::tree::Dml;
+use std::sync::Arc;
 
 /// One step in the execution of a DDL statement.
 #[derive(Clone, Debug)]
 pub(crate) enum DdlStep {
     /// Changes the catalog.
     Apply(CatalogCommand),
+    /// Changes the catalog without a privilege check, because the binder has authorized the change that implies it.
+    Cascade(CatalogCommand),
+    /// Copies all rows of a table or fragment whose storage is about to be dropped.
+    Copy {
+        /// The table to lock against writes.
+        source: RelationName,
+        /// The INSERT.
+        statement: Dml,
+    },
     /// Runs a validation query against the catalog produced by the preceding steps. Fails if it returns a row.
+    /// Its names are resolved like those of stored SQL text.
     Check {
         /// The tables to lock against writes until the schema change is complete.
         locked_tables: Vec<RelationName>,
@@ -20,15 +33,25 @@ pub(crate) enum DdlStep {
         /// The error to raise if the query returns a row.
         error: Error,
     },
-    /// Runs a statement, such as copying rows from an old table to a new one.
+    /// Runs a statement.
     Run(Dml),
     /// Sets the next value of the counter that a preceding [`CatalogCommand::RestartSequence`] has created.
     Restart {
         /// The sequence name.
         sequence: RelationName,
-        /// The next value.
-        value: i64,
+        /// The next value, or `None` to continue from the old counter.
+        value: Option<i64>,
     },
+}
+
+impl DdlStep {
+    /// Returns the step's catalog command.
+    pub(crate) fn command(&self) -> Option<&CatalogCommand> {
+        match self {
+            DdlStep::Apply(command) | DdlStep::Cascade(command) => Some(command),
+            _ => None,
+        }
+    }
 }
 
 /// A DDL statement after binding.
@@ -62,17 +85,27 @@ impl BoundDdl {
 
     /// Adds a NOTICE.
     pub(crate) fn notice(&mut self, sqlstate: &'static str, message: String) {
-        self.notices.push(Notice { severity: "NOTICE", sqlstate, message, hint: None });
+        self.notices.push(Notice::new("NOTICE", sqlstate, message));
     }
 
     /// Adds a WARNING.
     pub(crate) fn warning(&mut self, sqlstate: &'static str, message: String) {
-        self.notices.push(Notice { severity: "WARNING", sqlstate, message, hint: None });
+        self.notices.push(Notice::new("WARNING", sqlstate, message));
     }
 
     /// Appends a catalog command.
     pub(crate) fn apply(&mut self, command: CatalogCommand) {
         self.steps.push(DdlStep::Apply(command));
+    }
+
+    /// Appends a catalog command that needs no further privilege check.
+    pub(crate) fn cascade(&mut self, command: CatalogCommand) {
+        self.steps.push(DdlStep::Cascade(command));
+    }
+
+    /// Appends a change of an object whose owner has been checked.
+    pub(super) fn object(&mut self, command: ObjectCommand) {
+        self.cascade(CatalogCommand::Object(command));
     }
 
     /// Appends a change of a table.
@@ -91,25 +124,33 @@ impl BoundDdl {
     }
 }
 
-/// The catalog that the steps of a partly bound statement would produce.
-pub(super) struct CatalogPreview {
-    catalog: Catalog,
+/// The catalog that the steps of a partly bound statement would produce. Its new objects may get other IDs when the
+/// steps run, so later steps must refer to them by name.
+pub(super) struct CatalogPreview<'a> {
+    binder: &'a Binder<'a>,
+    definitions: Arc<Definitions>,
     applied_steps: usize,
 }
 
-impl CatalogPreview {
-    pub(super) fn new(catalog: &Catalog) -> Self {
-        CatalogPreview { catalog: catalog.clone(), applied_steps: 0 }
+impl<'a> CatalogPreview<'a> {
+    /// Starts from the catalog of `binder`, which includes the steps that `bound` has so far.
+    pub(super) fn new(binder: &'a Binder<'a>, bound: &BoundDdl) -> Self {
+        CatalogPreview { binder, definitions: binder.definitions.clone(), applied_steps: bound.steps.len() }
     }
 
-    /// Applies the steps that `bound` has gained since the last call.
-    pub(super) fn after(&mut self, bound: &BoundDdl) -> Result<&Catalog> {
-        for step in &bound.steps[self.applied_steps..] {
-            if let DdlStep::Apply(command) = step {
-                self.catalog = self.catalog.apply(command)?;
-            }
+    /// Applies the steps that `bound` has gained since the last call, and returns a binder for the result.
+    pub(super) fn after(&mut self, bound: &BoundDdl) -> Result<Binder<'_>> {
+        for command in bound.steps[self.applied_steps..].iter().filter_map(DdlStep::command) {
+            self.definitions = Arc::new(Definitions::new(Arc::new(self.definitions.catalog().apply(command)?)));
         }
         self.applied_steps = bound.steps.len();
-        Ok(&self.catalog)
+        Ok(Binder { catalog: self.definitions.catalog(), definitions: &self.definitions, ..*self.binder })
+    }
+
+    /// Like [`CatalogPreview::after`], and also returns the new definition of a table.
+    pub(super) fn table_after(&mut self, bound: &BoundDdl, name: &RelationName) -> Result<(Binder<'_>, &Table)> {
+        let binder = self.after(bound)?;
+        let table = binder.catalog.table(name).ok_or_else(|| super::undefined_table(name))?;
+        Ok((binder, &**table))
     }
 }

@@ -18,7 +18,7 @@ fn run(catalog: &mut Catalog, sql: &str) -> Result<Vec<DdlStep>> {
         let bound = with_binder(catalog, sql, |binder| bind(&item.statement, binder))?;
         let bound = bound.unwrap_or_else(|| panic!("{sql} is not DDL"));
         for step in bound.steps {
-            if let DdlStep::Apply(command) = &step {
+            if let Some(command) = step.command() {
                 *catalog = catalog.apply(command)?;
             }
             steps.push(step);
@@ -59,6 +59,7 @@ fn binds_fragmented_schema() {
 fn rejects_invalid_ddl() {
     let mut catalog = Catalog::initial();
     run(&mut catalog, "CREATE TABLE t (a int, b text)").expect("CREATE TABLE succeeds");
+    let mut wrong = vec![];
     for (sql, kind) in [
         ("CREATE TABLE x (a nosuch)", ErrorKind::UndefinedObject),
         ("CREATE TABLE x (a int, a int)", ErrorKind::DuplicateColumn),
@@ -71,28 +72,27 @@ fn rejects_invalid_ddl() {
         ("CREATE SITE s ENGINE quorum", ErrorKind::InvalidParameterValue),
         ("CREATE TABLE x (a int) WITH (nosuch = 1)", ErrorKind::InvalidParameterValue),
         ("CREATE TABLE x (a int) WITH (sites = 'nowhere')", ErrorKind::UndefinedObject),
-        ("CREATE TEMP TABLE x (a int)", ErrorKind::NotSupported),
         ("CREATE TABLE x (a int PRIMARY KEY, b int PRIMARY KEY)", ErrorKind::InvalidTableDefinition),
         ("CREATE TABLE x (a numeric(50, 2))", ErrorKind::NotSupported),
         ("CREATE SITE s ENGINE postgres", ErrorKind::InvalidParameterValue),
         ("CREATE SITE s ENGINE mysql", ErrorKind::InvalidParameterValue),
         ("CREATE SITE s ENGINE oracle", ErrorKind::InvalidParameterValue),
-        ("CREATE INDEX ON t ((a + 1))", ErrorKind::NotSupported),
-        ("CREATE INDEX ON t (a) WHERE a > 0", ErrorKind::NotSupported),
-        ("ALTER TABLE t ALTER COLUMN a TYPE bigint", ErrorKind::NotSupported),
         ("ALTER TABLE nosuch ADD COLUMN x int", ErrorKind::UndefinedTable),
         ("ALTER TABLE t ADD COLUMN a int", ErrorKind::DuplicateColumn),
         ("DROP VIEW t", ErrorKind::WrongObjectType),
         ("DROP TABLE nosuch", ErrorKind::UndefinedTable),
-        ("CREATE TABLE nosuch.x (a int)", ErrorKind::NotSupported),
-        ("COMMENT ON INDEX t IS 'x'", ErrorKind::NotSupported),
+        ("CREATE TABLE nosuch.x (a int)", ErrorKind::InvalidSchema),
+        ("COMMENT ON INDEX t IS 'x'", ErrorKind::WrongObjectType),
         ("COMMENT ON VIEW t IS 'x'", ErrorKind::WrongObjectType),
         ("COMMENT ON COLUMN t.x IS 'x'", ErrorKind::UndefinedColumn),
-        ("CREATE SCHEMA s", ErrorKind::NotSupported),
         ("CREATE SCHEMA public", ErrorKind::DuplicateSchema),
     ] {
-        assert_eq!(rejection(&catalog, sql).0, kind, "{sql}: {}", rejection(&catalog, sql).1);
+        match run(&mut catalog.clone(), sql) {
+            Err(error) if error.kind() == kind => {}
+            other => wrong.push((sql, other.err())),
+        }
     }
+    assert!(wrong.is_empty(), "{wrong:#?}");
     assert!(
         run(&mut catalog, "DROP TABLE IF EXISTS nosuch; CREATE TABLE IF NOT EXISTS t (a int)")
             .expect("no-ops")
@@ -104,28 +104,20 @@ fn rejects_invalid_ddl() {
 fn rejects_unsupported_clauses_by_name() -> Result<()> {
     let mut catalog = Catalog::initial();
     run(&mut catalog, "CREATE TABLE t (a serial PRIMARY KEY, b text)")?;
+    let mut wrong = vec![];
     for (sql, clause) in [
-        ("CREATE UNLOGGED TABLE x (a int)", "UNLOGGED"),
         ("CREATE TABLE x (a int) INHERITS (t)", "inheritance"),
         ("CREATE TABLE x (a int) PARTITION BY HASH ((a + 1))", "expressions"),
         ("CREATE TABLE x (a text COMPRESSION lz4)", "COMPRESSION"),
-        ("CREATE TABLE x (a interval day)", "interval day"),
         ("CREATE TABLE x (a int, b int DEFAULT a)", "column reference"),
-        ("CREATE TABLE x (a int CHECK (x.a > 0))", "qualified"),
-        ("CREATE TABLE x (a int CHECK (a > 0) NO INHERIT)", "NO INHERIT"),
-        ("CREATE TABLE x (a int, EXCLUDE (a WITH =))", "exclusion"),
-        ("CREATE TABLE x (a int REFERENCES t ON DELETE SET NULL (a))", "column list"),
-        ("CREATE TABLE x (LIKE t INCLUDING IDENTITY)", "IDENTITY"),
-        ("ALTER TABLE t ADD UNIQUE (a) INCLUDE (b)", "INCLUDE"),
-        ("ALTER TABLE t ADD UNIQUE USING INDEX i", "USING INDEX"),
-        ("ALTER TABLE t ENABLE ROW LEVEL SECURITY", "ROW LEVEL SECURITY"),
-        ("ALTER TABLE t RENAME CONSTRAINT t_pkey TO k", "RENAME CONSTRAINT"),
-        ("CREATE VIEW v AS SELECT a FROM t WITH CHECK OPTION", "CHECK OPTION"),
         ("CREATE VIEW v AS WITH d AS (DELETE FROM t) SELECT 1", "data-modifying"),
     ] {
-        let (kind, message) = rejection(&catalog, sql);
-        assert!(kind == ErrorKind::NotSupported && message.contains(clause), "{sql}: {message}");
+        match run(&mut catalog.clone(), sql) {
+            Err(error) if error.kind() == ErrorKind::NotSupported && error.message().contains(clause) => {}
+            other => wrong.push((sql, other.err())),
+        }
     }
+    assert!(wrong.is_empty(), "{wrong:#?}");
     Ok(())
 }
 
@@ -137,7 +129,6 @@ fn warns_about_clauses_without_effect() -> Result<()> {
         "CREATE TABLE x (a int) USING columnar",
         "CREATE TABLE x (a text) PARTITION BY HASH (a COLLATE \"en_US\")",
         "CREATE TABLE x PARTITION OF t DEFAULT WITH (retention = '1 day')",
-        "ALTER SEQUENCE t_a_seq OWNED BY NONE",
     ] {
         let statement = parse(sql)?.remove(0).statement;
         let bound = with_binder(&catalog, sql, |binder| bind(&statement, binder))?.expect("the statement is DDL");
@@ -153,10 +144,10 @@ fn views_store_the_columns_of_a_star() -> Result<()> {
     for (query, stored) in [
         ("SELECT x.*, 1 AS n FROM t AS x", "SELECT x.a, x.b, 1 AS n FROM t AS x"),
         ("SELECT * FROM t JOIN u AS x (n) ON true", "SELECT t.a, t.b, x.n, x.c FROM t JOIN u AS x (n) ON true"),
-        ("SELECT * FROM t JOIN u USING (a)", "SELECT a, b, c FROM t JOIN u USING (a)"),
+        ("SELECT * FROM t JOIN u USING (a)", "SELECT t.a, t.b, u.c FROM t JOIN u USING (a)"),
         (
             "WITH w AS (TABLE u) TABLE t UNION TABLE w",
-            "WITH w AS (SELECT * FROM u) SELECT a, b FROM t UNION SELECT a, c FROM w",
+            "WITH w AS (SELECT u.a, u.c FROM u) SELECT t.a, t.b FROM t UNION SELECT w.a, w.c FROM w",
         ),
     ] {
         run(&mut catalog, &format!("DROP VIEW IF EXISTS v; CREATE VIEW v AS {query}"))?;
@@ -177,14 +168,14 @@ fn actions_see_earlier_actions_of_their_statement() -> Result<()> {
 }
 
 #[test]
-fn constraints_are_checked_before_they_are_added() {
+fn new_constraints_are_validated() {
     let mut catalog = Catalog::initial();
     run(&mut catalog, "CREATE TABLE t (a int, b text)").expect("CREATE TABLE succeeds");
     let steps = run(&mut catalog, "ALTER TABLE t ALTER COLUMN a SET NOT NULL").expect("steps");
     let DdlStep::Check { query, .. } = &steps[0] else { panic!("{steps:?}") };
     assert_eq!(query.to_string(), "SELECT 1 FROM public.t WHERE a IS NULL LIMIT 1");
     let steps = run(&mut catalog, "ALTER TABLE t ADD COLUMN c int DEFAULT 7 CHECK (c > 1)").expect("steps");
-    assert!(matches!(&steps[..], [DdlStep::Apply(_), DdlStep::Check { .. }, DdlStep::Apply(_)]));
+    assert!(matches!(&steps[..], [DdlStep::Apply(_), DdlStep::Apply(_), DdlStep::Check { .. }]));
     assert_eq!(
         catalog.table("t").expect("t").columns.iter().find(|c| c.name == "c").expect("c").missing,
         Value::Int4(7)
@@ -193,6 +184,24 @@ fn constraints_are_checked_before_they_are_added() {
     run(&mut catalog, "ALTER TABLE t ADD PRIMARY KEY (a)").expect("ADD PRIMARY KEY succeeds");
     let table = catalog.table("t").expect("t");
     assert_eq!((table.primary_key.as_deref(), table.indexes[0].name.as_str()), (Some("t_pkey"), "t_b"));
+}
+
+#[test]
+fn type_changes_rewrite_at_most_once() -> Result<()> {
+    let mut catalog = Catalog::initial();
+    run(&mut catalog, "CREATE TABLE t (a int PRIMARY KEY, b varchar(5), c numeric(5, 2))")?;
+    let id = catalog.table("t").map(|table| table.id);
+    for (actions, copies) in [
+        ("ALTER b TYPE varchar(9), ALTER c TYPE numeric(9, 2), ALTER a TYPE int", 0),
+        ("ALTER b TYPE text USING b::text", 0),
+        ("ALTER b TYPE text USING upper(b)", 1),
+        ("ALTER a TYPE bigint, ALTER c TYPE numeric(9, 3)", 1),
+    ] {
+        let steps = run(&mut catalog, &format!("ALTER TABLE t {actions}"))?;
+        assert_eq!(steps.iter().filter(|step| matches!(step, DdlStep::Copy { .. })).count(), copies, "{actions}");
+        assert_eq!((catalog.table("t").map(|table| table.id), catalog.tables.len()), (id, 1));
+    }
+    Ok(())
 }
 
 #[test]
@@ -271,7 +280,15 @@ fn imports_foreign_schema() {
         problem: None,
     };
     let mut id = column("id", Some(SqlType::Int4), true, None);
-    id.sequence = Some(NewSequence { name: "".into(), start: 8, increment: 1, min: 1, max: 100, cycle: false });
+    id.sequence = Some(NewSequence {
+        name: "".into(),
+        start: 8,
+        increment: 1,
+        min: 1,
+        max: 100,
+        cycle: false,
+        traits: Default::default(),
+    });
     let table = |name: &str, columns: Vec<SiteColumn>, key: Option<&str>, unique: &[&str]| SiteTable {
         name: name.into(),
         columns,

@@ -3,19 +3,15 @@
 //! Invariant: a topic is stored at a broker if, and only if, its only site is a Kafka site.
 
 use super::options::TableOptions;
-use super::{Binder, BoundDdl, options, own_name, placement, plain_name};
+use super::{Binder, BoundDdl, options, own_name, placement};
 use atoll_model::{BrokerTopic, CatalogCommand, Error, ErrorKind, NewTable, Result, SiteEngine};
-use atoll_sql::syntax::tree::{
-    AlterTable, CreateTable, DropObjects, ObjectKind, ObjectName, PartitionStrategy, Statement, TableAction,
-};
+use atoll_sql::syntax::tree::{AlterTable, CreateTable, ObjectKind, PartitionStrategy, Statement, TableAction};
 
-/// Binds ALTER TOPIC or DROP TOPIC. Returns `None` for any other statement.
+/// Binds ALTER TOPIC … SET. Returns `None` for any other statement.
 pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<BoundDdl>> {
     match statement {
+        Statement::AlterTable(alter) if matches!(alter.actions[..], [TableAction::OwnerTo(_)]) => Ok(None),
         Statement::AlterTable(alter) if alter.kind == ObjectKind::Topic => alter_topic(binder, alter).map(Some),
-        Statement::Drop(DropObjects { kind: ObjectKind::Topic, names, if_exists, cascade, .. }) => {
-            drop_topics(names, *if_exists, *cascade, binder).map(Some)
-        }
         _ => Ok(None),
     }
 }
@@ -87,23 +83,6 @@ fn alter_topic(binder: &Binder<'_>, alter: &AlterTable) -> Result<BoundDdl> {
     }
     if let Some(ignored) = options.ignores_unknown_fields {
         bound.apply(CatalogCommand::SetUnknownFields { topic: name, ignored });
-    }
-    Ok(bound)
-}
-
-fn drop_topics(names: &[ObjectName], if_exists: bool, cascade: bool, binder: &Binder<'_>) -> Result<BoundDdl> {
-    let mut bound = BoundDdl::empty("DROP TOPIC");
-    for name in names {
-        let name = own_name(binder, plain_name(name)?)?;
-        if binder.catalog.is_topic(&name) {
-            bound.apply(CatalogCommand::DropTable { name, cascade });
-        } else if binder.catalog.names.contains_key(&name) {
-            return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a topic")));
-        } else if if_exists {
-            bound.notice("00000", format!("topic \"{name}\" does not exist, skipping"));
-        } else {
-            return Err(Error::new(ErrorKind::UndefinedTable, format!("topic \"{name}\" does not exist")));
-        }
     }
     Ok(bound)
 }

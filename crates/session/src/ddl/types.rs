@@ -1,28 +1,89 @@
 //! Resolves the types of columns.
 //!
-//! Invariant: a type that tables cannot store is rejected, except for the types of PostgreSQL's system catalogs. Of
-//! those, `oid` and `xid` are stored as `bigint` and the others as text.
+//! Invariant: a type that sites do not know is stored as its text, and the column keeps it as its declared type. The
+//! aliases of `oid` have no text that can be read without the catalog, so such a column is of type `text`.
 
-use atoll_model::{Catalog, Error, ErrorKind, ExactType, NewTable, Result, SiteEngine, SqlType, text};
+use super::Binder;
+use atoll_model::{
+    Catalog, DeclaredType, Error, ErrorKind, ExactType, NewTable, Privileges, Result, Securable, SiteEngine, SqlType,
+    StoredComparison,
+};
+use atoll_ports::session::ParameterType;
 use atoll_query::datums;
-use atoll_sql::catalog;
-use atoll_sql::syntax::tree::{Expr, ExprKind, Literal, QualifiedName, TypeName};
+use atoll_query::schema::{CatalogSchema, DEFINITION_SETTINGS};
+use atoll_query::user_types::{self, ColumnType};
+use atoll_sql::bind::Context;
+use atoll_sql::catalog::{self, TypeId};
+use atoll_sql::syntax::tree::TypeName;
 use atoll_sql::types::Type;
 
-/// The first modifier of `interval(p)`, which does not restrict the fields.
-const ALL_INTERVAL_FIELDS: i32 = 0x7FFF;
-
-/// Resolves the declared type of a parameter or a sequence, which is never an exact type.
+/// Resolves the type of a sequence.
 pub(crate) fn sql_type(name: &TypeName) -> Result<SqlType> {
-    Ok(resolve(name)?.base())
+    let ty = SqlType::parse(&name.name.name).ok_or_else(|| undefined(name))?;
+    Ok(if name.array_bounds.is_empty() { ty } else { SqlType::Array(Box::new(ty)) })
+}
+
+fn undefined(name: &TypeName) -> Error {
+    Error::new(ErrorKind::UndefinedObject, format!("type \"{}\" does not exist", name.name.name))
+}
+
+fn lookup(binder: &Binder<'_>, name: &TypeName) -> Result<Type> {
+    let (schema, bare) = (CatalogSchema::new(binder.definitions, binder.identity), name.name.name.as_str());
+    let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: binder.text };
+    match context.type_name(name) {
+        // Casts accept some names of other dialects, but definitions do not.
+        Ok(Type { user: None, .. }) if catalog::type_named(bare).or(catalog::extension_type_named(bare)).is_none() => {
+            Err(undefined(name))
+        }
+        // The SQL name of a built-in type may also be quoted.
+        Err(error) if error.kind() == ErrorKind::UndefinedObject && !bare.contains(['(', '[']) => {
+            let mut internal = name.clone();
+            internal.name.name = datums::type_of(&SqlType::parse(bare).ok_or(error)?)?.id.info().name.into();
+            context.type_name(&internal)
+        }
+        other => other,
+    }
+}
+
+/// Resolves a type that a definition will depend on.
+pub(super) fn resolve(binder: &Binder<'_>, name: &TypeName) -> Result<Type> {
+    let (ty, catalog, role) = (lookup(binder, name)?, binder.catalog, &binder.identity.current_user);
+    match ty.reference().object().and_then(|id| catalog.types.get(&id)) {
+        Some(own) if !catalog.privileges_of(role, Securable::Relation(own.id)).contains(Privileges::USAGE) => {
+            Err(Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for type {}", own.name)))
+        }
+        _ => Ok(ty),
+    }
+}
+
+/// Resolves a parameter type of PREPARE.
+pub(crate) fn parameter_type(binder: &Binder<'_>, name: &TypeName) -> Result<ParameterType> {
+    let ty = lookup(binder, name)?;
+    Ok(datums::stored_type(&ty).map_or(ParameterType::Oid(ty.oid()), ParameterType::Stored))
+}
+
+/// Returns true for a type such as `record` or `void`, which no column can have.
+pub(super) fn is_pseudo(ty: &Type) -> bool {
+    ty.user.is_none() && ty.id.element().unwrap_or(ty.id).info().pseudo
 }
 
 /// Resolves the declared type of a new column.
-pub(super) fn column_type(name: &TypeName, exact_types: bool) -> Result<SqlType> {
-    if name.array_bounds.len() > 1 && !exact_types {
+pub(super) fn column_type(binder: &Binder<'_>, name: &TypeName) -> Result<ColumnType> {
+    if name.set_of {
+        return Err(Error::new(ErrorKind::InvalidTableDefinition, "a column cannot be declared SETOF"));
+    }
+    if name.array_bounds.len() > 1 && !binder.exact_types {
         return Err(needs_exact_types("an array of more than one dimension"));
     }
-    for_new_column(&resolve(name)?, exact_types)
+    let ty = resolve(binder, name)?;
+    if is_pseudo(&ty) {
+        return Err(Error::new(ErrorKind::InvalidTableDefinition, format!("a column cannot have pseudo-type {ty}")));
+    }
+    user_types::resolve(binder.catalog, ty.reference())?;
+    let keeps_type = datums::is_readable(&ty) && !matches!(ty.id.element(), Some(TypeId::OID | TypeId::NAME));
+    let column = substitute(&ty).filter(|_| !keeps_type).or_else(|| storage(&ty));
+    let column = column.ok_or_else(|| Error::unsupported(format!("type {ty} is not supported for columns")))?;
+    Ok(ColumnType { stored: for_new_column(&column.stored, binder.exact_types)?, ..column })
 }
 
 /// Returns the exact form of `ty` if `exact_types` is true. Otherwise returns its base type, provided that this has the
@@ -56,64 +117,45 @@ fn array_of(element: &SqlType) -> SqlType {
     SqlType::Exact(ExactType::Array(Box::new(element.exact())))
 }
 
-fn resolve(name: &TypeName) -> Result<SqlType> {
-    let TypeName { name, modifiers, array_bounds, set_of } = name;
-    if *set_of {
-        return Err(Error::new(ErrorKind::InvalidTableDefinition, "a column cannot be declared SETOF"));
-    }
-    let arguments = modifiers.iter().map(modifier_argument).collect::<Result<Vec<_>>>()?;
-    let ty = with_modifiers(base_type(&name.name)?, &arguments)?;
-    Ok(if array_bounds.is_empty() { ty } else { array_of(&ty) })
-}
-
-fn base_type(name: &str) -> Result<SqlType> {
-    let ty = if name == "oid" { Some(SqlType::Int8) } else { SqlType::parse(name) };
-    // Modifiers and brackets within a quoted name are part of the name.
-    ty.filter(|_| !name.contains(['(', '['])).ok_or_else(|| {
-        let message = match catalog::type_named(name) {
-            Some(id) => format!("type {id} is not supported for columns"),
-            None => format!("type \"{name}\" does not exist"),
-        };
-        Error::new(ErrorKind::UndefinedObject, message)
-    })
-}
-
-fn modifier_argument(argument: &Expr) -> Result<i32> {
-    match &argument.kind {
-        ExprKind::Literal(Literal::Integer(value)) => Ok(*value),
-        ExprKind::Literal(Literal::Number(digits) | Literal::String(digits)) => text::parse_i32(digits),
-        _ => Err(Error::new(ErrorKind::Syntax, "type modifiers must be simple constants")),
-    }
-}
-
-fn with_modifiers(base: SqlType, arguments: &[i32]) -> Result<SqlType> {
-    if arguments.is_empty() {
-        return Ok(base);
-    }
-    let ty = Type::from_arguments(datums::type_of(&base)?.id, arguments)?;
-    let restricts_fields = base == SqlType::Interval && arguments[0] != ALL_INTERVAL_FIELDS;
-    let stored = stored_type(&ty).filter(|_| !restricts_fields);
-    stored.ok_or_else(|| Error::unsupported(format!("type {ty} is not supported for columns")))
-}
-
 /// Returns the type of a new column that holds a query's values of type `ty`.
-pub(super) fn result_type(ty: &Type, exact_types: bool) -> Option<SqlType> {
-    stored_type(ty).map(|ty| if exact_types { ty.exact() } else { ty.base() })
+pub(super) fn result_type(ty: &Type, exact_types: bool) -> Option<ColumnType> {
+    let column = substitute(ty).or_else(|| storage(ty))?;
+    Some(ColumnType { stored: if exact_types { column.stored.exact() } else { column.stored.base() }, ..column })
 }
 
-fn stored_type(ty: &Type) -> Option<SqlType> {
-    if let Some(id) = ty.id.element().filter(|element| element.array() == Some(ty.id)) {
-        return Some(array_of(&stored_type(&Type { id, ..ty.clone() })?));
-    }
-    let stored = datums::stored_type(ty);
-    if stored == Some(SqlType::Numeric(None)) {
-        return Some(SqlType::Exact(ExactType::Numeric(precision_and_scale(ty.modifier))));
-    }
-    stored.or_else(|| match ty.id.info().name {
-        "oid" | "xid" => Some(SqlType::Int8),
-        "bpchar" | "char" | "name" | "aclitem" | "pg_node_tree" | "int2vector" | "oidvector" => Some(SqlType::Text),
-        name => name.starts_with("reg").then_some(SqlType::Text),
+/// Decides how a column of type `ty` is stored. Returns `None` if it cannot be.
+pub(super) fn storage(ty: &Type) -> Option<ColumnType> {
+    let (stored, comparison) = match (native_type(ty), ty.id) {
+        _ if is_pseudo(ty) || !datums::is_readable(ty) => return None,
+        (Some(native), _) => (native, StoredComparison::Order),
+        (None, TypeId::OID) => (SqlType::Int8, StoredComparison::Order),
+        (None, TypeId::NAME) => (SqlType::Text, StoredComparison::Order),
+        (None, _) if datums::has_text_equality(ty) => (SqlType::Text, StoredComparison::Equality),
+        (None, _) => (SqlType::Text, StoredComparison::Nothing),
+    };
+    let declared = DeclaredType { ty: ty.reference(), comparison, revision: 0 };
+    let is_implied = datums::type_of(&stored).is_ok_and(|own| own == *ty);
+    Some(ColumnType { ty: ty.clone(), stored, declared: (!is_implied).then_some(declared) })
+}
+
+fn native_type(ty: &Type) -> Option<SqlType> {
+    Some(match datums::stored_type(ty)? {
+        SqlType::Array(_) => array_of(&native_type(&ty.element()?)?),
+        SqlType::Numeric(None) => SqlType::Exact(ExactType::Numeric(precision_and_scale(ty.modifier))),
+        other => other,
     })
+}
+
+/// Returns the ordinary type that can stand for a type of the system catalogs.
+fn substitute(ty: &Type) -> Option<ColumnType> {
+    let element = ty.id.element().filter(|element| element.array() == Some(ty.id));
+    let stored = match element.unwrap_or(ty.id).info().name {
+        _ if ty.user.is_some() || native_type(ty).is_some() => return None,
+        "oid" | "xid" => SqlType::Int8,
+        "bpchar" | "char" | "name" | "aclitem" | "pg_node_tree" | "int2vector" | "oidvector" => SqlType::Text,
+        name => name.starts_with("reg").then_some(SqlType::Text)?,
+    };
+    ColumnType::plain(&if element.is_some() { array_of(&stored) } else { stored }).ok()
 }
 
 /// Decodes the modifier of a `numeric`. After an offset of 4, it has the precision and a signed scale of 11 bits.
@@ -139,21 +181,19 @@ pub(super) fn serial_base_type(name: &TypeName) -> Option<SqlType> {
     }
 }
 
-/// Rejects a collation that does not compare bytewise.
-pub(super) fn check_collation(collation: Option<&QualifiedName>) -> Result<()> {
-    let Some(QualifiedName { qualifiers, name, .. }) = collation else { return Ok(()) };
-    let is_bytewise = matches!(&*name.to_lowercase(), "c" | "posix" | "default" | "c.utf-8" | "c.utf8" | "ucs_basic");
-    if is_bytewise && qualifiers.iter().all(|schema| schema == "pg_catalog") {
-        return Ok(());
-    }
-    Err(Error::unsupported(format!("collation \"{name}\" is not supported"))
-        .hint("Text is compared with the collation C."))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use atoll_query::access::Identity;
+    use atoll_query::schema::Definitions;
     use atoll_sql::syntax::parse_type;
+    use std::sync::Arc;
+
+    fn stored(name: &str, exact_types: bool) -> Result<SqlType> {
+        let (definitions, identity) = (Arc::new(Definitions::new(Arc::new(Catalog::initial()))), Identity::of("atoll"));
+        let binder = Binder { exact_types, ..Binder::new(&definitions, &identity, name) };
+        Ok(column_type(&binder, &parse_type(name)?)?.stored)
+    }
 
     #[test]
     fn columns_have_exact_types_only_where_they_are_supported() -> Result<()> {
@@ -167,8 +207,8 @@ mod tests {
             ("jsonb[]", array(SqlType::Exact(ExactType::Jsonb)), Some(SqlType::Array(Box::new(SqlType::Jsonb)))),
             ("int[][]", array(SqlType::Int4), None),
         ] {
-            assert_eq!(column_type(&parse_type(name)?, true)?, exact, "{name}");
-            assert_eq!(column_type(&parse_type(name)?, false).ok(), base, "{name}");
+            assert_eq!(stored(name, true)?, exact, "{name}");
+            assert_eq!(stored(name, false).ok(), base, "{name}");
         }
         Ok(())
     }
@@ -183,13 +223,15 @@ mod tests {
             ("time", SqlType::Time(None)),
             ("dec(5)", SqlType::Numeric(Some((5, 0)))),
             ("float(24)", SqlType::Float4),
-            ("bpchar", SqlType::Char(1)),
+            ("char", SqlType::Char(1)),
+            ("bpchar", SqlType::Text),
+            ("\"integer\"", SqlType::Int4),
             ("name", SqlType::Text),
             ("pg_catalog.oid", SqlType::Int8),
             ("interval(6)", SqlType::Interval),
             ("varchar(3)[2]", SqlType::Array(Box::new(SqlType::Varchar(Some(3))))),
         ] {
-            assert_eq!(sql_type(&parse_type(name)?)?, ty, "{name}");
+            assert_eq!(stored(name, false)?, ty, "{name}");
         }
         Ok(())
     }

@@ -2,10 +2,23 @@
 //!
 //! Invariant: each query returns a row only if the constraint is violated, and locks the tables that it reads.
 
-use super::{DdlStep, table_name};
-use atoll_model::{Catalog, Error, ErrorKind, NewForeignKey, RelationName, Result};
-use atoll_sql::syntax::tree::{Expr, FromItem, Query};
+use super::names::column_names;
+use super::{Binder, DdlStep, table_name};
+use atoll_model::{Catalog, Error, ErrorKind, ForeignKey, RelationName, Result, Table};
+use atoll_query::access::Identity;
+use atoll_query::names::PUBLIC;
+use atoll_sql::syntax::tree::{Expr, ExprKind, FromItem, Query};
 use atoll_sql::syntax::{build, parse_expression};
+
+/// Returns `identity` with the search path of stored SQL text.
+pub(crate) fn stored_path(identity: &Identity) -> Identity {
+    Identity { search_path: PUBLIC.into(), ..identity.clone() }
+}
+
+/// Calls `bind` with a binder for stored SQL text.
+pub(super) fn with_stored_path<T>(binder: &Binder<'_>, bind: impl FnOnce(&Binder<'_>) -> Result<T>) -> Result<T> {
+    bind(&Binder { identity: &stored_path(binder.identity), text: "", ..*binder }).map_err(Error::without_position)
+}
 
 /// Returns a step that fails with `error` if a row of `table` satisfies `filter`.
 pub(super) fn no_rows(catalog: &Catalog, table: &RelationName, filter: Option<Expr>, error: Error) -> DdlStep {
@@ -21,7 +34,7 @@ pub(super) fn not_null(catalog: &Catalog, table: &RelationName, column: &str) ->
     no_rows(catalog, table, Some(build::is_null(build::column(column))), contains_nulls(table, column))
 }
 
-pub(super) fn contains_nulls(table: &str, column: &str) -> Error {
+pub(crate) fn contains_nulls(table: &str, column: &str) -> Error {
     let message = format!("column \"{column}\" of relation \"{table}\" contains null values");
     Error::new(ErrorKind::NotNullViolation, message).table(table)
 }
@@ -33,22 +46,37 @@ pub(super) fn check(catalog: &Catalog, table: &RelationName, name: &str, express
     Ok(no_rows(catalog, table, Some(build::not(parse_expression(expression)?)), error))
 }
 
-/// Returns a step that validates a foreign key, which must list its referenced columns.
-pub(super) fn foreign_key(catalog: &Catalog, table: &RelationName, key: &NewForeignKey) -> DdlStep {
-    let child_column = |name: &String| build::qualified_column("child", name);
-    let pairs = key.columns.iter().zip(&key.parent_columns);
-    let matches =
-        pairs.map(|(child, parent)| build::binary(build::qualified_column("parent", parent), "=", child_column(child)));
-    let parent = build::aliased_table(table_name(catalog, &key.parent), "parent");
-    let has_parent = build::exists(build::select([build::integer(1)], parent, Some(build::and(matches))));
-    let has_key = key.columns.iter().map(child_column).map(build::is_not_null);
-    let is_orphan = build::and(has_key.chain([build::not(has_parent)]));
+/// Returns false for a constraint that is NOT VALID.
+pub(super) fn is_valid(table: &Table, name: &str) -> bool {
+    !table.checks.iter().any(|check| check.name == name && check.not_valid)
+        && !table.foreign_keys.iter().any(|key| key.name == name && key.options.not_valid)
+}
 
-    let name = key.name.clone().unwrap_or_else(|| format!("{table}_{}_fkey", key.columns.join("_")));
-    let message = format!("insert or update on table \"{table}\" violates foreign key constraint \"{name}\"");
+/// Returns a step that validates a CHECK constraint or foreign key of the catalog, and `None` for other constraints.
+pub(super) fn constraint(catalog: &Catalog, table: &Table, name: &str) -> Result<Option<DdlStep>> {
+    let rows = table.name.sibling(table.partition_member(name).map_or(table.name.as_str(), |member| &member.fragment));
+    if let Some(found) = table.checks.iter().find(|check| check.name == name) {
+        return check(catalog, &rows, name, &found.expression).map(Some);
+    }
+    let key = table.foreign_keys.iter().find(|key| key.name == name);
+    Ok(key.and_then(|key| Some(foreign_key(catalog, table, &rows, catalog.tables.get(&key.parent)?, key))))
+}
+
+/// `rows` is the name of `child`, or of the only fragment to which the key applies.
+fn foreign_key(catalog: &Catalog, child: &Table, rows: &RelationName, parent: &Table, key: &ForeignKey) -> DdlStep {
+    let own = || column_names(child, &key.columns).into_iter().map(|name| build::qualified_column("child", &name));
+    let pairs = column_names(parent, &key.parent_columns).into_iter().zip(own());
+    let matches = pairs.map(|(name, own)| build::binary(build::qualified_column("parent", &name), "=", own));
+    let from = build::aliased_table(table_name(catalog, &parent.name), "parent");
+    let has_parent = build::exists(build::select([build::integer(1)], from, Some(build::and(matches))));
+    let present = own().map(build::is_not_null);
+    let has_key = if key.options.match_full { ExprKind::Or(present.collect()).into() } else { build::and(present) };
+    let is_orphan = build::and([has_key, build::not(has_parent)]);
+
+    let message = format!("insert or update on table \"{rows}\" violates foreign key constraint \"{}\"", key.name);
     DdlStep::Check {
-        locked_tables: vec![table.clone(), key.parent.clone()],
-        query: first_row(build::aliased_table(table_name(catalog, table), "child"), Some(is_orphan)).into(),
-        error: Error::new(ErrorKind::ForeignKeyViolation, message).table(table).constraint(name),
+        locked_tables: vec![child.name.clone(), parent.name.clone()],
+        query: first_row(build::aliased_table(table_name(catalog, rows), "child"), Some(is_orphan)).into(),
+        error: Error::new(ErrorKind::ForeignKeyViolation, message).table(rows).constraint(&key.name),
     }
 }

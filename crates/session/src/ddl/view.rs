@@ -4,28 +4,18 @@
 
 use super::column::repeated_name;
 use super::names::duplicate_column;
-use super::{Binder, BoundDdl, parameters, stars};
+use super::{Binder, BoundDdl, rules, stored};
 use atoll_model::{CatalogCommand, Error, ErrorKind, NewTable, RefreshSettings, Result};
 use atoll_query::clock;
 use atoll_sql::algebra::{self, OutputColumn, Plan, Relation};
 use atoll_sql::syntax::tree::{CreateView, Dml, Name, Persistence, TableQuery, TableSource};
 
 pub(super) fn create_view(binder: &Binder<'_>, create: &CreateView) -> Result<BoundDdl> {
-    let CreateView { name, or_replace, if_not_exists, persistence, recursive, columns, options, query, check_option } =
-        create;
+    let CreateView { name, or_replace, if_not_exists, persistence, columns, .. } = create;
+    let query = &rules::with_recursion(create);
     let name = binder.new_name(name)?;
-    match persistence {
-        Persistence::Permanent => {}
-        Persistence::Temporary => return Err(Error::unsupported("temporary views are not supported")),
-        Persistence::Unlogged => {
-            return Err(Error::new(ErrorKind::Syntax, "views cannot be unlogged because they do not have storage"));
-        }
-    }
-    if *recursive {
-        return Err(Error::unsupported("CREATE RECURSIVE VIEW is not supported").hint("Use WITH RECURSIVE."));
-    }
-    if check_option.is_some() {
-        return Err(Error::unsupported("WITH CHECK OPTION is not supported").detail("Views are not updatable."));
+    if *persistence == Persistence::Unlogged {
+        return Err(Error::new(ErrorKind::Syntax, "views cannot be unlogged because they do not have storage"));
     }
     if *if_not_exists && binder.catalog.names.contains_key(&name) {
         return Ok(BoundDdl::skipped_existing("CREATE VIEW", &name));
@@ -42,14 +32,14 @@ pub(super) fn create_view(binder: &Binder<'_>, create: &CreateView) -> Result<Bo
         check_replacement(&old.columns, &columns)?;
     }
     let command = CatalogCommand::CreateView {
-        name,
+        name: name.clone(),
         columns: columns.iter().map(|column| column.name.to_string()).collect(),
-        query: stars::expanded_text(binder, query)?,
+        query: stored::query(binder, query)?,
         depends_on: binder.dependencies(&plan.accesses),
         replace: *or_replace,
     };
     let mut bound = BoundDdl::single("CREATE VIEW", command);
-    parameters::check_view_options(options, &mut bound)?;
+    rules::set_view_options(binder, &name, create, &mut bound)?;
     Ok(bound)
 }
 
@@ -67,7 +57,7 @@ pub(super) fn create_materialized(
     check_query(&plan)?;
     Ok(CatalogCommand::CreateMaterialized {
         table,
-        query: stars::expanded_text(binder, query)?,
+        query: stored::query(binder, query)?,
         depends_on: binder.dependencies(&plan.accesses),
         refresh,
         as_of: clause.with_data.then(clock::now),

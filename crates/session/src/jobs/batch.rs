@@ -127,7 +127,7 @@ impl Batch<'_> {
 /// Returns true if the error was caused by the events' data, rather than by a transient or general problem.
 fn is_event_error(error: &Error) -> bool {
     // Cardinality violation, data exception, integrity violation, program limit.
-    ["21", "22", "23", "54"].iter().any(|class| error.kind().sqlstate().starts_with(class))
+    ["21", "22", "23", "54", "P0"].iter().any(|class| error.kind().sqlstate().starts_with(class))
 }
 
 /// Returns true if the statement may succeed with fewer events.
@@ -139,7 +139,7 @@ fn is_batch_too_large(error: &Error) -> bool {
 pub(super) fn dead_letter_reason(error: &Error) -> [Value; 2] {
     let detail = error.detail_text().map(|detail| format!(" ({detail})")).unwrap_or_default();
     // The message may quote part of a record, and text values cannot contain NUL.
-    [error.kind().sqlstate().to_owned(), format!("{}{detail}", error.message()).replace('\0', " ")].map(Value::Text)
+    [error.sqlstate().to_owned(), format!("{}{detail}", error.message()).replace('\0', " ")].map(Value::Text)
 }
 
 /// Writes a row of a dead-letter table. Its key already exists if the consumer was rewound to the same event.

@@ -5,7 +5,7 @@
 
 use crate::session::{SqlSession, generated};
 use atoll_model::{Error, Result, Row, SqlType, Value};
-use atoll_ports::session::{Execution, Session as _};
+use atoll_ports::session::{Execution, ParameterType, Session as _};
 use atoll_query::rows;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Dml, Expr, Query, SortDirection, SortKey, Statement};
@@ -65,7 +65,7 @@ pub(super) async fn run_statement(
     statement: Statement,
     parameters: &[Parameter],
 ) -> Result<StatementOutput> {
-    let types: Vec<_> = parameters.iter().map(|(ty, _)| Some(ty.clone())).collect();
+    let types: Vec<_> = parameters.iter().map(|(ty, _)| Some(ParameterType::Stored(ty.clone()))).collect();
     let values = parameters.iter().map(|(_, value)| value.clone()).collect();
     let prepared = session.prepare(generated(statement), &types).await?;
     let rows = match session.execute(&prepared, values).await? {

@@ -1,7 +1,7 @@
 //! Background jobs: running consumers, refreshing materialized views, and deleting expired data.
 //!
 //! Invariant: each job is an ordinary transaction with its owner's privileges, so it is atomic. Only the cluster's
-//! coordinator runs jobs, because runs on several nodes would conflict.
+//! coordinator runs jobs, because runs on several nodes would conflict. The exception is [`temporary`].
 
 mod batch;
 mod blob_presence;
@@ -13,6 +13,7 @@ mod program;
 mod refresh;
 mod retention;
 mod subscription;
+mod temporary;
 
 use crate::shared::EngineShared;
 use atoll_model::{Catalog, RelationId};
@@ -65,6 +66,7 @@ pub(crate) async fn run(engine: Weak<EngineShared>) {
         "atoll_refresh_fragments_total",
         "Fragments that materialized view refreshes have scanned, or whose cached partial result they have reused"
     );
+    tokio::spawn(temporary::run(engine.clone()));
     let mut previous_catalog = Arc::new(Catalog::initial());
     let running: Arc<Mutex<BTreeSet<RelationId>>> = Arc::default();
     let (mut last_retention_run, mut last_blob_sweep, mut catalog_version) = (Instant::now(), None::<Instant>, None);

@@ -92,7 +92,10 @@ impl Program {
 }
 
 fn has_deferred_keys(catalog: &Catalog) -> bool {
-    catalog.tables.values().flat_map(|table| &table.foreign_keys).any(|key| key.deferral == Deferral::Deferred)
+    catalog.tables.values().any(|table| {
+        let indexes = table.indexes.iter().filter_map(|index| Some(index.definition.as_ref()?.deferral));
+        table.foreign_keys.iter().map(|key| key.deferral).chain(indexes).any(|deferral| deferral == Deferral::Deferred)
+    })
 }
 
 /// Checks deferred foreign keys now, so that a later event in the transaction cannot hide a violation.

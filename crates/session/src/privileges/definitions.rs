@@ -8,13 +8,12 @@ use super::{
     AuthorizationContext, check_administrator, check_relation, insufficient_privilege, permission_denied,
     relation_kind, roles,
 };
-use crate::ddl::{Binder, DdlStep, endpoint_name};
+use crate::ddl::{Binder, DdlStep, check_schema_create, endpoint_name};
 use atoll_model::{
-    BLOBS_TABLE, BOOTSTRAP_ROLE, Catalog, CatalogCommand, Grant, NamedObject, NewFragmentation, NewTable, Privileges,
-    RelationName, Result, Securable, TableChange,
+    BLOBS_TABLE, BOOTSTRAP_ROLE, Catalog, CatalogCommand, Grant, GrantObject, NamedObject, NewColumn, NewForeignKey,
+    NewFragmentation, NewTable, Privileges, RelationName, Result, SchemaId, Securable, TableChange,
 };
 use atoll_query::access::Identity;
-use atoll_sql::syntax::quote_identifier;
 use atoll_sql::syntax::tree::{CreateTable, ObjectKind, ObjectName, QualifiedName, Statement, TableElement};
 
 /// Checks privileges before a DDL statement is bound.
@@ -32,7 +31,7 @@ pub(crate) fn check_before_binding(
 ) -> Result<()> {
     let role = &*binder.identity.current_user;
     let catalog: &Catalog = context.current();
-    // Let a name that is not valid in schema `public` pass here, because the binder reports it.
+    // Let an invalid name pass here, because the binder reports it.
     let check_named_owner =
         |name: &QualifiedName| binder.relation_name(name).map_or(Ok(()), |name| check_owner(catalog, role, &name));
     match statement {
@@ -84,23 +83,11 @@ pub(crate) fn check_like_clauses(
 pub(crate) fn check_steps(steps: &[DdlStep], catalog: &Catalog, identity: &Identity) -> Result<()> {
     let role = &*identity.current_user;
     if catalog.is_superuser(role) {
-        return commands(steps).try_for_each(|command| roles::check_not_dropping_own_role(command, identity));
+        return commands(steps).try_for_each(|command| roles::check_not_removing_own_role(command, identity));
     }
-    // A table rewrite (such as ADD PRIMARY KEY) creates a new table, but is checked as a change to the old one.
-    let rewritten_table = commands(steps).find_map(|command| match command {
-        CatalogCommand::CopyAccess { relation, .. } => Some(relation),
-        _ => None,
-    });
     for command in commands(steps) {
-        let target = match command {
-            CatalogCommand::CreateTable(new) => Some(&new.name),
-            CatalogCommand::AlterTable { table, .. } => Some(table),
-            _ => None,
-        };
-        if target.is_none() || target != rewritten_table {
-            roles::check_not_dropping_own_role(command, identity)?;
-            check_command(command, catalog, role)?;
-        }
+        roles::check_not_removing_own_role(command, identity)?;
+        check_command(command, catalog, role)?;
     }
     for step in steps {
         if let DdlStep::Restart { sequence, .. } = step {
@@ -166,33 +153,23 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         CatalogCommand::AlterTable { table, change } => {
             check_owner(catalog, role, table)?;
             match change {
-                TableChange::AddForeignKey(key) => check_privileges(catalog, role, &key.parent, Privileges::REFERENCES),
-                TableChange::Rename(_) => check_schema_create(catalog, role),
+                TableChange::AddForeignKey(key) => check_references(catalog, role, key),
+                TableChange::Rename(_) => check_schema_create(catalog, role, table.schema()),
                 TableChange::OwnSequence { sequence, .. } => check_owner(catalog, role, sequence),
-                TableChange::AddColumn(_)
-                | TableChange::AddIdentity { .. }
-                | TableChange::DropColumn { .. }
-                | TableChange::RenameColumn { .. }
-                | TableChange::SetDefault { .. }
-                | TableChange::SetNotNull { .. }
-                | TableChange::SetOnReplicaDown(_)
-                | TableChange::SetAutoSplit(_)
-                | TableChange::SetCacheTtl(_)
-                | TableChange::SetLeaderless(_)
-                | TableChange::AddCheck { .. }
-                | TableChange::DropConstraint { .. } => Ok(()),
+                TableChange::AddColumn(column) | TableChange::SetType(column) => check_type(catalog, role, column),
+                _ => Ok(()),
             }
         }
         CatalogCommand::CreateIndex { table, .. } => {
             check_owner(catalog, role, table)?;
-            check_schema_create(catalog, role)
+            check_schema_create(catalog, role, table.schema())
         }
         CatalogCommand::CreateView { name, replace, .. } => {
-            check_schema_create(catalog, role)?;
+            check_schema_create(catalog, role, name.schema())?;
             if *replace && catalog.view(name).is_some() { check_owner(catalog, role, name) } else { Ok(()) }
         }
         CatalogCommand::CreateEndpoint { definition, replace, .. } => {
-            check_schema_create(catalog, role)?;
+            check_schema_create(catalog, role, SchemaId::PUBLIC)?;
             if definition.shadows_built_in_route() {
                 check_administrator(catalog, role, "create an endpoint under /data or /cluster")?;
             }
@@ -221,50 +198,45 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         | CatalogCommand::Refresh { name, .. }
         | CatalogCommand::SetRefresh { name, .. } => check_owner(catalog, role, name),
         CatalogCommand::CreateConsumer { definition, .. } => {
-            check_schema_create(catalog, role)?;
+            check_schema_create(catalog, role, SchemaId::PUBLIC)?;
             // Require REFERENCES, because every later write to the topic also writes to the consumer's queue table.
             check_privileges(catalog, role, &definition.topic, Privileges::SELECT.union(Privileges::REFERENCES))?;
             check_consumer_owner(catalog, role, &definition.name)
         }
         CatalogCommand::DropConsumer { name } => check_consumer_owner(catalog, role, name),
-        CatalogCommand::CreateSequence(_) => check_schema_create(catalog, role),
-        CatalogCommand::Comment { relation, .. } => check_owner(catalog, role, relation),
+        CatalogCommand::CreateSequence(new) => check_schema_create(catalog, role, new.name.schema()),
         CatalogCommand::CreateRole { name, attributes } => roles::check_create_role(name, attributes, catalog, role),
         CatalogCommand::AlterRole { name, attributes } => roles::check_alter_role(name, attributes, catalog, role),
-        CatalogCommand::DropRole { name } => roles::check_drop_role(name, catalog, role),
+        CatalogCommand::RenameRole { name, to } => {
+            roles::check_remove_role("rename", name, catalog, role)?;
+            roles::check_create_role(to, &atoll_model::RoleChange::default(), catalog, role)
+        }
+        CatalogCommand::DropRole { name } => roles::check_remove_role("drop", name, catalog, role),
         CatalogCommand::GrantRole { role: granted, .. } | CatalogCommand::RevokeRole { role: granted, .. } => {
             roles::check_grant_membership(granted, catalog, role)
         }
-        CatalogCommand::SetOwner { relation, owner } => {
-            check_owner(catalog, role, relation)?;
-            if !catalog.roles.contains_key(owner) {
-                return Ok(());
-            }
-            if !catalog.is_member(role, owner) {
-                return Err(insufficient_privilege(format!("must be member of role \"{owner}\"")));
-            }
-            check_schema_create(catalog, owner)
-        }
-        // Adding a primary key creates an index, so `CopyAccess` also requires CREATE on the schema.
-        CatalogCommand::ReplaceTable { from, .. } => check_owner(catalog, role, from),
-        CatalogCommand::CopyAccess { relation: _, from } => {
-            check_owner(catalog, role, from)?;
-            check_schema_create(catalog, role)
-        }
-        CatalogCommand::ReassignOwned { from, to } => {
+        CatalogCommand::SetOwner { relation, owner } => catalog
+            .secured_relation(relation)
+            .map_or(Ok(()), |id| check_transfer(catalog, role, Securable::Relation(id), owner)),
+        CatalogCommand::ChangeOwner { object, owner } => check_transfer(catalog, role, *object, owner),
+        CatalogCommand::InitializeAccess { .. } => Err(insufficient_privilege("must be superuser to claim objects")),
+        // The binders of these commands check the privileges when they resolve the object.
+        CatalogCommand::Namespace(_)
+        | CatalogCommand::Object(_)
+        | CatalogCommand::Type(_)
+        | CatalogCommand::Rule(..)
+        | CatalogCommand::DefineRoutine { .. }
+        | CatalogCommand::CreateExtension { .. }
+        | CatalogCommand::CreateCollation { .. }
+        | CatalogCommand::ReplaceTexts(_)
+        | CatalogCommand::RevokeAll { .. } => Ok(()),
+        CatalogCommand::ReassignOwned { from, to, .. } => {
             for other in [from, to] {
                 if !catalog.has_privileges_of_role(role, other) {
                     return Err(insufficient_privilege("permission denied to reassign objects"));
                 }
             }
             Ok(())
-        }
-        CatalogCommand::RevokeAll { role: target } => {
-            if catalog.has_privileges_of_role(role, target) {
-                Ok(())
-            } else {
-                Err(insufficient_privilege("permission denied to drop objects"))
-            }
         }
         CatalogCommand::Grant(grant) | CatalogCommand::Revoke { from: grant, .. } => {
             check_grantor(grant, catalog, role)
@@ -274,50 +246,65 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
 
 /// Checks that `role` may grant the privileges as the grantor that `grant` records.
 fn check_grantor(grant: &Grant, catalog: &Catalog, role: &str) -> Result<()> {
-    let object = match grant.relation.as_ref() {
-        None => Securable::Schema,
-        Some(name) => match catalog.secured_relation(name) {
-            Some(id) => Securable::Relation(id),
-            None => return Ok(()),
-        },
+    let object = match &grant.object {
+        GrantObject::Existing(object) => *object,
+        GrantObject::Named(name) if let Some(id) = catalog.secured_relation(name) => Securable::Relation(id),
+        GrantObject::Named(_) | GrantObject::Future(..) => return Ok(()),
     };
     let (grantor, grantable) = catalog.grantor_for(role, object, grant.privileges);
     if grantor == grant.grantor && grantable.contains(grant.privileges) {
         return Ok(());
     }
-    Err(match grant.relation.as_ref() {
-        Some(name) => permission_denied(catalog, name),
-        None => insufficient_privilege("permission denied for schema public"),
-    })
+    Err(catalog.permission_denied(object))
 }
 
 fn check_create_table(new: &NewTable, catalog: &Catalog, role: &str) -> Result<()> {
-    check_schema_create(catalog, role)?;
+    check_schema_create(catalog, role, new.name.schema())?;
     if new.adopted.is_some() {
         check_administrator(catalog, role, "adopt a table of a site")?;
     }
-    let derived = match &new.fragmentation {
-        NewFragmentation::Derived { parent, .. } => Some(parent),
-        NewFragmentation::Default
-        | NewFragmentation::Replicated
-        | NewFragmentation::List(_)
-        | NewFragmentation::Range(_)
-        | NewFragmentation::Hash(_) => None,
-    };
     // Co-location constrains the parent table as a foreign key does, so it also requires REFERENCES.
-    let parents = new.foreign_keys.iter().map(|key| &key.parent).chain(derived);
-    parents
-        .filter(|parent| **parent != new.name)
-        .try_for_each(|parent| check_privileges(catalog, role, parent, Privileges::REFERENCES))
+    if let NewFragmentation::Derived { parent, .. } = &new.fragmentation {
+        check_privileges(catalog, role, parent, Privileges::REFERENCES)?;
+    }
+    new.columns.iter().try_for_each(|column| check_type(catalog, role, column))?;
+    new.foreign_keys
+        .iter()
+        .filter(|key| key.parent != new.name)
+        .try_for_each(|key| check_references(catalog, role, key))
 }
 
-/// Checks that `role` has the CREATE privilege on schema `public`.
-fn check_schema_create(catalog: &Catalog, role: &str) -> Result<()> {
-    if catalog.privileges_of(role, Securable::Schema).contains(Privileges::CREATE) {
+/// Checks that `role` has USAGE on a column's type.
+fn check_type(catalog: &Catalog, role: &str, column: &NewColumn) -> Result<()> {
+    let ty =
+        column.declared.as_ref().and_then(|declared| declared.ty.object()).filter(|id| catalog.types.contains_key(id));
+    ty.map_or(Ok(()), |id| catalog.check_privileges(role, Securable::Relation(id), Privileges::USAGE))
+}
+
+/// Checks that `role` has REFERENCES on the parent of a foreign key, or on each referenced column.
+fn check_references(catalog: &Catalog, role: &str, key: &NewForeignKey) -> Result<()> {
+    let Some(parent) = catalog.table(&key.parent) else { return Ok(()) };
+    let named = key.parent_columns.iter().filter_map(|name| Some(parent.columns[parent.position_of(name)?].id));
+    let mut columns = named.chain(parent.key.iter().copied().filter(|_| key.parent_columns.is_empty()));
+    columns.try_for_each(|id| catalog.check_privileges(role, Securable::Column(parent.id, id), Privileges::REFERENCES))
+}
+
+/// Checks that `role` may make another role the owner of an object.
+fn check_transfer(catalog: &Catalog, role: &str, object: Securable, owner: &str) -> Result<()> {
+    if !catalog.has_privileges_of_role(role, catalog.owner(object)) {
+        let (kind, name) = catalog.kind_and_name(object);
+        return Err(insufficient_privilege(format!("must be owner of {kind} {name}")));
+    }
+    if !catalog.roles.contains_key(owner) || catalog.owner(object) == owner {
         return Ok(());
     }
-    Err(insufficient_privilege("permission denied for schema public")
-        .hint(format!("A superuser can run GRANT CREATE ON SCHEMA public TO {}.", quote_identifier(role))))
+    if !catalog.is_member(role, owner) {
+        return Err(insufficient_privilege(format!("must be member of role \"{owner}\"")));
+    }
+    match catalog.location_of(object) {
+        (_, Some(schema)) => check_schema_create(catalog, owner, schema),
+        (database, None) => catalog.check_privileges(role, Securable::Database(database), Privileges::CREATE),
+    }
 }
 
 fn check_privileges(catalog: &Catalog, role: &str, relation: &RelationName, required: Privileges) -> Result<()> {

@@ -6,7 +6,7 @@
 //! - Names are resolved in the transaction's catalog, but privileges come from the latest catalog, however old the
 //!   transaction is ([`AuthorizationContext`]).
 //! - The relations that a view reads are checked as the view's owner.
-//! - DDL is checked per catalog command ([`definitions`]), so no statement can bypass the check.
+//! - DDL is checked per catalog command ([`definitions`]), or by the binder that resolves the command's object.
 //!
 //! For a superuser the check costs three pointer comparisons ([`SuperuserCache`]), provided that every view's owner is
 //! also a superuser. For other roles, each check after the first costs three more comparisons
@@ -18,8 +18,11 @@ mod roles;
 
 pub(crate) use definitions::{check_before_binding, check_like_clauses, check_steps};
 pub(crate) use relations::{check_accesses, check_lock, check_relation, check_sequence_access};
+pub(crate) use roles::check_set_role;
 
-use atoll_model::{Catalog, Error, ErrorKind, NamedObject, Privileges, RelationId, RelationName, Result, Securable};
+use atoll_model::{
+    Catalog, DatabaseId, Error, ErrorKind, NamedObject, Privileges, RelationId, RelationName, Result, Securable,
+};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -50,7 +53,7 @@ impl AuthorizationContext {
 
     /// Returns the catalog that defines a relation's owner and privileges. If the relation has since been dropped, they
     /// can no longer change, so the transaction's catalog is used.
-    fn catalog_for(&self, relation: RelationId) -> &Catalog {
+    pub(crate) fn catalog_for(&self, relation: RelationId) -> &Catalog {
         if self.current.has_relation(relation) { &self.current } else { &self.snapshot }
     }
 
@@ -118,6 +121,7 @@ fn relation_kind(catalog: &Catalog, relation: &RelationName) -> &'static str {
         Some(NamedObject::Sequence(_)) => "sequence",
         Some(NamedObject::Index(_)) => "index",
         Some(NamedObject::Endpoint(_)) => "endpoint",
+        _ if catalog.materialized(relation).is_some() => "materialized view",
         _ => "table",
     }
 }
@@ -130,6 +134,28 @@ fn permission_denied(catalog: &Catalog, relation: &RelationName) -> Error {
 
 fn insufficient_privilege(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InsufficientPrivilege, message.into())
+}
+
+/// Resolves the database of a new session, and checks that its user may connect.
+///
+/// # Errors
+/// `InvalidCatalog`, `NotInPrerequisiteState`, `InsufficientPrivilege`.
+pub(crate) fn check_connect(catalog: &Catalog, user: &str, name: &str) -> Result<DatabaseId> {
+    // Tools connect to `postgres` to create and drop other databases.
+    let default = || catalog.databases.get(&DatabaseId::DEFAULT).filter(|_| matches!(name, "" | "postgres"));
+    let Some(database) = catalog.database(name).or_else(default) else {
+        return Err(Error::new(ErrorKind::InvalidCatalog, format!("database \"{name}\" does not exist"))
+            .hint("The default database is named \"atoll\"."));
+    };
+    if !database.allows_connections {
+        let message = format!("database \"{name}\" is not currently accepting connections");
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, message));
+    }
+    if !catalog.privileges_of(user, Securable::Database(database.id)).contains(Privileges::CONNECT) {
+        return Err(insufficient_privilege(format!("permission denied for database \"{}\"", database.name))
+            .detail("User does not have CONNECT privilege."));
+    }
+    Ok(database.id)
 }
 
 /// Checks that a role may perform cluster administration.

@@ -4,7 +4,7 @@
 //! topic. Only the computed system tables need no privilege, because they hide what the role may not see.
 
 use super::{AuthorizationContext, permission_denied};
-use atoll_model::{Privileges, RelationId, RelationName, Result, Sequence};
+use atoll_model::{Privileges, RelationId, RelationName, Result, Securable, Sequence};
 use atoll_query::schema::{Definitions, Source};
 use atoll_sql::algebra::{self, TableAccess};
 use atoll_sql::syntax::tree::TableLockMode;
@@ -24,11 +24,33 @@ pub(crate) fn check_accesses(
         let Some((relation, name)) = secured_relation(&access.table, definitions)? else { continue };
         let view = access.view.as_ref().map(|view| RelationId(view.oid));
         let role = view.map_or(role, |view| context.catalog_for(view).owner_of(view));
-        if !context.privileges_of(role, relation).contains(required_privileges(access)) {
+        let missing = required_privileges(access).without(context.privileges_of(role, relation));
+        if !missing.iter().all(|(privilege, ..)| has_on_columns(context, role, relation, access, privilege)) {
             return Err(permission_denied(&context.snapshot, &name));
         }
     }
     Ok(())
+}
+
+/// Returns true if a role has a privilege on all columns that need it. If none does, any column suffices.
+fn has_on_columns(
+    context: &AuthorizationContext,
+    role: &str,
+    relation: RelationId,
+    access: &TableAccess,
+    privilege: Privileges,
+) -> bool {
+    let used = match privilege {
+        Privileges::SELECT => &access.select,
+        Privileges::INSERT => &access.insert,
+        Privileges::UPDATE => &access.update,
+        _ => return false,
+    };
+    let (catalog, columns) = (context.catalog_for(relation), context.snapshot.securable_columns(relation));
+    let is_granted = |column| catalog.privileges_of(role, column).contains(privilege);
+    let is_allowed =
+        |index: &usize| columns.get(*index).is_some_and(|(id, _)| is_granted(Securable::Column(relation, *id)));
+    catalog.granted_columns(relation).any(is_granted) && used.iter().flatten().all(is_allowed)
 }
 
 /// Returns the relation whose privileges apply to `table`, and the name to report.

@@ -6,14 +6,30 @@ use super::insufficient_privilege;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, RoleChange};
 use atoll_query::access::Identity;
 
-/// Rejects dropping the current user or the session user.
-pub(super) fn check_not_dropping_own_role(command: &CatalogCommand, identity: &Identity) -> Result<()> {
-    let CatalogCommand::DropRole { name } = command else { return Ok(()) };
-    let in_use =
-        |user_kind: &str| Err(Error::new(ErrorKind::ObjectInUse, format!("{user_kind} user cannot be dropped")));
+/// Rejects dropping or renaming the current user or the session user.
+pub(super) fn check_not_removing_own_role(command: &CatalogCommand, identity: &Identity) -> Result<()> {
+    let (name, kind, verb) = match command {
+        CatalogCommand::DropRole { name } => (name, ErrorKind::ObjectInUse, "dropped"),
+        CatalogCommand::RenameRole { name, .. } => (name, ErrorKind::NotSupported, "renamed"),
+        _ => return Ok(()),
+    };
+    let in_use = |user_kind: &str| Err(Error::new(kind, format!("{user_kind} user cannot be {verb}")));
     match name.as_str() {
         name if name == &*identity.current_user => in_use("current"),
         name if name == &*identity.session_user => in_use("session"),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that a session's user may switch to a role.
+pub(crate) fn check_set_role(catalog: &Catalog, user: &str, role: Option<&str>) -> Result<()> {
+    match role {
+        Some(role) if !catalog.roles.contains_key(role) => {
+            Err(Error::new(ErrorKind::InvalidParameterValue, format!("role \"{role}\" does not exist")))
+        }
+        Some(role) if !catalog.is_member(user, role) => {
+            Err(insufficient_privilege(format!("permission denied to set role \"{role}\"")))
+        }
         _ => Ok(()),
     }
 }
@@ -23,19 +39,22 @@ pub(super) fn check_create_role(name: &str, attributes: &RoleChange, catalog: &C
     if attributes.superuser == Some(true) {
         return Err(insufficient_privilege("must be superuser to create superusers"));
     }
+    if attributes.bypass_rls == Some(true) {
+        return Err(insufficient_privilege("must be superuser to create bypassrls users"));
+    }
     if name == atoll_model::ADMIN_ROLE {
         return Err(insufficient_privilege(format!("must be superuser to create role \"{name}\"")));
     }
     Ok(())
 }
 
-pub(super) fn check_drop_role(name: &str, catalog: &Catalog, role: &str) -> Result<()> {
-    check_create_role_attribute(catalog, role, "drop role")?;
+pub(super) fn check_remove_role(action: &str, name: &str, catalog: &Catalog, role: &str) -> Result<()> {
+    check_create_role_attribute(catalog, role, &format!("{action} role"))?;
     if catalog.is_superuser(name) {
-        return Err(insufficient_privilege("must be superuser to drop superusers"));
+        return Err(insufficient_privilege(format!("must be superuser to {action} superusers")));
     }
     if catalog.may_become_administrator(name) {
-        return Err(superuser_required("drop", name));
+        return Err(superuser_required(action, name));
     }
     Ok(())
 }
@@ -56,6 +75,9 @@ pub(super) fn check_alter_role(name: &str, attributes: &RoleChange, catalog: &Ca
     }
     if !catalog.roles.contains_key(name) {
         return Ok(());
+    }
+    if attributes.bypass_rls.is_some() {
+        return Err(insufficient_privilege("must be superuser to change bypassrls attribute"));
     }
     if catalog.is_superuser(name) || attributes.superuser.is_some() {
         return Err(insufficient_privilege("must be superuser to alter superuser roles or change superuser attribute"));

@@ -5,10 +5,10 @@
 use super::changes_rows;
 use crate::statement::StatementContext;
 use crate::stats::{StatementRun, StatsSlot};
-use atoll_model::{ConsumerDefinition, EVENT_ID, Error, Result, Row, Table};
+use atoll_model::{Catalog, ConsumerDefinition, EVENT_ID, Error, Result, Row, Table};
 use atoll_query::broker::visible_columns;
 use atoll_query::row::{self, BindOptions, RowPlan, RunContext};
-use atoll_query::{datums, schema};
+use atoll_query::{schema, user_types};
 use atoll_sql::algebra::{self, UniqueKey};
 use atoll_sql::syntax;
 use atoll_sql::syntax::tree::{Dml, Name, Statement};
@@ -79,7 +79,7 @@ impl ConsumerStatement {
         }
         let options = BindOptions {
             text: &self.text,
-            input: Some(input_table(topic)?),
+            input: Some(input_table(&catalog, topic)?),
             allows_repeated_upserts: self.is_batched,
             ..BindOptions::default()
         };
@@ -95,8 +95,9 @@ impl ConsumerStatement {
 }
 
 /// Defines the table of events that takes the place of a topic.
-fn input_table(topic: &Table) -> Result<Arc<algebra::Table>> {
-    let columns = visible_columns(topic).map(|column| Ok((Name::from(&column.name), datums::type_of(&column.ty)?)));
+fn input_table(catalog: &Catalog, topic: &Table) -> Result<Arc<algebra::Table>> {
+    let columns =
+        visible_columns(topic).map(|column| Ok((Name::from(&column.name), user_types::column_type(catalog, column)?)));
     let mut table = schema::input_table(&topic.name, columns.collect::<Result<Vec<_>>>()?);
     // The primary key lets a statement that groups by the event's ID select its other columns.
     if let (Some(name), Some(id)) = (&topic.primary_key, table.column_index(EVENT_ID)) {

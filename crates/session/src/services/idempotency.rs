@@ -7,14 +7,17 @@
 //! committed before the events are sent, and its response afterwards. The events are therefore never sent twice.
 
 use super::changes_rows;
-use atoll_model::{CatalogCommand, Error, ErrorKind, Outcome, RESPONSES_TABLE, Result, Table, Value};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Outcome, RESPONSES_TABLE, Result, RoutineVolatility, Table, Value,
+};
 use atoll_ports::cluster::{TableLock, Transaction};
 use atoll_ports::session::{RequestKey, StoredResponse};
 use atoll_ports::site::RowChange;
 use atoll_query::broker::{ExternalServices, OutgoingEvents};
 use atoll_query::clock;
 use atoll_sql::syntax;
-use atoll_sql::syntax::tree::{ClusterOperation, Dml, Statement, TransactionControl};
+use atoll_sql::syntax::tree::{ClusterOperation, Dml, QualifiedName, Statement, TransactionControl};
+use atoll_sql::syntax::visit::{self, NameKind, Visitor};
 use std::sync::Arc;
 
 /// The successive transactions of a request's session.
@@ -41,14 +44,14 @@ enum Effect {
 }
 
 impl Effect {
-    fn of(statement: &Statement) -> Effect {
+    fn of(statement: &Statement, catalog: &Catalog) -> Effect {
         match statement {
-            Statement::Dml(statement) => Effect::of_dml(statement),
+            Statement::Dml(statement) => Effect::of_dml(statement, catalog),
             // Each request has its own session, so EXECUTE can only run a statement that the same request has prepared.
-            Statement::Prepare(prepare) => Effect::of_dml(&prepare.statement),
+            Statement::Prepare(prepare) => Effect::of_dml(&prepare.statement, catalog),
             // EXPLAIN ANALYZE runs its statement.
             Statement::Explain { options, statement } if options.iter().any(|option| option.name == "analyze") => {
-                Effect::of(statement)
+                Effect::of(statement, catalog)
             }
             Statement::Transaction(TransactionControl::Savepoint(_) | TransactionControl::Release(_)) => {
                 Effect::Repeatable
@@ -83,8 +86,24 @@ impl Effect {
         }
     }
 
-    fn of_dml(statement: &Dml) -> Effect {
-        if changes_rows(statement) { Effect::Write } else { Effect::Repeatable }
+    fn of_dml(statement: &Dml, catalog: &Catalog) -> Effect {
+        let mut calls = VolatileCalls { catalog, found: false };
+        visit::walk_statement(&mut calls, &mut statement.clone());
+        if calls.found || changes_rows(statement) { Effect::Write } else { Effect::Repeatable }
+    }
+}
+
+/// Searches a statement for the name of a volatile routine, which may write.
+struct VolatileCalls<'a> {
+    catalog: &'a Catalog,
+    found: bool,
+}
+
+impl Visitor for VolatileCalls<'_> {
+    fn name(&mut self, kind: NameKind, name: &mut QualifiedName) {
+        let mut named = self.catalog.routines.values().filter(|routine| name.name == routine.name.as_str());
+        self.found |=
+            kind == NameKind::Function && named.any(|routine| routine.volatility == RoutineVolatility::Volatile);
     }
 }
 
@@ -92,8 +111,8 @@ impl Effect {
 ///
 /// # Errors
 /// Syntax errors, or SQLSTATE 0A000 if its writes would not commit atomically with the response.
-pub(crate) fn needs_stored_response(sql: &str) -> Result<bool> {
-    let effects: Vec<Effect> = syntax::parse(sql)?.iter().map(|item| Effect::of(&item.statement)).collect();
+pub(crate) fn needs_stored_response(sql: &str, catalog: &Catalog) -> Result<bool> {
+    let effects: Vec<Effect> = syntax::parse(sql)?.iter().map(|item| Effect::of(&item.statement, catalog)).collect();
     if effects.contains(&Effect::NonTransactional) {
         return Err(Error::unsupported(
             "Idempotency-Key is not supported for statements that run outside a transaction",

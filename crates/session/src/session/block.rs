@@ -33,7 +33,13 @@ pub(super) struct TransactionBlock {
 impl TransactionBlock {
     pub(super) fn new(state: SessionState, settings: Arc<Settings>) -> Self {
         TransactionBlock {
-            activity: state.shared.sessions.register(state.process_id, &settings, &state.canceller),
+            activity: state.shared.sessions.register(
+                state.process_id,
+                &settings,
+                &state.canceller,
+                &state.mailbox,
+                Box::new(state.advisory.lister()),
+            ),
             state: Arc::new(state),
             current: CurrentTransaction::default(),
             is_implicit: false,
@@ -63,15 +69,12 @@ impl TransactionBlock {
 
     /// Applies the changes that earlier statements made through `set_config`.
     pub(super) fn apply_pending_settings(&mut self) {
-        let pending = std::mem::take(&mut *self.state.pending_settings.lock());
-        for (name, value, local) in pending {
+        self.state.add_temporary_schema(&mut self.settings);
+        if self.state.pending_settings.lock().has_changes_since(0) {
             self.save_settings();
-            let settings = self.settings_mut();
-            let set =
-                if local { settings.set_local(&name, value.as_deref()) } else { settings.set(&name, value.as_deref()) };
-            if let Err(error) = set {
-                tracing::error!(%error, name, "could not apply a previously validated setting");
-            }
+            let mut pending = self.state.pending_settings.lock();
+            pending.apply_since(0, Arc::make_mut(&mut self.settings));
+            pending.clear();
         }
     }
 
@@ -171,6 +174,9 @@ impl TransactionBlock {
             settings: self.settings.clone(),
             txn,
             transaction_start: self.current.start_time(),
+            statement_start: atoll_query::clock::now(),
+            settings_version: 0,
+            routine_depth: 0,
             savepoints: self.current.savepoints(),
             cursors,
         })
@@ -206,6 +212,12 @@ impl TransactionBlock {
     }
 
     async fn commit(&mut self) -> Result<bool> {
+        if let Some(txn) = self.current.txn().filter(|txn| !self.current.is_failed() && txn.has_deferred_triggers()) {
+            let cx = Box::new(self.context(txn.clone(), Vec::new()).run_context());
+            let fired = Box::pin(atoll_query::row::fire_deferred_triggers(&cx, true)).await;
+            self.apply_pending_settings();
+            fired.inspect_err(|_| self.current.rollback())?;
+        }
         let Some(txn) = self.current.txn() else { return Ok(true) };
         if !self.current.is_failed()
             && let Some(outgoing) = OutgoingEvents::take_from(&**txn)
@@ -216,6 +228,11 @@ impl TransactionBlock {
             return Box::pin(self.shared().external.send(outgoing?)).await.map(|()| true);
         }
         let (has_events, reports_write) = (txn.has_events(), self.settings.reports_writes() && txn.has_writes());
+        if self.state.temporary.get().is_some() && !self.current.is_failed() {
+            let cx = self.context(txn.clone(), vec![]);
+            let result = Box::pin(crate::commands::temporary::before_commit(&cx)).await;
+            result.inspect_err(|_| self.current.rollback())?;
+        }
         if !self.current.commit().await? {
             return Ok(false);
         }

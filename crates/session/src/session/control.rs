@@ -31,7 +31,7 @@ pub(super) async fn run(
 ) -> Result<Option<Execution>> {
     let tag = match &portal.bound.syntax.statement {
         Statement::Transaction(control) => control_transaction(block, cursors, control).await?,
-        Statement::Set { local, setting } => set::set(block, setting, *local, &portal.prepared.sql).map(|()| "SET")?,
+        Statement::Set { local, setting } => set::set(block, setting, *local).map(|()| "SET")?,
         Statement::Reset(name) => set::reset(block, name.as_deref()).map(|()| "RESET")?,
         Statement::Show(name) => return show::show(block, name.as_deref()).map(Some),
         Statement::Discard(target) => Box::pin(discard(block, cursors, *target)).await?,
@@ -44,7 +44,7 @@ pub(super) async fn run(
             "DEALLOCATE ALL"
         }
         Statement::Fetch { direction, cursor } => {
-            return Ok(Some(make_cancellable(cursors.fetch(cursor, *direction).await?, block)));
+            return Ok(Some(make_cancellable(cursors.fetch(cursor, *direction, &block.identity().zone).await?, block)));
         }
         Statement::Move { direction, cursor } => return cursors.skip(cursor, *direction).await.map(Some),
         Statement::CloseCursor(Some(name)) => cursors.close(name).map(|()| "CLOSE CURSOR")?,
@@ -52,14 +52,18 @@ pub(super) async fn run(
             cursors.close_all();
             "CLOSE CURSOR ALL"
         }
-        // A no-op, accepted because connection pools send it when a connection is returned.
-        Statement::Unlisten(_) => "UNLISTEN",
-        Statement::Listen(_) => return Err(Error::unsupported("LISTEN is not supported")),
-        Statement::Notify { .. } => return Err(Error::unsupported("NOTIFY is not supported")),
+        // Connection pools send this whenever a connection is returned.
+        Statement::Unlisten(_) if !block.current.is_used() && !block.state.mailbox.is_listening() => "UNLISTEN",
         // These three are no-ops, with any options. The store collects old versions continuously, and every commit
         // updates the statistics and is durable.
         Statement::Vacuum(arguments) => check_tables_exist(arguments, block, &block.catalog()).map(|()| "VACUUM")?,
         Statement::Analyze(arguments) => check_tables_exist(arguments, block, &block.catalog()).map(|()| "ANALYZE")?,
+        Statement::CreateDatabase { .. } if block.current.is_explicit() => return Err(inside_block("CREATE DATABASE")),
+        Statement::Drop(drop)
+            if drop.kind == atoll_sql::syntax::tree::ObjectKind::Database && block.current.is_explicit() =>
+        {
+            return Err(inside_block("DROP DATABASE"));
+        }
         Statement::Checkpoint => "CHECKPOINT",
         Statement::ClusterOperation(operation) => return Box::pin(control_cluster(block, operation)).await.map(Some),
         _ => return Ok(None),
@@ -131,27 +135,40 @@ async fn control_transaction(
     }
 }
 
+fn inside_block(command: &str) -> Error {
+    Error::new(ErrorKind::ActiveTransaction, format!("{command} cannot run inside a transaction block"))
+}
+
+async fn discard_temporary(block: &mut TransactionBlock) -> Result<()> {
+    if block.state.temporary.get().is_none() {
+        return Ok(());
+    }
+    let txn = block.transaction()?;
+    txn.begin_statement().await?;
+    let cx = block.context(txn, vec![]);
+    Box::pin(crate::commands::temporary::discard(&cx)).await
+}
+
 async fn discard(block: &mut TransactionBlock, cursors: &mut Cursors, target: DiscardTarget) -> Result<&'static str> {
     match target {
-        DiscardTarget::All if block.current.is_explicit() => {
-            Err(Error::new(ErrorKind::ActiveTransaction, "DISCARD ALL cannot run inside a transaction block"))
-        }
+        DiscardTarget::All if block.current.is_explicit() => Err(inside_block("DISCARD ALL")),
         DiscardTarget::All => {
-            set::reset(block, Some("role"))?;
+            set::reset(block, Some("session_authorization"))?;
             set::reset(block, None)?;
             block.state.advisory.call(AdvisoryCall::UnlockAll, 0, Duration::ZERO).await?;
+            block.state.mailbox.unlisten(None);
             block.state.statements.lock().clear();
             block.state.discard_sequences();
             cursors.close_all();
-            Ok("DISCARD ALL")
+            discard_temporary(block).await.map(|()| "DISCARD ALL")
         }
         DiscardTarget::Sequences => {
             block.state.discard_sequences();
             Ok("DISCARD SEQUENCES")
         }
-        // Plans are invalidated automatically when the catalog changes, and there are no temporary tables.
+        // Plans are invalidated automatically when the catalog changes.
         DiscardTarget::Plans => Ok("DISCARD PLANS"),
-        DiscardTarget::Temporary => Ok("DISCARD TEMP"),
+        DiscardTarget::Temporary => discard_temporary(block).await.map(|()| "DISCARD TEMP"),
     }
 }
 

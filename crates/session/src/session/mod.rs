@@ -8,12 +8,15 @@
 mod block;
 mod bound;
 mod caching;
+mod call;
 mod control;
 mod cursor;
+mod cursor_rows;
 mod forwarding;
 mod parse;
 mod prepare;
 mod run;
+mod select_into;
 mod set;
 mod show;
 mod template;
@@ -23,15 +26,17 @@ mod utility;
 pub(crate) use parse::generated;
 
 use crate::privileges::SuperuserCache;
+use crate::routines::Routines;
 use crate::services::{blobs, idempotency};
 use crate::settings::{self, Settings};
 use crate::shared::EngineShared;
 use crate::statement::{SessionState, StatementContext, interrupted};
 use crate::stats::{ReplicaUsage, StatementRun};
 use atoll_macros::dyn_async;
-use atoll_model::{Blob, RelationId, Result, Site, SqlType, Value, Zone};
+use atoll_model::{Blob, RelationId, Result, Site, Value, Zone};
+use atoll_ports::mailbox::Mailbox;
 use atoll_ports::session::{
-    Canceller, Execution, Notice, Parsed, Prepared, RequestKey, ResultColumn, Session, StoredResponse,
+    Canceller, Execution, Notice, ParameterType, Parsed, Prepared, RequestKey, ResultColumn, Session, StoredResponse,
     TransactionStatus, Usage,
 };
 use atoll_ports::site::ReadConsistency;
@@ -61,11 +66,11 @@ impl SqlSession {
         settings: Arc<Settings>,
         notices: Vec<Notice>,
     ) -> Self {
-        let block = TransactionBlock::new(SessionState::new(shared, process_id, notices), settings);
+        let block = TransactionBlock::new(SessionState::new(shared, process_id, notices, &Routines), settings);
         SqlSession {
             state: block.state.clone(),
+            cursors: Cursors::new(block.state.clone()),
             block,
-            cursors: Cursors::default(),
             superuser_cache: SuperuserCache::default(),
             replica_usage: ReplicaUsage::default(),
             forwarding: ForwardingPolicy::default(),
@@ -77,6 +82,11 @@ impl SqlSession {
     pub(crate) fn internal(shared: &Arc<EngineShared>, role: &str, relation: RelationId, name: &str) -> Result<Self> {
         let mut settings = shared.default_settings(role, shared.cluster.catalog().is_superuser(role));
         settings.set("application_name", Some(name))?;
+        let catalog = shared.cluster.catalog();
+        if let Some(object) = catalog.securable(relation) {
+            settings.set_database(catalog.location_of(object).0);
+        }
+        settings.use_stored_path();
         settings.save_as_defaults();
         // Internal sessions have negative process IDs, so they cannot collide with the positive IDs of client sessions.
         let process_id = i32::try_from(relation.0).unwrap_or(i32::MAX);
@@ -122,7 +132,7 @@ impl Session for SqlSession {
         Ok(statements)
     }
 
-    fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
+    fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<ParameterType>]) -> Option<Arc<Prepared>> {
         Preparer::new(&self.block, &self.cursors).cached(statement, param_types)
     }
 
@@ -151,7 +161,8 @@ impl Session for SqlSession {
         self.state.statements.lock().set_protocol_name(name, prepared);
     }
 
-    async fn prepare(&mut self, statement: Parsed, param_types: &[Option<SqlType>]) -> Result<Arc<Prepared>> {
+    async fn prepare(&mut self, statement: Parsed, param_types: &[Option<ParameterType>]) -> Result<Arc<Prepared>> {
+        self.block.apply_pending_settings();
         let result = Preparer::new(&self.block, &self.cursors).prepare(statement, param_types);
         result.inspect_err(|_| self.reject())
     }
@@ -185,7 +196,7 @@ impl Session for SqlSession {
     }
 
     fn needs_stored_response(&self, sql: &str) -> Result<bool> {
-        idempotency::needs_stored_response(sql)
+        idempotency::needs_stored_response(sql, &self.block.catalog())
     }
 
     async fn find_stored_response(&mut self, key: &RequestKey) -> Result<Option<StoredResponse>> {
@@ -236,6 +247,7 @@ impl Session for SqlSession {
     }
 
     fn notices(&mut self) -> Vec<Notice> {
+        self.state.raised_bytes.store(0, std::sync::atomic::Ordering::Relaxed);
         std::mem::take(&mut *self.state.notices.lock())
     }
 
@@ -249,6 +261,10 @@ impl Session for SqlSession {
 
     fn cursor_columns(&self, name: &str) -> Option<Vec<ResultColumn>> {
         self.cursors.columns(name)
+    }
+
+    fn mailbox(&self) -> Arc<Mailbox> {
+        self.state.mailbox.clone()
     }
 
     fn canceller(&self) -> Arc<Canceller> {

@@ -24,6 +24,7 @@ pub(super) fn parse(sql: &str, session: &SessionState) -> Result<Vec<Parsed>> {
             session.notice(notice.severity, notice.sqlstate, notice.message);
         }
         let sql = if span.len() == sql.len() { text.clone() } else { sql[span].into() };
+        let statement = super::select_into::desugar(statement);
         statements.push(Parsed { sql, tree: Arc::new(Syntax { statement, text: text.clone() }) });
     }
     if is_cacheable {

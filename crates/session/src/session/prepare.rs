@@ -6,17 +6,17 @@
 use super::block::TransactionBlock;
 use super::bound::{Bound, Portal, Syntax, foreign_statement};
 use super::cursor::Cursors;
+use super::show;
 use super::template::Templated;
-use super::{show, utility};
-use crate::commands::cluster;
-use crate::ddl;
+use crate::commands::{cluster, utility};
 use crate::shared::{MAX_STATEMENT_BYTES, PlanKey};
+use crate::{ddl, routines};
 use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType};
-use atoll_ports::session::{Parsed, Prepared, ResultColumn};
+use atoll_ports::session::{ParameterType, Parsed, Prepared, ResultColumn, TypeCodec};
+use atoll_query::datums;
 use atoll_query::row::{BindOptions, RowPlan};
-use atoll_sql::catalog::TypeId;
-use atoll_sql::syntax::tree::{CopyRelation, Dml, Execute, Prepare, Statement, TableSource};
-use std::borrow::Cow;
+use atoll_sql::bind::procedural;
+use atoll_sql::syntax::tree::{Execute, Prepare, Statement};
 use std::sync::Arc;
 
 /// Prepares statements for a session.
@@ -32,9 +32,10 @@ impl<'a> Preparer<'a> {
     }
 
     /// Returns the result of [`Preparer::prepare`] if the plan cache has it.
-    pub(super) fn cached(&self, statement: &Parsed, declared: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
-        let cached =
-            |sql: &Arc<str>, declared: &[Option<SqlType>]| self.block.shared().plans.get(&self.key(sql, declared)?);
+    pub(super) fn cached(&self, statement: &Parsed, declared: &[Option<ParameterType>]) -> Option<Arc<Prepared>> {
+        let cached = |sql: &Arc<str>, declared: &[Option<ParameterType>]| {
+            self.block.shared().plans.get(&self.key(sql, declared)?)
+        };
         if self.block.current.is_failed() || statement.tree.downcast_ref().is_some_and(|tree| !Syntax::is_dml(tree)) {
             return None;
         }
@@ -46,7 +47,7 @@ impl<'a> Preparer<'a> {
     }
 
     /// Prepares a client's statement, as an instance of its template if possible.
-    pub(super) fn prepare(&self, statement: Parsed, declared: &[Option<SqlType>]) -> Result<Arc<Prepared>> {
+    pub(super) fn prepare(&self, statement: Parsed, declared: &[Option<ParameterType>]) -> Result<Arc<Prepared>> {
         let syntax = match statement.tree.downcast::<Templated>() {
             Ok(templated) => {
                 if declared.is_empty()
@@ -67,7 +68,10 @@ impl<'a> Preparer<'a> {
     /// Executes PREPARE.
     pub(super) fn prepare_named(&self, prepare: &Prepare, portal: Portal<'_>) -> Result<()> {
         let Prepare { name, parameter_types, statement } = prepare;
-        let declared = parameter_types.iter().map(|ty| ddl::sql_type(ty).map(Some)).collect::<Result<Vec<_>>>()?;
+        let definitions = self.block.shared().definitions(&self.catalog);
+        let binder = ddl::Binder::new(&definitions, self.block.identity(), &portal.bound.syntax.text);
+        let declared = parameter_types.iter().map(|ty| ddl::parameter_type(&binder, ty).map(Some));
+        let declared = declared.collect::<Result<Vec<_>>>()?;
         let syntax = Syntax { statement: Statement::Dml(statement.clone()), text: portal.bound.syntax.text.clone() };
         let prepared = self.bind(statement.to_string().into(), Arc::new(syntax), &declared)?;
         self.block.state.statements.lock().insert(name, prepared, portal.prepared.sql.clone())
@@ -78,7 +82,7 @@ impl<'a> Preparer<'a> {
         &self,
         execute: &Execute,
         text: &str,
-        declared_types: &[Option<SqlType>],
+        declared_types: &[Option<ParameterType>],
     ) -> Result<(Arc<Prepared>, Arc<RowPlan>)> {
         let target = self.block.state.statements.lock().get(&execute.name)?;
         let types = &Portal::new(&target, &[])?.bound.plan.as_ref().ok_or_else(foreign_statement)?.algebra.parameters;
@@ -103,13 +107,15 @@ impl<'a> Preparer<'a> {
             return Ok(replacement);
         }
         // Text can stand for a type that clients cannot send, which must then be inferred again.
-        let is_exact = |index| bound.plan.as_ref().is_some_and(|plan| plan.is_sent_as_itself(index));
-        let types = prepared.param_types.iter().enumerate();
-        let declared: Vec<_> = types.map(|(index, ty)| is_exact(index).then(|| ty.clone())).collect();
+        let declare = |(index, ty): (usize, &SqlType)| match bound.plan.as_ref()? {
+            plan if plan.is_sent_as_itself(index) => Some(ParameterType::Stored(ty.clone())),
+            plan => plan.declared_types.get(index)?.clone(),
+        };
+        let declared: Vec<_> = prepared.param_types.iter().enumerate().map(declare).collect();
         // The tree may stem from another client's query string.
         let rebound =
             self.bind(prepared.sql.clone(), bound.syntax.clone(), &declared).map_err(Error::without_position)?;
-        let type_of = |column: &ResultColumn| column.ty.pg_oid();
+        let type_of = |column: &ResultColumn| column.codec.as_ref().map_or(column.ty.pg_oid(), |codec| codec.oid());
         if !prepared.columns.iter().map(type_of).eq(rebound.columns.iter().map(type_of)) {
             return Err(Error::unsupported("cached plan must not change result type")
                 .hint("The tables have changed since the statement was prepared. Prepare it again."));
@@ -119,7 +125,7 @@ impl<'a> Preparer<'a> {
         Ok(replacement)
     }
 
-    fn bind(&self, sql: Arc<str>, syntax: Arc<Syntax>, declared: &[Option<SqlType>]) -> Result<Arc<Prepared>> {
+    fn bind(&self, sql: Arc<str>, syntax: Arc<Syntax>, declared: &[Option<ParameterType>]) -> Result<Arc<Prepared>> {
         let plans = &self.block.shared().plans;
         // An entry retains the whole query string.
         let is_cacheable = syntax.is_dml() && syntax.text.len() <= MAX_STATEMENT_BYTES;
@@ -135,32 +141,49 @@ impl<'a> Preparer<'a> {
             }
             _ => plan.clone(),
         };
-        let (param_types, oid_params) = match &parameterized {
-            Some(plan) => (plan.parameter_types.clone(), oid_array_parameters(plan)),
-            None => (declared.iter().map(|ty| ty.clone().unwrap_or(SqlType::Text)).collect(), vec![]),
+        let sent_type = |declared: &Option<ParameterType>| match declared {
+            Some(ParameterType::Stored(ty)) => ty.clone(),
+            _ => SqlType::Text,
+        };
+        let (param_types, param_codecs) = match &parameterized {
+            Some(plan) => (plan.parameter_types.clone(), parameter_codecs(plan)),
+            None => (declared.iter().map(sent_type).collect(), vec![]),
         };
         let bound = Bound::new(syntax, plan, self.block.identity().clone());
         let columns = self.result_columns(&bound);
         let (returns_rows, columns) = (columns.is_some(), columns.unwrap_or_default());
         let prepared =
-            Arc::new(Prepared { sql, param_types, oid_params, columns, returns_rows, plan: Arc::new(bound) });
+            Arc::new(Prepared { sql, param_types, param_codecs, columns, returns_rows, plan: Arc::new(bound) });
         if let Some(key) = key {
             plans.insert(key, &self.catalog, &prepared);
         }
         Ok(prepared)
     }
 
-    fn plan(&self, syntax: &Syntax, declared_types: &[Option<SqlType>]) -> Result<Option<Arc<RowPlan>>> {
-        let Some(dml) = dml_of(&syntax.statement)? else { return Ok(None) };
+    fn plan(&self, syntax: &Syntax, declared_types: &[Option<ParameterType>]) -> Result<Option<Arc<RowPlan>>> {
         let options = BindOptions { text: &syntax.text, declared_types, ..BindOptions::default() };
-        let definitions = self.block.shared().definitions(&self.catalog);
-        Ok(Some(Arc::new(RowPlan::bind(&dml, &definitions, self.block.identity(), options)?)))
+        let (definitions, identity) = (|| self.block.shared().definitions(&self.catalog), self.block.identity());
+        let plan = match (&syntax.statement, utility::dml_of(&syntax.statement)?) {
+            (_, Some(dml)) => RowPlan::bind(&dml, &definitions(), identity, options)?,
+            (Statement::ShowCreate(object), _) => {
+                RowPlan::bind(&show::definition_query(object)?.into(), &definitions(), identity, options)?
+            }
+            (Statement::Call(call), _) => RowPlan::new(&definitions(), identity, options, &|context, declared| {
+                procedural::procedure_call(context, call, declared)
+            })?,
+            _ => return Ok(None),
+        };
+        Ok(Some(Arc::new(plan)))
     }
 
     /// Returns a statement's result columns, or `None` if it returns no rows.
     fn result_columns(&self, bound: &Bound) -> Option<Vec<ResultColumn>> {
         match &bound.syntax.statement {
             Statement::Explain { .. } => Some(utility::explain_columns()),
+            Statement::Call(_) => {
+                let procedure = bound.plan.as_ref()?.algebra.procedure.as_ref()?;
+                procedure.routine.result.row.as_deref().map(routines::client_columns)
+            }
             Statement::Show(name) => Some(show::columns(name.as_deref())),
             Statement::Fetch { cursor, .. } => self.cursors.columns(cursor),
             Statement::Execute(execute) => {
@@ -172,40 +195,13 @@ impl<'a> Preparer<'a> {
         }
     }
 
-    fn key(&self, sql: &Arc<str>, declared: &[Option<SqlType>]) -> Option<PlanKey> {
+    fn key(&self, sql: &Arc<str>, declared: &[Option<ParameterType>]) -> Option<PlanKey> {
         let shared = self.block.shared();
         shared.plans.key(&self.catalog, &shared.cluster.catalog(), self.block.identity(), sql, declared)
     }
 }
 
-/// Returns the query or change that a statement runs, if any.
-fn dml_of(statement: &Statement) -> Result<Option<Cow<'_, Dml>>> {
-    let query = match statement {
-        Statement::Dml(dml) => return Ok(Some(Cow::Borrowed(dml))),
-        Statement::Copy(copy) if let CopyRelation::Query(dml) = &copy.relation => return Ok(Some(Cow::Borrowed(dml))),
-        Statement::Explain { statement, .. } => {
-            let command = match &**statement {
-                Statement::Dml(_) => return dml_of(statement),
-                Statement::Execute(_) => "EXECUTE",
-                Statement::DeclareCursor(_) => "DECLARE",
-                Statement::RefreshMaterializedView { .. } => "REFRESH",
-                _ => "CREATE",
-            };
-            return Err(Error::unsupported(format!("EXPLAIN {command} is not supported")));
-        }
-        Statement::ShowCreate(object) => Box::new(show::definition_query(object)?),
-        Statement::DeclareCursor(declare) => Box::new(declare.query.clone()),
-        Statement::CreateTable(create) if let Some(query) = &create.query => match &query.source {
-            TableSource::Query(query) => query.clone(),
-            TableSource::Execute(_) => return Err(Error::unsupported("CREATE TABLE AS EXECUTE is not supported")),
-        },
-        _ => return Ok(None),
-    };
-    Ok(Some(Cow::Owned(Dml::Query(query))))
-}
-
-/// Returns the indexes of the parameters of type `oid[]`, with which drivers look up types.
-fn oid_array_parameters(plan: &RowPlan) -> Vec<usize> {
-    let types = &plan.algebra.parameters;
-    (0..types.len()).filter(|index| types[*index].id.element() == Some(TypeId::OID)).collect()
+fn parameter_codecs(plan: &RowPlan) -> Vec<(usize, Arc<dyn TypeCodec>)> {
+    let carried = plan.algebra.parameters.iter().enumerate().filter(|(index, _)| !plan.is_sent_as_itself(*index));
+    carried.filter_map(|(index, ty)| Some((index, datums::codec(ty)?))).collect()
 }

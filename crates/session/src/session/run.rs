@@ -12,7 +12,7 @@ use super::block::TransactionBlock;
 use super::bound::{Bound, Portal};
 use super::cursor::Cursors;
 use super::prepare::Preparer;
-use super::{caching, control, utility};
+use super::{caching, call, control, utility};
 use crate::privileges::{self, SuperuserCache};
 use crate::shared::CacheLookup;
 use crate::statement::StatementContext;
@@ -67,7 +67,8 @@ impl Runner<'_> {
 
     /// Runs EXECUTE.
     async fn run_named(&mut self, execute: &Execute, portal: Portal<'_>, is_first: bool) -> Result<Execution> {
-        let declared: Vec<_> = portal.types.iter().cloned().map(Some).collect();
+        let declared: Vec<_> =
+            portal.types.iter().cloned().map(atoll_ports::session::ParameterType::Stored).map(Some).collect();
         let (target, arguments) =
             Preparer::new(self.block, self.cursors).bind_arguments(execute, &portal.bound.syntax.text, &declared)?;
         let txn = self.block.transaction()?;
@@ -97,14 +98,18 @@ impl Runner<'_> {
             if is_single_read {
                 txn.set_single_read();
             }
-            match self.attempt(&txn, portal).await {
+            match self.attempt(&txn, portal, is_first).await {
+                // A procedure has ended the transaction.
+                Err(error) if !self.block.current.txn().is_some_and(|current| Arc::ptr_eq(current, &txn)) => {
+                    return Err(error);
+                }
                 Err(error) => Box::pin(retries.recover(self.block, &*txn, error)).await?,
                 result => return result,
             }
         }
     }
 
-    async fn attempt(&mut self, txn: &Arc<dyn Transaction>, portal: Portal<'_>) -> Result<Execution> {
+    async fn attempt(&mut self, txn: &Arc<dyn Transaction>, portal: Portal<'_>, is_first: bool) -> Result<Execution> {
         txn.begin_statement().await?;
         let catalog = txn.catalog();
         let rebound;
@@ -116,6 +121,9 @@ impl Runner<'_> {
         self.authorize(portal.bound, catalog)?;
         let Some(plan) = portal.bound.dml_plan() else {
             let cx = self.context(txn);
+            if matches!(portal.bound.syntax.statement, Statement::Call(_) | Statement::Do { .. }) {
+                return Box::pin(call::run(&cx, self.block, self.cursors, portal, is_first)).await;
+            }
             return Box::pin(utility::run(&cx, self.block, self.cursors, portal)).await;
         };
         if let Some(lookup) = caching::lookup(self.block, &**txn, portal, plan)? {

@@ -7,29 +7,16 @@ use crate::settings::{self, Settings};
 use atoll_model::{Error, ErrorKind, Result, SqlType, text};
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_query::row;
-use atoll_sql::syntax::tree::{Expr, IsolationLevel, OptionValue, Phrase, Setting, TransactionMode};
+use atoll_sql::syntax::tree::{Expr, IsolationLevel, Phrase, Setting, TransactionMode};
 
 /// The setting that shows the DEFERRABLE mode, which has no other effect.
 pub(super) const DEFERRABLE: &str = "transaction_deferrable";
 
-/// Executes the SET statement `sql`.
-pub(super) fn set(block: &mut TransactionBlock, setting: &Setting, local: bool, sql: &str) -> Result<()> {
+/// Executes SET.
+pub(super) fn set(block: &mut TransactionBlock, setting: &Setting, local: bool) -> Result<()> {
     block.save_settings();
     match setting {
-        // The form that names the parameter has the same tree. It fails below, because the parameter is read-only.
-        Setting::Value { name, .. }
-            if name == "session_authorization" && !sql.to_ascii_lowercase().contains(name.as_str()) =>
-        {
-            Err(Error::unsupported("SET SESSION AUTHORIZATION is not supported")
-                .hint("Use SET ROLE, or connect as that user."))
-        }
-        Setting::Value { name, values } => {
-            let text = |value: &OptionValue| match value {
-                OptionValue::String(text) => text.to_string(),
-                number => number.to_string(),
-            };
-            set_with_modes(block, name, Some(&values.iter().map(text).collect::<Vec<_>>().join(", ")), local)
-        }
+        Setting::Value { name, values } => set_with_modes(block, name, Some(&settings::text_of(name, values)), local),
         Setting::Default(name) => set_with_modes(block, name, None, local),
         Setting::TimeZoneInterval(interval) => {
             let hours = interval_to_hours(block, interval)?;
@@ -91,6 +78,8 @@ fn set_with_modes(block: &mut TransactionBlock, name: &str, value: Option<&str>,
 pub(super) fn set_value(block: &mut TransactionBlock, name: &str, value: Option<&str>, local: bool) -> Result<()> {
     if name.eq_ignore_ascii_case("role") {
         set_role(block, value.filter(|role| !role.eq_ignore_ascii_case("none")), local)
+    } else if name.eq_ignore_ascii_case("session_authorization") {
+        set_session_user(block, value, local)
     } else if !local {
         block.settings_mut().set(name, value)
     } else if block.is_open_or_warn("SET LOCAL") {
@@ -104,18 +93,28 @@ pub(super) fn set_value(block: &mut TransactionBlock, name: &str, value: Option<
 fn set_role(block: &mut TransactionBlock, role: Option<&str>, local: bool) -> Result<()> {
     let auth = block.authorization(block.catalog());
     let (catalog, user) = (auth.current(), &*block.identity().session_user);
-    if let Some(role) = role {
-        if !catalog.roles.contains_key(role) {
-            return Err(Error::new(ErrorKind::InvalidParameterValue, format!("role \"{role}\" does not exist")));
-        }
-        if !catalog.is_member(user, role) {
-            let message = format!("permission denied to set role \"{role}\"");
-            return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
-        }
-    }
+    crate::privileges::check_set_role(catalog, user, role)?;
     if !local || block.is_open_or_warn("SET LOCAL") {
         let superuser = catalog.is_superuser(role.unwrap_or(user));
         block.settings_mut().set_role(role, superuser, local);
+    }
+    Ok(())
+}
+
+fn set_session_user(block: &mut TransactionBlock, user: Option<&str>, local: bool) -> Result<()> {
+    let (auth, authenticated) =
+        (block.authorization(block.catalog()), block.settings().authenticated_user().to_owned());
+    let (catalog, user) = (auth.current(), user.unwrap_or(&authenticated));
+    if user != authenticated {
+        if !catalog.roles.contains_key(user) {
+            return Err(Error::new(ErrorKind::InvalidParameterValue, format!("role \"{user}\" does not exist")));
+        }
+        if !catalog.is_superuser(&authenticated) {
+            return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied to set session authorization"));
+        }
+    }
+    if !local || block.is_open_or_warn("SET LOCAL") {
+        block.settings_mut().set_session_authorization(user, catalog.is_superuser(user), local);
     }
     Ok(())
 }

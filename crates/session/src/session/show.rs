@@ -7,7 +7,7 @@ use crate::settings::{self, Settings};
 use atoll_model::{Error, Result, SqlType, Value};
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_sql::syntax::build;
-use atoll_sql::syntax::tree::{Object, ObjectKind, ObjectName, Phrase, QualifiedName, Query};
+use atoll_sql::syntax::tree::{Object, ObjectKind, ObjectName, Phrase, QualifiedName, Query, Select, Target};
 
 /// Returns the result columns of SHOW. `None` stands for ALL.
 pub(super) fn columns(name: Option<&str>) -> Vec<ResultColumn> {
@@ -38,13 +38,16 @@ pub(super) fn show(block: &mut TransactionBlock, name: Option<&str>) -> Result<E
 /// Returns the query that SHOW CREATE stands for.
 pub(super) fn definition_query(object: &Object) -> Result<Query> {
     let equals = |column: &str, value: &str| build::binary(build::column(column), "=", build::string(value));
-    let named = |name: &QualifiedName| match name.qualifiers.last().filter(|schema| *schema != "public") {
-        Some(schema) => equals("name", &format!("{schema}.{}", name.name)),
-        None => equals("name", &name.name),
-    };
+
     let (table, filter) = match (object.kind, &object.name) {
-        (ObjectKind::MaterializedView, ObjectName::Plain(name)) => ("materialized_views", named(name)),
-        (ObjectKind::Topic, ObjectName::Plain(name)) => ("topics", named(name)),
+        (ObjectKind::Table | ObjectKind::View | ObjectKind::Sequence, ObjectName::Plain(name)) => {
+            return Ok(relation_query(name));
+        }
+        (ObjectKind::MaterializedView, ObjectName::Plain(name)) => {
+            let oid = build::call("to_regclass", [build::string(&name.to_string())]);
+            ("materialized_views", build::binary(build::column("view_id"), "=", oid))
+        }
+        (ObjectKind::Topic, ObjectName::Plain(name)) => ("topics", equals("name", &name.name)),
         (ObjectKind::Consumer, ObjectName::Plain(name)) => ("consumers", equals("name", &name.name)),
         (_, ObjectName::Endpoint(name)) => {
             ("endpoints", build::and([equals("method", name.method.keywords()), equals("path", &name.path)]))
@@ -52,4 +55,16 @@ pub(super) fn definition_query(object: &Object) -> Result<Query> {
         (kind, _) => return Err(Error::unsupported(format!("SHOW CREATE {} is not supported", kind.keywords()))),
     };
     Ok(build::select([build::column("definition")], build::table(build::qualified_name("atoll", table)), Some(filter)))
+}
+
+/// Returns a query for the statements that define a relation, as one text.
+fn relation_query(name: &QualifiedName) -> Query {
+    let oid = build::call("regclass", [build::string(&name.to_string())]);
+    let script = build::call("string_agg", [build::column("statement"), build::string(";\n")]);
+    Query::from(Select {
+        targets: vec![Target { expr: script, alias: Some("definition".into()) }],
+        from: vec![build::table(build::qualified_name("atoll", "definitions"))],
+        filter: Some(build::binary(build::column("relation"), "=", oid)),
+        ..Select::default()
+    })
 }

@@ -6,7 +6,7 @@
 use super::bound::{Bound, Instance, Syntax};
 use crate::shared::{MAX_STATEMENT_BYTES, PlanCache};
 use atoll_model::{Error, Result, SqlType, Value, Zone, text};
-use atoll_ports::session::{Parsed, Prepared};
+use atoll_ports::session::{ParameterType, Parsed, Prepared};
 use atoll_sql::syntax::{self, Constant, Template};
 use std::sync::Arc;
 
@@ -38,14 +38,14 @@ impl Templated {
     /// Parses the statement as it was written.
     pub(super) fn original(&self) -> Result<Syntax> {
         let parsed = syntax::parse(&self.text)?.pop().ok_or_else(|| Error::internal("template has no statement"))?;
-        Ok(Syntax { statement: parsed.statement, text: self.text.clone() })
+        Ok(Syntax { statement: super::select_into::desugar(parsed.statement), text: self.text.clone() })
     }
 
     /// Returns the parameter types with which the template must be bound.
-    pub(super) fn declared_types(&self) -> Vec<Option<SqlType>> {
+    pub(super) fn declared_types(&self) -> Vec<Option<ParameterType>> {
         self.constants
             .iter()
-            .map(|constant| matches!(constant, Constant::Integer(_)).then_some(SqlType::Int4))
+            .map(|constant| matches!(constant, Constant::Integer(_)).then_some(ParameterType::Stored(SqlType::Int4)))
             .collect()
     }
 
@@ -58,7 +58,7 @@ impl Templated {
         Some(Arc::new(Prepared {
             sql: sql.clone(),
             param_types: vec![],
-            oid_params: vec![],
+            param_codecs: vec![],
             columns: of.columns.clone(),
             returns_rows: of.returns_rows,
             plan: Arc::new(Instance { of, constants }),

@@ -24,7 +24,7 @@ pub(super) const REPORTED_SETTINGS: [&str; 13] = [
 ];
 
 /// The names and defaults of all built-in settings, including those that have no effect.
-pub(super) const BUILTIN_SETTINGS: [(&str, &str); 106] = [
+pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("application_name", ""),
     ("atoll.cache_ttl", "tables"),
     ("atoll.executor", "auto"),
@@ -49,6 +49,7 @@ pub(super) const BUILTIN_SETTINGS: [(&str, &str); 106] = [
     ("default_statistics_target", "100"),
     ("default_table_access_method", "heap"),
     ("default_tablespace", ""),
+    ("default_text_search_config", "pg_catalog.english"),
     ("default_transaction_deferrable", "off"),
     ("default_transaction_isolation", "read committed"),
     ("default_transaction_read_only", "off"),
@@ -109,11 +110,15 @@ pub(super) const BUILTIN_SETTINGS: [(&str, &str); 106] = [
     ("parallel_setup_cost", "1000"),
     ("parallel_tuple_cost", "0.1"),
     ("password_encryption", "scram-sha-256"),
+    ("pg_trgm.similarity_threshold", "0.3"),
+    ("pg_trgm.strict_word_similarity_threshold", "0.5"),
+    ("pg_trgm.word_similarity_threshold", "0.6"),
     ("plan_cache_mode", "auto"),
     ("quote_all_identifiers", "off"),
     ("random_page_cost", "4"),
     ("role", "none"),
     ("row_security", "on"),
+    ("session_replication_role", "origin"),
     ("search_path", "\"$user\", public"),
     ("seq_page_cost", "1"),
     ("server_encoding", "UTF8"),
@@ -129,6 +134,7 @@ pub(super) const BUILTIN_SETTINGS: [(&str, &str); 106] = [
     ("transaction_deferrable", "off"),
     ("transaction_isolation", "read committed"),
     ("transaction_read_only", "off"),
+    ("transaction_timeout", "0"),
     ("work_mem", "64MB"),
     ("xmloption", "content"),
 ];
@@ -149,5 +155,5 @@ pub(super) const READ_ONLY_SETTINGS: [&str; 12] = [
     "server_version_num",
 ];
 
-/// The settings that SET ROLE changes and RESET ALL leaves unchanged.
-pub(super) const ROLE_SETTINGS: [&str; 2] = ["role", "is_superuser"];
+/// The settings that identify the session's roles, which RESET ALL leaves unchanged.
+pub(super) const ROLE_SETTINGS: [&str; 3] = ["role", "is_superuser", "session_authorization"];

@@ -1,27 +1,30 @@
 //! Session settings: the values that SET accepts and SHOW returns.
 //!
 //! Invariant: a setting that affects results is either honored or rejected. Settings that tools send routinely and that
-//! have no effect here (`extra_float_digits`, `client_min_messages`, …) are stored and shown. As in PostgreSQL, names
+//! have no effect here (`client_min_messages`, …) are stored and shown. As in PostgreSQL, names
 //! with a dot are user-defined settings.
 
 mod builtin;
 mod clock;
+mod parsed;
 #[cfg(test)]
 mod tests;
 mod values;
 
 pub(crate) use clock::{SESSION_CLOCK, clock_setting};
-pub(crate) use values::{Forwarding, isolation, mode};
+pub(crate) use values::{Forwarding, isolation, mode, text_of};
 
 use atoll_model::text::DateStyle;
-use atoll_model::{Error, ErrorKind, Result, Zone};
-use atoll_ports::site::{BranchOptions, Isolation, ReadConsistency};
+use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result, Zone};
+use atoll_ports::site::{BranchOptions, ReadConsistency};
 use atoll_query::access::Identity;
 use builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS};
 use clock::ClockChange;
+use parsed::ParsedSettings;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
-use values::{format_duration, parse_duration, read_only_error, validate};
+use values::{format_duration, read_only_error, validate};
 
 /// Maximum number of user-defined settings in a session.
 const MAX_CUSTOM_SETTINGS: usize = 1024;
@@ -33,59 +36,23 @@ pub(crate) struct Settings {
     defaults: BTreeMap<&'static str, String>,
     /// User-defined settings of the form `prefix.name`. They are only stored and returned.
     custom: BTreeMap<String, String>,
+    custom_defaults: BTreeMap<String, String>,
     changed: Vec<&'static str>,
     /// The values that SET LOCAL has overridden, which are restored when the transaction ends.
     saved_by_local: BTreeMap<String, Option<String>>,
     parsed: ParsedSettings,
     pub(crate) clock: ClockChange,
     identity: Identity,
+    /// True if the current role is an object's owner, whose code must not switch to the roles of the session.
+    has_fixed_role: bool,
+    /// The owner whose security-restricted operation is running.
+    restricted_to: Option<Arc<str>>,
 }
 
 /// A resolved setting name.
 enum SettingName {
     Builtin(&'static str),
     Custom(String),
-}
-
-/// The parsed values of the settings that every statement reads. Recomputed when a setting changes.
-#[derive(Clone, Copy, Debug, Default)]
-struct ParsedSettings {
-    lock_timeout: Duration,
-    statement_timeout: Duration,
-    isolation: Isolation,
-    read_only: bool,
-    synchronous_commit: bool,
-    read_consistency: ReadConsistency,
-    forwarding: Forwarding,
-    cache_ttl: Option<Duration>,
-    small_plans: bool,
-    allows_batches: bool,
-    has_request_id: bool,
-    reports_writes: bool,
-}
-
-impl ParsedSettings {
-    fn of(values: &BTreeMap<&'static str, String>) -> Self {
-        let time = |name: &str| parse_duration(&values[name].to_ascii_lowercase()).unwrap_or_default();
-        ParsedSettings {
-            lock_timeout: time("lock_timeout"),
-            statement_timeout: time("statement_timeout"),
-            isolation: isolation(&values["default_transaction_isolation"]).unwrap_or_default(),
-            read_only: values["default_transaction_read_only"] == "on",
-            synchronous_commit: values["synchronous_commit"] != "off",
-            read_consistency: match values["atoll.read_consistency"].as_str() {
-                "site" => ReadConsistency::Site,
-                "follower" => ReadConsistency::Follower,
-                _ => ReadConsistency::Cluster,
-            },
-            has_request_id: !values["atoll.request_id"].is_empty(),
-            reports_writes: values["atoll.report_writes"] == "on",
-            forwarding: Forwarding::from_setting(&values["atoll.forwarding"]),
-            small_plans: values["atoll.small_plans"] == "on",
-            allows_batches: values["atoll.executor"] != "rows",
-            cache_ttl: parse_duration(&values["atoll.cache_ttl"]),
-        }
-    }
 }
 
 impl Settings {
@@ -101,7 +68,10 @@ impl Settings {
             identity: Identity::of(&values["session_authorization"]),
             values,
             custom: BTreeMap::new(),
+            custom_defaults: BTreeMap::new(),
             changed: vec![],
+            has_fixed_role: false,
+            restricted_to: None,
             clock: ClockChange::default(),
             saved_by_local: BTreeMap::new(),
         }
@@ -154,9 +124,15 @@ impl Settings {
     pub(crate) fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         match Self::canonical(name)? {
             SettingName::Builtin(SESSION_CLOCK) => self.clock.set(value)?,
+            SettingName::Builtin("session_replication_role") if self.values["is_superuser"] != "on" => {
+                let message = "permission denied to set parameter \"session_replication_role\"";
+                return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
+            }
             SettingName::Builtin(name) => {
                 let value = match value {
-                    None if READ_ONLY_SETTINGS.contains(&name) => return Err(read_only_error(name)),
+                    None if READ_ONLY_SETTINGS.contains(&name) || name == "session_authorization" => {
+                        return Err(read_only_error(name));
+                    }
                     None => self.defaults[name].clone(),
                     Some(v) => validate(name, v, self.date_style())?,
                 };
@@ -165,7 +141,8 @@ impl Settings {
             }
             SettingName::Custom(name) => {
                 self.saved_by_local.remove(&name);
-                self.put_custom(name, value.map(str::to_owned).or(Some(String::new())))?;
+                let value = value.map(str::to_owned).or_else(|| self.custom_defaults.get(&name).cloned());
+                self.put_custom(name, Some(value.unwrap_or_default()))?;
             }
         }
         Ok(())
@@ -219,18 +196,25 @@ impl Settings {
 
     fn put(&mut self, name: &'static str, value: String) {
         if self.values.get(name) != Some(&value) {
-            if name == "role" {
-                self.identity.current_user = match value.as_str() {
+            self.values.insert(name, value);
+            if name == "search_path" {
+                self.identity.search_path = self.values[name].as_str().into();
+            }
+            if ROLE_SETTINGS.contains(&name) {
+                self.identity.session_user = self.values["session_authorization"].as_str().into();
+                self.identity.current_user = match self.values["role"].as_str() {
                     "none" => self.identity.session_user.clone(),
                     role => role.into(),
                 };
             }
-            self.values.insert(name, value);
-            if matches!(name, "TimeZone" | "DateStyle") {
+            if matches!(name, "TimeZone" | "DateStyle" | "IntervalStyle" | "bytea_output" | "extra_float_digits") {
                 // Stored values have already been validated.
                 let zone = Zone::parse_setting(&self.values["TimeZone"]).unwrap_or_default();
-                self.identity.zone = zone.with_dates(self.date_style());
+                let formats = atoll_model::OutputFormats::from_settings(|name| self.values[name].as_str());
+                self.identity.zone = zone.with_dates(self.date_style()).with_formats(formats);
             }
+            self.identity.row_security = self.values["row_security"] == "on";
+            self.identity.is_replica = self.values["session_replication_role"] == "replica";
             self.changed.push(name);
             self.parsed = ParsedSettings::of(&self.values);
         }
@@ -265,7 +249,7 @@ impl Settings {
                 self.put(name, value);
             }
         }
-        self.custom.clear();
+        self.custom.clone_from(&self.custom_defaults);
         self.clock.reset();
         self.saved_by_local.retain(|name, _| ROLE_SETTINGS.contains(&name.as_str()));
     }
@@ -286,16 +270,88 @@ impl Settings {
     /// Sets the current role, or resets it to the session user if `role` is `None`. The caller must have checked
     /// membership.
     pub(crate) fn set_role(&mut self, role: Option<&str>, superuser: bool, local: bool) {
-        let superuser = if superuser { "on" } else { "off" };
-        for (name, value) in ROLE_SETTINGS.into_iter().zip([role.unwrap_or("none"), superuser]) {
-            if local {
-                let before = Some(self.values[name].clone());
-                self.saved_by_local.entry(name.into()).or_insert(before);
-            } else {
-                self.saved_by_local.remove(name);
-            }
-            self.put(name, value.into());
+        self.put_scoped("role", role.unwrap_or("none"), local);
+        self.put_scoped("is_superuser", if superuser { "on" } else { "off" }, local);
+    }
+
+    /// Makes an object's owner the current role, which functions then cannot change.
+    pub(crate) fn act_as(&mut self, owner: &str, superuser: bool) {
+        self.set_role(Some(owner), superuser, false);
+        self.has_fixed_role = true;
+    }
+
+    /// Like [`Settings::act_as`], but the owner's code also leaves no settings or temporary objects in the session.
+    pub(crate) fn restrict_to(&mut self, owner: &str, superuser: bool) {
+        self.act_as(owner, superuser);
+        self.restricted_to = Some(owner.into());
+    }
+
+    pub(crate) fn has_fixed_role(&self) -> bool {
+        self.has_fixed_role
+    }
+
+    pub(crate) fn restricted_to(&self) -> Option<&Arc<str>> {
+        self.restricted_to.as_ref()
+    }
+
+    /// Applies a change that a function has made. A change of the role must have been authorized.
+    pub(crate) fn apply_change(&mut self, name: &str, value: Option<&str>, local: bool) -> Result<()> {
+        match ROLE_SETTINGS.into_iter().find(|other| *other == name).zip(value) {
+            Some(_) if self.has_fixed_role => {}
+            Some((name, value)) => self.put_scoped(name, value, local),
+            None if local => self.set_local(name, value)?,
+            None => self.set(name, value)?,
         }
+        Ok(())
+    }
+
+    /// Returns the user that connected.
+    pub(crate) fn authenticated_user(&self) -> &str {
+        &self.defaults["session_authorization"]
+    }
+
+    /// Sets the session user and resets the role. The caller must have checked the authenticated user's privileges.
+    pub(crate) fn set_session_authorization(&mut self, user: &str, superuser: bool, local: bool) {
+        self.put_scoped("session_authorization", user, local);
+        self.set_role(None, superuser, local);
+    }
+
+    fn put_scoped(&mut self, name: &'static str, value: &str, local: bool) {
+        if local {
+            let before = Some(self.values[name].clone());
+            self.saved_by_local.entry(name.into()).or_insert(before);
+        } else {
+            self.saved_by_local.remove(name);
+        }
+        self.put(name, value.into());
+    }
+
+    pub(crate) fn set_database(&mut self, database: DatabaseId) {
+        self.identity.database = database;
+    }
+
+    pub(crate) fn set_temporary_schema(&mut self, name: Arc<str>) {
+        self.identity.temporary_schema = Some(name);
+    }
+
+    /// Sets the search path of stored statements, in which no temporary table hides another table.
+    pub(crate) fn use_stored_path(&mut self) {
+        self.put("search_path", "public, pg_temp".into());
+    }
+
+    /// Applies the initial settings of the session's user and database. The more specific ones take precedence.
+    pub(crate) fn apply_defaults(&mut self, catalog: &Catalog) -> Result<()> {
+        let mut defaults: Vec<_> = catalog.session_defaults.iter().collect();
+        defaults.retain(|default| {
+            default.database.is_none_or(|database| database == self.identity.database)
+                && default.role.as_deref().is_none_or(|role| role == &*self.identity.session_user)
+        });
+        defaults.sort_by_key(|default| (default.role.is_some(), default.database.is_some()));
+        // The role that stored a value was allowed to set it.
+        let is_superuser = self.values.insert("is_superuser", "on".into());
+        let result = defaults.into_iter().try_for_each(|default| self.set(&default.name, Some(&default.value)));
+        self.values.extend(is_superuser.map(|value| ("is_superuser", value)));
+        result
     }
 
     /// Sets the session user and its superuser flag, without validation.
@@ -308,6 +364,7 @@ impl Settings {
     /// Makes the current values the defaults for RESET. Call it after applying the startup settings.
     pub(crate) fn save_as_defaults(&mut self) {
         self.defaults.clone_from(&self.values);
+        self.custom_defaults.clone_from(&self.custom);
         self.changed.clear();
     }
 

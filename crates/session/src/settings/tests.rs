@@ -1,5 +1,6 @@
 //! Tests of parsing and displaying settings.
 
+use super::values::parse_duration;
 use super::*;
 
 #[test]
@@ -43,7 +44,7 @@ fn role_changes_only_through_set_role() -> Result<()> {
     assert!(settings.set("role", Some("bob")).is_err() && settings.set("session_authorization", Some("x")).is_err());
     settings.set_role(Some("bob"), false, true);
     settings.reset();
-    assert!(settings.set("is_superuser", None).is_err() && settings.set("session_authorization", None).is_ok());
+    assert!(settings.set("is_superuser", None).is_err() && settings.set("session_authorization", None).is_err());
     assert_eq!((&*settings.identity().current_user, settings.get("is_superuser")?), ("bob", "off"));
     settings.end_local();
     assert_eq!((&*settings.identity().current_user, settings.get("is_superuser")?), ("ann", "on"));

@@ -6,6 +6,9 @@ use super::builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS};
 use atoll_model::text::{DateStyle, parse_bool};
 use atoll_model::{Error, ErrorKind, Result, Zone};
 use atoll_ports::site::{BranchOptions, Isolation};
+use atoll_query::names::split_identifiers;
+use atoll_sql::syntax::quote_identifier;
+use atoll_sql::syntax::tree::OptionValue;
 use std::time::Duration;
 
 /// How a forwarded statement is handled.
@@ -31,6 +34,16 @@ impl Forwarding {
     }
 }
 
+/// Returns the text that the values in a SET statement stand for.
+pub(crate) fn text_of(name: &str, values: &[OptionValue]) -> String {
+    let text = |value: &OptionValue| match value {
+        OptionValue::String(text) if name.eq_ignore_ascii_case("search_path") => quote_identifier(text).into_owned(),
+        OptionValue::String(text) => text.to_string(),
+        number => number.to_string(),
+    };
+    values.iter().map(text).collect::<Vec<_>>().join(", ")
+}
+
 /// Validates a value of a built-in setting. A new `DateStyle` keeps the parts of `date_style` that it omits.
 pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -> Result<String> {
     let invalid =
@@ -48,13 +61,29 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         },
         "TimeZone" => Zone::parse_setting(value).map(|zone| zone.name().to_owned()).map_err(|_| invalid()),
         "DateStyle" => date_style.set(value).map(|style| style.to_string()).ok_or_else(invalid),
-        "IntervalStyle" => require_one_of(&["postgres"]),
+        "IntervalStyle" => require_one_of(&atoll_model::OutputFormats::INTERVAL_STYLES).map(|_| lower.clone()),
+        "search_path" if split_identifiers(value).is_none() => Err(invalid().detail("List syntax is invalid.")),
+        "default_text_search_config" => {
+            let language = atoll_sql::types::Language::of_configuration(value).map_err(|_| invalid())?;
+            Ok(format!("pg_catalog.{}", language.name))
+        }
+        _ if name.starts_with("pg_trgm.") => {
+            let threshold = value.trim().parse::<f64>().ok().filter(|threshold| (0.0..=1.0).contains(threshold));
+            threshold.map(|threshold| threshold.to_string()).ok_or_else(invalid)
+        }
         "lc_numeric" | "lc_time" => require_one_of(&["c", "posix", ""]),
-        "bytea_output" => require_one_of(&["hex"]),
+        "bytea_output" => require_one_of(&["hex", "escape"]).map(|_| lower.clone()),
+        "extra_float_digits" => {
+            let digits = value.trim().parse::<i8>().ok().filter(|digits| (-15..=3).contains(digits));
+            digits.map(|digits| digits.to_string()).ok_or_else(invalid)
+        }
         "standard_conforming_strings" => require_one_of(&["on", "true", "1", "yes"]).map(|_| "on".into()),
         "atoll.cache_ttl" if lower == "tables" => Ok(lower),
         "atoll.request_id" if value.len() > 255 => Err(invalid().detail("A request ID can be at most 255 bytes long.")),
-        "atoll.report_writes" => Ok(if parse_bool(value).map_err(|_| invalid())? { "on" } else { "off" }.into()),
+        "session_replication_role" => require_one_of(&["origin", "replica", "local"]).map(|_| lower.clone()),
+        "atoll.report_writes" | "row_security" => {
+            Ok(if parse_bool(value).map_err(|_| invalid())? { "on" } else { "off" }.into())
+        }
         "atoll.executor" => require_one_of(&["auto", "rows"]).map(|_| lower.clone()),
         "atoll.forwarding" => require_one_of(&["on", "notice", "off"]).map(|_| lower.clone()),
         "atoll.small_plans" => require_one_of(&["on", "off"]).map(|_| lower.clone()),
@@ -67,14 +96,15 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         | "atoll.cache_ttl"
         | "idle_in_transaction_session_timeout"
         | "deadlock_timeout" => parse_duration(&lower).map(format_duration).ok_or_else(invalid),
+        // The scripts of `pg_dump` 17 and later switch this timeout off.
+        "transaction_timeout" if lower != "0" => Err(Error::unsupported("transaction_timeout is not supported")),
         "synchronous_commit" => match lower.as_str() {
             "on" | "off" | "local" | "remote_write" | "remote_apply" => Ok(lower),
             "true" | "yes" | "1" => Ok("on".into()),
             "false" | "no" | "0" => Ok("off".into()),
             _ => Err(invalid()),
         },
-        // SET is rejected. RESET does not reach this point and is allowed, because the value is always the session
-        // user.
+        // See [`Settings::set_session_authorization`].
         "session_authorization" => Err(read_only_error(name)),
         _ if READ_ONLY_SETTINGS.contains(&name) => Err(read_only_error(name)),
         // Changing the role needs a membership check against the catalog. See [`Settings::set_role`].

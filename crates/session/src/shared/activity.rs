@@ -3,11 +3,13 @@
 //! Invariant: a session is registered for its whole lifetime.
 
 use crate::settings::Settings;
-use atoll_model::{Row, Value};
+use atoll_model::{DatabaseId, Error, ErrorKind, Row, Value};
+use atoll_ports::advisory::AdvisoryLock;
+use atoll_ports::mailbox::Mailbox;
 use atoll_ports::session::{Canceller, TransactionStatus};
 use atoll_query::{clock, rows};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,12 +17,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[derive(Clone, Default)]
 pub(crate) struct Sessions(Arc<Mutex<HashMap<i32, Arc<SessionEntry>>>>);
 
+/// Returns the advisory locks that a session holds.
+type LockLister = Box<dyn Fn() -> HashSet<AdvisoryLock> + Send + Sync>;
+
 /// The registry entry of one session.
 struct SessionEntry {
     process_id: i32,
     user: Arc<str>,
     started_at: i64,
     canceller: Arc<Canceller>,
+    mailbox: Arc<Mailbox>,
+    locks: LockLister,
     activity: Mutex<Activity>,
     /// The ID of the current or most recent transaction.
     transaction_id: AtomicU64,
@@ -50,6 +57,8 @@ impl Sessions {
         process_id: i32,
         settings: &Arc<Settings>,
         canceller: &Arc<Canceller>,
+        mailbox: &Arc<Mailbox>,
+        locks: LockLister,
     ) -> ActivityHandle {
         let now = clock::now();
         let activity = Activity {
@@ -66,6 +75,8 @@ impl Sessions {
             process_id,
             user,
             started_at: now,
+            mailbox: mailbox.clone(),
+            locks,
             canceller,
             activity,
             transaction_id: AtomicU64::new(0),
@@ -85,8 +96,37 @@ impl Sessions {
         Some(allowed)
     }
 
-    /// Returns one row per session: process ID, user, application, times, state, transaction and statement. State and
-    /// statement are hidden unless `is_allowed` accepts the session's user.
+    /// Returns the process IDs of the clients that are connected to a database.
+    pub(crate) fn connected_to(&self, database: DatabaseId) -> Vec<i32> {
+        let entries = self.0.lock();
+        let connected = entries.values().filter(|entry| entry.activity.lock().settings.identity().database == database);
+        connected.map(|entry| entry.process_id).filter(|process_id| *process_id >= 0).collect()
+    }
+
+    /// Returns the advisory locks, each after the process ID and the database of its session.
+    pub(crate) fn advisory_locks(&self) -> Vec<(i32, DatabaseId, AdvisoryLock)> {
+        let entries: Vec<Arc<SessionEntry>> = self.0.lock().values().cloned().collect();
+        let locks = entries.iter().flat_map(|entry| {
+            let database = entry.activity.lock().settings.identity().database;
+            (entry.locks)().into_iter().map(move |lock| (entry.process_id, database, lock))
+        });
+        locks.collect()
+    }
+
+    /// Like [`Sessions::cancel`], but also ends the session.
+    pub(crate) fn terminate(&self, process_id: i32, is_allowed: impl Fn(&str) -> bool) -> Option<bool> {
+        let entry = self.0.lock().get(&process_id).cloned()?;
+        let allowed = is_allowed(&entry.user);
+        if allowed {
+            let message = "terminating connection due to administrator command";
+            entry.mailbox.close(Error::new(ErrorKind::AdminShutdown, message));
+            entry.canceller.cancel();
+        }
+        Some(allowed)
+    }
+
+    /// Returns one row per session: process ID, user, application, times, state, transaction, statement and database ID.
+    /// State and statement are hidden unless `is_allowed` accepts the session's user.
     pub(crate) fn rows(&self, is_allowed: impl Fn(&str) -> bool) -> Vec<Row> {
         let mut entries: Vec<Arc<SessionEntry>> = self.0.lock().values().cloned().collect();
         entries.sort_by_key(|entry| entry.process_id);
@@ -111,6 +151,7 @@ impl Sessions {
                     .transaction_started_at
                     .map_or(Value::Null, |_| rows::number(entry.transaction_id.load(Ordering::Relaxed))),
                 Value::Text(query),
+                Value::Int8(activity.settings.identity().database.0.into()),
             ]
         };
         entries.into_iter().map(row).collect()

@@ -6,6 +6,7 @@ mod activity;
 mod plans;
 mod result_encoding;
 mod results;
+pub(crate) mod temporary;
 
 pub(crate) use activity::ActivityHandle;
 pub(crate) use plans::{MAX_STATEMENT_BYTES, PlanCache, PlanKey};
@@ -58,6 +59,7 @@ pub(crate) struct EngineShared {
     pub(crate) plans: PlanCache,
     pub(crate) result_cache: ResultCache,
     pub(crate) sessions: Sessions,
+    pub(crate) temporary_schemas: Arc<temporary::TemporarySchemas>,
     pub(crate) statement_stats: Arc<StatementStats>,
     options: EngineOptions,
     /// The binder's view of each catalog, by the catalog's address.
@@ -80,6 +82,7 @@ impl EngineShared {
             plans: PlanCache::new(options.plan_cache_size),
             result_cache: ResultCache::new(options.result_cache_bytes),
             sessions: Sessions::default(),
+            temporary_schemas: Arc::default(),
             statement_stats: StatementStats::new(options.statistics),
             definitions: moka::sync::Cache::new(MAX_CATALOGS),
             cluster,

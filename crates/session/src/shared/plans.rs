@@ -3,8 +3,8 @@
 //! Invariants: an entry's key includes the latest committed catalog, the user and role, and the declared parameter
 //! types. Statements that see uncommitted DDL are never shared. A new catalog empties the cache.
 
-use atoll_model::{Catalog, SqlType};
-use atoll_ports::session::{Parsed, Prepared};
+use atoll_model::Catalog;
+use atoll_ports::session::{ParameterType, Parsed, Prepared};
 use atoll_query::access::Identity;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,7 +18,7 @@ pub(crate) struct PlanKey {
     catalog: usize,
     identity: Identity,
     sql: Arc<str>,
-    declared_types: Vec<Option<SqlType>>,
+    declared_types: Vec<Option<ParameterType>>,
 }
 
 /// The cache of bound statements.
@@ -64,7 +64,7 @@ impl PlanCache {
         published: &Arc<Catalog>,
         identity: &Identity,
         sql: &Arc<str>,
-        declared: &[Option<SqlType>],
+        declared: &[Option<ParameterType>],
     ) -> Option<PlanKey> {
         if !Arc::ptr_eq(catalog, published) || sql.len() > MAX_STATEMENT_BYTES {
             return None;

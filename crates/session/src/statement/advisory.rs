@@ -12,6 +12,7 @@ use atoll_ports::cluster::Cluster;
 use atoll_query::access::{AdvisoryCall, AdvisoryScope};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -26,7 +27,7 @@ static NEXT_SESSION_ID: AtomicU64 = AtomicU64::new(1);
 pub(crate) struct AdvisoryLocks {
     cluster: Arc<dyn Cluster>,
     session: u64,
-    held: Mutex<HeldLocks>,
+    held: Arc<Mutex<HeldLocks>>,
 }
 
 #[derive(Default)]
@@ -47,7 +48,13 @@ struct LockHold {
 
 impl AdvisoryLocks {
     pub(crate) fn new(cluster: Arc<dyn Cluster>) -> Self {
-        AdvisoryLocks { cluster, session: NEXT_SESSION_ID.fetch_add(1, Ordering::Relaxed), held: Mutex::default() }
+        AdvisoryLocks { cluster, session: NEXT_SESSION_ID.fetch_add(1, Ordering::Relaxed), held: Arc::default() }
+    }
+
+    /// Returns a function with which other sessions can list the locks of this one.
+    pub(crate) fn lister(&self) -> impl Fn() -> HashSet<AdvisoryLock> + use<> {
+        let held = self.held.clone();
+        move || held.lock().locks.iter().map(|hold| hold.lock).collect()
     }
 
     /// Returns true if the session holds any advisory lock.

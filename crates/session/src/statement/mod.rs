@@ -4,12 +4,17 @@
 
 mod advisory;
 mod cancel;
+pub(crate) mod channels;
 mod locate;
 mod named;
+mod pending;
+pub(crate) mod routine_cursors;
+pub(crate) mod routines;
 mod state;
 mod view;
 
 pub(crate) use cancel::{cancellable, interrupted};
+pub(crate) use pending::PendingSettings;
 pub(crate) use state::SessionState;
 pub(crate) use view::SessionView;
 
@@ -21,7 +26,6 @@ use atoll_model::{Catalog, RelationId, Result};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{BatchStream, Execution, Notice};
 use atoll_query::access::Identity;
-use atoll_query::clock;
 use atoll_query::read::Interrupt;
 use atoll_query::row::{self, BindOptions, RowPlan, RunContext};
 use atoll_query::schema::Definitions;
@@ -38,7 +42,8 @@ pub(crate) struct StatementContext {
 }
 
 impl StatementContext {
-    pub(crate) fn new(view: SessionView) -> Self {
+    pub(crate) fn new(mut view: SessionView) -> Self {
+        view.session.add_temporary_schema(&mut view.settings);
         StatementContext { shared: view.session.shared.clone(), txn: view.txn.clone(), view: Arc::new(view) }
     }
 
@@ -89,10 +94,12 @@ impl StatementContext {
             cluster: self.shared.cluster.clone(),
             session: self.view.clone(),
             interrupt: Interrupt::new(self.view.session.canceller.clone(), settings.statement_timeout()),
-            started_at: clock::now(),
+            started_at: self.view.statement_start,
             allows_batches: settings.allows_batches(),
             external: self.shared.external.clone(),
             input: None,
+            transition_tables: Vec::new(),
+            nesting: self.view.session.nesting.clone(),
             small_plans: settings.small_plans(),
             workers: self.shared.workers.get().cloned(),
             partials: None,

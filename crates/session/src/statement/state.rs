@@ -4,14 +4,20 @@
 
 use super::advisory::AdvisoryLocks;
 use super::named::NamedStatements;
+use super::pending::PendingSettings;
+use super::routine_cursors::RoutineCursors;
+use super::routines::{RoutineCache, RoutineRunner};
 use crate::shared::EngineShared;
+use crate::shared::temporary::TemporarySchema;
 use atoll_model::RelationId;
 use atoll_ports::leaderless::SessionClock;
+use atoll_ports::mailbox::Mailbox;
 use atoll_ports::session::{Canceller, Notice};
 use atoll_query::access::RandomGenerator;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 /// The last values that a session obtained from sequences.
 #[derive(Debug, Default)]
@@ -28,12 +34,18 @@ pub(crate) struct SessionState {
     /// Negative for an internal session.
     pub(crate) process_id: i32,
     pub(crate) canceller: Arc<Canceller>,
+    pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) clock: Arc<SessionClock>,
     pub(crate) advisory: AdvisoryLocks,
+    pub(crate) nesting: Arc<atoll_query::row::Nesting>,
+    pub(crate) temporary: std::sync::OnceLock<TemporarySchema>,
     pub(crate) statements: Mutex<NamedStatements>,
-    /// Changes made by `set_config(…)`: name, value, and whether the change is transaction-local. The session applies
-    /// them after the statement.
-    pub(crate) pending_settings: Mutex<Vec<(String, Option<String>, bool)>>,
+    pub(crate) pending_settings: Mutex<PendingSettings>,
+    pub(super) routines: &'static dyn RoutineRunner,
+    pub(crate) routine_cache: Mutex<RoutineCache>,
+    pub(crate) routine_cursors: Mutex<RoutineCursors>,
+    /// The size of the messages that routines have raised since the client last received notices.
+    pub(crate) raised_bytes: AtomicUsize,
     /// The notices that have not been sent to the client yet.
     pub(crate) notices: Mutex<Vec<Notice>>,
     pub(super) sequences: Mutex<SequenceValues>,
@@ -41,15 +53,27 @@ pub(crate) struct SessionState {
 }
 
 impl SessionState {
-    pub(crate) fn new(shared: &Arc<EngineShared>, process_id: i32, notices: Vec<Notice>) -> Self {
+    pub(crate) fn new(
+        shared: &Arc<EngineShared>,
+        process_id: i32,
+        notices: Vec<Notice>,
+        routines: &'static dyn RoutineRunner,
+    ) -> Self {
         SessionState {
             shared: shared.clone(),
             process_id,
             canceller: Arc::default(),
+            mailbox: Arc::default(),
             clock: Arc::default(),
+            nesting: Arc::default(),
+            temporary: std::sync::OnceLock::new(),
             advisory: AdvisoryLocks::new(shared.cluster.clone()),
             statements: Mutex::default(),
             pending_settings: Mutex::default(),
+            routines,
+            routine_cache: Mutex::default(),
+            routine_cursors: Mutex::default(),
+            raised_bytes: AtomicUsize::new(0),
             notices: Mutex::new(notices),
             sequences: Mutex::default(),
             random: Arc::default(),
@@ -58,7 +82,14 @@ impl SessionState {
 
     /// Sends a notice without a hint to the client.
     pub(crate) fn notice(&self, severity: &'static str, sqlstate: &'static str, message: impl Into<String>) {
-        self.notices.lock().push(Notice { severity, sqlstate, message: message.into(), hint: None });
+        self.notices.lock().push(Notice::new(severity, sqlstate, message));
+    }
+
+    /// Adds the session's temporary schema to settings that predate it.
+    pub(crate) fn add_temporary_schema(&self, settings: &mut Arc<crate::settings::Settings>) {
+        if let Some(schema) = self.temporary.get().filter(|_| settings.identity().temporary_schema.is_none()) {
+            Arc::make_mut(settings).set_temporary_schema(schema.name.clone());
+        }
     }
 
     /// Forgets the values of `currval` and `lastval`.

@@ -2,18 +2,20 @@
 //!
 //! Invariant: an operation on a sequence, a table or another session checks the privileges of the current role.
 
-use super::SessionState;
 use super::locate::locate;
+use super::{SessionState, StatementContext};
 use crate::batch_plan;
 use crate::privileges::{self, AuthorizationContext};
 use crate::settings::{self, Settings};
 use crate::shared::EngineShared;
 use atoll_model::{
-    Consumer, Error, ErrorKind, FragmentId, Privileges, RelationId, RelationName, Result, Row, Securable, Sequence,
-    SiteId, Table,
+    Consumer, Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Row, Securable, Sequence, SiteId, Table,
 };
 use atoll_ports::cluster::Transaction;
-use atoll_query::access::{AdvisoryCall, RandomGenerator, SessionAccess, StatementTotals, Totals};
+use atoll_ports::mailbox::Mailbox;
+use atoll_query::access::{AdvisoryCall, RandomGenerator, SessionAccess, StatementTotals, Totals, TriggerCall};
+use atoll_sql::algebra::RoutineCall;
+use atoll_sql::types::Datum;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use std::fmt;
@@ -27,6 +29,12 @@ pub(crate) struct SessionView {
     pub(crate) txn: Arc<dyn Transaction>,
     /// The transaction's start time, in microseconds since the Unix epoch.
     pub(crate) transaction_start: i64,
+    /// The start time of the client's statement, in the same unit.
+    pub(crate) statement_start: i64,
+    /// The version of the pending settings that `settings` includes.
+    pub(crate) settings_version: u64,
+    /// The number of routines within which the statement runs.
+    pub(crate) routine_depth: usize,
     /// The number of savepoints in the transaction.
     pub(crate) savepoints: usize,
     /// Rows of `pg_cursors`.
@@ -66,6 +74,20 @@ impl SessionView {
         catalog.is_administrator(role) || catalog.has_privileges_of_role(role, user)
     }
 
+    fn set_role(&self, role: Option<&str>, local: bool) -> Result<String> {
+        if self.settings.has_fixed_role() {
+            let message = "cannot set parameter \"role\" within security-definer function";
+            return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
+        }
+        let (auth, user) = (self.authorization_context(), &*self.settings.identity().session_user);
+        privileges::check_set_role(auth.current(), user, role)?;
+        let is_superuser = if auth.current().is_superuser(role.unwrap_or(user)) { "on" } else { "off" };
+        let (role, mut pending) = (role.unwrap_or("none"), self.session.pending_settings.lock());
+        pending.push("role", Some(role.into()), local, &self.settings);
+        pending.push("is_superuser", Some(is_superuser.into()), local, &self.settings);
+        Ok(role.into())
+    }
+
     fn check_sequence_privilege(&self, sequence: &Sequence, any_of: Privileges) -> Result<()> {
         privileges::check_sequence_access(&self.authorization_context(), self.role(), sequence, any_of)
     }
@@ -85,14 +107,20 @@ impl SessionAccess for SessionView {
     }
 
     fn setting(&self, name: &str) -> Option<String> {
-        if let Some((_, value, _)) = self.session.pending_settings.lock().iter().rev().find(|(n, ..)| n == name) {
-            return Some(value.clone().unwrap_or_default());
+        if let Some(value) =
+            self.session.pending_settings.lock().value_since(self.settings_version, name, &self.settings)
+        {
+            return Some(value);
         }
         self.settings.get(name).ok().map(|value| self.effective_setting(name, value))
     }
 
     fn set_setting(&self, name: &str, value: Option<&str>, local: bool) -> Result<String> {
+        if name.eq_ignore_ascii_case("role") {
+            return self.set_role(value.filter(|role| *role != "none"), local);
+        }
         let mut validated = self.settings.as_ref().clone();
+        self.session.pending_settings.lock().apply_since(self.settings_version, &mut validated);
         validated.set(name, value)?;
         // The session clock is not stored with the settings.
         let value = if name.eq_ignore_ascii_case(settings::SESSION_CLOCK) {
@@ -103,7 +131,7 @@ impl SessionAccess for SessionView {
             validated.set(name, Some(&value))?;
             Some(value)
         };
-        self.session.pending_settings.lock().push((name.to_owned(), value.clone(), local));
+        self.session.pending_settings.lock().push(name, value.clone(), local, &self.settings);
         Ok(value.unwrap_or_default())
     }
 
@@ -114,7 +142,22 @@ impl SessionAccess for SessionView {
     fn may_select(&self, table: RelationId) -> bool {
         let auth = self.authorization_context();
         let granted = auth.current().privileges_of(self.role(), Securable::Relation(table));
-        granted.contains(Privileges::SELECT)
+        granted.contains(Privileges::SELECT) && !auth.current().is_row_security_active(table, self.role())
+    }
+
+    fn as_owner_of(&self, table: RelationId) -> Arc<dyn SessionAccess> {
+        let (auth, mut view) = (self.authorization_context(), self.clone());
+        let owner = auth.catalog_for(table).owner_of(table);
+        Arc::make_mut(&mut view.settings).act_as(owner, auth.current().is_superuser(owner));
+        Arc::new(view)
+    }
+
+    fn is_restricted(&self) -> bool {
+        self.settings.restricted_to().is_some()
+    }
+
+    fn trigger_depth(&self) -> usize {
+        self.session.nesting.trigger_depth()
     }
 
     fn prepared_statements(&self) -> Vec<Row> {
@@ -123,6 +166,10 @@ impl SessionAccess for SessionView {
 
     fn cursors(&self) -> Vec<Row> {
         self.cursors.clone()
+    }
+
+    fn advisory_locks(&self) -> Vec<(i32, atoll_model::DatabaseId, atoll_ports::advisory::AdvisoryLock)> {
+        self.shared().sessions.advisory_locks()
     }
 
     fn sessions(&self) -> Vec<Row> {
@@ -137,6 +184,24 @@ impl SessionAccess for SessionView {
             )),
             cancelled => Ok(cancelled.is_some()),
         }
+    }
+
+    fn terminate(&self, process_id: i32) -> Result<bool> {
+        match self.shared().sessions.terminate(process_id, |user| self.can_monitor(user)) {
+            Some(false) => Err(Error::new(
+                ErrorKind::InsufficientPrivilege,
+                "must be a member of the role whose process is being terminated",
+            )),
+            terminated => Ok(terminated.is_some()),
+        }
+    }
+
+    fn notify(&self, channel: &str, payload: &str) -> Result<()> {
+        super::channels::notify(self, channel, payload)
+    }
+
+    fn mailbox(&self) -> &Mailbox {
+        &self.session.mailbox
     }
 
     fn statements(&self) -> Vec<StatementTotals> {
@@ -163,10 +228,16 @@ impl SessionAccess for SessionView {
         Box::pin(async move {
             let catalog = self.txn.catalog();
             let table = catalog
-                .table(RelationName::public(name))
+                .table(
+                    atoll_query::names::SearchPath::new(&self.txn.catalog(), self.settings.identity())
+                        .displayed(&self.txn.catalog(), name),
+                )
                 .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")))?;
             // The result reveals whether the row exists, so SELECT is required.
             privileges::check_relation(&self.authorization_context(), self.role(), &table.name, Privileges::SELECT)?;
+            if !self.may_select(table.id) {
+                return Err(Error::unsupported("atoll.locate is not supported with row-level security"));
+            }
             let position = locate(&*self.txn, table, key, &self.settings.identity().zone).await?;
             Ok(position.map(|position| table.fragments[position].name.clone()))
         })
@@ -202,6 +273,14 @@ impl SessionAccess for SessionView {
         batch_plan::is_batched(&self.shared().definitions(&self.txn.catalog()), consumer)
     }
 
+    fn call_routine<'a>(&'a self, call: &'a RoutineCall, arguments: Vec<Datum>) -> BoxFuture<'a, Result<Vec<Datum>>> {
+        self.session.routines.function(StatementContext::new(self.clone()), &call.routine, arguments)
+    }
+
+    fn call_trigger<'a>(&'a self, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>> {
+        self.session.routines.trigger(StatementContext::new(self.clone()), call)
+    }
+
     fn random(&self) -> &Arc<RandomGenerator> {
         &self.session.random
     }
@@ -209,6 +288,7 @@ impl SessionAccess for SessionView {
     fn advance_sequence<'a>(&'a self, sequence: &'a Sequence) -> BoxFuture<'a, Result<i64>> {
         Box::pin(async move {
             self.check_sequence_privilege(sequence, Privileges::USAGE.union(Privileges::UPDATE))?;
+            self.txn.lock_sequence(sequence.id).await?;
             let value = self.shared().cluster.sequences().next_values(sequence.id, 1).await?;
             self.record_sequence_value(sequence.id, value);
             Ok(value)
@@ -262,6 +342,7 @@ impl SessionAccess for SessionView {
     }
 
     fn advisory(&self, call: AdvisoryCall) -> BoxFuture<'_, Result<bool>> {
+        let call = call.in_database(self.settings.identity().database);
         self.session.advisory.call(call, self.savepoints, self.settings.lock_timeout()).boxed()
     }
 }

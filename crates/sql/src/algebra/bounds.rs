@@ -2,13 +2,15 @@
 //!
 //! Invariant: every row that satisfies the conditions satisfies each of their bounds.
 
-use super::{ColumnId, Conversion, Expr, ExprKind, FunctionCall, Join, Relation, Scan, Subquery, Table, Test};
-use crate::catalog::TypeId;
+use super::implication::{Prover, as_text};
+use super::{ColumnId, Expr, ExprKind, FunctionCall, Join, KeySearch, Relation, Scan, Subquery, Table, Test};
+use crate::functions::index_terms;
+use crate::types::Datum;
 
 /// A condition that compares a column with values that do not depend on the scanned row.
 #[derive(Debug)]
 pub struct Bound<'a> {
-    /// The index of the column in its table.
+    /// The index of the column in its table, or the number of an index's computed value.
     pub column: usize,
     /// The comparison.
     pub kind: BoundKind<'a>,
@@ -29,6 +31,8 @@ pub enum BoundKind<'a> {
     Above(&'a Expr, bool),
     /// The column is less than the value, or equal to it if the flag is true.
     Below(&'a Expr, bool),
+    /// The operator with this implementation holds between the value and this key of an inverted index.
+    Matches(&'a Expr, &'static str, usize),
 }
 
 impl<'a> BoundKind<'a> {
@@ -37,9 +41,10 @@ impl<'a> BoundKind<'a> {
         match self {
             BoundKind::Is(_) | BoundKind::InSubquery(..) => &[],
             BoundKind::OneOf(values) => values,
-            BoundKind::InArray(value) | BoundKind::Above(value, _) | BoundKind::Below(value, _) => {
-                std::slice::from_ref(value)
-            }
+            BoundKind::InArray(value)
+            | BoundKind::Above(value, _)
+            | BoundKind::Below(value, _)
+            | BoundKind::Matches(value, ..) => std::slice::from_ref(value),
         }
     }
 }
@@ -64,25 +69,84 @@ impl Reach {
         let is_fixed = |column: &usize| {
             on(*column).any(|bound| !matches!(bound.kind, BoundKind::Above(..) | BoundKind::Below(..)))
         };
-        let reaches = table.indexes.iter().map(|index| match index.first() {
+        let reach = |index: &[usize]| match index.first() {
+            None => Reach::Table,
             _ if index.iter().all(is_fixed) && table.unique_keys.iter().any(|key| key.columns == *index) => Reach::Key,
             Some(first) if is_fixed(first) => Reach::Prefix,
             Some(first) if on(*first).next().is_some() => Reach::Range,
             _ => Reach::Table,
+        };
+        let usable = table.computed.indexes.iter().filter(|index| index.member.as_ref().is_none_or(is_fixed));
+        let computed = usable.map(|index| match index.keys.first().map(|key| key.search) {
+            Some(KeySearch::Ordered(first) | KeySearch::Terms(first)) => reach(&[first]),
+            _ => Reach::Table,
         });
-        reaches.min().unwrap_or(Reach::Table)
+        table.indexes.iter().map(|index| reach(index)).chain(computed).min().unwrap_or(Reach::Table)
     }
 }
 
 /// Returns the bounds that the conditions put on a scan. `is_known` tells whether a value is available before the scan.
 pub fn bounds<'a>(scan: &Scan, conditions: &[&'a Expr], is_known: &mut dyn FnMut(&Expr) -> bool) -> Vec<Bound<'a>> {
-    let mut finder = Finder { scan, is_known };
+    let column = |expr: &Expr| as_text(expr).as_column().and_then(|id| scan.columns.iter().position(|own| *own == id));
+    let mut finder = Finder { scan, is_known, column: &column };
     conditions.iter().flat_map(|condition| condition.conjuncts()).filter_map(|part| finder.bound(part)).collect()
+}
+
+/// Returns all [`bounds`], and those on the values of the computed indexes that have all rows of the scan. `parameters`
+/// is empty if their values are not known yet.
+pub fn index_bounds<'a>(scan: &Scan, conditions: &[&'a Expr], parameters: &[Datum]) -> Vec<Bound<'a>> {
+    let (mut found, prover) = (bounds(scan, conditions, &mut |_| true), Prover { row: &scan.columns, parameters });
+    let address = |expr: &Expr| (addressed_row(expr) == Some(scan.row_id)).then_some(ROW_ADDRESS);
+    let mut finder = Finder { scan, is_known: &mut |_| true, column: &address };
+    let parts = conditions.iter().filter(|_| scan.identifies_rows).flat_map(|condition| condition.conjuncts());
+    found.extend(parts.filter_map(|part| finder.bound(part)));
+    for index in &scan.table.computed.indexes {
+        if index.predicate.as_ref().is_some_and(|predicate| !prover.implies(conditions, predicate)) {
+            continue;
+        }
+        found.extend(index.member.map(|column| Bound { column, kind: BoundKind::Is(true) }));
+        for (nth, key) in index.keys.iter().enumerate() {
+            let (KeySearch::Ordered(number) | KeySearch::Terms(number)) = key.search else { continue };
+            let is_computed = number >= scan.columns.len();
+            let column = |expr: &Expr| (is_computed && prover.is_same(&key.expr, expr)).then_some(number);
+            let mut finder = Finder { scan, is_known: &mut |_| true, column: &column };
+            let parts = conditions.iter().flat_map(|condition| condition.conjuncts());
+            found.extend(parts.filter_map(|part| match key.search {
+                KeySearch::Terms(_) => finder.term_bound(part, nth),
+                _ => finder.bound(part),
+            }));
+        }
+    }
+    found
+}
+
+/// Returns the number under which a B-tree has the value of `expr` for all rows within the bounds.
+pub(crate) fn indexed_value(scan: &Scan, bounds: &[Bound<'_>], expr: &Expr, parameters: &[Datum]) -> Option<usize> {
+    let is_requested = |member: usize| bounds.iter().any(|bound| bound.column == member);
+    let usable = scan.table.computed.indexes.iter().filter(|index| index.member.is_none_or(is_requested));
+    let prover = Prover { row: &scan.columns, parameters };
+    usable.flat_map(|index| &index.keys).find_map(|key| match key.search {
+        KeySearch::Ordered(number) if prover.is_same(&key.expr, expr) => Some(number),
+        _ => None,
+    })
+}
+
+/// The column number of `ctid` in a [`Bound`].
+pub const ROW_ADDRESS: usize = usize::MAX;
+
+/// Returns the column with the row's ID if the expression is `ctid`.
+pub fn addressed_row(expr: &Expr) -> Option<ColumnId> {
+    match &expr.kind {
+        ExprKind::Call(call) if call.function.implementation == "row_address" => call.arguments[0].as_column(),
+        _ => None,
+    }
 }
 
 struct Finder<'f> {
     scan: &'f Scan,
     is_known: &'f mut dyn FnMut(&Expr) -> bool,
+    /// Returns the number of the column or computed value that an expression stands for.
+    column: &'f dyn Fn(&Expr) -> Option<usize>,
 }
 
 impl Finder<'_> {
@@ -137,16 +201,18 @@ impl Finder<'_> {
         Some((common?, BoundKind::OneOf(values)))
     }
 
+    /// Returns the bound on the key at the position `key` of an inverted index.
+    fn term_bound<'a>(&mut self, condition: &'a Expr, key: usize) -> Option<Bound<'a>> {
+        let ExprKind::Call(call) = &condition.kind else { return None };
+        let (operator, [left, right]) = (call.function.implementation, call.arguments.as_slice()) else { return None };
+        [(left, right), (right, left)].into_iter().enumerate().find_map(|(side, (indexed, value))| {
+            let column = index_terms::supports(operator, side).then(|| self.column(indexed))??;
+            self.is_value(value).then_some(Bound { column, kind: BoundKind::Matches(value, operator, key) })
+        })
+    }
+
     fn column(&self, expr: &Expr) -> Option<usize> {
-        let column = match &expr.kind {
-            ExprKind::Convert(Conversion::Relabel, operand)
-                if (operand.ty.id, expr.ty.id) == (TypeId::VARCHAR, TypeId::TEXT) =>
-            {
-                operand.as_column()
-            }
-            _ => expr.as_column(),
-        }?;
-        self.scan.columns.iter().position(|own| *own == column)
+        (self.column)(expr)
     }
 
     /// Returns true if evaluating the expression before the scan gives the value that it has for each row.

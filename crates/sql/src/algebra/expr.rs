@@ -3,13 +3,14 @@
 //! Invariant: two expressions are equal if they compute the same thing in the same way. GROUP BY and DISTINCT rely on
 //! this to match expressions.
 
-use super::{Child, ColumnId, Relation};
+use super::{Child, ColumnId, Relation, RoutineCall};
 use crate::catalog::{Function, TypeId, Volatility};
 use crate::functions::{self, Implementation};
 use crate::stack;
 use crate::syntax::tree::Position;
 use crate::types::{Datum, Type};
 use atoll_model::{Error, ErrorKind};
+use std::sync::Arc;
 
 /// An expression with its type.
 #[derive(Debug)]
@@ -98,13 +99,22 @@ pub struct FunctionCall {
     pub argument_types: Vec<TypeId>,
     /// See [`functions::Call::variadic`].
     pub variadic: bool,
+    /// The user-defined routine for which `function` stands in.
+    pub routine: Option<Arc<RoutineCall>>,
 }
 
 impl FunctionCall {
     /// Creates a call with arguments that already have the right types.
     pub fn new(function: &'static Function, arguments: Vec<Expr>) -> Self {
         let argument_types = arguments.iter().map(|argument| argument.ty.id).collect();
-        FunctionCall { function, code: functions::lookup(function), arguments, argument_types, variadic: false }
+        FunctionCall {
+            function,
+            code: functions::lookup(function),
+            arguments,
+            argument_types,
+            variadic: false,
+            routine: None,
+        }
     }
 
     /// Returns `=`, `<`, `<=`, `>` or `>=` if the call is that comparison and agrees with its operands' comparison keys.
@@ -126,7 +136,10 @@ impl FunctionCall {
 
 impl PartialEq for FunctionCall {
     fn eq(&self, other: &Self) -> bool {
-        self.function == other.function && self.variadic == other.variadic && self.arguments == other.arguments
+        self.function == other.function
+            && self.routine == other.routine
+            && self.variadic == other.variadic
+            && self.arguments == other.arguments
     }
 }
 
@@ -137,6 +150,10 @@ pub enum Conversion {
     Relabel,
     /// Prints the value and parses the text.
     ViaText,
+    /// Fails, because the value violates the target domain's CHECK constraint with this index, or else its NOT NULL.
+    Violation(Option<usize>),
+    /// Keeps the value, but returns NULL if computing it raises a data exception.
+    NullOnError,
     /// Applies the type's modifier, such as the length of a `varchar`.
     Modifier {
         /// True if a string that is too long is truncated instead of rejected.

@@ -4,7 +4,7 @@
 //!
 //! Invariant: the rows of the plan do not change, but their order can.
 
-use super::bounds::{Reach, bounds, filtered_scan};
+use super::bounds::{Reach, filtered_scan, index_bounds};
 use super::{ColumnId, Expr, ExprKind, Join, JoinKind, Relation};
 use crate::stack;
 use std::collections::HashSet;
@@ -128,7 +128,7 @@ fn reach(mut relation: &Relation, conditions: &[&Expr]) -> Reach {
                 return Reach::Key;
             }
             own.extend(conditions);
-            return Reach::of(&scan.table, &bounds(scan, &own, &mut |_| true));
+            return Reach::of(&scan.table, &index_bounds(scan, &own, &[]));
         }
         conditions = &[];
         relation = match relation {

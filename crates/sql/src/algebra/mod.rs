@@ -10,22 +10,32 @@
 //! of its left input.
 
 mod bounds;
+mod computed;
 mod expr;
+mod implication;
 mod joins;
+mod leakproof;
 mod modify;
 mod prune;
 mod pushdown;
 mod relation;
+mod routine;
 mod table;
 mod verify;
 mod visit;
 
 pub use crate::stack::Child;
-pub use bounds::{Bound, BoundKind, Reach, bounds, filtered_scan, lookup_key, scans};
+pub(crate) use bounds::indexed_value;
+pub use bounds::{
+    Bound, BoundKind, ROW_ADDRESS, Reach, addressed_row, bounds, filtered_scan, index_bounds, lookup_key, scans,
+};
+pub use computed::*;
 pub use expr::*;
+pub(crate) use implication::Prover;
 pub use modify::*;
 pub(crate) use prune::remove_unused_columns;
 pub use relation::*;
+pub use routine::*;
 pub use table::*;
 pub use verify::verify;
 
@@ -60,12 +70,26 @@ pub struct Plan {
     pub parameters: Vec<Type>,
     /// Each use of a table or view, for privilege checks and dependencies.
     pub accesses: Vec<TableAccess>,
+    /// For a statement of a routine, the variable that each parameter stands for.
+    pub variables: Vec<VariableUse>,
+    /// For CALL, the procedure. The plan then computes its arguments.
+    pub procedure: Option<Arc<RoutineCall>>,
 }
 
 impl Plan {
+    /// Returns true if an executor may evaluate the plan's conditions in any order.
+    pub fn can_reorder_conditions(&self) -> bool {
+        !self.has_barrier() || leakproof::can_reorder(&self.root)
+    }
+
+    fn has_barrier(&self) -> bool {
+        self.accesses.iter().any(|access| access.is_barrier)
+    }
+
     /// Applies the rewrites that need no statistics: filters move towards their scans, and joins follow indexes.
     pub fn optimize(&mut self) {
-        pushdown::push_down_filters(&mut self.root);
+        let has_barrier = self.has_barrier();
+        pushdown::push_down_filters(&mut self.root, has_barrier);
         joins::plan_joins(&mut self.root);
         move_subqueries_to_input(&mut self.root, &mut self.column_types);
         self.root.walk_exprs_mut(&mut Expr::mark_waiting);
@@ -96,6 +120,8 @@ pub struct OutputColumn {
     pub ty: Type,
     /// The table and the index of the column, if the result column is a plain reference to one.
     pub origin: Option<(Arc<Table>, usize)>,
+    /// The collation, unless it compares bytewise.
+    pub collation: Option<crate::types::Collation>,
 }
 
 /// What one reference to a table or view does with it. Columns are given by their index in the table.
@@ -113,4 +139,6 @@ pub struct TableAccess {
     pub update: Option<BTreeSet<usize>>,
     /// True if rows are deleted.
     pub delete: bool,
+    /// True if policies or a `security_barrier` view hide rows, which the rest of the statement must not reveal.
+    pub is_barrier: bool,
 }

@@ -6,17 +6,20 @@
 use super::{ColumnId, Expr, ExprKind, Relation, Table};
 use crate::syntax::tree::Name;
 use crate::types::Type;
+use atoll_model::Error;
 use std::sync::Arc;
 
 /// Applies at most one action for each input row. The output has the rows for which the table was changed.
 #[derive(Clone, Debug)]
 pub struct Modify {
-    /// The table.
+    /// The table, or a view whose INSTEAD OF triggers make the changes.
     pub table: Arc<Table>,
     /// The input columns with the row that is updated or deleted.
     pub old_row: Option<ExistingRow>,
     /// The output columns with the row as it was stored, or as it was before a delete.
     pub new_row: Vec<ColumnId>,
+    /// The output column `xmax` of INSERT … ON CONFLICT: 0 for an inserted row, and 1 for an updated one.
+    pub xmax: Option<ColumnId>,
     /// The actions with their conditions. The first one whose condition is true applies.
     pub actions: Vec<(Option<Expr>, Action)>,
     /// True if a second change to the same row is an error, as in MERGE. Otherwise it is skipped.
@@ -25,6 +28,43 @@ pub struct Modify {
     pub generated: Vec<(usize, Expr)>,
     /// The CHECK constraints, over `new_row`.
     pub checks: Vec<(Name, Expr)>,
+    /// The conditions of policies and of views WITH CHECK OPTION.
+    pub row_checks: Vec<RowCheck>,
+}
+
+impl Modify {
+    /// Returns the indexes of the columns that are assigned, and of the generated columns that depend on them.
+    pub fn updated_columns(&self, assignments: &Assignments) -> Vec<usize> {
+        let is_assigned = |column| assignments.values.iter().any(|(index, _)| self.new_row[*index] == column);
+        let dependent = self.generated.iter().filter(|(_, expr)| expr.reads(is_assigned));
+        assignments.values.iter().chain(dependent).map(|(index, _)| *index).collect()
+    }
+}
+
+/// A condition that must be true for a row.
+#[derive(Clone, Debug)]
+pub struct RowCheck {
+    /// The rows that are checked.
+    pub row: CheckedRow,
+    /// The condition.
+    pub condition: Expr,
+    /// The error for a violation.
+    pub error: Error,
+}
+
+/// The rows to which a [`RowCheck`] applies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CheckedRow {
+    /// The new row of an insert, before its constraints are checked.
+    Inserted,
+    /// The new row of an update, before its constraints are checked.
+    Updated,
+    /// The existing row that MERGE or ON CONFLICT is about to update.
+    ToUpdate,
+    /// The existing row that MERGE is about to delete.
+    ToDelete,
+    /// Each new row that is stored.
+    Written,
 }
 
 /// The columns that hold a stored row.

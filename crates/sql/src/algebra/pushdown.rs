@@ -4,21 +4,26 @@
 //! the rows that the enclosing query rejects.
 //!
 //! Invariant: the rows of the plan do not change. A condition that is volatile or has a correlated subquery stays.
+//! In a plan with a security barrier, only leakproof conditions move below another filter or into a subquery.
 
+use super::leakproof::is_leakproof;
 use super::{ColumnId, Expr, ExprKind, Join, JoinKind, Relation};
 use crate::stack;
 use std::collections::{HashMap, HashSet};
 use std::mem;
 
 /// Pushes the conditions of filters and joins as far down as possible, also in subqueries.
-pub(super) fn push_down_filters(relation: &mut Relation) {
-    push(relation, Vec::new());
+pub(super) fn push_down_filters(relation: &mut Relation, has_barrier: bool) {
+    push(relation, Vec::new(), has_barrier);
 }
 
 /// Applies `conditions` to `relation`, as far down as possible.
-fn push(relation: &mut Relation, mut conditions: Vec<Expr>) {
+fn push(relation: &mut Relation, mut conditions: Vec<Expr>, has_barrier: bool) {
+    let is_barrier = has_barrier && matches!(relation, Relation::Filter(..) | Relation::Project(..));
+    let leaking: Vec<Expr> = conditions.extract_if(.., |condition| is_barrier && !is_leakproof(condition)).collect();
+    let push = |input: &mut Relation, conditions| push(input, conditions, has_barrier);
     stack::grow(|| {
-        relation.for_each_expr_mut(&mut push_in_subqueries);
+        relation.for_each_expr_mut(&mut |expr| push_in_subqueries(expr, has_barrier));
         match relation {
             Relation::Filter(input, condition) => {
                 let (mut movable, fixed) = split(mem::take(condition));
@@ -27,7 +32,7 @@ fn push(relation: &mut Relation, mut conditions: Vec<Expr>) {
                 conditions = fixed;
                 *relation = mem::take(&mut **input);
             }
-            Relation::Join(join) => conditions = push_into_join(join, mem::take(&mut conditions)),
+            Relation::Join(join) => conditions = push_into_join(join, mem::take(&mut conditions), has_barrier),
             Relation::Project(input, _) | Relation::Sort(input, _) => push(input, mem::take(&mut conditions)),
             Relation::Map(input, columns) if !columns.iter().any(|(_, expr)| expr.is_volatile()) => {
                 let sources = columns.iter().map(|(column, expr)| (*column, expr.as_column())).collect();
@@ -42,9 +47,10 @@ fn push(relation: &mut Relation, mut conditions: Vec<Expr>) {
                     .chain(aggregate.groupings.iter().map(|(column, _)| *column));
                 push(input, take_through(&mut conditions, &keys.chain(results.map(|column| (column, None))).collect()));
             }
-            _ => relation.for_each_input_mut(&mut push_down_filters),
+            _ => relation.for_each_input_mut(&mut |input| push(input, Vec::new())),
         }
-        if !conditions.is_empty() {
+        // AND continues after a NULL operand, so the leaking conditions need a filter of their own.
+        for conditions in [conditions, leaking].into_iter().filter(|conditions| !conditions.is_empty()) {
             *relation = mem::take(relation).filter(Some(Expr::conjunction(conditions)));
         }
     });
@@ -69,15 +75,15 @@ fn rename(expr: &mut Expr, sources: &HashMap<ColumnId, Option<ColumnId>>) {
     stack::grow(|| expr.for_each_operand_mut(&mut |operand| rename(operand, sources)));
 }
 
-fn push_in_subqueries(expr: &mut Expr) {
+fn push_in_subqueries(expr: &mut Expr, has_barrier: bool) {
     if let ExprKind::Subquery(subquery) = &mut expr.kind {
-        push_down_filters(&mut subquery.relation);
+        push_down_filters(&mut subquery.relation, has_barrier);
     }
-    stack::grow(|| expr.for_each_operand_mut(&mut push_in_subqueries));
+    stack::grow(|| expr.for_each_operand_mut(&mut |operand| push_in_subqueries(operand, has_barrier)));
 }
 
 /// Distributes the conditions from above the join and its own. Returns those that must stay above it.
-fn push_into_join(join: &mut Join, mut above: Vec<Expr>) -> Vec<Expr> {
+fn push_into_join(join: &mut Join, mut above: Vec<Expr>, has_barrier: bool) -> Vec<Expr> {
     let left: HashSet<ColumnId> = join.left.columns().into_iter().collect();
     let right: HashSet<ColumnId> = join.right.columns().into_iter().collect();
     let (mut own, mut fixed) = split(mem::take(&mut join.condition));
@@ -94,8 +100,8 @@ fn push_into_join(join: &mut Join, mut above: Vec<Expr>) -> Vec<Expr> {
         JoinKind::Right => (take_without(&mut own, &right), take_without(&mut above, &left)),
         JoinKind::Full => (Vec::new(), Vec::new()),
     };
-    push(&mut join.left, to_left);
-    push(&mut join.right, to_right);
+    push(&mut join.left, to_left, has_barrier);
+    push(&mut join.right, to_right, has_barrier);
     own.append(&mut fixed);
     join.condition = Expr::conjunction(own);
     above

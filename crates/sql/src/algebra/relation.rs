@@ -358,7 +358,7 @@ impl Relation {
             }
             Relation::Modify(input, modify) => {
                 input.append_columns(out);
-                out.extend(&modify.new_row);
+                out.extend(modify.new_row.iter().chain(&modify.xmax));
             }
             Relation::Join(join) => {
                 join.left.append_columns(out);

@@ -1,7 +1,7 @@
 //! What the binder and the evaluator know about a table or view.
 
 use crate::syntax::tree::{self, Name};
-use crate::types::{Datum, Field, RowType, Settings, Type};
+use crate::types::{Datum, Field, RowType, Settings, Type, UserKind, UserType};
 use atoll_model::{Error, ErrorKind};
 use std::sync::Arc;
 
@@ -20,6 +20,8 @@ pub struct Table {
     pub unique_keys: Vec<UniqueKey>,
     /// The columns of each index, including those of the unique keys.
     pub indexes: Vec<Vec<usize>>,
+    /// The generated columns and the other indexes.
+    pub computed: super::Computed,
     /// The CHECK constraints by name, in the order in which they are tested.
     pub checks: Vec<(Name, tree::Expr)>,
     /// The query of a view.
@@ -35,14 +37,20 @@ impl Table {
     /// Returns the type of the table's rows.
     pub fn row_type(&self) -> Type {
         let fields = self.columns.iter().map(|column| Field { name: column.name.clone(), ty: column.ty.clone() });
-        Type::record(Arc::new(RowType { fields: fields.collect() }))
+        let row = Arc::new(RowType { fields: fields.collect() });
+        let (schema, name) = (self.schema.clone(), self.name.clone());
+        match self.oid {
+            // The table is not in the catalog.
+            0 => Type::record(row),
+            oid => Type::defined(UserType { oid, schema, name, kind: UserKind::Composite(row) }),
+        }
     }
 
     /// Returns the error for a row that has NULL in the NOT NULL column at `index`.
     pub fn not_null_violation(&self, index: usize, row: &[Datum], settings: &Settings) -> Error {
         let (column, table) = (&self.columns[index].name, &self.name);
         let message = format!("null value in column \"{column}\" of relation \"{table}\" violates not-null constraint");
-        self.with_failing_row(Error::new(ErrorKind::NotNullViolation, message), row, settings)
+        self.with_failing_row(Error::new(ErrorKind::NotNullViolation, message).column(column.as_str()), row, settings)
     }
 
     /// Returns the error for a row that violates a CHECK constraint.
@@ -51,10 +59,10 @@ impl Table {
         self.with_failing_row(Error::new(ErrorKind::CheckViolation, message).constraint(name), row, settings)
     }
 
-    fn with_failing_row(&self, error: Error, row: &[Datum], settings: &Settings) -> Error {
+    pub(crate) fn with_failing_row(&self, error: Error, row: &[Datum], settings: &Settings) -> Error {
         let text = |value: &Datum| if value.is_null() { "null".into() } else { value.to_text(settings) };
         let detail = format!("Failing row contains ({}).", row.iter().map(text).collect::<Vec<_>>().join(", "));
-        error.detail(detail).table(self.name.as_str())
+        error.detail(detail).schema(self.schema.as_str()).table(self.name.as_str())
     }
 }
 
@@ -69,6 +77,8 @@ pub struct Column {
     pub not_null: bool,
     /// The source of the value if a statement gives none.
     pub default: Option<ColumnDefault>,
+    /// The collation, unless it compares bytewise.
+    pub collation: Option<crate::types::Collation>,
 }
 
 /// The source of a column's value if a statement gives none.
@@ -92,7 +102,7 @@ pub enum ColumnDefault {
 pub struct UniqueKey {
     /// The name of the constraint or index.
     pub name: Name,
-    /// The indexes of the columns.
+    /// The indexes of the columns. Empty for a [computed index](super::ComputedIndex).
     pub columns: Vec<usize>,
     /// True for the primary key.
     pub primary: bool,

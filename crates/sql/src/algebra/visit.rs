@@ -150,6 +150,7 @@ macro_rules! traversals {
                         }
                         modify.generated.$iter().for_each(|(_, expr)| visit(expr));
                         modify.checks.$iter().for_each(|(_, expr)| visit(expr));
+                        modify.row_checks.$iter().for_each(|check| visit(&$($mutable)? check.condition));
                     }
                 }
             }

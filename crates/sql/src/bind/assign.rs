@@ -3,8 +3,8 @@
 use super::binder::{Binder, error_at};
 use super::clause::{self, Clause};
 use super::target_table::TargetTable;
-use super::{coerce, constructor, expr, indirection, lenient, subquery};
-use crate::algebra::{Assignments, Column, ColumnDefault, ColumnId, Expr, ExprKind};
+use super::{coerce, constructor, domain, expr, indirection, lenient, subquery};
+use crate::algebra::{Assignments, Column, ColumnDefault, ColumnId, Expr, ExprKind, Subscripts};
 use crate::catalog::{CastContext, TypeId};
 use crate::syntax::tree::{self, Assignment, ExprKind as Syntax, PathStep, TargetColumn};
 use crate::types::Type;
@@ -31,47 +31,64 @@ fn value(b: &mut Binder<'_>, syntax: &tree::Expr) -> Result<Value> {
 
 /// Converts a value for storage in a column.
 pub(super) fn to_column(b: &mut Binder<'_>, value: Expr, name: &str, ty: &Type) -> Result<Expr> {
-    convert(b, value, ty, |source| format!("column \"{name}\" is of type {} but expression is of type {source}", ty.id))
+    convert(b, value, ty, |source| {
+        format!("column \"{name}\" is of type {} but expression is of type {source}", ty.name())
+    })
 }
 
 /// Converts an argument of EXECUTE for the parameter `$number`.
 pub(super) fn to_parameter(b: &mut Binder<'_>, value: Expr, number: usize, ty: &Type) -> Result<Expr> {
     convert(b, value, ty, |source| {
-        format!("parameter ${number} of type {source} cannot be coerced to the expected type {}", ty.id)
+        format!("parameter ${number} of type {source} cannot be coerced to the expected type {}", ty.name())
     })
 }
 
-fn convert(b: &mut Binder<'_>, value: Expr, ty: &Type, mismatch: impl FnOnce(TypeId) -> String) -> Result<Expr> {
-    let (source, position) = (value.ty.id, value.position);
-    let value = lenient::assignable(b, value, ty.id)?;
+fn convert(b: &mut Binder<'_>, value: Expr, ty: &Type, mismatch: impl FnOnce(String) -> String) -> Result<Expr> {
+    let (source, position) = (value.ty.clone(), value.position);
+    let value = lenient::assignable(b, value, ty)?;
     coerce::convert(b, value, ty, CastContext::Assignment)?.ok_or_else(|| {
-        error_at(position, ErrorKind::DatatypeMismatch, mismatch(source))
+        error_at(position, ErrorKind::DatatypeMismatch, mismatch(source.name()))
             .hint("You will need to rewrite or cast the expression.")
     })
 }
 
-/// Converts a value for the part of `column` that `target` selects.
-pub(super) fn to_part(b: &mut Binder<'_>, target: &TargetColumn, column: &Column, value: Expr) -> Result<Expr> {
-    if target.path.is_empty() {
-        return to_column(b, value, &column.name, &column.ty);
-    }
-    let (_, ty) = part(b, target, column)?;
-    to_column(b, value, &column.name, &ty)
+/// A part of a value that can be assigned.
+enum Part {
+    Field(usize),
+    Elements(Subscripts),
 }
 
-fn part(b: &mut Binder<'_>, target: &TargetColumn, column: &Column) -> Result<(crate::algebra::Subscripts, Type)> {
-    let position = target.name.position;
-    match target.path.iter().find(|step| !indirection::is_subscript(step)) {
-        None => indirection::subscripts(b, &column.ty, &target.path, position),
-        Some(PathStep::Field(field)) => {
-            let (name, ty) = (&column.name, column.ty.id);
-            let message = format!(
-                "cannot assign to field \"{field}\" of column \"{name}\" because its type {ty} is not a composite type"
-            );
-            Err(error_at(position, ErrorKind::DatatypeMismatch, message))
-        }
-        Some(_) => Err(error_at(position, ErrorKind::NotSupported, "row expansion via \"*\" is not supported here")),
+/// Binds the path of `target`. Returns each step with the type of the part that it selects.
+fn parts(b: &mut Binder<'_>, target: &TargetColumn, column: &Column) -> Result<Vec<(Part, Type)>> {
+    let (position, name, mut parts) = (target.name.position, &column.name, Vec::<(Part, Type)>::new());
+    for steps in indirection::operations(&target.path) {
+        let ty = parts.last().map_or(&column.ty, |(_, ty)| ty);
+        let part = match steps {
+            [PathStep::Field(field)] => {
+                let error = |kind, reason: String| {
+                    let message = format!("cannot assign to field \"{field}\" of column \"{name}\" because {reason}");
+                    error_at(position, kind, message)
+                };
+                let row = ty.row.as_ref().filter(|_| ty.id == TypeId::RECORD).ok_or_else(|| {
+                    error(ErrorKind::DatatypeMismatch, format!("its type {} is not a composite type", ty.name()))
+                })?;
+                let index = row.fields.iter().position(|own| own.name == *field).ok_or_else(|| {
+                    error(ErrorKind::UndefinedColumn, format!("there is no such column in data type {ty}"))
+                })?;
+                (Part::Field(index), row.fields[index].ty.clone())
+            }
+            [PathStep::Star] => return Err(indirection::misplaced_star(position)),
+            _ => indirection::subscripts(b, ty, steps, position).map(|(list, ty)| (Part::Elements(list), ty))?,
+        };
+        parts.push(part);
     }
+    Ok(parts)
+}
+
+/// Converts a value for the part of `column` that `target` selects.
+pub(super) fn to_part(b: &mut Binder<'_>, target: &TargetColumn, column: &Column, value: Expr) -> Result<Expr> {
+    let parts = parts(b, target, column)?;
+    to_column(b, value, &column.name, parts.last().map_or(&column.ty, |(_, ty)| ty))
 }
 
 /// Returns the new value of `column` after `value` is assigned to `target`. `base` is its value before.
@@ -82,16 +99,33 @@ pub(super) fn store(
     base: Expr,
     value: Expr,
 ) -> Result<Expr> {
-    if target.path.is_empty() {
-        return to_column(b, value, &column.name, &column.ty);
-    }
-    let (subscripts, ty) = part(b, target, column)?;
-    let value = to_column(b, value, &column.name, &ty)?;
-    Ok(Expr::new(
-        ExprKind::Assign(Box::new(base), subscripts, Box::new(value)),
-        column.ty.clone(),
-        target.name.position,
-    ))
+    let parts = parts(b, target, column)?;
+    let value = to_column(b, value, &column.name, parts.last().map_or(&column.ty, |(_, ty)| ty))?;
+    // After several assignments to its parts, only the final value must satisfy the column's domain.
+    replace(b, domain::unenforced(base), &column.ty, &parts, value)
+}
+
+/// Returns `whole`, a value of type `ty`, with `value` in the place that `parts` select.
+fn replace(b: &mut Binder<'_>, whole: Expr, ty: &Type, parts: &[(Part, Type)], value: Expr) -> Result<Expr> {
+    let Some(((part, part_type), rest)) = parts.split_first() else { return Ok(value) };
+    let position = value.position;
+    let node = |kind| Box::new(Expr::new(kind, ty.base().clone(), position));
+    let kind = match part {
+        Part::Elements(list) if rest.is_empty() => ExprKind::Assign(Box::new(whole), list.clone(), Box::new(value)),
+        Part::Elements(list) => {
+            let old =
+                Expr::new(ExprKind::Subscript(node(ExprKind::Operand), list.clone()), part_type.clone(), position);
+            let new = Box::new(replace(b, old, part_type, rest, value)?);
+            ExprKind::Let(Box::new(whole), node(ExprKind::Assign(node(ExprKind::Operand), list.clone(), new)))
+        }
+        Part::Field(index) => {
+            let fields = indirection::all_fields(b, &node(ExprKind::Operand))?;
+            let mut fields: Vec<Expr> = fields.into_iter().map(|field| field.expr).collect();
+            fields[*index] = replace(b, std::mem::take(&mut fields[*index]), part_type, rest, value)?;
+            ExprKind::Let(Box::new(whole), node(ExprKind::Row(fields)))
+        }
+    };
+    domain::enforce(b, *node(kind), ty)
 }
 
 /// Returns the error for a value that is given for a generated column.
@@ -105,10 +139,9 @@ pub(super) fn generated_always(column: &Column, message: String) -> Error {
 
 /// Checks that DEFAULT is assigned to a whole column.
 pub(super) fn check_default(target: &TargetColumn) -> Result<()> {
-    if target.path.is_empty() {
-        return Ok(());
-    }
-    Err(error_at(target.name.position, ErrorKind::NotSupported, "cannot set an array element to DEFAULT"))
+    let Some(step) = target.path.first() else { return Ok(()) };
+    let part = if matches!(step, PathStep::Field(_)) { "a subfield" } else { "an array element" };
+    Err(error_at(target.name.position, ErrorKind::NotSupported, format!("cannot set {part} to DEFAULT")))
 }
 
 /// Binds a SET clause. `old_row` has the columns of the row before the update.

@@ -3,6 +3,7 @@
 //! Invariant: while a statement is bound, the position of an error is a byte offset. [`super::Context`] converts it.
 
 use super::Schema;
+use super::annotations::{self, Annotations};
 use super::scope::{QueryScope, Scopes};
 use crate::algebra::{ColumnId, CommonTableId, Expr, ExprKind, Table, TableAccess};
 use crate::catalog::TypeId;
@@ -35,15 +36,23 @@ pub(super) struct Binder<'a> {
     pub columns: Columns,
     pub parameters: Parameters,
     pub accesses: Vec<TableAccess>,
+    /// The variables that the parameters stand for, in a statement of a routine.
+    pub variables: Vec<crate::algebra::VariableUse>,
     /// The innermost view whose definition is being bound.
     pub view: Option<Arc<Table>>,
+    /// What the names resolve to, if that is recorded.
+    pub annotations: Option<Box<Annotations>>,
+    /// The policies whose conditions are being bound.
+    pub policies: Vec<atoll_model::RelationId>,
+    /// The collations that COLLATE clauses name.
+    pub collations: Vec<crate::types::Collation>,
     common_tables: u32,
     nodes: usize,
     depth: usize,
 }
 
 impl<'a> Binder<'a> {
-    pub fn new(schema: &'a dyn Schema, settings: &'a Settings, parameters: &[Option<TypeId>]) -> Self {
+    pub fn new(schema: &'a dyn Schema, settings: &'a Settings, parameters: &[Option<Type>]) -> Self {
         Binder {
             schema,
             settings,
@@ -51,10 +60,14 @@ impl<'a> Binder<'a> {
             columns: Columns::default(),
             parameters: Parameters {
                 declared: parameters.iter().map(Option::is_some).collect(),
-                types: parameters.iter().map(|ty| ty.unwrap_or(TypeId::UNKNOWN)).collect(),
+                types: parameters.iter().map(|ty| ty.clone().unwrap_or(TypeId::UNKNOWN.into())).collect(),
             },
             accesses: Vec::new(),
+            variables: Vec::new(),
             view: None,
+            annotations: None,
+            policies: Vec::new(),
+            collations: Vec::new(),
             common_tables: 0,
             nodes: 0,
             depth: 0,
@@ -104,11 +117,13 @@ impl<'a> Binder<'a> {
     pub fn in_definition<T>(&mut self, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         let settings = self.settings;
         self.settings = self.schema.definition_settings().unwrap_or(settings);
+        let used_stored_path = self.schema.use_stored_path(true);
         let result = self.in_query(|b| {
             b.scopes.current().isolated = true;
             bind(b)
         });
         self.settings = settings;
+        self.schema.use_stored_path(used_stored_path);
         result.map_err(Error::without_position)
     }
 
@@ -124,13 +139,16 @@ impl<'a> Binder<'a> {
 
     /// Records a reference to a table, and returns its index in `accesses`.
     pub fn new_access(&mut self, table: &Arc<Table>) -> usize {
-        let (table, view) = (Arc::clone(table), self.view.clone());
-        self.accesses.push(TableAccess { table, view, select: None, insert: None, update: None, delete: false });
+        let view =
+            self.view.clone().filter(|view| self.schema.rules().is_none_or(|rules| !rules.runs_as_invoker(view)));
+        let (table, select, insert, update) = (Arc::clone(table), None, None, None);
+        self.accesses.push(TableAccess { table, view, select, insert, update, delete: false, is_barrier: false });
         self.accesses.len() - 1
     }
 
     /// Returns a reference to a column that the statement names, which requires the privilege to read it.
     pub fn read(&mut self, column: ColumnId, position: Position) -> Expr {
+        annotations::column(self, position, column);
         let info = self.columns.info(column);
         if let (Some(access), Some((_, index))) = (info.access, &info.origin) {
             self.accesses[access].select.get_or_insert_default().insert(*index);
@@ -213,7 +231,7 @@ impl Columns {
 /// The types of the parameters. A type is `unknown` until a use of the parameter determines it.
 pub(super) struct Parameters {
     declared: Vec<bool>,
-    types: Vec<TypeId>,
+    types: Vec<Type>,
 }
 
 impl Parameters {
@@ -222,31 +240,37 @@ impl Parameters {
         self.declared.get(index) == Some(&true)
     }
 
+    /// Adds a parameter that the statement's text does not number, and returns its index.
+    pub fn add(&mut self, ty: Type) -> usize {
+        self.types.push(ty);
+        self.types.len() - 1
+    }
+
     /// Returns a reference to `$number`.
     pub fn reference(&mut self, number: u32, position: Position) -> Result<Expr> {
         let count = number as usize;
         if !(1..=MAX_PARAMETERS).contains(&count) {
             return Err(error_at(position, ErrorKind::UndefinedParameter, format!("there is no parameter ${number}")));
         }
-        self.types.resize(self.types.len().max(count), TypeId::UNKNOWN);
-        Ok(Expr::new(ExprKind::Parameter(count - 1), self.types[count - 1], position))
+        self.types.resize(self.types.len().max(count), TypeId::UNKNOWN.into());
+        Ok(Expr::new(ExprKind::Parameter(count - 1), self.types[count - 1].clone(), position))
     }
 
     /// Gives the parameter with the given index its type.
-    pub fn infer(&mut self, index: usize, ty: TypeId) -> Result<()> {
-        let known = self.types[index];
-        if known != TypeId::UNKNOWN && known != ty {
+    pub fn infer(&mut self, index: usize, ty: &Type) -> Result<()> {
+        let known = &self.types[index];
+        if known.id != TypeId::UNKNOWN && !known.is_same(ty) {
             let message = format!("inconsistent types deduced for parameter ${}", index + 1);
             return Err(Error::new(ErrorKind::AmbiguousParameter, message).detail(format!("{known} versus {ty}")));
         }
-        self.types[index] = ty;
+        self.types[index] = ty.clone();
         Ok(())
     }
 
     /// Returns all types. A parameter that no use has determined gets `fallback`, or is an error.
     pub fn finish(self, fallback: Option<TypeId>) -> Result<Vec<Type>> {
-        let resolve = |(index, ty): (usize, TypeId)| {
-            Some(ty).filter(|ty| *ty != TypeId::UNKNOWN).or(fallback).map(Type::from).ok_or_else(|| {
+        let resolve = |(index, ty): (usize, Type)| {
+            Some(ty).filter(|ty| ty.id != TypeId::UNKNOWN).or(fallback.map(Type::from)).ok_or_else(|| {
                 let message = format!("could not determine data type of parameter ${}", index + 1);
                 Error::new(ErrorKind::IndeterminateDatatype, message)
             })

@@ -1,15 +1,18 @@
 //! Function calls: finds the overload, and arranges the arguments as the function receives them.
 
 use super::binder::{Binder, error_at};
+use super::candidates::{self, Candidate};
 use super::coerce::{self, Path};
 use super::overload::{self, Failure};
-use super::{aggregate, constructor, expr, extension, indirection, lenient, set_calls, type_name, window};
-use crate::algebra::{Expr, ExprKind, FunctionCall};
+use super::{
+    aggregate, annotations, constructor, expr, extension, indirection, lenient, routine, type_call, type_name, window,
+};
+use crate::algebra::{Callee, Expr, ExprKind, FunctionCall};
 use crate::catalog::{self, CastContext, CastMethod, Category, Function, FunctionKind, TypeId};
 use crate::functions;
 use crate::syntax::tree::{self, Name, Position, QualifiedName};
 use crate::types::{Datum, Field, RowType, Type};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, RoutineKind};
 use std::sync::Arc;
 
 const MAX_ARGUMENTS: usize = 100;
@@ -73,7 +76,9 @@ fn resolve(
     check_arguments(syntax, arguments.len())?;
     let actual = overload::types_of(&arguments);
     let is_built_in = type_name::is_built_in(b.schema, &syntax.name)?;
-    let chosen = choose(syntax, &actual);
+    let schema = b.schema;
+    let all = candidates::find(schema, syntax, actual.len())?;
+    let chosen = candidates::choose(schema, &all, &actual);
     if is_built_in
         && !chosen.as_ref().is_ok_and(|candidate| candidate.is_exact(&actual))
         && let Some(target) = cast_target(syntax, &arguments)
@@ -81,43 +86,49 @@ fn resolve(
         return coerce::explicitly(b, arguments.remove(0), &target.into(), syntax.name.position);
     }
     let failure = match chosen {
-        Ok(candidate) => return bind_candidate(b, syntax, &candidate, arguments),
+        Ok(candidate) => return bind_candidate(b, syntax, candidate, arguments),
         Err(failure) => failure,
     };
     if let Some(index) = selected_field(syntax, &arguments) {
         return Ok(indirection::field(arguments.remove(0), index));
     }
+    if let Some(call) = type_call::bind(b, syntax, &mut arguments)? {
+        return Ok(call);
+    }
     if is_built_in && let Some(call) = extension::bind(b, syntax, &mut arguments, is_in_from)? {
         return Ok(call);
     }
-    let declared = |types: &[Type]| choose(syntax, types).ok().map(|candidate| candidate.declared);
+    let declared = |types: &[Type]| {
+        let built_in =
+            candidates::choose(schema, &all, types).ok().filter(|chosen| matches!(chosen.callee, Callee::BuiltIn(_)));
+        built_in.map(|candidate| candidate.declared.iter().map(|ty| ty.id).collect::<Vec<_>>())
+    };
     let operands: Vec<&Expr> = arguments.iter().collect();
     if let Some(targets) = lenient::operand_types(b, &syntax.name.name, &operands, &actual, declared) {
         coerce::cast_all(b, arguments.iter_mut().zip(targets))?;
     }
-    let candidate =
-        choose(syntax, &overload::types_of(&arguments)).map_err(|_| unresolved(syntax, &actual, failure))?;
-    bind_candidate(b, syntax, &candidate, arguments)
+    let candidate = candidates::choose(schema, &all, &overload::types_of(&arguments))
+        .map_err(|_| unresolved(syntax, &actual, failure))?;
+    bind_candidate(b, syntax, candidate, arguments)
 }
 
-/// Chooses the overload by PostgreSQL's rules.
-fn choose(syntax: &tree::FunctionCall, actual: &[Type]) -> Result<Candidate, Failure> {
-    let mut candidates = candidates(syntax, actual.len());
-    match candidates.iter().position(|candidate| candidate.is_exact(actual)) {
-        Some(exact) => Ok(candidates.swap_remove(exact)),
-        None => overload::choose(candidates, |candidate| &candidate.declared, actual),
-    }
-}
-
-fn bind_candidate(
+pub(super) fn bind_candidate(
     b: &mut Binder<'_>,
     syntax: &tree::FunctionCall,
     candidate: &Candidate,
     mut arguments: Vec<Expr>,
 ) -> Result<Expr> {
     let position = syntax.name.position;
-    let function = candidate.function;
+    let function = candidate.callee.function();
     check_clauses(syntax, function)?;
+    if let Callee::Defined(defined) = &candidate.callee {
+        if defined.kind == RoutineKind::Procedure {
+            let message = format!("{} is a procedure", describe(syntax, &overload::types_of(&arguments)));
+            return Err(error_at(position, ErrorKind::WrongObjectType, message).hint("To call a procedure, use CALL."));
+        }
+        let (call, result) = routine::bind_call(b, defined, candidate, arguments, position)?;
+        return finish(b, syntax, call, result);
+    }
     check_implemented(b, function, position)?;
     if function.arguments == [TypeId::ANYELEMENT] && !syntax.within_group && lenient::is_enabled(b) {
         coerce::resolve_unknown(b, &mut arguments[0])?;
@@ -136,17 +147,19 @@ pub(super) fn finish(
     result: Type,
 ) -> Result<Expr> {
     let (function, position) = (call.function, syntax.name.position);
+    annotations::function(b, position, &call);
     match function.kind {
         _ if syntax.over.is_some() => window::bind_call(b, syntax, call, result),
         FunctionKind::Plain if function.returns_set => {
-            set_calls::bind(b, Expr::new(ExprKind::Call(call), result, position))
+            type_call::finish_set(b, Expr::new(ExprKind::Call(call), result, position))
         }
-        FunctionKind::Plain => Ok(Expr::new(ExprKind::Call(call), result, position)),
+        FunctionKind::Plain if call.routine.is_some() => Ok(Expr::new(ExprKind::Call(call), result, position)),
+        FunctionKind::Plain => type_call::finish(b, Expr::new(ExprKind::Call(call), result, position)),
         _ => aggregate::bind_call(b, syntax, call, result),
     }
 }
 
-fn check_arguments(syntax: &tree::FunctionCall, count: usize) -> Result<()> {
+pub(super) fn check_arguments(syntax: &tree::FunctionCall, count: usize) -> Result<()> {
     if count > MAX_ARGUMENTS {
         let message = format!("cannot pass more than {MAX_ARGUMENTS} arguments to a function");
         return Err(error_at(syntax.name.position, ErrorKind::TooManyArguments, message));
@@ -163,69 +176,6 @@ fn check_arguments(syntax: &tree::FunctionCall, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// An overload that accepts the number and the names of the arguments.
-struct Candidate {
-    function: &'static Function,
-    /// For each argument, the index of its parameter.
-    parameters: Vec<usize>,
-    /// For each argument, the declared type.
-    declared: Vec<TypeId>,
-    /// True if the last arguments are the elements of a variadic parameter.
-    spread: bool,
-}
-
-impl Candidate {
-    fn is_exact(&self, actual: &[Type]) -> bool {
-        self.declared.iter().eq(actual.iter().map(|ty| &ty.id))
-    }
-}
-
-fn candidates(syntax: &tree::FunctionCall, count: usize) -> Vec<Candidate> {
-    let overloads =
-        catalog::functions_named(&syntax.name.name).iter().filter(|function| match syntax.name.qualifiers.last() {
-            Some(schema) => schema == function.schema,
-            None => matches!(function.schema, "pg_catalog" | "public"),
-        });
-    let (spread, mut all): (Vec<_>, Vec<_>) =
-        overloads.filter_map(|function| candidate(function, syntax, count)).partition(|candidate| candidate.spread);
-    // An overload without a variadic parameter hides a variadic one with the same types.
-    for candidate in spread {
-        if all.iter().all(|other| other.declared != candidate.declared) {
-            all.push(candidate);
-        }
-    }
-    all
-}
-
-fn candidate(function: &'static Function, syntax: &tree::FunctionCall, count: usize) -> Option<Candidate> {
-    let total = function.arguments.len();
-    let name_of = |index: usize| syntax.arguments.get(index).and_then(|argument| argument.name.as_ref());
-    if let Some(element) = function.variadic.filter(|_| !syntax.variadic && count >= total) {
-        let parameters = (0..count).map(|index| index.min(total - 1)).collect();
-        let mut declared = function.arguments[..total - 1].to_vec();
-        declared.resize(count, element);
-        let is_positional = (0..count).all(|index| name_of(index).is_none());
-        return is_positional.then_some(Candidate { function, parameters, declared, spread: true });
-    }
-    if count > total {
-        return None;
-    }
-    let mut parameters = Vec::with_capacity(count);
-    for index in 0..count {
-        let parameter = match name_of(index) {
-            Some(name) => function.argument_names.iter().position(|parameter| name == parameter)?,
-            None => index,
-        };
-        if parameters.contains(&parameter) {
-            return None;
-        }
-        parameters.push(parameter);
-    }
-    let declared = parameters.iter().map(|parameter| function.arguments[*parameter]).collect();
-    let is_complete = (0..total - function.defaults.len()).all(|required| parameters.contains(&required));
-    is_complete.then_some(Candidate { function, parameters, declared, spread: false })
-}
-
 /// Puts converted arguments in the order of the parameters, adds defaults, and collects variadic arguments.
 fn arrange(
     b: &Binder<'_>,
@@ -233,12 +183,12 @@ fn arrange(
     mut arguments: Vec<Expr>,
     syntax: &tree::FunctionCall,
 ) -> Result<FunctionCall> {
-    let function = candidate.function;
+    let function = candidate.callee.function();
     let total = function.arguments.len();
     let takes_any = function.variadic == Some(TypeId::ANY);
     if candidate.spread && !takes_any {
         let elements = arguments.split_off(total - 1);
-        let element_type = elements[0].ty.id.into();
+        let element_type = elements[0].ty.without_modifier();
         arguments.push(constructor::array_of(elements, coerce::array_type(&element_type, syntax.name.position)?));
     } else if !candidate.spread && !candidate.parameters.iter().copied().eq(0..total) {
         let mut argument = |parameter: usize| match candidate.parameters.iter().position(|given| *given == parameter) {
@@ -313,7 +263,7 @@ fn selected_field(syntax: &tree::FunctionCall, arguments: &[Expr]) -> Option<usi
 
 /// Checks that the clauses of a call suit the kind of its function.
 pub(super) fn check_clauses(syntax: &tree::FunctionCall, function: &Function) -> Result<()> {
-    let name = function.name;
+    let name = &syntax.name.name;
     let ordered = matches!(function.kind, FunctionKind::OrderedSet { .. } | FunctionKind::Hypothetical);
     let message = match (function.kind, aggregate_clause(syntax)) {
         (FunctionKind::Plain, Some(clause)) => format!("{clause} specified, but {name} is not an aggregate function"),
@@ -338,21 +288,30 @@ pub(super) fn check_clauses(syntax: &tree::FunctionCall, function: &Function) ->
     Err(error_at(syntax.name.position, ErrorKind::WrongObjectType, message))
 }
 
-pub(super) fn unresolved(syntax: &tree::FunctionCall, actual: &[Type], failure: Failure) -> Error {
-    let describe = |(index, ty): (usize, &Type)| match syntax.arguments.get(index).and_then(|a| a.name.as_ref()) {
-        Some(name) => format!("{name} => {}", ty.id),
-        None => ty.id.to_string(),
+/// Returns the name and the argument types of a call, as errors show them.
+pub(super) fn describe(syntax: &tree::FunctionCall, actual: &[Type]) -> String {
+    let argument = |(index, ty): (usize, &Type)| match syntax.arguments.get(index).and_then(|a| a.name.as_ref()) {
+        Some(name) => format!("{name} => {}", ty.name()),
+        None => ty.name(),
     };
-    let arguments: Vec<String> = actual.iter().enumerate().map(describe).collect();
+    let arguments: Vec<String> = actual.iter().enumerate().map(argument).collect();
+    format!("{}({})", type_name::dotted(&syntax.name.qualifiers, &syntax.name.name), arguments.join(", "))
+}
+
+pub(super) fn unresolved(syntax: &tree::FunctionCall, actual: &[Type], failure: Failure) -> Error {
+    unresolved_as("function", syntax, actual, failure)
+}
+
+pub(super) fn unresolved_as(noun: &str, syntax: &tree::FunctionCall, actual: &[Type], failure: Failure) -> Error {
     let (kind, problem, hint) = match failure {
         Failure::NoMatch => {
-            (ErrorKind::UndefinedFunction, "does not exist", "No function matches the given name and argument types.")
+            let hint = format!("No {noun} matches the given name and argument types.");
+            (ErrorKind::UndefinedFunction, "does not exist", hint)
         }
         Failure::Ambiguous => {
-            (ErrorKind::AmbiguousFunction, "is not unique", "Could not choose a best candidate function.")
+            (ErrorKind::AmbiguousFunction, "is not unique", format!("Could not choose a best candidate {noun}."))
         }
     };
-    let name = type_name::dotted(&syntax.name.qualifiers, &syntax.name.name);
-    error_at(syntax.name.position, kind, format!("function {name}({}) {problem}", arguments.join(", ")))
+    error_at(syntax.name.position, kind, format!("{noun} {} {problem}", describe(syntax, actual)))
         .hint(format!("{hint} You might need to add explicit type casts."))
 }

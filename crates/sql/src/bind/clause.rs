@@ -15,6 +15,7 @@ pub(super) enum Clause {
     JoinCondition,
     Where,
     Having,
+    Qualify,
     Filter,
     SelectList,
     GroupBy,
@@ -33,6 +34,12 @@ pub(super) enum Clause {
     Default,
     Check,
     Execute,
+    Call,
+    Policy,
+    TriggerCondition,
+    IndexKey,
+    IndexPredicate,
+    Generation,
 }
 
 impl Clause {
@@ -44,6 +51,7 @@ impl Clause {
             Clause::JoinCondition => "JOIN conditions",
             Clause::Where => "WHERE",
             Clause::Having => "HAVING",
+            Clause::Qualify => "QUALIFY",
             Clause::Filter => "FILTER",
             Clause::SelectList => "SELECT",
             Clause::GroupBy => "GROUP BY",
@@ -60,11 +68,17 @@ impl Clause {
             Clause::Default => "DEFAULT expressions",
             Clause::Check => "check constraints",
             Clause::Execute => "EXECUTE parameters",
+            Clause::Call => "CALL argument",
+            Clause::Policy => "policy expressions",
+            Clause::TriggerCondition => "trigger WHEN conditions",
+            Clause::IndexKey => "index expressions",
+            Clause::IndexPredicate => "index predicates",
+            Clause::Generation => "column generation expressions",
         }
     }
 
     pub fn allows_window_functions(self) -> bool {
-        matches!(self, Clause::SelectList | Clause::OrderBy | Clause::DistinctOn)
+        matches!(self, Clause::SelectList | Clause::OrderBy | Clause::DistinctOn | Clause::Qualify)
     }
 
     pub fn allows_aggregates(self) -> bool {
@@ -72,11 +86,16 @@ impl Clause {
     }
 
     pub fn allows_set_functions(self) -> bool {
-        self.allows_window_functions() || matches!(self, Clause::GroupBy | Clause::WindowKey | Clause::SingleRow)
+        (self.allows_window_functions() && self != Clause::Qualify)
+            || matches!(self, Clause::GroupBy | Clause::WindowKey | Clause::SingleRow)
     }
 
     pub fn allows_subqueries(self) -> bool {
-        !matches!(self, Clause::Default | Clause::Check | Clause::Execute)
+        !matches!(self, Clause::IndexKey | Clause::IndexPredicate | Clause::Generation)
+            && !matches!(
+                self,
+                Clause::Default | Clause::Check | Clause::Execute | Clause::Call | Clause::TriggerCondition
+            )
     }
 }
 
@@ -99,7 +118,8 @@ pub(super) fn condition(b: &mut Binder<'_>, clause: Clause, expr: Option<&tree::
     let condition = bind_in(b, clause, expr)?;
     let construct = match clause {
         Clause::JoinCondition => "JOIN/ON",
-        Clause::MergeCondition => "WHEN",
+        Clause::MergeCondition | Clause::TriggerCondition => "WHEN",
+        Clause::Policy => "POLICY",
         Clause::Check => "CHECK",
         _ => clause.name(),
     };

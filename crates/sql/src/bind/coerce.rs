@@ -3,11 +3,11 @@
 //! Invariant: only a literal or a parameter has the type `unknown`. Converting it gives it a type and adds no node.
 
 use super::binder::{Binder, error_at, located};
-use super::{call, lenient, type_name};
+use super::{annotations, call, domain, indirection, lenient, reference, type_name, user_operators};
 use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall};
 use crate::catalog::{self, CastContext, CastMethod, Category, TypeId};
 use crate::syntax::tree::Position;
-use crate::types::{Datum, NO_MODIFIER, RowType, Type};
+use crate::types::{Datum, NO_MODIFIER, Type};
 use atoll_model::{Error, ErrorKind, Result};
 
 /// The way from one type to another.
@@ -16,9 +16,12 @@ pub(super) enum Path {
     Cast(CastMethod),
     /// Both types are arrays, and each element is converted.
     Elements,
+    /// Both types are row types, and each field is converted.
+    Fields,
+    Unchanged,
 }
 
-/// Finds the conversion between two different types.
+/// Finds the conversion between two different built-in types.
 pub(super) fn path(source: TypeId, target: TypeId, context: CastContext) -> Option<Path> {
     if let Some(cast) = catalog::cast(source, target) {
         return (cast.context <= context).then_some(Path::Cast(cast.method));
@@ -43,26 +46,70 @@ pub(super) fn is_implicit(source: TypeId, target: TypeId) -> bool {
     source == target || source == TypeId::UNKNOWN || path(source, target, CastContext::Implicit).is_some()
 }
 
-/// Converts `expr` to `target` and applies the target's modifier. Returns `None` if `context` has no such conversion.
+/// Like [`path`], for any two types that are not domains.
+fn type_path(source: &Type, target: &Type, context: CastContext) -> Option<Path> {
+    // A composite value is also a `record`, and an array of a domain is also an array of its base type.
+    if source.is_same(target) || (target.user.is_none() && target.id == source.id) {
+        return Some(match &target.row {
+            Some(_) if source.row != target.row && source.id == TypeId::RECORD => Path::Fields,
+            Some(_) if source.row != target.row => Path::Elements,
+            _ if source.id.element().is_some() && !source.is_same(target) => Path::Cast(CastMethod::Relabel),
+            _ => Path::Unchanged,
+        });
+    }
+    if source.user.is_none() && target.user.is_none() {
+        return path(source.id, target.id, context);
+    }
+    let explicit = context == CastContext::Explicit;
+    match (source.element(), target.element()) {
+        (Some(from), Some(to)) => converts(&from, &to, context).then_some(Path::Elements),
+        _ if source.id == TypeId::RECORD && target.id == TypeId::RECORD => {
+            (source.user.is_none() || explicit).then_some(Path::Fields)
+        }
+        _ if explicit && target.range().is_some_and(|range| range.is_same(source)) => {
+            Some(Path::Cast(CastMethod::Relabel))
+        }
+        _ => path(source.id, target.id, context),
+    }
+}
+
+/// Returns true if `context` has a conversion between two types.
+pub(super) fn converts(source: &Type, target: &Type, context: CastContext) -> bool {
+    source.id == TypeId::UNKNOWN || type_path(source.base(), target.base(), context).is_some()
+}
+
+/// Converts `expr` to `target`, and applies the target's modifier and constraints. Returns `None` if `context` has no
+/// such conversion. Unless the cast is explicit, a value of a domain keeps that type where its base type is required.
 pub(super) fn convert(b: &mut Binder<'_>, expr: Expr, target: &Type, context: CastContext) -> Result<Option<Expr>> {
+    annotations::conversion(b, &expr, target);
+    if target.domain().is_none() {
+        convert_to_base(b, expr, target, context)
+    } else if expr.ty.is_same(target) {
+        Ok(Some(expr))
+    } else {
+        convert_to_base(b, expr, target.base(), context)?.map(|value| domain::enforce(b, value, target)).transpose()
+    }
+}
+
+fn convert_to_base(b: &mut Binder<'_>, expr: Expr, target: &Type, context: CastContext) -> Result<Option<Expr>> {
     let (source, position) = (expr.ty.id, expr.position);
     let converted = if source == TypeId::UNKNOWN {
-        Some(give_type(b, expr, target).map_err(located(position))?)
-    } else if source != target.id {
-        match path(source, target.id, context) {
+        let value = give_type(b, expr, target).map_err(located(position))?;
+        Some(domain::validate(b, value)?)
+    } else if let Some(defined) = user_operators::find_cast(b.schema, &expr.ty, target, context) {
+        Some(user_operators::cast(b, defined, expr, target, context)?)
+    } else {
+        let lenient = || lenient::cast_method(b, source, target.id).map(Path::Cast);
+        match type_path(expr.ty.base(), target, context).or_else(lenient) {
+            Some(Path::Unchanged) if context == CastContext::Explicit && expr.ty.domain().is_some() => {
+                let base = expr.ty.base().clone();
+                Some(wrap(Conversion::Relabel, expr, base))
+            }
+            Some(Path::Unchanged) => Some(expr),
             Some(Path::Cast(method)) => Some(cast(b, expr, target, method, context)?),
             Some(Path::Elements) => convert_elements(b, expr, target, context)?,
-            None => lenient::cast_method(b, source, target.id)
-                .map(|method| cast(b, expr, target, method, context))
-                .transpose()?,
-        }
-    } else {
-        match &target.row {
-            Some(row) if expr.ty.row != target.row && source == TypeId::RECORD => {
-                convert_fields(b, expr, row, context)?
-            }
-            Some(_) if expr.ty.row != target.row => convert_elements(b, expr, target, context)?,
-            _ => Some(expr),
+            Some(Path::Fields) => convert_fields(b, expr, target, context)?,
+            None => None,
         }
     };
     let explicit = context == CastContext::Explicit;
@@ -74,13 +121,15 @@ pub(super) fn convert(b: &mut Binder<'_>, expr: Expr, target: &Type, context: Ca
     }))
 }
 
-fn wrap(conversion: Conversion, expr: Expr, ty: impl Into<Type>) -> Expr {
+pub(super) fn wrap(conversion: Conversion, expr: Expr, ty: impl Into<Type>) -> Expr {
     let position = expr.position;
     Expr::new(ExprKind::Convert(conversion, Box::new(expr)), ty, position)
 }
 
-fn without_modifier(ty: &Type) -> Type {
-    Type { modifier: NO_MODIFIER, ..ty.clone() }
+/// Converts a value of any type by printing it and reading the text.
+pub(super) fn via_text(b: &mut Binder<'_>, mut expr: Expr, target: &Type) -> Result<Expr> {
+    resolve_unknown(b, &mut expr)?;
+    domain::validate(b, wrap(Conversion::ViaText, expr, target.clone()))
 }
 
 /// Returns true for `regclass` and the other types whose values name an object.
@@ -91,7 +140,7 @@ fn names_object(ty: TypeId) -> bool {
 /// Returns true if the value of a literal depends on the current time. It is then read again by each execution.
 fn is_relative_time(text: &str, ty: TypeId) -> bool {
     let has_word = |word| text.split(|c: char| !c.is_ascii_alphabetic()).any(|part| part.eq_ignore_ascii_case(word));
-    match ty.element().unwrap_or(ty) {
+    match ty {
         // The offset of a zone depends on the date.
         TypeId::TIMETZ => true,
         TypeId::DATE | TypeId::TIME | TypeId::TIMESTAMP | TypeId::TIMESTAMPTZ => {
@@ -104,8 +153,18 @@ fn is_relative_time(text: &str, ty: TypeId) -> bool {
 /// Gives an untyped literal or parameter the type `target`.
 fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
     type_name::check_supported(target)?;
-    let mut ty = without_modifier(target);
+    let mut ty = target.without_modifier();
     let kind = match &expr.kind {
+        // Text search configurations are built in, so a call with one can be immutable.
+        ExprKind::Constant(Datum::Text(name)) if matches!(ty.id, TypeId::REGCONFIG | TypeId::REGDICTIONARY) => {
+            ExprKind::Constant(Datum::parse(name, &ty, b.settings)?)
+        }
+        ExprKind::Constant(Datum::Text(name))
+            if names_object(ty.id)
+                && let Some(oid) = b.schema.stored_object(ty.id, name) =>
+        {
+            return find_object(b, Expr::constant(oid.to_string(), TypeId::TEXT), ty.id);
+        }
         ExprKind::Constant(Datum::Text(_)) | ExprKind::Parameter(_) if names_object(ty.id) => {
             let name = give_type(b, expr, &TypeId::TEXT.into())?;
             return find_object(b, name, ty.id);
@@ -121,7 +180,7 @@ fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
                 ty = target.clone();
             }
             let value = Datum::parse(text, &ty, b.settings)?;
-            if is_relative_time(text, ty.id) {
+            if ty.any(&|part| is_relative_time(text, part.id)) {
                 let text = Expr::constant(text.clone(), TypeId::TEXT);
                 ExprKind::Convert(Conversion::ViaText, Box::new(text))
             } else {
@@ -129,7 +188,7 @@ fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
             }
         }
         ExprKind::Constant(_) => ExprKind::Constant(Datum::Null),
-        ExprKind::Parameter(index) => match b.parameters.infer(*index, ty.id) {
+        ExprKind::Parameter(index) => match b.parameters.infer(*index, &ty) {
             Ok(()) => ExprKind::Parameter(*index),
             Err(error) => return lenient::second_use(b, &expr, &ty)?.ok_or(error),
         },
@@ -147,16 +206,18 @@ fn find_object(b: &Binder<'_>, name: Expr, ty: TypeId) -> Result<Expr> {
     Ok(Expr::new(ExprKind::Call(FunctionCall::new(function, vec![argument])), ty, position))
 }
 
-fn cast(b: &Binder<'_>, expr: Expr, target: &Type, method: CastMethod, context: CastContext) -> Result<Expr> {
+fn cast(b: &mut Binder<'_>, expr: Expr, target: &Type, method: CastMethod, context: CastContext) -> Result<Expr> {
     let position = expr.position;
     type_name::check_supported(target).map_err(located(position))?;
     if names_object(target.id) {
+        // The name that `regproc` prints is not valid input for `regprocedure`.
+        let expr = if names_object(expr.ty.id) { wrap(Conversion::Relabel, expr, TypeId::OID) } else { expr };
         return find_object(b, expr, target.id);
     }
     let function = match method {
         CastMethod::Function(function) => function,
-        CastMethod::Relabel => return Ok(wrap(Conversion::Relabel, expr, target.id)),
-        CastMethod::ViaText => return Ok(wrap(Conversion::ViaText, expr, without_modifier(target))),
+        CastMethod::Relabel => return Ok(wrap(Conversion::Relabel, expr, target.without_modifier())),
+        CastMethod::ViaText => return via_text(b, expr, &target.without_modifier()),
     };
     call::check_implemented(b, function, position)?;
     let declared = function.arguments[0];
@@ -174,16 +235,18 @@ fn cast(b: &Binder<'_>, expr: Expr, target: &Type, method: CastMethod, context: 
 
 /// Returns the type of the elements of an array type, with its modifier and fields.
 pub(super) fn element_type(array: &Type) -> Option<Type> {
-    array.id.element().map(|id| Type { id, ..array.clone() })
+    array.element()
 }
 
 /// Returns the type of an array with elements of type `element`.
 pub(super) fn array_type(element: &Type, position: Position) -> Result<Type> {
-    let id = element.id.array().ok_or_else(|| {
-        let message = format!("could not find array type for data type {}", element.id);
+    element.array().ok_or_else(|| {
+        if element.domain().is_some() {
+            return error_at(position, ErrorKind::NotSupported, "arrays of domains over arrays are not supported");
+        }
+        let message = format!("could not find array type for data type {}", element.name());
         error_at(position, ErrorKind::UndefinedObject, message)
-    })?;
-    Ok(Type { id, ..element.clone() })
+    })
 }
 
 fn convert_elements(b: &mut Binder<'_>, array: Expr, target: &Type, context: CastContext) -> Result<Option<Expr>> {
@@ -194,73 +257,86 @@ fn convert_elements(b: &mut Binder<'_>, array: Expr, target: &Type, context: Cas
     Ok(element.map(map).map(|kind| Expr::new(kind, target.clone(), position)))
 }
 
-/// Converts a row value to the row type of a table, field by field.
-fn convert_fields(
-    b: &mut Binder<'_>,
-    mut record: Expr,
-    target: &std::sync::Arc<RowType>,
-    context: CastContext,
-) -> Result<Option<Expr>> {
-    let (position, ty) = (record.position, Type::record(target.clone()));
-    let operand = Expr::new(ExprKind::Operand, record.ty.clone(), position);
-    let (fields, is_constructor) = match (&mut record.kind, &record.ty.row) {
-        (ExprKind::Row(fields), _) => (std::mem::take(fields), true),
-        (_, Some(row)) => {
-            let field = |(index, field): (usize, &crate::types::Field)| {
-                Expr::new(ExprKind::Field(Box::new(operand.clone()), index), field.ty.clone(), position)
-            };
-            (row.fields.iter().enumerate().map(field).collect(), false)
-        }
-        _ => return Ok(None),
+/// Converts a row value to another row type, field by field.
+fn convert_fields(b: &mut Binder<'_>, mut record: Expr, target: &Type, context: CastContext) -> Result<Option<Expr>> {
+    let (position, source) = (record.position, record.ty.clone());
+    let (Some(from), Some(to)) = (&source.row, &target.row) else { return Ok(None) };
+    if from.fields.len() != to.fields.len() {
+        let amount = if from.fields.len() < to.fields.len() { "few" } else { "many" };
+        return Err(cannot_cast(&source, target, position).detail(format!("Input has too {amount} columns.")));
+    }
+    let convert_field = |b: &mut Binder<'_>, index: usize, value: Expr| -> Result<Expr> {
+        let (from, to) = (&from.fields[index].ty, &to.fields[index].ty);
+        convert(b, value, to, context)?.ok_or_else(|| {
+            let detail = format!("Cannot cast type {} to {} in column {}.", from.name(), to.name(), index + 1);
+            cannot_cast(&source, target, position).detail(detail)
+        })
     };
-    if fields.len() != target.fields.len() {
-        return Ok(None);
-    }
-    let converted = fields.into_iter().zip(&target.fields).map(|(field, to)| convert(b, field, &to.ty, context));
-    let Some(fields) = converted.collect::<Result<Option<Vec<_>>>>()? else { return Ok(None) };
-    let row = Expr::new(ExprKind::Row(fields), ty.clone(), position);
-    if is_constructor {
-        return Ok(Some(row));
-    }
-    let body = super::reference::unless_null(operand, row);
-    Ok(Some(Expr::new(ExprKind::Let(Box::new(record), Box::new(body)), ty, position)))
+    let ExprKind::Row(fields) = &mut record.kind else {
+        return map_fields(b, record, target, &convert_field).map(Some);
+    };
+    let fields = fields.drain(..).enumerate().map(|(index, value)| convert_field(b, index, value));
+    Ok(Some(Expr::new(ExprKind::Row(fields.collect::<Result<_>>()?), target.clone(), position)))
+}
+
+/// Returns the row value of type `target` that `change` makes of each field of `record`. NULL stays NULL.
+pub(super) fn map_fields(
+    b: &mut Binder<'_>,
+    record: Expr,
+    target: &Type,
+    change: &dyn Fn(&mut Binder<'_>, usize, Expr) -> Result<Expr>,
+) -> Result<Expr> {
+    let position = record.position;
+    let operand = Expr::new(ExprKind::Operand, record.ty.clone(), position);
+    let fields = indirection::all_fields(b, &operand)?.into_iter().enumerate();
+    let fields = fields.map(|(index, field)| change(b, index, field.expr)).collect::<Result<_>>()?;
+    let body = reference::unless_null(operand, Expr::new(ExprKind::Row(fields), target.clone(), position));
+    Ok(Expr::new(ExprKind::Let(Box::new(record), Box::new(body)), target.clone(), position))
+}
+
+fn cannot_cast(source: &Type, target: &Type, position: Position) -> Error {
+    error_at(position, ErrorKind::CannotCoerce, format!("cannot cast type {} to {}", source.name(), target.name()))
 }
 
 /// Applies an explicit cast.
 pub(super) fn explicitly(b: &mut Binder<'_>, expr: Expr, target: &Type, position: Position) -> Result<Expr> {
-    let source = expr.ty.id;
-    convert(b, expr, target, CastContext::Explicit)?.ok_or_else(|| {
-        error_at(position, ErrorKind::CannotCoerce, format!("cannot cast type {source} to {}", target.id))
-    })
+    let source = expr.ty.clone();
+    convert(b, expr, target, CastContext::Explicit)?.ok_or_else(|| cannot_cast(&source, target, position))
 }
 
 /// Applies an explicit cast to each expression that does not have its target type yet.
-pub(super) fn cast_all<'e>(b: &mut Binder<'_>, casts: impl IntoIterator<Item = (&'e mut Expr, TypeId)>) -> Result<()> {
-    for (expr, target) in casts.into_iter().filter(|(expr, target)| expr.ty.id != *target) {
-        let position = expr.position;
-        *expr = match (expr.ty.id, target) {
+pub(super) fn cast_all<'e, T: Into<Type>>(
+    b: &mut Binder<'_>,
+    casts: impl IntoIterator<Item = (&'e mut Expr, T)>,
+) -> Result<()> {
+    for (expr, target) in casts {
+        let (target, position): (Type, _) = (target.into(), expr.position);
+        *expr = match (expr.ty.id, target.id) {
+            _ if expr.ty.is_same(&target) => continue,
             // The explicit cast would append the netmask to a host address.
-            (TypeId::INET, TypeId::TEXT) => wrap(Conversion::ViaText, std::mem::take(expr), target),
-            _ => explicitly(b, std::mem::take(expr), &target.into(), position)?,
+            (TypeId::INET, TypeId::TEXT) => via_text(b, std::mem::take(expr), &target)?,
+            _ => explicitly(b, std::mem::take(expr), &target, position)?,
         };
     }
     Ok(())
 }
 
 /// Converts `expr` to a type that was chosen for it, such as a common type. `construct` names the syntax in errors.
-pub(super) fn implicitly(b: &mut Binder<'_>, expr: Expr, target: TypeId, construct: &str) -> Result<Expr> {
-    let (source, position) = (expr.ty.id, expr.position);
-    convert(b, expr, &target.into(), CastContext::Implicit)?.ok_or_else(|| {
-        error_at(position, ErrorKind::CannotCoerce, format!("{construct} could not convert type {source} to {target}"))
+pub(super) fn implicitly(b: &mut Binder<'_>, expr: Expr, target: impl Into<Type>, construct: &str) -> Result<Expr> {
+    let (source, target, position): (_, Type, _) = (expr.ty.clone(), target.into(), expr.position);
+    convert(b, expr, &target, CastContext::Implicit)?.ok_or_else(|| {
+        let message = format!("{construct} could not convert type {} to {}", source.name(), target.name());
+        error_at(position, ErrorKind::CannotCoerce, message)
     })
 }
 
 /// Converts the argument of a construct that requires a specific type.
 pub(super) fn to_required(b: &mut Binder<'_>, expr: Expr, target: TypeId, construct: &str) -> Result<Expr> {
-    let (source, position) = (expr.ty.id, expr.position);
-    let expr = if lenient::is_string_parameter(b, &expr) { lenient::assignable(b, expr, target)? } else { expr };
+    let (source, position) = (expr.ty.clone(), expr.position);
+    let expr =
+        if lenient::is_string_parameter(b, &expr) { lenient::assignable(b, expr, &target.into())? } else { expr };
     convert(b, expr, &target.into(), CastContext::Assignment)?.ok_or_else(|| {
-        let message = format!("argument of {construct} must be type {target}, not type {source}");
+        let message = format!("argument of {construct} must be type {target}, not type {}", source.name());
         error_at(position, ErrorKind::DatatypeMismatch, message)
     })
 }
@@ -272,6 +348,7 @@ pub(super) fn to_boolean(b: &mut Binder<'_>, expr: Expr, construct: &str) -> Res
 /// Gives an untyped literal or parameter the type `text`.
 pub(super) fn resolve_unknown(b: &mut Binder<'_>, expr: &mut Expr) -> Result<()> {
     if expr.ty.id == TypeId::UNKNOWN {
+        annotations::conversion(b, expr, &TypeId::TEXT.into());
         *expr = give_type(b, std::mem::take(expr), &TypeId::TEXT.into())?;
     }
     Ok(())
@@ -279,53 +356,51 @@ pub(super) fn resolve_unknown(b: &mut Binder<'_>, expr: &mut Expr) -> Result<()>
 
 /// Chooses the type that all `types` should be converted to. If two are in different categories, returns the type so
 /// far and the index of the other.
-pub(super) fn common_type(types: impl IntoIterator<Item = TypeId>) -> Result<TypeId, (TypeId, usize)> {
-    let mut chosen = TypeId::UNKNOWN;
-    for (index, next) in types.into_iter().enumerate() {
-        if next == TypeId::UNKNOWN || next == chosen {
-            continue;
-        }
-        if chosen != TypeId::UNKNOWN && chosen.info().category != next.info().category {
+pub(super) fn common_type<'a>(types: impl Iterator<Item = &'a Type> + Clone) -> Result<Type, (Type, usize)> {
+    let first_domain = types.clone().next().filter(|first| first.domain().is_some());
+    if let Some(domain) = first_domain.filter(|first| types.clone().all(|ty| ty.is_same(first))) {
+        return Ok(domain.clone());
+    }
+    let mut typed = types.map(Type::base).enumerate().filter(|(_, ty)| ty.id != TypeId::UNKNOWN);
+    let Some(mut chosen) = typed.next().map(|(_, first)| first.without_modifier()) else {
+        return Ok(TypeId::TEXT.into());
+    };
+    let widens = |from: &Type, to: &Type| converts(from, to, CastContext::Implicit);
+    for (index, next) in typed {
+        if chosen.id.info().category != next.id.info().category {
             return Err((chosen, index));
         }
-        if chosen == TypeId::UNKNOWN
-            || (!chosen.info().preferred && is_implicit(chosen, next) && !is_implicit(next, chosen))
-        {
-            chosen = next;
+        if chosen.id == next.id && matches!(next.id, TypeId::RECORD | TypeId::RECORD_ARRAY) {
+            // A row constructor can become a composite value. Other rows have at most their fields in common.
+            if chosen.user.is_none() || (next.user.is_some() && !chosen.is_same(next)) {
+                chosen = Type { row: next.row.clone().filter(|_| chosen.row == next.row), ..Type::from(next.id) };
+            }
+        } else if !chosen.id.info().preferred && widens(&chosen, next) && !widens(next, &chosen) {
+            chosen = next.without_modifier();
         }
     }
-    Ok(if chosen == TypeId::UNKNOWN { TypeId::TEXT } else { chosen })
+    Ok(chosen)
+}
+
+/// Returns the common type, provided that all `types` convert to it implicitly.
+pub(super) fn reachable_type<'a>(mut types: impl Iterator<Item = &'a Type> + Clone) -> Option<Type> {
+    common_type(types.clone()).ok().filter(|common| types.all(|ty| converts(ty, common, CastContext::Implicit)))
 }
 
 /// Converts the expressions to their common type, and returns it.
 pub(super) fn unify(b: &mut Binder<'_>, exprs: &mut [&mut Expr], construct: &str) -> Result<Type> {
     lenient::unify(b, exprs)?;
-    let id = common_type(exprs.iter().map(|expr| expr.ty.id)).map_err(|(chosen, index)| {
-        let message = format!("{construct} types {chosen} and {} cannot be matched", exprs[index].ty.id);
+    let common = common_type(exprs.iter().map(|expr| &expr.ty)).map_err(|(chosen, index)| {
+        let other = exprs[index].ty.base().name();
+        let message = format!("{construct} types {} and {other} cannot be matched", chosen.name());
         error_at(exprs[index].position, ErrorKind::DatatypeMismatch, message)
     })?;
-    let row = common_row(exprs.iter().map(|expr| &expr.ty));
     for expr in exprs.iter_mut() {
-        **expr = match expr.ty.id {
-            TypeId::UNKNOWN => explicitly(
-                b,
-                std::mem::take(*expr),
-                &Type { id, modifier: NO_MODIFIER, row: row.clone() },
-                expr.position,
-            )?,
-            _ => implicitly(b, std::mem::take(*expr), id, construct)?,
-        };
+        **expr = implicitly(b, std::mem::take(*expr), common.clone(), construct)?;
     }
     let modifier = exprs.first().map_or(NO_MODIFIER, |first| first.ty.modifier);
     let same_modifier = exprs.iter().all(|expr| expr.ty.modifier == modifier);
-    Ok(Type { id, modifier: if same_modifier { modifier } else { NO_MODIFIER }, row })
-}
-
-/// Returns the fields that all typed values share, if they are row values or arrays of them.
-pub(super) fn common_row<'a>(types: impl Iterator<Item = &'a Type>) -> Option<std::sync::Arc<RowType>> {
-    let mut rows = types.filter(|ty| ty.id != TypeId::UNKNOWN).map(|ty| &ty.row);
-    let first = rows.next()?;
-    if rows.all(|row| row == first) { first.clone() } else { None }
+    Ok(if same_modifier { Type { modifier, ..common } } else { common })
 }
 
 /// Checks that values of the expression's type can be compared. `operator` is "an ordering" or "an equality".
@@ -333,6 +408,6 @@ pub(super) fn check_comparable(ty: &Type, operator: &str, position: Position) ->
     if ty.id.is_ordered() {
         return Ok(());
     }
-    let message = format!("could not identify {operator} operator for type {}", ty.id);
+    let message = format!("could not identify {operator} operator for type {}", ty.name());
     Err(error_at(position, ErrorKind::UndefinedFunction, message))
 }

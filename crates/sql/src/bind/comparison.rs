@@ -8,6 +8,7 @@ use super::{call, coerce, constructor, expr, lenient, operator, subquery};
 use crate::algebra::{Expr, ExprKind, Test};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, ExprKind as Syntax, LikeKind, Literal, Position, QualifiedName};
+use crate::types::Type;
 use atoll_model::{ErrorKind, Result};
 
 /// A bound operand of a comparison.
@@ -82,6 +83,14 @@ fn apply(b: &mut Binder<'_>, name: &QualifiedName, left: Operand, right: Operand
     }
 }
 
+/// Applies an operator that BETWEEN or IN stands for.
+fn apply_implied(b: &mut Binder<'_>, name: &QualifiedName, mut left: Operand, mut right: Operand) -> Result<Expr> {
+    if let (Operand::Value(left), Operand::Value(right)) = (&mut left, &mut right) {
+        lenient::compare_as_numbers(b, left, right)?;
+    }
+    apply(b, name, left, right)
+}
+
 fn pairs(left: Vec<Expr>, right: Vec<Expr>, position: Position) -> Result<impl Iterator<Item = [Expr; 2]>> {
     if left.len() != right.len() {
         return Err(error_at(position, ErrorKind::Syntax, "unequal number of entries in row expressions"));
@@ -90,7 +99,15 @@ fn pairs(left: Vec<Expr>, right: Vec<Expr>, position: Position) -> Result<impl I
 }
 
 /// Compares two lists of fields.
-pub(super) fn rows(b: &mut Binder<'_>, name: &QualifiedName, left: Vec<Expr>, right: Vec<Expr>) -> Result<Expr> {
+pub(super) fn rows(
+    b: &mut Binder<'_>,
+    name: &QualifiedName,
+    mut left: Vec<Expr>,
+    mut right: Vec<Expr>,
+) -> Result<Expr> {
+    if let ([left], [right]) = (left.as_mut_slice(), right.as_mut_slice()) {
+        lenient::compare_as_numbers(b, left, right)?;
+    }
     let position = name.position;
     let predicate = |pair| operator::predicate(b, name, pair, "row comparison");
     let mut calls = pairs(left, right, position)?.map(predicate).collect::<Result<Vec<_>>>()?;
@@ -124,8 +141,9 @@ pub(super) fn distinct(
     negated: bool,
     position: Position,
 ) -> Result<Expr> {
-    let pair = |b: &mut Binder<'_>, pair| {
-        let call = operator::predicate(b, &operator::named("=", position), pair, "IS DISTINCT FROM")?;
+    let pair = |b: &mut Binder<'_>, [mut left, mut right]: [Expr; 2]| {
+        lenient::compare_as_numbers(b, &mut left, &mut right)?;
+        let call = operator::predicate(b, &operator::named("=", position), [left, right], "IS DISTINCT FROM")?;
         Ok(boolean(ExprKind::Distinct(call), position))
     };
     let test = match (&left.kind, &right.kind) {
@@ -157,7 +175,7 @@ pub(super) fn between(
         let bounds = if negated { [("<", low), (">", high)] } else { [(">=", low), ("<=", high)] };
         let tests = bounds.into_iter().map(|(symbol, bound)| {
             let operand = operand.duplicate(b)?;
-            apply(b, &operator::named(symbol, position), operand, bound)
+            apply_implied(b, &operator::named(symbol, position), operand, bound)
         });
         Ok(combine(!negated, tests.collect::<Result<_>>()?))
     };
@@ -182,7 +200,7 @@ pub(super) fn in_list(
     let operand = Operand::bind(b, operand)?;
     let mut items = list.iter().map(|item| Operand::bind(b, item)).collect::<Result<Vec<_>>>()?;
     let array = match &operand {
-        Operand::Value(value) => take_array(b, value.ty.id, &mut items, position)?,
+        Operand::Value(value) => take_array(b, &value.ty, &mut items, position)?,
         Operand::Row(..) => None,
     };
     let operand = match (operand, array) {
@@ -200,7 +218,7 @@ pub(super) fn in_list(
         }
         for item in items {
             let operand = operand.duplicate(b)?;
-            let test = apply(b, &name, operand, item)?;
+            let test = apply_implied(b, &name, operand, item)?;
             tests.push(coerce::to_boolean(b, test, "IN")?);
         }
         Ok(if negated || tests.len() == 1 { Expr::conjunction(tests) } else { boolean(ExprKind::Or(tests), position) })
@@ -210,26 +228,22 @@ pub(super) fn in_list(
 /// Removes the items of an IN list that can be compared with an operand of type `operand` as one array.
 fn take_array(
     b: &mut Binder<'_>,
-    operand: TypeId,
+    operand: &Type,
     items: &mut Vec<Operand>,
     position: Position,
 ) -> Result<Option<Expr>> {
     let level = b.scopes.level();
     let constant_type = |item: &Operand| match item {
-        Operand::Value(value) if !value.reads(|column| b.columns.info(column).level == level) => Some(value.ty.id),
+        Operand::Value(value) if !value.reads(|column| b.columns.info(column).level == level) => Some(value.ty.clone()),
         _ => None,
     };
-    let mut types = vec![operand];
+    let mut types = vec![operand.base().clone()];
     types.extend(items.iter().filter_map(constant_type));
-    let common = coerce::common_type(types.iter().copied()).ok().filter(|common| {
-        *common != TypeId::RECORD
-            && common.array().is_some()
-            && types.iter().all(|ty| coerce::is_implicit(*ty, *common))
-    });
+    let common = coerce::reachable_type(types.iter()).filter(|ty| ty.id != TypeId::RECORD && ty.id.array().is_some());
     let Some(common) = common.filter(|_| types.len() > 2) else { return Ok(None) };
     let taken: Vec<Operand> = items.extract_if(.., |item| constant_type(item).is_some()).collect();
-    let elements = taken.into_iter().map(|item| coerce::implicitly(b, item.into_value()?, common, "IN"));
-    Ok(Some(constructor::array_of(elements.collect::<Result<_>>()?, coerce::array_type(&common.into(), position)?)))
+    let elements = taken.into_iter().map(|item| coerce::implicitly(b, item.into_value()?, common.clone(), "IN"));
+    Ok(Some(constructor::array_of(elements.collect::<Result<_>>()?, coerce::array_type(&common, position)?)))
 }
 
 pub(super) fn like(

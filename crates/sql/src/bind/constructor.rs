@@ -30,7 +30,7 @@ pub(super) fn array(
     };
     let mut elements = elements.iter().map(element).collect::<Result<Vec<_>>>()?;
     let nested = elements.iter().any(|element| element.ty.id.element().is_some());
-    let ty = match target {
+    let ty = match target.map(Type::base) {
         Some(target) => {
             let ty = coerce::element_type(target).filter(|_| !nested).unwrap_or_else(|| target.clone());
             for element in &mut elements {
@@ -46,7 +46,7 @@ pub(super) fn array(
         }
         None => coerce::unify(b, &mut elements.iter_mut().collect::<Vec<_>>(), "ARRAY")?,
     };
-    let mut array = array_of(elements, if nested { ty } else { coerce::array_type(&ty, position)? });
+    let mut array = array_of(elements, if nested { ty.base().clone() } else { coerce::array_type(&ty, position)? });
     array.position = position;
     Ok(array)
 }

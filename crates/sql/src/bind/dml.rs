@@ -9,7 +9,7 @@ use super::target_table::TargetTable;
 use super::{assign, from, with};
 use crate::algebra::{Action, ExistingRow, Expr, JoinKind, Modify, Relation, Test};
 use crate::syntax::tree::{self, Dml, FromItem, MergeAction, Position, RowFilter};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, TriggerEvent};
 
 /// Binds a statement in a scope of its own.
 pub(super) fn statement(b: &mut Binder<'_>, statement: &Dml) -> Result<Output> {
@@ -57,7 +57,7 @@ fn old_row(table: &TargetTable) -> Result<&ExistingRow> {
 }
 
 fn update(b: &mut Binder<'_>, update: &tree::Update) -> Result<Output> {
-    let mut table = TargetTable::open(b, &update.target)?;
+    let mut table = TargetTable::open(b, &update.target, Some(TriggerEvent::Update))?;
     let input = affected_rows(b, &mut table, &update.from, update.filter.as_ref())?;
     let assignments = assign::assignments(b, &table, &update.assignments, &old_row(&table)?.columns)?;
     let modify = table.modify(b, vec![(None, Action::Update(assignments))])?;
@@ -65,7 +65,7 @@ fn update(b: &mut Binder<'_>, update: &tree::Update) -> Result<Output> {
 }
 
 fn delete(b: &mut Binder<'_>, delete: &tree::Delete) -> Result<Output> {
-    let mut table = TargetTable::open(b, &delete.target)?;
+    let mut table = TargetTable::open(b, &delete.target, Some(TriggerEvent::Delete))?;
     b.accesses[table.access].delete = true;
     let input = affected_rows(b, &mut table, &delete.using, delete.filter.as_ref())?;
     let modify = table.modify(b, vec![(None, Action::Delete)])?;
@@ -74,7 +74,7 @@ fn delete(b: &mut Binder<'_>, delete: &tree::Delete) -> Result<Output> {
 
 fn merge(b: &mut Binder<'_>, merge: &tree::Merge) -> Result<Output> {
     check_merge(merge)?;
-    let mut table = TargetTable::open(b, &merge.target)?;
+    let mut table = TargetTable::open(b, &merge.target, None)?;
     let (source, _) = from::list(b, None, std::slice::from_ref(&merge.source))?;
     let (scan, item) = table.scan(b)?;
     let source_items = b.scopes.current().items.clone();

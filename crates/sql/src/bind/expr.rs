@@ -1,7 +1,9 @@
 //! Binds scalar expressions: dispatches on the syntax, and handles literals, casts and conditionals.
 
 use super::binder::{Binder, error_at, located, size};
-use super::{aggregate, call, coerce, comparison, constructor, indirection, operator, reference, subquery, type_name};
+use super::{
+    aggregate, call, coerce, comparison, constructor, indirection, lenient, operator, reference, subquery, type_name,
+};
 use crate::algebra::{Expr, ExprKind, Test};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, ExprKind as Syntax, IsTest, Literal, Position, SessionValue};
@@ -10,14 +12,14 @@ use atoll_model::{ErrorKind, Result};
 
 /// Binds an expression in the current clause of the current query.
 pub(super) fn bind(b: &mut Binder<'_>, expr: &tree::Expr) -> Result<Expr> {
-    b.nested(1, |b| dispatch(b, expr))
+    b.nested(1, |b| dispatch(b, expr)).map(|bound| super::annotations::value(b, expr, bound))
 }
 
 fn dispatch(b: &mut Binder<'_>, expr: &tree::Expr) -> Result<Expr> {
     let position = expr.position;
     match &expr.kind {
         Syntax::Literal(value) => literal(value, position).map_err(located(position)),
-        Syntax::Parameter(number) => b.parameters.reference(*number, position),
+        Syntax::Parameter(number) => super::variables::parameter(b, *number, position),
         Syntax::Column(names) => reference::column(b, names, position),
         Syntax::Star(qualifiers) => reference::whole_row(b, qualifiers, position),
         Syntax::Indirection { base, path } => indirection::bind(b, base, path, position),
@@ -53,7 +55,7 @@ fn dispatch(b: &mut Binder<'_>, expr: &tree::Expr) -> Result<Expr> {
         Syntax::Cast { operand, target } => cast(b, operand, target, position),
         Syntax::Collate { operand, collation } => {
             let operand = bind(b, operand)?;
-            type_name::check_collation(b.schema, collation, operand.ty.id).map(|()| operand)
+            super::collation::bind(b, operand, collation)
         }
         Syntax::Case { operand, branches, otherwise } => {
             without_set_functions(b, "CASE", |b| case(b, operand.as_deref(), branches, otherwise.as_deref(), position))
@@ -65,7 +67,7 @@ fn dispatch(b: &mut Binder<'_>, expr: &tree::Expr) -> Result<Expr> {
         Syntax::Least(operands) => extreme(b, operands, "LEAST", ExprKind::Least, position),
         Syntax::NullIf(left, right) => null_if(b, left, right, position),
         Syntax::Grouping(arguments) => aggregate::bind_grouping(b, arguments, position),
-        Syntax::Call(syntax) => call::bind(b, syntax, false),
+        Syntax::Call(syntax) => lenient::try_cast(b, syntax)?.map_or_else(|| call::bind(b, syntax, false), Ok),
         Syntax::SessionValue(value, precision) => session_value(b, *value, *precision, position),
         Syntax::Default => Err(error_at(position, ErrorKind::Syntax, "DEFAULT is not allowed in this context")),
     }
@@ -177,8 +179,9 @@ fn case(
         let mut bound = Vec::with_capacity(branches.len());
         for (when, result) in branches {
             let mut condition = bind(b, when)?;
-            if let Some(operand) = operand {
-                condition = operator::apply(b, &operator::named("=", when.position), vec![operand.clone(), condition])?;
+            if let Some(mut operand) = operand.cloned() {
+                lenient::compare_as_numbers(b, &mut operand, &mut condition)?;
+                condition = operator::apply(b, &operator::named("=", when.position), vec![operand, condition])?;
             }
             bound.push((coerce::to_boolean(b, condition, "CASE/WHEN")?, bind(b, result)?));
         }
@@ -216,7 +219,7 @@ fn extreme(
 fn null_if(b: &mut Binder<'_>, left: &tree::Expr, right: &tree::Expr, position: Position) -> Result<Expr> {
     let operands = [bind(b, left)?, bind(b, right)?];
     let call = operator::predicate(b, &operator::named("=", position), operands, "NULLIF")?;
-    let ty = call.arguments[0].ty.clone();
+    let ty = call.arguments[0].ty.base().clone();
     Ok(Expr::new(ExprKind::NullIf(call), ty, position))
 }
 

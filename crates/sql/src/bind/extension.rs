@@ -3,7 +3,7 @@
 //! Invariant: these functions are considered only after PostgreSQL's resolution has failed.
 
 use super::binder::Binder;
-use super::{call, coerce};
+use super::{call, coerce, lenient};
 use crate::algebra::{Expr, ExprKind, FunctionCall, Test};
 use crate::catalog::{Function, TypeId};
 use crate::functions::Implementation;
@@ -71,17 +71,19 @@ pub(super) fn bind(
     };
     call::check_clauses(&syntax, function)?;
     // This aggregate returns its argument, which may be passed as text.
-    let ty = arguments.first().map(|first| first.ty.id).filter(|ty| name == "any_value" && *ty != TypeId::UNKNOWN);
+    let ty = arguments.first().map(|first| first.ty.base().without_modifier());
+    let ty = ty.filter(|ty| name == "any_value" && ty.id != TypeId::UNKNOWN);
     coerce::cast_all(b, arguments.iter_mut().zip(parameters))?;
     let call = FunctionCall { code: Some(code), ..FunctionCall::new(function, std::mem::take(arguments)) };
     let mut value = call::finish(b, &syntax, call, result.into())?;
-    coerce::cast_all(b, [(&mut value, ty.unwrap_or(result))])?;
+    coerce::cast_all(b, [(&mut value, ty.unwrap_or(result.into()))])?;
     Ok(Some(value))
 }
 
 /// Binds `nvl(value, default)` or `nvl2(test, value, default)`, which evaluate only the arguments that they need.
 fn conditional(b: &mut Binder<'_>, mut arguments: Vec<Expr>, position: Position) -> Result<Expr> {
     let test = (arguments.len() == 3).then(|| arguments.remove(0));
+    lenient::unify_as_text(b, &mut arguments)?;
     let ty = coerce::unify(b, &mut arguments.iter_mut().collect::<Vec<_>>(), "NVL")?;
     let kind = match test {
         Some(test) => ExprKind::Case(vec![(test.test(Test::Null), arguments.remove(1))], Box::new(arguments.remove(0))),

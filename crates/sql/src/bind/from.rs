@@ -6,7 +6,7 @@ use super::binder::{Binder, error_at};
 use super::clause::{self, Clause};
 use super::query::{self, Projection};
 use super::scope::{self, Item, Visibility};
-use super::{coerce, from_functions, join, lenient, type_name, with};
+use super::{coerce, from_functions, join, lenient, policies, rules, type_name, with};
 use crate::algebra::{ColumnId, Expr, JoinKind, Relation, RowLock, Sample, Scan, Table};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, Alias, FromItem, Name, QualifiedName};
@@ -115,7 +115,8 @@ fn named(
     sample: Option<&tree::TableSample>,
 ) -> Result<Source> {
     let visible_name = alias.map_or(&name.name, |alias| &alias.name);
-    let mut source = match with::reference(b, name)? {
+    let mut stored_access = None;
+    let mut source = match with::reference(b, name)?.or_else(|| rules::transition_table(b, name)) {
         Some(source) => {
             b.scopes.current().locks.check_unlockable(visible_name, "a WITH query")?;
             source
@@ -123,11 +124,15 @@ fn named(
         None => {
             let schema = type_name::schema_of(b.schema, &name.qualifiers, &name.name, name.position)?;
             let input = b.schema.input().filter(|input| {
-                b.view.is_none() && input.name == name.name && schema.is_none_or(|schema| input.schema == schema)
+                !rules::is_in_definition(b)
+                    && input.name == name.name
+                    && schema.is_none_or(|schema| input.schema == schema)
             });
             let table = input.cloned().map_or_else(|| type_name::table(b.schema, name), Ok)?;
+            super::annotations::table(b, name.position, &table);
             let access = b.new_access(&table);
             b.accesses[access].select = Some(Default::default());
+            stored_access = Some(access);
             stored(b, &table, access, visible_name)?
         }
     };
@@ -138,11 +143,15 @@ fn named(
         };
         scan.sample = Some(laterally(b, true, |b| bind_sample(b, sample))?);
     }
+    if let Some(access) = stored_access {
+        policies::restrict_query(b, access, &mut source.relation)?;
+    }
     source.items = source.items.into_iter().map(|item| declare(b, item, alias)).collect::<Result<_>>()?;
     Ok(source)
 }
 
-fn stored(b: &mut Binder<'_>, table: &Arc<Table>, access: usize, visible_name: &Name) -> Result<Source> {
+/// Binds a scan of a table, or the query of a view.
+pub(super) fn stored(b: &mut Binder<'_>, table: &Arc<Table>, access: usize, visible_name: &Name) -> Result<Source> {
     let lock = b.scopes.current().locks.for_item(Some(visible_name));
     if lock.is_some() {
         b.accesses[access].update = Some(Default::default());
@@ -161,6 +170,7 @@ fn stored(b: &mut Binder<'_>, table: &Arc<Table>, access: usize, visible_name: &
             locks: locks.into_iter().collect(),
         });
     };
+    b.accesses[access].is_barrier = rules::view_options(b, table).is_some_and(|options| options.security_barrier);
     let enclosing = b.view.replace(Arc::clone(table));
     let projection = b.in_definition(|b| query::bind(b, definition, lock)?.project(b));
     b.view = enclosing;
@@ -197,7 +207,8 @@ pub(super) fn scan(b: &mut Binder<'_>, table: &Arc<Table>, access: usize) -> (Sc
         let key = key.columns.iter().map(|index| columns[*index]).collect();
         b.scopes.current().aggregates.primary_keys.push((key, columns.clone()));
     }
-    let item = table_item(b, table, Some(access), &columns);
+    let is_stored = b.schema.rules().is_some_and(|rules| rules.is_stored(table));
+    let item = Item { row_id: is_stored.then_some(row_id), ..table_item(b, table, Some(access), &columns) };
     let read = (0..columns.len()).collect();
     (Scan { table: Arc::clone(table), alias: None, columns, row_id, sample: None, read, identifies_rows: true }, item)
 }

@@ -4,8 +4,8 @@ use super::binder::{Binder, error_at};
 use super::clause::{self, Clause};
 use super::from::{self, Source};
 use super::scope::Item;
-use super::{call, coerce, column_name, expr, type_name};
-use crate::algebra::{Expr, ExprKind, Relation, TableFunction};
+use super::{call, coerce, column_name, expr, type_call, type_name};
+use crate::algebra::{Expr, ExprKind, FunctionCall, Relation, TableFunction};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, ColumnType, FromFunctions, Name};
 use crate::types::{Field, RowType, Type};
@@ -47,6 +47,7 @@ pub(super) fn bind(b: &mut Binder<'_>, syntax: &FromFunctions) -> Result<Source>
         });
         let start = named.len();
         named.extend(fields.into_iter().map(|field| (field.name, b.new_column(field.ty))));
+        super::annotations::fields(b, &expr.ty, &named[start..]);
         calls.push(TableFunction { expr, columns: named[start..].iter().map(|(_, column)| *column).collect(), expand });
     }
     let ordinality = syntax.ordinality.then(|| b.new_column(TypeId::INT8));
@@ -54,7 +55,7 @@ pub(super) fn bind(b: &mut Binder<'_>, syntax: &FromFunctions) -> Result<Source>
     let scalar = named.len() == 1 && calls.iter().all(|call| !call.expand);
     let item = from::declare(b, Item { scalar, ..Item::new(first_name, named) }, syntax.alias.as_ref())?;
     b.scopes.current().locks.check_unlockable(item.name.as_deref().unwrap_or_default(), "a function")?;
-    Ok(Source::new(Relation::Functions { calls, ordinality }, item))
+    Ok(Source::new(type_call::validate_rows(b, Relation::Functions { calls, ordinality })?, item))
 }
 
 fn bind_calls<'a>(b: &mut Binder<'_>, syntax: &'a FromFunctions) -> Result<Vec<Function<'a>>> {
@@ -104,7 +105,10 @@ pub(super) fn reject_set_calls(expr: &Expr) -> Result<()> {
 /// Returns the name of a function's only output parameter.
 fn output_name(expr: &Expr) -> Option<Name> {
     let ExprKind::Call(call) = &expr.kind else { return None };
-    call.function.outputs.first().map(|(name, _)| Name::new_static(name))
+    match &call.routine {
+        Some(call) => call.routine.outputs().map(|output| output.name.clone()).find(|name| !name.is_empty()),
+        None => call.function.outputs.first().map(|(name, _)| Name::new_static(name)),
+    }
 }
 
 /// Returns the fields of a function that returns a row value, and records them in its type.
@@ -117,9 +121,15 @@ fn fields(b: &Binder<'_>, expr: &mut Expr, definitions: &[ColumnType]) -> Result
         (true, ..) if output_name(expr).is_some() => {
             "a column definition list is redundant for a function with OUT parameters"
         }
+        (true, ..) if expr.ty.user.is_some() => {
+            "a column definition list is redundant for a function returning a named composite type"
+        }
         (true, ..) => {
             let fields = defined_fields(b, definitions)?;
             expr.ty = Type::record(Arc::new(RowType { fields: fields.clone() }));
+            if let ExprKind::Call(FunctionCall { routine: Some(call), .. }) = &mut expr.kind {
+                Arc::make_mut(&mut Arc::make_mut(call).routine).result = expr.ty.clone();
+            }
             return Ok(Some(fields));
         }
     };
@@ -135,7 +145,7 @@ fn defined_fields(b: &Binder<'_>, definitions: &[ColumnType]) -> Result<Vec<Fiel
             return Err(Error::new(ErrorKind::DuplicateColumn, message));
         }
         let ty = type_name::resolve(b.schema, ty)?;
-        collation.iter().try_for_each(|collation| type_name::check_collation(b.schema, collation, ty.id))?;
+        collation.iter().try_for_each(|collation| super::collation::check_bytewise(b.schema, collation, ty.id))?;
         fields.push(Field { name: name.name.clone(), ty });
     }
     Ok(fields)

@@ -229,6 +229,7 @@ impl Grouping {
             return Ok(*key);
         }
         if self.dependent.contains(&column) {
+            super::annotations::dependent_column(b, column);
             self.sets.iter_mut().for_each(|set| set.push(self.keys.len()));
             return Ok(self.add_key(b, b.columns.reference(column, position)));
         }

@@ -13,20 +13,28 @@ pub(super) fn is_subscript(step: &PathStep) -> bool {
     matches!(step, PathStep::Index(_) | PathStep::Slice(..))
 }
 
-/// Binds `base` followed by `path`. Adjacent subscripts form one operation.
+/// Splits a path into operations. Adjacent subscripts form one.
+pub(super) fn operations(path: &[PathStep]) -> impl Iterator<Item = &[PathStep]> {
+    path.chunk_by(|first, second| is_subscript(first) && is_subscript(second))
+}
+
+pub(super) fn misplaced_star(position: Position) -> Error {
+    error_at(position, ErrorKind::NotSupported, "row expansion via \"*\" is not supported here")
+}
+
+/// Binds `base` followed by `path`.
 pub(super) fn bind(b: &mut Binder<'_>, base: &tree::Expr, path: &[PathStep], position: Position) -> Result<Expr> {
     let base = expr::bind(b, base)?;
     b.nested(path.len(), |b| {
-        path.chunk_by(|first, second| is_subscript(first) && is_subscript(second)).try_fold(base, |base, steps| {
-            match steps {
-                [PathStep::Field(name)] => select_field(b, base, name, position),
-                [PathStep::Star] => {
-                    Err(error_at(position, ErrorKind::NotSupported, "row expansion via \"*\" is not supported here"))
-                }
-                _ => {
-                    let (subscripts, ty) = subscripts(b, &base.ty, steps, position)?;
-                    Ok(Expr::new(ExprKind::Subscript(Box::new(base), subscripts), ty, position))
-                }
+        operations(path).try_fold(base, |base, steps| match steps {
+            [PathStep::Field(name)] => select_field(b, base, name, position),
+            [PathStep::Index(index)] if base.ty.id == TypeId::NAME => {
+                super::system_column::name_character(b, base, index)
+            }
+            [PathStep::Star] => Err(misplaced_star(position)),
+            _ => {
+                let (subscripts, ty) = subscripts(b, &base.ty, steps, position)?;
+                Ok(Expr::new(ExprKind::Subscript(Box::new(base), subscripts), ty, position))
             }
         })
     })
@@ -55,10 +63,13 @@ fn select_field(b: &mut Binder<'_>, record: Expr, name: &str, position: Position
     if let Some(index) = field_index(&record, name) {
         return Ok(field(record, index));
     }
-    let ty = record.ty.id;
+    let ty = record.ty.without_modifier();
     as_function(b, record, name)?.ok_or_else(|| {
-        if ty == TypeId::RECORD {
-            let message = format!("could not identify column \"{name}\" in record data type");
+        if ty.id == TypeId::RECORD {
+            let message = match ty.user {
+                Some(_) => format!("column \"{name}\" not found in data type {ty}"),
+                None => format!("could not identify column \"{name}\" in record data type"),
+            };
             return error_at(position, ErrorKind::UndefinedColumn, message);
         }
         let message = format!("column notation .{name} applied to type {ty}, which is not a composite type");
@@ -78,7 +89,7 @@ pub(super) fn as_function(b: &mut Binder<'_>, value: Expr, name: &str) -> Result
 pub(super) fn all_fields(b: &mut Binder<'_>, record: &Expr) -> Result<Vec<Target>> {
     let fields = fields(record).ok_or_else(|| match record.ty.id {
         TypeId::RECORD => Error::new(ErrorKind::WrongObjectType, "record type has not been registered"),
-        other => Error::new(ErrorKind::WrongObjectType, format!("type {other} is not composite")),
+        _ => Error::new(ErrorKind::WrongObjectType, format!("type {} is not composite", record.ty.name())),
     })?;
     let target = |(index, named): (usize, &Field)| {
         Ok(Target { name: named.name.clone(), expr: field(b.duplicate(record)?, index) })
@@ -93,12 +104,26 @@ pub(super) fn subscripts(
     steps: &[PathStep],
     position: Position,
 ) -> Result<(Subscripts, Type)> {
+    let base = base.base();
+    if let (TypeId::POINT, [PathStep::Index(index)]) = (base.id, steps) {
+        return Ok((Subscripts::Element(vec![array_index(b, index)?]), TypeId::FLOAT8.into()));
+    }
+    if base.id == TypeId::HSTORE {
+        let [PathStep::Index(key)] = steps else {
+            return Err(error_at(position, ErrorKind::NotSupported, "hstore allows only one subscript"));
+        };
+        let key = expr::bind(b, key)?;
+        return Ok((
+            Subscripts::Element(vec![coerce::to_required(b, key, TypeId::TEXT, "subscript")?]),
+            TypeId::TEXT.into(),
+        ));
+    }
     if base.id == TypeId::JSONB {
         let path = steps.iter().map(|step| jsonb_step(b, step, position)).collect::<Result<_>>()?;
         return Ok((Subscripts::Element(path), base.clone()));
     }
     let element = coerce::element_type(base).ok_or_else(|| {
-        let message = format!("cannot subscript type {} because it does not support subscripting", base.id);
+        let message = format!("cannot subscript type {} because it does not support subscripting", base.name());
         error_at(position, ErrorKind::DatatypeMismatch, message)
     })?;
     if steps.len() > MAX_DIMENSIONS {

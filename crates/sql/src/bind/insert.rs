@@ -6,19 +6,16 @@ use super::clause::{self, Clause};
 use super::query::{self, Output};
 use super::scope::Item;
 use super::target_table::TargetTable;
-use super::{from, set_calls};
+use super::{conflict_target, domain, from, set_calls, updatable};
 use crate::algebra::{Action, ColumnDefault, ConflictUpdate, Expr, OnConflict, Relation};
 use crate::catalog::TypeId;
-use crate::syntax::tree::{
-    self, ConflictAction, ConflictTarget, Identifier, Overriding, Position, QueryBody, TargetColumn,
-};
+use crate::syntax::tree::{self, ConflictAction, Identifier, Overriding, Position, QueryBody, TargetColumn};
 use crate::types::Datum;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, TriggerEvent};
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 
 pub(super) fn bind(b: &mut Binder<'_>, insert: &tree::Insert) -> Result<Output> {
-    let table = TargetTable::open(b, &insert.target)?;
+    let table = TargetTable::open(b, &insert.target, Some(TriggerEvent::Insert))?;
     let list = ColumnList::new(&table, &insert.columns, insert.overriding)?;
     let (input, row) = match &insert.source {
         None => (Relation::Unit, list.complete_row(b, Vec::new(), true)?),
@@ -29,7 +26,12 @@ pub(super) fn bind(b: &mut Binder<'_>, insert: &tree::Insert) -> Result<Output> 
         },
     };
     let on_conflict = insert.on_conflict.as_ref().map(|clause| bind_on_conflict(b, &table, clause)).transpose()?;
-    let modify = table.modify(b, vec![(None, Action::Insert(row, on_conflict.map(Box::new)))])?;
+    let mut modify = table.modify(b, vec![(None, Action::Insert(row, on_conflict.map(Box::new)))])?;
+    // COPY and referential actions use these forms for values that no assignment has checked.
+    if insert.source.is_none() || insert.overriding == Some(Overriding::SystemValue) {
+        let assertions = domain::assertions(b, &modify.new_row)?;
+        modify.checks.extend(assertions.into_iter().map(|assertion| (tree::Name::default(), assertion)));
+    }
     b.scopes.current().items.clear();
     table.returning(b, input, modify, &insert.returning)
 }
@@ -103,9 +105,9 @@ impl<'a> ColumnList<'a> {
             columns.push((Cow::Borrowed(target), index));
         }
         if written.is_empty() {
-            columns.extend(table.table.columns.iter().zip(0..).map(|(column, index)| {
+            columns.extend(table.named().0.columns.iter().zip(0..).map_while(|(column, index)| {
                 let name = Identifier { name: column.name.clone(), position: Position::default() };
-                (Cow::Owned(TargetColumn { name, path: Vec::new() }), index)
+                Some((Cow::Owned(TargetColumn { name, path: Vec::new() }), table.assigned_column(index).ok()?))
             }));
         }
         Ok(ColumnList { table, columns, explicit: !written.is_empty(), overriding })
@@ -114,6 +116,10 @@ impl<'a> ColumnList<'a> {
     /// Returns one expression for each column of the table. `all_defaults` is true for DEFAULT VALUES.
     pub fn complete_row(&self, b: &mut Binder<'_>, values: Vec<Value>, all_defaults: bool) -> Result<Vec<Expr>> {
         if let Some(extra) = values.get(self.columns.len()) {
+            if !self.explicit && self.columns.len() < self.table.named().0.columns.len() {
+                // The list ends at the first column of a view that is not updatable.
+                self.table.assigned_column(self.columns.len())?;
+            }
             let position = extra.as_ref().map(|value| value.position).unwrap_or_default();
             return Err(error_at(position, ErrorKind::Syntax, "INSERT has more expressions than target columns"));
         }
@@ -133,6 +139,10 @@ impl<'a> ColumnList<'a> {
                 assign::check_default(target)?;
                 continue;
             };
+            if target.path.is_empty() && row[*index].is_some() {
+                let message = format!("multiple assignments to same column \"{}\"", column.name);
+                return Err(Error::new(ErrorKind::Syntax, message));
+            }
             let base = row[*index].take().unwrap_or_else(|| Expr::constant(Datum::Null, column.ty.clone()));
             let value = assign::store(b, target, column, base, value)?;
             row[*index] = match (&column.default, self.overriding) {
@@ -159,71 +169,26 @@ impl<'a> ColumnList<'a> {
 
 fn bind_on_conflict(b: &mut Binder<'_>, table: &TargetTable, clause: &tree::OnConflict) -> Result<OnConflict> {
     let existing = from::new_row(b, &table.table);
-    let item = table.item(b, &existing)?;
+    let (item, mut computed) = table.item(b, &existing)?;
+    // The keys of an index are expressions over the table's own columns.
+    let stored = item.columns.iter().enumerate().filter_map(|(index, (name, _))| {
+        table.assigned_column(index).ok().map(|index| (name.clone(), existing[index]))
+    });
+    b.scopes.current().items = vec![Item { columns: stored.collect(), ..item.clone() }];
+    let keys = conflict_target::keys(b, &table.table, &existing, clause)?;
     b.scopes.current().items = vec![item];
-    let keys = match (&clause.target, &clause.action) {
-        (Some(target), _) => conflict_keys(b, table, target, clause.position)?,
-        (None, ConflictAction::Nothing) => (0..table.table.unique_keys.len()).collect(),
-        (None, ConflictAction::Update { .. }) => {
-            let message = "ON CONFLICT DO UPDATE requires inference specification or constraint name";
-            return Err(
-                error_at(clause.position, ErrorKind::Syntax, message).hint("For example, ON CONFLICT (column_name).")
-            );
-        }
-    };
     let ConflictAction::Update { assignments, filter } = &clause.action else {
         return Ok(OnConflict { keys, update: None });
     };
     let excluded = from::new_row(b, &table.table);
     // An unqualified column is that of the stored row. PostgreSQL reports it as ambiguous, but released programs use it.
-    let item = Item {
-        name: Some("excluded".into()),
-        table: None,
-        unqualified: false,
-        ..from::table_item(b, &table.table, Some(table.access), &excluded)
-    };
-    let item = from::declare(b, item, None)?;
+    let (item, excluded_columns) = table.item(b, &excluded)?;
+    let item = from::declare(b, Item { name: Some("excluded".into()), table: None, unqualified: false, ..item }, None)?;
     b.scopes.current().items.push(item);
-    let assignments = assign::assignments(b, table, assignments, &existing)?;
+    let mut assignments = assign::assignments(b, table, assignments, &existing)?;
+    computed.extend(excluded_columns);
     let filter = clause::condition(b, Clause::Where, filter.as_ref())?;
+    let filter = filter.map(|filter| updatable::condition_over(b, computed.clone(), filter));
+    assignments.shared.splice(..0, computed);
     Ok(OnConflict { keys, update: Some(ConflictUpdate { existing, excluded, filter, assignments }) })
-}
-
-/// Returns the unique keys that the target of ON CONFLICT matches.
-fn conflict_keys(
-    b: &mut Binder<'_>,
-    table: &TargetTable,
-    target: &ConflictTarget,
-    position: Position,
-) -> Result<Vec<usize>> {
-    let keys = table.table.unique_keys.iter().enumerate();
-    let (elements, filter) = match target {
-        ConflictTarget::Index { elements, filter } => (elements, filter),
-        ConflictTarget::Constraint(name) => {
-            let (index, key) = keys.into_iter().find(|(_, key)| key.name == *name).ok_or_else(|| {
-                let message = format!("constraint \"{name}\" for table \"{}\" does not exist", table.table.name);
-                Error::new(ErrorKind::UndefinedObject, message)
-            })?;
-            b.accesses[table.access].select.get_or_insert_default().extend(&key.columns);
-            return Ok(vec![index]);
-        }
-    };
-    let mut columns = BTreeSet::new();
-    for element in elements {
-        if element.descending.is_some() || element.nulls_first.is_some() {
-            let message = "ASC/DESC and NULLS FIRST/LAST are not allowed in ON CONFLICT clause";
-            return Err(error_at(position, ErrorKind::InvalidColumnReference, message));
-        }
-        let column = clause::bind_in(b, Clause::Check, &element.expr)?.as_column();
-        columns.insert(column.and_then(|column| b.columns.info(column).origin.as_ref()).map(|(_, index)| *index));
-    }
-    // An index without a predicate satisfies every predicate.
-    clause::condition(b, Clause::Check, filter.as_ref())?;
-    let matching = keys.filter(|(_, key)| key.columns.iter().copied().map(Some).collect::<BTreeSet<_>>() == columns);
-    let matching: Vec<usize> = matching.map(|(index, _)| index).collect();
-    if matching.is_empty() {
-        let message = "there is no unique or exclusion constraint matching the ON CONFLICT specification";
-        return Err(Error::new(ErrorKind::InvalidColumnReference, message));
-    }
-    Ok(matching)
 }

@@ -46,6 +46,7 @@ pub(super) fn bind(b: &mut Binder<'_>, join: &tree::Join) -> Result<Source> {
         }
     };
 
+    super::annotations::join(b, join, &using.columns);
     items.retain(|item| item.name.is_some() && join.alias.is_none());
     items.iter_mut().for_each(|item| item.unqualified = false);
     if let JoinCondition::Using { alias: Some(alias), .. } = &join.condition

@@ -66,62 +66,53 @@ fn alternatives(b: &Binder<'_>, name: &str, operands: &[&Expr], actual: &[Type])
             alternatives.extend((types != actual).then_some(types));
         }
     }
-    alternatives.extend(common_array(actual).filter(|_| is_enabled(b)).map(|ty| vec![ty.into(); 2]));
+    alternatives.extend(common_array(actual).filter(|_| is_enabled(b)).map(|ty| vec![ty; 2]));
     alternatives
 }
 
 /// Returns the type to which two arrays convert implicitly, as for `bigint[] @> integer[]`.
-fn common_array(types: &[Type]) -> Option<TypeId> {
+fn common_array(types: &[Type]) -> Option<Type> {
     matches!(types, [left, right] if left.id.element().and(right.id.element()).is_some()).then_some(())?;
-    common_type(types.iter().map(|ty| ty.id))
-}
-
-fn common_type(mut types: impl Iterator<Item = TypeId> + Clone) -> Option<TypeId> {
-    coerce::common_type(types.clone()).ok().filter(|common| types.all(|ty| coerce::is_implicit(ty, *common)))
+    coerce::reachable_type(types.iter())
 }
 
 /// Returns the types to which operands of the `actual` types must be cast for a function or operator to accept them.
 /// `resolve` returns the declared types of the overload that PostgreSQL's rules choose.
-pub(super) fn operand_types(
+pub(super) fn operand_types<P: Clone + Into<Type>>(
     b: &Binder<'_>,
     name: &str,
     operands: &[&Expr],
     actual: &[Type],
-    resolve: impl Fn(&[Type]) -> Option<Vec<TypeId>>,
-) -> Option<Vec<TypeId>> {
+    resolve: impl Fn(&[Type]) -> Option<Vec<P>>,
+) -> Option<Vec<Type>> {
     alternatives(b, name, operands, actual).into_iter().find_map(|types| {
         let (chosen, _) = overload::actual_types(&types, &resolve(&types)?, TypeId::VOID, Position::default()).ok()?;
-        Some(chosen.iter().zip(actual).map(|(ty, own)| if ty.id == TypeId::ANY { own.id } else { ty.id }).collect())
+        Some(chosen.iter().zip(actual).map(|(ty, own)| if ty.id == TypeId::ANY { own } else { ty }).cloned().collect())
     })
 }
 
 /// Casts expressions without a common type to the one that a substitution gives them, if there is one.
 pub(super) fn unify(b: &mut Binder<'_>, exprs: &mut [&mut Expr]) -> Result<()> {
-    if common_type(exprs.iter().map(|expr| expr.ty.id)).is_some() {
+    if coerce::reachable_type(exprs.iter().map(|expr| &expr.ty)).is_some() {
         return Ok(());
     }
     let (operands, actual): (Vec<&Expr>, Vec<Type>) = exprs.iter().map(|expr| (&**expr, expr.ty.clone())).unzip();
     let candidates = alternatives(b, "", &operands, &actual);
-    let common = candidates.iter().filter_map(|types| common_type(types.iter().map(|ty| ty.id)));
+    let common = candidates.iter().filter_map(|types| coerce::reachable_type(types.iter()));
     // A string beside a document need not be valid JSON.
     let has_string = operands.iter().any(|expr| is_string(expr.ty.id) && !is_string_parameter(b, expr));
-    match common.min_by_key(|ty| has_string && !is_string(*ty)) {
-        Some(ty) => coerce::cast_all(b, exprs.iter_mut().map(|expr| (&mut **expr, ty))),
+    match common.min_by_key(|ty| has_string && !is_string(ty.id)) {
+        Some(ty) => coerce::cast_all(b, exprs.iter_mut().map(|expr| (&mut **expr, ty.clone()))),
         None => Ok(()),
     }
 }
 
 /// Reads a string as a value of `target` if it cannot be assigned to that type. Other values are returned unchanged.
-pub(super) fn assignable(b: &mut Binder<'_>, mut value: Expr, target: TypeId) -> Result<Expr> {
-    let source = value.ty.id;
-    let has_path = |context| coerce::path(source, target, context).is_some();
-    if source != target
-        && is_string(source)
-        && is_enabled(b)
-        && !has_path(CastContext::Assignment)
-        && has_path(CastContext::Explicit)
+pub(super) fn assignable(b: &mut Binder<'_>, mut value: Expr, target: &Type) -> Result<Expr> {
+    let has_path = |context| coerce::converts(&value.ty, target, context);
+    if is_string(value.ty.id) && is_enabled(b) && !has_path(CastContext::Assignment) && has_path(CastContext::Explicit)
     {
-        coerce::cast_all(b, [(&mut value, target)])?;
+        coerce::cast_all(b, [(&mut value, target.base().without_modifier())])?;
     }
     Ok(value)
 }
@@ -160,6 +151,48 @@ pub fn converts_integer_parameter(root: &Relation) -> bool {
     found
 }
 
+fn is_number(ty: TypeId) -> bool {
+    matches!(ty, TypeId::INT2 | TypeId::INT4 | TypeId::INT8 | TypeId::NUMERIC | TypeId::FLOAT4 | TypeId::FLOAT8)
+}
+
+/// Reads a string, or an array of them, as numbers if IN, ANY, BETWEEN, CASE or IS DISTINCT FROM compares it with a
+/// number. Parameters have their own rules.
+pub(super) fn compare_as_numbers(b: &mut Binder<'_>, left: &mut Expr, right: &mut Expr) -> Result<()> {
+    let (string, number) = if is_string(left.ty.id) { (left, right) } else { (right, left) };
+    let has_parameter = [&*string, &*number].iter().any(|expr| matches!(expr.kind, ExprKind::Parameter(_)));
+    let target = match number.ty.id {
+        id if !is_string(string.ty.id) || !is_number(id) || has_parameter || !is_enabled(b) => return Ok(()),
+        TypeId::INT2 | TypeId::INT4 => TypeId::INT8,
+        id => id,
+    };
+    let target = string.ty.id.element().and(target.array()).unwrap_or(target);
+    coerce::cast_all(b, [(string, target)])
+}
+
+/// Converts the arguments of `nvl` to text if one is a string and the other a number.
+pub(super) fn unify_as_text(b: &mut Binder<'_>, exprs: &mut [Expr]) -> Result<()> {
+    let is_word = |expr: &Expr| matches!(expr.as_constant(), Some(Datum::Text(text)) if text.parse::<f64>().is_err());
+    let is_mixed = exprs.iter().any(|expr| STRINGS.contains(&expr.ty.id) || is_word(expr))
+        && exprs.iter().any(|expr| is_number(expr.ty.id));
+    coerce::cast_all(b, exprs.iter_mut().filter(|_| is_mixed).map(|expr| (expr, TypeId::TEXT)))
+}
+
+/// Binds TRY_CAST, which the parser represents as a call. It is NULL where the conversion itself fails.
+pub(super) fn try_cast(b: &mut Binder<'_>, call: &tree::FunctionCall) -> Result<Option<Expr>> {
+    let (operand, target) = match call.arguments.as_slice() {
+        [only] if call.name.name == "try_cast" && call.name.qualifiers == ["atoll"] => match &only.value.kind {
+            tree::ExprKind::Cast { operand, target } => (operand, type_name::resolve(b.schema, target)?),
+            _ => return Ok(None),
+        },
+        _ => return Ok(None),
+    };
+    let (mut value, position) = (super::expr::bind(b, operand)?, call.name.position);
+    coerce::resolve_unknown(b, &mut value)?;
+    let cast = coerce::explicitly(b, Expr::new(ExprKind::Operand, value.ty.clone(), position), &target, position)?;
+    let body = coerce::wrap(Conversion::NullOnError, cast, target.base().clone());
+    Ok(Some(Expr::new(ExprKind::Let(Box::new(value), Box::new(body)), target.base().clone(), position)))
+}
+
 /// Returns a cast that PostgreSQL lacks.
 pub(super) fn cast_method(b: &Binder<'_>, source: TypeId, target: TypeId) -> Option<CastMethod> {
     let is_number = matches!(target, TypeId::INT4 | TypeId::INT8 | TypeId::NUMERIC | TypeId::FLOAT8);
@@ -173,23 +206,24 @@ pub(super) fn second_use(b: &mut Binder<'_>, parameter: &Expr, ty: &Type) -> Res
         return Ok(None);
     }
     let typed = b.duplicate(parameter)?;
-    let value = assignable(b, typed, ty.id)?;
+    let value = assignable(b, typed, ty)?;
     coerce::convert(b, value, ty, CastContext::Assignment)
 }
 
 /// Makes the result columns of a query available to [`output_column`].
 pub(super) fn declare_outputs(b: &mut Binder<'_>, select: &tree::Select, targets: &[Target]) {
-    if !is_enabled(b) || (select.having.is_none() && select.group_by.is_empty()) {
+    if !is_enabled(b) || (select.having.is_none() && select.qualify.is_none() && select.group_by.is_empty()) {
         return;
     }
     let outputs = targets.iter().map(|target| (target.name.clone(), target.expr.clone()));
     b.scopes.current().outputs = outputs.collect();
 }
 
-/// Binds a name that is no input column as an alias of the select list, within HAVING or GROUP BY.
+/// Binds a name that is no input column as an alias of the select list, within GROUP BY, HAVING or QUALIFY.
 pub(super) fn output_column(b: &mut Binder<'_>, name: &str) -> Result<Option<Expr>> {
     let scope = b.scopes.current();
     let forbidden: &[Role] = match scope.clause {
+        Clause::Qualify => &[Role::Set],
         Clause::Having => &[Role::Window, Role::Set],
         Clause::GroupBy => &[Role::Window, Role::Aggregate],
         _ => return Ok(None),
@@ -254,8 +288,14 @@ pub(super) fn groups_by_all(b: &Binder<'_>, select: &tree::Select) -> Result<boo
 }
 
 /// Returns PostgreSQL's spelling of `count()`, `generate_series(stop)` or `percentile_cont(value, fraction)`.
+/// With ORDER BY instead of OVER, `first_value` and `last_value` are aggregates.
 pub(super) fn standard_call(b: &Binder<'_>, call: &tree::FunctionCall) -> Option<tree::FunctionCall> {
     let spelling = (call.name.name.as_str(), call.arguments.len());
+    let is_ordered = !call.order_by.is_empty() && call.over.is_none() && call.name.qualifiers.is_empty();
+    if matches!(spelling, ("first_value" | "last_value", 1)) && is_ordered && is_enabled(b) {
+        let name = QualifiedName { qualifiers: vec!["atoll".into()], ..call.name.clone() };
+        return Some(tree::FunctionCall { name, ..call.clone() });
+    }
     let is_short = matches!(spelling, ("count", 0) | ("generate_series", 1) | ("percentile_cont" | "quantile_cont", 2));
     if !is_short || call.star || call.distinct || !call.order_by.is_empty() || !is_enabled(b) {
         return None;

@@ -6,15 +6,20 @@
 //! - The work for a statement is bounded, also where views or shorthands multiply its size.
 
 mod aggregate;
+mod annotations;
 mod assign;
 mod binder;
 mod call;
+mod candidates;
 mod clause;
 mod coerce;
+mod collation;
 mod column_name;
 mod comparison;
+mod conflict_target;
 mod constructor;
 mod dml;
+mod domain;
 mod expr;
 mod extension;
 mod from;
@@ -22,29 +27,48 @@ mod from_functions;
 mod grouping;
 mod indirection;
 mod insert;
+mod installed;
 mod join;
 mod lenient;
 mod locking;
 mod operator;
 mod ordering;
 mod overload;
+mod policies;
 mod polymorphic;
+pub mod procedural;
 mod query;
 mod recursion;
 mod reference;
+mod routine;
+mod row_address;
+mod row_expression;
+mod rules;
 mod scope;
 mod search_cycle;
 mod select;
 mod set_calls;
 mod subquery;
 mod suggestion;
+mod system_column;
 mod target_table;
+mod type_call;
 mod type_name;
+mod updatable;
+mod user_operators;
+mod variables;
 mod window;
 mod with;
 
+pub(crate) use annotations::{Annotations, ColumnReference, FIRST_LABEL};
+pub use collation::ColumnCollations;
 pub use extension::{ExtensionCall, Extensions};
 pub use lenient::converts_integer_parameter;
+pub use row_expression::{RowUsage, row_expression};
+pub use rules::Rules;
+pub use system_column::TableOid;
+pub use user_operators::{UserCast, UserOperator, UserOperators};
+pub use variables::{Variables, variable_field};
 
 use crate::algebra::{self, Command, OutputColumn, Plan, Relation, Table};
 use crate::catalog::{Function, TypeId};
@@ -62,6 +86,15 @@ pub trait Schema {
     fn database(&self) -> &str;
     /// Returns the schemas in which unqualified table names are looked up, in order.
     fn search_path(&self) -> &[Name];
+    /// Switches between the search path of stored definitions and that of the statement. Returns the previous choice.
+    fn use_stored_path(&self, _is_used: bool) -> bool {
+        false
+    }
+    /// Within a stored definition, returns the OID that a literal of a type such as `regclass` names. Other literals
+    /// are resolved at execution, with the session's search path.
+    fn stored_object(&self, _ty: TypeId, _name: &str) -> Option<u32> {
+        None
+    }
     /// Returns true if the schema exists.
     fn has_schema(&self, name: &str) -> bool;
     /// Returns a table or view.
@@ -69,15 +102,61 @@ pub trait Schema {
     /// # Errors
     /// The error of a stored definition that cannot be read.
     fn table(&self, schema: &str, name: &str) -> Result<Option<Arc<Table>>>;
+    /// Returns an enum type, a domain, a composite type, a range type or a multirange type.
+    ///
+    /// # Errors
+    /// As for [`Schema::table`].
+    fn user_type(&self, _schema: &str, _name: &str) -> Result<Option<Type>> {
+        Ok(None)
+    }
+
     /// Returns the table whose rows the caller supplies. In FROM, except within views, it hides a table of its name.
     fn input(&self) -> Option<&Arc<Table>> {
         None
     }
+    /// Returns the triggers, policies and view options, if relations can have any.
+    fn rules(&self) -> Option<&dyn Rules> {
+        None
+    }
+    /// Returns the overloads of a user-defined routine.
+    ///
+    /// # Errors
+    /// The error of a stored definition that cannot be read.
+    fn routines(&self, _schema: &str, _name: &str) -> Result<Vec<Arc<algebra::Routine>>> {
+        Ok(Vec::new())
+    }
+    /// Returns the user-defined operators and casts.
+    fn user_operators(&self) -> Option<&UserOperators> {
+        None
+    }
+    /// Returns the variables of the routine that contains the statement.
+    fn variables(&self) -> Option<&dyn Variables> {
+        None
+    }
+    /// Returns the `tableoid` of a table's rows.
+    fn table_oid(&self, table: &Table) -> TableOid {
+        TableOid::Fixed(table.oid)
+    }
+    /// Returns the schema in which an extension is installed.
+    fn extension_schema(&self, _extension: &str) -> Option<&str> {
+        None
+    }
+    /// Returns the collations that the fields of the tables' row types have.
+    fn column_collations(&self) -> Option<&ColumnCollations> {
+        None
+    }
+    /// Returns a user-defined collation.
+    ///
+    /// # Errors
+    /// 42501 if the schema may not be used.
+    fn collation(&self, _schema: &str, _name: &str) -> Result<Option<crate::types::Collation>> {
+        Ok(None)
+    }
     /// Returns true if the evaluator's backend implements the function.
     fn has_session_function(&self, function: &Function) -> bool;
 
-    /// Returns the settings with which the literals of views, defaults and constraints are read, unless they are those of
-    /// the statement.
+    /// Returns the settings with which the literals of views, defaults and constraints are read, unless they are those
+    /// of the statement.
     fn definition_settings(&self) -> Option<&Settings>;
 
     /// Returns the functions beyond PostgreSQL's. With them, the binder also applies its lenient rules for types and
@@ -101,7 +180,7 @@ impl Context<'_> {
     ///
     /// # Errors
     /// The error that PostgreSQL's analyzer reports, or 0A000.
-    pub fn statement(self, statement: &tree::Dml, parameters: &[Option<TypeId>]) -> Result<Plan> {
+    pub fn statement(self, statement: &tree::Dml, parameters: &[Option<Type>]) -> Result<Plan> {
         let command = match statement {
             tree::Dml::Query(_) => Command::Select,
             tree::Dml::Insert(_) => Command::Insert,
@@ -134,7 +213,7 @@ impl Context<'_> {
     ///
     /// # Errors
     /// As for [`Context::statement`].
-    pub fn arguments(self, exprs: &[tree::Expr], types: &[Type], parameters: &[Option<TypeId>]) -> Result<Plan> {
+    pub fn arguments(self, exprs: &[tree::Expr], types: &[Type], parameters: &[Option<Type>]) -> Result<Plan> {
         self.plan(Command::Select, parameters, |b| {
             let mut targets = Vec::new();
             for (expr, ty) in exprs.iter().zip(types) {
@@ -165,6 +244,36 @@ impl Context<'_> {
         })
     }
 
+    /// Binds the WHEN condition of a trigger. The plan's accesses have the columns that it reads of OLD and of NEW.
+    ///
+    /// # Errors
+    /// As for [`Context::statement`].
+    pub fn trigger_condition(self, table: &Arc<Table>, expr: &tree::Expr) -> Result<Plan> {
+        self.plan(Command::Select, &[], |b| rules::condition(b, table, &["old", "new"], Clause::TriggerCondition, expr))
+    }
+
+    /// Binds a condition of a policy.
+    ///
+    /// # Errors
+    /// As for [`Context::statement`].
+    pub fn policy_condition(self, table: &Arc<Table>, expr: &tree::Expr) -> Result<Plan> {
+        self.plan(Command::Select, &[], |b| rules::condition(b, table, &[table.name.as_str()], Clause::Policy, expr))
+    }
+
+    /// Returns whether each column of a view can be assigned, or `None` if the view is not automatically updatable.
+    pub fn updatable_columns(self, view: &Arc<Table>) -> Option<Vec<bool>> {
+        updatable::columns(&mut Binder::new(self.schema, self.settings, &[]), view).ok()
+    }
+
+    /// Checks that a view's own query allows updates, whatever relation it reads.
+    ///
+    /// # Errors
+    /// 55000, with the reason as its detail.
+    pub fn check_updatable(self, view: &Arc<Table>) -> Result<()> {
+        let mut b = Binder::new(self.schema, self.settings, &[]);
+        updatable::open_alone(&mut b, view, atoll_model::TriggerEvent::Update).map(drop)
+    }
+
     /// Resolves the name of a type.
     ///
     /// # Errors
@@ -184,17 +293,19 @@ impl Context<'_> {
     fn plan(
         self,
         command: Command,
-        parameters: &[Option<TypeId>],
+        parameters: &[Option<Type>],
         bind: impl FnOnce(&mut Binder<'_>) -> Result<Output>,
     ) -> Result<Plan> {
         let mut b = Binder::new(self.schema, self.settings, parameters);
         let mut result = bind(&mut b).and_then(|output| output.project(&mut b)).map_err(|error| self.locate(error))?;
+        let mut collations = collation::apply(&mut b, &mut result.relation)?.into_iter();
         algebra::remove_unused_columns(&mut result.relation);
         result.relation.walk_exprs_mut(&mut algebra::Expr::mark_waiting);
         let output = result.columns.iter().map(|(name, column)| OutputColumn {
             name: name.clone(),
             ty: b.columns.info(*column).ty.clone(),
             origin: b.columns.info(*column).origin.clone(),
+            collation: collations.next().flatten(),
         });
         let plan = Plan {
             command,
@@ -203,6 +314,8 @@ impl Context<'_> {
             parameters: b.parameters.finish(self.schema.extensions().map(|_| TypeId::TEXT))?,
             column_types: b.columns.into_types(),
             accesses: b.accesses,
+            variables: b.variables,
+            procedure: None,
         };
         algebra::verify(&plan)?;
         Ok(plan)
@@ -215,4 +328,9 @@ impl Context<'_> {
             None => error,
         }
     }
+}
+
+/// Returns true if a value of type `source` can be assigned to a column of type `target`.
+pub fn is_assignable(source: &Type, target: &Type) -> bool {
+    coerce::converts(source, target, crate::catalog::CastContext::Assignment)
 }

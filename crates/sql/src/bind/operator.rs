@@ -2,7 +2,7 @@
 
 use super::binder::{Binder, error_at};
 use super::overload::{self, Failure};
-use super::{call, coerce, lenient, type_name};
+use super::{call, coerce, installed, lenient, type_call, type_name, user_operators};
 use crate::algebra::{Expr, ExprKind, FunctionCall};
 use crate::catalog::{self, Operator, TypeId};
 use crate::syntax::tree::{Name, Position, QualifiedName};
@@ -18,16 +18,19 @@ pub(super) fn named(symbol: &'static str, position: Position) -> QualifiedName {
 pub(super) fn resolve(b: &Binder<'_>, name: &QualifiedName, operands: &[Type]) -> Result<&'static Operator> {
     let symbol = lenient::operator_symbol(b, &name.name);
     let overloads = if type_name::is_built_in(b.schema, name)? { catalog::operators_named(symbol) } else { &[] };
-    let overloads = overloads.iter().copied().filter(|operator| operator.operands.len() == operands.len());
+    let overloads = || {
+        let all = overloads.iter().copied().chain(installed::operators(b.schema, name));
+        all.filter(|operator| operator.operands.len() == operands.len())
+    };
     // An untyped operand is first assumed to have the type of the other.
     let known = operands.iter().map(|ty| ty.id).find(|id| *id != TypeId::UNKNOWN).unwrap_or(TypeId::UNKNOWN);
     let assumed = operands.iter().map(|ty| if ty.id == TypeId::UNKNOWN { known } else { ty.id });
-    let chosen = match overloads.clone().find(|operator| operator.operands.iter().copied().eq(assumed.clone())) {
+    let chosen = match overloads().find(|operator| operator.operands.iter().copied().eq(assumed.clone())) {
         Some(exact) => Ok(exact),
-        None => overload::choose(overloads.collect(), |operator| &operator.operands, operands),
+        None => overload::choose(b.schema, overloads().collect(), |operator| operator.operands.as_slice(), operands),
     };
     let operator = chosen.map_err(|failure| {
-        let mut words: Vec<String> = operands.iter().map(|ty| ty.id.to_string()).collect();
+        let mut words: Vec<String> = operands.iter().map(Type::name).collect();
         words.insert(operands.len() - 1, type_name::dotted(&name.qualifiers, &name.name));
         let (kind, problem, hint) = match failure {
             Failure::NoMatch => (
@@ -53,7 +56,7 @@ fn lenient_types(
     operands: &[&Expr],
     types: &[Type],
     error: Error,
-) -> Result<Vec<TypeId>> {
+) -> Result<Vec<Type>> {
     if error.kind() == ErrorKind::NotSupported {
         return Err(error);
     }
@@ -64,6 +67,13 @@ fn lenient_types(
 fn bind_call(b: &mut Binder<'_>, name: &QualifiedName, mut operands: Vec<Expr>) -> Result<(FunctionCall, Type)> {
     lenient::convert_integer_parameter(b, &name.name, &mut operands);
     let types = overload::types_of(&operands);
+    if let Some(defined) = user_operators::find(b.schema, name, &types) {
+        let value = user_operators::apply(b, name, defined, operands)?;
+        let (ty, ExprKind::Call(call)) = (value.ty.clone(), value.into_kind()) else {
+            return Err(error_at(name.position, ErrorKind::NotSupported, "the operator's function is not supported"));
+        };
+        return Ok((call, ty));
+    }
     let function = match resolve(b, name, &types) {
         Ok(operator) => operator.function,
         Err(error) => {
@@ -79,7 +89,7 @@ fn bind_call(b: &mut Binder<'_>, name: &QualifiedName, mut operands: Vec<Expr>) 
 /// Applies an operator to one or two operands.
 pub(super) fn apply(b: &mut Binder<'_>, name: &QualifiedName, operands: Vec<Expr>) -> Result<Expr> {
     let (call, result) = bind_call(b, name, operands)?;
-    Ok(Expr::new(ExprKind::Call(call), result, name.position))
+    type_call::finish(b, Expr::new(ExprKind::Call(call), result, name.position))
 }
 
 /// Binds a binary operator that `construct` requires to return `boolean`.
@@ -109,17 +119,24 @@ pub(super) fn over_array(
     let invalid = |requirement| {
         error_at(position, ErrorKind::WrongObjectType, format!("op ANY/ALL (array) requires {requirement}"))
     };
+    lenient::compare_as_numbers(b, &mut left, &mut array)?;
     let element = match array.ty.id {
         TypeId::UNKNOWN => TypeId::UNKNOWN.into(),
         _ => coerce::element_type(&array.ty).ok_or_else(|| invalid("array on right side"))?,
     };
     let mut types = [left.ty.clone(), element];
+    if let Some(defined) = user_operators::find(b.schema, name, &types) {
+        return user_operators::over_array(b, name, defined, [left, array], all);
+    }
     let function = match resolve(b, name, &types) {
         Ok(operator) => operator.function,
         Err(error) => {
             let targets = lenient_types(b, name, &[&left, &array], &types, error)?;
-            types = [targets[0].into(), targets[1].into()];
-            coerce::cast_all(b, [(&mut left, targets[0]), (&mut array, coerce::array_type(&types[1], position)?.id)])?;
+            types = [targets[0].clone(), targets[1].clone()];
+            coerce::cast_all(
+                b,
+                [(&mut left, types[0].clone()), (&mut array, coerce::array_type(&types[1], position)?)],
+            )?;
             resolve(b, name, &types)?.function
         }
     };
@@ -127,8 +144,8 @@ pub(super) fn over_array(
     if result.id != TypeId::BOOL {
         return Err(invalid("operator to yield boolean"));
     }
-    let left = coerce::implicitly(b, left, parameters[0].id, "ANY")?;
-    let array = coerce::implicitly(b, array, coerce::array_type(&parameters[1], position)?.id, "ANY")?;
+    let left = coerce::implicitly(b, left, parameters[0].clone(), "ANY")?;
+    let array = coerce::implicitly(b, array, coerce::array_type(&parameters[1], position)?, "ANY")?;
     let mut call = FunctionCall::new(function, vec![left, array]);
     call.argument_types[1] = parameters[1].id;
     Ok(Expr::new(if all { ExprKind::All(call) } else { ExprKind::Any(call) }, TypeId::BOOL, position))

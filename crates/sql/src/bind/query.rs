@@ -106,7 +106,8 @@ fn order(b: &mut Binder<'_>, query: &tree::Query, relation: Relation, item: Item
     let ordering = Ordering::bind(b, query, None, &mut targets, visible)?;
     let scope = b.scopes.current();
     let is_plain = scope.aggregates.is_empty() && scope.windows.is_empty() && scope.set_calls.uses() == 0;
-    if let Some(extra) = targets.get(visible).filter(|_| !is_plain || !matches!(query.body, QueryBody::Values(_))) {
+    let allows_expressions = matches!(query.body, QueryBody::Values(_)) || lenient::is_enabled(b);
+    if let Some(extra) = targets.get(visible).filter(|_| !is_plain || !allows_expressions) {
         return Err(error_at(
             extra.expr.position,
             ErrorKind::NotSupported,

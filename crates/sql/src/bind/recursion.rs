@@ -48,7 +48,7 @@ pub(super) fn bind(b: &mut Binder<'_>, table: &tree::CommonTable, entry: usize) 
         let columns: Vec<_> = columns.into_iter().map(|(_, column)| column).collect();
         for (number, (field, column)) in (1..).zip(fields.iter().zip(&columns)) {
             let overall = &b.columns.info(*column).ty;
-            if overall.id != field.ty.id || (overall.modifier != field.ty.modifier && field.ty.modifier != NO_MODIFIER) {
+            if (overall.id != field.ty.id || (field.ty.domain().is_some() && !overall.is_same(&field.ty))) || (overall.modifier != field.ty.modifier && field.ty.modifier != NO_MODIFIER) {
                 let message = format!(
                     "recursive query \"{}\" column {number} has type {} in non-recursive term but type {overall} overall",
                     table.name.name, field.ty

@@ -4,20 +4,31 @@ use super::binder::{Binder, error_at};
 use super::query::Target;
 use super::scope::{Item, Visibility};
 use super::suggestion::with_similar_column;
-use super::{constructor, indirection, lenient, type_name};
+use super::{constructor, indirection, lenient, type_name, variables};
 use crate::algebra::{ColumnId, Conversion, Expr, ExprKind, Test};
 use crate::syntax::tree::{Name, Position};
 use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result};
 
-/// Binds `a`, `t.a`, `schema.t.a` or `database.schema.t.a`.
+/// Binds the name of a column or a variable.
 pub(super) fn column(b: &mut Binder<'_>, names: &[Name], position: Position) -> Result<Expr> {
+    variables::or_column(b, names, position, table_column)
+}
+
+/// Binds `a`, `t.a`, `schema.t.a` or `database.schema.t.a`.
+fn table_column(b: &mut Binder<'_>, names: &[Name], position: Position) -> Result<Expr> {
     let (name, qualifiers) = names.split_last().ok_or_else(|| Error::internal("a column reference is empty"))?;
     let missing =
         |name: String| error_at(position, ErrorKind::UndefinedColumn, format!("column {name} does not exist"));
     let Some(table) = qualifiers.last() else {
         if let Some(column) = b.scopes.column(name, position)? {
             return Ok(b.read(column, position));
+        }
+        if let Some(oid) = super::system_column::table_oid(b, None, name, position)? {
+            return Ok(oid);
+        }
+        if let Some(address) = super::row_address::bind(b, None, name, position)? {
+            return Ok(address);
         }
         return match b.scopes.item(None, name, position)?.cloned() {
             Some(item) => row_of_item(b, &item, position),
@@ -29,6 +40,13 @@ pub(super) fn column(b: &mut Binder<'_>, names: &[Name], position: Position) -> 
     };
     if let Some(column) = item(b, qualifiers, position)?.column(name, position)? {
         return Ok(b.read(column, position));
+    }
+    if let Some(oid) = super::system_column::table_oid(b, Some(item(b, qualifiers, position)?.clone()), name, position)?
+    {
+        return Ok(oid);
+    }
+    if let Some(address) = super::row_address::bind(b, Some(table), name, position)? {
+        return Ok(address);
     }
     let row = whole_row(b, qualifiers, position)?;
     indirection::as_function(b, row, name)?.ok_or_else(|| {
@@ -46,6 +64,9 @@ fn item<'b>(b: &'b Binder<'_>, qualifiers: &[Name], position: Position) -> Resul
 
 /// Binds `t.*` where it stands for one row value.
 pub(super) fn whole_row(b: &mut Binder<'_>, qualifiers: &[Name], position: Position) -> Result<Expr> {
+    if let Some(record) = variables::record(b, qualifiers, position) {
+        return Ok(record);
+    }
     let item = item(b, qualifiers, position)?.clone();
     row_of_item(b, &item, position)
 }
@@ -58,7 +79,9 @@ fn row_of_item(b: &mut Binder<'_>, item: &Item, position: Position) -> Result<Ex
     let mut row = constructor::named_row(fields, position)?;
     if let Some(own_type) = item.row_source.as_ref().map(|table| table.row_type()).filter(|ty| *ty != row.ty) {
         let aliased_type = std::mem::replace(&mut row.ty, own_type);
-        row = Expr::new(ExprKind::Convert(Conversion::Relabel, Box::new(row)), aliased_type, position);
+        if aliased_type.row != row.ty.row {
+            row = Expr::new(ExprKind::Convert(Conversion::Relabel, Box::new(row)), aliased_type, position);
+        }
     }
     Ok(match item.presence {
         Some(presence) => unless_null(b.columns.reference(presence, position), row),
@@ -75,6 +98,10 @@ pub(super) fn unless_null(guard: Expr, value: Expr) -> Expr {
 
 /// Expands `*` or `t.*` into columns.
 pub(super) fn star(b: &mut Binder<'_>, qualifiers: &[Name], position: Position) -> Result<Vec<Target>> {
+    if let Some(record) = variables::record(b, qualifiers, position) {
+        return indirection::all_fields(b, &record);
+    }
+    super::annotations::star(b, position);
     let columns = if qualifiers.is_empty() {
         let items = &b.scopes.current().items;
         let mut visible =

@@ -32,6 +32,8 @@ pub(super) struct Item {
     pub presence: Option<ColumnId>,
     /// The table or view, even if it has an alias. Its whole-row values keep its own column names.
     pub row_source: Option<Arc<Table>>,
+    /// The column that identifies the row of a stored table.
+    pub row_id: Option<ColumnId>,
     /// True for a function that returns a scalar. The item's name then stands for its only column.
     pub scalar: bool,
 }
@@ -58,6 +60,7 @@ impl Item {
             visibility,
             presence: None,
             row_source: None,
+            row_id: None,
             scalar: false,
         }
     }

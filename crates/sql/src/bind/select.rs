@@ -30,9 +30,13 @@ pub(super) fn bind(b: &mut Binder<'_>, query: &tree::Query, select: &tree::Selec
     let having = clause::condition(b, Clause::Having, select.having.as_ref())?;
     let ordering = Ordering::bind(b, query, select.distinct.as_deref(), &mut targets, visible)?;
     let group_by = grouping::bind(b, select, &mut targets, visible)?;
+    // QUALIFY is grouped like a result column, and then becomes a filter.
+    let qualify = clause::condition(b, Clause::Qualify, select.qualify.as_ref())?;
+    targets.extend(qualify.map(|expr| Target { name: tree::Name::default(), expr }));
     check_locks(b, select)?;
     let (relation, set_calls) = compute(b, relation.filter(filter), group_by, having, &mut targets)?;
-    Ok(ordering.apply(b, relation, set_calls, targets, locks))
+    let qualify = targets.pop_if(|_| select.qualify.is_some()).map(|target| target.expr);
+    Ok(ordering.apply(b, relation.filter(qualify), set_calls, targets, locks))
 }
 
 /// Checks that each result row of a query with a locking clause corresponds to table rows.

@@ -1,9 +1,9 @@
-//! Resolves the names of types, tables and collations, which do not depend on the query's scope.
+//! Resolves the names of types and tables, which do not depend on the query's scope.
 
 use super::binder::{error_at, located};
-use super::{Schema, lenient};
+use super::{Schema, coerce, installed, lenient};
 use crate::algebra::Table;
-use crate::catalog::{self, TypeId};
+use crate::catalog;
 use crate::syntax::tree::{self, Literal, Name, Position, QualifiedName};
 use crate::types::Type;
 use atoll_model::{ErrorKind, Result};
@@ -68,7 +68,24 @@ pub(super) fn table(schema: &dyn Schema, name: &QualifiedName) -> Result<Arc<Tab
     })
 }
 
-/// Resolves a type. The name of a table stands for the type of its rows.
+/// Finds a user-defined type. The name of a table stands for the type of its rows.
+pub(super) fn find_user_type(schema: &dyn Schema, name: &QualifiedName) -> Result<Option<Type>> {
+    let exact = |entry: &str, name: &str| match schema.user_type(entry, name)? {
+        None => schema.table(entry, name).map(|table| table.map(|table| table.row_type())),
+        found => Ok(found),
+    };
+    let find = |entry: &str| match (exact(entry, &name.name)?, name.name.strip_prefix('_')) {
+        (None, Some(element)) => exact(entry, element).map(|element| element?.array()),
+        (found, _) => Ok(found),
+    };
+    if let Some(qualifier) = schema_of(schema, &name.qualifiers, &name.name, name.position)? {
+        return find(qualifier);
+    }
+    let mut entries = schema.search_path().iter().map(Name::as_str).chain([SYSTEM_SCHEMA]);
+    entries.find_map(|entry| find(entry).transpose()).transpose()
+}
+
+/// Resolves a type.
 pub(super) fn resolve(schema: &dyn Schema, name: &tree::TypeName) -> Result<Type> {
     let position = name.name.position;
     let missing = || {
@@ -79,15 +96,23 @@ pub(super) fn resolve(schema: &dyn Schema, name: &tree::TypeName) -> Result<Type
     let built_in = if is_built_in(schema, &name.name)? { catalog::type_named(&name.name.name) } else { None };
     let mut ty = match built_in {
         Some(id) => Type::from(id),
-        None => match find_table(schema, &name.name)? {
-            Some(table) => table.row_type(),
+        None => match find_user_type(schema, &name.name)? {
+            Some(ty) => ty,
+            None if let Some(id) = installed::type_named(schema, &name.name) => id.into(),
             None => lenient::type_named(schema, &name.name).ok_or_else(missing)?.into(),
         },
     };
     if !name.array_bounds.is_empty() {
-        ty.id = ty.id.array().ok_or_else(missing)?;
+        ty = if ty.domain().is_some() { coerce::array_type(&ty, position)? } else { ty.array().ok_or_else(missing)? };
     }
     if !name.modifiers.is_empty() {
+        if ty.user.is_some() {
+            return Err(error_at(
+                position,
+                ErrorKind::Syntax,
+                format!("type modifier is not allowed for type \"{ty}\""),
+            ));
+        }
         let arguments = name.modifiers.iter().map(modifier_argument).collect::<Result<Vec<_>>>();
         ty = arguments.and_then(|arguments| Type::from_arguments(ty.id, &arguments)).map_err(located(position))?;
     }
@@ -110,18 +135,4 @@ pub(super) fn check_supported(ty: &Type) -> Result<()> {
         return Ok(());
     }
     Err(atoll_model::Error::unsupported(format!("type {} is not supported", ty.id)))
-}
-
-/// Checks a COLLATE clause on a value of type `ty`. All supported collations compare bytewise.
-pub(super) fn check_collation(schema: &dyn Schema, collation: &QualifiedName, ty: TypeId) -> Result<()> {
-    if !ty.info().collatable && ty != TypeId::UNKNOWN {
-        let message = format!("collations are not supported by type {ty}");
-        return Err(error_at(collation.position, ErrorKind::DatatypeMismatch, message));
-    }
-    let is_standard = matches!(&*collation.name, "default" | "C" | "POSIX" | "ucs_basic");
-    if is_built_in(schema, collation)? && (is_standard || lenient::is_bytewise_collation(schema, &collation.name)) {
-        return Ok(());
-    }
-    let message = format!("collation \"{}\" is not supported", collation.name);
-    Err(error_at(collation.position, ErrorKind::NotSupported, message).hint("Text is compared with the collation C."))
 }

@@ -7,7 +7,7 @@ use std::fmt;
 pub struct Function {
     /// The object ID.
     pub oid: u32,
-    /// The schema.
+    /// The schema. It is empty for a function of an extension.
     pub schema: &'static str,
     /// The name in SQL.
     pub name: &'static str,
@@ -33,6 +33,14 @@ pub struct Function {
     pub outputs: Vec<(&'static str, TypeId)>,
     /// The default values of the last parameters, in text format.
     pub defaults: Vec<&'static str>,
+}
+
+impl Function {
+    /// Returns true if the result can depend on `default_text_search_config` or on a parameter of an extension.
+    pub fn reads_search_settings(&self) -> bool {
+        let is_search = self.name.starts_with("ts_") || matches!(self.result, TypeId::TSVECTOR | TypeId::TSQUERY);
+        self.volatility == Volatility::Stable && (is_search || super::extension_of(self.oid).is_some())
+    }
 }
 
 impl PartialEq for Function {

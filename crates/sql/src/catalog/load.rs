@@ -2,7 +2,9 @@
 //!
 //! Invariant: the files are well-formed, because the catalog's tests read all of them. A malformed file panics.
 
-use super::{Cast, CastContext, CastMethod, Category, Function, FunctionKind, Operator, TypeId, TypeInfo, Volatility};
+use super::{
+    Cast, CastContext, CastMethod, Category, Extension, Function, FunctionKind, Operator, TypeId, TypeInfo, Volatility,
+};
 use std::str::FromStr;
 
 /// Returns the fields of each line after the header.
@@ -26,7 +28,9 @@ fn type_with_oid(field: &str) -> Option<TypeId> {
 }
 
 fn type_named(name: &str) -> TypeId {
-    super::type_named(name).unwrap_or_else(|| panic!("the SQL catalog lacks the type {name:?}"))
+    super::type_named(name)
+        .or_else(|| super::extension_type_named(name))
+        .unwrap_or_else(|| panic!("the SQL catalog lacks the type {name:?}"))
 }
 
 fn function_with_oid(field: &str) -> &'static Function {
@@ -38,8 +42,22 @@ fn constant_text(sql: &'static str) -> &'static str {
     sql.split('\'').nth(1).unwrap_or(sql)
 }
 
+pub(super) fn extensions() -> Vec<Extension> {
+    rows(include_str!("../../data/extensions.tsv"))
+        .map(|[name, version, description]| Extension { name, version, description })
+        .collect()
+}
+
 pub(super) fn types() -> Vec<TypeInfo> {
-    rows(include_str!("../../data/types.tsv"))
+    types_in(include_str!("../../data/types.tsv"))
+}
+
+pub(super) fn carrier_types() -> Vec<TypeInfo> {
+    types_in(include_str!("../../data/carrier_types.tsv"))
+}
+
+fn types_in(file: &'static str) -> Vec<TypeInfo> {
+    rows(file)
         .map(|[oid, name, sql_name, kind, category, preferred, length, collatable, element, array, ordered]| TypeInfo {
             id: TypeId(number(oid)),
             name,
@@ -51,7 +69,7 @@ pub(super) fn types() -> Vec<TypeInfo> {
             collatable: collatable == "t",
             element: type_with_oid(element),
             array: type_with_oid(array),
-            ordered: ordered == "t",
+            ordered: ordered == "t" || category == "R",
         })
         .collect()
 }
@@ -68,7 +86,8 @@ fn function(fields: [&'static str; 14]) -> Function {
     let [oid, name, arguments, result, implementation, kind, strict, volatility, returns_set, variadic, rest @ ..] =
         fields;
     let [direct_arguments, argument_names, outputs, defaults] = rest;
-    let (schema, name) = name.split_once('.').unwrap_or(("pg_catalog", name));
+    let schema = if super::extension_of(number(oid)).is_some() { "" } else { "pg_catalog" };
+    let (schema, name) = name.split_once('.').unwrap_or((schema, name));
     Function {
         oid: number(oid),
         schema,

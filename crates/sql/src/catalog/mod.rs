@@ -6,10 +6,12 @@
 //!
 //! Only `atoll_functions.tsv` is written by hand. It declares the functions that PostgreSQL 15's `pg_catalog` lacks.
 
+mod extension;
 mod function;
 mod load;
 mod type_id;
 
+pub use extension::{Extension, extension_named, extension_of};
 pub use function::{Function, FunctionKind, Operator, Volatility};
 pub use type_id::{Category, TypeId, TypeInfo};
 
@@ -57,29 +59,58 @@ static ATOLL_FUNCTIONS: LazyLock<Vec<Function>> = LazyLock::new(load::atoll_func
 static OPERATORS: LazyLock<Vec<Operator>> = LazyLock::new(load::operators);
 static CASTS: LazyLock<Vec<Cast>> = LazyLock::new(load::casts);
 
-/// Returns all types, ordered by ID.
+/// Returns the extensions, in the order of their object IDs.
+pub fn extensions() -> &'static [Extension] {
+    static EXTENSIONS: LazyLock<Vec<Extension>> = LazyLock::new(load::extensions);
+    &EXTENSIONS
+}
+
+/// Returns the types of `pg_catalog`, ordered by ID.
 pub fn types() -> &'static [TypeInfo] {
-    &TYPES
+    &TYPES[..TYPES.partition_point(|info| info.id.oid() < extension::FIRST_OID)]
 }
 
 /// Returns PostgreSQL's functions, ordered by ID.
 pub fn functions() -> &'static [Function] {
-    &FUNCTIONS
+    &FUNCTIONS[..FUNCTIONS.partition_point(|function| function.oid < extension::FIRST_OID)]
 }
 
-/// Returns PostgreSQL's functions, followed by Atoll's.
+/// Returns the functions of PostgreSQL, of its extensions and of Atoll.
+#[cfg(test)]
 pub(crate) fn all_functions() -> impl Iterator<Item = &'static Function> {
-    functions().iter().chain(ATOLL_FUNCTIONS.iter())
+    FUNCTIONS.iter().chain(ATOLL_FUNCTIONS.iter())
 }
 
-/// Returns all operators.
+/// Returns the operators of `pg_catalog`.
 pub fn operators() -> &'static [Operator] {
-    &OPERATORS
+    &OPERATORS[..OPERATORS.partition_point(|operator| operator.oid < extension::FIRST_OID)]
 }
 
-/// Returns all casts, ordered by source and target.
+/// Returns the casts between the types of `pg_catalog`, ordered by source and target.
 pub fn casts() -> &'static [Cast] {
-    &CASTS
+    static BUILT_IN: LazyLock<Vec<Cast>> = LazyLock::new(|| {
+        CASTS.iter().copied().filter(|cast| cast.source.max(cast.target).oid() < extension::FIRST_OID).collect()
+    });
+    &BUILT_IN
+}
+
+/// Returns the type with the given name in any extension.
+pub fn extension_type_named(name: &str) -> Option<TypeId> {
+    TYPES[types().len()..].iter().find(|info| info.name == name).map(|info| info.id)
+}
+
+/// Returns the overloads of a function in all extensions.
+pub fn extension_functions_named(name: &str) -> &'static [&'static Function] {
+    static BY_NAME: LazyLock<ByName<Function>> =
+        LazyLock::new(|| by_name(&FUNCTIONS[functions().len()..], |function| function.name));
+    BY_NAME.get(name).map_or(&[], Vec::as_slice)
+}
+
+/// Returns the overloads of an operator in all extensions.
+pub fn extension_operators_named(name: &str) -> &'static [&'static Operator] {
+    static BY_NAME: LazyLock<ByName<Operator>> =
+        LazyLock::new(|| by_name(&OPERATORS[operators().len()..], |operator| operator.name));
+    BY_NAME.get(name).map_or(&[], Vec::as_slice)
 }
 
 /// Returns the type with the given internal name, such as `int4`.
@@ -91,15 +122,16 @@ pub fn type_named(name: &str) -> Option<TypeId> {
 
 /// Returns the function with the given object ID.
 pub fn function(oid: u32) -> Option<&'static Function> {
-    match functions().binary_search_by_key(&oid, |function| function.oid) {
-        Ok(index) => Some(&functions()[index]),
+    match FUNCTIONS.binary_search_by_key(&oid, |function| function.oid) {
+        Ok(index) => Some(&FUNCTIONS[index]),
         Err(_) => ATOLL_FUNCTIONS.iter().find(|function| function.oid == oid),
     }
 }
 
 /// Returns the overloads of a function in all schemas. Those in `pg_catalog` come first.
 pub fn functions_named(name: &str) -> &'static [&'static Function] {
-    static BY_NAME: LazyLock<ByName<Function>> = LazyLock::new(|| by_name(all_functions(), |function| function.name));
+    static BY_NAME: LazyLock<ByName<Function>> =
+        LazyLock::new(|| by_name(functions().iter().chain(ATOLL_FUNCTIONS.iter()), |function| function.name));
     BY_NAME.get(name).map_or(&[], Vec::as_slice)
 }
 
@@ -111,7 +143,7 @@ pub fn operators_named(name: &str) -> &'static [&'static Operator] {
 
 /// Returns the cast between two types, if `pg_cast` has one.
 pub fn cast(source: TypeId, target: TypeId) -> Option<&'static Cast> {
-    casts().binary_search_by_key(&(source, target), |cast| (cast.source, cast.target)).ok().map(|index| &casts()[index])
+    CASTS.binary_search_by_key(&(source, target), |cast| (cast.source, cast.target)).ok().map(|index| &CASTS[index])
 }
 
 type ByName<T> = HashMap<&'static str, Vec<&'static T>>;

@@ -3,6 +3,10 @@
 //! Invariant: a [`TypeId`] always names a type in the catalog.
 
 use std::fmt;
+use std::sync::LazyLock;
+
+/// The types that stand for all user-defined enums, ranges and multiranges. No name or object ID finds them.
+static CARRIERS: LazyLock<Vec<TypeInfo>> = LazyLock::new(super::load::carrier_types);
 
 /// The object ID of a type.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,6 +42,11 @@ type_ids! {
     ANYCOMPATIBLERANGE = 5080 "anycompatiblerange", XID = 28 "xid", XID8 = 5069 "xid8", ACLITEM = 1033 "aclitem",
     PG_NODE_TREE = 194 "pg_node_tree", REGNAMESPACE = 4089 "regnamespace", REGROLE = 4096 "regrole",
     REGPROCEDURE = 2202 "regprocedure",
+    REFCURSOR = 1790 "refcursor", TRIGGER = 2279 "trigger", TSVECTOR = 3614 "tsvector", TSQUERY = 3615 "tsquery",
+    REGCONFIG = 3734 "regconfig", REGDICTIONARY = 3769 "regdictionary", CITEXT = 14_100 "citext",
+    HSTORE = 14_200 "hstore", LTREE = 14_300 "ltree", LQUERY = 14_302 "lquery", LTXTQUERY = 14_304 "ltxtquery",
+    ENUM = 1 "enum", RANGE = 3 "range", MULTIRANGE = 5 "multirange", POINT = 600 "point", MACADDR8 = 774 "macaddr8",
+    TID = 27 "tid", MONEY = 790 "money", MACADDR = 829 "macaddr", XML = 142 "xml",
 }
 
 /// The category of a type, which guides implicit conversions. The values are those of `pg_type.typcategory`.
@@ -84,7 +93,7 @@ impl TypeId {
     }
 
     fn find(oid: u32) -> Option<&'static TypeInfo> {
-        let types = super::types();
+        let types = super::TYPES.as_slice();
         types.binary_search_by_key(&oid, |info| info.id.0).ok().map(|index| &types[index])
     }
 
@@ -95,7 +104,13 @@ impl TypeId {
 
     /// Returns the type's properties.
     pub fn info(self) -> &'static TypeInfo {
-        Self::find(self.0).expect("every type ID comes from the catalog")
+        let info = Self::find(self.0).or_else(|| CARRIERS.iter().find(|info| info.id == self));
+        info.expect("every type ID comes from the catalog")
+    }
+
+    /// Returns true for a range type or a multirange type.
+    pub fn has_ranges(self) -> bool {
+        self.info().category == Category(b'R')
     }
 
     /// Returns the element type, if this is an array type.

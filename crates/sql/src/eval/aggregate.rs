@@ -7,6 +7,7 @@ use super::cursor::{Cursor, Operator};
 use super::expression::{allows, evaluate, evaluate_all};
 use super::machine::Machine;
 
+use super::routine::DefinedAggregate;
 use super::scalar;
 use crate::algebra::{Aggregate, AggregateCall, ArgumentOrder, Expr, FunctionCall, Order};
 use crate::catalog::FunctionKind;
@@ -137,7 +138,8 @@ impl Group {
         }
         for ((column, call), state) in aggregate.calls.iter().zip(self.states) {
             let direct = evaluate_all(m, &call.direct_arguments).await?;
-            m.set(*column, state.finish(m, call, &direct)?);
+            let result = state.finish(m, call, &direct).await?;
+            m.set(*column, result);
         }
         Ok(())
     }
@@ -188,49 +190,64 @@ pub(super) async fn filtered_arguments<'a>(
 }
 
 /// An aggregate that receives its rows one at a time.
-pub(super) struct Running {
-    accumulator: Box<dyn Accumulator>,
-    accepts_nulls: bool,
+pub(super) enum Running {
+    BuiltIn { accumulator: Box<dyn Accumulator>, accepts_nulls: bool },
+    Defined(Box<DefinedAggregate>),
 }
 
 impl Running {
     pub fn new(call: &FunctionCall) -> Result<Running> {
         match call.code {
-            Some(Implementation::Aggregate { new, accepts_nulls }) => Ok(Running { accumulator: new(), accepts_nulls }),
+            Some(Implementation::Aggregate { new, accepts_nulls }) => {
+                Ok(Running::BuiltIn { accumulator: new(), accepts_nulls })
+            }
+            None if call.routine.is_some() => Ok(Running::Defined(Box::default())),
             _ => Err(Error::unsupported(format!("aggregate {:?} is not supported", call.function))),
         }
     }
 
     pub fn add(&mut self, m: &Machine<'_>, call: &FunctionCall, arguments: &[Datum], ty: &Type) -> Result<()> {
-        if self.accepts_nulls || !arguments.iter().any(Datum::is_null) {
-            self.accumulator.add(&scalar::invocation(m, call, arguments, ty))?;
+        match self {
+            Running::BuiltIn { accepts_nulls: false, .. } if arguments.iter().any(Datum::is_null) => {}
+            Running::BuiltIn { accumulator, .. } => accumulator.add(&scalar::invocation(m, call, arguments, ty))?,
+            Running::Defined(defined) => defined.queued.push(arguments.to_vec()),
         }
         Ok(())
     }
 
-    pub fn finish(&self, m: &Machine<'_>, call: &FunctionCall, direct_arguments: &[Datum], ty: &Type) -> Result<Datum> {
-        self.accumulator.finish(&scalar::invocation(m, call, direct_arguments, ty))
+    pub async fn finish(
+        &mut self,
+        m: &mut Machine<'_>,
+        call: &FunctionCall,
+        direct: &[Datum],
+        ty: &Type,
+    ) -> Result<Datum> {
+        match (self, call.routine.as_ref().and_then(|call| call.steps.as_ref())) {
+            (Running::BuiltIn { accumulator, .. }, _) => accumulator.finish(&scalar::invocation(m, call, direct, ty)),
+            (Running::Defined(defined), Some(steps)) => Box::pin(defined.finish(m, steps)).await,
+            (Running::Defined(_), None) => Err(Error::internal("an aggregate has no transition function")),
+        }
     }
 }
 
 enum State {
     Running(Running),
-    /// The rows of an aggregate with DISTINCT or ORDER BY, which are sorted at the end.
+    /// The rows of an aggregate with DISTINCT or ORDER BY, which are sorted at the end, or of a user-defined one.
     Collecting(Vec<Vec<Datum>>),
 }
 
 impl State {
     fn new(call: &AggregateCall) -> Result<State> {
-        Ok(if call.distinct || !call.order_by.is_empty() {
+        Ok(if call.distinct || !call.order_by.is_empty() || call.call.routine.is_some() {
             State::Collecting(Vec::new())
         } else {
             State::Running(Running::new(&call.call)?)
         })
     }
 
-    fn finish(self, m: &Machine<'_>, call: &AggregateCall, direct: &[Datum]) -> Result<Datum> {
+    async fn finish(self, m: &mut Machine<'_>, call: &AggregateCall, direct: &[Datum]) -> Result<Datum> {
         let rows = match self {
-            State::Running(running) => return running.finish(m, &call.call, direct, &call.ty),
+            State::Running(mut running) => return running.finish(m, &call.call, direct, &call.ty).await,
             State::Collecting(rows) => rows,
         };
         let mut rows = rows.into_iter().map(|row| Ok((sort_key(call, &row)?, row))).collect::<Result<Vec<_>>>()?;
@@ -246,7 +263,7 @@ impl State {
         for (_, row) in rows {
             running.add(m, &call.call, &row[..call.call.arguments.len()], &call.ty)?;
         }
-        running.finish(m, &call.call, direct, &call.ty)
+        running.finish(m, &call.call, direct, &call.ty).await
     }
 }
 

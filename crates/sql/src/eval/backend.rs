@@ -1,6 +1,6 @@
 //! The evaluator's access to stored rows, sequences and the session. These are the calls that may have to wait.
 
-use crate::algebra::{ColumnId, LockStrength, LockWait, Order, Relation, Table, UniqueKey};
+use crate::algebra::{ColumnId, LockStrength, LockWait, Modify, Order, Relation, Table, UniqueKey};
 use crate::catalog::Function;
 use crate::types::Datum;
 use atoll_macros::dyn_async;
@@ -28,6 +28,8 @@ pub enum Restriction {
     Above(Datum, bool),
     /// The column is less than the value, or equal to it if the flag is true.
     Below(Datum, bool),
+    /// The key at this position of an inverted index has the terms.
+    Terms(usize, crate::functions::terms::Terms),
 }
 
 /// A request to read a table. The backend may ignore the restrictions, the order and the expected number of rows.
@@ -39,9 +41,10 @@ pub struct ScanRequest<'r> {
     pub columns: &'r [usize],
     /// True if each row must have its ID.
     pub identifies_rows: bool,
-    /// Conditions by column index. A value has the column's type, except that integers can have another width.
+    /// Conditions by [column](crate::algebra::Bound::column).
+    /// A value has the column's type, except that integers can have another width.
     pub restrictions: Vec<(usize, Restriction)>,
-    /// The columns by which the rows will be sorted.
+    /// The columns or computed values by which the rows will be sorted.
     pub order: Vec<(usize, Order)>,
     /// The number of rows after which the evaluator is likely to stop.
     pub expected_rows: Option<usize>,
@@ -50,8 +53,10 @@ pub struct ScanRequest<'r> {
 /// A running scan.
 #[dyn_async]
 pub trait TableRows: Send {
-    /// Returns true if the rows arrive in the order of [`ScanRequest::order`].
-    fn is_ordered(&self) -> bool;
+    /// Returns the number of leading keys of [`ScanRequest::order`] by which the rows are sorted, or more for all.
+    fn sorted_prefix(&self) -> usize {
+        0
+    }
 
     /// Returns true if the scan is known to have no further rows.
     fn is_finished(&self) -> bool {
@@ -94,6 +99,19 @@ pub enum Locked {
     Changed(Vec<Datum>),
     /// The row is not part of the result.
     Skipped,
+}
+
+/// A change to one row, as its triggers see it.
+#[derive(Clone, Copy)]
+pub struct RowEvent<'r> {
+    /// The table or view.
+    pub table: &'r Table,
+    /// The row before an update or delete.
+    pub old: Option<&'r [Datum]>,
+    /// The row after an insert or update.
+    pub new: Option<&'r [Datum]>,
+    /// The indexes of the columns that an update assigns.
+    pub assigned: &'r [usize],
 }
 
 /// One statement's share of the memory for all statements.
@@ -149,6 +167,31 @@ pub trait Backend: Send {
         Ok(())
     }
 
+    /// Returns true if [`Backend::lock_ahead`] should be called.
+    fn locks_ahead(&self) -> bool {
+        false
+    }
+
+    /// Locks all rows that a change may update or delete, given as the statement has read them.
+    async fn lock_ahead(&mut self, _change: &Modify, _rows: Vec<(RowId, Vec<Datum>)>) -> Result<()> {
+        Ok(())
+    }
+
+    /// Returns true if [`Backend::before_row`] and [`Backend::after_row`] should be called for a table.
+    fn has_triggers(&self, _table: &Table) -> bool {
+        false
+    }
+
+    /// Fires the BEFORE or INSTEAD OF triggers for a row. Returns the row to continue with, or `None` to skip it.
+    async fn before_row(&mut self, event: RowEvent<'_>) -> Result<Option<Vec<Datum>>> {
+        Ok(event.new.or(event.old).map(<[Datum]>::to_vec))
+    }
+
+    /// Queues the AFTER triggers for a row.
+    async fn after_row(&mut self, _event: RowEvent<'_>) -> Result<()> {
+        Ok(())
+    }
+
     /// Adds a row.
     fn insert(&mut self, table: &Table, values: Vec<Datum>) -> Result<RowId>;
 
@@ -177,6 +220,10 @@ pub trait Backend: Send {
     /// Returns the next value for an identity column.
     async fn next_identity(&mut self, sequence: u32) -> Result<i64>;
 
+    /// Runs a user-defined function, and returns one value for each row of its result.
+    async fn call_routine(&mut self, call: &crate::algebra::RoutineCall, _arguments: Vec<Datum>) -> Result<Vec<Datum>> {
+        Err(atoll_model::Error::unsupported(format!("function {} is not supported here", call.routine)))
+    }
     /// Runs a function that has no entry in the [registry](crate::functions::lookup) because it needs the catalog or
     /// the session, such as `nextval` or `current_setting`. A set is returned as an array.
     async fn call_session_function(&mut self, function: &Function, arguments: &[Datum]) -> Result<Datum>;

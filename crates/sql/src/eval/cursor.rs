@@ -67,15 +67,15 @@ impl<'a> Step<'a> {
 pub(super) struct Cursor<'a> {
     operator: Option<Box<dyn Operator<'a> + 'a>>,
     steps: Vec<Step<'a>>,
-    /// True if the rows have the order that the hints asked for.
-    pub is_ordered: bool,
+    /// The number of leading keys of the hinted order by which the rows are sorted.
+    pub sorted_keys: usize,
     /// The memory of the rows that the operator holds.
     usage: Option<Usage>,
 }
 
 impl<'a> Cursor<'a> {
     pub fn new(operator: impl Operator<'a> + 'a) -> Self {
-        Cursor { operator: Some(Box::new(operator)), steps: Vec::new(), is_ordered: false, usage: None }
+        Cursor { operator: Some(Box::new(operator)), steps: Vec::new(), sorted_keys: 0, usage: None }
     }
 
     /// Creates a cursor that writes the given rows to `columns`.
@@ -104,8 +104,8 @@ impl<'a> Cursor<'a> {
         self
     }
 
-    pub fn ordered(mut self, is_ordered: bool) -> Self {
-        self.is_ordered = is_ordered;
+    pub fn sorted_by(mut self, keys: usize) -> Self {
+        self.sorted_keys = keys;
         self
     }
 

@@ -5,8 +5,8 @@
 use super::backend::Backend;
 use super::detached::Detached;
 use super::machine::Machine;
-use super::{expression, scalar};
-use crate::algebra::{ColumnId, Expr, Plan};
+use super::{expression, modify, scalar};
+use crate::algebra::{CheckedRow, ColumnId, Expr, Modify, Plan};
 use crate::functions::Environment;
 use crate::types::Datum;
 use atoll_model::Result;
@@ -25,6 +25,11 @@ impl<'a> Evaluator<'a> {
         Evaluator(Machine::new(plan.column_types.len(), parameters, backend, environment))
     }
 
+    /// Creates an evaluator for the [expressions of a table](crate::algebra::Computed) that has this many columns.
+    pub fn of_table(columns: usize, backend: &'a mut dyn Backend, environment: &'a dyn Environment) -> Self {
+        Evaluator(Machine::new(columns, &[], backend, environment))
+    }
+
     /// Returns the settings and the clock.
     pub fn environment(&self) -> &'a dyn Environment {
         self.0.environment
@@ -33,6 +38,14 @@ impl<'a> Evaluator<'a> {
     /// Sets the value of a column.
     pub fn set(&mut self, column: ColumnId, value: Datum) {
         self.0.set(column, value);
+    }
+
+    /// Computes the generated columns of an updated row, and checks its constraints.
+    ///
+    /// # Errors
+    /// Those of the expressions and the constraints.
+    pub async fn complete(&mut self, change: &'a Modify, row: Vec<Datum>) -> Result<Vec<Datum>> {
+        modify::complete(&mut self.0, change, row, CheckedRow::Updated).await
     }
 
     /// Evaluates an expression.

@@ -5,7 +5,7 @@
 
 use super::machine::Machine;
 use super::scalar::{self, Connective};
-use super::subquery;
+use super::{routine, subquery};
 use crate::algebra::{ColumnId, Expr, ExprKind};
 use crate::stack::Growing;
 use crate::types::{Array, Datum};
@@ -87,6 +87,7 @@ fn waiting<'a, 'm>(m: &'m mut Machine<'a>, expr: &'a Expr) -> Growing<'m, Result
             }
             ExprKind::Subquery(query) => subquery::evaluate(m, query, &expr.ty).await,
             ExprKind::NextIdentity(sequence) => m.backend.next_identity(*sequence).await.map(Datum::Int8),
+            ExprKind::Call(call) if let Some(defined) = &call.routine => routine::scalar(m, defined, call).await,
             ExprKind::Call(call) if call.code.is_none() => {
                 let arguments = evaluate_all(m, &call.arguments).await?;
                 if call.function.strict && arguments.iter().any(Datum::is_null) {

@@ -48,7 +48,7 @@ impl Constants<'_> {
             ExprKind::Parameter(index) => return self.parameters.get(*index).cloned(),
             ExprKind::Constant(_) | ExprKind::Column(_) | ExprKind::Operand => false,
             ExprKind::Subquery(_) | ExprKind::NextIdentity(_) => false,
-            ExprKind::Call(call) if call.function.volatility == Volatility::Volatile => false,
+            ExprKind::Call(call) if call.function.volatility == Volatility::Volatile || call.routine.is_some() => false,
             ExprKind::Call(call) if call.code.is_none() => {
                 let values = call.arguments.iter().map(|value| value.as_constant().filter(|value| !value.is_null()));
                 let values = values.map(Option::<&Datum>::cloned).collect::<Option<Vec<_>>>()?;

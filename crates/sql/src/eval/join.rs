@@ -22,7 +22,7 @@ const MIN_LOOKUPS: u64 = 64;
 pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'a>) -> Result<Cursor<'a>> {
     let keeps_order = matches!(join.kind, JoinKind::Inner | JoinKind::Left);
     let left = operators::open(m, &join.left, if keeps_order { hints.approximate() } else { Hints::default() }).await?;
-    let (is_ordered, columns) = (left.is_ordered, join.right.columns());
+    let (sorted_keys, columns) = (left.sorted_keys, join.right.columns());
     let (indexed, key) = match join.lookup.then(|| algebra::filtered_scan(&join.right)) {
         Some(Some((scan, _))) => (Some(&*scan.table), None),
         Some(None) => algebra::lookup_key(join).map(|(table, column, value)| (table, (column, value))).unzip(),
@@ -39,7 +39,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
         candidates: Candidates::None,
         pads: false,
     };
-    Ok(Cursor::new(joined).ordered(is_ordered))
+    Ok(Cursor::new(joined).sorted_by(sorted_keys))
 }
 
 struct Joined<'a> {

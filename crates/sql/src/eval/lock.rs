@@ -46,11 +46,11 @@ impl<'a> RowLocks<'a> {
                 Locked::Skipped => return Ok(false),
                 Locked::Changed(values) => values,
             };
-            has_changed = true;
             for operator in self.operators.iter().flatten() {
                 if let Relation::Scan(scan) = operator
                     && scan.row_id == *row_id
                 {
+                    has_changed |= scan.read.iter().any(|index| *m.get(scan.columns[*index]) != values[*index]);
                     m.set_row(&scan.columns, &values);
                 }
             }

@@ -27,7 +27,8 @@ pub(super) struct Machine<'a> {
     pub common_tables: HashMap<CommonTableId, Spool<'a>>,
     /// The rows of the uncorrelated subqueries, by their first column. Copies of a subquery thus share their rows.
     pub subqueries: HashMap<ColumnId, Spool<'a>>,
-    /// The results of the uncorrelated subqueries that do not compare their rows with anything, by their address.
+    /// The results of the uncorrelated subqueries that do not compare their rows with anything, and of the constant
+    /// calls of routines, by their address.
     pub results: HashMap<usize, Datum>,
     /// The right sides of IN, by their address. `None` marks one that must be evaluated for each row.
     pub value_sets: HashMap<usize, Option<ValueSet>>,

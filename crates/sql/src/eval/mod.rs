@@ -22,6 +22,7 @@ mod lock;
 mod machine;
 mod modify;
 mod operators;
+mod routine;
 mod scalar;
 mod scan;
 mod sets;
@@ -33,7 +34,8 @@ mod subscript;
 mod window;
 
 pub use backend::{
-    Backend, LockRequest, Locked, MemoryPool, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize,
+    Backend, LockRequest, Locked, MemoryPool, Restriction, RowEvent, RowId, ScanRequest, StoredRow, TableRows,
+    TableSize,
 };
 pub use detached::{Detached, evaluate_rows};
 pub use evaluator::{Evaluator, evaluate_constant};

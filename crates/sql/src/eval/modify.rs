@@ -1,11 +1,36 @@
 //! Applies a change for one input row.
+//!
+//! Invariant: as in PostgreSQL, a new row passes through BEFORE triggers, generated columns, policies, constraints and
+//! the check options of views, in this order.
 
-use super::backend::{RowId, StoredRow};
-use super::expression::{allows, compute, evaluate, evaluate_all};
+use super::backend::{RowEvent, RowId, StoredRow};
+use super::cursor::Cursor;
+use super::expression::{allows, compute, evaluate, evaluate_all, is_true};
 use super::machine::Machine;
-use crate::algebra::{Action, Assignments, ConflictUpdate, Modify, OnConflict};
+use crate::algebra::{Action, Assignments, CheckedRow, ConflictUpdate, ExistingRow, Modify, OnConflict, Relation};
 use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result};
+
+/// Returns the input of a change. If the backend asks for it, the input is first read completely and its rows locked.
+pub(super) async fn locking<'a>(
+    m: &mut Machine<'a>,
+    mut cursor: Cursor<'a>,
+    input: &Relation,
+    modify: &Modify,
+) -> Result<Cursor<'a>> {
+    let locks_ahead = m.backend.locks_ahead() && modify.table.view.is_none();
+    let Some(old) = modify.old_row.as_ref().filter(|_| locks_ahead) else { return Ok(cursor) };
+    let (columns, mut usage, mut rows, mut targets) = (input.columns(), m.usage(), Vec::new(), Vec::new());
+    while cursor.advance(m).await? {
+        let row = m.row(&columns);
+        usage.add(&[], &row)?;
+        rows.push(row);
+        let id = m.row_id(old.row_id).filter(|id| !m.changed.contains(&(modify.table.oid, id.clone())));
+        targets.extend(id.map(|id| (id, m.row(&old.columns))));
+    }
+    m.backend.lock_ahead(modify, targets).await?;
+    Ok(Cursor::over(columns, rows).holding(usage))
+}
 
 /// Applies the first action whose condition is true. Returns true if it changed the table.
 pub(super) async fn apply<'a>(m: &mut Machine<'a>, modify: &'a Modify) -> Result<bool> {
@@ -25,14 +50,11 @@ pub(super) async fn apply<'a>(m: &mut Machine<'a>, modify: &'a Modify) -> Result
                 Ok(has_changed)
             }
             Action::Update(assignments) => match claim_old_row(m, modify)? {
-                Some((id, row)) => update(m, modify, &id, row, assignments).await.map(|()| true),
+                Some((id, row)) => update(m, modify, &id, row, assignments).await,
                 None => Ok(false),
             },
             Action::Delete => match claim_old_row(m, modify)? {
-                Some((id, row)) => {
-                    m.set_row(&modify.new_row, &row);
-                    m.backend.delete(&modify.table, &id).map(|()| true)
-                }
+                Some((id, row)) => delete(m, modify, &id, &row).await,
                 None => Ok(false),
             },
         };
@@ -42,8 +64,12 @@ pub(super) async fn apply<'a>(m: &mut Machine<'a>, modify: &'a Modify) -> Result
 
 /// Returns the row to update or delete, unless the statement has already changed it.
 fn claim_old_row(m: &mut Machine<'_>, modify: &Modify) -> Result<Option<(RowId, Vec<Datum>)>> {
-    let old = modify.old_row.as_ref().and_then(|old| Some((m.row_id(old.row_id)?, &old.columns)));
-    let (id, columns) = old.ok_or_else(|| Error::internal("an update has no old row"))?;
+    let missing = || Error::internal("an update has no old row");
+    let ExistingRow { row_id, columns } = modify.old_row.as_ref().ok_or_else(missing)?;
+    if modify.table.view.is_some() {
+        return Ok(Some((RowId::default(), m.row(columns))));
+    }
+    let id = m.row_id(*row_id).ok_or_else(missing)?;
     if m.changed.insert((modify.table.oid, id.clone())) {
         Ok(Some((id, m.row(columns))))
     } else if modify.rejects_second_change {
@@ -58,14 +84,22 @@ fn second_change(command: &str) -> Error {
 }
 
 /// Writes a row to the output columns, computes its generated columns, and checks it. Returns the complete row.
-async fn complete<'a>(m: &mut Machine<'a>, modify: &'a Modify, mut row: Vec<Datum>) -> Result<Vec<Datum>> {
+pub(super) async fn complete<'a>(
+    m: &mut Machine<'a>,
+    modify: &'a Modify,
+    mut row: Vec<Datum>,
+    kind: CheckedRow,
+) -> Result<Vec<Datum>> {
     let table = &modify.table;
-    m.backend.normalize(table, &mut row)?;
+    if table.view.is_none() {
+        m.backend.normalize(table, &mut row)?;
+    }
     m.set_row(&modify.new_row, &row);
     for (index, expr) in &modify.generated {
         row[*index] = evaluate(m, expr).await?;
         m.set(modify.new_row[*index], row[*index].clone());
     }
+    check_row(m, modify, kind).await?;
     if let Some(index) = table.columns.iter().zip(&row).position(|(column, value)| column.not_null && value.is_null()) {
         return Err(table.not_null_violation(index, &row, m.environment.settings()));
     }
@@ -77,14 +111,34 @@ async fn complete<'a>(m: &mut Machine<'a>, modify: &'a Modify, mut row: Vec<Datu
     Ok(row)
 }
 
+async fn check_row<'a>(m: &mut Machine<'a>, modify: &'a Modify, kind: CheckedRow) -> Result<()> {
+    for check in &modify.row_checks {
+        if check.row == kind && !is_true(m, &check.condition).await? {
+            let (error, settings) = (check.error.clone(), m.environment.settings());
+            return Err(match kind {
+                CheckedRow::Written => modify.table.with_failing_row(error, &m.row(&modify.new_row), settings),
+                _ => error,
+            });
+        }
+    }
+    Ok(())
+}
+
 async fn insert<'a>(
     m: &mut Machine<'a>,
     modify: &'a Modify,
-    row: Vec<Datum>,
+    mut row: Vec<Datum>,
     on_conflict: Option<&'a OnConflict>,
 ) -> Result<bool> {
-    let (row, table) = (complete(m, modify, row).await?, &modify.table);
+    let (table, has_triggers) = (&*modify.table, m.backend.has_triggers(&modify.table));
+    if has_triggers {
+        let event = RowEvent { table, old: None, new: Some(&row), assigned: &[] };
+        let Some(new) = m.backend.before_row(event).await? else { return Ok(false) };
+        row = new;
+    }
+    let row = complete(m, modify, row, CheckedRow::Inserted).await?;
     if let Some(OnConflict { keys, update }) = on_conflict {
+        m.set_row(modify.xmax.as_slice(), &[Datum::Oid(0)]);
         for key in keys {
             match (m.backend.find_conflict(table, &table.unique_keys[*key], &row).await?, update) {
                 (Some(stored), Some(update)) => return resolve_conflict(m, modify, update, stored, &row).await,
@@ -93,8 +147,14 @@ async fn insert<'a>(
             }
         }
     }
-    let id = m.backend.insert(table, row)?;
-    m.changed.insert((table.oid, id));
+    check_row(m, modify, CheckedRow::Written).await?;
+    if has_triggers {
+        m.backend.after_row(RowEvent { table, old: None, new: Some(&row), assigned: &[] }).await?;
+    }
+    if table.view.is_none() {
+        let id = m.backend.insert(table, row)?;
+        m.changed.insert((table.oid, id));
+    }
     Ok(true)
 }
 
@@ -113,11 +173,14 @@ async fn resolve_conflict<'a>(
     }
     m.set_row(&conflict.existing, &stored.values);
     m.set_row(&conflict.excluded, excluded);
+    m.set_row(modify.xmax.as_slice(), &[Datum::Oid(1)]);
+    // The policies come first, so that the filter cannot reveal a row that they hide.
+    check_row(m, modify, CheckedRow::ToUpdate).await?;
     if !allows(m, conflict.filter.as_ref()).await? {
         return Ok(false);
     }
     m.changed.insert((modify.table.oid, id.clone()));
-    update(m, modify, &id, stored.values, &conflict.assignments).await.map(|()| true)
+    update(m, modify, &id, stored.values, &conflict.assignments).await
 }
 
 async fn update<'a>(
@@ -126,12 +189,57 @@ async fn update<'a>(
     id: &RowId,
     mut row: Vec<Datum>,
     assignments: &'a Assignments,
-) -> Result<()> {
+) -> Result<bool> {
+    let table = &*modify.table;
+    if modify.old_row.is_some() {
+        check_row(m, modify, CheckedRow::ToUpdate).await?;
+    }
+    let old = m.backend.has_triggers(table).then(|| row.clone());
     compute(m, &assignments.shared).await?;
     for (index, value) in &assignments.values {
         row[*index] = evaluate(m, value).await?;
     }
-    let row = complete(m, modify, row).await?;
-    let assigned: Vec<usize> = assignments.values.iter().chain(&modify.generated).map(|(index, _)| *index).collect();
-    m.backend.update(&modify.table, id, row, &assigned)
+    let mut targets = Vec::new();
+    if let Some(old) = &old {
+        targets = modify.updated_columns(assignments);
+        modify.generated.iter().for_each(|(index, _)| row[*index] = Datum::Null);
+        let event = RowEvent { table, old: Some(old), new: Some(&row), assigned: &targets };
+        let Some(new) = m.backend.before_row(event).await? else { return Ok(skip(m, modify, id)) };
+        row = new;
+    }
+    let row = complete(m, modify, row, CheckedRow::Updated).await?;
+    check_row(m, modify, CheckedRow::Written).await?;
+    let mut assigned: Vec<usize> =
+        assignments.values.iter().chain(&modify.generated).map(|(index, _)| *index).collect();
+    if let Some(old) = &old {
+        m.backend.after_row(RowEvent { table, old: Some(old), new: Some(&row), assigned: &targets }).await?;
+        assigned = (0..row.len()).filter(|index| assigned.contains(index) || row[*index] != old[*index]).collect();
+    }
+    if table.view.is_none() {
+        m.backend.update(table, id, row, &assigned)?;
+    }
+    Ok(true)
+}
+
+async fn delete<'a>(m: &mut Machine<'a>, modify: &'a Modify, id: &RowId, row: &[Datum]) -> Result<bool> {
+    let table = &*modify.table;
+    check_row(m, modify, CheckedRow::ToDelete).await?;
+    if m.backend.has_triggers(table) {
+        let event = RowEvent { table, old: Some(row), new: None, assigned: &[] };
+        if m.backend.before_row(event).await?.is_none() {
+            return Ok(skip(m, modify, id));
+        }
+        m.backend.after_row(event).await?;
+    }
+    m.set_row(&modify.new_row, row);
+    if table.view.is_none() {
+        m.backend.delete(table, id)?;
+    }
+    Ok(true)
+}
+
+/// Leaves a row unchanged at a trigger's request, so that a later input row can still change it. Returns false.
+fn skip(m: &mut Machine<'_>, modify: &Modify, id: &RowId) -> bool {
+    m.changed.remove(&(modify.table.oid, id.clone()));
+    false
 }

@@ -6,7 +6,7 @@ use super::cursor::{Cursor, Operator, Step};
 use super::lock::RowLocks;
 use super::machine::Machine;
 use super::spool::Spool;
-use super::{aggregate, identities, join, limit, scan, sets, sort, source, window};
+use super::{aggregate, identities, join, limit, modify, scan, sets, sort, source, window};
 use crate::algebra::{ColumnId, CommonTable, CommonTableId, Expr, Order, Relation};
 use crate::stack::Growing;
 use crate::types::Datum;
@@ -22,22 +22,25 @@ pub(super) struct Hints<'a> {
     pub keys: Vec<(ColumnId, Datum)>,
     /// The columns by which the rows will be sorted.
     pub order: Vec<(ColumnId, Order)>,
+    /// The expressions that compute some of those columns.
+    pub sort_exprs: Vec<(ColumnId, &'a Expr)>,
     /// The number of rows that will probably be read.
     pub expected_rows: Option<usize>,
     /// True if no more than `expected_rows` will be read.
     pub is_exact: bool,
 }
 
-impl Hints<'_> {
+impl<'a> Hints<'a> {
     /// Returns the hints for the input of an operator that keeps the order of its rows, but not their number.
     pub fn approximate(self) -> Self {
         Hints { conditions: Vec::new(), is_exact: false, ..self }
     }
 
-    fn below_map(mut self, columns: &[(ColumnId, Expr)]) -> Self {
+    fn below_map(mut self, columns: &'a [(ColumnId, Expr)]) -> Self {
         for (column, expr) in columns.iter().rev() {
             let keys = self.order.iter_mut().map(|(key, _)| key).chain(self.keys.iter_mut().map(|(key, _)| key));
             keys.filter(|key| *key == column).for_each(|key| *key = expr.as_column().unwrap_or(*key));
+            self.sort_exprs.extend(self.order.iter().any(|(key, _)| key == column).then_some((*column, expr)));
         }
         Hints { conditions: Vec::new(), ..self }
     }
@@ -90,6 +93,7 @@ pub(super) fn open<'a, 'm>(
             Relation::Recursion(operator) => sets::recursion(m, operator),
             Relation::Modify(input, operator) => {
                 let rows = open(m, input, Hints::default()).await?;
+                let rows = modify::locking(m, rows, input, operator).await?;
                 identities::reserving(m, rows, input, operator).then(Step::Modify(operator))
             }
         })

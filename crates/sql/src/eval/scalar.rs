@@ -10,7 +10,7 @@ use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall, Test};
 use crate::catalog::TypeId;
 use crate::functions::{Call, Implementation};
 use crate::stack;
-use crate::types::{Array, Datum, Dimension, Record, Type};
+use crate::types::{Array, Datum, Dimension, Domain, Record, Type};
 use atoll_model::{Error, Result};
 use std::cmp::Ordering;
 
@@ -53,6 +53,10 @@ fn compound(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
         ExprKind::All(call) if let Some(result) = in_constant_list(m, call, "<>")? => {
             Ok(result.get::<Option<bool>>()?.map(|is_listed| !is_listed).into())
         }
+        ExprKind::Convert(Conversion::NullOnError, only) => match evaluate(m, only) {
+            Err(error) if error.sqlstate().starts_with("22") => Ok(Datum::Null),
+            result => result,
+        },
         // The most common operations need no allocation for their operands.
         ExprKind::Convert(_, only) | ExprKind::Not(only) | ExprKind::Test(_, only) => {
             evaluate(m, only).and_then(|only| combine(m, expr, &[only]))
@@ -159,6 +163,7 @@ fn invoke(m: &Machine<'_>, call: &FunctionCall, arguments: &[Datum], result_type
     match call.code {
         _ if call.function.strict && arguments.iter().any(Datum::is_null) => Ok(Datum::Null),
         Some(Implementation::Scalar(code)) => code(&invocation(m, call, arguments, result_type)),
+        _ if call.routine.is_some() => Err(Error::unsupported("user-defined functions are not supported here")),
         _ => Err(Error::unsupported(format!("function {:?} is not supported here", call.function))),
     }
 }
@@ -170,7 +175,9 @@ fn predicate(m: &Machine<'_>, call: &FunctionCall, operands: &[Datum]) -> Result
 fn convert(m: &Machine<'_>, conversion: Conversion, value: Datum, target: &Type) -> Result<Datum> {
     let settings = m.environment.settings();
     match conversion {
+        Conversion::Violation(check) => Err(Domain::violation(target, check)),
         _ if value.is_null() => Ok(value),
+        Conversion::NullOnError => Ok(value),
         Conversion::Relabel => Ok(value.relabel(target.id)),
         Conversion::ViaText => Datum::parse(&value.try_to_text(settings)?, target, settings),
         Conversion::Modifier { explicit } => value.with_modifier(target, explicit),

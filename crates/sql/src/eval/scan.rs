@@ -9,6 +9,7 @@ use super::machine::Machine;
 use super::operators::Hints;
 use super::{scalar, subquery};
 use crate::algebra::{self, BoundKind, ColumnId, Expr, Relation, Sample, Scan};
+use crate::functions::{Environment, index_terms};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
@@ -17,8 +18,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'a>) -> Result<Cursor<'a>> {
     let mut restrictions = Vec::new();
     let key = (std::ptr::from_ref(scan).addr(), hints.conditions.len());
-    let bounds =
-        m.bounds.entry(key).or_insert_with(|| algebra::bounds(scan, &hints.conditions, &mut |_| true).into()).clone();
+    let bounds = m
+        .bounds
+        .entry(key)
+        .or_insert_with(|| algebra::index_bounds(scan, &hints.conditions, m.parameters).into())
+        .clone();
     for bound in bounds.iter() {
         let restriction = match &bound.kind {
             BoundKind::InSubquery(subquery, value) => Some(one_of(subquery::values(m, subquery, value).await?)),
@@ -27,7 +31,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
                 for value in kind.values() {
                     values.push(evaluate(m, value).await?);
                 }
-                Some(restriction(kind, values))
+                Some(restriction(kind, values, m.environment))
             }
             kind => try_restriction(m, kind),
         };
@@ -36,14 +40,19 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
     let index_of = |column: &ColumnId| scan.columns.iter().position(|own| own == column);
     let keys = hints.keys.into_iter().filter_map(|(column, value)| Some((index_of(&column)?, one_of(vec![value]))));
     restrictions.extend(keys);
-    let order: Option<Vec<_>> = hints.order.iter().map(|(column, order)| Some((index_of(column)?, *order))).collect();
-    let (expected_rows, order) = (hints.expected_rows.filter(|_| order.is_some()), order.unwrap_or_default());
-    let has_order = !order.is_empty();
+    let computed = |column: &ColumnId| {
+        let (_, expr) = hints.sort_exprs.iter().find(|(own, _)| own == column)?;
+        algebra::indexed_value(scan, &bounds, expr, m.parameters)
+    };
+    let order = hints.order.iter().map_while(|(key, order)| Some((index_of(key).or_else(|| computed(key))?, *order)));
+    let order: Vec<_> = order.collect();
+    let (keys, expected_rows) =
+        (order.len(), hints.expected_rows.filter(|_| hints.order.is_empty() || !order.is_empty()));
     let (table, columns, identifies_rows) = (&*scan.table, scan.read.as_slice(), scan.identifies_rows);
     let rows = m.backend.scan(ScanRequest { table, columns, identifies_rows, restrictions, order, expected_rows })?;
-    let is_ordered = has_order && rows.is_ordered();
+    let sorted_keys = rows.sorted_prefix().min(keys);
     let columns = scan.read.iter().map(|index| scan.columns[*index]).collect();
-    let cursor = read(columns, Some(scan.row_id), rows).ordered(is_ordered);
+    let cursor = read(columns, Some(scan.row_id), rows).sorted_by(sorted_keys);
     match &scan.sample {
         Some(sample) => sampled(m, cursor, sample, scan.row_id).await,
         None => Ok(cursor),
@@ -65,11 +74,14 @@ pub(super) fn announce<'a>(m: &mut Machine<'a>, root: &'a Relation) -> Result<()
 /// Evaluates a bound that does not wait. An error is left to the condition, because another one may guard against it.
 fn try_restriction<'a>(m: &mut Machine<'a>, kind: &BoundKind<'a>) -> Option<Restriction> {
     let values = kind.values().iter().map(|value| scalar::evaluate(m, value).ok()).collect::<Option<_>>()?;
-    Some(restriction(kind, values))
+    Some(restriction(kind, values, m.environment))
 }
 
-fn restriction(kind: &BoundKind<'_>, mut values: Vec<Datum>) -> Restriction {
+fn restriction(kind: &BoundKind<'_>, mut values: Vec<Datum>, environment: &dyn Environment) -> Restriction {
     match (kind, values.first()) {
+        (BoundKind::Matches(_, operator, key), Some(value)) => {
+            Restriction::Terms(*key, index_terms::of_condition(operator, value, environment))
+        }
         (BoundKind::Is(value), _) => Restriction::OneOf(vec![Datum::Bool(*value)]),
         (BoundKind::InArray(_), Some(Datum::Array(array))) => one_of(array.elements().to_vec()),
         (BoundKind::Above(_, inclusive), Some(value)) if !value.is_null() => {

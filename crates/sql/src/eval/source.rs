@@ -3,7 +3,7 @@
 use super::cursor::{Cursor, Operator};
 use super::expression::{evaluate, evaluate_all};
 use super::machine::Machine;
-use super::scalar;
+use super::{routine, scalar};
 use crate::algebra::{ColumnId, Expr, ExprKind, TableFunction};
 use crate::catalog::TypeId;
 use crate::functions::{Implementation, Rows};
@@ -70,6 +70,10 @@ impl<'a> Operator<'a> for Functions<'a> {
 async fn function_rows<'a>(m: &mut Machine<'a>, function: &'a TableFunction) -> Result<Rows> {
     let ty = function.expr.ty.clone();
     let (rows, yields_fields): (Rows, bool) = match &function.expr.kind {
+        ExprKind::Call(call) if let Some(defined) = call.routine.as_ref().filter(|_| call.function.returns_set) => {
+            let values = routine::call(m, defined, &call.arguments).await?;
+            (Box::new(values.into_iter().map(|value| Ok(vec![value]))), false)
+        }
         ExprKind::Call(call) if call.function.returns_set && call.code.is_none() => {
             let elements = match evaluate(m, &function.expr).await? {
                 Datum::Array(array) => array.elements().to_vec(),

@@ -2,7 +2,7 @@
 
 use crate::algebra::{Expr, Subscripts};
 use crate::catalog::TypeId;
-use crate::types::{Array, Datum, Jsonb, Subscript};
+use crate::types::{Array, Datum, Extended, Hstore, Jsonb, Subscript};
 use atoll_model::{Error, ErrorKind, Result};
 
 pub(super) fn fetch(base: &Datum, subscripts: &Subscripts, values: &[Datum]) -> Result<Datum> {
@@ -11,6 +11,12 @@ pub(super) fn fetch(base: &Datum, subscripts: &Subscripts, values: &[Datum]) -> 
         (Datum::Array(array), Subscripts::Element(_)) => indexes(values)?.map(|indexes| array.get(&indexes)).into(),
         (Datum::Array(array), Subscripts::Slice(list)) => {
             bounds(list, values)?.map(|bounds| array.slice(&bounds)).into()
+        }
+        (Datum::Extended(Extended::Hstore(map)), _) => {
+            values[0].get::<Option<&str>>()?.and_then(|key| map.value(key)).into()
+        }
+        (Datum::Extended(Extended::Point(point)), _) => {
+            values[0].get::<Option<i32>>()?.and_then(|index| point.coordinate(index)).into()
         }
         _ => Datum::Null,
     })
@@ -24,6 +30,12 @@ pub(super) fn assign(ty: TypeId, old: &Datum, subscripts: &Subscripts, values: &
         _ => Array::from_elements(element_type, Vec::new()),
     };
     match (ty.element(), subscripts) {
+        _ if ty == TypeId::POINT => {
+            let index = values[0].get::<Option<i32>>()?.ok_or_else(null_subscript)?;
+            let Datum::Extended(Extended::Point(point)) = old else { return Ok(Datum::Null) };
+            Ok(point.assign(index, new.get()?)?.into())
+        }
+        _ if ty == TypeId::HSTORE => Ok(Hstore::assign(old.get()?, values[0].get()?, new.get()?)?.into()),
         (None, Subscripts::Element(_)) => Ok(Jsonb::assign(old.get()?, values, new.get()?)?.into()),
         (None, Subscripts::Slice(_)) => Err(Error::internal("a slice of a value that is not an array")),
         (Some(element), Subscripts::Element(_)) => {

@@ -91,6 +91,9 @@ impl<'a> Computation<'a, '_> {
     /// Returns the result for each row.
     async fn run(mut self, m: &mut Machine<'a>) -> Result<Vec<Datum>> {
         if self.call.call.function.kind == FunctionKind::Window {
+            if let Some(name) = self.call.call.function.name.strip_suffix("_ignoring_nulls") {
+                return self.ignoring_nulls(m, name);
+            }
             return (0..self.partition.len()).map(|row| self.function(m, row)).collect();
         }
         let (call, ty) = (&self.call.call, &self.call.ty);
@@ -119,7 +122,7 @@ impl<'a> Computation<'a, '_> {
                 }
             }
             added = frame;
-            results.push(running.finish(m, call, &[], ty)?);
+            results.push(running.finish(m, call, &[], ty).await?);
         }
         Ok(results)
     }
@@ -158,6 +161,30 @@ impl<'a> Computation<'a, '_> {
             }
             other => return Err(Error::internal(format!("unknown window function {other}"))),
         })
+    }
+
+    /// Computes a function with IGNORE NULLS for each row.
+    fn ignoring_nulls(&mut self, m: &Machine<'_>, name: &str) -> Result<Vec<Datum>> {
+        let rows = 0..self.partition.len();
+        let present: Vec<_> =
+            rows.clone().filter(|row| self.argument(*row, 0).is_some_and(|it| !it.is_null())).collect();
+        let rank = |row: usize| present.partition_point(|other| *other < row);
+        let mut results = Vec::with_capacity(rows.len());
+        for row in rows {
+            let frame = self.frames.of(m, self.partition, row)?;
+            let mut in_frame = frame.into_iter().flat_map(|part| rank(part.start)..rank(part.end));
+            let count = self.count(row, 1, 1)?.and_then(|count| usize::try_from(count - 1).ok());
+            let skipped = count.ok_or_else(|| Error::unsupported("IGNORE NULLS requires a positive offset"))?;
+            let chosen = match name {
+                "lag" => rank(row).checked_sub(skipped + 1),
+                "lead" => Some(rank(row + 1) + skipped),
+                "last_value" => in_frame.next_back(),
+                _ => in_frame.nth(skipped),
+            };
+            let value = chosen.and_then(|chosen| self.argument(*present.get(chosen)?, 0));
+            results.push(Datum::from(value.or(self.argument(row, 2)).cloned()));
+        }
+        Ok(results)
     }
 
     /// Returns the value of the row at a distance in `direction`, or the default if there is no such row.

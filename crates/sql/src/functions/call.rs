@@ -8,6 +8,10 @@ use atoll_model::Result;
 pub trait Environment: Sync {
     /// Returns the session's settings and the start of the transaction.
     fn settings(&self) -> &Settings;
+    /// Returns a configuration parameter that [`Settings`] lacks. `None` stands for its default.
+    fn parameter(&self, _name: &str) -> Option<String> {
+        None
+    }
     /// Returns the time at which the statement was received.
     fn statement_time(&self) -> TimestampTz;
     /// Returns the current time.

@@ -4,13 +4,14 @@
 
 use super::registry::{Registry, Rows, scalar_functions, set_functions};
 use crate::catalog::TypeId;
-use crate::syntax::{Keyword, KeywordCategory};
+use crate::syntax::{Keyword, KeywordCategory, format_expression, parse_expression};
 use crate::types::{Array, Datum};
 use atoll_model::{Error, ErrorKind, Result};
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
-        "pg_get_expr" | "pg_get_expr_ext" (expression: &str) => expression;
+        "pg_get_expr" (expression: &str) => expression;
+        "pg_get_expr_ext" (expression: &str, _table: u32, pretty: bool) => reformat(expression, pretty);
         // The right operand is an `xid` or an `integer`.
         "xideq" (a: &Datum, b: &Datum) => *a == b.clone().relabel(TypeId::OID);
         "xidneq" (a: &Datum, b: &Datum) => *a != b.clone().relabel(TypeId::OID);
@@ -21,6 +22,12 @@ pub(super) fn register(registry: &mut Registry) {
         "pg_get_keywords" () => keywords();
         "pg_options_to_table" (options: &Array) => split_options(options.clone());
     }
+}
+
+/// Removes redundant parentheses if `pretty` is true. Lists and partition bounds stay as they are.
+fn reformat(text: &str, pretty: bool) -> String {
+    let expr = pretty.then(|| parse_expression(text).ok()).flatten();
+    expr.map_or_else(|| text.to_owned(), |expr| format_expression(&expr, true))
 }
 
 /// Returns each element with its number, which counts from 1 for any lower bound. In an array with several dimensions,

@@ -6,18 +6,26 @@
 mod array;
 mod binary;
 mod call;
+mod collation;
+mod contrib;
 mod datetime;
+mod enums;
 mod general;
 mod hash;
+pub mod index_terms;
 mod introspection;
 mod json;
 mod network;
 mod number;
 mod pattern;
+mod range;
 mod registry;
 mod string;
+pub mod terms;
+mod text_search;
 
 pub use call::{Call, Environment};
+pub use datetime::{list_abbreviations, list_zones};
 pub use json::to_jsonb;
 pub use registry::{Accumulator, Implementation, Rows};
 
@@ -29,7 +37,10 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
     let mut registry = Registry::default();
     array::register(&mut registry);
     binary::register(&mut registry);
+    collation::register(&mut registry);
+    contrib::register(&mut registry);
     datetime::register(&mut registry);
+    enums::register(&mut registry);
     general::register(&mut registry);
     hash::register(&mut registry);
     introspection::register(&mut registry);
@@ -37,7 +48,9 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
     network::register(&mut registry);
     number::register(&mut registry);
     pattern::register(&mut registry);
+    range::register(&mut registry);
     string::register(&mut registry);
+    text_search::register(&mut registry);
     registry
 });
 

@@ -13,14 +13,16 @@ mod lexer;
 mod normalize;
 mod notice;
 mod parser;
+pub mod plpgsql;
 mod template;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a panic fails the test")]
 mod tests;
 pub mod tree;
+pub mod visit;
 
 pub use body::split_body;
-pub use deparse::{quote_identifier, quote_literal};
+pub use deparse::{format_domain_check, format_expression, format_query, quote_identifier, quote_literal};
 pub use keyword::{Keyword, KeywordCategory};
 pub use lexer::{MAX_NAME_BYTES, MAX_SQL_BYTES, truncate_identifier};
 pub use normalize::normalize;
@@ -100,6 +102,14 @@ pub fn parse_query(text: &str) -> Result<Query> {
         p.eat(';');
         Ok(query)
     })
+}
+
+/// Parses a function body in the SQL standard's form: `RETURN …` or `BEGIN ATOMIC … END`.
+///
+/// # Errors
+/// As [`parse`].
+pub fn parse_function_body(text: &str) -> Result<tree::FunctionBody> {
+    parse_all(text, |p| parser::function_body(p)?.ok_or_else(|| p.unexpected()))
 }
 
 /// Parses one type name.

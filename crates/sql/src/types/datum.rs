@@ -3,7 +3,8 @@
 //! Invariant: a [`Datum`] is cheap to clone, and can be compared and printed without knowing its SQL type.
 
 use super::{
-    Array, Bits, Date, Inet, Interval, JsonPath, Jsonb, Numeric, Record, Time, TimeTz, Timestamp, TimestampTz, Uuid,
+    Array, Bits, Date, EnumValue, Extended, Inet, Interval, JsonPath, Jsonb, Numeric, Ranges, Record, Time, TimeTz,
+    Timestamp, TimestampTz, Uuid,
 };
 use atoll_model::{Error, Result};
 use smol_str::SmolStr;
@@ -37,7 +38,7 @@ pub enum Datum {
     NamedOid(u32, Arc<str>),
     /// `"char"`
     Char(u8),
-    /// `text`, `varchar`, `name`, `cstring`, `aclitem`, `pg_node_tree` and untyped literals.
+    /// `text`, `varchar`, `name`, `cstring`, `xml`, `aclitem`, `pg_node_tree` and untyped literals.
     Text(SmolStr),
     /// `character(n)`, including its padding.
     Bpchar(SmolStr),
@@ -69,6 +70,14 @@ pub enum Datum {
     Jsonb(Jsonb),
     /// `jsonpath`
     JsonPath(JsonPath),
+    /// A value of any enum type.
+    Enum(EnumValue),
+    /// A value of any range type.
+    Range(Ranges),
+    /// A value of any multirange type.
+    Multirange(Ranges),
+    /// The less common types, such as `tsvector`, `money` and those of extensions.
+    Extended(Extended),
     /// An array of any element type.
     Array(Array),
     /// A row value.
@@ -89,8 +98,10 @@ impl Datum {
             + match self {
                 Datum::Text(text) | Datum::Bpchar(text) | Datum::Json(text) if text.is_heap_allocated() => text.len(),
                 Datum::Bytea(bytes) => bytes.len(),
+                Datum::Extended(value) => value.size(),
                 Datum::Bits(bits) => bits.length() / 8,
                 Datum::Numeric(value) => value.heap_size(),
+                Datum::Range(ranges) | Datum::Multirange(ranges) => ranges.size(),
                 Datum::Jsonb(value) => 4 * value.text_size(),
                 Datum::Array(array) => array.elements().iter().map(Datum::memory_size).sum(),
                 Datum::Record(record) => record.values().iter().map(Datum::memory_size).sum(),
@@ -138,7 +149,7 @@ from_datum! {
     f64 { Datum::Float8(v) => *v, Datum::Float4(v) => f64::from(*v) }
     u32 { Datum::Oid(v) | Datum::NamedOid(v, _) => *v }
     u8 { Datum::Char(v) => *v }
-    &'a str { Datum::Text(v) | Datum::Bpchar(v) | Datum::Json(v) => v.as_str() }
+    &'a str { Datum::Text(v) | Datum::Bpchar(v) | Datum::Json(v) => v.as_str(), Datum::Extended(Extended::Citext(v)) => &**v }
     &'a [u8] { Datum::Bytea(v) => &**v }
     &'a Numeric { Datum::Numeric(v) => v }
     &'a Bits { Datum::Bits(v) => v }
@@ -152,6 +163,8 @@ from_datum! {
     Inet { Datum::Inet(v) | Datum::Cidr(v) => *v }
     &'a Jsonb { Datum::Jsonb(v) => v }
     &'a JsonPath { Datum::JsonPath(v) => v }
+    &'a EnumValue { Datum::Enum(v) => v }
+    &'a Ranges { Datum::Range(v) | Datum::Multirange(v) => v }
     &'a Array { Datum::Array(v) => v }
     &'a Record { Datum::Record(v) => v }
 }

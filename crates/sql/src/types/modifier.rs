@@ -26,7 +26,7 @@ const TYPES_WITH_VARIANT: &[TypeId] = &[
     TypeId::BPCHAR, TypeId::BYTEA, TypeId::BIT, TypeId::VARBIT, TypeId::DATE, TypeId::TIME, TypeId::TIMETZ,
     TypeId::TIMESTAMP, TypeId::TIMESTAMPTZ, TypeId::INTERVAL, TypeId::UUID, TypeId::INET, TypeId::CIDR, TypeId::JSON,
     TypeId::JSONB, TypeId::JSONPATH, TypeId::RECORD, TypeId::VOID, TypeId::INT2VECTOR, TypeId::OIDVECTOR, TypeId::XID,
-    TypeId::XID8, TypeId::ACLITEM, TypeId::PG_NODE_TREE,
+    TypeId::XID8, TypeId::ACLITEM, TypeId::PG_NODE_TREE, TypeId::REFCURSOR, TypeId::XML,
 ];
 
 impl Type {
@@ -61,13 +61,16 @@ impl Type {
     /// Returns true if a [`Datum`] can hold the values of this type. This is false for polymorphic types.
     pub fn is_supported(&self) -> bool {
         let (base, _) = split_array(self.id);
-        TYPES_WITH_VARIANT.contains(&base) || is_oid_alias(base)
+        TYPES_WITH_VARIANT.contains(&base)
+            || super::Extended::reads(base)
+            || base == TypeId::ENUM
+            || base.has_ranges()
+            || is_oid_alias(base)
     }
 
     /// Returns the type of the elements, with this type's modifier and fields, if this is a supported array type.
     pub(super) fn supported_element(&self) -> Option<Type> {
-        let id = self.id.element().filter(|_| self.is_supported())?;
-        Some(Type { id, ..self.clone() })
+        self.element().filter(|_| self.is_supported())
     }
 
     /// Returns the fields that input of this record type must have.
@@ -84,6 +87,9 @@ impl Type {
 /// Writes the name as `format_type` does when it is given the modifier.
 impl fmt::Display for Type {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(user) = &self.user {
+            return write!(f, "{user}");
+        }
         let (base, brackets) = split_array(self.id);
         write!(f, "{}{brackets}", name_with_modifier(base, self.modifier))
     }
@@ -173,6 +179,7 @@ impl Datum {
         match (self, target) {
             (Datum::Text(text), TypeId::BPCHAR) => Datum::Bpchar(text),
             (Datum::Bpchar(text), TypeId::TEXT | TypeId::VARCHAR) => Datum::Text(text),
+            (Datum::Range(range), TypeId::MULTIRANGE) => Datum::Multirange(range),
             (Datum::Cidr(value), TypeId::INET) => Datum::Inet(value),
             (Datum::Oid(oid) | Datum::NamedOid(oid, _), TypeId::INT4) => Datum::Int4(oid.cast_signed()),
             (Datum::NamedOid(oid, _), _) if is_oid() => Datum::Oid(oid),
@@ -201,7 +208,7 @@ fn fit(text: SmolStr, ty: &Type, explicit: bool) -> Result<SmolStr> {
     if explicit || excess.bytes().all(|byte| byte == b' ') {
         return Ok(SmolStr::new(kept));
     }
-    Err(Error::new(ErrorKind::StringTooLong, format!("value too long for type {ty}")))
+    Err(Error::new(ErrorKind::StringTooLong, format!("value too long for type {}", ty.base())))
 }
 
 /// Appends spaces up to the declared length.
@@ -252,7 +259,7 @@ mod tests {
 
     #[test]
     fn supported_types_have_a_variant() -> Result<()> {
-        for (name, expected) in [("_regclass", true), ("_record", true), ("int2vector", true), ("_money", false)] {
+        for (name, expected) in [("_regclass", true), ("_record", true), ("int2vector", true), ("_polygon", false)] {
             assert_eq!(ty(name, &[])?.is_supported(), expected, "{name}");
         }
         Ok(())

@@ -9,27 +9,31 @@ use crate::stack;
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 use std::cmp::Ordering;
 
-/// The first byte of a key. `END` follows the keys of an array's elements or a record's fields.
+/// The first byte of a key. `END` follows the keys of an array's elements.
 const END: u8 = 0;
 const VALUE: u8 = 1;
 const NULL: u8 = 2;
+/// Ends the key of a record in place of its last NULLs, so that a key in an index stays valid if the type gains a field.
+const ONLY_NULLS: u8 = 3;
 
 /// What a comparison is needed for. PostgreSQL names it in the error for an unordered type.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     /// The caller only tests whether the result is `Ordering::Equal`.
     Equality,
+    /// As `Equality`, but by representation, which every type has.
+    Identity,
     Order,
 }
 
 impl Purpose {
     fn check(self, ty: TypeId) -> Result<()> {
-        if ty.is_ordered() { Ok(()) } else { Err(self.unsupported(ty)) }
+        if self == Purpose::Identity || ty.is_ordered() { Ok(()) } else { Err(self.unsupported(ty)) }
     }
 
     fn unsupported(self, ty: TypeId) -> Error {
         let missing = match self {
-            Purpose::Equality => "an equality operator",
+            Purpose::Equality | Purpose::Identity => "an equality operator",
             Purpose::Order => "a comparison function",
         };
         Error::new(ErrorKind::UndefinedFunction, format!("could not identify {missing} for type {ty}"))
@@ -66,6 +70,14 @@ impl Datum {
         }
     }
 
+    /// Returns true if the fields of two records have the same representation. For example, 1.0 differs from 1.00.
+    ///
+    /// # Errors
+    /// 42804 for records with different fields, and those of [`Record::check_limits`].
+    pub(crate) fn has_identical_fields(&self, other: &Datum) -> Result<bool> {
+        compare(self, other, Purpose::Identity).map(Ordering::is_eq)
+    }
+
     /// Appends the comparison key. All integers share one form of key, and so do all floats. The keys of a date and a
     /// timestamp are not comparable.
     ///
@@ -97,6 +109,9 @@ impl Datum {
             Datum::Uuid(value) => value.append_key(out),
             Datum::Inet(value) | Datum::Cidr(value) => value.append_key(out),
             Datum::Jsonb(value) => value.append_key(out),
+            Datum::Extended(value) => value.append_key(out),
+            Datum::Enum(value) => value.append_key(out),
+            Datum::Range(value) | Datum::Multirange(value) => value.append_key(out),
             Datum::Array(value) => append_array_key(value, out)?,
             Datum::Record(value) => append_record_key(value, out)?,
             Datum::JsonPath(_) | Datum::Void => return Err(incomparable(self, Purpose::Order)),
@@ -148,6 +163,9 @@ fn compare(left: &Datum, right: &Datum, purpose: Purpose) -> Result<Ordering> {
         (D::Uuid(a), D::Uuid(b)) => a.compare(b),
         (D::Inet(a) | D::Cidr(a), D::Inet(b) | D::Cidr(b)) => a.compare(b),
         (D::Jsonb(a), D::Jsonb(b)) => a.compare(b),
+        (D::Extended(a), D::Extended(b)) => a.compare(b),
+        (D::Enum(a), D::Enum(b)) => a.rank().cmp(b.rank()),
+        (D::Range(a), D::Range(b)) | (D::Multirange(a), D::Multirange(b)) => a.spans().cmp(b.spans()),
         (D::Array(a), D::Array(b)) => compare_arrays(a, b, purpose)?,
         (D::Record(a), D::Record(b)) => stack::grow(|| compare_records(a, b, purpose))?,
         _ => return Err(incomparable(left, purpose)),
@@ -161,6 +179,13 @@ fn incomparable(value: &Datum, purpose: Purpose) -> Error {
         Datum::Void => purpose.unsupported(TypeId::VOID),
         _ => Error::internal("cannot compare values of different types"),
     }
+}
+
+/// Returns bytes that are equal exactly for identical values.
+fn image(value: &Datum) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    value.encode(&mut bytes);
+    bytes
 }
 
 fn unpadded(text: &str) -> &str {
@@ -197,16 +222,16 @@ fn compare_records(left: &Record, right: &Record, purpose: Purpose) -> Result<Or
     let fields = left.row_type().fields.iter().zip(&right.row_type().fields);
     let values = left.values().iter().zip(right.values());
     for (index, ((left_field, right_field), (a, b))) in fields.zip(values).enumerate() {
-        let (left_type, right_type) = (left_field.ty.id, right_field.ty.id);
-        if left_type != right_type {
-            let column = index + 1;
+        let (left_type, right_type) = (left_field.ty.base(), right_field.ty.base());
+        if !left_type.is_same(right_type) && (left_type.id, right_type.id) != (TypeId::RECORD, TypeId::RECORD) {
+            let (left_type, right_type, column) = (left_type.name(), right_type.name(), index + 1);
             let message = format!(
                 "cannot compare dissimilar column types {left_type} and {right_type} at record column {column}"
             );
             return Err(Error::new(ErrorKind::DatatypeMismatch, message));
         }
-        purpose.check(left_type)?;
-        let order = compare(a, b, purpose)?;
+        purpose.check(left_type.id)?;
+        let order = if purpose == Purpose::Identity { image(a).cmp(&image(b)) } else { compare(a, b, purpose)? };
         if order.is_ne() {
             return Ok(order);
         }
@@ -235,7 +260,7 @@ pub(super) fn append_bytes_key(mut bytes: &[u8], out: &mut Vec<u8>) {
 
 fn append_array_key(array: &Array, out: &mut Vec<u8>) -> Result<()> {
     array.require_order()?;
-    append_sequence_key(array.elements(), out)?;
+    append_sequence_key(array.elements(), END, out)?;
     for number in shape(array) {
         out.extend_from_slice(&(number ^ i32::MIN).to_be_bytes());
     }
@@ -245,16 +270,17 @@ fn append_array_key(array: &Array, out: &mut Vec<u8>) -> Result<()> {
 fn append_record_key(record: &Record, out: &mut Vec<u8>) -> Result<()> {
     record.check_limits()?;
     record.row_type().fields.iter().try_for_each(|field| Purpose::Order.check(field.ty.id))?;
-    stack::grow(|| append_sequence_key(record.values(), out))
+    let length = record.values().iter().rposition(|value| !value.is_null()).map_or(0, |last| last + 1);
+    stack::grow(|| append_sequence_key(&record.values()[..length], ONLY_NULLS, out))
 }
 
-fn append_sequence_key(values: &[Datum], out: &mut Vec<u8>) -> Result<()> {
+fn append_sequence_key(values: &[Datum], end: u8, out: &mut Vec<u8>) -> Result<()> {
     let start = out.len();
     for value in values {
         value.append_key(out)?;
         check_value_size(out.len() - start)?;
     }
-    out.push(END);
+    out.push(end);
     Ok(())
 }
 

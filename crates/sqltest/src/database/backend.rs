@@ -106,6 +106,7 @@ fn admits(restriction: &Restriction, value: &Datum) -> bool {
     let order = |bound| compare(value, bound, Order::default());
     match restriction {
         _ if value.is_null() => false,
+        Restriction::Terms(..) => true,
         Restriction::OneOf(values) => values.iter().any(|bound| order(bound).is_eq()),
         Restriction::Above(bound, inclusive) => order(bound).is_gt() || (*inclusive && order(bound).is_eq()),
         Restriction::Below(bound, inclusive) => order(bound).is_lt() || (*inclusive && order(bound).is_eq()),
@@ -127,8 +128,8 @@ struct Rows {
 
 #[dyn_async]
 impl TableRows for Rows {
-    fn is_ordered(&self) -> bool {
-        self.is_ordered
+    fn sorted_prefix(&self) -> usize {
+        if self.is_ordered { usize::MAX } else { 0 }
     }
 
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {

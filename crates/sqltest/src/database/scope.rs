@@ -74,7 +74,8 @@ impl<'a> Scope<'a> {
 
     /// Binds a statement that was parsed from `text`.
     pub fn bind(&self, text: &str, statement: &Dml, parameters: &[Option<TypeId>]) -> Result<Plan> {
-        let mut plan = Context { schema: self, settings: &self.settings, text }.statement(statement, parameters)?;
+        let parameters: Vec<_> = parameters.iter().map(|id| id.map(Into::into)).collect();
+        let mut plan = Context { schema: self, settings: &self.settings, text }.statement(statement, &parameters)?;
         // A view is stored as written, so a later table or search path could change what its names refer to.
         for access in &plan.accesses {
             if let Some(view) = &access.view

@@ -86,7 +86,7 @@ pub(super) fn add_result_columns(builder: &mut TableBuilder, columns: Vec<Field>
     }
     for (index, Field { name, ty }) in columns.into_iter().enumerate() {
         let name = aliases.get(index).cloned().unwrap_or(name);
-        builder.push_column(Column { name, ty, not_null: false, default: None })?;
+        builder.push_column(Column { name, ty, not_null: false, default: None, collation: None })?;
     }
     Ok(())
 }

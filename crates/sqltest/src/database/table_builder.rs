@@ -49,6 +49,7 @@ impl TableBuilder {
             name,
             columns: vec![],
             unique_keys: vec![],
+            computed: Default::default(),
             indexes: vec![],
             checks: vec![],
             view: None,
@@ -120,7 +121,7 @@ impl TableBuilder {
         if not_null && nullable {
             return Err(conflict("conflicting NULL/NOT NULL declarations"));
         }
-        self.push_column(Column { name: name.clone(), ty, not_null, default })?;
+        self.push_column(Column { name: name.clone(), ty, not_null, default, collation: None })?;
         other_constraints.into_iter().try_for_each(|constraint| self.add_constraint(constraint, Some(name)))
     }
 

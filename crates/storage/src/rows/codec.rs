@@ -4,11 +4,14 @@
 //! no value is NULL, the payload is `FF FF` followed by the row key. Otherwise the row key is appended to the entry key
 //! to make it distinct, and the payload is the offset of the row key (`u16`).
 //!
+//! A partial index has no entry for a row whose first value is NULL. An inverted index has one entry for each of the
+//! packed terms in its only column.
+//!
 //! Invariant: a transaction that writes an entry holds the exclusive lock on the entry's unique values.
 
 use super::key::{byte_range, describe, encode_value, key_prefix};
 use super::row::{RowReader, corrupt};
-use atoll_model::{ColumnId, Error, ErrorKind, Index, Result, Row, SqlType, Table, Value};
+use atoll_model::{ColumnId, Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value, packed};
 use fjall::Slice;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -30,6 +33,8 @@ pub(crate) struct IndexCodec {
     pub(crate) id: u16,
     pub(crate) name: String,
     pub(crate) unique: bool,
+    is_partial: bool,
+    is_inverted: bool,
     pub(crate) columns: Vec<(usize, SqlType)>,
 }
 
@@ -54,11 +59,14 @@ impl TableCodec {
             Ok((position, table.columns[position].ty.clone()))
         };
         let index = |index: &Index| -> Result<IndexCodec> {
+            let terms = index.hidden_column(HiddenValue::Terms);
             Ok(IndexCodec {
                 id: index.id.0,
                 name: index.name.clone(),
                 unique: index.unique,
-                columns: index.columns.iter().map(column).collect::<Result<_>>()?,
+                is_partial: index.hidden_column(HiddenValue::Member).is_some(),
+                is_inverted: terms.is_some(),
+                columns: index.columns.iter().chain(&terms).map(column).collect::<Result<_>>()?,
             })
         };
         Ok(TableCodec {
@@ -143,21 +151,42 @@ impl TableCodec {
         Error::new(error.kind(), format!("table {}: {}", self.table.name, error.message())).table(&self.table.name)
     }
 
-    /// Encodes the index entry of the row whose storage key is `row_key`.
-    pub(crate) fn index_entry(
+    /// Encodes the index entries of the row whose storage key is `row_key`.
+    pub(crate) fn index_entries(
         &self,
         index: &IndexCodec,
         fragment: u32,
         row: &[Value],
         row_key: &[u8],
-    ) -> Result<IndexEntry> {
+    ) -> Result<impl Iterator<Item = IndexEntry> + use<>> {
         self.check_column_count(row)?;
+        let values = || index.columns.iter().map(|(position, _)| &row[*position]);
+        let (only, several) = match values().next() {
+            Some(terms) if index.is_inverted => {
+                let entry = |term: &[u8]| self.index_entry(index, fragment, [&Value::Bytea(term.to_vec())], row_key);
+                (None, packed::items(terms).map(entry).collect::<Result<_>>()?)
+            }
+            Some(first) if !(index.is_partial && first.is_null()) => {
+                (Some(self.index_entry(index, fragment, values(), row_key)?), Vec::new())
+            }
+            _ => (None, Vec::new()),
+        };
+        Ok(only.into_iter().chain(several))
+    }
+
+    fn index_entry<'v>(
+        &self,
+        index: &IndexCodec,
+        fragment: u32,
+        values: impl IntoIterator<Item = &'v Value>,
+        row_key: &[u8],
+    ) -> Result<IndexEntry> {
         let mut key = key_prefix(fragment, index.id);
         let prefix = key.len();
         let mut null = false;
-        for (position, ty) in &index.columns {
-            null |= row[*position].is_null();
-            encode_value(ty, &row[*position], true, &mut key)?;
+        for ((_, ty), value) in index.columns.iter().zip(values) {
+            null |= value.is_null();
+            encode_value(ty, value, true, &mut key)?;
         }
         // Omit the row key's prefix, which can be reconstructed from the entry's.
         let row_key = &row_key[prefix..];

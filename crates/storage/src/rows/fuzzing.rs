@@ -416,7 +416,7 @@ fn check_index_entries(generator: &mut Generator<'_>) {
     row[0] = generator.value(&columns[0].1, false);
     let row_key = codec.key_of(7, &row).expect("the row should match the table");
     let index = codec.index(1).expect("the index should exist");
-    let Ok(entry) = codec.index_entry(index, 7, &row, &row_key) else {
+    let Ok(Some(entry)) = codec.index_entries(index, 7, &row, &row_key).map(Iterator::last) else {
         // The values are too long for an index entry.
         return;
     };

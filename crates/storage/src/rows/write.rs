@@ -175,7 +175,7 @@ impl TableCodec {
                         self.lock_key(context, 0, &from, LockMode::Exclusive).await?;
                     }
                     for index in self.indexes.iter().filter(|index| new_key || indexed_values_differ(index, old, new)) {
-                        self.remove_entry(context, index, old, &from).await?;
+                        self.remove_entries(context, index, old, &from).await?;
                     }
                     if new_key {
                         txn.delete(space, &from)?;
@@ -186,7 +186,7 @@ impl TableCodec {
                     let key = self.key_of(fragment, row)?;
                     self.lock_key(context, 0, &key, LockMode::Exclusive).await?;
                     for index in &self.indexes {
-                        self.remove_entry(context, index, row, &key).await?;
+                        self.remove_entries(context, index, row, &key).await?;
                     }
                     txn.delete(space, &key)?;
                     payload.clear();
@@ -221,7 +221,7 @@ impl TableCodec {
             let mut entries = Vec::with_capacity(pending_rows.len());
             for PendingRow { row, key, old, new_key } in &pending_rows {
                 if *new_key || old.is_none_or(|old| indexed_values_differ(index, old, row)) {
-                    entries.push((self.index_entry(index, fragment, row, key)?, *row));
+                    entries.extend(self.index_entries(index, fragment, row, key)?.map(|entry| (entry, *row)));
                 }
             }
             self.add_entries(context, index, &entries).await?;
@@ -230,18 +230,20 @@ impl TableCodec {
         Ok(())
     }
 
-    async fn remove_entry(
+    async fn remove_entries(
         &self,
         context: WriteContext<'_>,
         index: &IndexCodec,
         row: &[Value],
         row_key: &[u8],
     ) -> Result<()> {
-        let entry = self.index_entry(index, context.fragment, row, row_key)?;
-        if entry.exclusive {
-            self.lock_key(context, index.id, &entry.key, LockMode::Exclusive).await?;
+        for entry in self.index_entries(index, context.fragment, row, row_key)? {
+            if entry.exclusive {
+                self.lock_key(context, index.id, &entry.key, LockMode::Exclusive).await?;
+            }
+            context.txn.delete(context.space, &entry.key)?;
         }
-        context.txn.delete(context.space, &entry.key)
+        Ok(())
     }
 
     async fn add_entries(
@@ -309,18 +311,20 @@ impl TableCodec {
             if self.table.leaderless().is_some() {
                 self.check_mergeable(&row)?;
             }
-            let entry = self.index_entry(index, fragment, &row, &key)?;
-            if entry.exclusive && txn.has_written(space, &entry.key)? {
-                let columns = index.columns.iter().map(|(i, ty)| (self.table.columns[*i].name.as_str(), ty, &row[*i]));
-                return Err(Error::new(
-                    ErrorKind::UniqueViolation,
-                    format!("could not create unique index \"{}\"", index.name),
-                )
-                .detail(format!("Key {} is duplicated.", describe(columns)))
-                .constraint(&index.name)
-                .table(&self.table.name));
+            for entry in self.index_entries(index, fragment, &row, &key)? {
+                if entry.exclusive && txn.has_written(space, &entry.key)? {
+                    let columns =
+                        index.columns.iter().map(|(i, ty)| (self.table.columns[*i].name.as_str(), ty, &row[*i]));
+                    return Err(Error::new(
+                        ErrorKind::UniqueViolation,
+                        format!("could not create unique index \"{}\"", index.name),
+                    )
+                    .detail(format!("Key {} is duplicated.", describe(columns)))
+                    .constraint(&index.name)
+                    .table(&self.table.name));
+                }
+                txn.put_new(space, &entry.key, &entry.payload)?;
             }
-            txn.put_new(space, &entry.key, &entry.payload)?;
         }
         Ok(())
     }

@@ -250,20 +250,24 @@ fn expand(patterns: &[String]) -> Result<Vec<PathBuf>, LoadCommandError> {
     Ok(files)
 }
 
+/// A subquery for the schema in which the search path finds `table_name`.
+const VISIBLE_SCHEMA: &str = "(SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+                              WHERE c.oid = to_regclass(quote_ident(table_name)))";
+
 async fn table_columns(target: &Target, table: &str) -> Result<Vec<TableColumn>, LoadCommandError> {
     let part = |name: &str| match name.strip_prefix('"').and_then(|n| n.strip_suffix('"')) {
         Some(quoted) => quoted.replace("\"\"", "\""),
         None => name.to_lowercase(),
     };
     let (schema, name) = match table.split_once('.') {
-        Some((schema, name)) => (format!(" AND table_schema = {}", quote_literal(&part(schema))), part(name)),
-        None => (String::new(), part(table)),
+        Some((schema, name)) => (quote_literal(&part(schema)), part(name)),
+        None => (VISIBLE_SCHEMA.to_owned(), part(table)),
     };
     let mut client = target.connect().await?;
     let result = client
         .query(&format!(
             "SELECT column_name, data_type, is_nullable FROM information_schema.columns \
-             WHERE table_name = {}{schema} ORDER BY table_schema, ordinal_position",
+             WHERE table_name = {} AND table_schema = {schema} ORDER BY ordinal_position",
             quote_literal(&name)
         ))
         .await?;

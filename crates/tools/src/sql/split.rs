@@ -1,7 +1,7 @@
 //! Splits text into statements at their terminating semicolons.
 //!
-//! Invariant: a semicolon inside quotes, dollar quotes, comments or parentheses does not end a statement. The
-//! concatenated pieces equal the input, except for whitespace between statements.
+//! Invariant: a semicolon inside quotes, dollar quotes, comments, parentheses or BEGIN ATOMIC does not end a
+//! statement. The concatenated pieces equal the input, except for whitespace between statements.
 
 /// An executable part of the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,11 +30,13 @@ pub struct Splitter {
     line: usize,
     mode: Mode,
     parens: usize,
+    /// The number of ENDs that the body of a function still needs.
+    blocks: usize,
 }
 
 impl Default for Splitter {
     fn default() -> Self {
-        Self { text: String::new(), first_line: 1, line: 0, mode: Mode::Plain, parens: 0 }
+        Self { text: String::new(), first_line: 1, line: 0, mode: Mode::Plain, parens: 0, blocks: 0 }
     }
 }
 
@@ -61,8 +63,11 @@ impl Splitter {
                 }
                 self.first_line = self.line;
             }
+            if self.mode == Mode::Plain && self.parens == 0 && !is_in_name(chars[i]) {
+                self.end_word();
+            }
             let consumed = self.step(&chars[i..]);
-            let ends = self.mode == Mode::Plain && self.parens == 0 && chars[i] == ';' && consumed == 1;
+            let ends = self.mode == Mode::Plain && self.parens + self.blocks == 0 && chars[i] == ';' && consumed == 1;
             self.text.extend(&chars[i..i + consumed]);
             i += consumed;
             if ends {
@@ -70,6 +75,18 @@ impl Splitter {
             }
         }
         pieces
+    }
+
+    /// Counts the block that the word at the end of the text opens or closes.
+    fn end_word(&mut self) {
+        let (before, word) = last_word(&self.text);
+        let is = |keyword: &str| word.eq_ignore_ascii_case(keyword);
+        let opens_body = is("atomic") && last_word(before.trim_end()).1.eq_ignore_ascii_case("begin");
+        if opens_body || (is("case") && self.blocks > 0) {
+            self.blocks += 1;
+        } else if is("end") {
+            self.blocks = self.blocks.saturating_sub(1);
+        }
     }
 
     /// Advances the lexer state over the next characters, and returns how many were consumed.
@@ -141,7 +158,7 @@ impl Splitter {
     pub fn clear(&mut self) {
         self.text.clear();
         self.mode = Mode::Plain;
-        self.parens = 0;
+        (self.parens, self.blocks) = (0, 0);
     }
 
     /// At the end of the input, returns the last statement if it has no terminating semicolon. Returns `None` if only
@@ -165,6 +182,15 @@ impl Splitter {
             _ => '-',
         }
     }
+}
+
+fn is_in_name(c: char) -> bool {
+    c.is_alphanumeric() || matches!(c, '_' | '$' | '.')
+}
+
+/// Splits a text before the possibly qualified name at its end.
+fn last_word(text: &str) -> (&str, &str) {
+    text.split_at(text.trim_end_matches(is_in_name).len())
 }
 
 fn dollar_tag(remaining: &[char]) -> Option<String> {
@@ -197,6 +223,10 @@ mod tests {
         assert_eq!(split("SELECT ';', \";\" -- ;\n;"), ["1:SELECT ';', \";\" -- ;\n;"]);
         assert_eq!(split("SELECT E'\\';', 'a\\';"), ["1:SELECT E'\\';', 'a\\';"]);
         assert_eq!(split("/* ; /* ; */ ; */ SELECT 1;"), ["1:/* ; /* ; */ ; */ SELECT 1;"]);
+        assert_eq!(
+            split("CREATE PROCEDURE p() BEGIN\nATOMIC SELECT CASE WHEN t.end THEN 1 END; END; BEGIN; END;").len(),
+            3
+        );
         assert_eq!(split("DO $x$ a; $y$ b; $x$; SELECT $1;"), ["1:DO $x$ a; $y$ b; $x$;", "1:SELECT $1;"]);
         assert_eq!(split("CREATE RULE r AS (a; b);"), ["1:CREATE RULE r AS (a; b);"]);
         assert_eq!(split("SELECT 'it''s; one';"), ["1:SELECT 'it''s; one';"]);

@@ -419,6 +419,10 @@ impl Branch for MysqlBranch {
         self.0.state.lock().savepoint()
     }
 
+    fn release(&self, savepoint: u64) {
+        self.0.state.lock().release(savepoint);
+    }
+
     fn rollback_to(&self, savepoint: u64) {
         if self.0.state.lock().rollback_to(savepoint).is_none() {
             return;

@@ -338,6 +338,9 @@ async fn limit_column_lengths(
 
 /// Creates an index under a name that has never been used, and registers it.
 async fn add_index(inner: &BranchInner, conn: &SiteConnection, layout: &Layout, index: &Index) -> Result<()> {
+    if !index.is_btree() {
+        return Ok(());
+    }
     let columns = layout.column_list(&layout.index_positions(Some(index.id))?);
     let unique = if index.unique { "UNIQUE " } else { "" };
     let signature = format!("{unique}i{} ({columns})", index.id);

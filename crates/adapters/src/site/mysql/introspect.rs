@@ -100,6 +100,7 @@ fn parse_column(row: &Row, flavor: Flavor) -> SiteColumn {
             _ => i64::MAX,
         },
         cycle: false,
+        traits: atoll_model::SequenceTraits::default(),
     });
     let default = match row.as_ref(11) {
         Some(Value::Bytes(text)) => default_expression(flavor, &ty, &String::from_utf8_lossy(text), &extra),

@@ -457,6 +457,10 @@ impl Branch for PostgresBranch {
         self.0.state.lock().savepoint()
     }
 
+    fn release(&self, savepoint: u64) {
+        self.0.state.lock().release(savepoint);
+    }
+
     fn rollback_to(&self, savepoint: u64) {
         let mut state = self.0.state.lock();
         let Some(effect) = state.rollback_to(savepoint) else { return };

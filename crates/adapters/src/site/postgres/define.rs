@@ -57,6 +57,9 @@ async fn check_empty(inner: &BranchInner, conn: &SiteConnection, layout: &Layout
 /// Builds a new index from the existing rows.
 pub(super) async fn build_index(inner: &Arc<BranchInner>, layout: &Layout, index: IndexId) -> Result<()> {
     let definition = ddl_checks::index_to_build(&layout.table, index, layout.adopted.then_some(&layout.relation))?;
+    if !definition.is_btree() {
+        return Ok(());
+    }
     let conn = inner.transaction_for_write().await?;
     inner.prepare_write(&layout.table)?;
     let outcome = conn.execute(&create_index_command(layout, definition)?).await;
@@ -93,7 +96,7 @@ fn create_commands(layout: &Layout) -> Result<Vec<String>> {
     let key = layout.column_list(&layout.key);
     parts.push(format!("CONSTRAINT {} PRIMARY KEY ({key})", quote(&layout.index_name(None))));
     let mut commands = vec![format!("CREATE TABLE IF NOT EXISTS {} ({})", layout.relation, parts.join(", "))];
-    for index in &table.indexes {
+    for index in table.indexes.iter().filter(|index| index.is_btree()) {
         commands.push(create_index_command(layout, index)?);
     }
     commands.push(comment_command(layout));

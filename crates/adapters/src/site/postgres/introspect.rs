@@ -84,6 +84,7 @@ fn parse_column(row: &Row) -> Result<(String, SiteColumn), tokio_postgres::Error
             min: row.try_get(12)?,
             max: row.try_get(13)?,
             cycle: row.try_get(14)?,
+            traits: atoll_model::SequenceTraits::default(),
         }),
     };
     let column = SiteColumn {

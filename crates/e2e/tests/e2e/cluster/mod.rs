@@ -581,3 +581,22 @@ fn create_probe_table(cluster: &Cluster) -> TestResult {
     client.query("INSERT INTO probe VALUES (1, 0)")?;
     Ok(())
 }
+
+#[test]
+fn statements_that_occupy_all_threads_cause_no_failover() -> TestResult {
+    let cluster = Cluster::start(3);
+    let node = cluster.node(cluster.coordinator()?);
+    let epoch = || node.connect()?.query("SELECT epoch FROM atoll.nodes WHERE is_coordinator").map(|reply| reply.rows);
+    let before = epoch()?;
+    let errors = run_concurrently(std::thread::available_parallelism()?.get().min(16), Duration::ZERO, |_, _| {
+        let mut client = node.connect()?;
+        client.query("SET statement_timeout = '4s'")?;
+        // The match checks for the timeout, but does not yield its thread.
+        Ok(client.query("SELECT repeat('a', 5000000) LIKE '%' || repeat('a_', 20000) || 'b%'").err())
+    })?;
+    for error in errors {
+        assert_eq!(error.as_ref().and_then(|error| error.sqlstate()), Some("57014"));
+    }
+    assert_eq!(epoch()?, before);
+    Ok(())
+}

@@ -81,9 +81,10 @@ impl<'a> Statement<'a> {
     /// # Errors
     /// 42703 if there is no such column.
     pub(super) fn column(&self, name: &str) -> Result<&'a Column> {
-        let find_column = |name: &str| self.table.columns.iter().find(|column| column.name == name);
+        let find_column = |name: &str| self.table.columns.iter().find(|column| column.name == name && !column.hidden);
         find_column(name).or_else(|| find_column(&snake_case(name))).ok_or_else(|| {
-            let names: Vec<&str> = self.table.columns.iter().map(|column| column.name.as_str()).collect();
+            let names: Vec<&str> =
+                self.table.columns.iter().filter(|column| !column.hidden).map(|column| column.name.as_str()).collect();
             Error::new(ErrorKind::UndefinedColumn, format!("table \"{}\" has no column \"{name}\"", self.table.name))
                 .hint(format!("Columns: {}.", names.join(", ")))
         })

@@ -8,8 +8,8 @@ use atoll_macros::dyn_async;
 use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType, Value};
 use atoll_ports::scram;
 use atoll_ports::session::{
-    Canceller, CopyFormat, CopyIn, CopyOptions, Credentials, Database, Execution, Notice, Parsed, Prepared,
-    ResultColumn, RowSink, Session, Startup, TransactionStatus,
+    Canceller, CopyFormat, CopyIn, CopyOptions, Credentials, Database, Execution, Notice, ParameterType, Parsed,
+    Prepared, ResultColumn, RowSink, Session, Startup, TransactionStatus,
 };
 use futures::StreamExt;
 use parking_lot::Mutex;
@@ -212,7 +212,7 @@ impl Session for FakeSession {
         Ok(statements.map(|s| Parsed { sql: s.into(), tree: Arc::new(()) }).collect())
     }
 
-    async fn prepare(&mut self, statement: Parsed, declared: &[Option<SqlType>]) -> Result<Arc<Prepared>> {
+    async fn prepare(&mut self, statement: Parsed, declared: &[Option<ParameterType>]) -> Result<Arc<Prepared>> {
         let sql = statement.sql.clone();
         if sql.contains("MISSING") {
             return Err(Error::new(ErrorKind::UndefinedTable, "relation \"missing\" does not exist")
@@ -222,7 +222,10 @@ impl Session for FakeSession {
             s if s.starts_with("SELECT abalance") => (vec![SqlType::Int4], vec![column("abalance", SqlType::Int4)]),
             s if s.starts_with("ECHO") => {
                 let ty = s.strip_prefix("ECHO ").and_then(SqlType::parse);
-                let ty = ty.or_else(|| declared.first().cloned().flatten()).unwrap_or(SqlType::Text);
+                let ty = ty.unwrap_or(match declared.first() {
+                    Some(Some(ParameterType::Stored(ty))) => ty.clone(),
+                    _ => SqlType::Text,
+                });
                 (vec![ty.clone()], vec![column("echo", ty)])
             }
             "SELECT TYPES" => (vec![], one_of_each().into_iter().map(|(c, _, _)| c).collect()),
@@ -232,7 +235,7 @@ impl Session for FakeSession {
             _ => (vec![], vec![]),
         };
         let returns_rows = !columns.is_empty();
-        Ok(Arc::new(Prepared { sql, param_types, oid_params: vec![], columns, returns_rows, plan: Arc::new(()) }))
+        Ok(Arc::new(Prepared { sql, param_types, param_codecs: vec![], columns, returns_rows, plan: Arc::new(()) }))
     }
 
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
@@ -300,7 +303,7 @@ impl Session for FakeSession {
             }
             "NOTICE" => {
                 let message = "watch out".to_string();
-                self.notices.push(Notice { severity: "WARNING", sqlstate: "01000", message, hint: None });
+                self.notices.push(Notice::new("WARNING", "01000", message));
                 done("DO", None)
             }
             s if s.starts_with("SET ") => {

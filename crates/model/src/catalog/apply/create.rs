@@ -1,13 +1,10 @@
-//! CREATE TABLE, CREATE INDEX, and the columns that ALTER TABLE adds.
+//! CREATE TABLE, and the columns that ALTER TABLE adds.
 
 use super::{leaderless, limits, names};
 use crate::catalog::{
-    Allocation, Catalog, Check, Column, Generated, Index, NamedObject, NewColumn, NewIndex, NewTable, ROW_ID_COLUMN,
-    Table,
+    Allocation, Catalog, Check, Column, Generated, NamedObject, NewColumn, NewTable, ROW_ID_COLUMN, Table,
 };
-use crate::{
-    ColumnId, Error, ErrorKind, ExactType, Fragmentation, IndexId, RelationId, RelationName, Result, SqlType, Value,
-};
+use crate::{ColumnId, Error, ErrorKind, ExactType, Fragmentation, RelationId, Result, SqlType, Value};
 use std::sync::Arc;
 
 impl Catalog {
@@ -39,6 +36,7 @@ impl Catalog {
             read_balance: new.read_balance,
             on_replica_down: new.on_replica_down,
             repartitioning: Default::default(),
+            partition_members: vec![],
         };
         self.names.insert(new.name.clone(), NamedObject::Table(table.id));
         for column in &new.columns {
@@ -51,7 +49,7 @@ impl Catalog {
             self.add_column(&mut table, column)?;
         }
         self.add_siblings_column(&mut table)?;
-        self.add_key(&mut table, new)?;
+        self.add_key(&mut table, new.primary_key.as_ref())?;
         for unique in &new.uniques {
             self.add_index(&mut table, unique)?;
         }
@@ -113,8 +111,11 @@ impl Catalog {
             id,
             name: new.name.clone(),
             ty: new.ty.clone(),
+            declared: new.declared,
+            collation: new.collation.clone(),
             not_null: new.not_null || generated.is_some(),
             default: new.default.clone(),
+            expression: new.expression.clone(),
             missing: new.missing.clone(),
             generated,
             hidden: false,
@@ -123,19 +124,14 @@ impl Catalog {
     }
 
     /// Adds the primary key, or a hidden row ID column if the table declares none.
-    fn add_key(&mut self, table: &mut Table, new: &NewTable) -> Result<()> {
-        let Some((name, columns)) = &new.primary_key else {
+    pub(super) fn add_key(&mut self, table: &mut Table, key: Option<&(Option<String>, Vec<String>)>) -> Result<()> {
+        let Some((name, columns)) = key else {
             let id = ColumnId(table.next_column);
             table.next_column += 1;
             table.columns.push(Column {
-                id,
-                name: ROW_ID_COLUMN.into(),
-                ty: SqlType::Int8,
                 not_null: true,
-                default: None,
-                missing: Value::Null,
-                generated: None,
                 hidden: true,
+                ..Column::new(id, ROW_ID_COLUMN, SqlType::Int8)
             });
             table.key = vec![id];
             return Ok(());
@@ -156,58 +152,14 @@ impl Catalog {
         };
         self.register_index_name(table, &name)?;
         table.primary_key = Some(name);
-        Ok(())
+        self.enforce_primary_key(table)
     }
 
     /// Registers the name of an index, which must not be used by any other relation.
-    fn register_index_name(&mut self, table: &Table, name: &str) -> Result<()> {
+    pub(super) fn register_index_name(&mut self, table: &Table, name: &str) -> Result<()> {
         names::check(name)?;
         self.check_name_unused(&table.name.sibling(name))?;
         self.names.insert(table.name.sibling(name), NamedObject::Index(table.id));
-        Ok(())
-    }
-
-    /// CREATE INDEX
-    pub(super) fn create_index(&mut self, table: &RelationName, index: &NewIndex) -> Result<()> {
-        let mut table = (*self.table_named(table)?).clone();
-        self.add_index(&mut table, index)?;
-        self.tables.insert(table.id, Arc::new(table));
-        Ok(())
-    }
-
-    /// Adds a secondary index or unique constraint.
-    pub(super) fn add_index(&mut self, table: &mut Table, new: &NewIndex) -> Result<()> {
-        limits::check("indexes on a table", table.indexes.len(), limits::MAX_INDEXES)?;
-        if new.columns.is_empty() {
-            return Err(Error::new(ErrorKind::Syntax, "an index must have at least one column"));
-        }
-        let columns = table.bind(&new.columns, |name| {
-            if new.constraint {
-                missing_key_column_error(name)
-            } else {
-                Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" does not exist"))
-            }
-        })?;
-        for id in &columns {
-            check_indexable(table, *id)?;
-        }
-        let name = match &new.name {
-            Some(name) => name.clone(),
-            None => {
-                let columns = names::join_column_names(new.columns.iter().map(String::as_str));
-                self.choose_name(&table.name, &columns, if new.constraint { "key" } else { "idx" })
-            }
-        };
-        if new.constraint && table.has_constraint(&name) {
-            return Err(duplicate_constraint_error(table, &name));
-        }
-        self.register_index_name(table, &name)?;
-        let id = IndexId(table.next_index);
-        table.next_index = table
-            .next_index
-            .checked_add(1)
-            .ok_or_else(|| Error::new(ErrorKind::ProgramLimit, "all index numbers of this table have been used"))?;
-        table.indexes.push(Index { id, name, columns, unique: new.unique, constraint: new.constraint });
         Ok(())
     }
 }
@@ -230,7 +182,7 @@ pub(super) fn duplicate_constraint_error(table: &Table, name: &str) -> Error {
     )
 }
 
-fn missing_key_column_error(name: &str) -> Error {
+pub(super) fn missing_key_column_error(name: &str) -> Error {
     Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" named in key does not exist"))
 }
 

@@ -28,8 +28,8 @@ pub(super) fn dependent_objects_error(object: &str, dependents: &[String]) -> Er
 pub(super) enum StoredStatement {
     Endpoint(Arc<Endpoint>),
     Consumer(Arc<Consumer>),
-    /// The name and query of a materialized view.
-    Materialized(RelationName, String),
+    /// The name of a materialized view.
+    Materialized(RelationName),
 }
 
 impl StoredStatement {
@@ -37,15 +37,7 @@ impl StoredStatement {
         match self {
             StoredStatement::Endpoint(endpoint) => format!("endpoint {}", endpoint.definition.name()),
             StoredStatement::Consumer(consumer) => format!("consumer {}", consumer.definition.name),
-            StoredStatement::Materialized(name, _) => format!("materialized view {name}"),
-        }
-    }
-
-    pub(super) fn text(&self) -> &str {
-        match self {
-            StoredStatement::Endpoint(endpoint) => &endpoint.definition.body,
-            StoredStatement::Consumer(consumer) => &consumer.definition.body,
-            StoredStatement::Materialized(_, query) => query,
+            StoredStatement::Materialized(name) => format!("materialized view {name}"),
         }
     }
 }
@@ -57,9 +49,7 @@ impl Catalog {
         let endpoints = self.endpoints.values().filter(|e| e.depends_on.iter().any(&is_target));
         let consumers = self.consumers.values().filter(|c| c.depends_on.iter().any(&is_target));
         let views = self.materialized.iter().filter(|(_, view)| view.depends_on.iter().any(&is_target));
-        let views = views.filter_map(|(id, view)| {
-            Some(StoredStatement::Materialized(self.tables.get(id)?.name.clone(), view.query.clone()))
-        });
+        let views = views.filter_map(|(id, _)| Some(StoredStatement::Materialized(self.tables.get(id)?.name.clone())));
         let statements =
             endpoints.cloned().map(StoredStatement::Endpoint).chain(consumers.cloned().map(StoredStatement::Consumer));
         statements.chain(views).collect()
@@ -70,7 +60,7 @@ impl Catalog {
             StoredStatement::Endpoint(endpoint) => self.remove_endpoint(endpoint),
             StoredStatement::Consumer(consumer) => self.remove_consumer(consumer, true)?,
             // An earlier cascading drop may already have removed this materialized view.
-            StoredStatement::Materialized(name, _) if self.table(name).is_some() => self.drop_table(name, true)?,
+            StoredStatement::Materialized(name) if self.table(name).is_some() => self.drop_table(name, true)?,
             StoredStatement::Materialized(..) => {}
         }
         Ok(())

@@ -7,7 +7,6 @@ use super::create::duplicate_constraint_error;
 use super::{limits, names};
 use crate::catalog::{Catalog, ForeignKey, NewForeignKey, NewIndex, ReferentialAction, Table};
 use crate::{ColumnId, Error, ErrorKind, Fragmentation, RelationId, Result, SqlType};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The rule that determines a row's fragment from its columns. Rows with equal locations are co-located.
@@ -35,7 +34,9 @@ impl Catalog {
                 format!("column \"{name}\" referenced in foreign key constraint does not exist"),
             )
         };
-        let columns = child.bind(&new.columns, no_column)?;
+        // A referencing column may appear more than once.
+        let columns = new.columns.chunks(1).map(|name| child.bind(name, no_column));
+        let columns = columns.collect::<Result<Vec<_>>>()?.concat();
         let stored = if new.parent == child.name { None } else { Some(self.table_named(&new.parent)?) };
         let parent = stored.as_deref().unwrap_or(child);
         let parent_columns = if new.parent_columns.is_empty() {
@@ -55,12 +56,7 @@ impl Catalog {
                 "number of referencing and referenced columns for foreign key disagree",
             ));
         }
-        // Compared as sets: the order of a unique index's columns does not matter.
-        let referenced: BTreeSet<_> = parent_columns.iter().collect();
-        let matches =
-            |key: &[ColumnId]| key.len() == parent_columns.len() && key.iter().all(|c| referenced.contains(c));
-        let references_primary_key = !parent.has_hidden_key() && matches(&parent.key);
-        if !references_primary_key && !parent.indexes.iter().any(|i| i.unique && matches(&i.columns)) {
+        if parent.keys_on(&parent_columns).next().is_none() {
             return Err(Error::new(
                 ErrorKind::InvalidForeignKey,
                 format!("there is no unique constraint matching given keys for referenced table \"{}\"", parent.name),
@@ -81,31 +77,7 @@ impl Catalog {
                 |name| child.has_constraint(name),
             ),
         };
-        for (c, p) in columns.iter().zip(&parent_columns) {
-            let (Some(c), Some(p)) =
-                (child.columns.iter().find(|x| x.id == *c), parent.columns.iter().find(|x| x.id == *p))
-            else {
-                continue;
-            };
-            if !can_reference(&c.ty, &p.ty) {
-                return Err(Error::new(
-                    ErrorKind::DatatypeMismatch,
-                    format!("foreign key constraint \"{name}\" cannot be implemented"),
-                )
-                .detail(format!(
-                    "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
-                    c.name, p.name, c.ty, p.ty
-                )));
-            }
-        }
-        let set_null = [new.on_delete, new.on_update].contains(&ReferentialAction::SetNull);
-        if set_null && let Some(c) = child.columns.iter().find(|c| c.not_null && columns.contains(&c.id)) {
-            return Err(Error::new(
-                ErrorKind::InvalidForeignKey,
-                format!("cannot use ON DELETE or ON UPDATE SET NULL because column \"{}\" is NOT NULL", c.name),
-            ));
-        }
-        Ok(ForeignKey {
+        let key = ForeignKey {
             name,
             columns,
             parent: parent.id,
@@ -113,12 +85,19 @@ impl Catalog {
             on_delete: new.on_delete,
             on_update: new.on_update,
             deferral: new.deferral,
-        })
+            options: new.options.clone(),
+        };
+        check_key_types(child, parent, &key)?;
+        check_generated_columns(child, &key)?;
+        Ok(key)
     }
 
     /// Returns true if a child row and the parent row that it references are always in corresponding fragments. Such
     /// fragments have the same position in their tables and are on the same sites.
     pub fn is_foreign_key_co_located(&self, child: &Table, parent: &Table, key: &ForeignKey) -> bool {
+        if key.options.compared.is_some() {
+            return false;
+        }
         let paired =
             |c: ColumnId, p: ColumnId| key.columns.iter().zip(&key.parent_columns).any(|(a, b)| (*a, *b) == (c, p));
         let (child_location, parent_location) = (self.location(child), self.location(parent));
@@ -214,10 +193,41 @@ pub(super) fn is_derivation_key(table: &Table, key: &ForeignKey) -> bool {
     )
 }
 
-/// Returns true if a foreign key can connect columns of these types. Values are converted only to and from exact types.
+/// Checks that a foreign key can compare the values of its columns.
+pub(super) fn check_key_types(child: &Table, parent: &Table, key: &ForeignKey) -> Result<()> {
+    let pairs = key.columns.iter().zip(&key.parent_columns);
+    for (c, p) in pairs.filter_map(|(c, p)| child.position(*c).zip(parent.position(*p))) {
+        let (c, p) = (&child.columns[c], &parent.columns[p]);
+        if !can_reference(&c.ty, &p.ty) {
+            let message = format!("foreign key constraint \"{}\" cannot be implemented", key.name);
+            return Err(Error::new(ErrorKind::DatatypeMismatch, message).detail(format!(
+                "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
+                c.name, p.name, c.ty, p.ty
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if a foreign key can connect columns of these types. Only numbers and exact values are converted.
 fn can_reference(child: &SqlType, parent: &SqlType) -> bool {
+    use SqlType::{Int2, Int4, Int8, Numeric};
     match (child.base(), parent.base()) {
-        (SqlType::Numeric(_), SqlType::Numeric(_)) if child.is_exact() || parent.is_exact() => true,
+        (Int2 | Int4 | Int8, Int2 | Int4 | Int8 | Numeric(_)) | (Numeric(_), Numeric(_)) => true,
         (child, parent) => child.arrow() == parent.arrow(),
     }
+}
+
+/// Rejects a referential action that would assign to a generated column.
+fn check_generated_columns(child: &Table, key: &ForeignKey) -> Result<()> {
+    let is_generated =
+        child.columns.iter().any(|column| column.expression.is_some() && key.columns.contains(&column.id));
+    let event = match (key.on_update, key.on_delete) {
+        _ if !is_generated => return Ok(()),
+        (ReferentialAction::NoAction, ReferentialAction::NoAction | ReferentialAction::Cascade) => return Ok(()),
+        (ReferentialAction::NoAction, _) => "DELETE",
+        _ => "UPDATE",
+    };
+    let message = format!("invalid ON {event} action for foreign key constraint containing generated column");
+    Err(Error::new(ErrorKind::Syntax, message))
 }

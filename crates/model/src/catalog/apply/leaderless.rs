@@ -3,7 +3,6 @@
 //! Invariant: a leaderless table has no constraint that could hold on two replicas separately but be violated when
 //! their writes are merged.
 
-use super::words::names_column;
 use crate::catalog::{
     Catalog, Column, Conflict, LeaderlessChange, LeaderlessOptions, Merge, NewColumn, OnReplicaDown, SIBLINGS_COLUMN,
     Table,
@@ -54,11 +53,29 @@ impl Catalog {
             }
             let Some(options) = table.leaderless() else { continue };
             self.check_leaderless_table_kind(table)?;
-            check_constraints(table, options)?;
+            check_constraints(table)?;
             check_columns(table, options)?;
             self.check_leaderless_replicas(table, options, old)?;
         }
         Ok(())
+    }
+
+    /// Checks that merging the writes of several replicas cannot violate a CHECK constraint that reads `columns`.
+    ///
+    /// # Errors
+    /// `NotSupported`.
+    pub fn check_mergeable(table: &Table, constraint: &str, columns: &[ColumnId]) -> Result<()> {
+        let Some(options) = table.leaderless() else { return Ok(()) };
+        // Key columns never change, so they are equal in all versions that are merged.
+        let mut read = table.columns.iter().filter(|c| columns.contains(&c.id) && !table.key.contains(&c.id));
+        let is_merged = |column: &Column| options.merge_of(column.id).is_some() || is_siblings(options, column);
+        if !read.next().is_some_and(is_merged) && read.next().is_none() {
+            return Ok(());
+        }
+        let detail = "Merging values written on different replicas could violate the constraint.";
+        Err(unsupported_feature_error(table, &format!("check constraint \"{constraint}\""), detail).hint(
+            "A CHECK constraint can reference the primary key and one other column that is not a counter or a set.",
+        ))
     }
 
     fn check_leaderless_table_kind(&self, table: &Table) -> Result<()> {
@@ -136,7 +153,7 @@ pub(super) fn set_options(table: &mut Table, change: &LeaderlessChange) -> Resul
     Ok(())
 }
 
-fn check_constraints(table: &Table, options: &LeaderlessOptions) -> Result<()> {
+fn check_constraints(table: &Table) -> Result<()> {
     if table.has_hidden_key() {
         return Err(Error::unsupported(format!("leaderless table \"{}\" must have a primary key", table.name))
             .detail("Replicas match their rows by primary key.")
@@ -163,24 +180,7 @@ fn check_constraints(table: &Table, options: &LeaderlessOptions) -> Result<()> {
         )
         .hint("Add the column to the primary key."));
     }
-    for check in &table.checks {
-        // Key columns never change, so they are equal in all versions that are merged.
-        let is_referenced =
-            |column: &&Column| !table.key.contains(&column.id) && names_column(&check.expression, &column.name);
-        let referenced: Vec<&Column> = table.columns.iter().filter(is_referenced).collect();
-        let is_merged = |column: &&Column| options.merge_of(column.id).is_some() || is_siblings(options, column);
-        if referenced.len() > 1 || referenced.iter().any(is_merged) {
-            let feature = format!("check constraint \"{}\"", check.name);
-            return Err(unsupported_feature_error(
-                table,
-                &feature,
-                "Merging values written on different replicas could violate the constraint.",
-            )
-            .hint(
-                "A CHECK constraint can reference the primary key and one other column that is not a counter or a set.",
-            ));
-        }
-    }
+
     Ok(())
 }
 

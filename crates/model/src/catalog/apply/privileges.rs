@@ -5,18 +5,67 @@
 
 use super::limits;
 use crate::catalog::{AccessEntry, Catalog, Grant, Privileges, Securable};
-use crate::{Error, ErrorKind, RelationName, Result};
+use crate::{DatabaseId, DefaultKind, DefaultPrivileges, Error, ErrorKind, GrantObject, Result, SchemaId};
 
 impl Catalog {
-    fn securable(&self, relation: Option<&RelationName>) -> Result<Securable> {
-        relation.map_or(Ok(Securable::Schema), |name| self.ownable_relation(name).map(Securable::Relation))
+    /// Returns the owner and the access control list of a grant's object.
+    fn load_acl(&self, grant: &Grant) -> Result<(String, Vec<AccessEntry>)> {
+        let object = match grant.object {
+            GrantObject::Named(ref name) => Securable::Relation(self.ownable_relation(name)?),
+            GrantObject::Existing(object) => object,
+            GrantObject::Future(database, schema, kind) => {
+                return Ok((grant.grantor.clone(), self.default_acl(&grant.grantor, database, schema, kind)));
+            }
+        };
+        Ok((self.owner(object).to_owned(), self.effective_acl(object)))
+    }
+
+    fn save_acl(&mut self, grant: &Grant, mut entries: Vec<AccessEntry>) -> Result<()> {
+        match grant.object {
+            GrantObject::Named(ref name) => self.store_acl(Securable::Relation(self.ownable_relation(name)?), entries),
+            GrantObject::Existing(object) => self.store_acl(object, entries),
+            GrantObject::Future(database, schema, kind) => {
+                let (defaults, role) = (&mut self.access.defaults, grant.grantor.clone());
+                defaults.retain(|d| (&d.role, d.database, d.schema, d.kind) != (&role, database, schema, kind));
+                limits::check("default privileges", defaults.len(), limits::MAX_ACCESS_ENTRIES)?;
+                entries.sort_by_key(|entry| entry.grantee.is_some());
+                defaults.push(DefaultPrivileges { role, database, schema, kind, entries });
+            }
+        }
+        Ok(())
+    }
+
+    fn default_acl(
+        &self,
+        role: &str,
+        database: DatabaseId,
+        schema: Option<SchemaId>,
+        kind: DefaultKind,
+    ) -> Vec<AccessEntry> {
+        let mut defaults = self.access.defaults.iter();
+        let stored =
+            defaults.find(|d| (d.role.as_str(), d.database, d.schema, d.kind) == (role, database, schema, kind));
+        stored.map_or_else(|| built_in_defaults(role, schema, kind), |stored| stored.entries.clone())
+    }
+
+    /// Gives a new object the default privileges of its owner.
+    pub(super) fn apply_default_privileges(&mut self, object: Securable) {
+        let Some(kind) = self.default_kind(object) else { return };
+        let (owner, (database, schema)) = (self.owner(object), self.location_of(object));
+        let mut list = self.default_acl(owner, database, None, kind);
+        if schema.is_some() {
+            list.extend(self.default_acl(owner, database, schema, kind));
+        }
+        // This merges the entries for the same grantee.
+        replace_role(&mut list, owner, owner);
+        if list != built_in_defaults(owner, None, kind) {
+            self.store_acl(object, list);
+        }
     }
 
     pub(super) fn grant(&mut self, grant: &Grant) -> Result<()> {
         self.role_named(&grant.grantor)?;
-        let object = self.securable(grant.relation.as_ref())?;
-        let owner = self.owner(object).to_owned();
-        let mut list = self.effective_acl(object);
+        let (owner, mut list) = self.load_acl(grant)?;
         for grantee in &grant.grantees {
             if let Some(name) = grantee {
                 self.role_named(name)?;
@@ -26,7 +75,11 @@ impl Catalog {
             // The owner implicitly has all grant options.
             let grantable = grant.grantable && grantee.as_deref() != Some(&owner);
             if grantable {
-                check_circularity(&list, &owner, grantee.as_deref(), grant)?;
+                let mut sources = list.clone();
+                if let GrantObject::Existing(Securable::Column(relation, _)) = grant.object {
+                    sources.extend(self.effective_acl(Securable::Relation(relation)));
+                }
+                check_circularity(&sources, &owner, grantee.as_deref(), grant)?;
             }
             let position = list.iter().position(|e| e.grantee == *grantee && e.grantor == grant.grantor);
             let entry = match position {
@@ -48,15 +101,12 @@ impl Catalog {
                 entry.grantable = entry.grantable.union(grant.privileges);
             }
         }
-        self.store_acl(object, list);
-        Ok(())
+        self.save_acl(grant, list)
     }
 
     pub(super) fn revoke(&mut self, from: &Grant, cascade: bool) -> Result<()> {
         self.role_named(&from.grantor)?;
-        let object = self.securable(from.relation.as_ref())?;
-        let mut list = self.effective_acl(object);
-        let owner = self.owner(object).to_owned();
+        let (owner, mut list) = self.load_acl(from)?;
         for grantee in &from.grantees {
             if let Some(name) = grantee {
                 self.role_named(name)?;
@@ -71,8 +121,7 @@ impl Catalog {
                 cascade,
             )?;
         }
-        self.store_acl(object, list);
-        Ok(())
+        self.save_acl(from, list)
     }
 
     /// Revokes all of a role's privileges on an object, regardless of grantor, and those that the role has granted to
@@ -91,27 +140,33 @@ impl Catalog {
         Ok(())
     }
 
-    fn store_acl(&mut self, object: Securable, list: Vec<AccessEntry>) {
+    pub(super) fn store_acl(&mut self, object: Securable, list: Vec<AccessEntry>) {
         match object {
-            Securable::Relation(id) => {
-                self.access.lists.insert(id, list);
+            Securable::Schema(SchemaId::PUBLIC) => self.access.schema.replace(list),
+            Securable::Column(relation, column) => {
+                self.access.columns.entry(relation).or_default().insert(column, list)
             }
-            Securable::Schema => self.access.schema = Some(list),
-        }
+            _ => self.access.lists.insert(object.key(), list),
+        };
     }
 
-    /// Removes the owners and access control lists of dropped relations.
+    /// Removes the owners and access control lists of dropped objects, and the lists that have no effect.
     pub(super) fn remove_orphaned_access(&mut self) {
-        let Catalog { access, tables, views, sequences, endpoints, .. } = self;
-        let exists = |id: &crate::RelationId| {
-            tables.contains_key(id)
-                || views.contains_key(id)
-                || sequences.contains_key(id)
-                || endpoints.contains_key(id)
-        };
-        access.owners.retain(|id, _| exists(id));
-        access.lists.retain(|id, _| exists(id));
+        let mut access = std::mem::take(&mut self.access);
+        access.owners.retain(|id, _| self.securable(*id).is_some());
+        access.lists.retain(|id, _| self.securable(*id).is_some());
+        access.columns.retain(|id, lists| {
+            let columns = self.securable_columns(*id);
+            lists.retain(|column, list| !list.is_empty() && columns.iter().any(|(other, _)| other == column));
+            !lists.is_empty()
+        });
+        access.defaults.retain(|stored| stored.entries != built_in_defaults(&stored.role, stored.schema, stored.kind));
+        self.access = access;
     }
+}
+
+fn built_in_defaults(role: &str, schema: Option<SchemaId>, kind: DefaultKind) -> Vec<AccessEntry> {
+    if schema.is_some() { vec![] } else { AccessEntry::default_list(role, kind.privileges(), kind.public_privileges()) }
 }
 
 /// Revokes privileges from a grantee, along with the grants that depend on them. With `option_only`, revokes only the

@@ -128,24 +128,18 @@ impl Catalog {
 
     /// Removes a secondary index. If foreign keys depend on it, drops them with `cascade` and fails otherwise.
     pub(super) fn remove_index(&mut self, mut table: Table, name: &str, cascade: bool) -> Result<()> {
-        let Some(position) = table.indexes.iter().position(|i| i.name == name) else { return Ok(()) };
-        let index = table.indexes.remove(position);
+        let Some(index) = table.take_index(name) else { return Ok(()) };
+        table.partition_members.retain(|member| member.name != name);
         self.names.remove(&table.name.sibling(name));
         let id = table.id;
         self.tables.insert(id, Arc::new(table));
         if !index.unique {
             return Ok(());
         }
-        let has_unique_key = |table: &Table, columns: &[crate::ColumnId]| {
-            let has_same_columns =
-                |key: &[crate::ColumnId]| key.len() == columns.len() && columns.iter().all(|c| key.contains(c));
-            (!table.has_hidden_key() && has_same_columns(&table.key))
-                || table.indexes.iter().any(|i| i.unique && has_same_columns(&i.columns))
-        };
         let Some(table) = self.tables.get(&id).cloned() else { return Ok(()) };
         let orphaned: Vec<(RelationId, String)> = self
             .references_to(id)
-            .filter(|(_, key)| !has_unique_key(&table, &key.parent_columns))
+            .filter(|(_, key)| table.keys_on(&key.parent_columns).next().is_none())
             .map(|(child, key)| (child.id, key.name.clone()))
             .collect();
         if !orphaned.is_empty() && !cascade {

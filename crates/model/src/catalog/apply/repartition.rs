@@ -69,6 +69,10 @@ impl Catalog {
     /// # Errors
     /// `NotSupported` if one of them is a topic or a system table.
     pub fn check_may_be_split(&self, root: &Table) -> Result<()> {
+        if let Some(member) = root.partition_members.first() {
+            return Err(Error::unsupported(format!("cannot repartition \"{}\"", root.name))
+                .detail(format!("\"{}\" applies only to its fragment \"{}\".", member.name, member.fragment)));
+        }
         let is_special = |t: &Arc<Table>| self.topics.contains_key(&t.id) || t.name.starts_with(SYSTEM_SCHEMA);
         match self.co_located_tables(root.id).into_iter().find(is_special) {
             Some(table) => Err(Error::unsupported(format!("cannot repartition \"{}\"", table.name))

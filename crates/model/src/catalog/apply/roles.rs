@@ -7,8 +7,9 @@
 //! - A role cannot be dropped while it owns an object or appears in an access control list.
 
 use super::{limits, names};
-use crate::catalog::{BOOTSTRAP_ROLE, Catalog, Membership, Role, RoleChange, Securable};
-use crate::{Error, ErrorKind, RelationName, Result};
+use crate::catalog::{AccessControl, BOOTSTRAP_ROLE, Catalog, Membership, Role, RoleChange, Securable};
+use crate::{DatabaseId, Error, ErrorKind, PUBLIC_SCHEMA, RelationId, RelationName, Result};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Catalog {
@@ -33,6 +34,32 @@ impl Catalog {
         self.check_superuser_remains()
     }
 
+    pub(super) fn rename_role(&mut self, name: &str, to: &str) -> Result<()> {
+        let role = Role { name: to.into(), ..Role::clone(self.role_named(name)?) };
+        if name == BOOTSTRAP_ROLE {
+            return Err(Error::unsupported(format!("role \"{name}\" cannot be renamed")));
+        }
+        self.create_role(to, &RoleChange::default())?;
+        self.roles.remove(name);
+        self.roles.insert(to.into(), Arc::new(role));
+        let AccessControl { owners, lists, schema, columns, defaults, members } = &mut self.access;
+        let lists = lists.values_mut().chain(schema).chain(columns.values_mut().flat_map(BTreeMap::values_mut));
+        for list in lists.chain(defaults.iter_mut().map(|default| &mut default.entries)) {
+            super::privileges::replace_role(list, name, to);
+        }
+        rename_key(members, name, to);
+        members.values_mut().for_each(|members| rename_key(members, name, to));
+        let policies = self.row_security.values_mut().flat_map(|security| &mut security.policies);
+        let mentions = owners
+            .values_mut()
+            .chain(defaults.iter_mut().map(|default| &mut default.role))
+            .chain(members.values_mut().flat_map(BTreeMap::values_mut).map(|membership| &mut membership.grantor))
+            .chain(self.session_defaults.iter_mut().filter_map(|default| default.role.as_mut()))
+            .chain(policies.flat_map(|policy| &mut Arc::make_mut(policy).roles));
+        mentions.filter(|mention| *mention == name).for_each(|mention| to.clone_into(mention));
+        Ok(())
+    }
+
     pub(super) fn drop_role(&mut self, name: &str) -> Result<()> {
         self.role_named(name)?;
         if name == BOOTSTRAP_ROLE {
@@ -51,6 +78,7 @@ impl Catalog {
             .hint("Use REASSIGN OWNED, REVOKE or DROP OWNED first."));
         }
         self.roles.remove(name);
+        self.session_defaults.retain(|default| default.role.as_deref() != Some(name));
         self.access.members.remove(name);
         for members in self.access.members.values_mut() {
             members.remove(name);
@@ -64,28 +92,28 @@ impl Catalog {
 
     /// Describes the objects that `role` owns or has privileges on.
     fn dependents_of_role(&self, role: &str) -> Vec<String> {
-        let owned = self.access.owners.iter().filter(|(_, owner)| *owner == role);
+        let describe = |reason: &str, object| {
+            let (kind, name) = self.kind_and_name(object);
+            format!("{reason} {kind} {name}")
+        };
         let mut dependents: Vec<String> =
-            owned.map(|(id, _)| format!("owner of {}", self.describe_relation(*id))).collect();
-        let lists = self.access.lists.iter().map(|(id, list)| (self.describe_relation(*id), list));
-        for (object, list) in lists.chain(self.access.schema.iter().map(|list| ("schema public".to_owned(), list))) {
-            if list.iter().any(|e| e.grantee.as_deref() == Some(role) || e.grantor == role) {
-                dependents.push(format!("privileges for {object}"));
+            self.objects_owned_by(role).iter().map(|o| describe("owner of", *o)).collect();
+        let granted = self.objects_granted_to(role).into_iter().filter(|object| self.owner(*object) != role);
+        dependents.extend(granted.map(|object| describe("privileges for", object)));
+        for default in
+            self.access.defaults.iter().filter(|d| d.role == role || d.entries.iter().any(|e| e.mentions(role)))
+        {
+            let reason = if default.role == role { "owner of" } else { "privileges for" };
+            let (kind, owner) = (default.kind.noun(), &default.role);
+            dependents.push(format!("{reason} default privileges on new {kind}s belonging to role {owner}"));
+        }
+        for (table, security) in &self.row_security {
+            for policy in security.policies.iter().filter(|policy| policy.roles.iter().any(|other| other == role)) {
+                dependents.push(describe(&format!("target of policy {} on", policy.name), Securable::Relation(*table)));
             }
         }
+        dependents.dedup();
         dependents
-    }
-
-    fn describe_relation(&self, id: crate::RelationId) -> String {
-        match (self.tables.get(&id), self.views.get(&id), self.sequences.get(&id)) {
-            (Some(table), ..) => format!("table {}", table.name),
-            (_, Some(view), _) => format!("view {}", view.name),
-            (.., Some(sequence)) => format!("sequence {}", sequence.name),
-            _ => match self.endpoints.get(&id) {
-                Some(endpoint) => format!("endpoint {}", endpoint.definition.name()),
-                None => format!("relation {id}"),
-            },
-        }
     }
 
     /// Looks up a role by name.
@@ -143,40 +171,68 @@ impl Catalog {
 
     pub(super) fn set_owner(&mut self, relation: &RelationName, owner: &str) -> Result<()> {
         self.role_named(owner)?;
-        let id = self.ownable_relation(relation)?;
-        if self.owner_of(id) == owner {
-            return Ok(());
-        }
-        if self.sequences.get(&id).is_some_and(|s| s.owned_by.is_some()) {
-            return Err(Error::unsupported(format!("cannot change owner of sequence \"{relation}\""))
-                .detail("The sequence is owned by a column, so it has the same owner as that column's table."));
-        }
-        let old_owner = self.owner_of(id).to_owned();
-        self.change_owner(id, &old_owner, owner);
-        Ok(())
+        self.change_owner(Securable::Relation(self.ownable_relation(relation)?), owner)
     }
 
-    /// Changes a relation's owner, and replaces the old owner in the access control lists of the relation and its
-    /// sequences.
-    fn change_owner(&mut self, id: crate::RelationId, old_owner: &str, owner: &str) {
+    /// Changes an object's owner, and replaces the old owner in the access control lists of the object, its columns and
+    /// its sequences.
+    pub(super) fn change_owner(&mut self, object: Securable, owner: &str) -> Result<()> {
+        if let (Securable::Schema(schema), "pg_database_owner") = (object, owner) {
+            let owner = self.owner(Securable::Database(self.database_of(schema))).to_owned();
+            return self.change_owner(object, &owner);
+        }
+        self.role_named(owner)?;
+        let (id, old_owner) = (object.key(), self.owner(object).to_owned());
         if old_owner == owner {
-            return;
+            return Ok(());
+        }
+        if let Some(sequence) = self.sequences.get(&id).filter(|sequence| sequence.owned_by.is_some()) {
+            return Err(Error::unsupported(format!("cannot change owner of sequence \"{}\"", sequence.name))
+                .detail("The sequence is owned by a column, so it has the same owner as that column's table."));
         }
         if owner == BOOTSTRAP_ROLE {
             self.access.owners.remove(&id);
         } else {
             self.access.owners.insert(id, owner.into());
         }
-        let owned = self.sequences.values().filter(|s| s.owned_by.is_some_and(|(t, _)| t == id)).map(|s| s.id);
-        for object in std::iter::once(id).chain(owned.collect::<Vec<_>>()) {
-            if let Some(list) = self.access.lists.get_mut(&object) {
-                super::privileges::replace_role(list, old_owner, owner);
+        let sequences = self.sequences.values().filter(|s| s.owned_by.is_some_and(|(table, _)| table == id));
+        let parts: Vec<_> = sequences.map(|s| Securable::Relation(s.id)).chain(self.granted_columns(id)).collect();
+        for part in parts.into_iter().chain([object]) {
+            if let Some(mut list) = self.stored_acl(part).cloned() {
+                super::privileges::replace_role(&mut list, &old_owner, owner);
+                self.store_acl(part, list);
             }
         }
+        // The schema `public` follows its database, as if `pg_database_owner` owned it.
+        if let Securable::Database(database) = object
+            && let Some(public) = self.schema(database, PUBLIC_SCHEMA).map(|schema| Securable::Schema(schema.id))
+            && self.owner(public) == old_owner
+        {
+            self.change_owner(public, owner)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn initialize_new_objects(&mut self, first_id: u32, owner: &str) -> Result<()> {
+        for id in (first_id..self.next_id).map(RelationId) {
+            let Some(object) = self.securable(id) else { continue };
+            if self.sequences.get(&id).is_none_or(|sequence| sequence.owned_by.is_none()) {
+                self.change_owner(object, owner)?;
+            }
+            if self.stored_acl(object).is_none() {
+                self.apply_default_privileges(object);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if an object is in a database, or is itself any database.
+    fn is_reachable_from(&self, database: DatabaseId, object: Securable) -> bool {
+        matches!(object, Securable::Database(_)) || self.location_of(object).0 == database
     }
 
     /// Looks up a table, view, sequence or endpoint by name. Only these have their own owner and privileges.
-    pub(super) fn ownable_relation(&self, name: &RelationName) -> Result<crate::RelationId> {
+    pub(super) fn ownable_relation(&self, name: &RelationName) -> Result<RelationId> {
         use crate::catalog::NamedObject as Named;
         match self.names.get(name) {
             Some(Named::Table(id) | Named::View(id) | Named::Sequence(id) | Named::Endpoint(id)) => Ok(*id),
@@ -189,20 +245,7 @@ impl Catalog {
         }
     }
 
-    pub(super) fn copy_access(&mut self, relation: &RelationName, from: &RelationName) -> Result<()> {
-        let (id, from) = (self.ownable_relation(relation)?, self.ownable_relation(from)?);
-        match self.access.owners.get(&from).cloned() {
-            Some(owner) => self.access.owners.insert(id, owner),
-            None => self.access.owners.remove(&id),
-        };
-        match self.access.lists.get(&from).cloned() {
-            Some(list) => self.access.lists.insert(id, list),
-            None => self.access.lists.remove(&id),
-        };
-        Ok(())
-    }
-
-    pub(super) fn reassign_owned(&mut self, from: &str, to: &str) -> Result<()> {
+    pub(super) fn reassign_owned(&mut self, database: DatabaseId, from: &str, to: &str) -> Result<()> {
         self.role_named(from)?;
         self.role_named(to)?;
         if from == BOOTSTRAP_ROLE {
@@ -213,14 +256,17 @@ impl Catalog {
                 ),
             ));
         }
-        let owned = self.access.owners.iter().filter(|(_, owner)| *owner == from).map(|(id, _)| *id);
-        for id in owned.collect::<Vec<_>>() {
-            self.change_owner(id, from, to);
+        for object in self.objects_owned_by(from) {
+            if self.sequences.get(&object.key()).is_some_and(|sequence| sequence.owned_by.is_some()) {
+                self.access.owners.remove(&object.key());
+            } else if self.is_reachable_from(database, object) {
+                self.change_owner(object, to)?;
+            }
         }
         Ok(())
     }
 
-    pub(super) fn revoke_all(&mut self, role: &str) -> Result<()> {
+    pub(super) fn revoke_all(&mut self, database: DatabaseId, role: &str) -> Result<()> {
         self.role_named(role)?;
         // The bootstrap role owns objects implicitly, so they do not appear in `owners`.
         if role == BOOTSTRAP_ROLE {
@@ -229,18 +275,22 @@ impl Catalog {
                 format!("cannot drop objects owned by role {role} because they are required by the database system"),
             ));
         }
-        let owned = self.access.owners.iter().find(|(_, owner)| *owner == role);
-        if let Some((id, _)) = owned {
-            return Err(Error::unsupported("DROP OWNED of a role that owns relations is not supported")
-                .detail(format!("The role owns {}.", self.describe_relation(*id)))
-                .hint("Drop the objects that the role owns, or transfer them with REASSIGN OWNED."));
+        for object in self.objects_granted_to(role) {
+            if self.is_reachable_from(database, object) && self.owner(object) != role {
+                self.revoke_all_on(object, role)?;
+            }
         }
-        let objects: Vec<Securable> =
-            self.access.lists.keys().map(|id| Securable::Relation(*id)).chain([Securable::Schema]).collect();
-        for object in objects {
-            self.revoke_all_on(object, role)?;
+        self.access.defaults.retain(|default| default.database != database || default.role != role);
+        for default in self.access.defaults.iter_mut().filter(|default| default.database == database) {
+            default.entries.retain(|entry| !entry.mentions(role));
         }
         Ok(())
+    }
+}
+
+fn rename_key<T>(map: &mut BTreeMap<String, T>, from: &str, to: &str) {
+    if let Some(value) = map.remove(from) {
+        map.insert(to.into(), value);
     }
 }
 
@@ -250,6 +300,7 @@ fn apply_attributes(role: &mut Role, attributes: &RoleChange) {
     role.inherit = attributes.inherit.unwrap_or(role.inherit);
     role.create_role = attributes.create_role.unwrap_or(role.create_role);
     role.create_db = attributes.create_db.unwrap_or(role.create_db);
+    role.bypass_rls = attributes.bypass_rls.unwrap_or(role.bypass_rls);
     if let Some(password) = &attributes.password {
         role.password.clone_from(password);
     }

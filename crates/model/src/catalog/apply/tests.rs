@@ -142,7 +142,15 @@ fn column_of(name: &str, ty: SqlType) -> NewColumn {
 }
 
 fn sequence(name: &str) -> NewSequence {
-    NewSequence { name: RelationName::public(name), start: 1, increment: 1, min: 1, max: 100, cycle: false }
+    NewSequence {
+        name: RelationName::public(name),
+        start: 1,
+        increment: 1,
+        min: 1,
+        max: 100,
+        cycle: false,
+        traits: Default::default(),
+    }
 }
 
 fn index(column: &str) -> NewIndex {
@@ -422,7 +430,6 @@ fn rejects_dropping_objects_with_dependents() {
         s.error_of(CatalogCommand::Truncate { tables: vec!["users".into()], restart_identity: false }),
         s.error_of(alter("users", TableChange::DropColumn { name: "region".into(), cascade: true })),
         s.error_of(alter("p", TableChange::DropColumn { name: "n".into(), cascade: false })),
-        s.error_of(alter("p", TableChange::RenameColumn { from: "id".into(), to: "x".into() })),
         s.error_of(CatalogCommand::DropRole { name: "atoll".into() }),
     ];
     assert_eq!(
@@ -441,7 +448,6 @@ fn rejects_dropping_objects_with_dependents() {
             "0A000 cannot truncate a table referenced in a foreign key constraint",
             "42P16 cannot drop column \"region\" because it is part of the partition key of relation \"users\"",
             "2BP01 cannot drop column n of table p because other objects depend on it",
-            "0A000 cannot rename column \"id\" because view \"v\" may read it",
             "2BP01 cannot drop role atoll because it is required by the database system",
         ]
     );
@@ -457,16 +463,14 @@ fn rejects_dropping_objects_with_dependents() {
 #[test]
 fn alter_table_updates_dependent_objects() {
     let mut s = Script::new();
-    let mut t = table("t", "id integer key, n integer serial, m integer unique");
-    t.checks.push(("t_m_check".into(), "m > 0 AND m < n".into()));
-    s.create(t);
+    s.create(table("t", "id integer key, n integer serial, m integer unique"));
     s.ok(alter("t", TableChange::AddColumn(column_of("extra", SqlType::Text))));
-    s.ok(alter("t", TableChange::RenameColumn { from: "m".into(), to: "measure".into() }));
-    assert_eq!(s.table("t").checks[0].expression, "measure > 0 AND measure < n");
+    let object = ObjectId::Column(s.table("t").id, ColumnId(3));
+    s.ok(CatalogCommand::Object(ObjectCommand::Rename { object, name: "measure".into() }));
     s.ok(alter("t", TableChange::Rename("u".into())));
     assert!(s.catalog.table("t").is_none());
     s.ok(alter("u", TableChange::DropColumn { name: "measure".into(), cascade: false }));
-    assert!(s.table("u").checks.is_empty() && s.table("u").indexes.is_empty());
+    assert!(s.table("u").indexes.is_empty());
     let old = s.catalog.sequence("t_n_seq").map(|q| q.id);
     s.ok(CatalogCommand::Truncate { tables: vec!["u".into()], restart_identity: true });
     assert_ne!(s.catalog.sequence("t_n_seq").map(|q| q.id), old, "the sequence must restart");

@@ -15,7 +15,7 @@ pub struct NewTable {
     pub columns: Vec<NewColumn>,
     /// Primary key: constraint name (default `<table>_pkey`) and columns.
     pub primary_key: Option<(Option<String>, Vec<String>)>,
-    /// UNIQUE constraints.
+    /// The secondary indexes, which are usually those of UNIQUE constraints.
     pub uniques: Vec<NewIndex>,
     /// CHECK constraints: name (default `<table>_<column>_check`, chosen by the binder) and SQL.
     pub checks: Vec<(String, String)>,
@@ -79,14 +79,23 @@ pub enum NewFragmentation {
 /// The definition of a new column.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewColumn {
+    /// The collation, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub collation: Option<crate::CollationRef>,
     /// The column's name.
     pub name: String,
-    /// The column's type.
+    /// The type in which sites store the column.
     pub ty: SqlType,
+    /// The type in SQL, unless it is `ty`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declared: Option<crate::DeclaredType>,
     /// NOT NULL.
     pub not_null: bool,
     /// DEFAULT, as SQL.
     pub default: Option<String>,
+    /// GENERATED ALWAYS AS (…) STORED, as SQL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expression: Option<String>,
     /// The value for existing rows in ADD COLUMN, which is the evaluated default.
     pub missing: Value,
     /// For an identity or serial column, whether it is GENERATED ALWAYS, and the sequence that it owns.
@@ -104,7 +113,10 @@ impl NewColumn {
             ty,
             not_null: false,
             default: None,
+            expression: None,
             missing: Value::Null,
+            declared: None,
+            collation: None,
             identity: None,
             merge: None,
         }
@@ -160,12 +172,15 @@ pub struct NewIndex {
     pub unique: bool,
     /// True if the index implements a constraint.
     pub constraint: bool,
+    /// The declaration, unless `columns` and `unique` say it all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub definition: Option<Box<crate::IndexDefinition<String>>>,
 }
 
 impl NewIndex {
     /// Creates a non-unique index with a generated name.
     pub fn new(columns: Vec<String>) -> Self {
-        NewIndex { name: None, columns, unique: false, constraint: false }
+        NewIndex { name: None, columns, unique: false, constraint: false, definition: None }
     }
 }
 
@@ -180,6 +195,8 @@ pub struct NewForeignKey {
     pub parent: RelationName,
     /// The parent's columns. Empty means its primary key.
     pub parent_columns: Vec<String>,
+    /// Further clauses.
+    pub options: crate::ForeignKeyOptions,
     /// ON DELETE
     pub on_delete: ReferentialAction,
     /// ON UPDATE
@@ -196,6 +213,7 @@ impl NewForeignKey {
             columns,
             parent,
             parent_columns: vec![],
+            options: crate::ForeignKeyOptions::default(),
             on_delete: ReferentialAction::NoAction,
             on_update: ReferentialAction::NoAction,
             deferral: Deferral::Never,
@@ -218,6 +236,8 @@ pub struct NewSequence {
     pub max: i64,
     /// True if the sequence wraps around when it reaches its limit.
     pub cycle: bool,
+    /// Further declared properties.
+    pub traits: crate::SequenceTraits,
 }
 
 /// The definition of a declared fragment.
@@ -243,16 +263,48 @@ pub enum TableChange {
     DropColumn {
         /// The column's name.
         name: String,
-        /// True if views, indexes and constraints that use the column are dropped too.
+        /// True if the foreign keys that reference the column are dropped too.
         cascade: bool,
     },
-    /// RENAME COLUMN
-    RenameColumn {
-        /// The old name.
-        from: String,
-        /// The new name.
-        to: String,
+
+    /// Gives the column with the same name a type that has the same stored values.
+    SetType(NewColumn),
+    /// ALTER COLUMN DROP EXPRESSION
+    DropExpression(String),
+    /// ALTER COLUMN SET GENERATED
+    SetIdentity {
+        /// The identity column.
+        column: String,
+        /// ALWAYS, rather than BY DEFAULT.
+        always: bool,
     },
+    /// Records whether all rows are known to satisfy a CHECK constraint or foreign key.
+    SetValid {
+        /// The constraint's name.
+        name: String,
+        /// False for NOT VALID.
+        valid: bool,
+    },
+    /// ADD UNIQUE USING INDEX. The named index becomes a constraint.
+    PromoteIndex(String),
+    /// ALTER CONSTRAINT
+    SetDeferral {
+        /// The foreign key's name.
+        name: String,
+        /// The time at which it is checked.
+        deferral: Deferral,
+    },
+    /// Replaces the table's storage parameters.
+    SetParameters(Vec<(String, String)>),
+    /// Replaces the storage parameters of an index.
+    SetIndexParameters {
+        /// The index's name.
+        index: String,
+        /// The names and values.
+        parameters: Vec<(String, String)>,
+    },
+    /// Assigns an index or constraint to one declared fragment.
+    AddPartitionMember(crate::PartitionMember),
     /// RENAME TO
     Rename(String),
     /// ALTER COLUMN SET/DROP DEFAULT

@@ -1,20 +1,27 @@
-//! Deferred foreign key checks: `DEFERRABLE` and `SET CONSTRAINTS`.
+//! Deferred constraint checks: `DEFERRABLE` and `SET CONSTRAINTS`.
 //!
 //! Every write is checked immediately, and a violation of a deferred constraint is recorded. The commit rechecks only
-//! those values, so a transaction without violations has no extra cost.
+//! those values, so a transaction without violations has no extra cost. Under a deferred unique or exclusion constraint,
+//! the written rows are recorded instead, and are checked only by the commit.
 //!
 //! Invariant: a transaction commits only if each recorded value has a locked parent row or no longer has a child row. A
 //! violation stays recorded even after it is fixed, because a rollback to a savepoint may undo the fix.
 
 use super::ParentIndex;
+use super::exclusion::{ConflictSearch, NewRow};
 use crate::route;
+use crate::transaction::Txn;
 use crate::transaction::branches::Branches;
 use crate::transaction::catalog::CatalogView;
 use crate::transaction::placement::Placement;
 use crate::transaction::statement::Statements;
-use atoll_model::{Catalog, ColumnId, Deferral, Error, ErrorKind, ForeignKey, RelationId, Result, Table, Value};
+use atoll_model::{
+    Catalog, ColumnId, Deferral, Error, ErrorKind, Exclusion, ForeignKey, Index, IndexId, RelationId, RelationName,
+    Result, Table, Value,
+};
+use atoll_ports::cluster::DeferredTrigger;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// Maximum number of recorded violations.
@@ -25,6 +32,10 @@ const MAX_DEFERRED_CHECKS: usize = 1_000_000;
 pub(crate) struct DeferredState {
     modes: ConstraintModes,
     violations: Vec<Violation>,
+    /// The immediate foreign keys whose violations wait for the end of their statement.
+    postponed: BTreeSet<(RelationId, String)>,
+    /// The rows that wait for the check of an index's constraint, each with the definition that it was written under.
+    unchecked: Vec<(Arc<Table>, IndexId, NewRow)>,
 }
 
 /// The modes set by SET CONSTRAINTS. True means deferred.
@@ -43,15 +54,24 @@ struct Violation {
     error: Error,
 }
 
-/// The deferred state at a savepoint: the modes and the number of recorded violations.
-pub(crate) type DeferredSavepoint = (ConstraintModes, usize);
+/// The deferred state at a savepoint: the modes and the numbers of recorded violations and rows.
+pub(crate) type DeferredSavepoint = (ConstraintModes, usize, usize);
 
 impl DeferredState {
-    pub(crate) fn savepoint(&self) -> DeferredSavepoint {
-        (self.modes.clone(), self.violations.len())
+    pub(crate) fn defers_trigger(&self, trigger: &DeferredTrigger) -> bool {
+        self.modes.defers(trigger.table, &trigger.name, trigger.deferral)
     }
 
-    pub(crate) fn rollback_to(&mut self, (modes, violation_count): DeferredSavepoint) {
+    fn has_checks(&self) -> bool {
+        !self.violations.is_empty() || !self.unchecked.is_empty()
+    }
+
+    pub(crate) fn savepoint(&self) -> DeferredSavepoint {
+        (self.modes.clone(), self.violations.len(), self.unchecked.len())
+    }
+
+    pub(crate) fn rollback_to(&mut self, (modes, violation_count, row_count): DeferredSavepoint) {
+        self.unchecked.truncate(row_count);
         self.modes = modes;
         self.violations.truncate(violation_count);
     }
@@ -59,8 +79,12 @@ impl DeferredState {
 
 impl ConstraintModes {
     fn is_deferred(&self, child: RelationId, key: &ForeignKey) -> bool {
-        let mode = || self.named.get(&(child, key.name.clone())).copied().or(self.all);
-        match key.deferral {
+        self.defers(child, &key.name, key.deferral)
+    }
+
+    fn defers(&self, table: RelationId, name: &str, deferral: Deferral) -> bool {
+        let mode = || self.named.get(&(table, name.to_owned())).copied().or(self.all);
+        match deferral {
             Deferral::Never => false,
             Deferral::Immediate => mode().unwrap_or(false),
             Deferral::Deferred => mode().unwrap_or(true),
@@ -70,7 +94,11 @@ impl ConstraintModes {
 
 /// Records and rechecks the violations of deferred foreign keys.
 pub(crate) struct DeferredChecks<'a> {
+    /// Only for its row locks, which few checks need.
+    pub(in crate::transaction) txn: &'a Txn,
     pub(in crate::transaction) deferred_state: &'a Mutex<DeferredState>,
+    /// True while a statement writes a part of its rows.
+    pub(in crate::transaction) postpones_violations: bool,
     pub(in crate::transaction) catalog: CatalogView<'a>,
     pub(in crate::transaction) branches: Branches<'a>,
     pub(in crate::transaction) placement: Placement<'a>,
@@ -88,7 +116,10 @@ impl DeferredChecks<'_> {
     ) -> Result<()> {
         let mut deferred = self.deferred_state.lock();
         if !deferred.modes.is_deferred(child.id, key) {
-            return Err(error);
+            if !self.postpones_violations {
+                return Err(error);
+            }
+            deferred.postponed.insert((child.id, key.name.clone()));
         }
         if deferred.violations.len() >= MAX_DEFERRED_CHECKS {
             return Err(Error::new(
@@ -102,19 +133,78 @@ impl DeferredChecks<'_> {
         Ok(())
     }
 
+    /// Checks written rows against an exclusion constraint, or records them if it is deferred and `may_defer` is true.
+    pub(super) async fn check_or_defer(
+        &self,
+        table: &Arc<Table>,
+        exclusion: &Exclusion<'_>,
+        rows: Vec<NewRow>,
+        may_defer: bool,
+    ) -> Result<()> {
+        let index = exclusion.index;
+        if !(may_defer && self.delays(table, index)) {
+            return ConflictSearch { row_locks: self.txn.row_locks(), table, exclusion }.check(rows).await;
+        }
+        let unchecked = &mut self.deferred_state.lock().unchecked;
+        if unchecked.len() + rows.len() > MAX_DEFERRED_CHECKS {
+            let message = format!("more than {MAX_DEFERRED_CHECKS} deferred constraint checks are pending");
+            return Err(Error::new(ErrorKind::OutOfMemory, message).hint("Use SET CONSTRAINTS ALL IMMEDIATE first."));
+        }
+        unchecked.extend(rows.into_iter().map(|row| (table.clone(), index.id, row)));
+        Ok(())
+    }
+
+    /// Returns true if an index's constraint is checked at commit, or after further writes of the statement.
+    fn delays(&self, table: &Table, index: &Index) -> bool {
+        let (mut state, deferral) = (self.deferred_state.lock(), index.declared().deferral);
+        let is_deferred = state.modes.defers(table.id, &index.name, deferral);
+        let is_postponed = !is_deferred && self.postpones_violations && !deferral.is_never();
+        state.postponed.extend(is_postponed.then(|| (table.id, index.name.clone())));
+        is_deferred || is_postponed
+    }
+
+    /// Checks the recorded rows against the constraints that `filter` accepts.
+    async fn check_rows(
+        &self,
+        catalog: &Catalog,
+        filter: &(dyn Fn(&(RelationId, String)) -> bool + Sync),
+    ) -> Result<()> {
+        let mut by_index: BTreeMap<(RelationId, IndexId), Vec<NewRow>> = BTreeMap::new();
+        for (written, index, row) in &self.deferred_state.lock().unchecked {
+            if let Some(table) = row.current_table(written, catalog) {
+                by_index.entry((table.id, *index)).or_default().push(row.converted(written, table));
+            }
+        }
+        for ((table, index), rows) in by_index {
+            let table = &catalog.tables[&table];
+            let index = table.index(index).filter(|index| filter(&(table.id, index.name.clone())));
+            if let Some(exclusion) = index.and_then(|index| Exclusion::of(table, index)) {
+                self.check_or_defer(table, &exclusion, rows, false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Rechecks the violations that a statement has caused before its last write.
+    pub(crate) async fn check_postponed(&self) -> Result<()> {
+        let keys = std::mem::take(&mut self.deferred_state.lock().postponed);
+        if keys.is_empty() { Ok(()) } else { self.check_deferred(|key| keys.contains(key)).await }
+    }
+
     /// Runs all deferred checks at the end of the transaction.
     pub(crate) async fn check_all_deferred(&self) -> Result<()> {
-        if self.deferred_state.lock().violations.is_empty() {
+        if !self.deferred_state.lock().has_checks() {
             return Ok(());
         }
         self.check_deferred(|_| true).await
     }
 
     /// Runs the deferred checks of the constraints that `filter` accepts.
-    async fn check_deferred(&self, filter: impl Fn(&(RelationId, String)) -> bool) -> Result<()> {
+    async fn check_deferred(&self, filter: impl Fn(&(RelationId, String)) -> bool + Sync) -> Result<()> {
         // Take a new snapshot, because concurrent commits may have fixed a violation.
         self.statements.begin().await?;
         let definitions = self.catalog.definitions();
+        Box::pin(self.check_rows(&definitions, &filter)).await?;
         let mut position = 0;
         loop {
             let (child, key, values, error) = {
@@ -136,7 +226,7 @@ impl DeferredChecks<'_> {
     }
 
     async fn has_parent(&self, parent: &Arc<Table>, key: &ForeignKey, values: &[Value]) -> Result<bool> {
-        let parent_index = ParentIndex::for_columns(parent, &key.parent_columns)?;
+        let parent_index = ParentIndex::for_columns(parent, key.compared_parent_columns())?;
         let values: Vec<Value> = parent_index.permutation.iter().map(|i| values[*i].clone()).collect();
         let fragments = self.placement.fragments_of_unique(parent, parent_index.index, &values).await?;
         let values: Vec<&Value> = values.iter().collect();
@@ -144,7 +234,8 @@ impl DeferredChecks<'_> {
     }
 
     async fn has_child(&self, child: &Arc<Table>, key: &ForeignKey, values: &[Value]) -> Result<bool> {
-        self.has_row(child, 0..child.fragments.len(), &key.columns, values).await
+        let fragments = child.constrained_fragment(&key.name).map_or(0..child.fragments.len(), |only| only..only + 1);
+        self.has_row(child, fragments, key.compared_columns(), values).await
     }
 
     /// Returns true if a row's parent does not exist yet and the constraint is deferred. Takes no lock, so that other
@@ -160,7 +251,7 @@ impl DeferredChecks<'_> {
         if !self.deferred_state.lock().modes.is_deferred(child.id, key) {
             return Ok(false);
         }
-        Ok(!self.has_row(parent, fragments.iter().copied(), &key.parent_columns, values).await?)
+        Ok(!self.has_row(parent, fragments.iter().copied(), key.compared_parent_columns(), values).await?)
     }
 
     async fn has_row(
@@ -182,7 +273,7 @@ impl DeferredChecks<'_> {
     }
 
     /// Implements SET CONSTRAINTS. `None` means ALL.
-    pub(crate) async fn set_deferred(&self, names: Option<&[String]>, deferred: bool) -> Result<()> {
+    pub(crate) async fn set_deferred(&self, names: Option<&[RelationName]>, deferred: bool) -> Result<()> {
         let named = names.map(|names| find_constraints(&self.catalog.definitions(), names)).transpose()?;
         {
             let DeferredState { modes, .. } = &mut *self.deferred_state.lock();
@@ -200,18 +291,21 @@ impl DeferredChecks<'_> {
 }
 
 /// Resolves the names of deferrable constraints.
-fn find_constraints(catalog: &Catalog, names: &[String]) -> Result<Vec<(RelationId, String)>> {
+fn find_constraints(catalog: &Catalog, names: &[RelationName]) -> Result<Vec<(RelationId, String)>> {
     let mut constraints = vec![];
     for name in names {
-        let before = constraints.len();
-        for table in catalog.tables.values().filter(|table| table.has_constraint(name)) {
-            if !table.foreign_keys.iter().any(|key| key.name == *name && key.deferral != Deferral::Never) {
+        let (schema, name) = (name.schema(), name.as_str());
+        let triggers =
+            |table: &Table| catalog.triggers_of(table.id).iter().filter_map(|own| Some((&own.name, own.constraint?)));
+        let has_name = |table: &Table| table.has_constraint(name) || triggers(table).any(|(own, _)| own == name);
+        for table in catalog.tables.values().filter(|table| table.name.schema() == schema && has_name(table)) {
+            let indexes = table.indexes.iter().map(|index| (&index.name, index.declared().deferral));
+            let mut all =
+                table.foreign_keys.iter().map(|key| (&key.name, key.deferral)).chain(indexes).chain(triggers(table));
+            if !all.any(|(own, deferral)| own == name && deferral != Deferral::Never) {
                 return Err(Error::new(ErrorKind::WrongObjectType, format!("constraint \"{name}\" is not deferrable")));
             }
-            constraints.push((table.id, name.clone()));
-        }
-        if constraints.len() == before {
-            return Err(Error::new(ErrorKind::UndefinedObject, format!("constraint \"{name}\" does not exist")));
+            constraints.push((table.id, name.to_owned()));
         }
     }
     Ok(constraints)

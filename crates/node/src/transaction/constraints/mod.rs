@@ -5,6 +5,7 @@
 //! and then sees the other's row.
 
 pub(super) mod deferred;
+pub(super) mod exclusion;
 
 use super::branches::Branches;
 use super::placement::Placement;
@@ -13,9 +14,10 @@ use crate::indexed_catalog::IndexedCatalog;
 use crate::references;
 use crate::route;
 use crate::rows::{self, Describe};
-use atoll_model::{ColumnId, Error, ErrorKind, IndexId, Result, Row, SqlType, Table, Value};
+use atoll_model::{ColumnId, Error, ErrorKind, Exclusion, IndexId, Result, Row, SqlType, Table, Value};
 use atoll_ports::site::{Branch, KeyRange, LockMode, Replica, ScanRequest};
 use deferred::DeferredChecks;
+use exclusion::NewRow;
 use futures::TryStreamExt;
 use futures::future::join_all;
 use std::sync::Arc;
@@ -46,23 +48,45 @@ pub(super) struct PendingChecks<'t> {
     references: Vec<ForeignKeyReference>,
     unique_values: Vec<Lookup<usize>>,
     parent_keys: Vec<Lookup<usize>>,
+    exclusions: Vec<(Exclusion<'t>, Vec<NewRow>)>,
+    /// True if rows enter an index although their visible values stay. The check of such a build is never deferred.
+    builds_index: bool,
 }
 
 impl<'t> PendingChecks<'t> {
     pub(super) fn new(table: &'t Arc<Table>, definitions: &'t IndexedCatalog) -> Result<Self> {
         let (indexes, references) = (global_unique_indexes(table), foreign_key_references(table, definitions)?);
-        Ok(PendingChecks { table, definitions, indexes, references, unique_values: vec![], parent_keys: vec![] })
+        let exclusions =
+            table.indexes.iter().filter_map(|index| Some((Exclusion::of(table, index)?, vec![]))).collect();
+        let (unique_values, parent_keys, builds_index) = Default::default();
+        Ok(PendingChecks {
+            table,
+            definitions,
+            indexes,
+            references,
+            unique_values,
+            parent_keys,
+            exclusions,
+            builds_index,
+        })
     }
 
     /// Adds the checks for a row that is written to the fragment at `fragment_index`.
     pub(super) fn add(&mut self, old: Option<&Row>, new: &Row, fragment_index: usize) {
+        for (exclusion, rows) in &mut self.exclusions {
+            let Some(row) = NewRow::of_change(self.table, exclusion, (old, new), fragment_index) else { continue };
+            rows.push(row);
+            let mut visible = (0..new.len()).filter(|at| !self.table.columns[*at].hidden);
+            self.builds_index |=
+                old.is_some_and(|old| !exclusion.applies_to(old) && visible.all(|at| old[at] == new[at]));
+        }
         for (constraint, index) in self.indexes.iter().enumerate() {
             if let Some(values) = changed_values(old, new, &index.positions) {
                 self.unique_values.push(Lookup { constraint, fragment_index, values });
             }
         }
         for (constraint, reference) in self.references.iter().enumerate() {
-            if let Some(values) = changed_values(old, new, &reference.child_positions) {
+            if let Some(values) = reference.values_to_check(old, new, fragment_index) {
                 self.parent_keys.push(Lookup { constraint, fragment_index, values });
             }
         }
@@ -78,8 +102,11 @@ pub(super) struct ConstraintChecker<'a> {
 }
 
 impl ConstraintChecker<'_> {
-    /// Checks that no new unique value exists in another fragment.
+    /// Checks that no new unique value exists in another fragment, and that no new row is excluded by another.
     pub(super) async fn check_unique(&self, checks: &PendingChecks<'_>) -> Result<()> {
+        for (exclusion, rows) in &checks.exclusions {
+            Box::pin(self.deferred.check_or_defer(checks.table, exclusion, rows.clone(), !checks.builds_index)).await?;
+        }
         self.check_global_uniqueness(checks.table, &checks.indexes, &checks.unique_values).await
     }
 
@@ -108,6 +135,11 @@ impl ConstraintChecker<'_> {
         definitions: &IndexedCatalog,
     ) -> Result<()> {
         let (parent, parent_index) = (&reference.parent, &reference.parent_index);
+        if lookup.values.iter().any(Value::is_null) {
+            let key = &table.foreign_keys[reference.foreign_key_index];
+            return Err(missing_parent_error(table, &key.name, key.compared_columns(), &lookup.values, parent)
+                .detail("MATCH FULL does not allow mixing of null and nonnull key values."));
+        }
         let values: Vec<Value> = parent_index.permutation.iter().map(|i| lookup.values[*i].clone()).collect();
         let fragments = if definitions.is_co_located_key(table, reference.foreign_key_index) {
             vec![lookup.fragment_index]
@@ -121,7 +153,10 @@ impl ConstraintChecker<'_> {
         {
             return Ok(());
         }
-        let missing = missing_parent_error(table, &key.name, &key.columns, &lookup.values, parent);
+        let mut missing = missing_parent_error(table, &key.name, key.compared_columns(), &lookup.values, parent);
+        if key.options.compared.is_some() {
+            missing = missing.detail(format!("Key is not present in table \"{}\".", parent.name));
+        }
         self.deferred.report_violation(table, key, &lookup.values, missing)
     }
 
@@ -194,6 +229,24 @@ struct ForeignKeyReference {
     child_positions: Vec<usize>,
     parent: Arc<Table>,
     parent_index: ParentIndex,
+    match_full: bool,
+    /// The only fragment to which the key applies.
+    fragment: Option<usize>,
+}
+
+impl ForeignKeyReference {
+    /// Returns the values that need a parent row. They include NULL only if they violate MATCH FULL.
+    fn values_to_check(&self, old: Option<&Row>, new: &Row, fragment_index: usize) -> Option<Vec<Value>> {
+        if self.fragment.is_some_and(|fragment| fragment != fragment_index) {
+            return None;
+        }
+        let values = || self.child_positions.iter().map(|position| &new[*position]);
+        if self.match_full && values().any(Value::is_null) && !values().all(Value::is_null) {
+            return Some(values().cloned().collect());
+        }
+        // The old row may come from a fragment without the key.
+        changed_values(old.filter(|_| self.fragment.is_none()), new, &self.child_positions)
+    }
 }
 
 fn foreign_key_references(table: &Table, definitions: &IndexedCatalog) -> Result<Vec<ForeignKeyReference>> {
@@ -203,9 +256,17 @@ fn foreign_key_references(table: &Table, definitions: &IndexedCatalog) -> Result
             .get(&key.parent)
             .cloned()
             .ok_or_else(|| Error::internal(format!("the parent of foreign key \"{}\" is missing", key.name)))?;
-        let parent_index = ParentIndex::for_columns(&parent, &key.parent_columns)?;
-        let child_positions = key.columns.iter().filter_map(|c| table.position(*c)).collect();
-        Ok(ForeignKeyReference { foreign_key_index: position, child_positions, parent, parent_index })
+        let parent_index = ParentIndex::for_columns(&parent, key.compared_parent_columns())?;
+        let child_positions = key.compared_columns().iter().filter_map(|c| table.position(*c)).collect();
+        let (match_full, fragment) = (key.options.match_full, table.constrained_fragment(&key.name));
+        Ok(ForeignKeyReference {
+            foreign_key_index: position,
+            child_positions,
+            parent,
+            parent_index,
+            match_full,
+            fragment,
+        })
     };
     table.foreign_keys.iter().enumerate().map(reference).collect()
 }

@@ -21,8 +21,10 @@ use adopt::Adoption;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, NewForeignKey, RelationId, RepartitionStep, Result, Table, TableChange,
 };
+use atoll_model::{ObjectCommand, ObjectId, SiteEngine, hash_values};
 use atoll_ports::cluster::TableLock;
-use atoll_ports::site::BranchOptions;
+use atoll_ports::site::{Branch, BranchOptions, Isolation, Replica};
+use futures::TryStreamExt as _;
 use futures::future::join_all;
 use groups::GroupChange;
 use parking_lot::Mutex;
@@ -62,6 +64,9 @@ impl SchemaChange<'_> {
             return Err(groups::uncommitted_group_error());
         }
         let next = base.apply(&command)?;
+        if next.format > base.format.max(atoll_model::EXACT_TYPES_FORMAT) {
+            check_format_support(self.node, next.format).await?;
+        }
         if next.uses_repartitioning() && !base.uses_repartitioning() {
             check_repartition_support(self.node).await?;
         }
@@ -95,9 +100,48 @@ impl SchemaChange<'_> {
         }
         let definitions = IndexedCatalog::new(next);
         self.parent_cache.lock().clear();
-        ddl.current = definitions.clone();
+        ddl.advance(definitions.clone());
         *self.catalog_state.lock() = CatalogState { definitions, ddl: Some(ddl) };
         Ok(())
+    }
+
+    /// Checks that no rows of a locked table were committed after the snapshot. A copy of the table would lose them.
+    pub(super) async fn check_sees_all_rows(&self, table: &Arc<Table>) -> Result<()> {
+        let committed = self.node.catalog.current.load_full();
+        let old = committed.tables.get(&table.id).filter(|_| self.options.isolation != Isolation::ReadCommitted);
+        let Some(old) = old else { return Ok(()) };
+        for position in old.fragments.iter().filter_map(|fragment| table.fragment_position(fragment.id)) {
+            let replica = crate::route::first_replica(table, position)?;
+            let own = self.storage.branches.branch_at(replica.site).await?;
+            if committed.sites.get(&replica.site).is_none_or(|site| site.engine != SiteEngine::Embedded) {
+                // If the transaction has altered the site's table, another connection cannot read it.
+                let is_unaltered = old.columns == table.columns && old.indexes == table.indexes;
+                if !(is_unaltered && self.equals_latest(&*own, &replica).await?) {
+                    let message = format!("this change of table \"{}\" requires READ COMMITTED", table.name);
+                    return Err(Error::unsupported(message).detail("The table has changed since the snapshot."));
+                }
+            } else if own.version(&replica).await?.is_none() {
+                let message = "could not serialize access due to concurrent update";
+                return Err(Error::new(ErrorKind::SerializationFailure, message).table(&table.name));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if `own` sees exactly the latest committed rows of a replica.
+    async fn equals_latest(&self, own: &dyn Branch, replica: &Replica) -> Result<bool> {
+        let options = BranchOptions { isolation: Isolation::ReadCommitted, read_only: true, ..*self.options };
+        let latest = self.node.sites.get(replica.site)?.site.begin(options).await?;
+        let positions: Vec<usize> = (0..replica.table.columns.len()).collect();
+        let mut sums = [0_u64; 2];
+        for (sum, branch) in sums.iter_mut().zip([own, &*latest]) {
+            let mut chunks = crate::rows::scan_columns(branch, replica, None, &positions)?;
+            while let Some(rows) = chunks.try_next().await? {
+                *sum =
+                    rows.iter().fold(*sum, |sum, row| sum.wrapping_add(hash_values(&row.iter().collect::<Vec<_>>())));
+            }
+        }
+        Ok(sums[0] == sums[1])
     }
 
     /// For each truncated fragment that is stored at a single participant, checks that this participant is reachable.
@@ -124,6 +168,18 @@ impl SchemaChange<'_> {
     }
 }
 
+/// Returns true if the deferred checks of constraints must run before a command.
+pub(super) fn invalidates_deferred_checks(command: &CatalogCommand) -> bool {
+    matches!(
+        command,
+        CatalogCommand::Object(
+            ObjectCommand::BeginRebuild { .. }
+                | ObjectCommand::FinishRebuild { .. }
+                | ObjectCommand::Rename { object: ObjectId::Constraint(..) | ObjectId::Index(..), .. }
+        )
+    )
+}
+
 /// Returns the tables that must not be written to until a command is committed.
 fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCommand) -> BTreeSet<RelationId> {
     let mut changed: BTreeSet<RelationId> = previous
@@ -140,12 +196,18 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
             | CatalogCommand::MarkSiteDataLost { .. }
             | CatalogCommand::RebuildReplica { .. }
             | CatalogCommand::AcceptLoss { .. }
+            | CatalogCommand::Object(ObjectCommand::FinishRebuild { .. })
             | CatalogCommand::Repartition { step: RepartitionStep::Switch, .. }
     ) {
         let references_changed = |t: &&Arc<Table>| t.foreign_keys.iter().any(|key| changed.contains(&key.parent));
         let children: Vec<RelationId> = next.tables.values().filter(references_changed).map(|t| t.id).collect();
         changed.extend(children);
     }
+    // No values may be allocated while the position is carried over to a new counter.
+    if let CatalogCommand::Object(ObjectCommand::AlterSequence(new)) = command {
+        changed.extend(previous.sequence(&new.name).map(|sequence| sequence.id));
+    }
+    changed.extend(previous.tables.keys().filter(|id| !next.has_same_rules(previous, **id)));
     // No events may be written until a new consumer is visible everywhere.
     let topics = next.topics.iter().filter(|(id, topic)| previous.topics.get(id).is_some_and(|old| old != *topic));
     changed.extend(topics.map(|(id, _)| *id));
@@ -158,6 +220,21 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
     let parents = new.iter().filter_map(|key| previous.table(&key.parent));
     changed.extend(parents.map(|parent| parent.id));
     changed
+}
+
+/// Checks that all running nodes can read a catalog format. An older node that is down must be upgraded to rejoin.
+async fn check_format_support(node: &NodeContext, format: u32) -> Result<()> {
+    let Some(term) = &node.role.term else { return Ok(()) };
+    let (others, request) = (term.other_members(), NodeRequest::CatalogFormat);
+    let responses = join_all(others.iter().map(|peer| term.call::<u32>(peer.node, &request))).await;
+    for (peer, response) in others.iter().zip(responses) {
+        if response.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotSupported) || response? < format {
+            return Err(Error::unsupported(format!("node {} does not support this statement", peer.node))
+                .detail(format!("The statement needs catalog format {format}, which the node's release cannot read."))
+                .hint("Upgrade all nodes first."));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that all nodes support repartitioning. An older node would not write to the target fragments.

@@ -26,7 +26,7 @@ impl StorageChange<'_> {
     /// Creates the storage of new replicas, and applies definition changes to existing ones.
     pub(super) async fn define_replicas(&self, previous: &IndexedCatalog, next: &Arc<Catalog>) -> Result<()> {
         for (id, table) in &next.tables {
-            let old = previous.tables.get(id);
+            let old = earlier_definition(previous, *id, table);
             if old.is_some_and(|old| Arc::ptr_eq(old, table)) {
                 continue;
             }
@@ -79,15 +79,18 @@ impl StorageChange<'_> {
     /// Builds the new indexes of existing tables.
     pub(super) async fn build_new_indexes(&self, previous: &IndexedCatalog, next: &Arc<Catalog>) -> Result<()> {
         for (id, table) in &next.tables {
-            let Some(old) = previous.tables.get(id).filter(|old| !Arc::ptr_eq(old, table)) else { continue };
-            for index in table.indexes.iter().filter(|i| old.index(i.id).is_none()) {
+            let Some(old) = earlier_definition(previous, *id, table).filter(|old| !Arc::ptr_eq(old, table)) else {
+                continue;
+            };
+            for index in table.indexes.iter().filter(|i| i.is_btree() && old.index(i.id).is_none()) {
                 for fragment_index in 0..table.fragments.len() {
                     for site in table.fragments[fragment_index].written_replicas() {
                         let replica = route::replica(table, fragment_index, site)?;
                         self.branches.branch_at(site).await?.build_index(&replica, index.id).await?;
                     }
                 }
-                if index.unique && !table.is_fragment_local(&index.columns) {
+                // Hidden columns are still NULL. Their values are checked when they are written.
+                if index.unique && index.hidden.is_empty() && !table.is_fragment_local(&index.columns) {
                     self.check_unique_over_fragments(table, index.id).await?;
                 }
             }
@@ -173,6 +176,13 @@ impl StorageChange<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the definition under which a table's fragments were stored. After a rebuild, this is the staging table.
+fn earlier_definition<'c>(previous: &'c Catalog, id: atoll_model::RelationId, table: &Table) -> Option<&'c Arc<Table>> {
+    let own = previous.tables.get(&id)?;
+    let foreign = table.fragments.first().filter(|first| own.fragment_position(first.id).is_none());
+    Some(foreign.and_then(|first| previous.fragment_by_id(first.id)).map_or(own, |(staging, _)| staging))
 }
 
 /// Explains how to create a table although a site on another node is unavailable.

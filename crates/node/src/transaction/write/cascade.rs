@@ -47,26 +47,35 @@ impl Cascades<'_> {
         for (child, key_index) in &children.references {
             let Some(child) = definitions.tables.get(child) else { continue };
             let Some(key) = child.foreign_keys.get(*key_index) else { continue };
+            if self.writer.skips_foreign_keys(table, child) {
+                continue;
+            }
             let is_co_located = definitions.is_co_located_key(child, *key_index);
             for parent_change in &parent_changes {
                 let Some(values) = removed_values(table, key, parent_change) else { continue };
                 let parent_fragment = moved_to(table, child, parent_change).unwrap_or(parent_change.from);
-                let fragments =
-                    if is_co_located { parent_fragment..parent_fragment + 1 } else { 0..child.fragments.len() };
-                let children = ChildQuery { child, columns: &key.columns, fragments, is_co_located };
+                let only = child.constrained_fragment(&key.name).or(is_co_located.then_some(parent_fragment));
+                let fragments = only.map_or(0..child.fragments.len(), |only| only..only + 1);
+                let children = ChildQuery { child, columns: key.compared_columns(), fragments, is_co_located };
                 let action = if parent_change.new.is_some() { key.on_update } else { key.on_delete };
-                if action == ReferentialAction::NoAction {
+                if action != ReferentialAction::NoAction {
+                    self.cascade(&mut search, table, children.clone(), key, parent_change, &values, action, depth)
+                        .await?;
+                }
+                // The default may be the value that was removed.
+                if matches!(action, ReferentialAction::NoAction | ReferentialAction::SetDefault) {
                     no_action_checks.push((children, key, parent_change, values, is_co_located));
-                } else {
-                    self.cascade(&mut search, table, children, key, parent_change, &values, action, depth).await?;
                 }
             }
         }
         for (children, key, parent_change, values, is_co_located) in no_action_checks {
             let child = children.child;
             let child_rows = search.rows(table, children, &values, parent_change.from, LockMode::Shared).await?;
+            let restricts =
+                if parent_change.new.is_some() { key.options.restricts_update } else { key.options.restricts_delete };
             if !child_rows.is_empty()
-                && !self.has_replacement_parent(table, key, parent_change, &values, is_co_located).await?
+                && (restricts
+                    || !self.has_replacement_parent(table, key, parent_change, &values, is_co_located).await?)
             {
                 let error = Error::new(
                     ErrorKind::ForeignKeyViolation,
@@ -77,11 +86,14 @@ impl Cascades<'_> {
                 )
                 .detail(format!(
                     "Key {} is still referenced from table \"{}\".",
-                    table.describe(&key.parent_columns, &values),
+                    table.describe(&key.parent_columns, &values_of(table, &key.parent_columns, &parent_change.old)),
                     child.name
                 ))
                 .constraint(&key.name)
                 .table(&child.name);
+                if restricts {
+                    return Err(error);
+                }
                 self.writer.deferred.report_violation(child, key, &values, error)?;
             }
         }
@@ -129,40 +141,65 @@ impl Cascades<'_> {
         let deletes = action == ReferentialAction::Cascade && parent_change.new.is_none();
         let mode = if deletes { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
         let child_rows = search.rows(table, children, values, parent_change.from, mode).await?;
-        let mut changes = Vec::with_capacity(child_rows.len());
+        let listed = &key.options.delete_columns;
+        let is_set = |number: &usize| parent_change.new.is_some() || listed.is_empty() || listed.contains(number);
+        let numbers: Vec<usize> = (0..key.columns.len()).filter(|number| !deletes && is_set(number)).collect();
+        let (mut sources, mut changes) = (Vec::new(), Vec::new());
         for (from, old) in child_rows {
-            let replacement = match (action, &parent_change.new) {
-                (ReferentialAction::Cascade, None) => {
-                    changes.push(PlacedChange { change: RowChange::Delete(old), from: Some(from), to: None });
-                    continue;
-                }
-                (ReferentialAction::Cascade, Some(parent)) => Some(parent),
-                _ => None,
-            };
-            let mut new = old.clone();
-            for (column, parent_column) in key.columns.iter().zip(&key.parent_columns) {
-                let (Some(position), Some(parent_position)) = (child.position(*column), table.position(*parent_column))
-                else {
-                    continue;
-                };
-                let value = replacement.map_or(&Value::Null, |parent| &parent[parent_position]);
-                let value = references::convert(value, &child.columns[position].ty);
-                new[position] = value.ok_or_else(|| unrepresentable_key_error(child, position, key))?.into_owned();
-                if new[position].is_null() && child.columns[position].not_null {
-                    return Err(Error::new(
-                        ErrorKind::NotNullViolation,
-                        format!(
-                            "null value in column \"{}\" of relation \"{}\" violates not-null constraint",
-                            child.columns[position].name, child.name
-                        ),
-                    )
-                    .table(&child.name));
-                }
+            sources.push(from);
+            if deletes {
+                changes.push(RowChange::Delete(old));
+                continue;
             }
-            let to = self.writer.placement.place_for_write(child, &new).await?;
-            changes.push(PlacedChange { change: RowChange::Update { old, new }, from: Some(from), to: Some(to) });
+            let mut new = old.clone();
+            for number in &numbers {
+                let positions = child.position(key.columns[*number]).zip(table.position(key.parent_columns[*number]));
+                let Some((position, parent_position)) = positions else { continue };
+                new[position] = match (action, &parent_change.new, self.writer.rules) {
+                    (ReferentialAction::Cascade, Some(parent), _) => {
+                        let value = references::convert(&parent[parent_position], &child.columns[position].ty);
+                        value.ok_or_else(|| unrepresentable_key_error(child, position, key))?.into_owned()
+                    }
+                    (ReferentialAction::SetDefault, _, Some(rules)) => rules.default_value(child, position).await?,
+                    _ => Value::Null,
+                };
+            }
+            changes.push(RowChange::Update { old, new });
         }
-        if changes.is_empty() { Ok(()) } else { self.writer.write_cascaded(child, changes, depth + 1).await }
+        let columns: Vec<ColumnId> = numbers.into_iter().map(|number| key.columns[number]).collect();
+        let changes = match self.writer.rules {
+            Some(rules) => rules.complete(child, &columns, changes).await?,
+            None => changes.into_iter().map(Some).collect(),
+        };
+        self.write_children(child, sources, changes, depth).await
+    }
+
+    /// Writes the changes of a referential action. `sources` has the fragment of each old row.
+    async fn write_children(
+        &self,
+        child: &Arc<Table>,
+        sources: Vec<usize>,
+        changes: Vec<Option<RowChange>>,
+        depth: usize,
+    ) -> Result<()> {
+        let mut placed = Vec::with_capacity(changes.len());
+        for (from, change) in sources.into_iter().zip(changes) {
+            let Some(change) = change else {
+                if matches!(child.fragmentation, Fragmentation::Derived { .. }) {
+                    let message =
+                        format!("a trigger cannot skip a foreign key action on co-located table \"{}\"", child.name);
+                    return Err(Error::unsupported(message).detail("Each row must be stored with its parent row."));
+                }
+                continue;
+            };
+            let mut to = None;
+            if let RowChange::Update { new, .. } = &change {
+                check_not_null(child, new)?;
+                to = Some(self.writer.placement.place_for_write(child, new).await?);
+            }
+            placed.push(PlacedChange { change, from: Some(from), to });
+        }
+        if placed.is_empty() { Ok(()) } else { self.writer.write_cascaded(child, placed, depth + 1).await }
     }
 
     /// Returns true if another parent row now has the removed values, for example because two rows swapped their keys.
@@ -174,7 +211,7 @@ impl Cascades<'_> {
         values: &[Value],
         is_co_located: bool,
     ) -> Result<bool> {
-        let parent_index = ParentIndex::for_columns(table, &key.parent_columns)?;
+        let parent_index = ParentIndex::for_columns(table, key.compared_parent_columns())?;
         let values: Vec<Value> = parent_index.permutation.iter().map(|i| values[*i].clone()).collect();
         // Co-located children can only be satisfied by a parent in the same fragment. Other children accept any
         // fragment.
@@ -191,6 +228,18 @@ impl Cascades<'_> {
             .await?
             .is_some())
     }
+}
+
+fn check_not_null(table: &Table, row: &Row) -> Result<()> {
+    table.columns.iter().zip(row).find(|(column, value)| column.not_null && value.is_null()).map_or(
+        Ok(()),
+        |(column, _)| {
+            let (column, table) = (&column.name, table.name.as_str());
+            let message =
+                format!("null value in column \"{column}\" of relation \"{table}\" violates not-null constraint");
+            Err(Error::new(ErrorKind::NotNullViolation, message).table(table))
+        },
+    )
 }
 
 /// Returns the error for a cascaded update whose new value does not fit the child's column at `position`.
@@ -222,10 +271,15 @@ fn removed_values(table: &Table, key: &ForeignKey, parent_change: &ParentChange)
     {
         return None;
     }
-    Some(positions.iter().map(|p| parent_change.old[*p].clone()).collect())
+    Some(values_of(table, key.compared_parent_columns(), &parent_change.old))
+}
+
+fn values_of(table: &Table, columns: &[ColumnId], row: &Row) -> Vec<Value> {
+    columns.iter().filter_map(|column| Some(row[table.position(*column)?].clone())).collect()
 }
 
 /// The columns and fragments in which to search for child rows.
+#[derive(Clone)]
 struct ChildQuery<'a> {
     child: &'a Arc<Table>,
     columns: &'a [ColumnId],

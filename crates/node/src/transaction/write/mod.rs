@@ -21,8 +21,8 @@ use crate::context::NodeContext;
 use crate::indexed_catalog::IndexedCatalog;
 use crate::route::{self, Route};
 use crate::rows;
-use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table, Value};
-use atoll_ports::cluster::{FragmentRef, TableLock};
+use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, Result, Table, Value};
+use atoll_ports::cluster::{FragmentRef, ParentChange, ParentChanges, RowRules, TableLock};
 use atoll_ports::query::SiteExpr;
 use atoll_ports::site::{BranchOptions, RowChange};
 use backfill::BackfillWriter;
@@ -50,14 +50,6 @@ pub(super) struct PlacedChange {
     pub(super) to: Option<usize>,
 }
 
-/// A change to a row that other rows may reference.
-pub(super) struct ParentChange {
-    pub(super) old: Row,
-    pub(super) new: Option<Row>,
-    pub(super) from: usize,
-    pub(super) to: Option<usize>,
-}
-
 /// Inserts, updates and deletes rows.
 pub(super) struct Writer<'a> {
     pub(super) node: &'a NodeContext,
@@ -65,6 +57,7 @@ pub(super) struct Writer<'a> {
     pub(super) parent_cache: &'a Mutex<LockedParents>,
     pub(super) outgoing: &'a Mutex<BrokerEventBuffer>,
     pub(super) has_events: &'a AtomicBool,
+    pub(super) rules: Option<&'a dyn RowRules>,
     pub(super) catalog: CatalogView<'a>,
     pub(super) locks: Locker<'a>,
     pub(super) branches: Branches<'a>,
@@ -78,7 +71,20 @@ pub(super) struct Writer<'a> {
     pub(super) targets: TargetWriter<'a>,
 }
 
-impl Writer<'_> {
+impl<'w> Writer<'w> {
+    pub(super) fn with_rules(mut self, rules: Option<&'w dyn RowRules>) -> Self {
+        let is_partial = rules.is_some_and(RowRules::is_partial);
+        self.deferred.postpones_violations = is_partial;
+        self.constraints.deferred.postpones_violations = is_partial;
+        Writer { rules, ..self }
+    }
+
+    /// Returns true if a change to the table `changed` ignores the foreign keys of `child`.
+    fn skips_foreign_keys(&self, changed: &Table, child: &Table) -> bool {
+        self.rules.is_some_and(|rules| rules.skips_foreign_keys(changed))
+            && !matches!(child.fragmentation, Fragmentation::Derived { .. })
+    }
+
     /// Writes rows. The caller must have validated them and locked those that exist.
     pub(super) async fn write_rows(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
         self.check_writes(table)?;
@@ -109,6 +115,19 @@ impl Writer<'_> {
             placed.push(PlacedChange { change, from, to });
         }
         self.write_placed(table, placed, 0).await
+    }
+
+    /// Runs the foreign key actions and checks that the earlier writes of a statement have postponed.
+    pub(super) async fn complete_writes(&self, postponed: Vec<ParentChanges>) -> Result<()> {
+        for (table, changes) in postponed {
+            let definitions = self.catalog.definitions();
+            self.catalog.check_current(&table)?;
+            if let Some(children) = definitions.children(&table) {
+                Cascades { writer: self }.apply_to_children(&table, children, changes, &definitions, 0).await?;
+            }
+            self.catalog.check_children(&table, &definitions)?;
+        }
+        self.deferred.check_postponed().await
     }
 
     /// Updates a row with a single request to its site. Returns `None` unless the row has one replica, the site
@@ -211,11 +230,20 @@ impl Writer<'_> {
         if let Some(changes) = target_changes {
             Box::pin(self.targets.write_targets(table, changes)).await?;
         }
-        self.constraints.check_foreign_keys(&checks).await?;
+        if !self.skips_foreign_keys(table, table) {
+            self.constraints.check_foreign_keys(&checks).await?;
+        }
         if let Some(children) = children
             && !parent_changes.is_empty()
         {
-            Cascades { writer: self }.apply_to_children(table, children, parent_changes, &definitions, depth).await?;
+            // Co-located rows must follow their parent at once.
+            if let Some(rules) = self.rules.filter(|rules| rules.is_partial() && children.derived.is_empty()) {
+                rules.postpone((table.clone(), parent_changes));
+            } else {
+                Cascades { writer: self }
+                    .apply_to_children(table, children, parent_changes, &definitions, depth)
+                    .await?;
+            }
         }
         if !events.is_empty() {
             self.enqueue_for_consumers(table, queues, &events, &definitions, depth).await?;

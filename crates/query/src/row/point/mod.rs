@@ -15,7 +15,7 @@ use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::stored_table::StoredTable;
 use crate::{datums, metrics};
-use atoll_model::{Error, Result, Row, SqlType, Value};
+use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::cluster::{Cluster, TableLock, Transaction};
 use atoll_ports::session::Execution;
 use atoll_ports::site::{LockMode, LockWait, RowChange};
@@ -104,9 +104,15 @@ impl Run<'_> {
             };
             if let Some(mut row) = found {
                 let mut result = Vec::with_capacity(positions.len());
-                for (at, column) in positions.iter().zip(&self.plan.columns) {
-                    let (value, ty) = (std::mem::replace(&mut row[*at], Value::Null), &fragment.table.columns[*at].ty);
-                    result.push(datums::stored_to_result(value, ty, &column.ty, &self.plan.settings)?);
+                let (outputs, settings) = (self.plan.algebra.output.iter().flatten(), &self.plan.settings);
+                for ((at, column), output) in positions.iter().zip(&self.plan.columns).zip(outputs) {
+                    let (value, own) = (std::mem::replace(&mut row[*at], Value::Null), &fragment.table.columns[*at]);
+                    result.push(match own.declared {
+                        None => datums::stored_to_result(value, &own.ty, &column.ty, settings)?,
+                        Some(_) => {
+                            datums::to_result(&datums::from_column(value, own, &output.ty)?, &column.ty, settings)?
+                        }
+                    });
                 }
                 return Ok(vec![result]);
             }
@@ -173,13 +179,32 @@ impl Run<'_> {
             txn.write(&stored.table, Vec::new()).await?;
         }
         txn.lock_table(&stored.table, TableLock::Write).await?;
+        for _ in 0..super::MAX_ATTEMPTS {
+            for position in fragments.clone() {
+                let mut locked = txn.lock(&stored.fragment(position), &keys, mode, LockWait::Wait).await?;
+                if let Some(row) = locked.pop().and_then(|locked| locked.row) {
+                    return Ok(Some(row));
+                }
+            }
+            // The row may have moved to a fragment that was already searched.
+            if fragments.len() < 2 || !self.is_in_snapshot(&keys[0], fragments.clone()).await? {
+                return Ok(None);
+            }
+            txn.begin_statement().await?;
+        }
+        Err(Error::new(
+            ErrorKind::SerializationFailure,
+            "could not serialize access due to repeated concurrent updates",
+        ))
+    }
+
+    async fn is_in_snapshot(&self, key: &[Value], fragments: Range<usize>) -> Result<bool> {
         for position in fragments {
-            let mut locked = txn.lock(&stored.fragment(position), &keys, mode, LockWait::Wait).await?;
-            if let Some(row) = locked.pop().and_then(|locked| locked.row) {
-                return Ok(Some(row));
+            if self.cx.txn.get(&self.point.table.fragment(position), key).await?.is_some() {
+                return Ok(true);
             }
         }
-        Ok(None)
+        Ok(false)
     }
 
     /// Returns the key and the fragments that can have it. There are none for a key that no row can have.

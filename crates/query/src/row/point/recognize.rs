@@ -6,6 +6,7 @@
 use super::formula::Formula;
 use super::{Operation, Point, Update};
 use crate::datums;
+use crate::row::computed::read_columns;
 use crate::row::constraints::{Constraints, ReadColumns};
 use crate::row::sources::Sources;
 use crate::row::stored_table::StoredTable;
@@ -37,7 +38,7 @@ impl Point {
 /// Returns true for an INSERT that would have a point plan if it needed no identity values.
 pub(in crate::row) fn is_short_insert(root: &Relation) -> bool {
     let Relation::Project(input, _) = root else { return false };
-    matches!(&**input, Relation::Modify(input, modify) if inserted_rows(input, modify).is_some())
+    matches!(&**input, Relation::Modify(input, modify) if inserted_rows(input, modify).is_some() && !needs_hidden_values(modify))
         && all_exprs(root, is_cheap)
 }
 
@@ -63,7 +64,7 @@ fn select(mut input: &Relation, output: &[ColumnId], sources: &Sources) -> Optio
 }
 
 fn change(input: &Relation, modify: &Modify, sources: &Sources) -> Option<Point> {
-    if !modify.generated.is_empty() {
+    if !modify.generated.is_empty() || !modify.row_checks.is_empty() || needs_hidden_values(modify) {
         return None;
     }
     if let Some(rows) = inserted_rows(input, modify) {
@@ -76,9 +77,21 @@ fn change(input: &Relation, modify: &Modify, sources: &Sources) -> Option<Point>
         [(None, Action::Delete)] => Operation::Delete,
         _ => return None,
     };
-    // A search through several fragments can miss a row that moves at the same time, so it serves only counters.
+    // Locking a key in several fragments pays off only for counters, whose updates would often have to start again.
     let is_counter = matches!(&operation, Operation::Update(update) if update.formulas.is_some());
     (table.is_placed_by_key() || is_counter).then_some(Point { table, key, operation })
+}
+
+/// Returns true if the hidden columns of an index must be computed for the change.
+fn needs_hidden_values(modify: &Modify) -> bool {
+    let computed = &modify.table.computed;
+    let is_read = |column: &usize| computed.indexes.iter().any(|index| read_columns(index).contains(column));
+    modify.actions.iter().any(|(_, action)| match action {
+        Action::Delete | Action::Nothing => false,
+        _ if computed.error.is_some() => true,
+        Action::Update(assignments) => assignments.values.iter().any(|(column, _)| is_read(column)),
+        Action::Insert(..) => !computed.indexes.is_empty(),
+    })
 }
 
 fn update(assignments: &Assignments, modify: &Modify, scan: &Scan, table: &StoredTable) -> Option<Update> {
@@ -116,11 +129,8 @@ fn keyed_scan<'a>(relation: &'a Relation, sources: &Sources) -> Option<(&'a Scan
         return None;
     }
     // Equal `jsonb` values, such as 1 and 1.0, have different keys on some sites.
-    if table
-        .key
-        .iter()
-        .any(|position| datums::element_type(&table.table.columns[*position].ty).base() == SqlType::Jsonb)
-    {
+    let mut key = table.key.iter().map(|position| &table.table.columns[*position]);
+    if key.any(|column| datums::element_type(&column.ty).base() == SqlType::Jsonb || !column.has_stored_equality()) {
         return None;
     }
     let bounds = algebra::bounds(scan, &conditions, &mut Expr::is_constant);

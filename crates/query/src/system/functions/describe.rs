@@ -2,20 +2,38 @@
 //!
 //! Invariant: as in PostgreSQL, an unknown OID is not an error.
 
-use super::{Call, CallContext, Code, objects};
-use crate::names::PUBLIC;
-use crate::system::definitions;
-use atoll_model::{Catalog, FragmentId, RelationId, Result, Table};
+use super::objects::{self, reader};
+use super::{Call, CallContext, Code};
+use crate::system::addresses::{self, Address, class};
+use crate::system::members::{ConstraintEntry, IndexEntry, TableEntry};
+use crate::system::{Reader, definitions, print, signatures};
+use atoll_model::{Catalog, Error, ErrorKind, FragmentId, RelationId, Result, Routine, RoutineKind, Table};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::types::{Array, Datum};
 
 pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
+        "col_description" => column_comment,
+        "obj_description" | "shobj_description" => object_comment,
+        "partition_oid" => partition_oid,
         "pg_get_constraintdef" => constraint,
+        "pg_get_function_arg_default" => |cx, call| {
+            let position = usize::try_from(call.argument::<i32>(1)?.saturating_sub(1)).ok();
+            of_routine(cx, call, &|reader, routine| signatures::default(reader, routine, position?))
+        },
+        "pg_get_function_arguments" | "pg_get_function_identity_arguments" => |cx, call| {
+            let has_defaults = call.function.name == "pg_get_function_arguments";
+            of_routine(cx, call, &|reader, routine| Some(signatures::arguments(reader, routine, has_defaults)))
+        },
+        "pg_get_function_result" => |cx, call| of_routine(cx, call, &signatures::result),
+        "pg_get_function_sqlbody" => |cx, call| of_routine(cx, call, &signatures::standard_body),
+        "pg_get_functiondef" => routine,
         "pg_get_indexdef" => index,
         "pg_get_partkeydef" => partition_key,
+        "pg_get_ruledef" => rule,
         "pg_get_serial_sequence" => serial_sequence,
+        "pg_get_triggerdef" => trigger,
         "pg_get_userbyid" => role_name,
         "pg_get_viewdef" => view,
         "pg_partition_ancestors" => partition_ancestors,
@@ -26,32 +44,103 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
     Some(code)
 }
 
+fn comment(catalog: &Catalog, address: Address) -> Option<&str> {
+    let object = address.object(catalog)?;
+    catalog.comment_on(&object).or_else(|| addresses::initial_comment(catalog, &object))
+}
+
+fn column_comment(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let (relation, number) = (call.argument(0)?, i16::try_from(call.argument::<i32>(1)?).ok());
+    Ok(number.and_then(|number| comment(cx.catalog, Address::column(relation, number))).into())
+}
+
+fn object_comment(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    use class::{COLLATION, CONSTRAINT, EXTENSION, POLICY, RELATION, ROUTINE, SCHEMA, TRIGGER, TYPE};
+    let oid = call.argument(0)?;
+    let classes = match call.argument::<Option<&str>>(1)? {
+        Some(table) => cx.relations.system_oid("pg_catalog", table).into_iter().collect(),
+        None => vec![RELATION, TYPE, ROUTINE, SCHEMA, CONSTRAINT, TRIGGER, POLICY, COLLATION, EXTENSION],
+    };
+    Ok(classes.into_iter().find_map(|class| comment(cx.catalog, Address::new(class, oid))).into())
+}
+
 fn constraint(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let Some((table, constraint)) = definitions::constraint_by_oid(cx.catalog, call.argument(0)?) else {
-        return Ok(Datum::Null);
-    };
-    Ok(definitions::constraint_definition(cx.catalog, table, &constraint, call.flag(1)).into())
+    let (reader, oid, pretty) = (reader(cx), call.argument(0)?, call.flag(1));
+    if let Some(constraint) = ConstraintEntry::find(cx.catalog, oid) {
+        return Ok(print::constraint(&reader, &constraint, pretty).into());
+    }
+    if let Some((domain, check)) = addresses::find_domain_check(cx.catalog, oid) {
+        return Ok(print::domain_check(&reader, domain, check, pretty).into());
+    }
+    let deferral = addresses::find_trigger(cx.catalog, oid).and_then(|(_, trigger)| trigger.constraint);
+    Ok(deferral.map(|deferral| format!("TRIGGER{}", print::deferral(deferral))).into())
 }
 
-/// Returns the definition of an index, or the name of the column with the given number.
+/// Returns the definition of an index, or that of the column with the given number.
 fn index(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let Some((table, index)) = definitions::index_by_oid(cx.catalog, call.argument(0)?) else { return Ok(Datum::Null) };
+    let Some(index) = IndexEntry::find(cx.catalog, call.argument(0)?) else { return Ok(Datum::Null) };
     let Some(number @ 1..) = call.argument::<Option<i32>>(1)? else {
-        return Ok(definitions::index_definition(table, index, call.flag(2)).into());
+        return Ok(print::index(&reader(cx), &index, call.flag(2), true).into());
     };
-    let columns = index.map_or(&table.key, |index| &index.columns);
-    let position = columns.get(number as usize - 1).and_then(|id| table.position(*id));
-    Ok(position.map(|position| quote_identifier(&table.columns[position].name).into_owned()).unwrap_or_default().into())
+    let position = number as usize - 1;
+    let text = match index.definition.keys.get(position) {
+        Some(key) => print::index_key(&reader(cx), &index, key, call.flag(2)),
+        None => index.column_names().get(position).map(|name| quote_identifier(name).into_owned()).unwrap_or_default(),
+    };
+    Ok(text.into())
 }
 
-/// As in `pg_class.relkind`, a table is partitioned only if its fragments were declared explicitly.
+fn trigger(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let found = addresses::find_trigger(cx.catalog, call.argument(0)?);
+    Ok(found.and_then(|(table, trigger)| print::trigger(&reader(cx), table, trigger, call.flag(1))).into())
+}
+
+fn of_routine(
+    cx: &CallContext<'_>,
+    call: &Call<'_>,
+    describe: &dyn Fn(&Reader<'_>, &Routine) -> Option<String>,
+) -> Result<Datum> {
+    Ok(signatures::find(cx.catalog, call.argument(0)?).and_then(|routine| describe(&reader(cx), &routine)).into())
+}
+
+fn routine(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    match signatures::find(cx.catalog, call.argument(0)?) {
+        Some(routine) if routine.kind == RoutineKind::Aggregate => {
+            Err(Error::new(ErrorKind::WrongObjectType, format!("\"{}\" is an aggregate function", routine.name)))
+        }
+        routine => Ok(routine.map(|routine| signatures::definition(&reader(cx), &routine)).into()),
+    }
+}
+
 fn partitioned_table(catalog: &Catalog, oid: u32) -> Option<&Table> {
     let table: &Table = catalog.tables.get(&RelationId(oid))?;
-    definitions::has_declared_fragments(catalog, table).then_some(table)
+    TableEntry::of(catalog, table).is_partitioned().then_some(table)
 }
 
 fn partition_key(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     Ok(partitioned_table(cx.catalog, call.argument(0)?).and_then(definitions::partition_key).into())
+}
+
+/// Returns the `tableoid` for the values of a partition key.
+fn partition_oid(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let Some(table) = call.argument::<Option<u32>>(0)?.and_then(|oid| partitioned_table(cx.catalog, oid)) else {
+        return Ok(Datum::Null);
+    };
+    // The bounds of a split are taken from rows.
+    if table.repartitioning.generation > 0 && !cx.session.may_select(table.id) {
+        return Err(Error::new(
+            ErrorKind::InsufficientPrivilege,
+            format!("permission denied for table {}", table.name),
+        ));
+    }
+    let positions = table.fragmentation_positions();
+    let values = positions
+        .iter()
+        .zip(1..)
+        .map(|(at, index)| crate::datums::to_stored(call.argument(index)?, &table.columns[*at].ty));
+    let key = values.collect::<Result<Vec<_>>>()?;
+    let position = table.fragments.containing_fragment(&key.iter().collect::<Vec<_>>());
+    Ok(position.map(|position| Datum::Oid(table.fragments[position].id.0)).into())
 }
 
 /// Returns a fragment followed by its table, or only a partitioned table, as `regclass` values.
@@ -86,11 +175,11 @@ fn partition_tree(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 
 fn serial_sequence(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let (id, name) = (RelationId(objects::relation(cx, call.argument(0)?)?), call.argument::<&str>(1)?);
-    let sequence = cx.catalog.tables.get(&id).and_then(|table| {
-        let column = table.columns.iter().find(|column| column.name == name)?;
-        cx.catalog.sequences.values().find(|sequence| sequence.owned_by == Some((id, column.id)))
-    });
-    Ok(sequence.map(|sequence| format!("{PUBLIC}.{}", quote_identifier(&sequence.name))).into())
+    let Some((column, _)) = cx.catalog.columns_of(id).into_iter().find(|(_, own)| *own == name) else {
+        return Ok(Datum::Null);
+    };
+    let sequence = cx.catalog.sequences.values().find(|sequence| sequence.owned_by == Some((id, column)));
+    Ok(sequence.map(|sequence| reader(cx).qualified(&sequence.name).to_string()).into())
 }
 
 fn role_name(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
@@ -98,9 +187,18 @@ fn role_name(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     Ok(definitions::role_by_oid(cx.catalog, oid).map_or_else(|| format!("unknown (OID={oid})").into(), Datum::from))
 }
 
+/// A second argument that is a line width implies the pretty form.
 fn view(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let id = RelationId(objects::relation(cx, call.argument(0)?)?);
-    let materialized = cx.catalog.materialized.get(&id).map(|view| &view.query);
-    let query = cx.catalog.views.get(&id).map(|view| &view.query).or(materialized);
-    Ok(query.map(|query| format!(" {query};")).into())
+    let pretty = call.arguments.get(1).is_some_and(|argument| *argument != Datum::Bool(false));
+    Ok(print::view(&reader(cx), RelationId(objects::relation(cx, call.argument(0)?)?), pretty).into())
+}
+
+/// The only rules are those of views, which have their view's OID.
+fn rule(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let (reader, id) = (reader(cx), RelationId(call.argument(0)?));
+    let parts =
+        cx.catalog.relation_name(id).map(|name| reader.qualified(name)).zip(print::view(&reader, id, call.flag(1)));
+    Ok(parts
+        .map(|(name, query)| format!("CREATE RULE \"_RETURN\" AS\n    ON SELECT TO {name} DO INSTEAD {query}"))
+        .into())
 }

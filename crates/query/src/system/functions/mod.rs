@@ -10,9 +10,8 @@ mod objects;
 mod privileges;
 mod session;
 mod sizes;
+mod updatable;
 mod waiting;
-
-pub use objects::regproc;
 
 use super::Relations;
 use crate::access::{Identity, SessionAccess};
@@ -73,6 +72,7 @@ fn lookup(name: &str) -> Option<Code> {
         .or_else(|| privileges::lookup(name))
         .or_else(|| acl_items::lookup(name))
         .or_else(|| sizes::lookup(name))
+        .or_else(|| updatable::lookup(name))
         .or_else(|| constants::lookup(name))
 }
 

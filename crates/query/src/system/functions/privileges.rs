@@ -1,28 +1,30 @@
 //! `has_table_privilege` and related functions, and `pg_has_role`.
 //!
-//! Invariant: the results agree with the privilege checks on actual statements. Column privileges are those of the
-//! table.
+//! Invariant: the results agree with the privilege checks on actual statements.
 
 use super::{Call, CallContext, Code, objects};
 use crate::system::{acl, definitions};
-use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Securable};
+use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Securable};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::syntax::quote_identifier;
 use atoll_sql::types::Datum;
 
 pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
         "has_table_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_relation(cx, Privileges::TABLE),
         "has_sequence_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_relation(cx, Privileges::SEQUENCE),
-        "has_any_column_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_relation(cx, column_privileges()),
-        "has_column_privilege" => |cx, call| Inquiry::read(cx, call, 3)?.on_relation(cx, column_privileges()),
-        "has_schema_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_schema(cx.catalog),
+        "has_any_column_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_columns(cx, None),
+        "has_column_privilege" => {
+            |cx, call| Inquiry::read(cx, call, 3)?.on_columns(cx, call.arguments.iter().nth_back(1))
+        }
+        "has_schema_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_object(cx, TypeId::REGNAMESPACE),
+        "has_type_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_object(cx, TypeId::REGTYPE),
+        "has_function_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_object(cx, TypeId::REGPROCEDURE),
+        "has_database_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_database(cx.catalog),
         "pg_has_role" => |cx, call| Inquiry::read(cx, call, 2)?.on_role(cx.catalog),
         _ => return None,
     };
     Some(code)
-}
-
-fn column_privileges() -> Privileges {
-    Privileges::SELECT.union(Privileges::INSERT).union(Privileges::UPDATE).union(Privileges::REFERENCES)
 }
 
 /// The question whether a role has any of several privileges on an object.
@@ -62,18 +64,65 @@ impl<'a> Inquiry<'a> {
         acl::has_any(cx.catalog, self.role, Securable::Relation(id), valid, self.privileges).map(Datum::Bool)
     }
 
-    fn on_schema(&self, catalog: &Catalog) -> Result<Datum> {
-        let oid = match self.object {
-            Datum::Text(name) => objects::schema_oid(name)?,
-            oid => oid.get()?,
-        };
-        if oid != definitions::PUBLIC {
-            return self.on_system_object(catalog, Privileges::SCHEMA, Privileges::USAGE);
+    /// Checks one column, which is given by name or number, or else any column. Returns NULL for an unknown number.
+    fn on_columns(&self, cx: &CallContext<'_>, column: Option<&Datum>) -> Result<Datum> {
+        let id = RelationId(objects::relation(cx, self.object)?);
+        let mut columns = cx.catalog.securable_columns(id);
+        match column {
+            _ if columns.is_empty() => return self.on_relation(cx, Privileges::COLUMN),
+            Some(Datum::Text(name)) => columns.retain(|(_, other)| *other == name.as_str()),
+            Some(number) => columns.retain(|(id, _)| *number == Datum::Int2(id.0.cast_signed())),
+            None => {}
         }
-        acl::has_any(catalog, self.role, Securable::Schema, Privileges::SCHEMA, self.privileges).map(Datum::Bool)
+        if columns.is_empty() {
+            let Some(Datum::Text(name)) = column else { return Ok(Datum::Null) };
+            let (_, relation) = cx.catalog.kind_and_name(Securable::Relation(id));
+            let message = format!("column \"{}\" of relation \"{relation}\" does not exist", name.as_str());
+            return Err(Error::new(ErrorKind::UndefinedColumn, message));
+        }
+        let mut any = false;
+        for (column, _) in columns {
+            any |= acl::has_any(
+                cx.catalog,
+                self.role,
+                Securable::Column(id, column),
+                Privileges::COLUMN,
+                self.privileges,
+            )?;
+        }
+        Ok(Datum::Bool(any))
     }
 
-    /// On a system table or schema, every role has the privilege `public`, and only superusers have more.
+    /// Checks a schema, type or routine. `kind` is the corresponding alias of `oid`.
+    fn on_object(&self, cx: &CallContext<'_>, kind: TypeId) -> Result<Datum> {
+        let oid = match self.object {
+            Datum::Text(name) if kind == TypeId::REGNAMESPACE => objects::find(cx, kind, &quote_identifier(name))?,
+            Datum::Text(name) => objects::find(cx, kind, name)?,
+            oid => oid.get()?,
+        };
+        let valid = match kind {
+            TypeId::REGNAMESPACE => Privileges::SCHEMA,
+            TypeId::REGTYPE => Privileges::USAGE,
+            _ => Privileges::EXECUTE,
+        };
+        match cx.catalog.securable(RelationId(oid)).filter(|object| cx.catalog.applicable_privileges(*object) == valid)
+        {
+            Some(object) => acl::has_any(cx.catalog, self.role, object, valid, self.privileges).map(Datum::Bool),
+            None => self.on_system_object(cx.catalog, valid, valid.without(Privileges::CREATE)),
+        }
+    }
+
+    fn on_database(&self, catalog: &Catalog) -> Result<Datum> {
+        let missing = |name: &str| Error::new(ErrorKind::InvalidCatalog, format!("database \"{name}\" does not exist"));
+        let database = match self.object {
+            Datum::Text(name) => Some(catalog.database(name).ok_or_else(|| missing(name))?),
+            oid => catalog.databases.get(&DatabaseId(oid.get()?)),
+        };
+        let Some(object) = database.map(|database| Securable::Database(database.id)) else { return Ok(Datum::Null) };
+        acl::has_any(catalog, self.role, object, Privileges::DATABASE, self.privileges).map(Datum::Bool)
+    }
+
+    /// On a built-in object, every role has the privilege `public`, and only superusers have more.
     fn on_system_object(&self, catalog: &Catalog, valid: Privileges, public: Privileges) -> Result<Datum> {
         let requested = acl::parse_privileges(valid, self.privileges)?;
         Ok(Datum::Bool(

@@ -1,10 +1,10 @@
 //! The functions that read or change the state of the session without waiting.
 
 use super::{Call, CallContext, Code, objects};
-use crate::names::PUBLIC;
+use crate::names::{PG_TEMP, SearchPath};
 use crate::system::settings;
 use crate::uuids;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, SchemaId};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Array, Datum, Uuid};
 
@@ -12,14 +12,42 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
         "current_user" => |cx, _| Ok(Datum::from(&*cx.identity.current_user)),
         "session_user" => |cx, _| Ok(Datum::from(&*cx.identity.session_user)),
-        "current_schemas" => |_, call| Ok(current_schemas(call.flag(0))),
+        "current_schemas" => {
+            |cx, call| Ok(Array::from_elements(TypeId::NAME, current_schemas(cx, call.flag(0))).into())
+        }
+        "current_schema" => |cx, _| Ok(current_schemas(cx, false).into_iter().next().unwrap_or(Datum::Null)),
+        "current_database" => |cx, _| Ok(cx.catalog.database_name(cx.identity.database).into()),
+        "pg_my_temp_schema" => |cx, _| Ok(Datum::Oid(temporary_schema(cx).map_or(0, |schema| schema.0))),
+        "pg_is_other_temp_schema" => |cx, call| {
+            let schema = SchemaId(call.argument(0)?);
+            Ok(Datum::Bool(cx.catalog.is_temporary(schema) && temporary_schema(cx) != Some(schema)))
+        },
+        "row_address" => |_, call| crate::row_address::of(call.argument(0)?).map(Datum::from),
+        "pg_trigger_depth" => |cx, _| Ok(Datum::Int4(cx.session.trigger_depth() as i32)),
+        "row_security_active" => |cx, call| {
+            let table = atoll_model::RelationId(objects::relation(cx, call.argument(0)?)?);
+            Ok(cx.catalog.is_row_security_active(table, &cx.identity.current_user).into())
+        },
         "pg_backend_pid" => |cx, _| Ok(cx.session.process_id().into()),
         "pg_cancel_backend" => |cx, call| cx.session.cancel(call.argument(0)?).map(Datum::Bool),
         "txid_current" | "pg_current_xact_id" => |cx, _| Ok(cx.session.transaction_id().cast_signed().into()),
         "pg_client_encoding" => |cx, _| Ok(cx.session.setting("client_encoding").into()),
+        "pg_terminate_backend" => |cx, call| cx.session.terminate(call.argument(0)?).map(Datum::Bool),
+        "pg_notify" => notify,
+        "pg_listening_channels" => |cx, _| {
+            let names = cx.session.mailbox().channel_names().into_iter().map(Datum::from);
+            Ok(Array::from_elements(TypeId::TEXT, names.collect()).into())
+        },
+        "pg_notification_queue_usage" => |cx, _| Ok(Datum::Float8(cx.session.mailbox().usage())),
         "current_setting" => current_setting,
         "pg_show_all_settings" => |cx, call| Ok(call.records(settings::rows(cx.session))),
         "set_config" => set_config,
+        "set_limit" => |cx, call| {
+            let limit: f32 = call.argument(0)?;
+            cx.session
+                .set_setting("pg_trgm.similarity_threshold", Some(&limit.to_string()), false)
+                .map(|_| limit.into())
+        },
         "currval" => |cx, call| cx.session.current_value(objects::sequence(cx, call.argument(0)?)?).map(Datum::Int8),
         "lastval" => |cx, _| cx.session.last_value().map(Datum::Int8),
         "uuidv7" => |_, _| Ok(Uuid(uuids::next().into_bytes()).into()),
@@ -30,9 +58,25 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
     Some(code)
 }
 
-fn current_schemas(includes_implicit: bool) -> Datum {
-    let names = includes_implicit.then_some("pg_catalog").into_iter().chain([PUBLIC]);
-    Array::from_elements(TypeId::NAME, names.map(Datum::from).collect()).into()
+fn temporary_schema(cx: &CallContext<'_>) -> Option<SchemaId> {
+    SearchPath::new(cx.catalog, cx.identity).temporary_schema()
+}
+
+fn current_schemas(cx: &CallContext<'_>, includes_implicit: bool) -> Vec<Datum> {
+    let path = SearchPath::new(cx.catalog, cx.identity);
+    let mut names: Vec<&str> = path.names().iter().map(|name| &**name).collect();
+    let implicit = usize::from(path.temporary_schema().is_some() && !cx.identity.search_path.contains(PG_TEMP));
+    if !includes_implicit {
+        names.drain(..implicit);
+    } else if !names.contains(&"pg_catalog") {
+        names.insert(implicit, "pg_catalog");
+    }
+    names.into_iter().map(Datum::from).collect()
+}
+
+fn notify(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let text = |index| call.argument::<Option<&str>>(index).map(Option::unwrap_or_default);
+    cx.session.notify(text(0)?, text(1)?).map(|()| Datum::Void)
 }
 
 fn current_setting(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {

@@ -39,9 +39,7 @@ impl ClusterContext<'_> {
     /// Resolves a table in the search path, or else by the name that the `atoll.*` views show for it.
     fn table_name(&self, name: &str) -> RelationName {
         let catalog = self.shared.cluster.catalog();
-        let visible = SearchPath::new(&catalog, self.identity).relation(&catalog, None, name).ok().flatten();
-        let displayed = || catalog.names.keys().find(|other| catalog.display_name(other) == name).cloned();
-        visible.or_else(displayed).unwrap_or_else(|| RelationName::public(name))
+        SearchPath::new(&catalog, self.identity).displayed(&catalog, name)
     }
 }
 
@@ -151,7 +149,7 @@ fn resolve_fragment(
 
 async fn repair(cx: &ClusterContext<'_>, repair: Repair, notices: &mut Vec<Notice>) -> Result<()> {
     for message in cx.shared.cluster.maintenance().repair(repair).await? {
-        notices.push(Notice { severity: "NOTICE", sqlstate: "00000", message, hint: None });
+        notices.push(Notice::new("NOTICE", "00000", message));
     }
     Ok(())
 }

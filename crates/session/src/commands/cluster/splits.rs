@@ -11,6 +11,7 @@ use atoll_model::{
 };
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_ports::splits::HotFragment;
+use atoll_query::user_types::ColumnType;
 use atoll_sql::syntax::tree::{Expr, FragmentName, QualifiedName};
 use std::sync::Arc;
 
@@ -82,7 +83,11 @@ fn key_values(cx: &ClusterContext<'_>, catalog: &Arc<Catalog>, table: &Table, ex
     let (definitions, positions) = (cx.shared.definitions(catalog), table.fragmentation_positions());
     let binder = Binder::new(&definitions, cx.identity, "");
     let value = |(index, expr): (usize, &Expr)| match positions.get(index) {
-        Some(position) => binder.constant(expr, &table.columns[*position].ty).map_err(Error::without_position),
+        Some(position) => {
+            let column = &table.columns[*position];
+            let ty = ColumnType::of(catalog, &column.ty, column.declared)?;
+            binder.column_constant(expr, &ty).map_err(Error::without_position)
+        }
         None => Ok(Value::Null),
     };
     exprs.iter().enumerate().map(value).collect()

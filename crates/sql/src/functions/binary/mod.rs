@@ -29,8 +29,8 @@ pub(super) fn register(registry: &mut Registry) {
         "boolsend" | "int2send" | "int4send" | "int8send" | "float4send" | "float8send" | "numeric_send" | "textsend"
             | "byteasend" | "uuid_send" | "date_send" | "timestamp_send" | "timestamptz_send" (value: &Datum) =>
             binary_format(value);
-        "gen_random_bytes" (count: i32) => random_bytes(count, call.environment)?;
-        "gen_random_uuid" () => random_uuid(call.environment);
+        "gen_random_bytes" | "pg_random_bytes" (count: i32) => random_bytes(count, call.environment)?;
+        "gen_random_uuid" | "pg_random_uuid" | "uuid_generate_v4" () => random_uuid(call.environment);
         "uuid_extract_timestamp" (uuid: Uuid) => uuid.unix_micros().map(TimestampTz::from_unix_micros);
     }
     bits::register(registry);

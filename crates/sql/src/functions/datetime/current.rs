@@ -30,12 +30,14 @@ fn period_columns(period: Period) -> Vec<Datum> {
     vec![Datum::Text(period.abbreviation), Datum::Interval(offset), Datum::Bool(period.is_daylight)]
 }
 
-fn list_zones(now: TimestampTz) -> Rows {
+/// Returns the rows of `pg_timezone_names`.
+pub fn list_zones(now: TimestampTz) -> Rows {
     let row = |zone: TimeZone| [vec![Datum::from(zone.name())], period_columns(zone.period_at(now.micros()))].concat();
     let rows: Vec<Vec<Datum>> = TimeZone::all().map(row).collect();
     Box::new(rows.into_iter().map(Ok))
 }
 
-fn list_abbreviations(now: TimestampTz) -> Rows {
+/// Returns the rows of `pg_timezone_abbrevs`.
+pub fn list_abbreviations(now: TimestampTz) -> Rows {
     Box::new(abbreviations().iter().filter_map(move |entry| entry.period_at(now.micros())).map(period_columns).map(Ok))
 }

@@ -15,6 +15,8 @@ mod series;
 mod truncate;
 mod unit;
 
+pub use current::{list_abbreviations, list_zones};
+
 use crate::functions::registry::Registry;
 
 pub(super) fn register(registry: &mut Registry) {

@@ -1,6 +1,6 @@
-//! The aggregates `count`, `min`, `max`, `bool_and` and `bool_or`.
+//! The aggregates `count`, `min`, `max`, `bool_and`, `bool_or`, `first_value` and `last_value`.
 //!
-//! Invariant: they receive no NULLs. Without rows, `count` returns 0 and the others return NULL.
+//! Invariant: only the last two receive NULLs. Without rows, `count` returns 0 and the others return NULL.
 
 use crate::functions::registry::Registry;
 use crate::functions::{Accumulator, Call};
@@ -12,23 +12,39 @@ use std::cmp::Ordering;
 const MIN_KEYS: &[&str] = &[
     "min(int2)", "min(int4)", "min(int8)", "min(oid)", "min(float4)", "min(float8)", "min(numeric)", "min(text)",
     "min(bpchar)", "min(date)", "min(time)", "min(timetz)", "min(timestamp)", "min(timestamptz)", "min(interval)",
-    "min(inet)", "min(anyarray)",
+    "min(inet)", "min(tid)", "min(money)", "min(citext)", "min(anyarray)", "min(anyenum)",
 ];
 
 #[rustfmt::skip]
 const MAX_KEYS: &[&str] = &[
     "max(int2)", "max(int4)", "max(int8)", "max(oid)", "max(float4)", "max(float8)", "max(numeric)", "max(text)",
     "max(bpchar)", "max(date)", "max(time)", "max(timetz)", "max(timestamp)", "max(timestamptz)", "max(interval)",
-    "max(inet)", "max(anyarray)",
+    "max(inet)", "max(tid)", "max(money)", "max(citext)", "max(anyarray)", "max(anyenum)",
 ];
 
 pub(super) fn register(registry: &mut Registry) {
     registry.aggregate(&["count()", "count(any)"], || Box::new(Count(0)));
     registry.aggregate(MIN_KEYS, Extremum::minimum);
     registry.aggregate(MAX_KEYS, Extremum::maximum);
+    registry.aggregate_with_nulls(&["value_of_row"], || Box::new(ValueOfRow(None)));
     // False sorts before true.
     registry.aggregate(&["bool_and(bool)", "every(bool)"], Extremum::minimum);
     registry.aggregate(&["bool_or(bool)"], Extremum::maximum);
+}
+
+struct ValueOfRow(Option<Datum>);
+
+impl Accumulator for ValueOfRow {
+    fn add(&mut self, call: &Call<'_>) -> Result<()> {
+        if self.0.is_none() || call.name == "last_value" {
+            self.0 = call.arguments.first().cloned();
+        }
+        Ok(())
+    }
+
+    fn finish(&self, _: &Call<'_>) -> Result<Datum> {
+        Ok(self.0.clone().into())
+    }
 }
 
 struct Count(i64);

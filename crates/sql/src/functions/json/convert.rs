@@ -7,7 +7,7 @@ use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::stack::grow;
 use crate::types::json::{Kind, Member, quoted_size, write_quoted};
-use crate::types::{Datum, Dimension, Jsonb, Numeric, Record, Settings};
+use crate::types::{Datum, Dimension, Extended, Jsonb, Numeric, Record, Settings};
 use atoll_model::{Error, Result, check_value_size};
 use std::slice::Chunks;
 use std::sync::Arc;
@@ -89,6 +89,7 @@ pub fn to_jsonb(value: &Datum, settings: &Settings) -> Result<Jsonb> {
         Datum::Null => Ok(Jsonb::Null),
         Datum::Bool(value) => Ok(Jsonb::Bool(*value)),
         Datum::Json(text) => Jsonb::parse(text),
+        Datum::Extended(Extended::Hstore(map)) => Jsonb::parse(&map.to_json(|_| None)?),
         Datum::Jsonb(value) => Ok(value.clone()),
         Datum::Array(array) => grow(|| array_to_jsonb(array.dimensions(), array.elements(), settings)),
         Datum::Record(record) => {
@@ -181,6 +182,7 @@ impl Writer {
         match value {
             Datum::Null => self.raw("null"),
             Datum::Json(text) => self.raw(text),
+            Datum::Extended(Extended::Hstore(map)) => self.raw(&map.to_json(|_| None)?),
             Datum::Array(array) => grow(|| self.array(array.dimensions(), array.elements(), separator, settings)),
             Datum::Record(record) => grow(|| self.record(record, separator, settings)),
             Datum::Bool(_) | Datum::Jsonb(_) => self.raw(&scalar_text(value, settings)),

@@ -165,8 +165,8 @@ fn convert(json: Value<'_>, ty: &Type, key: &str, base: Option<&Record>, setting
             let row_type = ty.row.as_ref().ok_or_else(unknown)?;
             Ok(Datum::Record(Record::new(row_type.clone(), convert_fields(json, row_type, base, settings)?)))
         }
-        _ => match ty.id.element() {
-            Some(id) => convert_array(json, Type { id, ..ty.clone() }, key, settings),
+        _ => match ty.element() {
+            Some(element) => convert_array(json, element, key, settings),
             None => Datum::parse(&json.unquoted()?, ty, settings),
         },
     }

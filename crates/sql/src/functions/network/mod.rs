@@ -4,12 +4,14 @@
 //! other, and arithmetic on them is an error.
 
 mod abbreviation;
+mod mac_address;
 
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::{Datum, Inet};
 use atoll_model::{Error, ErrorKind, Result};
 
 pub(super) fn register(registry: &mut Registry) {
+    mac_address::register(registry);
     scalar_functions! { registry, call;
         "network_host" (a: Inet) => a.host();
         "network_show" (a: Inet) => text(a, true);

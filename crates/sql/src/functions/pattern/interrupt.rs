@@ -9,13 +9,13 @@ use atoll_model::Result;
 const CHECK_INTERVAL: usize = 1 << 16;
 
 /// Counts work, and checks for interrupts at regular intervals.
-pub(super) struct InterruptTimer<'a> {
+pub(crate) struct InterruptTimer<'a> {
     environment: &'a dyn Environment,
     work: usize,
 }
 
 impl<'a> InterruptTimer<'a> {
-    pub(super) fn new(environment: &'a dyn Environment) -> Self {
+    pub(crate) fn new(environment: &'a dyn Environment) -> Self {
         InterruptTimer { environment, work: 0 }
     }
 
@@ -23,7 +23,7 @@ impl<'a> InterruptTimer<'a> {
     ///
     /// # Errors
     /// 57014 if the statement was cancelled.
-    pub(super) fn tick(&mut self, work: usize) -> Result<()> {
+    pub(crate) fn tick(&mut self, work: usize) -> Result<()> {
         self.work += work;
         if self.work < CHECK_INTERVAL {
             return Ok(());

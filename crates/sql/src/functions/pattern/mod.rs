@@ -3,7 +3,7 @@
 //! Invariant: matching checks for interrupts, because its time grows with the product of the lengths of the string and
 //! the pattern.
 
-mod interrupt;
+pub(super) mod interrupt;
 mod like;
 pub(crate) mod regex;
 mod regexp;
@@ -25,14 +25,14 @@ fn invalid_escape_string() -> Error {
 }
 
 #[cfg(test)]
-mod testing {
+pub(super) mod testing {
     use crate::functions::Environment;
     use crate::types::{Settings, TimestampTz};
     use atoll_model::{Error, ErrorKind, Result};
 
     /// A session whose statement may have been cancelled.
     #[derive(Default)]
-    pub(super) struct Session {
+    pub(crate) struct Session {
         pub(super) settings: Settings,
         pub(super) cancelled: bool,
     }

@@ -187,11 +187,16 @@ fn write_cast(f: &mut Formatter<'_>, operand: &Expr, target: &TypeName) -> fmt::
     write!(f, "{}::{target}", left_of(operand, Precedence::Cast))
 }
 
+/// Returns true if a prefix operator can only be written as `OPERATOR(symbol)`.
+pub(super) fn needs_operator_keyword(name: &QualifiedName, operand: &Expr) -> bool {
+    name.qualifiers.is_empty() && !is_sign(name, operand) && Precedence::of_symbol(&name.name) != Precedence::Other
+}
+
 fn write_prefix(f: &mut Formatter<'_>, name: &QualifiedName, operand: &Expr, level: Precedence) -> fmt::Result {
     let operand = right_of(operand, Precedence::Sign);
     if level == Precedence::Sign {
         write!(f, "{}{operand}", name.name)
-    } else if name.qualifiers.is_empty() && Precedence::of_symbol(&name.name) != Precedence::Other {
+    } else if needs_operator_keyword(name, operand.0) {
         write!(f, "OPERATOR({}) {operand}", name.name)
     } else {
         write!(f, "{} {operand}", OperatorName(name))

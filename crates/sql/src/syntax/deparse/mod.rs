@@ -7,10 +7,13 @@ mod call;
 mod dml;
 mod expr;
 mod from;
+mod layout;
 mod query;
 mod special;
 mod statement;
 mod types;
+
+pub use layout::{format_domain_check, format_expression, format_query};
 
 use super::tree::{Identifier, Name, QualifiedName};
 use super::{Keyword, KeywordCategory};

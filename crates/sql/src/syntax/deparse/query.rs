@@ -57,13 +57,17 @@ fn binding_strength(body: &QueryBody) -> u8 {
     }
 }
 
-fn write_set_operand(f: &mut Formatter<'_>, query: &Query, binds_loosely: bool) -> fmt::Result {
-    let has_clauses = query.with.is_some()
+/// Returns true if a query has a clause besides its body.
+pub(super) fn has_clauses(query: &Query) -> bool {
+    query.with.is_some()
         || !query.order_by.is_empty()
         || query.limit.is_some()
         || query.offset.is_some()
-        || !query.locking.is_empty();
-    if binds_loosely || has_clauses { write!(f, "({query})") } else { query.fmt(f) }
+        || !query.locking.is_empty()
+}
+
+fn write_set_operand(f: &mut Formatter<'_>, query: &Query, binds_loosely: bool) -> fmt::Result {
+    if binds_loosely || has_clauses(query) { write!(f, "({query})") } else { query.fmt(f) }
 }
 
 impl Display for SetOperator {
@@ -98,7 +102,8 @@ impl Display for Select {
         write_list(f, if self.group_distinct { " GROUP BY DISTINCT " } else { " GROUP BY " }, &self.group_by)?;
         write_optional(f, " HAVING ", self.having.as_ref())?;
         write_if(f, !self.windows.is_empty(), " WINDOW ")?;
-        separated(f, &self.windows, ", ", |f, (name, window)| write!(f, "{name} AS {window}"))
+        separated(f, &self.windows, ", ", |f, (name, window)| write!(f, "{name} AS {window}"))?;
+        write_optional(f, " QUALIFY ", self.qualify.as_ref())
     }
 }
 

@@ -46,7 +46,7 @@ pub(super) fn is_plain(call: &FunctionCall) -> bool {
 }
 
 /// Returns true if the field of EXTRACT can be written without quotes.
-fn is_field_word(field: &str) -> bool {
+pub(super) fn is_field_word(field: &str) -> bool {
     (1..=crate::syntax::MAX_NAME_BYTES).contains(&field.len())
         && field.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')
         && matches!(K::lookup(field), None | Some(K::Year | K::Month | K::Day | K::Hour | K::Minute | K::Second))

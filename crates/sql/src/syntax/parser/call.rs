@@ -4,7 +4,7 @@
 
 use super::expr::expr;
 use super::names::{function_name, system_name};
-use super::{Parser, clauses, constant, window};
+use super::{Parser, clauses, constant, lenient, window};
 use crate::syntax::Keyword as K;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::tree::{Argument, Expr, ExprKind, FunctionCall, Position, QualifiedName};
@@ -38,6 +38,7 @@ pub(super) fn call_or_constant(p: &mut Parser, name: QualifiedName) -> Result<Ex
             expr(p)
         })
     })?;
+    lenient::null_treatment(p, &mut call);
     call.over = p.optional(K::Over, window::over)?;
     Ok(into_expr(call))
 }

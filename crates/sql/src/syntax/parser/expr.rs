@@ -132,7 +132,7 @@ fn prefix_operation(p: &mut Parser, context: Context) -> Result<Option<Expr>> {
         }
         TokenKind::Operator => prefix_operator(p, context)?,
         TokenKind::Keyword(K::Operator) if p.at_nth(1, '(') => prefix_operator(p, context)?,
-        _ if context == Context::Restricted => return Ok(None),
+        _ if context == Context::Restricted && !at_lenient_not(p) => return Ok(None),
         TokenKind::Keyword(K::Not) => {
             p.advance();
             ExprKind::Not(Box::new(right_operand(p, Precedence::Not, context)?))
@@ -148,6 +148,11 @@ fn prefix_operation(p: &mut Parser, context: Context) -> Result<Option<Expr>> {
         _ => return Ok(None),
     };
     Ok(Some(Expr { kind, position }))
+}
+
+/// Returns true for the NOT of `DEFAULT NOT a`, where PostgreSQL requires parentheses.
+fn at_lenient_not(p: &Parser) -> bool {
+    p.is_lenient() && p.at(K::Not) && !p.at_nth(1, K::Null)
 }
 
 fn prefix_operator(p: &mut Parser, context: Context) -> Result<ExprKind> {

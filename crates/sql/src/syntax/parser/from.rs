@@ -24,7 +24,7 @@ pub(super) fn item(p: &mut Parser) -> Result<FromItem> {
 fn item_in_place(p: &mut Parser) -> Result<FromItem> {
     let mut left = operand(p)?;
     while matches!(p.keyword(), Some(K::Join | K::Inner | K::Left | K::Right | K::Full | K::Cross | K::Natural)) {
-        left = join(p, left)?;
+        left = if lenient::at_semijoin(p) { lenient::semijoin(p, left)? } else { join(p, left)? };
     }
     Ok(left)
 }
@@ -121,7 +121,7 @@ pub(in crate::syntax) fn table_reference(p: &mut Parser) -> Result<TableReferenc
 }
 
 fn alias(p: &mut Parser) -> Result<Option<Alias>> {
-    if !p.eat(K::As) && !p.at_col_id() {
+    if lenient::at_qualify(p) || (!p.eat(K::As) && !p.at_col_id()) {
         return Ok(None);
     }
     Ok(Some(Alias { name: p.col_id()?, columns: optional_column_names(p)? }))

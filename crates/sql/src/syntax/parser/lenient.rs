@@ -1,13 +1,15 @@
 //! Syntax beyond PostgreSQL 15's that programs and stored definitions rely on.
 //!
 //! Invariant: except for [`interval`], these rules apply only in [`Grammar::Lenient`], which is tried after
-//! PostgreSQL's grammar has rejected a text. They produce ordinary trees, whose displayed form is standard.
+//! PostgreSQL's grammar has rejected a text. Apart from QUALIFY, their trees are displayed in standard syntax.
 
 use super::names::system_name;
-use super::{Parser, constant, select, types};
-use crate::syntax::Keyword as K;
+use super::{Parser, call, constant, expr, from, select, special, types};
 use crate::syntax::lexer::TokenKind;
-use crate::syntax::tree::{Expr, Literal};
+use crate::syntax::tree::{
+    Expr, ExprKind, FromItem, FunctionCall, Join, JoinCondition, JoinKind, Literal, QualifiedName, Select,
+};
+use crate::syntax::{Keyword as K, build};
 use atoll_model::Result;
 use smol_str::format_smolstr;
 
@@ -57,4 +59,69 @@ pub(super) fn interval(p: &mut Parser) -> Result<Option<Expr>> {
     p.advance();
     let operand = constant::implied(p, Literal::String(text), position)?;
     Ok(Some(constant::cast(operand, types::scalar_type(system_name("interval", position), Vec::new()))))
+}
+
+/// Consumes a word that only the lenient grammar has in this place.
+pub(super) fn eat_word(p: &mut Parser, word: &str) -> bool {
+    p.is_lenient() && p.eat_word(word)
+}
+
+/// Returns true at QUALIFY, which is therefore no alias.
+pub(super) fn at_qualify(p: &Parser) -> bool {
+    p.is_lenient() && p.at_word("qualify")
+}
+
+/// Parses `TRY_CAST(a AS t)` as `atoll.try_cast(CAST(a AS t))`, and `substr` like SUBSTRING.
+pub(super) fn function(p: &mut Parser) -> Result<Option<Expr>> {
+    let (position, is_call) = (p.position(), p.at_nth(1, '('));
+    let kind = if is_call && eat_word(p, "try_cast") {
+        let cast = Expr { kind: p.nested(|p| p.parenthesized(|p| special::cast(p, position)))?, position };
+        let name = QualifiedName { position, ..build::qualified_name("atoll", "try_cast") };
+        ExprKind::Call(call::new_call(name, vec![call::positional(cast)]))
+    } else if is_call && eat_word(p, "substr") {
+        let mut kind = p.parenthesized(|p| special::substring(p, position))?;
+        if let ExprKind::Call(call) = &mut kind {
+            call.name.name = "substr".into();
+        }
+        kind
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(Expr { kind, position }))
+}
+
+/// Parses RESPECT NULLS, or IGNORE NULLS, which selects another window function.
+pub(super) fn null_treatment(p: &mut Parser, call: &mut FunctionCall) {
+    if !p.at_nth(1, K::Nulls) || !p.at_nth(2, K::Over) {
+        return;
+    }
+    if eat_word(p, "ignore") {
+        call.name.qualifiers = vec!["atoll".into()];
+        call.name.name = format_smolstr!("{}_ignoring_nulls", call.name.name);
+        p.advance();
+    } else if eat_word(p, "respect") {
+        p.advance();
+    }
+}
+
+pub(super) fn at_semijoin(p: &Parser) -> bool {
+    p.is_lenient() && (p.at(K::Left) || p.at(K::Right)) && (p.at_word_nth(1, "semi") || p.at_word_nth(1, "anti"))
+}
+
+/// Parses `{LEFT | RIGHT} {SEMI | ANTI} JOIN … ON …` as a join with `LATERAL (SELECT WHERE [NOT] EXISTS (…))`.
+pub(super) fn semijoin(p: &mut Parser, left: FromItem) -> Result<FromItem> {
+    const ADDED_LEVELS: usize = 6;
+    let (keeps_left, is_anti) = (p.at(K::Left), p.at_word_nth(1, "anti"));
+    p.advance();
+    p.advance();
+    p.expect(K::Join)?;
+    let right = from::item(p)?;
+    p.expect(K::On)?;
+    let (left, other) = if keeps_left { (left, right) } else { (right, left) };
+    let exists = build::exists(build::select([], other, Some(expr::expr(p)?)));
+    (0..ADDED_LEVELS).try_for_each(|_| p.deepen())?;
+    let test = Select { filter: Some(if is_anti { build::not(exists) } else { exists }), ..Select::default() };
+    let right = FromItem::Subquery { query: Box::new(test.into()), alias: None, lateral: true };
+    let join = Join { kind: JoinKind::Inner, left, right, condition: JoinCondition::Cross, alias: None };
+    Ok(FromItem::Join(Box::new(join)))
 }

@@ -25,4 +25,4 @@ mod with;
 
 pub(super) use cursor::Parser;
 pub(super) use lenient::Grammar;
-pub(super) use statement::statement;
+pub(super) use statement::{function_body, statement};

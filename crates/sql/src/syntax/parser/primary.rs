@@ -19,6 +19,7 @@ pub(super) fn primary(p: &mut Parser) -> Result<Expr> {
 fn operand(p: &mut Parser) -> Result<Expr> {
     let position = p.position();
     let kind = match p.peek() {
+        TokenKind::Word if p.is_lenient() => return lenient::function(p)?.map_or_else(|| named(p), Ok),
         TokenKind::Word | TokenKind::QuotedIdentifier(_) => return named(p),
         TokenKind::Parameter(number) => {
             p.advance();

@@ -70,7 +70,7 @@ fn set_operation(
 fn operand(p: &mut Parser) -> Result<Box<Query>> {
     let body = match p.peek() {
         TokenKind::Symbol('(') => return p.parenthesized(query_in_place),
-        TokenKind::Keyword(K::Values) => {
+        _ if p.at(K::Values) || (p.is_lenient() && p.at(K::Value)) => {
             p.advance();
             QueryBody::Values(p.comma_list(|p| p.parenthesized_list(expr))?)
         }

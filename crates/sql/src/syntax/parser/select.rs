@@ -35,6 +35,7 @@ pub(super) fn select(p: &mut Parser) -> Result<Box<Select>> {
     if p.eat(K::Window) {
         select.windows = p.comma_list(named_window)?;
     }
+    select.qualify = lenient::eat_word(p, "qualify").then(|| expr(p)).transpose()?;
     Ok(select)
 }
 

@@ -79,7 +79,7 @@ fn session_value(p: &mut Parser, keyword: K) -> Result<Option<ExprKind>> {
     Ok(Some(ExprKind::SessionValue(value, precision)))
 }
 
-fn cast(p: &mut Parser, _: Position) -> Result<ExprKind> {
+pub(super) fn cast(p: &mut Parser, _: Position) -> Result<ExprKind> {
     let operand = Box::new(expr(p)?);
     p.expect(K::As)?;
     Ok(ExprKind::Cast { operand, target: Box::new(types::type_name(p)?) })
@@ -148,7 +148,7 @@ fn overlay(p: &mut Parser, position: Position) -> Result<ExprKind> {
     Ok(system_call("overlay", arguments, position))
 }
 
-fn substring(p: &mut Parser, position: Position) -> Result<ExprKind> {
+pub(super) fn substring(p: &mut Parser, position: Position) -> Result<ExprKind> {
     if p.at(')') || call::at_named_argument(p) {
         return ordinary_call(p, "substring", None, position);
     }

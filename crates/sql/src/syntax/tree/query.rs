@@ -50,6 +50,8 @@ pub struct Select {
     pub group_distinct: bool,
     pub having: Option<Expr>,
     pub windows: Vec<(Identifier, Window)>,
+    /// A condition on the results of window functions. Only in the lenient grammar.
+    pub qualify: Option<Expr>,
 }
 
 /// An item of a select list or of RETURNING.

@@ -20,7 +20,7 @@ pub(super) fn decode_array(bytes: &[u8], element_type: &Type, settings: &Setting
     if !matches!(reader.i32()?, 0 | 1) {
         return Err(invalid("invalid array flags".to_string()));
     }
-    if let Some(mismatch) = type_mismatch(&mut reader, element_type.id)? {
+    if let Some(mismatch) = type_mismatch(&mut reader, element_type)? {
         return Err(Error::new(ErrorKind::DatatypeMismatch, format!("binary data has array element type {mismatch}")));
     }
     let mut dimensions = Vec::new();
@@ -43,7 +43,7 @@ pub(super) fn decode_record(bytes: &[u8], ty: &Type, settings: &Settings) -> Res
         return Err(Error::new(ErrorKind::DatatypeMismatch, message));
     }
     let values = Datum::collect_within_limit(row_type.fields.iter().enumerate().map(|(index, field)| {
-        if let Some(mismatch) = type_mismatch(&mut reader, field.ty.id)? {
+        if let Some(mismatch) = type_mismatch(&mut reader, &field.ty)? {
             let message = format!("binary data has type {mismatch} in record column {}", index + 1);
             return Err(Error::new(ErrorKind::DatatypeMismatch, message));
         }
@@ -54,16 +54,16 @@ pub(super) fn decode_record(bytes: &[u8], ty: &Type, settings: &Settings) -> Res
 }
 
 /// Reads the object ID of a type. Returns a description of both types if it is not the expected one.
-fn type_mismatch(reader: &mut Reader<'_>, expected: TypeId) -> Result<Option<String>> {
+fn type_mismatch(reader: &mut Reader<'_>, expected: &Type) -> Result<Option<String>> {
     let oid = reader.i32()?.cast_unsigned();
-    if oid == expected.oid() || oid >= FIRST_UNSTABLE_OID {
+    if oid == expected.oid() || oid.max(expected.oid()) >= FIRST_UNSTABLE_OID {
         return Ok(None);
     }
     let name = TypeId::from_oid(oid).map_or("???", |id| id.info().sql_name);
-    Ok(Some(format!("{oid} ({name}) instead of expected {} ({expected})", expected.oid())))
+    Ok(Some(format!("{oid} ({name}) instead of expected {} ({})", expected.oid(), expected.name())))
 }
 
-fn decode_item(reader: &mut Reader<'_>, ty: &Type, settings: &Settings) -> Result<Datum> {
+pub(super) fn decode_item(reader: &mut Reader<'_>, ty: &Type, settings: &Settings) -> Result<Datum> {
     let length = reader.i32()?;
     if length == NULL_LENGTH {
         return Ok(Datum::Null);
@@ -76,9 +76,9 @@ fn invalid(message: String) -> Error {
     Error::new(ErrorKind::InvalidBinary, message)
 }
 
-pub(super) fn encode_array(array: &Array, out: &mut Vec<u8>) {
+pub(super) fn encode_array(array: &Array, element_oid: u32, out: &mut Vec<u8>) {
     let has_nulls = array.elements().iter().any(Datum::is_null);
-    for word in [array.dimensions().len() as u32, u32::from(has_nulls), array.element_type().oid()] {
+    for word in [array.dimensions().len() as u32, u32::from(has_nulls), element_oid] {
         out.extend_from_slice(&word.to_be_bytes());
     }
     for dimension in array.dimensions() {
@@ -86,23 +86,26 @@ pub(super) fn encode_array(array: &Array, out: &mut Vec<u8>) {
         out.extend_from_slice(&dimension.lower.to_be_bytes());
     }
     for element in array.elements() {
-        encode_item(element, out);
+        encode_item(element, None, out);
     }
 }
 
 pub(super) fn encode_record(record: &Record, out: &mut Vec<u8>) {
     out.extend_from_slice(&(record.values().len() as u32).to_be_bytes());
     for (field, value) in record.row_type().fields.iter().zip(record.values()) {
-        out.extend_from_slice(&field.ty.id.oid().to_be_bytes());
-        encode_item(value, out);
+        out.extend_from_slice(&field.ty.oid().to_be_bytes());
+        encode_item(value, Some(&field.ty), out);
     }
 }
 
-fn encode_item(value: &Datum, out: &mut Vec<u8>) {
+pub(super) fn encode_item(value: &Datum, ty: Option<&Type>, out: &mut Vec<u8>) {
     out.extend_from_slice(&NULL_LENGTH.to_be_bytes());
     if !value.is_null() {
         let start = out.len();
-        value.encode(out);
+        match ty {
+            Some(ty) => value.encode_as(ty, out),
+            None => value.encode(out),
+        }
         let length = (out.len() - start) as u32;
         out[start - 4..start].copy_from_slice(&length.to_be_bytes());
     }

@@ -3,6 +3,7 @@
 //! Invariant: decoding validates its input and consumes all of it. A length field alone never causes an allocation.
 
 mod composite;
+mod range;
 mod reader;
 mod size;
 
@@ -10,8 +11,8 @@ pub(super) use reader::{Reader, read_exactly};
 
 use super::modifier::MAX_NAME_BYTES;
 use super::{
-    Array, Bits, Date, Datum, Inet, Interval, JsonPath, Jsonb, Numeric, Settings, Time, TimeTz, Timestamp, TimestampTz,
-    Type, Uuid,
+    Array, Bits, Date, Datum, Extended, Inet, Interval, JsonPath, Jsonb, Numeric, Settings, Time, TimeTz, Timestamp,
+    TimestampTz, Type, Uuid,
 };
 use crate::catalog::TypeId;
 use crate::stack;
@@ -38,7 +39,7 @@ impl Datum {
             TypeId::TEXT | TypeId::VARCHAR | TypeId::BPCHAR | TypeId::CSTRING | TypeId::UNKNOWN | TypeId::JSON => {
                 return Datum::parse(Datum::validate_utf8(bytes)?, ty, settings);
             }
-            TypeId::ACLITEM | TypeId::PG_NODE_TREE => Datum::from(Datum::validate_utf8(bytes)?),
+            TypeId::ACLITEM | TypeId::PG_NODE_TREE | TypeId::REFCURSOR => Datum::from(Datum::validate_utf8(bytes)?),
             TypeId::INT2VECTOR => decode_vector(bytes, TypeId::INT2, settings)?,
             TypeId::OIDVECTOR => decode_vector(bytes, TypeId::OID, settings)?,
             TypeId::BYTEA => Datum::from(bytes),
@@ -53,8 +54,11 @@ impl Datum {
             TypeId::INET => Datum::Inet(Inet::decode(bytes, false)?),
             TypeId::CIDR => Datum::Cidr(Inet::decode(bytes, true)?),
             TypeId::JSONB => Datum::Jsonb(Jsonb::decode(bytes)?),
+            id if Extended::reads(id) => Extended::decode(bytes, id)?,
             TypeId::JSONPATH => Datum::JsonPath(JsonPath::decode(bytes)?),
             TypeId::RECORD => Datum::Record(stack::grow(|| composite::decode_record(bytes, ty, settings))?),
+            TypeId::ENUM | TypeId::XML => Datum::parse(Datum::validate_utf8(bytes)?, ty, settings)?,
+            id if id.has_ranges() => range::decode(bytes, ty, settings)?,
             TypeId::VOID => Reader::new(bytes).finish().map(|()| Datum::Void)?,
             _ => {
                 let element_type = ty.supported_element().ok_or_else(|| ty.unsupported())?;
@@ -90,9 +94,23 @@ impl Datum {
             Datum::Inet(value) => value.encode(false, out),
             Datum::Cidr(value) => value.encode(true, out),
             Datum::Jsonb(value) => value.encode(out),
+            Datum::Extended(value) => value.encode(out),
             Datum::JsonPath(value) => value.encode(out),
-            Datum::Array(value) => composite::encode_array(value, out),
+            Datum::Enum(value) => out.extend_from_slice(value.label().as_bytes()),
+            Datum::Range(value) => range::encode(value, out),
+            Datum::Multirange(value) => range::encode_multirange(value, out),
+            Datum::Array(value) => composite::encode_array(value, value.element_type().oid(), out),
             Datum::Record(value) => stack::grow(|| composite::encode_record(value, out)),
+        }
+    }
+
+    /// Like [`Datum::encode`], but an array of a user-defined type has that type's object ID.
+    pub fn encode_as(&self, ty: &Type, out: &mut Vec<u8>) {
+        match self {
+            Datum::Array(array) if let Some(element) = ty.element() => {
+                composite::encode_array(array, element.oid(), out)
+            }
+            _ => self.encode(out),
         }
     }
 

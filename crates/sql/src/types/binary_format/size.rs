@@ -14,9 +14,11 @@ impl Datum {
             Datum::Bytea(bytes) => bytes.len(),
             Datum::Bits(bits) => bits.bytes().len(),
             Datum::Jsonb(value) => value.text_size(),
+            Datum::Extended(value) => value.size(),
             Datum::Numeric(value) if value.to_scaled(value.scale()).is_none() => encoded_length(self),
             Datum::JsonPath(_) => encoded_length(self),
             Datum::Array(array) => array.size(),
+            Datum::Range(ranges) | Datum::Multirange(ranges) => ranges.size(),
             Datum::Record(record) => record.size(),
             _ => 0,
         };

@@ -6,12 +6,14 @@
 mod array;
 mod bytea;
 mod primitive;
+mod range;
 mod record;
 mod vector;
+mod xml;
 
 use super::{
-    Bits, Date, Datum, Inet, Interval, JsonPath, Jsonb, Numeric, Settings, Time, TimeTz, Timestamp, TimestampTz, Type,
-    Uuid, float, json,
+    Bits, Date, Datum, EnumValue, Extended, Inet, Interval, JsonPath, Jsonb, Numeric, Settings, Time, TimeTz,
+    Timestamp, TimestampTz, Type, Uuid, float, json,
 };
 use crate::catalog::TypeId;
 use crate::stack;
@@ -38,7 +40,7 @@ impl Datum {
             TypeId::TEXT | TypeId::VARCHAR | TypeId::NAME | TypeId::CSTRING | TypeId::UNKNOWN => {
                 Datum::from(check_text(text)?)
             }
-            TypeId::ACLITEM | TypeId::PG_NODE_TREE => Datum::from(check_text(text)?),
+            TypeId::ACLITEM | TypeId::PG_NODE_TREE | TypeId::REFCURSOR => Datum::from(check_text(text)?),
             TypeId::INT2VECTOR => Datum::Array(vector::parse(text, TypeId::INT2, settings)?),
             TypeId::OIDVECTOR => Datum::Array(vector::parse(text, TypeId::OID, settings)?),
             TypeId::BPCHAR => Datum::Bpchar(check_text(text)?.into()),
@@ -60,7 +62,11 @@ impl Datum {
             TypeId::JSONB => Datum::Jsonb(Jsonb::parse(text)?),
             TypeId::JSONPATH => Datum::JsonPath(JsonPath::parse(text)?),
             TypeId::RECORD => Datum::Record(stack::grow(|| record::parse(text, ty, settings))?),
+            TypeId::XML => Datum::from(xml::validate(text)?),
             TypeId::VOID => Datum::Void,
+            id if Extended::reads(id) => Extended::parse(text, id)?,
+            TypeId::ENUM => Datum::Enum(EnumValue::parse(text, ty, settings)?),
+            id if id.has_ranges() => range::parse(text, ty, settings)?,
             _ => {
                 let element_type = ty.supported_element().ok_or_else(|| ty.unsupported())?;
                 return array::parse(text, &element_type, settings).map(Datum::Array);
@@ -104,9 +110,11 @@ impl Datum {
     pub fn write_text(&self, settings: &Settings, out: &mut String) {
         match self {
             // The size limit must not count what `out` already holds.
-            Datum::Array(_) | Datum::Record(_) => out.push_str(&self.to_text(settings)),
+            Datum::Array(_) | Datum::Record(_) | Datum::Range(_) | Datum::Multirange(_) => {
+                out.push_str(&self.to_text(settings));
+            }
             _ => {
-                // Only arrays and records can fail.
+                // Only values that contain others can fail.
                 let _ = write(self, settings, out);
             }
         }
@@ -140,7 +148,11 @@ fn write(value: &Datum, settings: &Settings, out: &mut String) -> Result<()> {
         Datum::Inet(value) => value.write(false, out),
         Datum::Cidr(value) => value.write(true, out),
         Datum::Jsonb(value) => value.write(out),
+        Datum::Extended(value) => value.write(out),
         Datum::JsonPath(value) => value.write(out),
+        Datum::Enum(value) => out.push_str(value.text(settings)),
+        Datum::Range(value) => range::write(value.spans().first(), settings, out)?,
+        Datum::Multirange(value) => range::write_multirange(value, settings, out)?,
         Datum::Array(value) if value.is_vector() => vector::write(value, settings, out),
         Datum::Array(value) => array::write(value, settings, out)?,
         Datum::Record(value) => stack::grow(|| record::write(value, settings, out))?,
@@ -187,7 +199,7 @@ mod tests {
 
     #[test]
     fn types_without_input_are_rejected() {
-        for name in ["money", "_point", "tsvector", "regclass", "record", "anyarray"] {
+        for name in ["line", "_circle", "gtsvector", "regclass", "record", "anyarray"] {
             let result = Datum::parse("{}", &type_named(name).expect("known type").into(), &Settings::default());
             assert_eq!(result.map_err(|error| error.kind().sqlstate()), Err("0A000"), "{name}");
         }

@@ -14,13 +14,14 @@ pub(super) fn parse(text: &str, ty: &Type, settings: &Settings) -> Result<Record
     let start = text.trim_start_matches(is_space);
     let mut rest = start.strip_prefix('(').ok_or_else(|| malformed("Missing left parenthesis."))?;
     let values = Datum::collect_within_limit(row_type.fields.iter().enumerate().map(|(index, field)| {
-        if index > 0 {
+        // A stored value lacks the fields that were added to its type later.
+        if index > 0 && !(settings.stored_form && rest == ")") {
             rest = rest.strip_prefix(',').ok_or_else(|| malformed("Too few columns."))?;
         }
         if rest.starts_with([',', ')']) {
             return Ok(Datum::Null);
         }
-        let (content, after) = split_field(rest).ok_or_else(|| malformed("Unexpected end of input."))?;
+        let (content, after) = split_field(rest, &[',', ')']).ok_or_else(|| malformed("Unexpected end of input."))?;
         rest = after;
         Datum::parse(&content, &field.ty, settings)
     }))?;
@@ -32,14 +33,14 @@ pub(super) fn parse(text: &str, ty: &Type, settings: &Settings) -> Result<Record
 }
 
 /// Returns the first field without its quotes and escapes, and the text from the delimiter after it.
-fn split_field(text: &str) -> Option<(String, &str)> {
+pub(super) fn split_field<'t>(text: &'t str, delimiters: &[char]) -> Option<(String, &'t str)> {
     let mut content = String::new();
     let mut quoted = false;
     let mut chars = text.chars();
     loop {
         let rest = chars.as_str();
         match chars.next()? {
-            ',' | ')' if !quoted => return Some((content, rest)),
+            c if !quoted && delimiters.contains(&c) => return Some((content, rest)),
             '\\' => content.push(chars.next()?),
             '"' if quoted && chars.as_str().starts_with('"') => content.push(chars.next()?),
             '"' => quoted = !quoted,
@@ -65,7 +66,7 @@ pub(super) fn write(record: &Record, settings: &Settings, out: &mut String) -> R
     Ok(())
 }
 
-fn needs_quotes(text: &str) -> bool {
+pub(super) fn needs_quotes(text: &str) -> bool {
     text.is_empty() || text.contains(|c: char| matches!(c, '"' | '\\' | '(' | ')' | ',') || is_space(c))
 }
 

@@ -46,7 +46,7 @@ impl TableCodec {
             return too_long("key".to_owned(), MAX_KEY_BYTES);
         }
         for index in &self.indexes {
-            let limit = MAX_KEY_BYTES / index.columns.len();
+            let limit = MAX_KEY_BYTES / index.columns.len().max(1);
             for column in &index.columns {
                 if size(column)? > limit {
                     return too_long(format!("value in index \"{}\"", index.name), limit);

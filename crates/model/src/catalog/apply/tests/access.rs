@@ -8,7 +8,13 @@ fn role(name: &str) -> CatalogCommand {
 
 fn grant(on: &str, privileges: Privileges, grantor: &str, grantee: Option<&str>, grantable: bool) -> Grant {
     let grantees = vec![grantee.map(str::to_owned)];
-    Grant { relation: Some(RelationName::public(on)), privileges, grantees, grantor: grantor.into(), grantable }
+    Grant {
+        object: GrantObject::Named(RelationName::public(on)),
+        privileges,
+        grantees,
+        grantor: grantor.into(),
+        grantable,
+    }
 }
 
 fn grant_command(on: &str, privileges: Privileges, grantor: &str, grantee: Option<&str>) -> CatalogCommand {
@@ -128,7 +134,7 @@ fn revoke_cascades_to_dependent_grants() {
     // DROP OWNED always cascades.
     s.ok(CatalogCommand::Grant(grant("t", Privileges::SELECT, "ann", Some("bob"), true)));
     s.ok(grant_command("t", Privileges::SELECT, "bob", Some("cem")));
-    s.ok(CatalogCommand::RevokeAll { role: "bob".into() });
+    s.ok(CatalogCommand::RevokeAll { database: DatabaseId::DEFAULT, role: "bob".into() });
     assert_eq!((s.acl_letters("bob", "t"), s.acl_letters("cem", "t")), ("".into(), "".into()));
 }
 
@@ -139,17 +145,17 @@ fn referenced_roles_cannot_be_dropped() {
     assert_eq!(s.error_of(drop("ann")), "2BP01 role \"ann\" cannot be dropped because some objects depend on it");
     s.ok(grant_command("t", Privileges::SELECT, "ann", Some("bob")));
     assert_eq!(s.error_of(drop("bob")), "2BP01 role \"bob\" cannot be dropped because some objects depend on it");
-    s.ok(CatalogCommand::RevokeAll { role: "bob".into() });
+    s.ok(CatalogCommand::RevokeAll { database: DatabaseId::DEFAULT, role: "bob".into() });
     s.ok(member("staff", "bob"));
     s.ok(drop("bob"));
     assert!(s.catalog.access.members.is_empty());
-    let revoke_all = |role: &str| CatalogCommand::RevokeAll { role: role.into() };
-    assert_eq!(s.error_of(revoke_all("ann")), "0A000 DROP OWNED of a role that owns relations is not supported");
+    let revoke_all = |role: &str| CatalogCommand::RevokeAll { database: DatabaseId::DEFAULT, role: role.into() };
+
     assert_eq!(
         s.error_of(revoke_all(BOOTSTRAP_ROLE)),
         "2BP01 cannot drop objects owned by role atoll because they are required by the database system"
     );
-    s.ok(CatalogCommand::ReassignOwned { from: "ann".into(), to: "atoll".into() });
+    s.ok(CatalogCommand::ReassignOwned { database: DatabaseId::DEFAULT, from: "ann".into(), to: "atoll".into() });
     assert_eq!(s.catalog.effective_acl(Securable::Relation(s.table("t").id))[0].grantee.as_deref(), Some("atoll"));
     s.ok(drop("ann"));
     assert_eq!(s.error_of(role("pg_x")), "42939 role name \"pg_x\" is reserved");
@@ -162,7 +168,7 @@ fn privileges_follow_their_objects() {
     s.ok(CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: true });
     assert_eq!(s.acl_letters("bob", "t_n_seq"), "U", "the grant must survive the change of sequence ID");
     s.create(on_sites(table("u", "id integer key"), &["bj"]));
-    s.ok(CatalogCommand::CopyAccess { relation: "u".into(), from: "t".into() });
+    s.ok(set_owner_command("u", "ann"));
     assert_eq!(s.catalog.owner_of(s.table("u").id), "ann");
     s.ok(CatalogCommand::DropTable { name: "t".into(), cascade: false });
     s.ok(CatalogCommand::DropTable { name: "u".into(), cascade: false });

@@ -119,9 +119,9 @@ fn salt_buckets_survive_split_of_their_fragment() {
 
 #[test]
 fn other_ddl_aborts_repartition() {
-    let rename = TableChange::RenameColumn { from: "id".into(), to: "number".into() };
+    let change = TableChange::SetDefault { column: "id".into(), default: Some("1".into()) };
     for command in [
-        CatalogCommand::AlterTable { table: "notes".into(), change: rename },
+        CatalogCommand::AlterTable { table: "notes".into(), change },
         CatalogCommand::Truncate { tables: vec!["carts".into()], restart_identity: false },
         CatalogCommand::CreateTable(Box::new(derived(table("more", "k integer key"), "notes", "k"))),
         CatalogCommand::CancelMove { table: "notes".into(), fragment: "notes_0".into() },

@@ -121,10 +121,8 @@ fn stale_replica_rejoins_and_is_promoted() {
     assert!(script.error_of(mark_stale_command("bj")).starts_with("55000"));
     assert!(script.error_of(mark_stale_command("hk")).starts_with("55000"));
     // While a replica is stale, the table can be dropped but not altered.
-    let rename = |to: &str| CatalogCommand::AlterTable {
-        table: "be_read".into(),
-        change: TableChange::RenameColumn { from: "n".into(), to: to.into() },
-    };
+    let column = ObjectId::Column(script.table("be_read").id, ColumnId(2));
+    let rename = |to: &str| CatalogCommand::Object(ObjectCommand::Rename { object: column.clone(), name: to.into() });
     assert!(script.error_of(rename("m")).starts_with("55000"));
     let truncate = CatalogCommand::Truncate { tables: vec!["be_read".into()], restart_identity: false };
     assert!(script.error_of(truncate).starts_with("55000"));

@@ -6,8 +6,8 @@ use super::table::write_attributes;
 use super::{Spaced, when, write_parenthesized, write_string};
 use crate::syntax::deparse::{Commas, Names, Quoted, quote_literal, separated, write_if, write_optional};
 use crate::syntax::tree::{
-    BodyStatement, CreateFunction, CreateTrigger, FunctionBody, FunctionOption, FunctionParameter, FunctionResult,
-    FunctionSignature, ParameterType, Phrase, TriggerEvent,
+    BodyStatement, CreateCast, CreateFunction, CreateTrigger, FunctionBody, FunctionOption, FunctionParameter,
+    FunctionResult, FunctionSignature, ParameterType, Phrase, TriggerEvent,
 };
 use std::fmt::{self, Display, Formatter};
 
@@ -18,6 +18,14 @@ impl Display for CreateFunction {
         write_optional(f, " RETURNS ", self.returns.as_ref())?;
         Spaced(&self.options).fmt(f)?;
         write_optional(f, " ", self.body.as_ref())
+    }
+}
+
+impl Display for CreateCast {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "CREATE CAST ({} AS {}) {}", self.types[0], self.types[1], self.method.keywords())?;
+        write_optional(f, " ", self.function.as_ref())?;
+        write_optional(f, " ", self.context.map(Phrase::keywords).as_ref())
     }
 }
 

@@ -127,6 +127,16 @@ impl Display for Statement {
             Statement::CreateCollation { name, if_not_exists, options } => {
                 write!(f, "CREATE COLLATION{} {name} ({})", when(*if_not_exists, IF_NOT_EXISTS), Commas(options))
             }
+            Statement::CreateOperator { name, options } => {
+                f.write_str("CREATE OPERATOR ")?;
+                object::write_symbol(f, name)?;
+                write!(f, " ({})", Commas(options))
+            }
+            Statement::CreateCast(create) => create.fmt(f),
+            Statement::CreateAggregate(create) => {
+                let or_replace = when(create.or_replace, " OR REPLACE");
+                write!(f, "CREATE{or_replace} AGGREGATE {} ({})", create.signature, Commas(&create.options))
+            }
             Statement::AlterObject(alter) => alter.fmt(f),
             Statement::Drop(objects) => objects.fmt(f),
             Statement::Comment { object, text } => {

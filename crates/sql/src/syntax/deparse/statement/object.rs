@@ -5,7 +5,7 @@
 use super::alter_table::column_keyword;
 use super::{IF_EXISTS, when};
 use crate::syntax::deparse::{Commas, Quoted, write_if};
-use crate::syntax::tree::{AlterObject, DropObjects, Object, ObjectAction, ObjectName, Phrase};
+use crate::syntax::tree::{AlterObject, DropObjects, Object, ObjectAction, ObjectName, Phrase, QualifiedName};
 use std::fmt::{self, Display, Formatter};
 
 impl Display for Object {
@@ -23,10 +23,21 @@ impl Display for ObjectName {
             ObjectName::Member { name, parent, on_domain } => {
                 write!(f, "{} ON{} {parent}", Quoted(name), when(*on_domain, " DOMAIN"))
             }
+            ObjectName::Operator(name, types) => {
+                write_symbol(f, name)?;
+                write!(f, " ({}{})", when(types.len() == 1, "NONE, "), Commas(types))
+            }
+            ObjectName::Cast(types) => write!(f, "({} AS {})", types[0], types[1]),
             ObjectName::Endpoint(name) => name.fmt(f),
             ObjectName::Number(digits) => f.write_str(digits),
         }
     }
+}
+
+/// Writes the name of an operator in DDL.
+pub(super) fn write_symbol(f: &mut Formatter<'_>, name: &QualifiedName) -> fmt::Result {
+    name.qualifiers.iter().try_for_each(|qualifier| write!(f, "{}.", Quoted(qualifier)))?;
+    f.write_str(&name.name)
 }
 
 /// Writes the name of an object in ALTER or GRANT.

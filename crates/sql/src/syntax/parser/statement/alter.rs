@@ -119,6 +119,7 @@ fn alter_other(p: &mut Parser, kind: ObjectKind) -> Result<Statement> {
         (O::Policy, ObjectName::Member { name, parent, .. }) => {
             trigger::policy_clauses(p, name, parent).map(Statement::AlterPolicy)
         }
+        (O::Operator, _) if p.at(Keyword::Set) => Err(p.unsupported("ALTER OPERATOR ... SET")),
         (O::Function | O::Procedure | O::Routine, name) => {
             let options = words::one_or_more(p, function::alterable_option)?;
             p.eat(Keyword::Restrict);
@@ -131,9 +132,9 @@ fn alter_other(p: &mut Parser, kind: ObjectKind) -> Result<Statement> {
 /// Parses a shared subcommand if it is present and `kind` has it.
 fn shared_action(p: &mut Parser, kind: ObjectKind) -> Result<Option<ObjectAction>> {
     use ObjectKind as O;
-    let is_routine = matches!(kind, O::Function | O::Procedure | O::Routine);
+    let is_routine = matches!(kind, O::Function | O::Procedure | O::Routine | O::Aggregate | O::Operator);
     let is_type = matches!(kind, O::Type | O::Domain | O::Collation);
-    let can_rename = !matches!(kind, O::Extension | O::Topic | O::Consumer | O::Endpoint);
+    let can_rename = !matches!(kind, O::Extension | O::Operator | O::Cast | O::Topic | O::Consumer | O::Endpoint);
     // For a routine, `SET SCHEMA 'name'` and `SET schema TO value` are settings.
     let at_setting = matches!(p.peek_nth(2), TokenKind::String(_)) || setting::at_parameter_name(p, 1);
     let has_schema = is_type
@@ -162,7 +163,7 @@ fn shared_action(p: &mut Parser, kind: ObjectKind) -> Result<Option<ObjectAction
 
 fn rename(p: &mut Parser, kind: ObjectKind) -> Result<ObjectAction> {
     use ObjectKind as O;
-    if p.eat(Keyword::To) {
+    if p.eat(Keyword::To) || (p.is_lenient() && p.eat(Keyword::As)) {
         return p.col_id().map(ObjectAction::Rename);
     }
     if matches!(kind, O::Table | O::Domain) && p.eat(Keyword::Constraint) {

@@ -85,7 +85,13 @@ pub(super) fn operation(p: &mut Parser) -> Result<Statement> {
 }
 
 fn fragment(p: &mut Parser) -> Result<FragmentName> {
-    Ok(FragmentName { name: label(p)?, table: p.optional(Keyword::Of, label)? })
+    Ok(FragmentName { name: label(p)?, table: p.optional(Keyword::Of, table_label)? })
+}
+
+/// Parses a table's name into the form that the `atoll.*` views show, in which dots separate its parts.
+fn table_label(p: &mut Parser) -> Result<crate::syntax::tree::Name> {
+    let name = words::qualified_label(p)?;
+    Ok([name.qualifiers, vec![name.name]].concat().join(".").into())
 }
 
 fn move_fragment(p: &mut Parser) -> Result<ClusterOperation> {
@@ -106,7 +112,7 @@ fn data_loss_scope(p: &mut Parser) -> Result<DataLossScope> {
         return label(p).map(DataLossScope::Site);
     }
     if eat(p, "FOR TABLE") {
-        return label(p).map(DataLossScope::Table);
+        return table_label(p).map(DataLossScope::Table);
     }
     words::expect(p, "FOR FRAGMENT")?;
     Ok(DataLossScope::Fragment { fragment: fragment(p)?, using: p.optional(Keyword::Using, label)? })

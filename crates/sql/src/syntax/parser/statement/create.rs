@@ -3,7 +3,7 @@
 //! Invariant: CREATE SCHEMA cannot contain itself, so these rules need no depth limit.
 
 use super::words::{self, clause, eat};
-use super::{cluster, definition, function, grant, role, sequence, service, table, trigger};
+use super::{cluster, definition, function, grant, operator, role, sequence, service, table, trigger};
 use crate::syntax::Keyword;
 use crate::syntax::parser::Parser;
 use crate::syntax::tree::{CreateSchema, ObjectKind, Persistence, Statement};
@@ -18,6 +18,9 @@ pub(super) fn create(p: &mut Parser) -> Result<Statement> {
     }
     if eat(p, "CONSUMER") {
         return service::create_consumer(p, or_replace);
+    }
+    if eat(p, "AGGREGATE") {
+        return function::create_aggregate(p, or_replace);
     }
     if let Some(procedure) = words::choose(p, [("FUNCTION", false), ("PROCEDURE", true)])? {
         return function::create_function(p, or_replace, procedure);
@@ -38,6 +41,8 @@ pub(super) fn create(p: &mut Parser) -> Result<Statement> {
         Some(K::Domain) => definition::create_domain,
         Some(K::Extension) => definition::create_extension,
         Some(K::Collation) => definition::create_collation,
+        Some(K::Operator) => operator::create_operator,
+        Some(K::Cast) => operator::create_cast,
         Some(K::Policy) => trigger::create_policy,
         Some(K::Role | K::Group) => |p| role::create_role(p, false),
         Some(K::User) => |p| role::create_role(p, true),

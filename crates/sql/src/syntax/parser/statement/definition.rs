@@ -16,6 +16,7 @@ pub(super) fn create_index(p: &mut Parser, unique: bool) -> Result<Statement> {
     let concurrently = p.eat(Keyword::Concurrently);
     let if_not_exists = words::if_not_exists(p)?;
     let name = if if_not_exists || !p.at(Keyword::On) { Some(p.col_id()?) } else { None };
+    let early_method = if p.is_lenient() { p.optional(Keyword::Using, Parser::col_id)? } else { None };
     p.expect(Keyword::On)?;
     Ok(Statement::CreateIndex(Box::new(CreateIndex {
         name,
@@ -23,7 +24,7 @@ pub(super) fn create_index(p: &mut Parser, unique: bool) -> Result<Statement> {
         concurrently,
         if_not_exists,
         table: from::table_reference(p)?,
-        access_method: p.optional(Keyword::Using, Parser::col_id)?,
+        access_method: p.optional(Keyword::Using, Parser::col_id)?.or(early_method),
         keys: p.parenthesized_list(dml::index_element)?,
         include: p.optional(Keyword::Include, |p| p.parenthesized_list(dml::index_element))?.unwrap_or_default(),
         nulls_not_distinct: constraint::nulls_not_distinct(p)?,

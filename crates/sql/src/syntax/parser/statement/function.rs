@@ -7,8 +7,8 @@ use super::{option, setting};
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::parser::{Parser, dml, expr, names, types};
 use crate::syntax::tree::{
-    BodyStatement, CreateFunction, FunctionBody, FunctionOption, FunctionParameter, FunctionResult, FunctionSignature,
-    ParameterMode, ParameterType, Statement,
+    BodyStatement, CreateAggregate, CreateFunction, FunctionBody, FunctionOption, FunctionParameter, FunctionResult,
+    FunctionSignature, ParameterMode, ParameterType, Statement,
 };
 use crate::syntax::{Keyword, KeywordCategory};
 use atoll_model::{Error, Result};
@@ -24,6 +24,26 @@ pub(super) fn create_function(p: &mut Parser, or_replace: bool, procedure: bool)
     let options = words::repeat(p, definition_option)?;
     let function = CreateFunction { procedure, or_replace, name, parameters, returns, options, body: body(p)? };
     Ok(Statement::CreateFunction(Box::new(function)))
+}
+
+pub(super) fn create_aggregate(p: &mut Parser, or_replace: bool) -> Result<Statement> {
+    let name = names::function_name(p)?;
+    // The old syntax has only the options, one of which is the argument's type.
+    let parameters = if p.at_nth(2, '=') { None } else { Some(aggregate_parameters(p)?) };
+    let (signature, options) = (FunctionSignature { name, parameters }, option::storage_options(p)?);
+    Ok(Statement::CreateAggregate(Box::new(CreateAggregate { or_replace, signature, options })))
+}
+
+pub(super) fn aggregate_signature(p: &mut Parser) -> Result<FunctionSignature> {
+    Ok(FunctionSignature { name: names::function_name(p)?, parameters: Some(aggregate_parameters(p)?) })
+}
+
+fn aggregate_parameters(p: &mut Parser) -> Result<Vec<FunctionParameter>> {
+    p.parenthesized(|p| {
+        let is_empty = p.eat('*') || p.at(')') || p.at(Keyword::Order);
+        let parameters = if is_empty { Vec::new() } else { p.comma_list(parameter)? };
+        if p.at(Keyword::Order) { Err(p.unsupported("a user-defined ordered-set aggregate")) } else { Ok(parameters) }
+    })
 }
 
 pub(super) fn signature(p: &mut Parser) -> Result<FunctionSignature> {
@@ -127,7 +147,7 @@ pub(super) fn alterable_option(p: &mut Parser) -> Result<Option<FunctionOption>>
     Ok(Some(option))
 }
 
-fn body(p: &mut Parser) -> Result<Option<FunctionBody>> {
+pub(in crate::syntax) fn body(p: &mut Parser) -> Result<Option<FunctionBody>> {
     if !clause(p, "BEGIN ATOMIC")? {
         return Ok(p.optional(Keyword::Return, expr::expr)?.map(FunctionBody::Return));
     }

@@ -15,6 +15,7 @@ mod definition;
 mod function;
 mod grant;
 mod object;
+mod operator;
 mod option;
 mod role;
 mod sequence;
@@ -29,6 +30,7 @@ mod unsupported;
 mod utility;
 mod words;
 
+pub(in crate::syntax) use function::body as function_body;
 pub(in crate::syntax) use option::storage_options;
 
 use super::{Parser, dml};

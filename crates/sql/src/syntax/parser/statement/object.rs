@@ -3,7 +3,7 @@
 //! Invariant: [`object_name`] accepts every spelling that any statement has for a kind of object.
 
 use super::words::{self, eat};
-use super::{function, role, service};
+use super::{function, operator, role, service};
 use crate::syntax::Keyword;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::parser::{Parser, names, types};
@@ -26,6 +26,9 @@ pub(super) const DROPPABLE: &[ObjectKind] = {
         O::Function,
         O::Procedure,
         O::Routine,
+        O::Aggregate,
+        O::Operator,
+        O::Cast,
         O::Trigger,
         O::Policy,
         O::Extension,
@@ -56,6 +59,9 @@ pub(super) fn object_name(p: &mut Parser, kind: ObjectKind) -> Result<ObjectName
         O::Topic => ObjectName::Plain(words::qualified_label(p)?),
         O::Type | O::Domain => ObjectName::Type(Box::new(types::type_name(p)?)),
         O::Function | O::Procedure | O::Routine => ObjectName::Function(Box::new(function::signature(p)?)),
+        O::Operator => operator::signature(p)?,
+        O::Cast => ObjectName::Cast(Box::new(operator::cast_types(p)?)),
+        O::Aggregate => ObjectName::Function(Box::new(function::aggregate_signature(p)?)),
         O::Trigger | O::Policy | O::Constraint => {
             let name = p.col_id()?;
             p.expect(Keyword::On)?;

@@ -236,6 +236,12 @@ DROP INDEX CONCURRENTLY IF EXISTS i
 DROP MATERIALIZED VIEW v RESTRICT
 DROP TYPE int[], s.t
 DROP FUNCTION f, g(), s.h(a int, OUT text)
+CREATE OR REPLACE AGGREGATE s.a(int, b text) (sfunc = s.f, stype = int[], initcond = '{}', finalfunc_extra)
+CREATE OPERATOR s.+ (leftarg = int, rightarg = t, function = f, commutator = +)
+DROP OPERATOR IF EXISTS s.+ (int, t), - (NONE, t) CASCADE
+CREATE CAST (a AS int) WITH FUNCTION f(a) AS IMPLICIT
+CREATE CAST (a AS b) WITH INOUT
+DROP CAST IF EXISTS (a AS b)
 DROP TRIGGER IF EXISTS a ON s.t
 DROP DATABASE IF EXISTS d WITH (FORCE) <=> DROP DATABASE IF EXISTS d (FORCE)
 COMMENT ON TABLE t IS NULL

@@ -72,7 +72,7 @@ fn special_setting(p: &mut Parser) -> Result<Option<Setting>> {
     } else if eat(p, "SESSION CHARACTERISTICS") {
         words::expect(p, "AS TRANSACTION")?;
         Setting::SessionCharacteristics(required_modes(p)?)
-    } else if clause(p, "TIME ZONE")? {
+    } else if clause(p, "TIME ZONE")? || (p.is_lenient() && p.eat_word("timezone")) {
         time_zone(p)?
     } else if eat(p, "CATALOG") {
         let position = p.position();

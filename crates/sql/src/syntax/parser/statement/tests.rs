@@ -69,8 +69,8 @@ fn other_statements_are_named() {
         ("ALTER EXTENSION e ADD TABLE t", "ALTER EXTENSION ... ADD"),
         ("ALTER TABLE ALL IN TABLESPACE a SET TABLESPACE b", "ALTER TABLE ALL IN TABLESPACE"),
         ("ALTER SYSTEM SET a = 1", "ALTER SYSTEM"),
-        ("DROP CAST (a AS b)", "DROP CAST"),
-        ("COMMENT ON AGGREGATE a(*) IS 'b'", "COMMENT ON AGGREGATE"),
+        ("DROP RULE a ON b", "DROP RULE"),
+        ("COMMENT ON CONVERSION a IS 'b'", "COMMENT ON CONVERSION"),
         ("SECURITY LABEL ON TABLE t IS NULL", "SECURITY LABEL"),
         ("LOAD 'a'", "LOAD"),
     ] {

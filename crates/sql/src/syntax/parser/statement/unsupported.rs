@@ -29,9 +29,7 @@ macro_rules! objects {
 /// A kind precedes those that are its prefixes.
 const OBJECTS: &[ObjectCommands] = objects![
     "ACCESS METHOD",
-    "AGGREGATE",
     "ASSERTION",
-    "CAST",
     "CONVERSION",
     "EVENT TRIGGER",
     "FOREIGN DATA WRAPPER",
@@ -40,7 +38,6 @@ const OBJECTS: &[ObjectCommands] = objects![
     "LARGE OBJECT",
     "OPERATOR CLASS",
     "OPERATOR FAMILY",
-    "OPERATOR",
     "PUBLICATION",
     "RULE",
     "SERVER",

@@ -6,12 +6,15 @@ use super::words::{self, eat};
 use super::{create, option, session};
 use crate::syntax::Keyword;
 use crate::syntax::parser::{Parser, call, dml, from, names};
-use crate::syntax::tree::{Maintenance, Name, Reindex, ReindexScope, Statement, TableLockMode};
+use crate::syntax::tree::{Maintenance, Name, Reindex, ReindexScope, Statement, TableLockMode, UtilityOption};
 use atoll_model::{Error, ErrorKind, Result};
 
 pub(super) fn explain(p: &mut Parser) -> Result<Statement> {
     p.advance();
-    let options = option::options_or_keywords(p, &["analyze", "verbose"])?;
+    let (position, mut options) = (p.position(), option::options_or_keywords(p, &["analyze", "verbose"])?);
+    if p.is_lenient() && p.eat_word("format") {
+        options.push(UtilityOption { name: "format".into(), value: Some(option::simple_value(p)?), position });
+    }
     let statement = match p.keyword() {
         Some(Keyword::Declare) => session::declare(p)?,
         Some(Keyword::Execute) => Statement::Execute(session::execute(p)?),

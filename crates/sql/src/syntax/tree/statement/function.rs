@@ -3,7 +3,8 @@
 //! Invariant: a body in a string stays a string. Only RETURN and BEGIN ATOMIC bodies are parsed.
 
 use crate::syntax::tree::{
-    ConstraintAttributes, Dml, Expr, Name, Object, OptionValue, QualifiedName, SettingChange, TypeName,
+    ConstraintAttributes, Dml, Expr, Name, Object, OptionValue, QualifiedName, Query, Select, SettingChange,
+    StorageOption, Target, TypeName,
 };
 use smol_str::SmolStr;
 
@@ -22,6 +23,39 @@ pub struct CreateFunction {
 pub struct AlterFunction {
     pub function: Object,
     pub options: Vec<FunctionOption>,
+}
+
+/// In the old syntax, the signature has no parameters and the option `basetype` replaces them.
+#[derive(Clone, PartialEq, Debug)]
+pub struct CreateAggregate {
+    pub or_replace: bool,
+    pub signature: FunctionSignature,
+    pub options: Vec<StorageOption>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct CreateCast {
+    /// The source and the target.
+    pub types: [TypeName; 2],
+    pub method: CastImplementation,
+    /// Present for [`CastImplementation::Function`].
+    pub function: Option<FunctionSignature>,
+    pub context: Option<AutomaticCast>,
+}
+
+phrases! {
+    CastImplementation {
+        Function = "WITH FUNCTION",
+        Text = "WITH INOUT",
+        Binary = "WITHOUT FUNCTION",
+    }
+}
+
+phrases! {
+    AutomaticCast {
+        Implicit = "AS IMPLICIT",
+        Assignment = "AS ASSIGNMENT",
+    }
 }
 
 /// A function as DROP, ALTER and GRANT name it.
@@ -96,6 +130,24 @@ pub enum FunctionBody {
     Return(Expr),
     /// `BEGIN ATOMIC … END`
     Atomic(Vec<BodyStatement>),
+}
+
+impl FunctionBody {
+    /// Returns the statements, with SELECT in place of RETURN.
+    pub fn statements(&self) -> Vec<Dml> {
+        let select = |value: &Expr| {
+            let targets = vec![Target { expr: value.clone(), alias: None }];
+            Dml::Query(Box::new(Query::from(Select { targets, ..Select::default() })))
+        };
+        let statement = |statement: &BodyStatement| match statement {
+            BodyStatement::Return(value) => select(value),
+            BodyStatement::Dml(dml) => dml.clone(),
+        };
+        match self {
+            FunctionBody::Return(value) => vec![select(value)],
+            FunctionBody::Atomic(statements) => statements.iter().map(statement).collect(),
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Debug)]

@@ -179,6 +179,12 @@ pub enum Statement {
     /// CREATE FUNCTION and CREATE PROCEDURE.
     CreateFunction(Box<CreateFunction>),
     AlterFunction(Box<AlterFunction>),
+    CreateAggregate(Box<CreateAggregate>),
+    CreateOperator {
+        name: QualifiedName,
+        options: Vec<StorageOption>,
+    },
+    CreateCast(Box<CreateCast>),
     CreateTrigger(Box<CreateTrigger>),
     CreatePolicy {
         policy: Box<Policy>,

@@ -19,6 +19,9 @@ phrases! {
         Function = "FUNCTION",
         Procedure = "PROCEDURE",
         Routine = "ROUTINE",
+        Aggregate = "AGGREGATE",
+        Operator = "OPERATOR",
+        Cast = "CAST",
         Trigger = "TRIGGER",
         Policy = "POLICY",
         Extension = "EXTENSION",
@@ -60,6 +63,10 @@ pub enum ObjectName {
         parent: QualifiedName,
         on_domain: bool,
     },
+    /// An operator with the types of its one or two operands.
+    Operator(QualifiedName, Vec<TypeName>),
+    /// A cast with its source and target types.
+    Cast(Box<[TypeName; 2]>),
     Endpoint(EndpointName),
     /// The number of a large object.
     Number(SmolStr),

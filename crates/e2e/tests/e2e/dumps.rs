@@ -1,0 +1,83 @@
+//! Tests `pg_dump` in both directions, and `atoll dump`.
+
+use atoll_e2e::server::{Atoll, PostgreSql, Server, atoll_command, postgres_programs};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+const EVERY_OBJECT: &str = include_str!("../../../../tests/clients/every_object.sql");
+
+/// Runs a program that must succeed, and returns its output.
+fn output(command: &mut Command, input: &str) -> String {
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the program starts");
+    child.stdin.take().expect("a pipe").write_all(input.as_bytes()).expect("the program reads its input");
+    let output = child.wait_with_output().expect("the program ends");
+    assert!(output.status.success(), "{command:?} failed");
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+fn program(name: &str) -> Command {
+    Command::new(postgres_programs().expect("PostgreSQL is installed").join(name))
+}
+
+fn restore(server: &dyn Server, script: &str) {
+    output(program("psql").args(["-Xq", "-v", "ON_ERROR_STOP=1"]).arg(server.url()), script);
+}
+
+/// Returns a dump without its comments and its random key.
+fn pg_dump(server: &dyn Server, options: &[&str]) -> String {
+    let dump = output(program("pg_dump").arg("--no-owner").args(options).arg(server.url()), "");
+    let is_significant = |line: &&str| !line.starts_with("--") && !line.contains("restrict ") && !line.is_empty();
+    dump.lines().filter(is_significant).flat_map(|line| [line, "\n"]).collect()
+}
+
+fn atoll_dump(server: &Atoll) -> String {
+    output(atoll_command().expect("the binary exists").arg("dump").arg(server.url()), "")
+}
+
+#[test]
+fn pg_dump_round_trip_keeps_schema_and_rows() {
+    let (mut postgres, atoll) = (PostgreSql::start(), Atoll::start());
+    run(&mut connect(&postgres), "CREATE ROLE reader");
+    restore(&postgres, EVERY_OBJECT);
+    let original = pg_dump(&postgres, &[]);
+
+    run(&mut connect(&atoll), "CREATE ROLE reader; CREATE SITE a; CREATE SITE b");
+    restore(&atoll, &original);
+    postgres.fresh_database();
+    restore(&postgres, &pg_dump(&atoll, &[]));
+    assert_eq!(pg_dump(&postgres, &[]), original);
+}
+
+#[test]
+fn atoll_dump_keeps_definitions_and_placement() {
+    let (source, target) = (Atoll::start(), Atoll::start());
+    restore(
+        &source,
+        "CREATE ROLE reader; CREATE SITE a; CREATE SITE b;
+         CREATE TABLE users (id int PRIMARY KEY) WITH (sites = 'a, b', fragments = 4, replicas = 2);
+         CREATE TABLE posts (id int PRIMARY KEY, author int) WITH (colocate_with = users, colocate_on = author);
+         CREATE TABLE ledger (id int PRIMARY KEY) WITH (replication = 'quorum', replicas = 3);
+         CREATE TABLE likes (id int PRIMARY KEY, n counter) WITH (replication = 'leaderless', conflict = 'crdt');
+         CREATE TOPIC events (id int);
+         CREATE CONSUMER signup ON events AS INSERT INTO users SELECT id FROM events;
+         CREATE ENDPOINT GET '/users' AS SELECT id FROM users;
+         GRANT EXECUTE ON ENDPOINT GET '/users' TO reader;",
+    );
+    restore(&source, EVERY_OBJECT);
+    run(&mut connect(&target), "CREATE ROLE reader");
+    restore(&target, &atoll_dump(&source));
+
+    assert_eq!(pg_dump(&target, &["--schema-only"]), pg_dump(&source, &["--schema-only"]));
+    let mut client = connect(&target);
+    for query in [
+        "SELECT table_name, fragment, site FROM atoll.replicas ORDER BY 1, 2, 3",
+        "SELECT statement FROM atoll.definitions ORDER BY 1",
+    ] {
+        assert_eq!(rows(&mut client, query), rows(&mut connect(&source), query));
+    }
+    let users = "CREATE TABLE users (\n    id integer NOT NULL,\n    CONSTRAINT users_pkey PRIMARY KEY (id)\n) \
+                 PARTITION BY HASH (id) WITH (sites = 'a, b', fragments = 4, replicas = 2)";
+    assert_eq!(rows(&mut client, "SHOW CREATE TABLE users"), [users]);
+    assert_eq!(expect_sql_error(&mut client, "SHOW CREATE TABLE missing").0, "42P01");
+}

@@ -1,0 +1,201 @@
+//! CREATE INDEX, and the layout of an index's B-tree and hidden columns.
+//!
+//! Invariant: each hidden column other than the row ID belongs to exactly one index.
+
+use super::create::{check_indexable, duplicate_constraint_error, missing_key_column_error};
+use super::{limits, names};
+use crate::catalog::{Catalog, Column, HiddenValue, Index, IndexDefinition, KeyEncoding, KeySource, NewIndex, Table};
+use crate::{ColumnId, Error, ErrorKind, IndexId, RelationName, Result};
+use std::sync::Arc;
+
+impl Catalog {
+    /// CREATE INDEX
+    pub(super) fn create_index(&mut self, table: &RelationName, index: &NewIndex) -> Result<()> {
+        let mut table = (*self.table_named(table)?).clone();
+        self.add_index(&mut table, index)?;
+        self.tables.insert(table.id, Arc::new(table));
+        Ok(())
+    }
+
+    /// Adds a secondary index, a unique constraint or an exclusion constraint.
+    pub(super) fn add_index(&mut self, table: &mut Table, new: &NewIndex) -> Result<()> {
+        limits::check("indexes on a table", table.indexes.len(), limits::MAX_INDEXES)?;
+        let declared = new.declared();
+        let definition = resolve_columns(table, new, &declared)?;
+        let name = new.name.clone().unwrap_or_else(|| {
+            let label = match new.constraint {
+                true if declared.is_exclusion() => "excl",
+                true => "key",
+                false => "idx",
+            };
+            self.choose_name(&table.name, &column_names(&declared), label)
+        });
+        if new.constraint && table.has_constraint(&name) && !self.names.contains_key(&table.name.sibling(&name)) {
+            return Err(duplicate_constraint_error(table, &name));
+        }
+        self.register_index_name(table, &name)?;
+        lay_out(table, &name, definition, new.constraint)
+    }
+
+    /// Adds the index that enforces the primary key, if storage does not compare that key's values as SQL does.
+    pub(super) fn enforce_primary_key(&self, table: &mut Table) -> Result<()> {
+        let Some(name) = table.primary_key.clone() else { return Ok(()) };
+        table.take_index(&name);
+        let mut definition = IndexDefinition::plain(&table.key, true);
+        for (key, position) in definition.keys.iter_mut().zip(table.key_positions()) {
+            let column = &table.columns[position];
+            if !self.is_deterministic(column.collation.as_ref()) {
+                key.encoding = KeyEncoding::CollationKey;
+            } else if !column.has_stored_equality() {
+                key.encoding = KeyEncoding::SortKey;
+            }
+        }
+        if definition.keys.iter().all(|key| key.encoding == KeyEncoding::Value) {
+            return Ok(());
+        }
+        lay_out(table, &name, definition, false)
+    }
+
+    /// Removes DEFERRABLE from the initially immediate unique constraints that a foreign key needs, and from those of
+    /// adopted tables. Both require a unique B-tree on the columns themselves.
+    pub(super) fn make_needed_keys_immediate(&mut self) -> Result<()> {
+        let mut needed = vec![];
+        for table in self.tables.values() {
+            for (index, columns) in table.indexes.iter().filter_map(|own| Some((own, table.immediate_key(own)?))) {
+                let mut references = self.references_to(table.id);
+                if references.any(|(_, key)| table.keys_on(&key.parent_columns).next() == Some(&index.name))
+                    || table.fragments.iter().any(|fragment| !fragment.adopted.is_empty())
+                {
+                    needed.push((table.id, index.name.clone(), columns));
+                }
+            }
+        }
+        for (table, name, columns) in needed {
+            let Some(table) = self.tables.get_mut(&table).map(Arc::make_mut) else { continue };
+            table.take_index(&name);
+            lay_out(table, &name, IndexDefinition::plain(&columns, true), true)?;
+        }
+        Ok(())
+    }
+
+    /// Returns true if a table has computed columns, or an index without a B-tree.
+    pub(in crate::catalog) fn uses_computed_columns(&self) -> bool {
+        self.tables.values().any(|table| table.has_computed_columns() || !table.indexes.iter().all(Index::is_btree))
+    }
+
+    /// Rejects computed columns in the tables whose rows can change without a statement of Atoll computing them.
+    pub(super) fn check_computed_columns(&self) -> Result<()> {
+        for table in self.tables.values() {
+            let reason = if table.leaderless().is_some() {
+                "Its replicas merge concurrent versions of a row, and cannot compute values from the result."
+            } else if self.topics.contains_key(&table.id) {
+                "It is a topic."
+            } else if table.has_computed_columns() && table.fragments.iter().any(|own| !own.adopted.is_empty()) {
+                "It is an adopted table, which Atoll does not alter and which other clients can write to."
+            } else {
+                continue;
+            };
+            let feature = match table.indexes.iter().find(|index| !index.hidden.is_empty()) {
+                Some(index) => format!("index \"{}\" needs computed columns, which", index.name),
+                None if table.has_computed_columns() => "generated columns".to_owned(),
+                None => continue,
+            };
+            let message = format!("{feature} are not supported in table \"{}\"", table.name);
+            return Err(Error::unsupported(message).detail(reason));
+        }
+        Ok(())
+    }
+}
+
+fn resolve_columns(table: &Table, new: &NewIndex, declared: &IndexDefinition<String>) -> Result<IndexDefinition> {
+    if declared.keys.is_empty() {
+        return Err(Error::new(ErrorKind::Syntax, "an index must have at least one column"));
+    }
+    limits::check("columns in a key", declared.keys.len() + declared.include.len() - 1, limits::MAX_KEY_COLUMNS)?;
+    let missing = |name: &str| {
+        if new.constraint {
+            missing_key_column_error(name)
+        } else {
+            Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" does not exist"))
+        }
+    };
+    if new.constraint && new.unique {
+        table.bind(&new.columns, missing)?;
+    }
+    let id = |name: &String| table.columns.iter().find(|own| own.name == *name && !own.hidden).map(|own| own.id);
+    match declared.columns().find(|name| id(name).is_none()) {
+        Some(name) => Err(missing(name)),
+        None => Ok(declared.map_columns(|name| id(name).unwrap_or(ColumnId(0)))),
+    }
+}
+
+/// Returns the middle of an index's default name. As in PostgreSQL, a repeated column name gets a number.
+fn column_names(definition: &IndexDefinition<String>) -> String {
+    let keys = definition.keys.iter().map(|key| match &key.source {
+        KeySource::Column(name) | KeySource::Expression { name, .. } => name,
+    });
+    let mut chosen: Vec<String> = vec![];
+    for name in keys.chain(&definition.include) {
+        let numbered = (1..=chosen.len()).map(|number| format!("{name}{number}"));
+        let unused = std::iter::once(name.clone()).chain(numbered).find(|name| !chosen.contains(name));
+        chosen.extend(unused);
+    }
+    names::join_column_names(chosen.iter().map(String::as_str))
+}
+
+/// Adds an index and its hidden columns to a table.
+fn lay_out(table: &mut Table, name: &str, definition: IndexDefinition, constraint: bool) -> Result<()> {
+    let mut index = Index::new(IndexId(take_number(&mut table.next_index, "index")?), name, vec![]);
+    for key in definition.keys.iter().filter(|key| key.encoding == KeyEncoding::Value) {
+        check_indexable(table, *key.column().ok_or_else(|| Error::internal("an index expression has no encoding"))?)?;
+    }
+    let is_guarded = definition.is_exclusion() || !definition.deferral.is_never();
+    index.columns = btree_columns(&definition, is_guarded, &mut |content| {
+        limits::check("columns in a table", table.columns.len(), limits::MAX_COLUMNS)?;
+        let id = ColumnId(take_number(&mut table.next_column, "column")?);
+        let name = names::choose("atoll", "index", &id.0.to_string(), |name| table.position_of(name).is_some());
+        table.columns.push(Column { hidden: true, ..Column::new(id, name.as_str(), content.ty()) });
+        index.hidden.push((id, content));
+        Ok(id)
+    })?;
+    (index.unique, index.constraint) = (definition.unique || is_guarded, constraint);
+    index.definition = (*index.declared() != definition).then(|| Box::new(definition));
+    table.indexes.push(index);
+    Ok(())
+}
+
+/// Returns the columns of an index's B-tree. Calls `hide` for each hidden column, whether it is among them or not.
+fn btree_columns(
+    definition: &IndexDefinition,
+    is_guarded: bool,
+    hide: &mut dyn FnMut(HiddenValue) -> Result<ColumnId>,
+) -> Result<Vec<ColumnId>> {
+    let first_with = |encoding| definition.keys.iter().position(|key| key.encoding == encoding);
+    if first_with(KeyEncoding::Terms).is_some() {
+        return hide(HiddenValue::Terms).map(|_| vec![]);
+    }
+    let mut columns = vec![];
+    if is_guarded || (definition.predicate.is_some() && first_with(KeyEncoding::Omitted) != Some(0)) {
+        columns.push(hide(HiddenValue::Member)?);
+    }
+    for (nth, key) in definition.keys.iter().enumerate() {
+        let column = match key.encoding {
+            KeyEncoding::Value => key.column().copied().filter(|column| is_guarded || !columns.contains(column)),
+            KeyEncoding::SortKey | KeyEncoding::CollationKey => Some(hide(HiddenValue::SortKey(nth))?),
+            KeyEncoding::Intervals => Some(hide(HiddenValue::Intervals(nth))?),
+            KeyEncoding::Terms | KeyEncoding::Omitted => None,
+        };
+        columns.extend(column.filter(|_| key.operator.as_deref().is_none_or(|operator| operator == "=")));
+    }
+    let end = first_with(KeyEncoding::Intervals).map(HiddenValue::End);
+    for content in end.into_iter().chain(is_guarded.then_some(HiddenValue::Guard)) {
+        columns.push(hide(content)?);
+    }
+    Ok(columns)
+}
+
+fn take_number(next: &mut u16, kind: &str) -> Result<u16> {
+    let exhausted = || Error::new(ErrorKind::ProgramLimit, format!("all {kind} numbers of this table have been used"));
+    let following = next.checked_add(1).ok_or_else(exhausted)?;
+    Ok(std::mem::replace(next, following))
+}

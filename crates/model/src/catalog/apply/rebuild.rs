@@ -1,0 +1,152 @@
+//! Rebuilds a table whose key or stored values change. The rows are copied to a staging table, whose fragments the
+//! table then takes over.
+//!
+//! Invariant: the table keeps its ID and the IDs of its visible columns, so all references to it remain valid. Each new
+//! fragment has the name, bounds and sites of the one that it replaces. A staging table is never committed.
+
+use super::create::check_indexable;
+use super::foreign_keys::check_key_types;
+use crate::catalog::{Catalog, Column, NamedObject, NewColumn, NewLayout, Table};
+use crate::{
+    ColumnId, Error, ErrorKind, FragmentBounds, FragmentId, Fragmentation, RelationId, RelationName, Result, Value,
+};
+use std::sync::Arc;
+
+impl Catalog {
+    /// Checks that a table's rows can be copied to new fragments.
+    ///
+    /// # Errors
+    /// `NotSupported`, with the reason.
+    pub fn check_can_rebuild(&self, table: &Table) -> Result<()> {
+        let reason = if table.leaderless().is_some() {
+            "it is leaderless"
+        } else if table.fragments.iter().any(|fragment| !fragment.adopted.is_empty()) {
+            "it is adopted from an external database"
+        } else if self.broker_topic(table.id).is_some() {
+            "it is stored on a broker"
+        } else {
+            return Ok(());
+        };
+        Err(cannot_rebuild(table, reason))
+    }
+
+    pub(super) fn begin_rebuild(
+        &mut self,
+        name: &RelationName,
+        staging: &RelationName,
+        layout: &NewLayout,
+    ) -> Result<()> {
+        let old = self.table_named(name)?;
+        self.check_can_rebuild(&old)?;
+        self.check_name_unused(staging)?;
+        if old.fragments.iter().any(|fragment| !fragment.joining.is_empty() || !fragment.stale_replicas.is_empty()) {
+            let message = format!("table \"{name}\" has replicas that are being backfilled or are stale");
+            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
+                .hint("Retry when all of its replicas are serving. Their progress is shown in atoll.moves."));
+        }
+        // The copy has the table's ID and name until it is complete, so new indexes and sequences belong to the table.
+        let mut new = Table { primary_key: None, indexes: vec![], ..(*old).clone() };
+        new.columns.retain(|column| !column.hidden);
+        let mut changed = vec![];
+        for column in &layout.columns {
+            match new.position_of(&column.name) {
+                Some(position) => {
+                    set_type(&mut new.columns[position], column);
+                    changed.push(new.columns[position].id);
+                }
+                None => self.add_column(&mut new, column)?,
+            }
+        }
+        new.columns.iter_mut().for_each(|column| column.missing = Value::Null);
+        for index in old.index_names() {
+            self.names.remove(&name.sibling(index));
+        }
+        self.add_key(&mut new, layout.primary_key.as_ref())?;
+        layout.indexes.iter().try_for_each(|index| self.add_index(&mut new, index))?;
+        self.adapt_fragmentation(&old, &mut new, &changed)?;
+        for fragment in &mut new.fragments {
+            fragment.id = FragmentId(self.fresh_id()?);
+        }
+        let id = RelationId(self.fresh_id()?);
+        let (checks, foreign_keys, partition_members, repartitioning) = Default::default();
+        let new = Table { id, name: staging.clone(), checks, foreign_keys, partition_members, repartitioning, ..new };
+        self.names.insert(staging.clone(), NamedObject::Table(id));
+        self.tables.insert(id, Arc::new(new));
+        Ok(())
+    }
+
+    /// Lets default fragmentation follow the key. Rejects changes that would invalidate bounds or co-location.
+    fn adapt_fragmentation(&self, old: &Table, new: &mut Table, changed: &[ColumnId]) -> Result<()> {
+        let is_new_key = new.key != old.key || old.key.iter().any(|column| changed.contains(column));
+        if is_new_key && self.topics.contains_key(&old.id) {
+            return Err(cannot_rebuild(old, "its key identifies the events of a topic"));
+        }
+        let children = self.derived_from(old.id);
+        let is_declared = |name: &str| self.names.get(&old.name.sibling(name)) == Some(&NamedObject::Fragment(old.id));
+        let is_sharded = matches!(old.fragmentation, Fragmentation::Hash(_))
+            && !old.fragments.is_empty()
+            && !old.fragments.iter().any(|fragment| is_declared(&fragment.name));
+        if is_sharded && children.is_empty() && old.fragmentation == Fragmentation::Hash(old.key.clone()) {
+            new.fragmentation = Fragmentation::Hash(new.key.clone());
+        }
+        let mut placing = old.fragmentation_positions().into_iter().map(|position| &old.columns[position]);
+        let placing = placing.find(|column| changed.contains(&column.id));
+        if old.fragments.are_salted() && (is_new_key || placing.is_some()) {
+            return Err(cannot_rebuild(old, "it has a salted key").hint("Use ALTER TABLE … UNSALT KEY first."));
+        }
+        let is_affected = |child: &&Arc<Table>| match child.fragmentation {
+            Fragmentation::Derived { parent_column, direct, .. } => {
+                placing.is_some() || changed.contains(&parent_column) || (is_new_key && !direct)
+            }
+            _ => false,
+        };
+        if let Some(child) = children.iter().find(is_affected) {
+            return Err(cannot_rebuild(old, &format!("table \"{}\" is co-located by its key", child.name)));
+        }
+        match placing {
+            Some(column) if !is_sharded => Err(Error::new(
+                ErrorKind::InvalidTableDefinition,
+                format!(
+                    "cannot alter column \"{}\" because it is part of the partition key of relation \"{}\"",
+                    column.name, old.name
+                ),
+            )),
+            Some(column) => check_indexable(new, column.id),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn finish_rebuild(&mut self, name: &RelationName, staging: &RelationName) -> Result<()> {
+        let (old, staging) = (self.table_named(name)?, self.table_named(staging)?);
+        self.names.remove(&staging.name);
+        self.tables.remove(&staging.id);
+        let Table { id, name, checks, foreign_keys, partition_members, repartitioning, .. } = (*old).clone();
+        let new =
+            Arc::new(Table { id, name, checks, foreign_keys, partition_members, repartitioning, ..(*staging).clone() });
+        self.tables.insert(id, new.clone());
+        for child in self.derived_from(id) {
+            let mut child = (*child).clone();
+            for fragment in &mut child.fragments {
+                if let FragmentBounds::Derived(parent) = &mut fragment.bounds
+                    && let Some(position) = old.fragment_position(*parent)
+                {
+                    *parent = new.fragments[position].id;
+                }
+            }
+            self.tables.insert(child.id, Arc::new(child));
+        }
+        self.references_to(id).try_for_each(|(child, key)| check_key_types(child, &new, key))?;
+        let mut parents = new.foreign_keys.iter().filter_map(|key| Some((self.tables.get(&key.parent)?, key)));
+        parents.try_for_each(|(parent, key)| check_key_types(&new, parent, key))
+    }
+}
+
+/// Gives a column the type and the collation of `new`.
+pub(super) fn set_type(column: &mut Column, new: &NewColumn) {
+    (column.ty, column.declared, column.collation) = (new.ty.clone(), new.declared, new.collation.clone());
+}
+
+fn cannot_rebuild(table: &Table, reason: &str) -> Error {
+    Error::unsupported(format!("cannot rewrite table \"{}\" because {reason}", table.name))
+        .hint("Create a new table, and copy the rows with INSERT … SELECT.")
+}

@@ -1,0 +1,95 @@
+//! Changes to triggers, policies and the options of views.
+//!
+//! Invariant: only existing relations have rules, and no leaderless table has a trigger.
+
+use super::{limits, names};
+use crate::{
+    Catalog, DatabaseId, Error, ErrorKind, NamedObject, Policy, RelationId, RelationName, Result, RowSecurity,
+    RuleChange, Trigger, ViewOptions,
+};
+use std::sync::Arc;
+
+/// Maximum number of triggers, and of policies, on one relation.
+const MAX_RULES: usize = 1000;
+
+pub(super) fn change(catalog: &mut Catalog, name: &RelationName, change: &RuleChange) -> Result<()> {
+    let Some(&(NamedObject::Table(relation) | NamedObject::View(relation))) = catalog.names.get(name) else {
+        return Err(names::no_relation(name));
+    };
+    match change {
+        RuleChange::PutTrigger(trigger) => put_trigger(catalog, relation, name, trigger)?,
+        RuleChange::PutPolicy(policy) => put_policy(catalog, relation, name, policy)?,
+        RuleChange::EnableForeignKeys(true) => _ = catalog.unchecked_tables.remove(&relation),
+        RuleChange::EnableForeignKeys(false) => _ = catalog.unchecked_tables.insert(relation),
+        RuleChange::EnableRowSecurity(enabled) => catalog.row_security.entry(relation).or_default().enabled = *enabled,
+        RuleChange::ForceRowSecurity(forced) => catalog.row_security.entry(relation).or_default().forced = *forced,
+        RuleChange::SetViewOptions(options) => _ = catalog.view_options.insert(relation, options.clone()),
+    }
+    Ok(())
+}
+
+fn put_trigger(catalog: &mut Catalog, relation: RelationId, relation_name: &str, trigger: &Trigger) -> Result<()> {
+    names::check(&trigger.name)?;
+    let mut triggers = catalog.triggers.remove(&relation).unwrap_or_default();
+    let replaces = triggers.extract_if(.., |old| old.id == trigger.id).count() > 0;
+    if triggers.iter().any(|other| other.name == trigger.name) {
+        let message = format!("trigger \"{}\" for relation \"{relation_name}\" already exists", trigger.name);
+        return Err(Error::new(ErrorKind::DuplicateObject, message));
+    }
+    limits::check("triggers on a relation", triggers.len(), MAX_RULES)?;
+    let id = if replaces { trigger.id } else { RelationId(catalog.fresh_id()?) };
+    triggers.push(Arc::new(Trigger { id, ..trigger.clone() }));
+    catalog.triggers.insert(relation, triggers);
+    Ok(())
+}
+
+fn put_policy(catalog: &mut Catalog, table: RelationId, table_name: &str, policy: &Policy) -> Result<()> {
+    names::check(&policy.name)?;
+    if let Some(role) = policy.roles.iter().find(|role| !catalog.roles.contains_key(*role)) {
+        return Err(names::no_role(role));
+    }
+    let mut security = catalog.row_security.remove(&table).unwrap_or_default();
+    let replaces = security.policies.extract_if(.., |old| old.id == policy.id).count() > 0;
+    if security.policies.iter().any(|other| other.name == policy.name) {
+        let message = format!("policy \"{}\" for table \"{table_name}\" already exists", policy.name);
+        return Err(Error::new(ErrorKind::DuplicateObject, message));
+    }
+    limits::check("policies on a table", security.policies.len(), MAX_RULES)?;
+    let id = if replaces { policy.id } else { RelationId(catalog.fresh_id()?) };
+    security.policies.push(Arc::new(Policy { id, ..policy.clone() }));
+    catalog.row_security.insert(table, security);
+    Ok(())
+}
+
+/// Removes a role from all policies, for DROP OWNED. A policy that names no other role is dropped.
+pub(super) fn remove_role(catalog: &mut Catalog, database: DatabaseId, role: &str) {
+    let tables = catalog.tables.values().filter(|table| catalog.database_of(table.name.schema()) == database);
+    let tables: Vec<RelationId> = tables.map(|table| table.id).collect();
+    for (_, security) in catalog.row_security.iter_mut().filter(|(table, _)| tables.contains(table)) {
+        security.policies.retain(|policy| policy.roles != [role]);
+        security.policies.iter_mut().for_each(|policy| Arc::make_mut(policy).roles.retain(|other| other != role));
+    }
+}
+
+/// Restores the invariants after any command, or rejects the command.
+pub(super) fn normalize(catalog: &mut Catalog) -> Result<()> {
+    let Catalog { tables, views, triggers, row_security, view_options, unchecked_tables, .. } = catalog;
+    let exists = |id: &RelationId| tables.contains_key(id) || views.contains_key(id);
+    triggers.retain(|relation, triggers| {
+        triggers.retain(|trigger| trigger.referenced_table.iter().all(exists));
+        triggers.sort_by(|a, b| a.name.cmp(&b.name));
+        exists(relation) && !triggers.is_empty()
+    });
+    row_security.retain(|table, security| {
+        security.policies.sort_by(|a, b| a.name.cmp(&b.name));
+        exists(table) && *security != RowSecurity::default()
+    });
+    view_options.retain(|view, options| exists(view) && *options != ViewOptions::default());
+    unchecked_tables.retain(exists);
+
+    if let Some(table) = triggers.keys().filter_map(|id| tables.get(id)).find(|table| table.leaderless().is_some()) {
+        return Err(Error::unsupported(format!("leaderless table \"{}\" cannot have triggers", table.name))
+            .detail("Its replicas merge concurrent changes later, without a statement that could fire a trigger."));
+    }
+    Ok(())
+}

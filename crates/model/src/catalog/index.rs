@@ -1,0 +1,268 @@
+//! Indexes as they were declared, and the hidden columns through which they are stored.
+//!
+//! Invariant: sites only see ascending B-trees over columns. Whatever else an index needs from a row is computed into a
+//! hidden column of that row, so all replicas store the same values.
+
+use super::{Deferral, Index, NewIndex, Table};
+use crate::{ColumnId, SqlType};
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+/// The declaration of an index. `C` refers to a column: by ID in the catalog, and by name in a command.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct IndexDefinition<C = ColumnId> {
+    /// The access method, such as `btree` or `gin`.
+    pub method: String,
+    /// UNIQUE
+    pub unique: bool,
+    /// The keys.
+    pub keys: Vec<IndexKey<C>>,
+    /// The columns after INCLUDE.
+    pub include: Vec<C>,
+    /// The condition of a partial index, as SQL.
+    pub predicate: Option<String>,
+    /// NULLS NOT DISTINCT
+    pub nulls_not_distinct: bool,
+    /// The time at which the index's constraint is checked.
+    pub deferral: Deferral,
+    /// The storage parameters, which have no effect.
+    pub options: Vec<(String, String)>,
+}
+
+/// A key of an index.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct IndexKey<C = ColumnId> {
+    /// The column or expression.
+    pub source: KeySource<C>,
+    /// The name after COLLATE, as SQL.
+    pub collation: Option<String>,
+    /// The unqualified name of the operator class, unless it is the default.
+    pub operator_class: Option<String>,
+    /// The parameters of the operator class, which have no effect.
+    pub options: Vec<(String, String)>,
+    /// DESC
+    pub descending: bool,
+    /// True if NULLs come first, which is the default for DESC.
+    pub nulls_first: bool,
+    /// The operator of an exclusion constraint.
+    pub operator: Option<String>,
+    /// The form in which the index stores the key.
+    pub encoding: KeyEncoding,
+}
+
+/// The value of an index key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum KeySource<C = ColumnId> {
+    /// A column.
+    Column(C),
+    /// An expression over the table's columns.
+    Expression {
+        /// The expression, as SQL.
+        text: String,
+        /// The name of the index column, such as `lower` or `expr`.
+        name: String,
+    },
+}
+
+/// The form in which an index stores a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyEncoding {
+    /// The stored value of the column.
+    Value,
+    /// Bytes that compare as the value does.
+    SortKey,
+    /// Bytes that are equal for the strings that a nondeterministic collation finds equal.
+    CollationKey,
+    /// One entry for each term of the value.
+    Terms,
+    /// The intervals that the value covers, for an exclusion constraint.
+    Intervals,
+    /// The key is not stored.
+    Omitted,
+}
+
+/// The content of an index's hidden column. It is NULL in rows that do not satisfy the index's predicate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HiddenValue {
+    /// True. This is the first column of a partial B-tree.
+    Member,
+    /// The sort key of the key at this position.
+    SortKey(usize),
+    /// The [packed](crate::packed) terms of all keys, each after the position of its key.
+    Terms,
+    /// The packed start and end of each interval of the key at this position, in ascending order.
+    Intervals(usize),
+    /// The end of the last interval of the key at this position.
+    End(usize),
+    /// Always NULL. As the last column of a unique B-tree, it allows duplicates but lets writers lock their values.
+    Guard,
+}
+
+impl HiddenValue {
+    /// Returns the type of the column.
+    pub fn ty(self) -> SqlType {
+        if matches!(self, HiddenValue::Member | HiddenValue::Guard) { SqlType::Bool } else { SqlType::Bytea }
+    }
+}
+
+impl<C> IndexKey<C> {
+    /// Creates an ascending key without further clauses.
+    pub fn new(source: KeySource<C>) -> Self {
+        IndexKey {
+            source,
+            collation: None,
+            operator_class: None,
+            options: vec![],
+            descending: false,
+            nulls_first: false,
+            operator: None,
+            encoding: KeyEncoding::Value,
+        }
+    }
+
+    /// Returns the column, unless the key is an expression.
+    pub fn column(&self) -> Option<&C> {
+        match &self.source {
+            KeySource::Column(column) => Some(column),
+            KeySource::Expression { .. } => None,
+        }
+    }
+}
+
+impl<C: Clone> IndexDefinition<C> {
+    /// Defines an ascending B-tree over columns.
+    pub fn plain(columns: &[C], unique: bool) -> Self {
+        IndexDefinition {
+            method: "btree".to_owned(),
+            unique,
+            keys: columns.iter().cloned().map(KeySource::Column).map(IndexKey::new).collect(),
+            include: vec![],
+            predicate: None,
+            nulls_not_distinct: false,
+            deferral: Deferral::Never,
+            options: vec![],
+        }
+    }
+
+    /// Returns true for the index of an exclusion constraint.
+    pub fn is_exclusion(&self) -> bool {
+        self.keys.iter().any(|key| key.operator.is_some())
+    }
+
+    /// Returns the columns that are keys or included. Expressions can read further columns.
+    pub fn columns(&self) -> impl Iterator<Item = &C> {
+        self.keys.iter().filter_map(IndexKey::column).chain(&self.include)
+    }
+
+    /// Returns the definition with other references to its columns.
+    pub fn map_columns<D>(&self, convert: impl Fn(&C) -> D) -> IndexDefinition<D> {
+        let convert_key = |key: IndexKey<C>| {
+            let IndexKey { source, collation, operator_class, options, descending, nulls_first, operator, encoding } =
+                key;
+            let source = match source {
+                KeySource::Column(column) => KeySource::Column(convert(&column)),
+                KeySource::Expression { text, name } => KeySource::Expression { text, name },
+            };
+            IndexKey { source, collation, operator_class, options, descending, nulls_first, operator, encoding }
+        };
+        let IndexDefinition { method, unique, keys, include, predicate, nulls_not_distinct, deferral, options } =
+            self.clone();
+        let (keys, include) = (keys.into_iter().map(convert_key).collect(), include.iter().map(&convert).collect());
+        IndexDefinition { method, unique, keys, include, predicate, nulls_not_distinct, deferral, options }
+    }
+}
+
+impl NewIndex {
+    /// Creates the command's form of a declaration.
+    pub fn declare(name: Option<String>, definition: IndexDefinition<String>, constraint: bool) -> Self {
+        let columns: Vec<String> = definition.keys.iter().filter_map(IndexKey::column).cloned().collect();
+        let unique = definition.unique;
+        let definition = (definition != IndexDefinition::plain(&columns, unique)).then(|| Box::new(definition));
+        NewIndex { name, columns, unique, constraint, definition }
+    }
+
+    /// Returns the declaration.
+    pub fn declared(&self) -> IndexDefinition<String> {
+        self.definition.as_deref().cloned().unwrap_or_else(|| IndexDefinition::plain(&self.columns, self.unique))
+    }
+}
+
+impl Index {
+    /// Returns the declaration.
+    pub fn declared(&self) -> Cow<'_, IndexDefinition> {
+        let plain = || Cow::Owned(IndexDefinition::plain(&self.columns, self.unique));
+        self.definition.as_deref().map_or_else(plain, Cow::Borrowed)
+    }
+
+    /// Returns the SQL of the key expressions, and then that of the predicate.
+    pub fn expressions(&self) -> impl Iterator<Item = &String> {
+        self.definition.as_deref().into_iter().flat_map(|definition| {
+            let keys = definition.keys.iter().filter_map(|key| match &key.source {
+                KeySource::Expression { text, .. } => Some(text),
+                KeySource::Column(_) => None,
+            });
+            keys.chain(&definition.predicate)
+        })
+    }
+
+    /// Like [`Index::expressions`], with mutable access.
+    pub fn expressions_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        self.definition.as_deref_mut().into_iter().flat_map(|definition| {
+            let keys = definition.keys.iter_mut().filter_map(|key| match &mut key.source {
+                KeySource::Expression { text, .. } => Some(text),
+                KeySource::Column(_) => None,
+            });
+            keys.chain(&mut definition.predicate)
+        })
+    }
+
+    /// Returns the hidden column with the given content.
+    pub fn hidden_column(&self, content: HiddenValue) -> Option<ColumnId> {
+        self.hidden.iter().find(|(_, own)| *own == content).map(|(column, _)| *column)
+    }
+
+    /// Returns true if every site stores a B-tree for the index.
+    pub fn is_btree(&self) -> bool {
+        !self.columns.is_empty()
+    }
+}
+
+impl Table {
+    /// Returns the secondary indexes that statements can name. If storage does not compare the values of the primary
+    /// key as SQL does, one more index enforces that key, and has its name.
+    pub fn declared_indexes(&self) -> impl Iterator<Item = &Index> {
+        self.indexes.iter().filter(|index| self.primary_key.as_ref() != Some(&index.name))
+    }
+
+    /// Returns the columns of a unique constraint that has hidden columns only because it is DEFERRABLE INITIALLY
+    /// IMMEDIATE.
+    pub(super) fn immediate_key(&self, index: &Index) -> Option<Vec<ColumnId>> {
+        let definition = index.definition.as_ref().filter(|own| own.unique && own.deferral == Deferral::Immediate)?;
+        let is_plain = !definition.nulls_not_distinct && definition.predicate.is_none();
+        let column = |key: &IndexKey| {
+            let column = &self.columns[self.position(*key.column()?)?];
+            (is_plain && column.has_stored_equality() && key.encoding != KeyEncoding::CollationKey).then_some(column.id)
+        };
+        definition.keys.iter().map(column).collect()
+    }
+
+    /// Removes an index and its hidden columns.
+    pub fn take_index(&mut self, name: &str) -> Option<Index> {
+        let position = self.indexes.iter().position(|index| index.name == name)?;
+        let index = self.indexes.remove(position);
+        self.columns.retain(|column| index.hidden.iter().all(|(id, _)| *id != column.id));
+        Some(index)
+    }
+
+    /// Returns the definition that creates one of the table's indexes again.
+    pub fn new_index(&self, index: &Index) -> NewIndex {
+        let name = |id: &ColumnId| self.position(*id).map(|at| self.columns[at].name.clone()).unwrap_or_default();
+        NewIndex::declare(Some(index.name.clone()), index.declared().map_columns(name), index.constraint)
+    }
+
+    /// Returns true if the table has generated columns, or indexes with hidden columns.
+    pub fn has_computed_columns(&self) -> bool {
+        self.indexes.iter().any(|index| !index.hidden.is_empty())
+            || self.columns.iter().any(|column| column.expression.is_some())
+    }
+}

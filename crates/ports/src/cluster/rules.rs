@@ -1,0 +1,73 @@
+//! The work on rows that a transaction leaves to the query layer, because it needs SQL expressions.
+//!
+//! Invariant: a transaction passes each changed row once, whatever the number of its replicas. It passes no row that
+//! only moves to another fragment.
+
+use crate::site::RowChange;
+use atoll_macros::dyn_async;
+use atoll_model::{ColumnId, Deferral, RelationId, Result, Row, Table, Value};
+use std::any::Any;
+use std::sync::Arc;
+
+/// The defaults, generated columns, constraints and triggers that apply to the referential actions of a write.
+#[dyn_async]
+pub trait RowRules: Send + Sync {
+    /// Returns true if changes to a table neither check foreign keys nor run their actions. The keys of a co-located
+    /// table are enforced regardless.
+    fn skips_foreign_keys(&self, table: &Table) -> bool;
+
+    /// Returns true if the statement has further rows to write. The checks and actions of foreign keys then wait for
+    /// [`Transaction::complete_writes`](super::Transaction::complete_writes).
+    fn is_partial(&self) -> bool;
+
+    /// Keeps the changes of a partial write whose foreign key actions have not run.
+    fn postpone(&self, changes: ParentChanges);
+
+    /// Evaluates the default of the column at `position`.
+    ///
+    /// # Errors
+    /// Those of the default.
+    async fn default_value(&self, table: &Arc<Table>, position: usize) -> Result<Value>;
+
+    /// Completes the changes of a referential action, which assigns `columns` or, if there are none, deletes rows.
+    /// Returns one entry for each change, which is `None` if a trigger skips the row.
+    ///
+    /// # Errors
+    /// Those of the triggers, generated columns and constraints.
+    async fn complete(
+        &self,
+        table: &Arc<Table>,
+        columns: &[ColumnId],
+        changes: Vec<RowChange>,
+    ) -> Result<Vec<Option<RowChange>>>;
+}
+
+/// A change to a row that other rows may reference.
+pub struct ParentChange {
+    /// The row before the change.
+    pub old: Row,
+    /// The row after an update.
+    pub new: Option<Row>,
+    /// The position of the old row's fragment.
+    pub from: usize,
+    /// The position of the new row's fragment.
+    pub to: Option<usize>,
+}
+
+/// The changes that one write has made to a referenced table.
+pub type ParentChanges = (Arc<Table>, Vec<ParentChange>);
+
+/// An event of a constraint trigger.
+#[derive(Clone)]
+pub struct DeferredTrigger {
+    /// The trigger's table.
+    pub table: RelationId,
+    /// The trigger's name.
+    pub name: String,
+    /// The mode that applies without SET CONSTRAINTS.
+    pub deferral: Deferral,
+    /// The query layer's description of the event.
+    pub event: Arc<dyn Any + Send + Sync>,
+    /// The approximate size of the event in bytes.
+    pub bytes: usize,
+}

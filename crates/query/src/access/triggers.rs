@@ -1,0 +1,35 @@
+//! The arguments with which a session calls a trigger function.
+//!
+//! Invariant: a row has one value for each column of the trigger's table.
+
+use atoll_model::{RelationId, Trigger, TriggerEvent};
+use atoll_sql::algebra::Table;
+use atoll_sql::types::Datum;
+use std::sync::Arc;
+
+/// One call of a trigger function.
+pub struct TriggerCall<'a> {
+    /// The function.
+    pub function: RelationId,
+    /// The trigger.
+    pub trigger: &'a Trigger,
+    /// The operation that fires the trigger.
+    pub event: TriggerEvent,
+    /// The trigger's table or view.
+    pub table: &'a Arc<Table>,
+    /// The row before an update or delete.
+    pub old: Option<&'a [Datum]>,
+    /// The row after an insert or update.
+    pub new: Option<&'a [Datum]>,
+    /// The tables of the trigger's REFERENCING clause.
+    pub transition_tables: Vec<TransitionTable>,
+}
+
+/// Rows that a statement can read like a table, without any privilege.
+#[derive(Clone)]
+pub struct TransitionTable {
+    /// The name and the columns. The name of the schema is empty.
+    pub table: Arc<Table>,
+    /// The rows.
+    pub rows: Arc<Vec<Vec<Datum>>>,
+}

@@ -1,0 +1,242 @@
+//! `pg_depend`, and the comments in `pg_description` and `pg_shdescription`.
+//!
+//! Invariant: `pg_depend` has every edge that `pg_dump` needs to order a schema. As in PostgreSQL, it has no edges to
+//! built-in objects.
+
+use super::attributes::Attribute;
+use super::declare::{declare, list};
+use super::relations::{Class, classes};
+use super::table::{Context, Declaration};
+use super::{rules, types};
+use crate::system::addresses::{self, Address, class, domain_checks};
+use crate::system::definitions as def;
+use crate::system::members::{ConstraintEntry, ConstraintKind, IndexEntry};
+use crate::system::reader::{type_oid, type_ref};
+use atoll_model::{CollationRef, ColumnId, ObjectId, RelationId, RelationName, Table, TriggerFunction, TypeRef};
+use atoll_sql::catalog;
+
+/// The dependent object can be dropped separately.
+const NORMAL: char = 'n';
+/// The dependent object is dropped with the other.
+const AUTOMATIC: char = 'a';
+/// The dependent object is part of the other.
+const INTERNAL: char = 'i';
+/// The dependent object is a partition's copy of the other.
+const PARTITION: char = 'P';
+const EXTENSION: char = 'e';
+
+pub(super) fn tables() -> Vec<Declaration> {
+    let dependencies = declare! { pg_depend(cx) for (from, to, kind) in edges(cx) =>
+        classid: oid = from.class, objid: oid = from.oid, objsubid: int4 = from.column,
+        refclassid: oid = to.class, refobjid: oid = to.oid, refobjsubid: int4 = to.column, deptype: char = kind,
+    };
+    let local = declare! { pg_description(cx) for (object, text) in comments(cx, |object| is_local(cx, object)) =>
+        objoid: oid = object.oid, classoid: oid = object.class, objsubid: int4 = object.column,
+        description: text = text,
+    };
+    let shared = declare! { pg_shdescription(cx)
+        for (object, text) in comments(cx, |object| matches!(object, ObjectId::Database(_) | ObjectId::Role(_))) =>
+        objoid: oid = object.oid, classoid: oid = object.class, description: text = text,
+    };
+    vec![dependencies, local, shared]
+}
+
+/// Returns true for the objects of the current database.
+pub(super) fn is_local(cx: &Context<'_>, object: &ObjectId) -> bool {
+    let database = match object {
+        ObjectId::Schema(schema) => Some(cx.catalog.database_of(*schema)),
+        _ => object.root().map(|id| crate::system::texts::database_of(cx.catalog, id)),
+    };
+    database == Some(cx.reader.path.database())
+}
+
+fn comments<'a>(cx: &Context<'a>, includes: impl Fn(&ObjectId) -> bool) -> Vec<(Address, &'a str)> {
+    let catalog = cx.reader.catalog;
+    let schemas = catalog.schemas.keys().copied().map(ObjectId::Schema);
+    let mut all = list(catalog.all_comments());
+    for object in schemas.chain(catalog.extensions.keys().copied().map(ObjectId::Extension)) {
+        if let (None, Some(text)) = (catalog.comment_on(&object), addresses::initial_comment(catalog, &object)) {
+            all.push((object, text));
+        }
+    }
+    all.retain(|(object, _)| includes(object));
+    list(all.into_iter().filter_map(|(object, text)| Some((Address::of(catalog, &object)?, text))))
+}
+
+fn edges(cx: &Context<'_>) -> Vec<(Address, Address, char)> {
+    let mut graph = Graph { cx: *cx, edges: vec![] };
+    classes(cx).iter().for_each(|class| graph.relation(class));
+    graph.types();
+    graph.routines_and_rules();
+    graph.extensions();
+    graph.texts();
+    graph.edges
+}
+
+fn relation(oid: u32) -> Address {
+    Address::new(class::RELATION, oid)
+}
+
+struct Graph<'a> {
+    cx: Context<'a>,
+    edges: Vec<(Address, Address, char)>,
+}
+
+impl Graph<'_> {
+    fn add(&mut self, from: Address, to: impl IntoIterator<Item = Address>, kind: char) {
+        self.edges.extend(to.into_iter().map(|to| (from, to, kind)));
+    }
+
+    fn on_schema(&mut self, from: Address, name: &RelationName) {
+        self.add(from, [Address::new(class::SCHEMA, name.schema().0)], NORMAL);
+    }
+
+    fn on_type(&mut self, from: Address, ty: TypeRef) {
+        self.add(from, self.cx.reader.defined_type(ty).map(|_| Address::new(class::TYPE, type_oid(ty))), NORMAL);
+    }
+
+    /// Adds edges to some columns of a table or partition, or to the whole of it if there are none.
+    fn on_columns(&mut self, from: Address, oid: u32, table: &Table, columns: &[ColumnId], kind: char) {
+        let numbers = if columns.is_empty() { vec![0] } else { def::attnums(table, columns) };
+        self.add(from, numbers.into_iter().map(|number| Address::column(oid, number)), kind);
+    }
+
+    fn relation(&mut self, class: &Class<'_>) {
+        let (own, catalog) = (relation(class.oid), self.cx.reader.catalog);
+        if let Some(index) = &class.index {
+            if !index.is_constraint {
+                let columns = list(index.definition.columns().copied());
+                self.on_columns(own, index.owner.oid(), index.owner.table, &columns, AUTOMATIC);
+            }
+            return self.add(own, index.parent.map(relation), PARTITION);
+        }
+        self.on_schema(own, &class.name);
+        self.add(own, class.parent().map(relation), AUTOMATIC);
+        if matches!(class.kind, 'v' | 'm') {
+            self.add(Address::new(class::RULE, class.oid), [own], INTERNAL);
+        }
+        if let Some((table, column)) = catalog.sequences.get(&class.id).and_then(|sequence| sequence.owned_by) {
+            let kind = if is_identity_sequence(&self.cx, class.id) { INTERNAL } else { AUTOMATIC };
+            self.add(own, Address::of(catalog, &ObjectId::Column(table, column)), kind);
+        }
+        Attribute::of(&self.cx, class).iter().for_each(|column| self.column(class, column));
+        class.table.into_iter().flat_map(|entry| entry.constraints()).for_each(|own| self.constraint(&own));
+    }
+
+    fn column(&mut self, class: &Class<'_>, column: &Attribute<'_>) {
+        let own = Address::column(class.oid, column.number);
+        self.on_type(own, type_ref(column.ty.oid()));
+        if let Some(CollationRef::Defined(id)) = column.collation {
+            self.add(own, [Address::new(class::COLLATION, id.0)], NORMAL);
+        }
+        if column.has_default(self.cx.catalog, class) {
+            let default = Address::default_of(class.oid, column.number);
+            self.add(default, [own], if column.is_generated() { INTERNAL } else { AUTOMATIC });
+            self.add(default, column.sequence().map(|id| relation(id.0)), NORMAL);
+        }
+    }
+
+    fn constraint(&mut self, constraint: &ConstraintEntry<'_>) {
+        let (own, catalog) = (Address::new(class::CONSTRAINT, constraint.oid), self.cx.reader.catalog);
+        let columns = match &constraint.kind {
+            ConstraintKind::Index(index) => {
+                self.add(relation(index.oid), [own], INTERNAL);
+                self.add(own, constraint.parent.map(|oid| Address::new(class::CONSTRAINT, oid)), PARTITION);
+                list(index.definition.columns().copied())
+            }
+            ConstraintKind::Foreign(key) => {
+                if let Some(index) = IndexEntry::referenced_by(catalog, key) {
+                    self.on_columns(own, key.parent.0, index.owner.table, &key.parent_columns, NORMAL);
+                    self.add(own, [relation(index.oid)], NORMAL);
+                }
+                key.columns.clone()
+            }
+            ConstraintKind::Check(_) => vec![],
+        };
+        self.on_columns(own, constraint.owner.oid(), constraint.owner.table, &columns, AUTOMATIC);
+    }
+
+    fn types(&mut self) {
+        let (reader, ty) = (self.cx.reader, |oid| Address::new(class::TYPE, oid));
+        for entry in types::entries(&self.cx) {
+            let (Some(id), own) = (type_ref(entry.oid).object(), ty(entry.oid)) else { continue };
+            match entry.kind {
+                'b' => self.add(own, [ty(entry.element)], INTERNAL),
+                'm' => self.add(own, [ty(id.0)], INTERNAL),
+                'c' if reader.catalog.types.contains_key(&id) => self.add(relation(id.0), [own], INTERNAL),
+                'c' => self.add(own, [relation(id.0)], INTERNAL),
+                _ => {}
+            }
+        }
+        for defined in reader.types() {
+            let own = ty(defined.id.0);
+            self.on_schema(own, &defined.name);
+            defined.components().into_iter().for_each(|component| self.on_type(own, component));
+            for check in domain_checks(defined) {
+                self.add(Address::new(class::CONSTRAINT, check.oid), [own], AUTOMATIC);
+            }
+        }
+        for collation in reader.catalog.collations.values().filter(|collation| reader.contains(&collation.name)) {
+            self.on_schema(Address::new(class::COLLATION, collation.id.0), &collation.name);
+        }
+    }
+
+    fn routines_and_rules(&mut self) {
+        let (reader, routine) = (self.cx.reader, |id: RelationId| Address::new(class::ROUTINE, id.0));
+        for defined in reader.routines_and_operators() {
+            let Some(own) = Address::of(reader.catalog, &ObjectId::Routine(defined.id)) else { continue };
+            self.on_schema(own, &defined.name);
+            defined.types().for_each(|ty| self.on_type(own, *ty));
+            self.add(own, defined.support_functions().map(routine), NORMAL);
+        }
+        for (table, _, trigger) in rules::triggers(&self.cx) {
+            let own = Address::new(class::TRIGGER, trigger.id.0);
+            self.add(own, [table].into_iter().chain(trigger.referenced_table).map(|id| relation(id.0)), AUTOMATIC);
+            if let TriggerFunction::Routine(id) = trigger.function {
+                self.add(own, [routine(id)], NORMAL);
+            }
+        }
+        for (table, policy) in rules::policies(&self.cx) {
+            self.add(Address::new(class::POLICY, policy.id.0), [relation(table.id.0)], AUTOMATIC);
+        }
+    }
+
+    fn extensions(&mut self) {
+        let (reader, plpgsql) = (self.cx.reader, Address::new(class::EXTENSION, def::PLPGSQL_EXTENSION));
+        self.add(Address::new(class::LANGUAGE, def::PLPGSQL_LANGUAGE), [plpgsql], EXTENSION);
+        // `pg_dump` skips a schema that it does not know only if the schema belongs to an extension.
+        self.add(Address::new(class::SCHEMA, def::ATOLL), [plpgsql], EXTENSION);
+        for installed in reader.catalog.extensions.values().filter(|extension| reader.contains(&extension.name)) {
+            let own = Address::new(class::EXTENSION, installed.id.0);
+            self.on_schema(own, &installed.name);
+            let Some(extension) = catalog::extension_named(&installed.name) else { continue };
+            let types = extension.types().map(|ty| Address::new(class::TYPE, ty.id.oid()));
+            let functions = extension.functions().map(|function| Address::new(class::ROUTINE, function.oid));
+            types.chain(functions).for_each(|member| self.add(member, [own], EXTENSION));
+        }
+    }
+
+    fn texts(&mut self) {
+        let (cx, catalog) = (self.cx, self.cx.reader.catalog);
+        for (object, used) in cx.reader.relations.text_dependencies().iter().filter(|(own, _)| is_local(&cx, own)) {
+            let own = match (object, Address::of(catalog, object)) {
+                (_, None) => continue,
+                (ObjectId::Relation(id), _) => Address::new(class::RULE, id.0),
+                (ObjectId::Column(..), Some(own)) => Address::default_of(own.oid, own.column),
+                (_, Some(own)) => own,
+            };
+            let used = list(used.iter().filter_map(|used| Address::of(catalog, used)));
+            let has_columns = |whole: &Address| used.iter().any(|own| own.column != 0 && relation(own.oid) == *whole);
+            self.add(own, used.iter().copied().filter(|whole| !has_columns(whole)), NORMAL);
+        }
+    }
+}
+
+/// Returns true for the sequence of an identity column.
+pub(super) fn is_identity_sequence(cx: &Context<'_>, id: RelationId) -> bool {
+    let column = || {
+        let (table, column) = cx.catalog.sequences.get(&id)?.owned_by?;
+        cx.catalog.tables.get(&table)?.columns.iter().find(|own| own.id == column)
+    };
+    column().is_some_and(|column| cx.catalog.is_identity(column))
+}

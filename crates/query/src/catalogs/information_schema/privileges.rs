@@ -1,0 +1,85 @@
+//! Privileges on tables, columns and routines. The views named `role_…_grants` omit the grants to PUBLIC.
+
+use crate::catalogs::declare::{declare, list};
+use crate::catalogs::table::{Context, Declaration};
+use atoll_model::{Privileges, RelationId, RelationName, Securable};
+
+/// One privilege of one role.
+#[derive(Clone, PartialEq)]
+struct Grant<'a> {
+    id: RelationId,
+    object: &'a RelationName,
+    column: &'a str,
+    grantor: String,
+    grantee: String,
+    privilege: &'static str,
+    is_grantable: bool,
+}
+
+pub(super) fn tables() -> Vec<Declaration> {
+    let tables = declare! { table_privileges(cx) for own in grants(cx, relations(cx)) =>
+        grantor: text = own.grantor, grantee: text = own.grantee, table_catalog: text = cx.database(),
+        table_schema: text = cx.schema(own.object), table_name: text = own.object, privilege_type: text = own.privilege,
+        is_grantable: text = own.is_grantable, with_hierarchy: text = own.privilege == "SELECT",
+    };
+    let columns = declare! { column_privileges(cx) for own in column_grants(cx) =>
+        grantor: text = own.grantor, grantee: text = own.grantee, table_catalog: text = cx.database(),
+        table_schema: text = cx.schema(own.object), table_name: text = own.object, column_name: text = own.column,
+        privilege_type: text = own.privilege, is_grantable: text = own.is_grantable,
+    };
+    let routines = declare! { routine_privileges(cx)
+        for own in grants(cx, list(cx.reader.routines().map(|routine| (routine.id, &routine.name)))) =>
+        grantor: text = own.grantor, grantee: text = own.grantee, specific_catalog: text = cx.database(),
+        specific_schema: text = cx.schema(own.object), specific_name: text = format!("{}_{}", own.object, own.id.0),
+        routine_catalog: text = cx.database(), routine_schema: text = cx.schema(own.object),
+        routine_name: text = own.object, privilege_type: text = own.privilege, is_grantable: text = own.is_grantable,
+    };
+    let roles = declare! { enabled_roles(cx)
+        for name in cx.catalog.roles.keys().filter(|name| cx.catalog.has_privileges_of_role(cx.user, name)) =>
+        role_name: text = name,
+    };
+    let views = [("role_table_grants", tables), ("role_column_grants", columns), ("role_routine_grants", routines)];
+    views.into_iter().flat_map(|(name, view)| [view, Declaration { name, ..view }]).chain([roles]).collect()
+}
+
+fn relations<'a>(cx: &Context<'a>) -> Vec<(RelationId, &'a RelationName)> {
+    let tables = cx.reader.tables().filter(|table| !cx.catalog.materialized.contains_key(&table.id));
+    list(tables.map(|table| (table.id, &table.name)).chain(cx.reader.views().map(|view| (view.id, &view.name))))
+}
+
+fn grants<'a>(cx: &Context<'_>, objects: Vec<(RelationId, &'a RelationName)>) -> Vec<Grant<'a>> {
+    list(objects.into_iter().flat_map(|(id, name)| grants_on(cx, id, name, Securable::Relation(id))))
+}
+
+fn grants_on<'a>(cx: &Context<'_>, id: RelationId, object: &'a RelationName, securable: Securable) -> Vec<Grant<'a>> {
+    let omits_public = crate::catalogs::name_of(cx.oid).is_some_and(|(_, view)| view.starts_with("role_"));
+    let mut all = vec![];
+    for entry in cx.catalog.effective_acl(securable).iter().filter(|entry| entry.grantee.is_some() || !omits_public) {
+        let is_owner = entry.grantee.as_deref() == Some(cx.catalog.owner_of(id));
+        all.extend(entry.privileges.iter().map(|(bit, _, privilege)| Grant {
+            id,
+            object,
+            column: "",
+            grantor: entry.grantor.clone(),
+            grantee: entry.grantee.as_deref().unwrap_or("PUBLIC").to_owned(),
+            privilege,
+            is_grantable: is_owner || entry.grantable.contains(bit),
+        }));
+    }
+    all
+}
+
+/// A privilege on a table applies to each of its columns.
+fn column_grants<'a>(cx: &Context<'a>) -> Vec<Grant<'a>> {
+    let mut all = vec![];
+    for (id, name) in relations(cx) {
+        let mut shared = grants_on(cx, id, name, Securable::Relation(id));
+        shared.retain(|grant| Privileges::COLUMN.iter().any(|(.., name)| name == grant.privilege));
+        for (number, column) in cx.reader.catalog.columns_of(id) {
+            let own =
+                grants_on(cx, id, name, Securable::Column(id, number)).into_iter().filter(|own| !shared.contains(own));
+            all.extend(shared.iter().cloned().chain(own).map(|grant| Grant { column, ..grant }));
+        }
+    }
+    all
+}

@@ -1,0 +1,75 @@
+//! User-defined routines, their parameters, and triggers.
+
+use super::data_type::DataType;
+use crate::catalogs::declare::{declare, list};
+use crate::catalogs::rules;
+use crate::catalogs::table::{Context, Declaration};
+use crate::system::{print, signatures};
+use atoll_model::{RelationId, RelationName, Routine, RoutineKind, RoutineVolatility, Trigger, TriggerEvent};
+
+pub(super) fn tables() -> Vec<Declaration> {
+    let routines = declare! { routines(cx) for own in cx.reader.routines() =>
+        specific_catalog: text = cx.database(), specific_schema: text = cx.schema(&own.name),
+        specific_name: text = specific_name(own), routine_catalog: text = cx.database(),
+        routine_schema: text = cx.schema(&own.name), routine_name: text = &own.name,
+        routine_type: text = (own.kind != RoutineKind::Aggregate).then(|| own.kind.noun().to_uppercase()),
+        data_type: text = result(cx, own).map(|ty| ty.name()), character_maximum_length: int4, numeric_precision: int4,
+        numeric_scale: int4, type_udt_catalog: text = result(cx, own).map(|_| cx.database()),
+        type_udt_schema: text = result(cx, own).map(|ty| ty.udt_schema()),
+        type_udt_name: text = result(cx, own).map(|ty| ty.udt_name()),
+        routine_body: text = if signatures::language(own) == "sql" { "SQL" } else { "EXTERNAL" },
+        routine_definition: text = signatures::source(own), external_name: text,
+        external_language: text = signatures::language(own).to_uppercase(), parameter_style: text = "GENERAL",
+        is_deterministic: text = own.volatility == RoutineVolatility::Immutable, sql_data_access: text = "MODIFIES",
+        is_null_call: text = result(cx, own).map(|_| own.strict),
+        security_type: text = if own.security_definer { "DEFINER" } else { "INVOKER" },
+    };
+    let parameters = declare! { parameters(cx) for (routine, (position, own))
+        in cx.reader.routines().flat_map(|all| all.parameters.iter().enumerate().map(move |own| (all, own))) =>
+        specific_catalog: text = cx.database(), specific_schema: text = cx.schema(&routine.name),
+        specific_name: text = specific_name(routine), ordinal_position: int4 = position + 1,
+        parameter_mode: text =
+            [print::when(own.mode.is_input(), "IN"), print::when(own.mode.is_output(), "OUT")].concat(),
+        is_result: text = false, as_locator: text = false, parameter_name: text = own.name.as_ref(),
+        data_type: text = DataType::new(cx, own.ty).name(), character_maximum_length: int4, numeric_precision: int4,
+        numeric_scale: int4, udt_catalog: text = cx.database(),
+        udt_schema: text = DataType::new(cx, own.ty).udt_schema(),
+        udt_name: text = DataType::new(cx, own.ty).udt_name(), dtd_identifier: text = position + 1,
+        parameter_default: text = signatures::default(cx.reader, routine, position),
+    };
+    vec![routines, parameters, triggers()]
+}
+
+fn triggers() -> Declaration {
+    declare! { triggers(cx) for (id, table, own, event) in events(cx) =>
+        trigger_catalog: text = cx.database(), trigger_schema: text = cx.schema(table), trigger_name: text = &own.name,
+        event_manipulation: text = event.name(), event_object_catalog: text = cx.database(),
+        event_object_schema: text = cx.schema(table), event_object_table: text = table,
+        action_order: int4 = cx.catalog.triggers_of(id).iter().filter(|other| {
+            (other.timing, other.for_each_row) == (own.timing, own.for_each_row)
+                && other.events.contains(&event)
+                && other.name <= own.name
+        }).count(),
+        action_condition: text = print::trigger_condition(cx.reader, id, own, false),
+        action_statement: text = print::trigger_action(cx.reader, own),
+        action_orientation: text = if own.for_each_row { "ROW" } else { "STATEMENT" },
+        action_timing: text = own.timing.name(), action_reference_old_table: text = own.old_table.as_ref(),
+        action_reference_new_table: text = own.new_table.as_ref(), action_reference_old_row: text,
+        action_reference_new_row: text, created: timestamptz,
+    }
+}
+
+/// Returns each trigger once for each of its events. The standard has no triggers for TRUNCATE.
+fn events<'a>(cx: &Context<'a>) -> Vec<(RelationId, &'a RelationName, &'a Trigger, TriggerEvent)> {
+    list(rules::triggers(cx).into_iter().flat_map(|(id, table, own)| {
+        own.events.iter().filter(|event| **event != TriggerEvent::Truncate).map(move |event| (id, table, own, *event))
+    }))
+}
+
+fn specific_name(routine: &Routine) -> String {
+    format!("{}_{}", routine.name, routine.id.0)
+}
+
+fn result<'a>(cx: &Context<'a>, routine: &Routine) -> Option<DataType<'a>> {
+    (routine.kind != RoutineKind::Procedure).then(|| DataType::new(cx, routine.result))
+}

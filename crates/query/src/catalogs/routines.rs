@@ -1,0 +1,143 @@
+//! Functions, procedures, aggregates and languages.
+//!
+//! Invariant: the built-in entries come from the data with which the binder resolves names.
+
+use super::declare::{assignments, declare, list, nonempty};
+use super::table::{Context, Declaration};
+use crate::system::reader::type_oid;
+use crate::system::{definitions as def, lookup, print, signatures};
+use atoll_model::{
+    AggregateDefinition, ParallelSafety, ParameterMode, RelationId, Routine, RoutineBody, RoutineKind,
+    RoutineVolatility, SchemaId, Securable, SupportFunction,
+};
+use atoll_sql::catalog::{self, FunctionKind, TypeId};
+use atoll_sql::types::Datum;
+use std::borrow::Cow;
+use std::sync::LazyLock;
+
+const LANGUAGES: [(u32, &str); 4] = [(12, "internal"), (13, "c"), (14, "sql"), (def::PLPGSQL_LANGUAGE, "plpgsql")];
+
+/// The functions of `pg_catalog`. Drivers recognize array types by their receive function, so it is listed too.
+static BUILT_IN: LazyLock<Vec<Routine>> = LazyLock::new(|| {
+    let mut all = list(catalog::functions().iter().map(|own| signatures::built_in(own, SchemaId(def::PG_CATALOG))));
+    let send = all.iter().find(|routine| routine.name.as_str() == "array_send").cloned();
+    all.extend(send.map(|send| Routine {
+        id: RelationId(send.id.0 - 1),
+        name: send.name.sibling("array_recv"),
+        ..send
+    }));
+    all
+});
+
+pub(super) fn tables() -> Vec<Declaration> {
+    let languages = declare! { pg_language(_) for (oid, name) in LANGUAGES =>
+        oid: oid = oid, lanname: name = name, lanowner: oid = def::OWNER, lanispl: bool = name == "plpgsql",
+        lanpltrusted: bool = name.ends_with("sql"), lanplcallfoid: oid = if name == "plpgsql" { oid } else { 0 },
+        laninline: oid = 0, lanvalidator: oid = 0, lanacl: _aclitem,
+    };
+    [procedures(), aggregates(), languages].into_iter().chain(super::operators::tables()).collect()
+}
+
+fn procedures() -> Declaration {
+    declare! { pg_proc(cx) for routine in routines(cx) =>
+        oid: oid = routine.id.0, proname: name = &routine.name, pronamespace: oid = routine.name.schema().0,
+        proowner: oid = cx.owner(routine.id),
+        prolang: oid = LANGUAGES.iter().find(|own| own.1 == signatures::language(&routine)).map(|own| own.0),
+        procost: float4 = number(routine.cost.as_deref(), if routine.id.0 < 16_384 { 1.0 } else { 100.0 }),
+        prorows: float4 = number(routine.rows.as_deref(), if routine.returns_set { 1000.0 } else { 0.0 }),
+        provariadic: oid = routine.inputs().find(|own| own.mode == ParameterMode::Variadic).map_or(0, |own| own.ty.oid),
+        prosupport: regproc = "-", prokind: char = kind(&routine), prosecdef: bool = routine.security_definer,
+        proleakproof: bool = routine.leakproof, proisstrict: bool = routine.strict,
+        proretset: bool = routine.returns_set,
+        provolatile: char = match routine.volatility {
+            RoutineVolatility::Immutable => 'i',
+            RoutineVolatility::Stable => 's',
+            RoutineVolatility::Volatile => 'v',
+        },
+        proparallel: char = match routine.parallel {
+            ParallelSafety::Unsafe => 'u',
+            ParallelSafety::Restricted => 'r',
+            ParallelSafety::Safe => 's',
+        },
+        pronargs: int2 = routine.inputs().count(),
+        pronargdefaults: int2 = routine.inputs().filter(|input| input.default.is_some()).count(),
+        prorettype: oid = type_oid(routine.result),
+        proargtypes: oidvector = list(routine.inputs().map(|input| type_oid(input.ty))),
+        proallargtypes: _oid = modes(&routine).map(|_| list(routine.parameters.iter().map(|own| type_oid(own.ty)))),
+        proargmodes: _char = modes(&routine), proargnames: _text = names(&routine),
+        proargdefaults: pg_node_tree = defaults(cx, &routine), protrftypes: _oid,
+        prosrc: text = signatures::source(&routine), probin: text,
+        prosqlbody: pg_node_tree = signatures::standard_body(cx.reader, &routine),
+        proconfig: _text = assignments(&routine.settings),
+        proacl: _aclitem = cx.catalog.routines.get(&routine.id).and_then(|own| cx.acl(Securable::Relation(own.id))),
+    }
+}
+
+fn aggregates() -> Declaration {
+    declare! { pg_aggregate(cx) for (id, own) in cx.reader.routines().filter_map(aggregate) =>
+        aggfnoid: regproc = regproc(cx, id.0), aggkind: char = 'n', aggnumdirectargs: int2 = 0,
+        aggtransfn: regproc = regproc(cx, support_oid(own.transition)),
+        aggfinalfn: regproc = regproc(cx, own.finish.map_or(0, support_oid)),
+        aggcombinefn: regproc = "-", aggserialfn: regproc = "-", aggdeserialfn: regproc = "-",
+        aggmtransfn: regproc = "-", aggminvtransfn: regproc = "-", aggmfinalfn: regproc = "-",
+        aggfinalextra: bool = own.finish_extra, aggmfinalextra: bool = false, aggfinalmodify: char = 'r',
+        aggmfinalmodify: char = 'r', aggsortop: oid = 0, aggtranstype: oid = type_oid(own.state),
+        aggtransspace: int4 = 0, aggmtranstype: oid = 0, aggmtransspace: int4 = 0,
+        agginitval: text = own.initial.as_ref(), aggminitval: text,
+    }
+}
+
+fn routines<'a>(cx: &Context<'a>) -> Vec<Cow<'a, Routine>> {
+    let installed = catalog::extensions().iter().flat_map(|extension| extension.functions());
+    let installed = installed.filter_map(|own| Some(signatures::built_in(own, cx.reader.extension_schema(own.oid)?)));
+    let mut all: Vec<Cow<'a, Routine>> = list(BUILT_IN.iter().map(Cow::Borrowed));
+    all.extend(installed.map(Cow::Owned).chain(cx.reader.routines().map(Cow::Borrowed)));
+    all
+}
+
+fn regproc(cx: &Context<'_>, oid: u32) -> Datum {
+    lookup::named(cx.reader, TypeId::REGPROC, oid)
+}
+
+fn number(text: Option<&str>, default: f32) -> f32 {
+    text.and_then(|text| text.parse().ok()).unwrap_or(default)
+}
+
+fn kind(routine: &Routine) -> char {
+    match routine.kind {
+        _ if catalog::function(routine.id.0).is_some_and(|function| function.kind == FunctionKind::Window) => 'w',
+        RoutineKind::Function | RoutineKind::Operator | RoutineKind::Cast => 'f',
+        RoutineKind::Procedure => 'p',
+        RoutineKind::Aggregate => 'a',
+    }
+}
+
+fn modes(routine: &Routine) -> Option<Vec<char>> {
+    let codes = routine.parameters.iter().map(|parameter| match parameter.mode {
+        ParameterMode::In => 'i',
+        ParameterMode::Out => 'o',
+        ParameterMode::InOut => 'b',
+        ParameterMode::Variadic => 'v',
+        ParameterMode::Table => 't',
+    });
+    Some(list(codes)).filter(|codes| codes.iter().any(|code| *code != 'i'))
+}
+
+fn names(routine: &Routine) -> Option<Vec<&str>> {
+    let names = list(routine.parameters.iter().map(|parameter| parameter.name.as_deref().unwrap_or_default()));
+    names.iter().any(|name| !name.is_empty()).then_some(names)
+}
+
+fn defaults(cx: &Context<'_>, routine: &Routine) -> Option<String> {
+    let all = (0..routine.parameters.len()).filter_map(|position| signatures::default(cx.reader, routine, position));
+    nonempty(all).map(print::commas)
+}
+
+fn aggregate(routine: &Routine) -> Option<(RelationId, &AggregateDefinition)> {
+    if let RoutineBody::Aggregate(definition) = &routine.body { Some((routine.id, definition)) } else { None }
+}
+
+pub(super) fn support_oid(function: SupportFunction) -> u32 {
+    let (SupportFunction::BuiltIn(oid) | SupportFunction::Defined(RelationId(oid))) = function;
+    oid
+}

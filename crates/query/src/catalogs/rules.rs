@@ -1,0 +1,105 @@
+//! Triggers, policies, and the rules that stand for the queries of views.
+//!
+//! Invariant: a view's rule has the OID of the view, and a trigger's constraint has that of the trigger.
+
+use super::declare::{declare, list, nonempty};
+use super::relations::classes_of;
+use super::table::{Context, Declaration};
+use crate::system::{definitions as def, print, texts};
+use atoll_model::{
+    Deferral, ObjectId, Policy, PolicyCommand, RelationId, RelationName, Table, Trigger, TriggerEvent, TriggerFiring,
+    TriggerFunction, TriggerTiming,
+};
+use atoll_sql::catalog::functions_named;
+use atoll_sql::types::Datum;
+
+pub(super) fn tables() -> Vec<Declaration> {
+    let rules = declare! { pg_rewrite(cx) for view in classes_of(cx, "vm") =>
+        oid: oid = view.oid, rulename: name = "_RETURN", ev_class: oid = view.oid, ev_type: char = '1',
+        ev_enabled: char = 'O', is_instead: bool = true, ev_qual: pg_node_tree = "<>",
+        ev_action: pg_node_tree = print::view(cx.reader, view.id, false),
+    };
+    let policy_table = declare! { pg_policy(cx) for (table, policy) in policies(cx) =>
+        oid: oid = policy.id.0, polname: name = &policy.name, polrelid: oid = table.id.0,
+        polcmd: char = match policy.command {
+            PolicyCommand::All => '*',
+            PolicyCommand::Select => 'r',
+            PolicyCommand::Insert => 'a',
+            PolicyCommand::Update => 'w',
+            PolicyCommand::Delete => 'd',
+        },
+        polpermissive: bool = policy.permissive,
+        polroles: _oid = nonempty(policy.roles.iter().map(|role| cx.role(role))).unwrap_or(vec![0]),
+        polqual: pg_node_tree = conditions(cx, table, policy).0,
+        polwithcheck: pg_node_tree = conditions(cx, table, policy).1,
+    };
+    let policy_view = declare! { pg_policies(cx) for (table, policy) in policies(cx) =>
+        schemaname: name = cx.schema(&table.name), tablename: name = &table.name, policyname: name = &policy.name,
+        permissive: text = if policy.permissive { "PERMISSIVE" } else { "RESTRICTIVE" },
+        roles: _name = nonempty(policy.roles.iter().map(String::as_str)).unwrap_or(vec!["public"]),
+        cmd: text = policy.command.name(), qual: text = conditions(cx, table, policy).0,
+        with_check: text = conditions(cx, table, policy).1,
+    };
+    vec![trigger_table(), rules, policy_table, policy_view]
+}
+
+fn trigger_table() -> Declaration {
+    declare! { pg_trigger(cx) for (table, _, trigger) in triggers(cx) =>
+        oid: oid = trigger.id.0, tgrelid: oid = table.0, tgparentid: oid = 0, tgname: name = &trigger.name,
+        tgfoid: oid = function_oid(trigger), tgtype: int2 = type_bits(trigger),
+        tgenabled: char = match trigger.firing {
+            TriggerFiring::Origin => 'O',
+            TriggerFiring::Replica => 'R',
+            TriggerFiring::Always => 'A',
+            TriggerFiring::Disabled => 'D',
+        },
+        tgisinternal: bool = false, tgconstrrelid: oid = trigger.referenced_table.map_or(0, |id| id.0),
+        tgconstrindid: oid = 0, tgconstraint: oid = trigger.constraint.map_or(0, |_| trigger.id.0),
+        tgdeferrable: bool = trigger.constraint.is_some_and(|deferral| !deferral.is_never()),
+        tginitdeferred: bool = trigger.constraint == Some(Deferral::Deferred), tgnargs: int2 = trigger.arguments.len(),
+        tgattr: int2vector = list(trigger.columns.iter().filter_map(|id| def::column_number(cx.catalog, table, *id))),
+        tgargs: bytea = Datum::from(list(trigger.arguments.iter().flat_map(|argument| argument.bytes().chain([0])))),
+        tgqual: pg_node_tree = print::trigger_condition(cx.reader, table, trigger, false),
+        tgoldtable: name = trigger.old_table.as_ref(), tgnewtable: name = trigger.new_table.as_ref(),
+    }
+}
+
+/// Returns the triggers, each after the ID and the name of its relation.
+pub(super) fn triggers<'a>(cx: &Context<'a>) -> Vec<(RelationId, &'a RelationName, &'a Trigger)> {
+    let catalog = cx.reader.catalog;
+    let relations = catalog.triggers.keys().filter_map(|id| Some((*id, catalog.relation_name(*id)?)));
+    let relations = relations.filter(|(_, name)| cx.reader.contains(name));
+    list(relations.flat_map(|(id, name)| catalog.triggers_of(id).iter().map(move |trigger| (id, name, &**trigger))))
+}
+
+fn function_oid(trigger: &Trigger) -> u32 {
+    match &trigger.function {
+        TriggerFunction::Routine(id) => id.0,
+        TriggerFunction::BuiltIn(name) => functions_named(name).first().map_or(0, |function| function.oid),
+    }
+}
+
+fn type_bits(trigger: &Trigger) -> i16 {
+    let has = |event| trigger.events.contains(&event);
+    let bits = [
+        trigger.for_each_row,
+        trigger.timing == TriggerTiming::Before,
+        has(TriggerEvent::Insert),
+        has(TriggerEvent::Delete),
+        has(TriggerEvent::Update),
+        has(TriggerEvent::Truncate),
+        trigger.timing == TriggerTiming::InsteadOf,
+    ];
+    bits.iter().rfold(0, |higher, bit| 2 * higher + i16::from(*bit))
+}
+
+pub(super) fn policies<'a>(cx: &Context<'a>) -> Vec<(&'a Table, &'a Policy)> {
+    let catalog = cx.reader.catalog;
+    list(cx.reader.tables().flat_map(|table| catalog.policies_of(table.id).iter().map(move |own| (table, &**own))))
+}
+
+/// Returns the conditions after USING and WITH CHECK.
+pub(super) fn conditions(cx: &Context<'_>, table: &Table, policy: &Policy) -> (Option<String>, Option<String>) {
+    let show = |text: &String| texts::show(cx.reader, &ObjectId::Policy(table.id, policy.name.clone()), text, false);
+    (policy.using.as_ref().map(show), policy.check.as_ref().map(show))
+}

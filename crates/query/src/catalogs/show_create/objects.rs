@@ -1,0 +1,76 @@
+//! The statements that create types, collations and routines.
+
+use crate::catalogs::routines::support_oid;
+use crate::catalogs::table::Context;
+use crate::catalogs::types::domain_default;
+use crate::system::addresses::domain_checks;
+use crate::system::print::{self, clause, commas, when};
+use crate::system::{lookup, signatures};
+use atoll_model::{Collation, Routine, RoutineBody, TypeKind, UserType};
+use atoll_sql::syntax::{build, quote_identifier};
+
+pub(super) fn user_type(cx: &Context<'_>, ty: &UserType) -> Vec<String> {
+    let (reader, name) = (cx.reader, cx.reader.qualified(&ty.name));
+    let create = match &ty.kind {
+        TypeKind::Enum(labels) => {
+            format!("CREATE TYPE {name} AS ENUM ({})", commas(labels.iter().map(|label| build::string(&label.label))))
+        }
+        TypeKind::Domain(domain) => format!(
+            "CREATE DOMAIN {name} AS {}{}{}",
+            reader.declared_type(domain.base),
+            clause(" DEFAULT ", domain_default(cx, ty.id, domain), ""),
+            when(domain.not_null, " NOT NULL"),
+        ),
+        TypeKind::Composite(attributes) => {
+            let fields = attributes
+                .iter()
+                .map(|own| format!("{} {}", quote_identifier(&own.name), reader.declared_type(own.ty)));
+            format!("CREATE TYPE {name} AS ({})", commas(fields))
+        }
+        TypeKind::Range { subtype, multirange } => format!(
+            "CREATE TYPE {name} AS RANGE (subtype = {}, multirange_type_name = {})",
+            reader.plain_type(*subtype),
+            reader.qualified(&ty.name.sibling(multirange)),
+        ),
+    };
+    let checks = domain_checks(ty).iter().map(|check| {
+        let definition = print::domain_check(reader, ty.id, check, true);
+        format!("ALTER DOMAIN {name} ADD CONSTRAINT {} {definition}", quote_identifier(&check.name))
+    });
+    std::iter::once(create).chain(checks).collect()
+}
+
+pub(super) fn collation(cx: &Context<'_>, collation: &Collation) -> String {
+    format!(
+        "CREATE COLLATION {} (provider = {}, locale = {}, deterministic = {})",
+        cx.reader.qualified(&collation.name),
+        if collation.icu { "icu" } else { "libc" },
+        build::string(&collation.locale),
+        collation.deterministic,
+    )
+}
+
+/// Returns the name and the parameters that identify a routine.
+pub(super) fn signature(cx: &Context<'_>, routine: &Routine) -> String {
+    let star = when(routine.parameters.is_empty() && matches!(routine.body, RoutineBody::Aggregate(_)), "*");
+    format!("{}({star}{})", cx.reader.qualified(&routine.name), signatures::arguments(cx.reader, routine, false))
+}
+
+pub(super) fn routine(cx: &Context<'_>, routine: &Routine) -> String {
+    if !routine.kind.is_callable() {
+        return crate::catalogs::operators::definition(cx, routine);
+    }
+    let RoutineBody::Aggregate(aggregate) = &routine.body else {
+        return signatures::definition(cx.reader, routine).trim_end().to_owned();
+    };
+    let function = |function| lookup::function_name(cx.reader, support_oid(function));
+    format!(
+        "CREATE AGGREGATE {} (stype = {}{}{}{}{})",
+        signature(cx, routine),
+        cx.reader.plain_type(aggregate.state),
+        clause(", sfunc = ", function(aggregate.transition), ""),
+        clause(", finalfunc = ", aggregate.finish.and_then(function), ""),
+        when(aggregate.finish_extra, ", finalfunc_extra"),
+        clause(", initcond = ", aggregate.initial.as_deref().map(build::string), ""),
+    )
+}

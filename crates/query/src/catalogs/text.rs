@@ -1,0 +1,95 @@
+//! The `pg_catalog` tables of extensions, collations and text search.
+//!
+//! Invariant: the members of extensions and the built-in objects have OIDs below 16384, so `pg_dump` skips them.
+
+use super::table::{Context, Declaration, b, o, t, table};
+use crate::system::definitions as def;
+use atoll_model::{RelationId, RelationName, Row, Value};
+use atoll_sql::catalog;
+use atoll_sql::types::{Collation, Language};
+
+const DEFAULT_PARSER: u32 = 3722;
+const SIMPLE_TEMPLATE: u32 = 3727;
+const SNOWBALL_TEMPLATE: u32 = 13_150;
+
+pub(super) fn tables() -> Vec<Declaration> {
+    vec![
+        table(
+            "pg_extension",
+            "oid:oid extname:name extowner:oid extnamespace:oid extrelocatable:bool extversion:text extconfig:oid[] \
+             extcondition:text[]",
+            extensions,
+        ),
+        table("pg_available_extensions", "name:name default_version:text installed_version:text comment:text", |cx| {
+            let rows = catalog::extensions().iter().map(|it| {
+                let installed = cx.catalog.extension(cx.reader.path.database(), it.name);
+                vec![t(it.name), t(it.version), installed.map_or(Value::Null, |_| t(it.version)), t(it.description)]
+            });
+            rows.chain([vec![t("plpgsql"), t("1.0"), t("1.0"), t("PL/pgSQL procedural language")]]).collect()
+        }),
+        table(
+            "pg_collation",
+            "oid:oid collname:name collnamespace:oid collowner:oid collprovider:char collisdeterministic:bool \
+             collencoding:int4 collcollate:text collctype:text colliculocale:text collversion:text",
+            collations,
+        ),
+        table("pg_ts_config", "oid:oid cfgname:name cfgnamespace:oid cfgowner:oid cfgparser:oid", |_| {
+            Language::all().map(|it| [built_in(it.oid, it.name), vec![o(DEFAULT_PARSER)]].concat()).collect()
+        }),
+        table(
+            "pg_ts_dict",
+            "oid:oid dictname:name dictnamespace:oid dictowner:oid dicttemplate:oid dictinitoption:text",
+            |_| Language::all().map(dictionary).collect(),
+        ),
+    ]
+}
+
+/// Returns the OID, name, schema and owner of an object in `pg_catalog`.
+fn built_in(oid: u32, name: &str) -> Row {
+    vec![o(oid), t(name), o(def::PG_CATALOG), o(def::OWNER)]
+}
+
+fn is_in_database(cx: &Context<'_>, name: &RelationName) -> bool {
+    cx.catalog.database_of(name.schema()) == cx.reader.path.database()
+}
+
+fn owner(cx: &Context<'_>, id: RelationId) -> u32 {
+    def::role_oid(cx.catalog, cx.catalog.owner_of(id))
+}
+
+fn dictionary(language: &Language) -> Row {
+    let template = if language.name == "simple" { SIMPLE_TEMPLATE } else { SNOWBALL_TEMPLATE };
+    [built_in(language.dictionary_oid, &language.dictionary_name()), vec![o(template), Value::Null]].concat()
+}
+
+fn extensions(cx: &Context<'_>) -> Vec<Row> {
+    let row = |oid: u32, name: &str, owner: u32, schema: u32| {
+        let version = catalog::extension_named(name).map_or("1.0", |extension| extension.version);
+        vec![o(oid), t(name), o(owner), o(schema), b(schema != def::PG_CATALOG), t(version), Value::Null, Value::Null]
+    };
+    let installed = cx.catalog.extensions.values().filter(|it| is_in_database(cx, &it.name));
+    let installed = installed.map(|it| row(it.id.0, it.name.as_str(), owner(cx, it.id), it.name.schema().0));
+    [row(def::PLPGSQL_EXTENSION, "plpgsql", def::OWNER, def::PG_CATALOG)].into_iter().chain(installed).collect()
+}
+
+fn collations(cx: &Context<'_>) -> Vec<Row> {
+    let row = |mut row: Row, provider: &str, locale: &str, deterministic: bool| {
+        row.extend([t(provider), b(deterministic), Value::Int4(-1)]);
+        row.extend(["c", "c", "i"].map(|reader| if reader == provider { t(locale) } else { Value::Null }));
+        row.push(Value::Null);
+        row
+    };
+    let standard = Collation::built_in().map(|(oid, name)| {
+        let (provider, locale) = match name {
+            "default" => ("d", ""),
+            "ucs_basic" => ("c", "C"),
+            _ => name.strip_suffix("-x-icu").map_or(("c", name), |locale| ("i", locale)),
+        };
+        row(built_in(oid, name), provider, locale, true)
+    });
+    let defined = cx.catalog.collations.values().filter(|it| is_in_database(cx, &it.name)).map(|it| {
+        let identity = vec![o(it.id.0), t(it.name.as_str()), o(it.name.schema().0), o(owner(cx, it.id))];
+        row(identity, if it.icu { "i" } else { "c" }, &it.locale, it.deterministic)
+    });
+    standard.chain(defined).collect()
+}

@@ -1,0 +1,92 @@
+//! The types that are stored, and passed to listeners, as their text.
+//!
+//! Invariant: stored text does not depend on the session, and stays readable after any change of its type.
+
+use super::{from_stored, stored_type, to_stored};
+use atoll_model::{Column, Result, SqlType, Value, Zone, text};
+use atoll_ports::session::TypeCodec;
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::{Datum, Settings, Type};
+use std::sync::{Arc, LazyLock};
+
+/// The settings with which stored text is written and read.
+pub(crate) static STORED_FORM: LazyLock<Settings> =
+    LazyLock::new(|| Settings { stored_form: true, ..Settings::default() });
+
+/// Returns true if the text of each value can be read again without the catalog.
+pub fn is_readable(ty: &Type) -> bool {
+    !ty.any(&|part| match part.id {
+        TypeId::RECORD => part.row.is_none(),
+        TypeId::UNKNOWN => true,
+        TypeId::REGCONFIG | TypeId::REGDICTIONARY => false,
+        id => id.info().name.starts_with("reg") || !part.is_supported(),
+    })
+}
+
+/// Returns true if equal values have the same stored text. That of a row depends on when its fields were added.
+pub fn has_text_equality(ty: &Type) -> bool {
+    use TypeId as T;
+    let ambiguous = [T::NUMERIC, T::FLOAT4, T::FLOAT8, T::INTERVAL, T::JSONB, T::BPCHAR, T::CITEXT, T::RECORD];
+    !ty.any(&|part| ambiguous.contains(&part.id) || !part.id.is_ordered())
+}
+
+/// Converts a value of a column whose type in SQL is `ty`.
+pub fn from_column(value: Value, column: &Column, ty: &Type) -> Result<Datum> {
+    if column.declared.is_none() { from_stored(value, &column.ty) } else { from_stored_as(value, &column.ty, ty) }
+}
+
+/// Converts a value that is stored with the type `stored` to the type `ty`.
+pub(crate) fn from_stored_as(value: Value, stored: &SqlType, ty: &Type) -> Result<Datum> {
+    match value {
+        value if value.is_null() || stored.pg_oid() == ty.id.oid() => from_stored(value, stored),
+        Value::Text(text) => Datum::parse(&text, ty, &STORED_FORM),
+        other => Datum::parse(&text::to_text(stored, &other), ty, &STORED_FORM),
+    }
+}
+
+/// Returns the conversions for a type that listeners do not know. Without them, clients see such a type as text.
+pub fn codec(ty: &Type) -> Option<Arc<dyn TypeCodec>> {
+    (stored_type(ty).is_none() && is_readable(ty)).then(|| column_codec(ty))
+}
+
+/// Returns the conversions for the declared type of a column.
+pub fn column_codec(ty: &Type) -> Arc<dyn TypeCodec> {
+    Arc::new(Codec(ty.base().clone()))
+}
+
+#[derive(Debug)]
+struct Codec(Type);
+
+impl Codec {
+    /// Returns a type with the same formats. A prepared statement must pass on enum labels that are newer than it.
+    fn format_type(&self) -> Type {
+        match self.0.id {
+            TypeId::ENUM => TypeId::TEXT.into(),
+            id if id.element() == Some(TypeId::ENUM) => TypeId::TEXT_ARRAY.into(),
+            _ => self.0.clone(),
+        }
+    }
+}
+
+impl TypeCodec for Codec {
+    fn oid(&self) -> u32 {
+        self.0.oid()
+    }
+
+    fn length_and_modifier(&self) -> (i16, i32) {
+        (self.0.id.info().length, self.0.own_modifier())
+    }
+
+    fn write_binary(&self, text: &str, zone: &Zone, out: &mut Vec<u8>) -> Result<()> {
+        Datum::parse(text, &self.format_type(), &Settings::with_zone(zone)?).map(|value| value.encode_as(&self.0, out))
+    }
+
+    fn read_binary(&self, bytes: &[u8]) -> Result<String> {
+        let settings = Settings::default();
+        Datum::decode(bytes, &self.format_type(), &settings)?.try_to_text(&settings)
+    }
+
+    fn to_stored(&self, text: &str, ty: &SqlType, zone: &Zone) -> Result<Value> {
+        to_stored(&Datum::parse(text, &self.0, &Settings::with_zone(zone)?)?, ty)
+    }
+}

@@ -1,0 +1,134 @@
+//! Chooses the index and the key ranges of a scan in the row executor.
+//!
+//! Invariant: the ranges cover every row that satisfies the request's restrictions.
+
+use super::computed;
+use super::stored_table::StoredTable;
+use super::terms::Cover;
+use crate::read::{AccessPath, narrow_domain};
+use crate::{datums, schema};
+use atoll_model::{Column, ColumnId, Domain, HiddenValue, Index, SqlType, Table, Value};
+use atoll_sql::algebra::Order;
+use atoll_sql::eval::{Restriction, ScanRequest};
+use std::cmp::Ordering;
+use std::ops::Bound;
+
+pub(super) type Domains = Vec<(ColumnId, Domain)>;
+
+/// Returns the values that the restrictions allow in each column.
+pub(super) fn domains(table: &StoredTable, restrictions: &[(usize, Restriction)]) -> Domains {
+    let mut domains = Domains::new();
+    for (number, restriction) in restrictions {
+        if *number == atoll_sql::algebra::ROW_ADDRESS {
+            for (column, domain) in crate::row_address::key_domains(&table.table, restriction) {
+                narrow_domain(&mut domains, column, domain);
+            }
+            continue;
+        }
+        let column = table.restricted_column(*number);
+        let stored = |value| match column.ty {
+            SqlType::Bytea if column.hidden => computed::sort_key(value).ok(),
+            _ => datums::equal_stored(value, &column.ty),
+        };
+        let bound = |value, inclusive: bool| {
+            stored(value).map_or(Bound::Unbounded, if inclusive { Bound::Included } else { Bound::Excluded })
+        };
+        let domain = match restriction {
+            Restriction::OneOf(values) if schema::is_searchable(column) => {
+                let mut values: Vec<Value> = values.iter().filter_map(stored).collect();
+                values.sort_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
+                values.dedup_by(|a, b| a.matches(b));
+                Domain::Values(values)
+            }
+            Restriction::Above(value, inclusive) if has_stored_order(column) => {
+                Domain::Range(bound(value, *inclusive), Bound::Unbounded)
+            }
+            Restriction::Below(value, inclusive) if has_stored_order(column) => {
+                Domain::Range(Bound::Unbounded, bound(value, *inclusive))
+            }
+            _ => continue,
+        };
+        narrow_domain(&mut domains, column.id, domain);
+    }
+    domains
+}
+
+/// Returns true if every site orders the values of a column as SQL does.
+fn has_stored_order(column: &Column) -> bool {
+    let is_ordered_type = !matches!(column.ty, SqlType::Char(_) | SqlType::Bytea | SqlType::Time(_));
+    column.hidden || (datums::is_searchable(&column.ty) && column.has_stored_order() && is_ordered_type)
+}
+
+/// How a scan finds its rows.
+pub(super) struct AccessPlan {
+    pub(super) path: AccessPath,
+    /// The number of leading keys of the requested order that the ranges provide.
+    pub(super) sorted_keys: usize,
+    /// The alternatives that inverted indexes offer.
+    pub(super) covers: Vec<Cover>,
+}
+
+impl AccessPlan {
+    pub(super) fn choose(
+        stored: &StoredTable,
+        request: &ScanRequest<'_>,
+        domains: &Domains,
+        max_ranges: usize,
+    ) -> Self {
+        let table = &*stored.table;
+        // An index is used however small the table seems, because the statistics of external sites can be outdated.
+        let mut path = AccessPath::choose_within(table, domains, u64::MAX, max_ranges);
+        let covers = if path.unique { Vec::new() } else { covers(stored, &request.restrictions) };
+        if !covers.is_empty() {
+            return AccessPlan { path, sorted_keys: 0, covers };
+        }
+        let order: Vec<_> =
+            request.order.iter().map(|(number, order)| (stored.restricted_column(*number), *order)).collect();
+        let needs_few_rows = request.expected_rows.is_some();
+        if !path.is_bounded() {
+            // The order matters most. A partial index comes next, because it skips rows.
+            let merit = |path: &AccessPath| {
+                (if needs_few_rows { sorted_keys(&order, table, path) } else { 0 }, path.equality_columns > 0)
+            };
+            let others = table.indexes.iter().filter_map(|index| whole_index(index, domains));
+            path = others.fold(path, |best, other| if merit(&other) > merit(&best) { other } else { best });
+        }
+        let keys = sorted_keys(&order, table, &path);
+        AccessPlan { path, sorted_keys: if needs_few_rows || keys == order.len() { keys } else { 0 }, covers }
+    }
+}
+
+/// Returns a scan of an index, unless that index may lack some of the rows.
+fn whole_index(index: &Index, domains: &Domains) -> Option<AccessPath> {
+    let has_all_rows = index.is_btree() && index.hidden_column(HiddenValue::Member).is_none();
+    let all_rows = || has_all_rows.then(|| AccessPath { index: Some(index.id), ..AccessPath::full_scan() });
+    AccessPath::for_key(&index.columns, Some(index.id), domains).or_else(all_rows)
+}
+
+fn covers(stored: &StoredTable, restrictions: &[(usize, Restriction)]) -> Vec<Cover> {
+    let of_restriction = |(number, restriction): &(usize, Restriction)| {
+        let Restriction::Terms(key, terms) = restriction else { return None };
+        let column = Some(stored.restricted_column(*number).id);
+        let index = stored.table.indexes.iter().find(|index| index.hidden_column(HiddenValue::Terms) == column)?;
+        Some(Cover::all(index.id, *key, terms))
+    };
+    restrictions.iter().filter_map(of_restriction).flatten().collect()
+}
+
+pub(super) fn index_columns<'t>(table: &'t Table, path: &AccessPath) -> &'t [ColumnId] {
+    path.index.and_then(|id| table.index(id)).map_or(&table.key, |index| &index.columns)
+}
+
+/// Returns the number of leading sort keys whose order each range has, if it is read in the direction of the first.
+fn sorted_keys(order: &[(&Column, Order)], table: &Table, path: &AccessPath) -> usize {
+    let Some((_, first)) = order.first().filter(|_| !path.unique) else { return 0 };
+    let agrees = |(id, (column, order)): &(&ColumnId, &(&Column, Order))| {
+        **id == column.id
+            && has_stored_order(column)
+            && order.descending == first.descending
+            && (column.not_null || order.nulls_first == first.descending)
+    };
+    let columns = index_columns(table, path);
+    let counts = (0..=path.equality_columns).map(|fixed| columns[fixed..].iter().zip(order).take_while(agrees).count());
+    counts.max().unwrap_or(0)
+}

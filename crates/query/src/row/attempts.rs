@@ -1,0 +1,165 @@
+//! Runs a statement that writes, locks or calls volatile routines, and starts it again if its snapshot proves stale.
+//!
+//! Invariant: no write of an abandoned attempt remains. Statement triggers and AFTER triggers fire only once.
+
+use super::backend::TransactionBackend;
+use super::batch::{self, Parts};
+use super::environment::StatementEnvironment;
+use super::nested::Frame;
+use super::plan::{RowPlan, WriteTiming};
+use super::{MAX_ATTEMPTS, RunContext, Usage, better_error};
+use atoll_model::{Error, ErrorKind, RelationId, Result, TriggerTiming};
+use atoll_ports::cluster::TableLock;
+use atoll_ports::site::Isolation;
+use atoll_sql::algebra::{Relation, TableAccess};
+use atoll_sql::eval;
+use atoll_sql::types::Datum;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+/// The result of a statement that has run to its end.
+pub struct Outcome {
+    /// The number of affected or returned rows.
+    pub count: u64,
+    /// The rows that the statement returns.
+    pub rows: Vec<Vec<Datum>>,
+}
+
+/// Runs a statement with its triggers. A query stops after `max_rows`.
+pub(super) fn run<'a>(
+    plan: &'a RowPlan,
+    cx: &'a RunContext,
+    parameters: &'a [Datum],
+    max_rows: Option<usize>,
+) -> BoxFuture<'a, Result<Outcome>> {
+    Box::pin(async move {
+        let writes = cx.nesting.writes();
+        run_with_triggers(plan, cx, parameters, max_rows).await.map_err(|error| {
+            let error = without_hidden_values(plan, cx, error);
+            if cx.nesting.writes() == writes { error } else { error.after_effects() }
+        })
+    })
+}
+
+async fn run_with_triggers(
+    plan: &RowPlan,
+    cx: &RunContext,
+    parameters: &[Datum],
+    max_rows: Option<usize>,
+) -> Result<Outcome> {
+    for table in &plan.targets {
+        cx.txn.lock_table(table, TableLock::Write).await?;
+    }
+    plan.summary.rules.check_current(&plan.targets, &*cx.txn)?;
+    for (relation, event, columns) in &plan.summary.triggered {
+        let rules = plan.summary.rules.table(*relation)?;
+        rules.fire_for_statement(cx, TriggerTiming::Before, *event, columns, None).await?;
+    }
+    let mut savepoint = None;
+    if may_write_before_locking(plan) && cx.txn.options().isolation == Isolation::ReadCommitted {
+        cx.nesting.settle(cx).await?;
+        savepoint = Some(cx.txn.savepoint());
+    }
+    let (outcome, frame) = repeat(plan, cx, parameters, max_rows, savepoint).await?;
+    if let Some(savepoint) = savepoint {
+        cx.txn.release(savepoint);
+    }
+    if let Some(frame) = frame {
+        frame.events.fire(cx).await.map_err(Error::after_effects)?;
+    }
+    Ok(outcome)
+}
+
+/// Returns true if a nested statement may write before the statement has locked all its rows.
+fn may_write_before_locking(plan: &RowPlan) -> bool {
+    let (summary, locks_late) = (&plan.summary, plan.locks_rows || plan.writes_in_with);
+    (summary.calls_volatile_routines && summary.changes_scanned_rows)
+        || (locks_late && (summary.calls_volatile_routines || summary.has_early_triggers))
+}
+
+/// Makes attempts until one finds its rows unchanged. Also returns the frame of that attempt.
+async fn repeat(
+    plan: &RowPlan,
+    cx: &RunContext,
+    parameters: &[Datum],
+    max_rows: Option<usize>,
+    savepoint: Option<u64>,
+) -> Result<(Outcome, Option<Arc<Frame>>)> {
+    let environment = StatementEnvironment::new(plan, cx);
+    // The batch executor would not keep the order of the rows.
+    let may_use_batches = plan.may_be_large && cx.allows_batches && plan.write_timing != WriteTiming::AfterEachRow;
+    let (mut batch_error, mut sorts_groups) = (None, false);
+    for _ in 0..MAX_ATTEMPTS {
+        let (mut backend, writes) = (TransactionBackend::new(plan, cx, false), cx.nesting.writes());
+        let uses_batches = may_use_batches && batch_error.is_none();
+        let attempt = async {
+            if uses_batches {
+                backend.set_parts(Box::pin(Parts::plan_with(plan, cx, parameters, sorts_groups)).await?);
+            }
+            evaluate(plan, parameters, &mut backend, &environment, max_rows).await
+        };
+        let result = match attempt.await {
+            Ok(outcome) => backend.finish().await.map(|frame| (outcome, frame)),
+            Err(error) if backend.has_flushed || !uses_batches || plan.has_effects => Err(error),
+            Err(error) if cx.nesting.writes() != writes => Err(error),
+            Err(error) if error.kind() == ErrorKind::OutOfMemory && !sorts_groups && has_aggregate(plan) => {
+                sorts_groups = true;
+                continue;
+            }
+            Err(error) if batch::may_be_own_limit(&error) => {
+                batch_error = Some(error);
+                continue;
+            }
+            Err(error) => Err(error),
+        };
+        if backend.has_flushed {
+            return result.map_err(Error::after_effects);
+        }
+        if !backend.has_stale_snapshot {
+            return result
+                .map_err(|error| batch_error.into_iter().fold(error, |second, first| better_error(first, second)));
+        }
+        if cx.nesting.writes() != writes {
+            let Some(savepoint) = savepoint else { return result };
+            cx.txn.rollback_to(savepoint);
+        }
+        cx.txn.begin_statement().await?;
+    }
+    Err(Error::new(ErrorKind::SerializationFailure, "could not serialize access due to repeated concurrent updates")
+        .hint("Retry the statement."))
+}
+
+fn has_aggregate(plan: &RowPlan) -> bool {
+    plan.algebra.root.operators().iter().any(|operator| matches!(operator, Relation::Aggregate(..)))
+}
+
+/// Runs the operators of a plan once.
+pub(super) async fn evaluate(
+    plan: &RowPlan,
+    parameters: &[Datum],
+    backend: &mut TransactionBackend<'_>,
+    environment: &StatementEnvironment,
+    max_rows: Option<usize>,
+) -> Result<Outcome> {
+    let mut execution = eval::Execution::new(&plan.algebra, parameters, backend, environment)?;
+    let (mut count, mut rows, mut usage) = (0, Vec::new(), Usage::default());
+    while max_rows.is_none_or(|limit| rows.len() < limit) && execution.advance().await? {
+        count += 1;
+        if plan.returns_rows() {
+            usage.add_bytes(execution.values().map(Datum::memory_size).sum())?;
+            rows.push(execution.values().cloned().collect());
+        }
+    }
+    Ok(Outcome { count, rows })
+}
+
+/// Removes the row from the detail of a constraint violation, if the role may not read it and has not supplied it.
+fn without_hidden_values(plan: &RowPlan, cx: &RunContext, error: Error) -> Error {
+    let is_hidden = |access: &TableAccess| {
+        let is_indirect = access.is_barrier || access.view.is_some();
+        (access.update.is_some() || (is_indirect && (access.insert.is_some() || access.delete)))
+            && !cx.session.may_select(RelationId(access.table.oid))
+    };
+    let shows_row = error.kind() == ErrorKind::CheckOptionViolation || error.kind().sqlstate().starts_with("23");
+    if shows_row && plan.accesses().iter().any(is_hidden) { error.without_detail() } else { error }
+}

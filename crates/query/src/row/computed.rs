@@ -1,0 +1,256 @@
+//! Computes the generated columns of stored rows, and the hidden columns of their indexes.
+//!
+//! Invariant: the keys of a partial index are evaluated only for the rows that satisfy its predicate.
+
+use super::backend::TransactionBackend;
+use super::environment::StatementEnvironment;
+use super::plan::RowPlan;
+use super::{RunContext, terms};
+use crate::datums;
+use crate::schema::DEFINITION_SETTINGS;
+use atoll_model::{
+    Error, ErrorKind, HiddenValue, Index, KeyEncoding, KeySource, Result, Row, Table, Value, packed, text,
+};
+use atoll_ports::cluster::RowRules;
+use atoll_ports::site::RowChange;
+use atoll_sql::algebra::{self, ColumnId, ComputedIndex, Expr};
+use atoll_sql::eval::Evaluator;
+use atoll_sql::types::{Datum, interval_bounds};
+use futures::future::BoxFuture;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Completes the hidden columns of changes, and writes them. An updated row must have the hidden values of the old one.
+pub(super) async fn write(
+    plan: &RowPlan,
+    cx: &RunContext,
+    table: &Arc<Table>,
+    mut changes: Vec<RowChange>,
+    rules: Option<&dyn RowRules>,
+) -> Result<()> {
+    if table.indexes.iter().all(|index| index.hidden.is_empty()) {
+        return cx.txn.write_with(table, changes, rules).await;
+    }
+    let computer = Computer::new(plan, cx, table)?;
+    let mut rows: Vec<_> = changes.iter_mut().filter_map(versions).collect();
+    computer.run(Task::Indexes(&table.indexes, &mut rows)).await?;
+    let may_conflict = table.indexes.iter().any(|index| index.unique && !index.hidden.is_empty());
+    let rows: Vec<Row> = rows.into_iter().filter(|_| may_conflict).map(|(_, row)| row.clone()).collect();
+    match cx.txn.write_with(table, changes, rules).await {
+        Err(error) => Err(computer.with_declared_key(error, &rows).await),
+        written => written,
+    }
+}
+
+fn versions(change: &mut RowChange) -> Option<Versions<'_>> {
+    match change {
+        RowChange::Insert(new) => Some((None, new)),
+        RowChange::Update { old, new } => Some((Some(&*old), new)),
+        RowChange::Delete(_) => None,
+    }
+}
+
+/// Computes the visible generated columns.
+pub(super) async fn fill_generated(plan: &RowPlan, cx: &RunContext, table: &Table, rows: &mut [Row]) -> Result<()> {
+    if !table.has_computed_columns() {
+        return Ok(());
+    }
+    Computer::new(plan, cx, table)?.run(Task::Generated(rows)).await
+}
+
+/// Computes the hidden columns of all indexes.
+pub(super) async fn fill_hidden(plan: &RowPlan, cx: &RunContext, table: &Table, rows: &mut [Row]) -> Result<()> {
+    if !table.has_computed_columns() {
+        return Ok(());
+    }
+    Computer::new(plan, cx, table)?.fill(&table.indexes, rows).await
+}
+
+/// The old version of a row, if its hidden values can be kept, and the new one.
+type Versions<'r> = (Option<&'r Row>, &'r mut Row);
+
+enum Task<'t, 'r> {
+    Generated(&'t mut [Row]),
+    Indexes(&'t [Index], &'t mut [Versions<'r>]),
+    /// Evaluates the keys of an index for one row.
+    Keys(&'t ComputedIndex, &'t Row, &'t mut Vec<Datum>),
+}
+
+/// Evaluates the expressions of one table.
+pub(super) struct Computer<'a> {
+    plan: &'a RowPlan,
+    cx: &'a RunContext,
+    table: &'a Table,
+    bound: Arc<algebra::Table>,
+    visible: Vec<usize>,
+}
+
+impl<'a> Computer<'a> {
+    /// `plan` can be any plan whose catalog has the table.
+    pub(super) fn new(plan: &'a RowPlan, cx: &'a RunContext, table: &'a Table) -> Result<Self> {
+        let bound = plan.definitions.relation(&table.name)?.ok_or_else(|| unbound(table))?;
+        match bound.computed.error.clone() {
+            Some(error) => Err(error),
+            None => Ok(Computer { plan, cx, table, bound, visible: datums::visible_positions(table) }),
+        }
+    }
+
+    /// Computes the hidden columns of some indexes.
+    pub(super) async fn fill(&self, indexes: &[Index], rows: &mut [Row]) -> Result<()> {
+        let mut rows: Vec<_> = rows.iter_mut().map(|row| (None, row)).collect();
+        self.run(Task::Indexes(indexes, &mut rows)).await
+    }
+
+    /// Replaces the hidden columns in the detail of a unique violation, which one of `rows` has caused.
+    pub(super) async fn with_declared_key(&self, error: Error, rows: &[Row]) -> Error {
+        let Some((index, row)) = self.violating_row(&error, rows) else { return error };
+        let Some(bound) = self.bound.computed.index(&index.name) else { return error };
+        let mut values = Vec::new();
+        if self.run(Task::Keys(bound, row, &mut values)).await.is_err() {
+            return error;
+        }
+        let names = self.table.new_index(index).declared().keys.into_iter().map(|key| match key.source {
+            KeySource::Column(text) | KeySource::Expression { text, .. } => text,
+        });
+        let text = |value: &Datum| if value.is_null() { "null".into() } else { value.to_text(&self.plan.settings) };
+        let (names, values): (Vec<_>, Vec<_>) = names.zip(values.iter().map(text)).unzip();
+        error.detail(format!("Key ({})=({}) already exists.", names.join(", "), values.join(", ")))
+    }
+
+    fn violating_row<'r>(&self, error: &Error, rows: &'r [Row]) -> Option<(&'a Index, &'r Row)> {
+        let (table, detail) = (self.table, error.detail_text().filter(|_| error.kind() == ErrorKind::UniqueViolation)?);
+        let index = table.indexes.iter().find(|index| error.constraint_name() == Some(&index.name))?;
+        let is_named = |row: &&Row| {
+            let positions = index.columns.iter().filter_map(|id| table.position(*id));
+            let values: Vec<_> = positions.map(|at| text::to_text(&table.columns[at].ty, &row[at])).collect();
+            detail.contains(&format!(")=({})", values.join(", ")))
+        };
+        Some((index, rows.iter().rfind(is_named)?))
+    }
+
+    fn run<'t>(&'t self, task: Task<'t, '_>) -> BoxFuture<'t, Result<()>> {
+        Box::pin(async move {
+            let mut environment = StatementEnvironment::new(self.plan, self.cx);
+            environment.settings = DEFINITION_SETTINGS.clone();
+            let mut backend = TransactionBackend::new(self.plan, self.cx, false);
+            let result = self.evaluate(Evaluator::of_table(self.visible.len(), &mut backend, &environment), task).await;
+            backend.abandon();
+            result
+        })
+    }
+
+    async fn evaluate<'e, 't: 'e>(&'e self, mut evaluator: Evaluator<'e>, task: Task<'t, '_>) -> Result<()> {
+        match task {
+            Task::Generated(rows) => {
+                for (index, expr) in &self.bound.computed.generated {
+                    let (position, read) = (self.visible[*index], columns_of([expr]));
+                    for row in &mut *rows {
+                        self.load(&mut evaluator, &read, row)?;
+                        let value = evaluator.evaluate(expr).await?;
+                        row[position] = datums::to_stored(&value, &self.table.columns[position].ty)?;
+                    }
+                }
+            }
+            Task::Indexes(indexes, rows) => {
+                for index in indexes {
+                    self.fill_index(&mut evaluator, index, rows).await?;
+                }
+            }
+            Task::Keys(index, row, values) => {
+                self.load(&mut evaluator, &read_columns(index), row)?;
+                for key in &index.keys {
+                    values.push(evaluator.evaluate(&key.expr).await?);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn fill_index<'e>(
+        &'e self,
+        evaluator: &mut Evaluator<'e>,
+        index: &Index,
+        rows: &mut [Versions<'_>],
+    ) -> Result<()> {
+        if index.hidden.is_empty() {
+            return Ok(());
+        }
+        let bound = self.bound.computed.index(&index.name).ok_or_else(|| unbound(self.table))?;
+        let read = read_columns(bound);
+        for (old, row) in rows {
+            // An expression can tell 0 from -0, which are equal values.
+            let is_kept =
+                |old: &Value, new: &Value| old == new && !matches!(new, Value::Float4(0.0) | Value::Float8(0.0));
+            if old.is_some_and(|old| read.iter().map(|at| self.visible[*at]).all(|at| is_kept(&old[at], &row[at]))) {
+                continue;
+            }
+            self.load(evaluator, &read, row)?;
+            let keys = member_keys(evaluator, bound).await?;
+            for (id, content) in &index.hidden {
+                let value = keys.as_ref().map_or(Ok(Value::Null), |keys| hidden_value(index, *content, keys))?;
+                row[self.table.position(*id).ok_or_else(|| unbound(self.table))?] = value;
+            }
+        }
+        Ok(())
+    }
+
+    fn load(&self, evaluator: &mut Evaluator<'_>, read: &BTreeSet<usize>, row: &Row) -> Result<()> {
+        for index in read {
+            let (position, ty) = (self.visible[*index], &self.bound.columns[*index].ty);
+            let value = datums::from_column(row[position].clone(), &self.table.columns[position], ty)?;
+            evaluator.set(ColumnId(*index as u32), value);
+        }
+        self.cx.interrupt.check()
+    }
+}
+
+/// Evaluates the keys of an index, unless the row does not satisfy its predicate.
+async fn member_keys<'e>(evaluator: &mut Evaluator<'e>, index: &'e ComputedIndex) -> Result<Option<Vec<Datum>>> {
+    if let Some(predicate) = &index.predicate
+        && evaluator.evaluate(predicate).await? != Datum::Bool(true)
+    {
+        return Ok(None);
+    }
+    let mut keys = Vec::with_capacity(index.keys.len());
+    for key in &index.keys {
+        keys.push(evaluator.evaluate(key.collation_key.as_ref().unwrap_or(&key.expr)).await?);
+    }
+    Ok(Some(keys))
+}
+
+fn hidden_value(index: &Index, content: HiddenValue, keys: &[Datum]) -> Result<Value> {
+    let definition = index.declared();
+    Ok(match content {
+        HiddenValue::Member => Value::Bool(true),
+        HiddenValue::SortKey(nth) if definition.nulls_not_distinct || !keys[nth].is_null() => sort_key(&keys[nth])?,
+        HiddenValue::SortKey(_) | HiddenValue::Guard => Value::Null,
+        HiddenValue::Terms => {
+            terms::pack(keys.iter().enumerate().filter(|(nth, _)| definition.keys[*nth].encoding == KeyEncoding::Terms))
+        }
+        HiddenValue::Intervals(nth) => {
+            Some(interval_bounds(&keys[nth])?).filter(|bounds| !bounds.is_empty()).map_or(Value::Null, packed::pack)
+        }
+        HiddenValue::End(nth) => interval_bounds(&keys[nth])?.pop().map_or(Value::Null, Value::Bytea),
+    })
+}
+
+/// Returns the content of [`HiddenValue::SortKey`].
+pub(super) fn sort_key(value: &Datum) -> Result<Value> {
+    let mut bytes = Vec::new();
+    value.append_key(&mut bytes).map(|()| Value::Bytea(bytes))
+}
+
+/// Returns the indexes of the columns that an index is computed from.
+pub(super) fn read_columns(index: &ComputedIndex) -> BTreeSet<usize> {
+    columns_of(index.keys.iter().map(|key| &key.expr).chain(&index.predicate))
+}
+
+fn columns_of<'e>(exprs: impl IntoIterator<Item = &'e Expr>) -> BTreeSet<usize> {
+    let mut read = BTreeSet::new();
+    exprs.into_iter().for_each(|expr| expr.for_each_column(&mut |column| read.extend([column.index()])));
+    read
+}
+
+fn unbound(table: &Table) -> Error {
+    Error::internal(format!("the expressions of table \"{}\" are not bound", table.name))
+}

@@ -1,0 +1,165 @@
+//! The state of a running statement that its routines, its triggers and their statements can reach.
+//!
+//! Invariant: a row is never written from an image that a nested statement has made outdated.
+
+use super::scans::{OpenScans, OriginalRows};
+use super::summary::Summary;
+use crate::row::RunContext;
+use crate::row::changes::{self, TableChanges};
+use crate::row::plan::RowPlan;
+use crate::row::triggers::{Cascades, EventQueue};
+use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table};
+use atoll_ports::cluster::ParentChanges;
+use atoll_ports::site::RowChange;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// One attempt to run a statement.
+pub(in crate::row) struct Frame {
+    pub cx: RunContext,
+    pub summary: Arc<Summary>,
+    /// The events of the statement's AFTER triggers.
+    pub events: EventQueue,
+    pub scans: OpenScans,
+    /// The written changes whose foreign key actions wait for the end of the statement.
+    pub postponed: Mutex<Vec<ParentChanges>>,
+    /// The statement's buffered changes, while it waits.
+    changes: Mutex<Vec<TableChanges>>,
+    originals: Mutex<HashMap<RelationId, Arc<OriginalRows>>>,
+    /// True while nested statements share the statement's snapshot, so that its later scans are consistent.
+    holds_snapshot: AtomicBool,
+    has_flushed: AtomicBool,
+    writes_at_start: u64,
+}
+
+/// Marks a statement as waiting until it is dropped.
+pub(in crate::row) struct Suspension<'a> {
+    frame: &'a Frame,
+    changes: &'a mut Vec<TableChanges>,
+}
+
+impl Drop for Suspension<'_> {
+    fn drop(&mut self) {
+        self.frame.cx.nesting.frames.lock().retain(|frame| !std::ptr::eq(&raw const **frame, self.frame));
+        *self.changes = mem::take(&mut *self.frame.changes.lock());
+    }
+}
+
+impl Frame {
+    pub fn new(plan: &RowPlan, cx: &RunContext) -> Arc<Frame> {
+        Arc::new(Frame {
+            cx: cx.clone(),
+            summary: plan.summary.clone(),
+            events: EventQueue::default(),
+            scans: OpenScans::default(),
+            postponed: Mutex::default(),
+            changes: Mutex::default(),
+            originals: Mutex::default(),
+            holds_snapshot: AtomicBool::new(plan.summary.may_scan_again),
+            has_flushed: AtomicBool::new(false),
+            writes_at_start: cx.nesting.writes(),
+        })
+    }
+
+    /// Lends the statement's buffered changes to its nested statements.
+    pub fn suspend<'a>(self: &'a Arc<Self>, changes: &'a mut Vec<TableChanges>) -> Suspension<'a> {
+        *self.changes.lock() = mem::take(changes);
+        self.cx.nesting.frames.lock().push(self.clone());
+        Suspension { frame: self, changes }
+    }
+
+    /// Returns true if some of the statement's changes have been written for a nested statement.
+    pub fn has_flushed(&self) -> bool {
+        self.has_flushed.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn holds_snapshot(&self) -> bool {
+        self.holds_snapshot.load(Ordering::Relaxed)
+    }
+
+    /// Lets nested statements take new snapshots, because one of them may have waited for another transaction.
+    pub(super) fn release_snapshot(&self) {
+        self.holds_snapshot.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns the rows of a table that have been written while the statement waited, if there are any.
+    pub fn originals(&self, table: RelationId) -> Option<Arc<OriginalRows>> {
+        self.originals.lock().get(&table).cloned()
+    }
+
+    pub(super) fn record<'c>(&self, table: &Table, changes: impl Iterator<Item = &'c RowChange>) -> Result<()> {
+        let own = self.summary.rules.catalog().tables.get(&table.id);
+        if !self.summary.scanned.contains(&table.id) || own.is_none_or(|own| own.columns != table.columns) {
+            return Ok(());
+        }
+        Arc::make_mut(self.originals.lock().entry(table.id).or_default()).record(table, changes)
+    }
+
+    /// Returns the tables that the waiting statement reads or changes.
+    pub(super) fn tables(&self) -> Vec<RelationId> {
+        self.changes.lock().iter().map(|changes| changes.table.id).chain(self.summary.scanned.iter().copied()).collect()
+    }
+
+    pub(super) fn has_changes(&self, is_observed: &(dyn Fn(&Table) -> bool + Sync)) -> bool {
+        self.changes.lock().iter().any(|changes| !changes.is_empty() && is_observed(&changes.table))
+    }
+
+    /// Writes the changes that the waiting statement has buffered.
+    pub(super) async fn flush(&self) -> Result<()> {
+        let mut pending: Vec<TableChanges> = self.changes.lock().iter_mut().map(TableChanges::take).collect();
+        let Some(first) = pending.first() else { return Ok(()) };
+        let plan = self.summary.rules.table(first.table.id)?.insert_plan()?;
+        for changes in &mut pending {
+            // The rows are already locked, so this only reads their versions.
+            changes.lock(&*self.cx.txn).await?;
+        }
+        self.has_flushed.store(true, Ordering::Relaxed);
+        self.write(&plan, pending, true).await.map_err(Error::after_effects)
+    }
+
+    /// Writes locked changes. If they are not `is_partial`, also checks the foreign keys of the earlier ones.
+    pub async fn write(&self, plan: &RowPlan, mut pending: Vec<TableChanges>, is_partial: bool) -> Result<()> {
+        if self.cx.nesting.writes() != self.writes_at_start {
+            for changes in &mut pending {
+                self.check_unmodified(changes).await?;
+            }
+        }
+        let rules = Cascades { frame: self, is_partial };
+        changes::write(pending, plan, &self.cx, Some(&rules)).await?;
+        if !is_partial && self.has_flushed() {
+            let postponed = mem::take(&mut *self.postponed.lock());
+            self.cx.txn.complete_writes(postponed, &rules).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_unmodified(&self, changes: &mut TableChanges) -> Result<()> {
+        let expected: Vec<Option<Row>> = changes.changed.iter_mut().map(|change| change.old.take()).collect();
+        changes.lock(&*self.cx.txn).await?;
+        match changes
+            .changed
+            .iter()
+            .zip(&expected)
+            .find(|(change, old)| !is_same_row(change.old.as_ref(), old.as_ref()))
+        {
+            Some((change, _)) => Err(modified_by_trigger(change.assigned.is_none())),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns true if two rows are identical, or both absent.
+pub(in crate::row) fn is_same_row(a: Option<&Row>, b: Option<&Row>) -> bool {
+    a == b || a.zip(b).is_some_and(|(a, b)| a.iter().zip(b).all(|(a, b)| a == b || a.is_same_as(b)))
+}
+
+/// Returns the error for a row that a nested statement has changed before the enclosing one could.
+pub(in crate::row) fn modified_by_trigger(deletes: bool) -> Error {
+    let verb = if deletes { "deleted" } else { "updated" };
+    let message = format!("tuple to be {verb} was already modified by an operation triggered by the current command");
+    Error::new(ErrorKind::TriggeredDataChange, message)
+        .hint("Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to other rows.")
+}

@@ -1,0 +1,55 @@
+//! Locks the rows of a change before its routines and triggers run, so that a restart rarely repeats them.
+//!
+//! Invariant: a locked row equals the row that the statement has read. Values are compared, because a nested statement
+//! may have renewed the snapshot against which a site reports changes.
+
+use super::frame::{Frame, modified_by_trigger};
+use crate::row::changes::{Change, TableChanges};
+use crate::row::plan::RowPlan;
+use atoll_model::{Result, Row};
+use atoll_sql::algebra::{self, Action, Modify};
+use atoll_sql::eval::RowId;
+use atoll_sql::types::Datum;
+use std::collections::BTreeMap;
+
+/// The locked rows that a statement has yet to change, by table and ID.
+#[derive(Default)]
+pub(in crate::row) struct LockedRows(BTreeMap<(u32, RowId), Row>);
+
+impl LockedRows {
+    /// Locks rows. Returns false if another transaction has changed one of them.
+    pub async fn lock(
+        &mut self,
+        frame: &Frame,
+        plan: &RowPlan,
+        modify: &Modify,
+        rows: Vec<(RowId, Vec<Datum>)>,
+    ) -> Result<bool> {
+        let (stored, txn) = (plan.table(&modify.table)?, &*frame.cx.txn);
+        let deletes = matches!(modify.actions.as_slice(), [(_, Action::Delete)]);
+        let rows: BTreeMap<RowId, Vec<Datum>> = rows.into_iter().collect();
+        let changed = rows.keys().map(|id| Change { id: id.clone(), old: None, assigned: (!deletes).then(Vec::new) });
+        let mut changes = TableChanges { changed: changed.collect(), ..TableChanges::new(&stored.table) };
+        changes.lock(txn).await?;
+        for (Change { id, old, .. }, read) in changes.changed.into_iter().zip(rows.into_values()) {
+            // NaN is not equal to itself, but prints alike.
+            let text = |value: &Datum| (!value.is_null()).then(|| value.to_text(&plan.settings));
+            if let Some(row) = old
+                && stored.to_datums(row.clone())?.iter().zip(&read).all(|(a, b)| a == b || text(a) == text(b))
+            {
+                self.0.insert((modify.table.oid, id), row);
+            } else if let Some(originals) = frame.originals(stored.table.id)
+                && originals.contains(&id, &stored.table, txn).await?
+            {
+                return Err(modified_by_trigger(deletes));
+            } else {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    pub fn take(&mut self, table: &algebra::Table, id: &RowId) -> Option<Row> {
+        self.0.remove(&(table.oid, id.clone()))
+    }
+}

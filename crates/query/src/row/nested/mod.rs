@@ -1,0 +1,211 @@
+//! Nested statements, which routines and triggers run while other statements wait for them.
+//!
+//! Invariants:
+//! - A statement of a volatile routine sees the rows that the enclosing statements have changed so far. Their buffered
+//!   changes are written when a nested statement could observe them, and before a savepoint.
+//! - The scans of an enclosing statement see no write that happens while it waits.
+
+mod frame;
+mod locks;
+mod scans;
+mod summary;
+
+pub(super) use frame::{Frame, is_same_row, modified_by_trigger};
+pub(super) use locks::LockedRows;
+pub(super) use summary::Summary;
+
+use super::attempts::{self, Outcome};
+use super::backend::TransactionBackend;
+use super::environment::StatementEnvironment;
+use super::plan::RowPlan;
+use super::point::{PointContext, run_point};
+use super::{RunContext, query};
+use atoll_model::{Catalog, Error, ErrorKind, Result, Table};
+use atoll_ports::session::Execution;
+use atoll_ports::site::RowChange;
+use atoll_sql::types::Datum;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+/// The budget within which a nested query is first tried row by row, in checks for an interrupt.
+const ROW_EXECUTOR_CHECKS: u32 = 16;
+
+/// The statements of a session that wait for a routine or a trigger.
+#[derive(Default)]
+pub struct Nesting {
+    /// The outermost statement comes first.
+    frames: Mutex<Vec<Arc<Frame>>>,
+    /// Increases whenever a nested statement may have written or had another effect.
+    writes: AtomicU64,
+    pub(super) trigger_depth: AtomicUsize,
+}
+
+/// How a nested statement runs.
+#[derive(Clone, Copy)]
+pub struct NestedOptions {
+    /// False for a statement of a STABLE or IMMUTABLE function, which shares the snapshot of its caller.
+    pub is_volatile: bool,
+    /// The number of rows after which a query stops. A change always runs to completion.
+    pub max_rows: Option<usize>,
+}
+
+/// The result of a nested statement.
+pub type NestedResult = Outcome;
+
+impl Nesting {
+    /// Returns the number of running trigger functions.
+    pub fn trigger_depth(&self) -> usize {
+        self.trigger_depth.load(Ordering::Relaxed)
+    }
+
+    /// Writes the buffered changes of the waiting statements, so that a rollback to a later savepoint keeps them.
+    ///
+    /// # Errors
+    /// Those of the writes, which belong to the waiting statements.
+    pub async fn settle(&self, cx: &RunContext) -> Result<()> {
+        cx.interrupt.check()?;
+        self.prepare(false, &|_| true).await
+    }
+
+    /// Starts a nested statement that is neither a query nor a change.
+    ///
+    /// # Errors
+    /// As for [`Nesting::settle`], and those of taking a snapshot.
+    pub async fn begin_utility(&self, cx: &RunContext) -> Result<()> {
+        // A series of DDL statements may never wait, and must not delay the tasks that renew the node's lease.
+        tokio::task::yield_now().await;
+        self.prepare(true, &|_| true).await?;
+        self.count_write();
+        cx.txn.begin_statement().await
+    }
+
+    /// Checks that a command has not redefined a table of a waiting statement.
+    ///
+    /// # Errors
+    /// 55006, which names the command by its `tag`.
+    pub fn check_unused(&self, before: &Catalog, after: &Catalog, tag: &str) -> Result<()> {
+        let used: Vec<_> = self.frames.lock().iter().flat_map(|frame| frame.tables()).collect();
+        let mut tables = used.iter().filter_map(|id| before.tables.get(id));
+        let Some(table) = tables.find(|table| after.tables.get(&table.id) != Some(*table)) else { return Ok(()) };
+        let message =
+            format!("cannot {tag} \"{}\" because it is being used by active queries in this session", table.name);
+        Err(Error::new(ErrorKind::ObjectInUse, message))
+    }
+
+    pub(super) fn writes(&self) -> u64 {
+        self.writes.load(Ordering::Relaxed)
+    }
+
+    fn count_write(&self) {
+        self.writes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns true if a waiting statement scans a table, so that writes must be recorded.
+    pub(super) fn records_writes(&self) -> bool {
+        self.frames.lock().iter().any(|frame| !frame.summary.scanned.is_empty())
+    }
+
+    /// Tells the waiting statements about changes that are about to be written.
+    pub(super) fn record<'c>(&self, table: &Table, changes: impl Iterator<Item = &'c RowChange> + Clone) -> Result<()> {
+        self.frames.lock().iter().try_for_each(|frame| frame.record(table, changes.clone()))
+    }
+
+    /// Writes the changes of each waiting statement that has some for a table that `is_observed`. Open scans are first
+    /// read to their end, and so they are if `disturbs_scans`.
+    fn prepare<'a>(
+        &'a self,
+        disturbs_scans: bool,
+        is_observed: &'a (dyn Fn(&Table) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let mut frames = self.frames.lock().clone();
+            let disturbs_scans = disturbs_scans || frames.iter().any(|frame| frame.has_changes(is_observed));
+            for frame in &frames {
+                frame.scans.detach(disturbs_scans).await?;
+            }
+            frames.retain(|frame| frame.has_changes(is_observed));
+            for frame in &frames {
+                self.count_write();
+                frame.flush().await?;
+            }
+            Ok(())
+        })
+    }
+
+    async fn begin(&self, plan: &RowPlan, cx: &RunContext, is_volatile: bool) -> Result<()> {
+        if plan.has_effects || plan.writes_or_locks() {
+            self.frames.lock().iter().for_each(|frame| frame.release_snapshot());
+        }
+        if plan.sources.scans == 0 && !plan.writes() {
+            return Ok(());
+        }
+        let renews = is_volatile && !self.frames.lock().iter().any(|frame| frame.holds_snapshot());
+        self.prepare(renews || plan.writes(), &|table| is_volatile && observes(plan, table)).await?;
+        if renews { cx.txn.begin_statement().await } else { Ok(()) }
+    }
+}
+
+/// Returns true if the outcome of a statement can depend on the rows of a table.
+fn observes(plan: &RowPlan, table: &Table) -> bool {
+    let refers = |from: &Table, to: &Table| from.foreign_keys.iter().any(|key| key.parent == to.id);
+    plan.summary.scanned.contains(&table.id)
+        || plan.summary.referencing.contains(&table.id)
+        || plan.targets.iter().any(|target| target.id == table.id || refers(target, table))
+}
+
+/// Runs a query or a change within a routine. In READ COMMITTED, that of a volatile routine gets a new snapshot.
+///
+/// # Errors
+/// Those of the statement. After an error that is marked as before any effect, a volatile routine can bind the
+/// statement again and retry it.
+pub fn run_nested<'a>(
+    plan: &'a RowPlan,
+    cx: &'a RunContext,
+    parameters: &'a [Datum],
+    options: NestedOptions,
+) -> BoxFuture<'a, Result<NestedResult>> {
+    Box::pin(async move {
+        let nesting = &*cx.nesting;
+        nesting.begin(plan, cx, options.is_volatile).await?;
+        let result = run(plan, cx, parameters, options.max_rows.filter(|_| !plan.writes())).await;
+        if plan.writes() || plan.has_effects {
+            nesting.count_write();
+        }
+        if options.is_volatile && result.as_ref().is_err_and(Error::is_before_any_effect) {
+            nesting.frames.lock().iter().for_each(|frame| frame.release_snapshot());
+            nesting.begin(plan, cx, true).await?;
+        }
+        result
+    })
+}
+
+async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Option<usize>) -> Result<Outcome> {
+    if plan.is_point() && plan.writes() && !cx.nesting.records_writes() {
+        let transaction_start = cx.session.transaction_start();
+        let point = PointContext { txn: &*cx.txn, cluster: &*cx.cluster, transaction_start };
+        let count = match run_point(plan, point, parameters).await? {
+            Execution::Done { rows: Some(count), .. } => count,
+            _ => 0,
+        };
+        return Ok(Outcome { count, rows: Vec::new() });
+    }
+    if plan.writes_or_locks() {
+        return attempts::run(plan, cx, parameters, max_rows).await;
+    }
+    let mut environment = StatementEnvironment::new(plan, cx);
+    if plan.may_be_large && cx.allows_batches && !plan.has_effects {
+        environment = environment.with_budget(ROW_EXECUTOR_CHECKS);
+    }
+    let mut backend = TransactionBackend::new(plan, cx, false);
+    let result = attempts::evaluate(plan, parameters, &mut backend, &environment, max_rows).await;
+    backend.abandon();
+    if !environment.is_over_budget() {
+        return result;
+    }
+    let mut rows = query::query_rows(plan, cx, parameters).boxed().await?;
+    rows.truncate(max_rows.unwrap_or(usize::MAX));
+    Ok(Outcome { count: rows.len() as u64, rows })
+}

@@ -1,0 +1,151 @@
+//! What a plan can set off besides its own reads and writes: routines, triggers and referential actions.
+//!
+//! Invariant: a plan without any of them needs no [`Frame`](super::Frame), and can be a point plan.
+
+use crate::row::triggers::RuleCache;
+use atoll_model::{Catalog, ReferentialAction, RelationId, TriggerEvent, TriggerTiming};
+use atoll_sql::algebra::{Action, ExprKind, FunctionCall, Modify, Relation};
+use atoll_sql::catalog::Volatility;
+use std::collections::BTreeSet;
+
+/// An operation of a statement on a relation, with the indexes of the columns that it updates.
+pub(in crate::row) type Operation = (RelationId, TriggerEvent, Vec<usize>);
+
+/// The properties of a plan that matter to routines and triggers.
+pub(in crate::row) struct Summary {
+    pub rules: RuleCache,
+    /// The stored tables that the statement scans.
+    pub scanned: BTreeSet<RelationId>,
+    /// The tables in which foreign keys may check or change rows because of the statement's updates and deletes.
+    pub referencing: BTreeSet<RelationId>,
+    /// The operations on relations that have triggers for them, in the order of their BEFORE STATEMENT triggers.
+    pub triggered: Vec<Operation>,
+    pub calls_routines: bool,
+    pub calls_volatile_routines: bool,
+    /// True if triggers run between the statement's rows.
+    pub has_early_triggers: bool,
+    /// True if the statement updates or deletes rows that it has scanned.
+    pub changes_scanned_rows: bool,
+    /// True if a scan may start after the statement has called a routine.
+    pub may_scan_again: bool,
+    /// True if the statement's writes need [`RowRules`](atoll_ports::cluster::RowRules).
+    needs_row_rules: bool,
+}
+
+impl Summary {
+    pub fn of(root: &Relation, rules: RuleCache) -> Summary {
+        let mut summary = Summary {
+            rules,
+            scanned: BTreeSet::new(),
+            referencing: BTreeSet::new(),
+            triggered: Vec::new(),
+            calls_routines: false,
+            calls_volatile_routines: false,
+            has_early_triggers: false,
+            changes_scanned_rows: false,
+            may_scan_again: false,
+            needs_row_rules: false,
+        };
+        root.operators().into_iter().for_each(|operator| summary.add_operator(operator));
+        summary.may_scan_again &= !summary.scanned.is_empty();
+        summary
+    }
+
+    pub fn needs_frame(&self) -> bool {
+        self.locks_ahead() || self.needs_row_rules
+    }
+
+    /// Returns true if a change locks all its rows before it computes the first.
+    pub fn locks_ahead(&self) -> bool {
+        self.calls_routines || !self.triggered.is_empty()
+    }
+
+    /// Returns true if parts of the statement can run on the batch executor, whose scans ignore nested writes.
+    pub fn allows_batches(&self) -> bool {
+        !(self.calls_volatile_routines || self.has_early_triggers || (self.changes_scanned_rows && self.locks_ahead()))
+    }
+
+    fn add_operator(&mut self, operator: &Relation) {
+        match operator {
+            Relation::Scan(scan) => {
+                let id = RelationId(scan.table.oid);
+                self.scanned.extend(self.rules.catalog().tables.contains_key(&id).then_some(id));
+            }
+            Relation::Modify(_, modify) => self.add_change(modify),
+            Relation::Aggregate(_, aggregate) => aggregate.calls.iter().for_each(|(_, call)| self.add_call(&call.call)),
+            Relation::Window(_, window) => window.calls.iter().for_each(|(_, call)| self.add_call(&call.call)),
+            Relation::Join(_) | Relation::SetOperation(_) | Relation::With(..) => self.may_scan_again = true,
+            _ => {}
+        }
+        operator.for_each_expr(&mut |root| {
+            root.walk(&mut |expr| match &expr.kind {
+                ExprKind::Call(call) => self.add_call(call),
+                ExprKind::Subquery(_) => self.may_scan_again = true,
+                _ => {}
+            });
+        });
+    }
+
+    fn add_call(&mut self, call: &FunctionCall) {
+        if call.routine.is_some() {
+            self.calls_routines = true;
+            self.calls_volatile_routines |= call.function.volatility == Volatility::Volatile;
+        }
+    }
+
+    fn add_change(&mut self, modify: &Modify) {
+        let (id, catalog) = (RelationId(modify.table.oid), self.rules.catalog().clone());
+        self.changes_scanned_rows |= modify.old_row.is_some();
+        self.needs_row_rules |= self.rules.skips_foreign_keys(id);
+        for (event, columns) in operations(modify) {
+            if event != TriggerEvent::Insert {
+                self.add_referential_actions(&catalog, id, event);
+            }
+            let triggers: Vec<_> = self.rules.triggers(id).filter(|trigger| trigger.events.contains(&event)).collect();
+            self.has_early_triggers |= triggers.iter().any(|t| t.for_each_row && t.timing != TriggerTiming::After);
+            match self.triggered.iter_mut().find(|(table, own, _)| (*table, *own) == (id, event)) {
+                Some((.., known)) => known.extend(columns),
+                None if triggers.is_empty() => {}
+                None => self.triggered.push((id, event, columns)),
+            }
+        }
+    }
+
+    fn add_referential_actions(&mut self, catalog: &Catalog, table: RelationId, event: TriggerEvent) {
+        let (mut pending, mut seen) = (vec![(table, event == TriggerEvent::Delete)], BTreeSet::new());
+        while let Some((parent, deletes_parent)) = pending.pop() {
+            let keys = catalog.tables.values().flat_map(|child| child.foreign_keys.iter().map(move |key| (child, key)));
+            for (child, key) in keys.filter(|(_, key)| key.parent == parent) {
+                self.referencing.insert(child.id);
+                let action = if deletes_parent { key.on_delete } else { key.on_update };
+                if action == ReferentialAction::NoAction {
+                    continue;
+                }
+                let deletes = deletes_parent && action == ReferentialAction::Cascade;
+                self.needs_row_rules |= action == ReferentialAction::SetDefault
+                    || self.rules.triggers(child.id).next().is_some()
+                    || (!deletes && RuleCache::has_expressions(child));
+                pending.extend(seen.insert((child.id, deletes)).then_some((child.id, deletes)));
+            }
+        }
+    }
+}
+
+/// Returns the operations of a change in the order INSERT, UPDATE, DELETE.
+fn operations(modify: &Modify) -> Vec<(TriggerEvent, Vec<usize>)> {
+    let mut operations = Vec::new();
+    for (_, action) in &modify.actions {
+        match action {
+            Action::Insert(_, on_conflict) => {
+                operations.push((TriggerEvent::Insert, Vec::new()));
+                let update = on_conflict.as_ref().and_then(|clause| clause.update.as_ref());
+                operations.extend(update.map(|set| (TriggerEvent::Update, modify.updated_columns(&set.assignments))));
+            }
+            Action::Update(assignments) => operations.push((TriggerEvent::Update, modify.updated_columns(assignments))),
+            Action::Delete => operations.push((TriggerEvent::Delete, Vec::new())),
+            Action::Nothing => {}
+        }
+    }
+    operations.sort_by_key(|(event, _)| (*event == TriggerEvent::Delete, *event));
+    operations
+}

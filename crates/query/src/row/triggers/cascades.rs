@@ -1,0 +1,159 @@
+//! Applies triggers, generated columns and constraints to the rows that foreign key actions change.
+//!
+//! Invariant: these rows join the event queue and the transition tables of the statement that caused the action.
+//! Policies do not apply to them. As in PostgreSQL, the functions before the write run as the table's owner.
+
+use super::RuleCache;
+use super::table::TableRules;
+use crate::datums;
+use crate::row::backend::TransactionBackend;
+use crate::row::environment::StatementEnvironment;
+use crate::row::nested::{Frame, is_same_row, modified_by_trigger};
+use crate::row::plan::RowPlan;
+use crate::row::{RunContext, computed};
+use atoll_macros::dyn_async;
+use atoll_model::{ColumnId, Error, Result, Table, TriggerEvent, TriggerTiming, Value};
+use atoll_ports::cluster::{FragmentRef, ParentChanges, RowRules};
+use atoll_ports::site::{LockMode, LockWait, RowChange};
+use atoll_sql::algebra::{Action, Expr, Modify, Relation};
+use atoll_sql::eval::{Evaluator, RowEvent};
+use std::sync::Arc;
+
+/// The rules for one write of a statement.
+pub(in crate::row) struct Cascades<'a> {
+    pub frame: &'a Frame,
+    pub is_partial: bool,
+}
+
+#[dyn_async]
+impl RowRules for Cascades<'_> {
+    fn skips_foreign_keys(&self, table: &Table) -> bool {
+        self.frame.summary.rules.skips_foreign_keys(table.id)
+    }
+
+    fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
+    fn postpone(&self, changes: ParentChanges) {
+        self.frame.postponed.lock().push(changes);
+    }
+
+    async fn default_value(&self, table: &Arc<Table>, position: usize) -> Result<Value> {
+        self.frame.summary.rules.check_definition(table)?;
+        let (cx, plan) = (&self.as_owner_of(table), self.frame.summary.rules.table(table.id)?.insert_plan()?);
+        let index = table.columns[..position].iter().filter(|column| !column.hidden).count();
+        let (environment, (_, defaults)) = (StatementEnvironment::new(&plan, cx), insert_of(&plan)?);
+        let mut backend = TransactionBackend::for_expressions(&plan, cx);
+        let mut evaluator = Evaluator::new(&plan.algebra, &[], &mut backend, &environment);
+        datums::to_stored(&evaluator.evaluate(&defaults[index]).await?, &table.columns[position].ty)
+    }
+
+    async fn complete(
+        &self,
+        table: &Arc<Table>,
+        columns: &[ColumnId],
+        changes: Vec<RowChange>,
+    ) -> Result<Vec<Option<RowChange>>> {
+        let Frame { cx, summary, events, .. } = self.frame;
+        let event = if columns.is_empty() { TriggerEvent::Delete } else { TriggerEvent::Update };
+        let has_triggers = summary.rules.triggers(table.id).any(|trigger| trigger.events.contains(&event));
+        if !has_triggers && (columns.is_empty() || !RuleCache::has_expressions(table)) {
+            cx.nesting.record(table, changes.iter())?;
+            return Ok(changes.into_iter().map(Some).collect());
+        }
+        summary.rules.check_definition(table)?;
+        let cx = &self.as_owner_of(table);
+        let (rules, writes) = (summary.rules.table(table.id)?, cx.nesting.writes());
+        let (assigned, mut completed) = (rules.indexes(columns), Vec::with_capacity(changes.len()));
+        let is_own_operation = summary.triggered.iter().any(|(id, own, _)| (*id, *own) == (table.id, event));
+        if !is_own_operation && !events.has_statement(table.id, event) {
+            rules.fire_for_statement(cx, TriggerTiming::Before, event, &assigned, None).await?;
+        }
+        for change in changes {
+            completed.push(self.complete_row(cx, &rules, &assigned, change).await?);
+        }
+        events.add_statement(&rules, event, &assigned);
+        if cx.nesting.writes() != writes {
+            self.check_unmodified(table, &completed).await?;
+        }
+        cx.nesting.record(table, completed.iter().flatten())?;
+        Ok(completed)
+    }
+}
+
+impl Cascades<'_> {
+    fn as_owner_of(&self, table: &Table) -> RunContext {
+        RunContext { session: self.frame.cx.session.as_owner_of(table.id), ..self.frame.cx.clone() }
+    }
+
+    async fn complete_row(
+        &self,
+        cx: &RunContext,
+        rules: &Arc<TableRules>,
+        assigned: &[usize],
+        mut change: RowChange,
+    ) -> Result<Option<RowChange>> {
+        let plan = rules.insert_plan()?;
+        let (modify, _) = insert_of(&plan)?;
+        let stored = plan.table(&modify.table)?;
+        let (old, new) = match &change {
+            RowChange::Update { old, new } => (stored.to_datums(old.clone())?, Some(stored.to_datums(new.clone())?)),
+            RowChange::Delete(old) => (stored.to_datums(old.clone())?, None),
+            RowChange::Insert(_) => return Ok(Some(change)),
+        };
+        let event = RowEvent { table: &rules.table, old: Some(&old), new: new.as_deref(), assigned };
+        let Some(mut values) = rules.fire_before_row(cx, event).await? else { return Ok(None) };
+        if let RowChange::Update { new: row, .. } = &mut change {
+            let environment = StatementEnvironment::new(&plan, cx);
+            let mut backend = TransactionBackend::for_expressions(&plan, cx);
+            let mut evaluator = Evaluator::new(&plan.algebra, &[], &mut backend, &environment);
+            let is_readable = || self.frame.cx.session.may_select(stored.table.id);
+            let completed = evaluator.complete(modify, values).await;
+            values = completed.map_err(|error| if is_readable() { error } else { error.without_detail() })?;
+            for (index, value) in values.iter().enumerate() {
+                if assigned.contains(&index) || *value != old[index] {
+                    row[stored.visible[index]] = datums::to_stored(value, &stored.column(index).ty)?;
+                }
+            }
+            computed::fill_hidden(&plan, cx, &stored.table, std::slice::from_mut(row)).await?;
+        }
+        let event = RowEvent { new: event.new.and(Some(values.as_slice())), ..event };
+        self.frame.events.add_row(cx, rules, event).await?;
+        Ok(Some(change))
+    }
+
+    /// Checks that no trigger has changed a row that the action is about to change.
+    async fn check_unmodified(&self, table: &Arc<Table>, changes: &[Option<RowChange>]) -> Result<()> {
+        for change in changes {
+            let Some(RowChange::Update { old, .. } | RowChange::Delete(old)) = change else { continue };
+            let (keys, mut current) = ([table.key_of(old)], None);
+            // A co-located row cannot be placed once its parent is gone.
+            let placed = self.frame.cx.txn.place(table, old).await.ok();
+            for position in placed.into_iter().chain(0..table.fragments.len()) {
+                let fragment = FragmentRef { table: table.clone(), position };
+                let mut locked =
+                    self.frame.cx.txn.lock(&fragment, &keys, LockMode::NoKeyExclusive, LockWait::Wait).await?;
+                current = locked.pop().and_then(|locked| locked.row);
+                if current.is_some() {
+                    break;
+                }
+            }
+            if !is_same_row(current.as_ref(), Some(old)) {
+                return Err(modified_by_trigger(matches!(change, Some(RowChange::Delete(_)))));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the change and the defaults of a plan from [`TableRules::insert_plan`].
+fn insert_of(plan: &RowPlan) -> Result<(&Modify, &[Expr])> {
+    if let Relation::Project(input, _) = &plan.algebra.root
+        && let Relation::Modify(_, modify) = &**input
+        && let [(_, Action::Insert(defaults, _))] = modify.actions.as_slice()
+    {
+        return Ok((modify, defaults));
+    }
+    Err(Error::internal("INSERT ... DEFAULT VALUES has an unexpected plan"))
+}

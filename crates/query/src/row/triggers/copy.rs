@@ -1,0 +1,92 @@
+//! COPY FROM into a table with triggers or disabled foreign keys, which runs as `INSERT … SELECT` over the copied rows.
+//!
+//! Invariant: if the table has statement or AFTER triggers, all rows form one statement.
+
+use crate::access::TransitionTable;
+use crate::row::plan::{BindOptions, RowPlan};
+use crate::row::{RunContext, Usage, attempts};
+use crate::{datums, rows, schema};
+use atoll_macros::dyn_async;
+use atoll_model::{Column, Result, SqlType, Table, TriggerEvent, TriggerTiming};
+use atoll_ports::cluster::TableLock;
+use atoll_ports::session::RowSink;
+use atoll_sql::algebra;
+use atoll_sql::syntax::{build, tree};
+use atoll_sql::types::Datum;
+use datafusion::arrow::array::RecordBatch;
+use std::sync::Arc;
+
+const INPUT: &str = "copied";
+
+/// Inserts the rows of COPY FROM through the row executor.
+pub struct TriggeredCopy {
+    cx: RunContext,
+    plan: RowPlan,
+    input: Arc<algebra::Table>,
+    /// The stored form of each column of `input`.
+    columns: Vec<Column>,
+    is_one_statement: bool,
+    rows: Vec<Vec<Datum>>,
+    usage: Usage,
+    count: u64,
+}
+
+impl TriggeredCopy {
+    /// Returns true if [`BulkInsert`](crate::row::BulkInsert) cannot take the place of an INSERT into this table.
+    pub fn is_needed(insert: &RowPlan, table: &Table) -> bool {
+        !insert.summary.triggered.is_empty() || insert.summary.rules.skips_foreign_keys(table.id)
+    }
+
+    /// Locks the target of an authorized INSERT, for rows that have the columns at `positions`.
+    ///
+    /// # Errors
+    /// Those of locking the table.
+    pub async fn new(cx: RunContext, insert: &RowPlan, table: &Arc<Table>, positions: &[usize]) -> Result<Self> {
+        cx.txn.lock_table(table, TableLock::Write).await?;
+        let target = insert.summary.rules.table(table.id)?.table.clone();
+        let columns: Vec<Column> = positions.iter().map(|position| table.columns[*position].clone()).collect();
+        let names = || columns.iter().map(|column| column.name.as_str());
+        let typed = names().filter_map(|name| target.column_index(name)).map(|index| target.columns[index].clone());
+        let input = schema::transition_table(INPUT, typed.collect());
+
+        let source = build::select([build::star()], build::table(build::name(INPUT)), None);
+        let statement = build::insert(build::qualified_name(&target.schema, &target.name), names(), source);
+        let statement = tree::Dml::from(tree::Insert { overriding: Some(tree::Overriding::SystemValue), ..statement });
+        let transition_tables = &[TransitionTable { table: input.clone(), rows: Arc::default() }];
+        let options = BindOptions { transition_tables, ..BindOptions::default() };
+        let plan = RowPlan::bind(&statement, &insert.definitions, &insert.identity, options)?;
+
+        let mut triggers = insert.summary.rules.triggers(table.id).filter(|t| t.events.contains(&TriggerEvent::Insert));
+        let is_one_statement = triggers.any(|trigger| !trigger.for_each_row || trigger.timing == TriggerTiming::After);
+        let (rows, usage, count) = Default::default();
+        Ok(TriggeredCopy { cx, plan, input, columns, is_one_statement, rows, usage, count })
+    }
+
+    async fn insert(&mut self) -> Result<()> {
+        let rows = Arc::new(std::mem::take(&mut self.rows));
+        self.cx.transition_tables = vec![TransitionTable { table: self.input.clone(), rows }];
+        self.usage = Usage::default();
+        self.count += attempts::run(&self.plan, &self.cx, &[], None).await?.count;
+        Ok(())
+    }
+}
+
+#[dyn_async]
+impl RowSink for TriggeredCopy {
+    async fn push(&mut self, batch: RecordBatch) -> Result<()> {
+        let types: Vec<SqlType> = self.columns.iter().map(|column| column.ty.clone()).collect();
+        for row in rows::from_batch(&batch, &types)? {
+            self.usage.add(&row)?;
+            let values = row.into_iter().zip(&self.columns).zip(&self.input.columns);
+            let values = values.map(|((value, stored), typed)| datums::from_column(value, stored, &typed.ty));
+            self.rows.push(values.collect::<Result<_>>()?);
+        }
+        if self.is_one_statement { Ok(()) } else { self.insert().await }
+    }
+
+    async fn finish(self: Box<Self>) -> Result<u64> {
+        let mut copy = self;
+        copy.insert().await?;
+        Ok(copy.count)
+    }
+}

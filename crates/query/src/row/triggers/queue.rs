@@ -1,0 +1,163 @@
+//! The events of AFTER triggers, which wait for the end of their statement or transaction.
+//!
+//! Invariant: a statement trigger fires once for each table and operation, after the last row trigger for them.
+
+use super::table::{TableRules, Transitions, event_of};
+use crate::row::{RunContext, Usage};
+use atoll_model::{Error, ErrorKind, RelationId, Result, TriggerEvent, TriggerTiming};
+use atoll_ports::cluster::DeferredTrigger;
+use atoll_sql::eval::RowEvent;
+use atoll_sql::types::Datum;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The events of one statement.
+#[derive(Default)]
+pub(in crate::row) struct EventQueue(Mutex<QueueState>);
+
+#[derive(Default)]
+struct QueueState {
+    entries: Vec<Entry>,
+    operations: BTreeMap<(RelationId, TriggerEvent), Operation>,
+    usage: Usage,
+}
+
+enum Entry {
+    Row(Arc<QueuedRow>),
+    Statement(Arc<TableRules>, TriggerEvent),
+}
+
+/// The changes of one kind to one table.
+#[derive(Default)]
+struct Operation {
+    transitions: Transitions,
+    assigned: Vec<usize>,
+    /// The index of the last [`Entry::Statement`], which supersedes the earlier ones.
+    last_entry: Option<usize>,
+}
+
+/// A call of a row trigger.
+struct QueuedRow {
+    rules: Arc<TableRules>,
+    trigger: usize,
+    old: Option<Vec<Datum>>,
+    new: Option<Vec<Datum>>,
+}
+
+impl EventQueue {
+    /// Queues the row triggers for a change, and adds the row to the transition tables.
+    pub async fn add_row(&self, cx: &RunContext, rules: &Arc<TableRules>, row: RowEvent<'_>) -> Result<()> {
+        let (event, mut keeps_old, mut keeps_new) = (event_of(row), false, false);
+        for (index, trigger) in rules.triggers.iter().enumerate() {
+            let definition = &trigger.definition;
+            if definition.timing != TriggerTiming::After || !definition.events.contains(&event) {
+                continue;
+            }
+            keeps_old |= definition.old_table.is_some();
+            keeps_new |= definition.new_table.is_some();
+            if definition.for_each_row && trigger.applies(cx, event, row).await? {
+                let (old, new) = (row.old.map(<[Datum]>::to_vec), row.new.map(<[Datum]>::to_vec));
+                let mut state = self.0.lock();
+                state.usage.add_bytes(size(row))?;
+                state.entries.push(Entry::Row(Arc::new(QueuedRow { rules: rules.clone(), trigger: index, old, new })));
+            }
+        }
+        if keeps_old || keeps_new {
+            let mut state = self.0.lock();
+            state.usage.add_bytes(size(row))?;
+            let Transitions { old, new } = &mut state.operations.entry((rules.id(), event)).or_default().transitions;
+            Arc::make_mut(old).extend(row.old.filter(|_| keeps_old).map(<[Datum]>::to_vec));
+            Arc::make_mut(new).extend(row.new.filter(|_| keeps_new).map(<[Datum]>::to_vec));
+        }
+        Ok(())
+    }
+
+    /// Queues the statement triggers for an operation, or moves them to the end of the queue.
+    pub fn add_statement(&self, rules: &Arc<TableRules>, event: TriggerEvent, assigned: &[usize]) {
+        let QueueState { entries, operations, .. } = &mut *self.0.lock();
+        let operation = operations.entry((rules.id(), event)).or_default();
+        operation.assigned.retain(|column| !assigned.contains(column));
+        operation.assigned.extend(assigned);
+        operation.last_entry = Some(entries.len());
+        entries.push(Entry::Statement(rules.clone(), event));
+    }
+
+    pub(super) fn has_statement(&self, table: RelationId, event: TriggerEvent) -> bool {
+        self.0.lock().operations.get(&(table, event)).is_some_and(|operation| operation.last_entry.is_some())
+    }
+
+    /// Fires the queued triggers, and passes the deferred ones to the transaction.
+    pub fn fire<'a>(&self, cx: &'a RunContext) -> BoxFuture<'a, Result<()>> {
+        let QueueState { entries, operations, .. } = std::mem::take(&mut *self.0.lock());
+        Box::pin(async move {
+            for (index, entry) in entries.into_iter().enumerate() {
+                match entry {
+                    Entry::Row(row) if row.defer(cx)? => {}
+                    Entry::Row(row) => {
+                        let operation = operations.get(&(row.rules.id(), event_of(row.event())));
+                        row.fire(cx, operation.map(|operation| &operation.transitions)).await?;
+                    }
+                    Entry::Statement(rules, event) => {
+                        let last = operations.get(&(rules.id(), event)).filter(|own| own.last_entry == Some(index));
+                        let Some(Operation { transitions, assigned, .. }) = last else { continue };
+                        rules.fire_for_statement(cx, TriggerTiming::After, event, assigned, Some(transitions)).await?;
+                    }
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+fn size(row: RowEvent<'_>) -> usize {
+    size_of::<QueuedRow>() + row.old.into_iter().chain(row.new).flatten().map(Datum::memory_size).sum::<usize>()
+}
+
+impl QueuedRow {
+    fn event(&self) -> RowEvent<'_> {
+        RowEvent { table: &self.rules.table, old: self.old.as_deref(), new: self.new.as_deref(), assigned: &[] }
+    }
+
+    /// Passes the call to the transaction if the trigger is deferred there. Returns true if so.
+    fn defer(self: &Arc<Self>, cx: &RunContext) -> Result<bool> {
+        let trigger = &self.rules.triggers[self.trigger].definition;
+        let Some(deferral) = trigger.constraint else { return Ok(false) };
+        let (table, name, bytes) = (self.rules.id(), trigger.name.clone(), size(self.event()));
+        let is_deferred =
+            cx.txn.defer_trigger(DeferredTrigger { table, name, deferral, event: self.clone(), bytes })?;
+        if is_deferred && cx.session.is_restricted() {
+            // The trigger would run later with the privileges of the role that commits.
+            let message = "cannot fire deferred trigger within security-restricted operation";
+            return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
+        }
+        Ok(is_deferred)
+    }
+
+    async fn fire(&self, cx: &RunContext, transitions: Option<&Transitions>) -> Result<()> {
+        let row = self.event();
+        self.rules.call(cx, &self.rules.triggers[self.trigger], event_of(row), row, transitions).await.map(drop)
+    }
+}
+
+/// Fires the deferred triggers that SET CONSTRAINTS has made immediate, or all of them before a commit.
+///
+/// # Errors
+/// Those of the triggers.
+pub async fn fire_deferred_triggers(cx: &RunContext, is_commit: bool) -> Result<()> {
+    loop {
+        // The triggers can queue further events.
+        let due = cx.txn.take_deferred_triggers(is_commit);
+        if due.is_empty() {
+            return Ok(());
+        }
+        for DeferredTrigger { table, event, .. } in due {
+            let row = event.downcast::<QueuedRow>().map_err(|_| Error::internal("a trigger event has another type"))?;
+            let id = row.rules.triggers[row.trigger].definition.id;
+            if cx.txn.catalog().triggers_of(table).iter().any(|trigger| trigger.id == id) {
+                row.fire(cx, None).await.map_err(Error::after_effects)?;
+            }
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Binds the generated columns and the index expressions of a stored table.
+//!
+//! Invariant: bounds refer to a hidden column by its position in the stored row, plus the number of visible columns.
+
+use atoll_model::{
+    Catalog, ColumnId, Deferral, HiddenValue, Index, IndexKey, KeyEncoding, KeySource, Result, SiteEngine, Table,
+};
+use atoll_sql::algebra::{self, ColumnDefault, Computed, ComputedIndex, ComputedKey, KeySearch};
+use atoll_sql::bind::{Context, RowUsage, row_expression};
+use atoll_sql::syntax::tree::{Expr, ExprKind};
+use atoll_sql::syntax::{build, parse_expression};
+use std::sync::Arc;
+
+/// Returns true if no external database stores rows of the table. Only embedded sites build inverted indexes.
+pub fn is_embedded(catalog: &Catalog, table: &Table) -> bool {
+    let sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas);
+    let mut sites = sites.flat_map(|site| catalog.storage_sites(*site));
+    sites.all(|site| catalog.sites.get(&site).is_some_and(|site| site.engine == SiteEngine::Embedded))
+}
+
+/// A table whose expressions are being bound.
+pub(super) struct ComputedBinder<'a> {
+    pub(super) context: Context<'a>,
+    pub(super) catalog: &'a Catalog,
+    pub(super) table: &'a Table,
+    pub(super) row: Arc<algebra::Table>,
+}
+
+impl ComputedBinder<'_> {
+    pub(super) fn bind(&self) -> Computed {
+        self.try_bind()
+            .unwrap_or_else(|error| Computed { error: Some(error.without_position()), ..Computed::default() })
+    }
+
+    fn try_bind(&self) -> Result<Computed> {
+        let mut generated = Vec::new();
+        for (index, column) in self.row.columns.iter().enumerate() {
+            if let Some(ColumnDefault::Generated(syntax)) = &column.default {
+                generated.push((index, self.expression(syntax, RowUsage::Generated(index))?));
+            }
+        }
+        let indexes = self.table.indexes.iter().filter(|index| !index.hidden.is_empty());
+        Ok(Computed { generated, indexes: indexes.map(|index| self.index(index)).collect::<Result<_>>()?, error: None })
+    }
+
+    fn expression(&self, syntax: &Expr, usage: RowUsage) -> Result<algebra::Expr> {
+        row_expression(self.context, &self.row, syntax, usage).map(|(expr, _)| expr)
+    }
+
+    fn index(&self, index: &Index) -> Result<ComputedIndex> {
+        let definition = index.declared();
+        let predicate = definition.predicate.as_deref().map(parse_expression).transpose()?;
+        let keys = definition.keys.iter().enumerate().map(|(nth, key)| self.key(index, nth, key));
+        Ok(ComputedIndex {
+            name: index.name.as_str().into(),
+            keys: keys.collect::<Result<_>>()?,
+            predicate: predicate.map(|syntax| self.expression(&syntax, RowUsage::IndexPredicate)).transpose()?,
+            member: self.number(index, HiddenValue::Member),
+            is_exclusion: definition.is_exclusion(),
+            is_deferred: definition.deferral == Deferral::Deferred,
+        })
+    }
+
+    fn key(&self, index: &Index, nth: usize, key: &IndexKey) -> Result<ComputedKey> {
+        let column = |id: &ColumnId| self.table.columns.iter().find(|column| column.id == *id);
+        let syntax = match &key.source {
+            KeySource::Column(id) => build::column(column(id).map_or("", |column| column.name.as_str())),
+            KeySource::Expression { text, .. } => parse_expression(text)?,
+        };
+        let expr = self.expression(&syntax, RowUsage::IndexKey)?;
+        let search = match key.encoding {
+            _ if key.operator.as_deref().is_some_and(|operator| operator != "=") => None,
+            KeyEncoding::Value if key.column().and_then(column).is_some_and(super::is_searchable) => {
+                expr.as_column().map(|column| KeySearch::Ordered(column.index()))
+            }
+            KeyEncoding::SortKey => self.number(index, HiddenValue::SortKey(nth)).map(KeySearch::Ordered),
+            KeyEncoding::Terms if is_embedded(self.catalog, self.table) => {
+                self.number(index, HiddenValue::Terms).map(KeySearch::Terms)
+            }
+            _ => None,
+        };
+        let collation_key = (key.encoding == KeyEncoding::CollationKey).then(|| equality_key(syntax));
+        let collation_key = collation_key.map(|syntax| self.expression(&syntax, RowUsage::IndexKey)).transpose()?;
+        Ok(ComputedKey { expr, collation_key, search: search.unwrap_or(KeySearch::None) })
+    }
+
+    fn number(&self, index: &Index, content: HiddenValue) -> Option<usize> {
+        Some(self.row.columns.len() + self.table.position(index.hidden_column(content)?)?)
+    }
+}
+
+/// Builds `atoll.equality_key(value)`.
+fn equality_key(value: Expr) -> Expr {
+    let mut expr = build::call("equality_key", [value]);
+    if let ExprKind::Call(call) = &mut expr.kind {
+        call.name.qualifiers.push(crate::catalogs::ATOLL.into());
+    }
+    expr
+}

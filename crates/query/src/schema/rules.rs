@@ -1,0 +1,77 @@
+//! The triggers, policies and view options that the binder applies.
+//!
+//! Invariant: policies apply exactly to the statements that are bound [for a role](CatalogSchema::for_role). Stored
+//! definitions and the server's own statements are bound without one.
+
+use super::{CatalogSchema, Source, input_table};
+use crate::access::{Identity, TransitionTable};
+use atoll_model::{Error, ErrorKind, Policy, RelationId, Result, TriggerEvent, TriggerTiming, ViewOptions};
+use atoll_sql::algebra::{Column, Table};
+use atoll_sql::bind::Rules;
+use atoll_sql::syntax::tree::Name;
+use std::sync::Arc;
+
+/// The caller of a statement.
+#[derive(Clone, Copy)]
+pub(crate) struct Caller<'a> {
+    pub identity: &'a Identity,
+    pub transition_tables: &'a [TransitionTable],
+}
+
+/// Defines the table of a [`TransitionTable`].
+pub(crate) fn transition_table(name: &str, columns: Vec<Column>) -> Arc<Table> {
+    Arc::new(Table { schema: Name::default(), columns, ..Arc::unwrap_or_clone(input_table(name, [])) })
+}
+
+impl Rules for CatalogSchema<'_> {
+    fn is_stored(&self, table: &Table) -> bool {
+        matches!(self.definitions.source(table), Ok(Source::Table(_) | Source::Fragment(..)))
+    }
+
+    fn view_options(&self, view: &Table) -> Option<&ViewOptions> {
+        self.catalog().view_options.get(&RelationId(view.oid))
+    }
+
+    fn runs_as_invoker(&self, view: &Table) -> bool {
+        self.caller.is_some() && self.view_options(view).is_some_and(|options| options.security_invoker)
+    }
+
+    fn has_instead_trigger(&self, view: &Table, event: TriggerEvent) -> bool {
+        let mut triggers = self.catalog().triggers_of(RelationId(view.oid)).iter();
+        triggers.any(|trigger| trigger.timing == TriggerTiming::InsteadOf && trigger.events.contains(&event))
+    }
+
+    fn policies(&self, table: &Table, view: Option<&Table>) -> Result<Option<Vec<Arc<Policy>>>> {
+        let Some(Caller { identity, .. }) = self.caller else { return Ok(None) };
+        let (catalog, id) = (self.catalog(), RelationId(table.oid));
+        let role = view.map_or(&*identity.current_user, |view| catalog.owner_of(RelationId(view.oid)));
+        if !catalog.is_row_security_active(id, role) {
+            return Ok(None);
+        }
+        if !identity.row_security {
+            let message = format!("query would be affected by row-level security policy for table \"{}\"", table.name);
+            let error = Error::new(ErrorKind::InsufficientPrivilege, message);
+            let hint = "To disable the policy for the table's owner, use ALTER TABLE NO FORCE ROW LEVEL SECURITY.";
+            return Err(if catalog.has_privileges_of_role(role, catalog.owner_of(id)) {
+                error.hint(hint)
+            } else {
+                error
+            });
+        }
+        let applies = |policy: &&Arc<Policy>| {
+            policy.roles.is_empty() || policy.roles.iter().any(|other| catalog.has_privileges_of_role(role, other))
+        };
+        Ok(Some(catalog.policies_of(id).iter().filter(applies).cloned().collect()))
+    }
+
+    fn table_of_fragment(&self, fragment: &Table) -> Result<Option<Arc<Table>>> {
+        match self.definitions.source(fragment)? {
+            Source::Fragment(table, _) => self.definitions.relation(&table.name),
+            _ => Ok(None),
+        }
+    }
+
+    fn transition_table(&self, name: &str) -> Option<&Arc<Table>> {
+        self.caller?.transition_tables.iter().map(|rows| &rows.table).find(|table| table.name == name)
+    }
+}

@@ -1,0 +1,91 @@
+//! Translates the definitions of tables for the binder.
+//!
+//! Invariant: the binder sees no hidden column.
+
+use super::INPUT_OID;
+use crate::names::{self, PUBLIC};
+use crate::{collations, datums, user_types};
+use atoll_model::{Catalog, ColumnId, Generated, Result, Table};
+use atoll_sql::algebra::{self, ColumnDefault, UniqueKey};
+use atoll_sql::syntax::tree::{Expr, Name};
+use atoll_sql::syntax::{build, parse_expression};
+use atoll_sql::types::Type;
+use std::sync::Arc;
+
+/// Defines a table in `public` whose rows the caller of a statement supplies.
+pub fn input_table(name: &str, columns: impl IntoIterator<Item = (Name, Type)>) -> Arc<algebra::Table> {
+    let columns = columns.into_iter().map(|(name, ty)| plain_column(name, ty)).collect();
+    Arc::new(algebra::Table { columns, ..empty_table(INPUT_OID, PUBLIC, name) })
+}
+
+pub(super) fn plain_column(name: Name, ty: Type) -> algebra::Column {
+    algebra::Column { name, ty, collation: None, not_null: false, default: None }
+}
+
+pub(super) fn empty_table(oid: u32, schema: &str, name: &str) -> algebra::Table {
+    let (columns, unique_keys, indexes, computed, checks) = Default::default();
+    algebra::Table {
+        oid,
+        schema: schema.into(),
+        name: name.into(),
+        columns,
+        unique_keys,
+        indexes,
+        computed,
+        checks,
+        view: None,
+    }
+}
+
+/// Returns true if an index on a column finds the values that SQL finds equal.
+pub(crate) fn is_searchable(column: &atoll_model::Column) -> bool {
+    datums::is_searchable(&column.ty) && column.has_stored_equality()
+}
+
+/// Translates a table that need not be in the catalog yet, for binding expressions over its rows.
+///
+/// # Errors
+/// XX000 if the type of a column does not exist.
+pub fn row_of(catalog: &Catalog, table: &Table) -> Result<Arc<algebra::Table>> {
+    let (schema, name) = names::qualified(catalog, &table.name);
+    stored_table(catalog, table, schema, name).map(Arc::new)
+}
+
+/// Translates a stored table, which has the given name in statements.
+pub(super) fn stored_table(catalog: &Catalog, table: &Table, schema: &str, name: &str) -> Result<algebra::Table> {
+    let visible: Vec<_> = table.columns.iter().filter(|column| !column.hidden).collect();
+    let index_of = |id: &ColumnId| visible.iter().position(|column| column.id == *id);
+    let mut translated = empty_table(table.id.0, schema, name);
+    for column in &visible {
+        let default = match (&column.generated, &column.default) {
+            (Some(Generated::Always(id)), _) => Some(ColumnDefault::Identity { sequence: id.0, always: true }),
+            (Some(Generated::ByDefault(id)), _) => Some(ColumnDefault::Identity { sequence: id.0, always: false }),
+            (None, Some(text)) => Some(ColumnDefault::Expression(stored_expression(text))),
+            (None, None) => column.expression.as_deref().map(stored_expression).map(ColumnDefault::Generated),
+        };
+        let (name, ty) = (Name::from(&column.name), user_types::column_type(catalog, column)?);
+        let collation = collations::of_column(catalog, column);
+        translated.columns.push(algebra::Column { name, ty, collation, not_null: column.not_null, default });
+    }
+    let unique =
+        table.declared_indexes().filter(|index| index.unique).map(|index| (&index.name, &index.columns, false));
+    for (name, columns, primary) in table.primary_key.iter().map(|name| (name, &table.key, true)).chain(unique) {
+        let columns = columns.iter().map(index_of).collect::<Option<_>>().unwrap_or_default();
+        translated.unique_keys.push(UniqueKey { name: name.into(), columns, primary });
+    }
+    for columns in std::iter::once(&table.key).chain(table.indexes.iter().map(|index| &index.columns)) {
+        let searchable = columns.iter().map_while(index_of).take_while(|at| is_searchable(visible[*at]));
+        translated.indexes.push(searchable.collect());
+    }
+    for check in &table.checks {
+        translated.checks.push((Name::from(&check.name), stored_expression(&check.expression)));
+    }
+    translated.checks.sort_by(|(a, _), (b, _)| a.cmp(b));
+    Ok(translated)
+}
+
+/// Parses a default or a CHECK condition. Invalid text becomes a call of a function with that text as its name. The
+/// table thus stays readable, and the writes that need the expression fail with an error that quotes it.
+fn stored_expression(text: &str) -> Expr {
+    parse_expression(text).unwrap_or_else(|_| build::call(text, []))
+}

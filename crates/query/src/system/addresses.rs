@@ -1,0 +1,158 @@
+//! The addresses by which `pg_depend` and `pg_description` identify objects.
+//!
+//! Invariant: [`Address::object`] is the inverse of [`Address::of`] for every object that can have a comment.
+
+use super::definitions::{column_number, role_by_oid, role_oid};
+use super::members::{ConstraintEntry, IndexEntry, TableEntry};
+use atoll_model::{
+    Catalog, DatabaseId, DomainCheck, ObjectId, PUBLIC_SCHEMA, RelationId, RoutineKind, SchemaId, Trigger, TypeKind,
+    UserType,
+};
+
+/// The OIDs of the system tables that list objects.
+pub(crate) mod class {
+    pub const CAST: u32 = 2605;
+    pub const COLLATION: u32 = 3456;
+    pub const CONSTRAINT: u32 = 2606;
+    pub const DATABASE: u32 = 1262;
+    pub const DEFAULT: u32 = 2604;
+    pub const EXTENSION: u32 = 3079;
+    pub const LANGUAGE: u32 = 2612;
+    pub const OPERATOR: u32 = 2617;
+    pub const POLICY: u32 = 3256;
+    pub const RELATION: u32 = 1259;
+    pub const ROLE: u32 = 1260;
+    pub const ROUTINE: u32 = 1255;
+    pub const RULE: u32 = 2618;
+    pub const SCHEMA: u32 = 2615;
+    pub const TRIGGER: u32 = 2620;
+    pub const TYPE: u32 = 1247;
+}
+
+/// A system table, the OID of an object in it, and the number of a column or 0.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Address {
+    pub class: u32,
+    pub oid: u32,
+    pub column: i16,
+}
+
+impl Address {
+    pub fn new(class: u32, oid: u32) -> Self {
+        Address { class, oid, column: 0 }
+    }
+
+    pub fn column(relation: u32, column: i16) -> Self {
+        Address { class: class::RELATION, oid: relation, column }
+    }
+
+    /// Returns the address of a column's default.
+    pub fn default_of(relation: u32, column: i16) -> Self {
+        Address::new(class::DEFAULT, 0xC000_0000 | (relation << 11) | u32::from(column.unsigned_abs()))
+    }
+
+    /// Returns `None` for the objects that PostgreSQL's catalogs do not list.
+    pub fn of(catalog: &Catalog, object: &ObjectId) -> Option<Self> {
+        let (class, oid) = match object {
+            ObjectId::Database(id) => (class::DATABASE, id.0),
+            ObjectId::Role(name) => (class::ROLE, role_oid(catalog, name)),
+            ObjectId::Schema(id) => (class::SCHEMA, id.0),
+            ObjectId::Extension(id) => (class::EXTENSION, id.0),
+            ObjectId::Relation(id) => (class::RELATION, catalog.relation_name(*id).map(|_| id.0)?),
+            ObjectId::Fragment(id, name) => {
+                (class::RELATION, catalog.tables.get(id)?.fragments.iter().find(|own| own.name == *name)?.id.0)
+            }
+            ObjectId::Consumer(_) => return None,
+            ObjectId::Column(id, column) => return Some(Address::column(id.0, column_number(catalog, *id, *column)?)),
+            ObjectId::Default(id, column) => {
+                return Some(Address::default_of(id.0, column_number(catalog, *id, *column)?));
+            }
+            ObjectId::Index(id, name) => {
+                let indexes = TableEntry::declaring(catalog, *id, name)?.indexes();
+                (class::RELATION, indexes.iter().find(|own| own.name == *name)?.oid)
+            }
+            ObjectId::Constraint(id, name) => match TableEntry::declaring(catalog, *id, name)
+                .map(TableEntry::constraints)
+            {
+                Some(constraints) => (class::CONSTRAINT, constraints.iter().find(|own| own.name == *name)?.oid),
+                None => {
+                    (class::CONSTRAINT, domain_checks(catalog.types.get(id)?).iter().find(|own| own.name == *name)?.oid)
+                }
+            },
+            ObjectId::Trigger(id, name) => {
+                (class::TRIGGER, catalog.triggers_of(*id).iter().find(|own| own.name == *name)?.id.0)
+            }
+            ObjectId::Policy(id, name) => {
+                (class::POLICY, catalog.policies_of(*id).iter().find(|own| own.name == *name)?.id.0)
+            }
+            ObjectId::Type(id) => (class::TYPE, id.0),
+            ObjectId::Routine(id) => match catalog.routines.get(id)?.kind {
+                RoutineKind::Operator => (class::OPERATOR, id.0),
+                RoutineKind::Cast => (class::CAST, id.0),
+                _ => (class::ROUTINE, id.0),
+            },
+            ObjectId::Collation(id) => (class::COLLATION, id.0),
+        };
+        Some(Address::new(class, oid))
+    }
+
+    /// Returns the object at this address. It need not exist.
+    pub fn object(self, catalog: &Catalog) -> Option<ObjectId> {
+        let (oid, id) = (self.oid, RelationId(self.oid));
+        Some(match self.class {
+            class::DATABASE => ObjectId::Database(DatabaseId(oid)),
+            class::ROLE => ObjectId::Role(role_by_oid(catalog, oid)?.to_owned()),
+            class::SCHEMA => ObjectId::Schema(SchemaId(oid)),
+            class::EXTENSION => ObjectId::Extension(id),
+            class::RELATION if self.column != 0 => {
+                ObjectId::Column(id, catalog.columns_of(id).get(usize::try_from(self.column).ok()? - 1)?.0)
+            }
+            class::RELATION if catalog.relation_name(id).is_some() => ObjectId::Relation(id),
+            class::RELATION => match IndexEntry::find(catalog, oid) {
+                Some(index) => index.parent.is_none().then(|| index.object())?,
+                None => TableEntry::find(catalog, oid)
+                    .map(|own| ObjectId::Fragment(own.table.id, own.name().to_string()))?,
+            },
+            class::CONSTRAINT => match ConstraintEntry::find(catalog, oid) {
+                Some(constraint) => constraint.parent.is_none().then(|| constraint.object())?,
+                None => {
+                    find_domain_check(catalog, oid).map(|(ty, check)| ObjectId::Constraint(ty, check.name.clone()))?
+                }
+            },
+            class::TRIGGER => {
+                find_trigger(catalog, oid).map(|(table, own)| ObjectId::Trigger(table, own.name.clone()))?
+            }
+            class::POLICY => catalog.row_security.iter().find_map(|(table, security)| {
+                Some(ObjectId::Policy(*table, security.policies.iter().find(|own| own.id == id)?.name.clone()))
+            })?,
+            class::TYPE => ObjectId::Type(id),
+            class::ROUTINE | class::OPERATOR | class::CAST => ObjectId::Routine(id),
+            class::COLLATION => ObjectId::Collation(id),
+            _ => return None,
+        })
+    }
+}
+
+/// Returns the constraints of a domain, and none for any other type.
+pub(crate) fn domain_checks(ty: &UserType) -> &[DomainCheck] {
+    if let TypeKind::Domain(domain) = &ty.kind { &domain.checks } else { &[] }
+}
+
+pub(crate) fn find_domain_check(catalog: &Catalog, oid: u32) -> Option<(RelationId, &DomainCheck)> {
+    catalog.types.values().find_map(|ty| Some((ty.id, domain_checks(ty).iter().find(|check| check.oid == oid)?)))
+}
+
+pub(crate) fn find_trigger(catalog: &Catalog, oid: u32) -> Option<(RelationId, &Trigger)> {
+    catalog.triggers.iter().find_map(|(id, all)| Some((*id, &**all.iter().find(|trigger| trigger.id.0 == oid)?)))
+}
+
+/// Returns the comment that an object has until COMMENT ON replaces it.
+pub(crate) fn initial_comment(catalog: &Catalog, object: &ObjectId) -> Option<&'static str> {
+    match object {
+        ObjectId::Schema(id) => (catalog.schemas.get(id)?.name == PUBLIC_SCHEMA).then_some("standard public schema"),
+        ObjectId::Extension(id) => {
+            Some(atoll_sql::catalog::extension_named(&catalog.extensions.get(id)?.name)?.description)
+        }
+        _ => None,
+    }
+}

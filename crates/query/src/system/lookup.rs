@@ -1,0 +1,221 @@
+//! Converts between the names and the OIDs of objects, for `regclass`, `regtype` and the other aliases of `oid`.
+//!
+//! Invariant: [`find`] reads what [`name`] prints, except for the `regproc` of an overloaded function.
+
+use super::definitions::{self, SCHEMAS};
+use super::identifiers::{self, simple_name};
+use super::members::TableEntry;
+use super::reader::{Reader, type_oid, type_ref};
+use super::with_context;
+use atoll_model::{
+    Catalog, CollationRef, Error, ErrorKind, NamedObject, RelationId, RelationName, Result, SchemaId, TypeKind,
+};
+use atoll_sql::catalog::{self, Function, TypeId};
+use atoll_sql::syntax::tree::QualifiedName;
+use atoll_sql::syntax::{build, parse_type, quote_identifier};
+use atoll_sql::types::{Collation, Datum};
+
+const PG_CATALOG: &str = "pg_catalog";
+
+/// Returns the OID of the object that `text` names. `ty` determines the kind of object.
+pub(crate) fn find(reader: &Reader<'_>, ty: TypeId, text: &str) -> Result<u32> {
+    let catalog = reader.catalog;
+    match ty {
+        TypeId::REGCLASS => find_relation(reader, text),
+        TypeId::REGTYPE => find_type(reader, text),
+        TypeId::REGNAMESPACE => find_schema(reader, &simple_name(text)?),
+        TypeId::REGROLE => Ok(definitions::role_oid(catalog, &catalog.role_named(&simple_name(text)?)?.name)),
+        TypeId::REGPROC => match functions(reader, &qualified_name(reader, text)?)[..] {
+            [(oid, _)] => Ok(oid),
+            [] => Err(undefined_function(text)),
+            _ => Err(Error::new(ErrorKind::AmbiguousFunction, format!("more than one function named \"{text}\""))),
+        },
+        TypeId::REGPROCEDURE => {
+            let (name, types) = identifiers::signature(text)?;
+            let types = types.into_iter().map(|ty| find_type(reader, ty)).collect::<Result<Vec<_>>>()?;
+            let found = functions(reader, &qualified_name(reader, name)?).into_iter().find(|(_, own)| *own == types);
+            found.map(|(oid, _)| oid).ok_or_else(|| undefined_function(text))
+        }
+        _ if ty.info().name == "regcollation" => find_collation(reader, text),
+        _ => Err(Error::unsupported(format!("input of names for type {ty} is not supported"))),
+    }
+}
+
+/// Returns the name of the object with this OID. `ty` determines the kind of object.
+pub(crate) fn name(reader: &Reader<'_>, ty: TypeId, oid: u32) -> Option<String> {
+    let quoted = |name: &str| quote_identifier(name).into_owned();
+    match ty {
+        _ if oid == 0 => Some("-".to_owned()),
+        TypeId::REGCLASS => reader.relation_by_oid(oid).map(|name| name.to_string()),
+        TypeId::REGTYPE => reader.format_type(type_ref(oid), None),
+        TypeId::REGNAMESPACE => schema_name(reader.catalog, oid).map(quoted),
+        TypeId::REGROLE => definitions::role_by_oid(reader.catalog, oid).map(quoted),
+        TypeId::REGPROC => function_name(reader, oid).map(|name| name.to_string()),
+        TypeId::REGPROCEDURE => {
+            let types = input_types(reader.catalog, oid).into_iter().map(|ty| reader.plain_type(type_ref(ty)));
+            Some(format!("{}({})", function_name(reader, oid)?, types.collect::<Vec<_>>().join(",")))
+        }
+        _ if ty.info().name == "regcollation" => collation_name(reader, oid).map(|name| name.to_string()),
+        _ => None,
+    }
+}
+
+/// Returns an OID as a value of `ty`. As in PostgreSQL, it prints as a number if it has no object.
+pub(crate) fn named(reader: &Reader<'_>, ty: TypeId, oid: u32) -> Datum {
+    Datum::NamedOid(oid, name(reader, ty, oid).unwrap_or_else(|| oid.to_string()).into())
+}
+
+/// Reads a name whose database and schema must exist.
+fn qualified_name(reader: &Reader<'_>, text: &str) -> Result<QualifiedName> {
+    let name = identifiers::qualified_name(text)?;
+    let current = reader.catalog.database_name(reader.path.database());
+    if matches!(name.qualifiers.as_slice(), [database, _] if database != current) {
+        return Err(Error::unsupported(format!("cross-database references are not implemented: \"{text}\"")));
+    }
+    name.qualifiers.last().map(|schema| find_schema(reader, schema)).transpose()?;
+    Ok(name)
+}
+
+/// Returns the OID of the schema with exactly this name.
+pub(crate) fn find_schema(reader: &Reader<'_>, name: &str) -> Result<u32> {
+    let defined = || match name {
+        crate::names::PG_TEMP => reader.path.temporary_schema(),
+        _ => reader.catalog.schema(reader.path.database(), name).map(|schema| schema.id),
+    };
+    let oid = SCHEMAS.iter().find(|schema| schema.0 == name).map(|schema| schema.1).or_else(|| Some(defined()?.0));
+    oid.ok_or_else(|| Error::new(ErrorKind::InvalidSchema, format!("schema \"{name}\" does not exist")))
+}
+
+pub(crate) fn schema_name(catalog: &Catalog, oid: u32) -> Option<&str> {
+    let system = SCHEMAS.iter().find(|schema| schema.1 == oid).map(|schema| schema.0);
+    catalog.schemas.get(&SchemaId(oid)).map(|schema| schema.name.as_str()).or(system)
+}
+
+fn find_relation(reader: &Reader<'_>, text: &str) -> Result<u32> {
+    let (catalog, name) = (reader.catalog, qualified_name(reader, text)?);
+    let schema = name.qualifiers.last().map(|schema| schema.as_str());
+    if let Some(oid) = reader.relations.system_oid(schema.unwrap_or(PG_CATALOG), &name.name) {
+        return Ok(oid);
+    }
+    let oid = match reader.path.relation(catalog, schema, &name.name)? {
+        Some(name) => relation_oid(catalog, &name),
+        None => reader.candidates(&name).iter().find_map(|name| unlisted_relation_oid(reader, name)),
+    };
+    oid.ok_or_else(|| {
+        let qualifier = schema.map(|schema| format!("{schema}.")).unwrap_or_default();
+        Error::new(ErrorKind::UndefinedTable, format!("relation \"{qualifier}{}\" does not exist", name.name))
+    })
+}
+
+fn relation_oid(catalog: &Catalog, name: &RelationName) -> Option<u32> {
+    match catalog.names.get(name)? {
+        NamedObject::Table(id) | NamedObject::View(id) | NamedObject::Sequence(id) => Some(id.0),
+        NamedObject::Fragment(_) => catalog.fragment(name).map(|(table, position)| table.fragments[position].id.0),
+        NamedObject::Index(id) => {
+            let indexes = TableEntry::declaring(catalog, *id, name)?.indexes();
+            indexes.iter().find(|index| index.name == name.as_str()).map(|index| index.oid)
+        }
+        // Endpoints are not relations in PostgreSQL's catalogs.
+        NamedObject::Endpoint(_) => None,
+    }
+}
+
+/// Finds a composite type, or a partition's copy of an index.
+fn unlisted_relation_oid(reader: &Reader<'_>, name: &RelationName) -> Option<u32> {
+    let composite = reader.catalog.user_type(name).filter(|ty| matches!(ty.kind, TypeKind::Composite(_)));
+    composite.map(|ty| ty.id.0).or_else(|| {
+        let partitions = reader.entries().filter(|own| own.partition.is_some() && own.name().schema() == name.schema());
+        partitions.flat_map(TableEntry::indexes).find(|index| index.name == name.as_str()).map(|index| index.oid)
+    })
+}
+
+fn find_type(reader: &Reader<'_>, text: &str) -> Result<u32> {
+    // The position of the parser's error would refer to `text` and not to the statement.
+    let ty = parse_type(text).map_err(|_| Error::new(ErrorKind::Syntax, format!("invalid type name \"{text}\"")))?;
+    let built_in = catalog::type_named(&ty.name.name)
+        .filter(|_| ty.name.qualifiers.last().is_none_or(|schema| schema.as_str() == PG_CATALOG))
+        .and_then(|id| if ty.array_bounds.is_empty() { Some(id) } else { id.array() });
+    match built_in {
+        Some(id) => Ok(id.oid()),
+        None => with_context(reader.relations, &reader.path, None, |context| Ok(context.type_name(&ty)?.oid())),
+    }
+}
+
+fn find_collation(reader: &Reader<'_>, text: &str) -> Result<u32> {
+    let oid = match reader.find_collation(&qualified_name(reader, text)?) {
+        CollationRef::Defined(id) => Some(id.0),
+        CollationRef::BuiltIn(name) => Collation::built_in().find(|own| own.1 == name).map(|own| own.0),
+    };
+    let message = || format!("collation \"{text}\" for encoding \"UTF8\" does not exist");
+    oid.ok_or_else(|| Error::new(ErrorKind::UndefinedObject, message()))
+}
+
+pub(crate) fn collation_name(reader: &Reader<'_>, oid: u32) -> Option<QualifiedName> {
+    let built_in = || Collation::built_in().find(|own| own.0 == oid).map(|own| build::name(own.1));
+    reader.collation(&CollationRef::Defined(RelationId(oid))).or_else(built_in)
+}
+
+/// Returns the built-in functions with this name, and their OIDs. The catalog omits the receive functions of types.
+/// Each has the OID before that of the type's send function.
+fn built_in_functions(name: &str) -> impl Iterator<Item = (&'static Function, u32)> {
+    let (overloads, offset) = match name.strip_suffix("recv") {
+        Some(prefix) => (catalog::functions_named(&format!("{prefix}send")), 1),
+        None => (catalog::functions_named(name), 0),
+    };
+    overloads.iter().map(move |function| (*function, function.oid - offset))
+}
+
+/// Returns the `regproc` value of a built-in function. Its OID is 0 if the catalog lacks the function.
+pub(crate) fn regproc(name: &str) -> Datum {
+    Datum::NamedOid(built_in_functions(name).next().map_or(0, |(_, oid)| oid), name.into())
+}
+
+/// Returns the OIDs and the input types of the functions that a name finds.
+fn functions(reader: &Reader<'_>, name: &QualifiedName) -> Vec<(u32, Vec<u32>)> {
+    let schema = name.qualifiers.last().map_or(PG_CATALOG, |schema| schema.as_str());
+    let built_in = built_in_functions(&name.name).filter(|(function, _)| function.schema == schema);
+    let mut oids: Vec<u32> = built_in.map(|(_, oid)| oid).collect();
+    for name in reader.candidates(name) {
+        oids.extend(reader.catalog.routines_named(&name).map(|routine| routine.id.0));
+        let installed = catalog::extension_functions_named(&name).iter().map(|function| function.oid);
+        oids.extend(installed.filter(|oid| reader.extension_schema(*oid) == Some(name.schema())));
+    }
+    let mut found: Vec<(u32, Vec<u32>)> = vec![];
+    for (oid, types) in oids.into_iter().map(|oid| (oid, input_types(reader.catalog, oid))) {
+        if found.iter().all(|(_, earlier)| *earlier != types) {
+            found.push((oid, types));
+        }
+    }
+    found
+}
+
+fn input_types(catalog: &Catalog, function: u32) -> Vec<u32> {
+    match catalog.routines.get(&RelationId(function)) {
+        Some(routine) => routine.inputs().map(|input| type_oid(input.ty)).collect(),
+        None => catalog::function(function).iter().flat_map(|own| &own.arguments).map(|ty| ty.oid()).collect(),
+    }
+}
+
+pub(crate) fn function_name(reader: &Reader<'_>, oid: u32) -> Option<QualifiedName> {
+    reader.defined_function(oid).or_else(|| match catalog::function(oid) {
+        Some(function) => Some(build::name(function.name)),
+        None => {
+            Some(build::name(&format!("{}recv", catalog::function(oid.checked_add(1)?)?.name.strip_suffix("send")?)))
+        }
+    })
+}
+
+fn undefined_function(text: &str) -> Error {
+    Error::new(ErrorKind::UndefinedFunction, format!("function \"{text}\" does not exist"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn functions_have_postgresql_oids() -> Result<()> {
+        assert_eq!([regproc("array_in").get::<u32>()?, regproc("array_recv").get()?], [750, 2400]);
+        Ok(())
+    }
+}

@@ -1,0 +1,256 @@
+//! Tables, partitions, indexes and constraints as PostgreSQL's catalogs list them.
+//!
+//! A partition shares the indexes and constraints of its table, but PostgreSQL lists a copy of each for it.
+//!
+//! Invariant: the OID of an index or constraint consists of its relation's ID and its number in the table.
+
+use super::definitions::has_declared_fragments;
+use atoll_model::{
+    Catalog, Check, ColumnId, Deferral, ForeignKey, Fragment, FragmentId, IndexDefinition, KeySource, ObjectId,
+    RelationId, RelationName, Table, choose_name,
+};
+use std::borrow::Cow;
+
+const FIRST_INDEX: u32 = 0x4000_0000;
+const FIRST_CONSTRAINT: u32 = 0x8000_0000;
+/// The number of OIDs that each relation has for its indexes, and for its constraints.
+const OIDS_PER_RELATION: u32 = 1024;
+/// The number of relation IDs after which derived OIDs repeat.
+const RELATIONS: u32 = FIRST_INDEX / OIDS_PER_RELATION;
+
+fn derived_oid(first: u32, relation: u32, number: u32) -> u32 {
+    first + relation % RELATIONS * OIDS_PER_RELATION + number % OIDS_PER_RELATION
+}
+
+/// Returns the relations from which an OID can be derived.
+fn owners(catalog: &Catalog, first: u32, oid: u32) -> impl Iterator<Item = TableEntry<'_>> {
+    let lowest = oid.checked_sub(first).map(|offset| offset / OIDS_PER_RELATION).filter(|id| *id < RELATIONS);
+    let ids = (lowest.unwrap_or(u32::MAX)..catalog.next_id).step_by(RELATIONS as usize);
+    ids.filter_map(move |id| TableEntry::find(catalog, id))
+}
+
+/// A table or one of its partitions.
+#[derive(Clone, Copy)]
+pub(crate) struct TableEntry<'a> {
+    catalog: &'a Catalog,
+    pub table: &'a Table,
+    pub partition: Option<&'a Fragment>,
+}
+
+/// An index, including that of a primary key.
+#[derive(Clone)]
+pub(crate) struct IndexEntry<'a> {
+    pub owner: TableEntry<'a>,
+    pub oid: u32,
+    pub name: String,
+    /// The name in the table's definition.
+    pub stored_name: &'a str,
+    pub definition: Cow<'a, IndexDefinition>,
+    pub is_primary: bool,
+    pub is_constraint: bool,
+    /// The table's index, if this is its copy for a partition.
+    pub parent: Option<u32>,
+}
+
+/// A constraint of a table or partition.
+#[derive(Clone)]
+pub(crate) struct ConstraintEntry<'a> {
+    pub owner: TableEntry<'a>,
+    pub oid: u32,
+    pub name: String,
+    pub kind: ConstraintKind<'a>,
+    /// The table's constraint, if this is its copy for a partition.
+    pub parent: Option<u32>,
+}
+
+#[derive(Clone)]
+pub(crate) enum ConstraintKind<'a> {
+    /// PRIMARY KEY, UNIQUE or EXCLUDE.
+    Index(Box<IndexEntry<'a>>),
+    Check(&'a Check),
+    Foreign(&'a ForeignKey),
+}
+
+impl<'a> TableEntry<'a> {
+    pub fn of(catalog: &'a Catalog, table: &'a Table) -> Self {
+        TableEntry { catalog, table, partition: None }
+    }
+
+    pub fn find(catalog: &'a Catalog, oid: u32) -> Option<Self> {
+        if let Some(table) = catalog.tables.get(&RelationId(oid)) {
+            return Some(TableEntry::of(catalog, table));
+        }
+        let (table, position) = catalog.fragment_by_id(FragmentId(oid))?;
+        Some(TableEntry { catalog, table, partition: Some(&table.fragments[position]) })
+    }
+
+    /// Returns the table or partition for which an index or constraint was declared.
+    pub fn declaring(catalog: &'a Catalog, table: RelationId, member: &str) -> Option<Self> {
+        let table = catalog.tables.get(&table)?;
+        let name = table.partition_member(member).map(|member| &member.fragment);
+        Some(TableEntry { catalog, table, partition: table.fragments.iter().find(|own| Some(&own.name) == name) })
+    }
+
+    pub fn with_partitions(self) -> Vec<Self> {
+        let partitions = self.is_partitioned().then(|| self.table.fragments.partitions()).into_iter().flatten();
+        std::iter::once(self).chain(partitions.map(|own| TableEntry { partition: Some(own), ..self })).collect()
+    }
+
+    pub fn oid(self) -> u32 {
+        self.partition.map_or(self.table.id.0, |partition| partition.id.0)
+    }
+
+    pub fn name(self) -> RelationName {
+        self.partition.map_or_else(|| self.table.name.clone(), |partition| self.table.name.sibling(&partition.name))
+    }
+
+    /// Returns true for a table whose fragments were declared. PostgreSQL cannot partition a materialized view.
+    pub fn is_partitioned(self) -> bool {
+        self.partition.is_none() && has_declared_fragments(self.catalog, self.table) && !self.is_materialized()
+    }
+
+    pub fn is_materialized(self) -> bool {
+        self.catalog.materialized.contains_key(&self.table.id)
+    }
+
+    /// Returns `None` unless a member of the table applies here, and otherwise true if it is inherited.
+    fn inherits(self, member: &str) -> Option<bool> {
+        match self.table.partition_member(member) {
+            Some(member) => (self.partition?.name == member.fragment).then_some(false),
+            None => Some(self.partition.is_some()),
+        }
+    }
+
+    pub fn indexes(self) -> Vec<IndexEntry<'a>> {
+        let table = self.table;
+        let key =
+            table.primary_key.iter().map(|name| (0, name, Cow::Owned(IndexDefinition::plain(&table.key, true)), true));
+        let others = table.declared_indexes().map(|index| {
+            let number = 1 + u32::from(index.id.0).saturating_sub(1) % (OIDS_PER_RELATION - 1);
+            (number, &index.name, index.declared(), index.constraint)
+        });
+        let mut all: Vec<IndexEntry<'a>> = vec![];
+        for (number, name, definition, is_constraint) in key.chain(others) {
+            let Some(is_inherited) = self.inherits(name) else { continue };
+            let mut index = IndexEntry {
+                owner: self,
+                oid: derived_oid(FIRST_INDEX, self.oid(), number),
+                name: name.clone(),
+                stored_name: name,
+                definition,
+                is_primary: number == 0,
+                is_constraint,
+                parent: is_inherited.then(|| derived_oid(FIRST_INDEX, table.id.0, number)),
+            };
+            if is_inherited {
+                index.name = index.default_name(&all);
+            }
+            all.push(index);
+        }
+        all
+    }
+
+    pub fn constraints(self) -> Vec<ConstraintEntry<'a>> {
+        let (table, indexes) = (self.table, self.indexes());
+        let keys = table.declared_indexes().filter(|index| index.constraint).map(|index| &index.name);
+        let keys = table.primary_key.iter().chain(keys).map(|name| {
+            let index = indexes.iter().find(|index| index.stored_name == name.as_str());
+            (name, index.map(|index| ConstraintKind::Index(Box::new(index.clone()))))
+        });
+        let checks = table.checks.iter().map(|check| (&check.name, Some(ConstraintKind::Check(check))));
+        let foreign = table.foreign_keys.iter().map(|key| (&key.name, Some(ConstraintKind::Foreign(key))));
+        let entries = (0..).zip(keys.chain(checks).chain(foreign)).filter_map(|(number, (name, kind))| {
+            let parent = self.inherits(name)?.then(|| derived_oid(FIRST_CONSTRAINT, table.id.0, number));
+            let name = if let Some(ConstraintKind::Index(index)) = &kind { index.name.clone() } else { name.clone() };
+            let oid = derived_oid(FIRST_CONSTRAINT, self.oid(), number);
+            Some(ConstraintEntry { owner: self, oid, name, kind: kind?, parent })
+        });
+        entries.collect()
+    }
+
+    pub fn column_name(self, id: ColumnId) -> &'a str {
+        self.table.position(id).map_or("", |position| &self.table.columns[position].name)
+    }
+}
+
+impl<'a> IndexEntry<'a> {
+    pub fn find(catalog: &'a Catalog, oid: u32) -> Option<Self> {
+        owners(catalog, FIRST_INDEX, oid).flat_map(TableEntry::indexes).find(|index| index.oid == oid)
+    }
+
+    /// Returns the unique index that a foreign key refers to.
+    pub fn referenced_by(catalog: &'a Catalog, key: &ForeignKey) -> Option<Self> {
+        TableEntry::find(catalog, key.parent.0)?.indexes().into_iter().find(|index| {
+            let IndexDefinition { unique, predicate, keys, .. } = &*index.definition;
+            let has_columns = keys.iter().all(|own| own.column().is_some_and(|id| key.parent_columns.contains(id)));
+            *unique && predicate.is_none() && has_columns && keys.len() == key.parent_columns.len()
+        })
+    }
+
+    pub fn object(&self) -> ObjectId {
+        ObjectId::Index(self.owner.table.id, self.stored_name.to_owned())
+    }
+
+    /// Returns the names of the keys and of the included columns.
+    pub fn column_names(&self) -> Vec<&str> {
+        let keys = self.definition.keys.iter().map(|key| match &key.source {
+            KeySource::Column(id) => self.owner.column_name(*id),
+            KeySource::Expression { name, .. } => name.as_str(),
+        });
+        keys.chain(self.definition.include.iter().map(|id| self.owner.column_name(*id))).collect()
+    }
+
+    fn default_name(&self, earlier: &[IndexEntry<'_>]) -> String {
+        let (columns, label) = match (self.is_primary, self.is_constraint) {
+            (true, _) => (vec![], "pkey"),
+            (false, true) => (self.column_names(), "key"),
+            (false, false) => (self.column_names(), "idx"),
+        };
+        let relation = self.owner.name();
+        choose_name(&relation, &columns.join("_"), label, |name: &str| {
+            earlier.iter().any(|index| index.name == name)
+                || self.owner.catalog.names.contains_key(&relation.sibling(name))
+        })
+    }
+}
+
+impl<'a> ConstraintEntry<'a> {
+    pub fn find(catalog: &'a Catalog, oid: u32) -> Option<Self> {
+        owners(catalog, FIRST_CONSTRAINT, oid).flat_map(TableEntry::constraints).find(|own| own.oid == oid)
+    }
+
+    pub fn object(&self) -> ObjectId {
+        ObjectId::Constraint(self.owner.table.id, self.name.clone())
+    }
+
+    /// Returns `pg_constraint.contype`.
+    pub fn code(&self) -> char {
+        match &self.kind {
+            ConstraintKind::Index(index) if index.is_primary => 'p',
+            ConstraintKind::Index(index) if index.definition.is_exclusion() => 'x',
+            ConstraintKind::Index(_) => 'u',
+            ConstraintKind::Check(_) => 'c',
+            ConstraintKind::Foreign(_) => 'f',
+        }
+    }
+
+    pub fn foreign_key(&self) -> Option<&'a ForeignKey> {
+        if let ConstraintKind::Foreign(key) = self.kind { Some(key) } else { None }
+    }
+
+    pub fn deferral(&self) -> Deferral {
+        match &self.kind {
+            ConstraintKind::Index(index) => index.definition.deferral,
+            ConstraintKind::Check(_) => Deferral::Never,
+            ConstraintKind::Foreign(key) => key.deferral,
+        }
+    }
+
+    pub fn is_valid(&self) -> bool {
+        match &self.kind {
+            ConstraintKind::Index(_) => true,
+            ConstraintKind::Check(check) => !check.not_valid,
+            ConstraintKind::Foreign(key) => !key.options.not_valid,
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Fills the hidden columns of indexes, for CREATE INDEX and REINDEX, and keeps generated columns out of COPY.
+//!
+//! Invariant: the expressions run with the privileges of the table's owner, as in PostgreSQL.
+
+use crate::ddl;
+use crate::settings::Settings;
+use crate::statement::StatementContext;
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Index, Result, Table};
+use atoll_ports::session::Execution;
+use atoll_query::row;
+use atoll_sql::syntax::tree::{Name, QualifiedName, Reindex};
+use std::sync::Arc;
+
+/// Builds the index that a command has just added to the catalog `before`.
+pub(super) async fn backfill(cx: &StatementContext, before: &Catalog, command: &CatalogCommand) -> Result<()> {
+    let CatalogCommand::CreateIndex { table: name, .. } = command else { return Ok(()) };
+    let Some(table) = cx.catalog().table(name).cloned() else { return Ok(()) };
+    let is_new = |index: &&Index| before.table(name).is_none_or(|old| !old.indexes.contains(index));
+    let Some(index) = table.indexes.last().filter(is_new) else { return Ok(()) };
+    build(cx, &table, index).await
+}
+
+/// Evaluates the expressions of indexes again. Entries need no other maintenance.
+pub(super) async fn reindex(cx: &StatementContext, reindex: &Reindex) -> Result<Execution> {
+    // The lock on the catalog keeps the definitions current.
+    cx.with_binder(|binder| ddl::reindex_targets(binder, reindex))?;
+    cx.txn.lock_definitions(&[]).await?;
+    for (table, index) in cx.with_binder(|binder| ddl::reindex_targets(binder, reindex))? {
+        build(cx, &table, &index).await?;
+    }
+    Ok(Execution::Done { tag: "REINDEX", rows: None })
+}
+
+async fn build(cx: &StatementContext, table: &Arc<Table>, index: &Index) -> Result<()> {
+    if index.hidden.is_empty() {
+        return Ok(());
+    }
+    let (catalog, mut settings) = (cx.catalog(), Settings::clone(cx.settings()));
+    let owner = catalog.owner_of(table.id);
+    settings.restrict_to(owner, catalog.is_superuser(owner));
+    let cx = cx.with_settings(Arc::new(settings));
+    Box::pin(row::build_index(&cx.run_context(), &cx.definitions(), cx.identity(), table, index)).await
+}
+
+/// Returns the column list of COPY. An empty list stays empty, unless the table has generated columns.
+pub(super) fn copied_columns(cx: &StatementContext, table: &QualifiedName, listed: &[Name]) -> Result<Vec<Name>> {
+    // Binding the statement reports an invalid name.
+    let (catalog, name) = (cx.catalog(), cx.with_binder(|binder| binder.find_relation(table)).ok().flatten());
+    let table = name.and_then(|name| catalog.table(&name).or_else(|| Some(catalog.fragment(&name)?.0)));
+    let visible = table.into_iter().flat_map(|table| &table.columns).filter(|column| !column.hidden);
+    let (generated, others): (Vec<_>, Vec<_>) = visible.partition(|column| column.expression.is_some());
+    if let Some(column) = generated.iter().find(|column| listed.iter().any(|name| *name == column.name)) {
+        let message = format!("column \"{}\" is a generated column", column.name);
+        return Err(
+            Error::new(ErrorKind::InvalidColumnReference, message).detail("Generated columns cannot be used in COPY.")
+        );
+    }
+    let needs_list = listed.is_empty() && !generated.is_empty();
+    Ok(if needs_list { others.iter().map(|column| Name::from(&column.name)).collect() } else { listed.to_vec() })
+}

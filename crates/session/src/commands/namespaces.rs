@@ -1,0 +1,124 @@
+//! The parts of DDL that depend on databases, schemas and sessions, and that binding alone cannot handle.
+//!
+//! Invariant: a database is dropped or renamed only while this node has no clients in it.
+
+use super::{bind_and_run, temporary};
+use crate::ddl;
+use crate::settings::Settings;
+use crate::statement::StatementContext;
+use atoll_model::{DatabaseId, Error, ErrorKind, Result, SchemaId};
+use atoll_ports::session::Execution;
+use atoll_query::access::SessionAccess;
+use atoll_sql::syntax::quote_identifier;
+use atoll_sql::syntax::tree::{CreateSchema, ObjectAction, ObjectKind, ObjectName, QualifiedName, Statement};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Maximum time to wait for the sessions of a database to end, as in PostgreSQL.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Binds and runs a DDL statement that was parsed from `text`.
+///
+/// # Errors
+/// The statement's error, or `NotSupported` for a statement that is not implemented.
+pub(crate) async fn run_ddl(cx: &StatementContext, statement: &Statement, text: &str) -> Result<Execution> {
+    let mut cx = cx.clone();
+    match statement {
+        Statement::Drop(drop) if drop.kind == ObjectKind::Database => {
+            for name in &drop.names {
+                wait_for_clients(&cx, statement, name, drop.force).await?;
+            }
+        }
+        Statement::AlterObject(alter)
+            if alter.object.kind == ObjectKind::Database && matches!(alter.action, ObjectAction::Rename(_)) =>
+        {
+            wait_for_clients(&cx, statement, &alter.object.name, false).await?;
+        }
+        Statement::CreateEndpoint(_) | Statement::CreateConsumer(_) | Statement::AlterConsumer { .. } => {
+            if cx.identity().database != DatabaseId::DEFAULT || !cx.catalog().schemas.contains_key(&SchemaId::PUBLIC) {
+                return Err(Error::unsupported("endpoints and consumers need schema \"public\" of database \"atoll\""));
+            }
+            let mut settings = Settings::clone(cx.settings());
+            settings.use_stored_path();
+            cx = cx.with_settings(Arc::new(settings));
+        }
+        _ => {}
+    }
+    let execution = run_one(cx.clone(), statement.clone(), text).await?;
+    if let Statement::CreateSchema(create) = statement {
+        create_elements(&cx, create, text).await?;
+    }
+    Ok(execution)
+}
+
+async fn run_one(mut cx: StatementContext, mut statement: Statement, text: &str) -> Result<Execution> {
+    let clauses = temporary::prepare(&mut cx, &mut statement).await?;
+    let execution = Box::pin(bind_and_run(&cx, &statement, text)).await?;
+    clauses.apply(&cx).await.map(|()| execution)
+}
+
+/// Waits until this node has no clients in a database. With `force`, ends their sessions.
+async fn wait_for_clients(cx: &StatementContext, statement: &Statement, name: &ObjectName, force: bool) -> Result<()> {
+    // Binding checks the privileges.
+    cx.with_binder(|binder| ddl::bind(statement, binder))?;
+    let name = &ddl::plain_name(name)?.name;
+    let database = cx.catalog().database(name).map(|database| database.id);
+    let Some(database) = database.filter(|id| *id != DatabaseId::DEFAULT) else { return Ok(()) };
+    let started_at = Instant::now();
+    loop {
+        let clients = cx.shared.sessions.connected_to(database);
+        let detail = match clients.len() {
+            0 => return Ok(()),
+            1 => "There is 1 other session using the database.".to_owned(),
+            count => format!("There are {count} other sessions using the database."),
+        };
+        if started_at.elapsed() > DISCONNECT_TIMEOUT {
+            let message = format!("database \"{name}\" is being accessed by other users");
+            return Err(Error::new(ErrorKind::ObjectInUse, message).detail(detail));
+        }
+        if force {
+            clients.into_iter().try_for_each(|client| cx.view.terminate(client).map(drop))?;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Runs the statements within CREATE SCHEMA as the schema's owner, with the schema at the front of the search path.
+async fn create_elements(cx: &StatementContext, create: &CreateSchema, text: &str) -> Result<()> {
+    let (schema, owner) = ddl::schema_and_owner(create, cx.identity())?;
+    let mut settings = Settings::clone(cx.settings());
+    let path = format!("{}, {}", quote_identifier(&schema), cx.identity().search_path);
+    settings.set("search_path", Some(path.trim_end_matches([',', ' '])))?;
+    settings.act_as(&owner, cx.catalog().is_superuser(&owner));
+    let cx = cx.with_settings(Arc::new(settings));
+    let mut elements = vec![];
+    for mut element in create.elements.iter().cloned() {
+        let (rank, name) = rank_and_name(&mut element);
+        if let Some(name) = name {
+            if let Some(other) = name.qualifiers.pop().filter(|other| *other != schema) {
+                let message =
+                    format!("CREATE specifies a schema ({other}) different from the one being created ({schema})");
+                return Err(Error::new(ErrorKind::InvalidSchemaDefinition, message));
+            }
+            name.qualifiers.push(schema.as_str().into());
+        }
+        elements.push((rank, element));
+    }
+    elements.sort_by_key(|(rank, _)| *rank);
+    for (_, element) in elements {
+        run_one(cx.clone(), element, text).await?;
+    }
+    Ok(())
+}
+
+/// Returns the order in which an element of CREATE SCHEMA runs, and the name that must be in the new schema.
+fn rank_and_name(element: &mut Statement) -> (u8, Option<&mut QualifiedName>) {
+    match element {
+        Statement::CreateSequence(create) => (0, Some(&mut create.name)),
+        Statement::CreateTable(create) => (1, Some(&mut create.name)),
+        Statement::CreateView(create) => (2, Some(&mut create.name)),
+        Statement::CreateIndex(create) => (3, Some(&mut create.table.name)),
+        _ => (4, None),
+    }
+}

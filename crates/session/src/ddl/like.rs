@@ -1,0 +1,83 @@
+//! Binds the LIKE clause of CREATE TABLE.
+//!
+//! Invariant: the new table gets neither the placement nor the foreign keys of its source.
+
+use super::names::column_names;
+use super::{Binder, column, constraint, rebuild, sequence, types, undefined_table};
+use atoll_model::{
+    Column, Generated, NewColumn, NewIndex, NewSequence, NewTable, RelationName, Result, Sequence, Table,
+};
+use atoll_sql::syntax::build;
+use atoll_sql::syntax::tree::LikeOption;
+
+/// Returns true if the last option that covers `wanted` is INCLUDING.
+pub(super) fn includes(options: &[(LikeOption, bool)], wanted: LikeOption) -> bool {
+    let last = options.iter().rfind(|(option, _)| *option == wanted || *option == LikeOption::All);
+    last.is_some_and(|(_, including)| *including)
+}
+
+/// Adds the columns of a table, fragment or view to a new table, and whatever else `options` include.
+pub(super) fn copy_definition(
+    binder: &Binder<'_>,
+    table: &mut NewTable,
+    name: &RelationName,
+    options: &[(LikeOption, bool)],
+) -> Result<()> {
+    let catalog = binder.catalog;
+    if catalog.view(name).is_some() {
+        let query = build::select([build::star()], build::table(super::table_name(catalog, name)), None);
+        let output = binder.statement(&query.into())?.output.unwrap_or_default();
+        let columns = column::columns_from_query(&output, &[], binder.exact_types)?;
+        return columns.into_iter().try_for_each(|copy| column::append(&mut table.columns, copy));
+    }
+    let source =
+        catalog.table(name).or_else(|| Some(catalog.fragment(name)?.0)).ok_or_else(|| undefined_table(name))?;
+    for original in column::visible(source) {
+        column::append(&mut table.columns, copy_column(binder, &table.name, source, original, options)?)?;
+    }
+    let is_shared = |name: &str| source.partition_member(name).is_none();
+    if includes(options, LikeOption::Constraints) {
+        let checks = source.checks.iter().filter(|check| is_shared(&check.name));
+        table.checks.extend(checks.map(|check| (check.name.clone(), check.expression.clone())));
+    }
+    if includes(options, LikeOption::Indexes) {
+        if source.primary_key.is_some() {
+            constraint::set_primary_key(table, None, column_names(source, &source.key))?;
+        }
+        let indexes = source.declared_indexes().filter(|index| is_shared(&index.name));
+        table.uniques.extend(indexes.map(|index| NewIndex { name: None, ..source.new_index(index) }));
+    }
+    Ok(())
+}
+
+fn copy_column(
+    binder: &Binder<'_>,
+    table: &RelationName,
+    source: &Table,
+    original: &Column,
+    options: &[(LikeOption, bool)],
+) -> Result<NewColumn> {
+    let merge = source.leaderless().and_then(|options| options.merge_of(original.id));
+    let mut copy = NewColumn {
+        ty: types::for_new_column(&original.ty, binder.exact_types && merge.is_none())?,
+        not_null: original.not_null,
+        default: original.default.clone().filter(|_| includes(options, LikeOption::Defaults)),
+        expression: original.expression.clone().filter(|_| includes(options, LikeOption::Generated)),
+        merge,
+        ..rebuild::same_type(original)
+    };
+    match (binder.catalog.sequence_of(original), binder.catalog.is_identity(original)) {
+        (Some(&Sequence { start, increment, min, max, cycle, .. }), true)
+            if includes(options, LikeOption::Identity) =>
+        {
+            let own = sequence::define_owned(binder, table, &copy.name, &copy.ty, &[])?;
+            let always = matches!(original.generated, Some(Generated::Always(_)));
+            copy.identity = Some((always, NewSequence { start, increment, min, max, cycle, ..own }));
+        }
+        (Some(shared), false) if includes(options, LikeOption::Defaults) => {
+            copy.default = Some(sequence::next_value(binder, shared));
+        }
+        _ => {}
+    }
+    Ok(copy)
+}

@@ -1,0 +1,275 @@
+//! Resolves and describes objects of any kind, and checks their ownership.
+//!
+//! Invariant: a missing object gives an error for which [`is_missing`] is true. An object of another kind gives 42809.
+
+use super::names::{split_column, wrong_kind};
+use super::{Binder, endpoint_name, plain_name, routine, undefined_table, user_type};
+use atoll_model::{
+    Catalog, Error, ErrorKind, NamedObject, ObjectId, RelationId, RelationName, Result, RoutineKind, Securable,
+    TypeKind,
+};
+use atoll_query::routines;
+use atoll_sql::syntax::quote_identifier;
+use atoll_sql::syntax::tree::{ObjectKind, ObjectName, Phrase, QualifiedName};
+
+/// Returns true if IF EXISTS suppresses an error of [`resolve`].
+pub(super) fn is_missing(error: &Error) -> bool {
+    use ErrorKind::{InvalidSchema, UndefinedFunction, UndefinedObject, UndefinedTable};
+    matches!(error.kind(), InvalidSchema | UndefinedFunction | UndefinedObject | UndefinedTable)
+}
+
+/// Returns the name of a kind of object in messages.
+pub(super) fn noun(kind: ObjectKind) -> String {
+    kind.keywords().to_lowercase()
+}
+
+/// Resolves the name of an object of the given kind.
+pub(super) fn resolve(binder: &Binder<'_>, kind: ObjectKind, name: &ObjectName) -> Result<ObjectId> {
+    match name {
+        ObjectName::Type(ty) => resolve_type(binder, kind, &ty.name).map(ObjectId::Type),
+        ObjectName::Function(signature) => Ok(ObjectId::Routine(routine::find(binder, kind, signature)?.id)),
+        ObjectName::Operator(name, types) => routine::find_operator(binder, name, types).map(ObjectId::Routine),
+        ObjectName::Cast(types) => routine::find_cast(binder, types).map(ObjectId::Routine),
+        ObjectName::Member { name, parent, on_domain: true } => {
+            part(binder.catalog, kind, resolve_type(binder, ObjectKind::Domain, parent)?, name)
+        }
+        ObjectName::Member { parent, .. }
+            if kind != ObjectKind::Constraint && matches!(relation(binder, parent)?, ObjectId::Fragment(..)) =>
+        {
+            Err(Error::unsupported("a fragment has no triggers or policies of its own").hint("Name its table instead."))
+        }
+        ObjectName::Member { name, parent, .. } => part(binder.catalog, kind, relation_id(binder, parent)?, name),
+        ObjectName::Endpoint(name) => {
+            let name = endpoint_name(name);
+            let missing = || Error::new(ErrorKind::UndefinedObject, format!("endpoint {name} does not exist"));
+            binder.catalog.endpoint(&name).map(|endpoint| ObjectId::Relation(endpoint.id)).ok_or_else(missing)
+        }
+        ObjectName::Plain(_) | ObjectName::Number(_) => resolve_plain(binder, kind, plain_name(name)?),
+    }
+}
+
+fn resolve_plain(binder: &Binder<'_>, kind: ObjectKind, name: &QualifiedName) -> Result<ObjectId> {
+    let (catalog, bare) = (binder.catalog, name.name.as_str());
+    let found = match kind {
+        ObjectKind::Schema => Some(ObjectId::Schema(binder.schema_named(bare)?)),
+        ObjectKind::Database => catalog.database(bare).map(|database| ObjectId::Database(database.id)),
+        ObjectKind::Role => catalog.roles.contains_key(bare).then(|| ObjectId::Role(bare.to_owned())),
+        ObjectKind::Consumer => catalog.consumer(bare).map(|consumer| ObjectId::Consumer(consumer.id)),
+        ObjectKind::Extension => catalog.extension(binder.identity.database, bare).map(|e| ObjectId::Extension(e.id)),
+        ObjectKind::Collation => (binder.schemas_for(name)?.into_iter())
+            .find_map(|schema| catalog.collation(&RelationName::new(schema, bare)))
+            .map(|collation| ObjectId::Collation(collation.id)),
+        ObjectKind::Column => {
+            let (parent, name) = split_column(name)?;
+            let composite = |error| resolve_type(binder, ObjectKind::Type, &parent).or(Err(error));
+            Some(column(catalog, relation_id(binder, &parent).or_else(composite)?, &name)?)
+        }
+        ObjectKind::Site => return Err(Error::unsupported("this statement is not supported for sites")),
+        _ => {
+            let object = relation(binder, name)?;
+            return if kind_of(catalog, &object) == kind { Ok(object) } else { Err(wrong_kind(bare, &noun(kind))) };
+        }
+    };
+    let error = if kind == ObjectKind::Database { ErrorKind::InvalidCatalog } else { ErrorKind::UndefinedObject };
+    found.ok_or_else(|| Error::new(error, format!("{} \"{bare}\" does not exist", noun(kind))))
+}
+
+fn resolve_type(binder: &Binder<'_>, kind: ObjectKind, name: &QualifiedName) -> Result<RelationId> {
+    match user_type::find(binder, name)? {
+        Some(ty) if kind == ObjectKind::Domain && !matches!(ty.kind, TypeKind::Domain(_)) => {
+            Err(wrong_kind(&name.name, "domain"))
+        }
+        Some(ty) => Ok(ty.id),
+        None => Err(Error::new(ErrorKind::UndefinedObject, format!("type \"{}\" does not exist", as_written(name)))),
+    }
+}
+
+/// Formats a name without quotes.
+fn as_written(name: &QualifiedName) -> String {
+    name.qualifiers.iter().chain([&name.name]).map(AsRef::as_ref).collect::<Vec<&str>>().join(".")
+}
+
+/// Resolves the name of a relation of any kind.
+pub(super) fn relation(binder: &Binder<'_>, name: &QualifiedName) -> Result<ObjectId> {
+    let resolved = binder.relation_name(name)?;
+    Ok(match *binder.catalog.names.get(&resolved).ok_or_else(|| undefined_table(&as_written(name)))? {
+        NamedObject::Fragment(table) => ObjectId::Fragment(table, resolved.to_string()),
+        NamedObject::Index(table) => ObjectId::Index(table, resolved.to_string()),
+        NamedObject::Table(id) | NamedObject::View(id) | NamedObject::Sequence(id) | NamedObject::Endpoint(id) => {
+            ObjectId::Relation(id)
+        }
+    })
+}
+
+/// Resolves the name of a relation that can have parts. The parts of a fragment are stored with its table.
+fn relation_id(binder: &Binder<'_>, name: &QualifiedName) -> Result<RelationId> {
+    match relation(binder, name)? {
+        ObjectId::Relation(id) | ObjectId::Fragment(id, _) => Ok(id),
+        _ => Err(wrong_kind(&name.name, "table")),
+    }
+}
+
+/// Looks up a column of a table, view or composite type.
+pub(super) fn column(catalog: &Catalog, parent: RelationId, name: &str) -> Result<ObjectId> {
+    let found = catalog.columns_of(parent).into_iter().find(|(_, column)| *column == name);
+    found.map(|(id, _)| ObjectId::Column(parent, id)).ok_or_else(|| {
+        let message = format!("column \"{name}\" of relation \"{}\" does not exist", name_of(catalog, parent));
+        Error::new(ErrorKind::UndefinedColumn, message)
+    })
+}
+
+/// Looks up a trigger, policy or constraint.
+pub(super) fn part(catalog: &Catalog, kind: ObjectKind, parent: RelationId, name: &str) -> Result<ObjectId> {
+    let object = match kind {
+        ObjectKind::Trigger => ObjectId::Trigger(parent, name.to_owned()),
+        ObjectKind::Policy => ObjectId::Policy(parent, name.to_owned()),
+        _ => ObjectId::Constraint(parent, name.to_owned()),
+    };
+    if catalog.has_object(&object) {
+        return Ok(object);
+    }
+    let parent_kind = if catalog.types.contains_key(&parent) { "domain" } else { "table" };
+    let message =
+        format!("{} \"{name}\" for {parent_kind} \"{}\" does not exist", noun(kind), name_of(catalog, parent));
+    Err(Error::new(ErrorKind::UndefinedObject, message))
+}
+
+/// Returns the kind of an object. As in PostgreSQL's messages, a domain is a type and every routine is a function.
+pub(super) fn kind_of(catalog: &Catalog, object: &ObjectId) -> ObjectKind {
+    match object {
+        ObjectId::Relation(id) if catalog.materialized.contains_key(id) => ObjectKind::MaterializedView,
+        ObjectId::Relation(id) if catalog.topics.contains_key(id) => ObjectKind::Topic,
+        ObjectId::Relation(id) if catalog.views.contains_key(id) => ObjectKind::View,
+        ObjectId::Relation(id) if catalog.sequences.contains_key(id) => ObjectKind::Sequence,
+        ObjectId::Relation(id) if catalog.endpoints.contains_key(id) => ObjectKind::Endpoint,
+        ObjectId::Relation(_) | ObjectId::Fragment(..) => ObjectKind::Table,
+        ObjectId::Database(_) => ObjectKind::Database,
+        ObjectId::Role(_) => ObjectKind::Role,
+        ObjectId::Schema(_) => ObjectKind::Schema,
+        ObjectId::Extension(_) => ObjectKind::Extension,
+        ObjectId::Consumer(_) => ObjectKind::Consumer,
+        ObjectId::Column(..) | ObjectId::Default(..) => ObjectKind::Column,
+        ObjectId::Index(..) => ObjectKind::Index,
+        ObjectId::Constraint(..) => ObjectKind::Constraint,
+        ObjectId::Trigger(..) => ObjectKind::Trigger,
+        ObjectId::Policy(..) => ObjectKind::Policy,
+        ObjectId::Type(_) => ObjectKind::Type,
+        ObjectId::Routine(id) => match catalog.routines.get(id).map(|routine| routine.kind) {
+            Some(RoutineKind::Operator) => ObjectKind::Operator,
+            Some(RoutineKind::Cast) => ObjectKind::Cast,
+            _ => ObjectKind::Function,
+        },
+        ObjectId::Collation(_) => ObjectKind::Collation,
+    }
+}
+
+/// Returns the name of a member of a schema, or its ID if it does not exist.
+pub(super) fn name_of(catalog: &Catalog, id: RelationId) -> RelationName {
+    let name = (catalog.relation_name(id))
+        .or_else(|| catalog.types.get(&id).map(|ty| &ty.name))
+        .or_else(|| catalog.routines.get(&id).map(|routine| &routine.name))
+        .or_else(|| catalog.collations.get(&id).map(|collation| &collation.name))
+        .or_else(|| catalog.extensions.get(&id).map(|extension| &extension.name));
+    name.cloned().unwrap_or_else(|| {
+        let endpoint = catalog.endpoints.get(&id).map(|endpoint| endpoint.definition.name());
+        let consumer = catalog.consumers.get(&id).map(|consumer| consumer.definition.name.clone());
+        RelationName::public(&endpoint.or(consumer).unwrap_or_else(|| id.to_string()))
+    })
+}
+
+/// Returns the relation or type that has this ID.
+pub(super) fn whole(catalog: &Catalog, id: RelationId) -> ObjectId {
+    if catalog.types.contains_key(&id) { ObjectId::Type(id) } else { ObjectId::Relation(id) }
+}
+
+/// Describes an object as PostgreSQL does, for example as `column a of table t`.
+pub(super) fn describe(binder: &Binder<'_>, object: &ObjectId) -> String {
+    let catalog = binder.catalog;
+    let qualifier = |id: &RelationId| match name_of(catalog, *id).schema() {
+        schema if binder.path().schemas().contains(&schema) => String::new(),
+        schema => format!("{}.", quote_identifier(catalog.schema_name(schema))),
+    };
+    let parent = |id: &RelationId| describe(binder, &whole(catalog, *id));
+    let name = match object {
+        ObjectId::Default(id, column) => {
+            return format!("default value for {}", describe(binder, &ObjectId::Column(*id, *column)));
+        }
+        ObjectId::Column(id, column) => {
+            let composite = if catalog.types.contains_key(id) { "composite " } else { "" };
+            format!("{} of {composite}{}", catalog.column_name(*id, *column).unwrap_or_default(), parent(id))
+        }
+        ObjectId::Constraint(id, name) if catalog.types.contains_key(id) => name.clone(),
+        ObjectId::Constraint(id, name) | ObjectId::Trigger(id, name) | ObjectId::Policy(id, name) => {
+            format!("{name} on {}", parent(id))
+        }
+        ObjectId::Fragment(id, name) | ObjectId::Index(id, name) => {
+            format!("{}{}", qualifier(id), quote_identifier(name))
+        }
+        ObjectId::Database(id) => catalog.database_name(*id).to_owned(),
+        ObjectId::Schema(id) => catalog.schema_name(*id).to_owned(),
+        ObjectId::Role(name) => name.clone(),
+        ObjectId::Extension(id) | ObjectId::Consumer(id) => name_of(catalog, *id).to_string(),
+        ObjectId::Relation(id) if catalog.endpoints.contains_key(id) => name_of(catalog, *id).to_string(),
+        ObjectId::Relation(id) | ObjectId::Type(id) | ObjectId::Routine(id) | ObjectId::Collation(id) => {
+            match catalog.routines.get(id).and_then(|routine| routines::signature(binder.definitions, routine).ok()) {
+                Some(signature) if signature.kind == RoutineKind::Cast => signature.to_string(),
+                Some(signature) => format!("{}{signature}", qualifier(id)),
+                None => format!("{}{}", qualifier(id), quote_identifier(&name_of(catalog, *id))),
+            }
+        }
+    };
+    format!("{} {name}", noun(kind_of(catalog, object)))
+}
+
+/// Returns true if the current role has the privileges of an object's owner.
+pub(super) fn owns(binder: &Binder<'_>, object: Securable) -> bool {
+    binder.catalog.has_privileges_of_role(&binder.identity.current_user, binder.catalog.owner(object))
+}
+
+/// Checks that the current role may change an object. A part has the owner of its relation or type.
+pub(super) fn check_owner(binder: &Binder<'_>, object: &ObjectId) -> Result<()> {
+    let catalog = binder.catalog;
+    let (owned, name) = match (object, object.root()) {
+        (ObjectId::Database(id), _) => (Securable::Database(*id), catalog.database_name(*id).to_owned()),
+        (ObjectId::Schema(id), _) => (Securable::Schema(*id), catalog.schema_name(*id).to_owned()),
+        (ObjectId::Fragment(id, name) | ObjectId::Index(id, name), _) => (Securable::Relation(*id), name.clone()),
+        (_, Some(id)) if object.parent().is_some() => return check_owner(binder, &whole(catalog, id)),
+        (_, Some(id)) => {
+            let owned = catalog.consumers.get(&id).map_or(id, |consumer| consumer.queue_table);
+            (Securable::Relation(owned), name_of(catalog, id).to_string())
+        }
+        (_, None) => {
+            let role = catalog.roles.get(&*binder.identity.current_user);
+            let is_protected = matches!(object, ObjectId::Role(name) if catalog.is_superuser(name));
+            let role = role.filter(|role| role.superuser || (role.create_role && !is_protected));
+            return role
+                .map(drop)
+                .ok_or_else(|| Error::new(ErrorKind::InsufficientPrivilege, "must have CREATEROLE privilege"));
+        }
+    };
+    if owns(binder, owned) {
+        return Ok(());
+    }
+    Err(Error::new(
+        ErrorKind::InsufficientPrivilege,
+        format!("must be owner of {} {name}", noun(kind_of(catalog, object))),
+    ))
+}
+
+/// Returns the command tags of ALTER and DROP.
+pub(super) fn tags(kind: ObjectKind) -> Result<(&'static str, &'static str)> {
+    macro_rules! tags {
+        ($($kind:ident $keywords:literal),+) => {
+            match kind {
+                $(ObjectKind::$kind => Ok((concat!("ALTER ", $keywords), concat!("DROP ", $keywords))),)+
+                _ => Err(Error::unsupported(format!("this statement is not supported for a {}", noun(kind)))),
+            }
+        };
+    }
+    tags!(
+        Table "TABLE", View "VIEW", MaterializedView "MATERIALIZED VIEW", Index "INDEX", Sequence "SEQUENCE",
+        Schema "SCHEMA", Type "TYPE", Domain "DOMAIN", Function "FUNCTION", Procedure "PROCEDURE", Routine "ROUTINE",
+        Aggregate "AGGREGATE", Trigger "TRIGGER", Policy "POLICY", Extension "EXTENSION", Collation "COLLATION",
+        Topic "TOPIC", Consumer "CONSUMER", Endpoint "ENDPOINT", Operator "OPERATOR", Cast "CAST"
+    )
+}

@@ -1,0 +1,217 @@
+//! Binds ATTACH PARTITION and DETACH PARTITION. A fragment is not a table, so both copy its rows.
+//!
+//! Invariant: the rows, indexes and constraints of the partition survive. It must have no other dependents.
+
+use super::constraint::TableConstraint;
+use super::names::{column_names, wrong_kind};
+use super::steps::CatalogPreview;
+use super::{
+    Binder, BoundDdl, DdlStep, alter_constraint, cascade, column, fragment, like, object, partition_member, rebuild,
+    table_name, validation,
+};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, ForeignKey, Fragmentation, NamedObject, NewForeignKey, NewFragment,
+    NewFragmentation, NewIndex, NewTable, ObjectCommand, ObjectId, RelationName, Result, Table, TableChange,
+};
+use atoll_sql::syntax::tree::{
+    Expr, ExprKind, LikeOption, ObjectKind, ObjectName, Partition, QualifiedName, Query, Select,
+};
+use atoll_sql::syntax::{build, parse_expression};
+
+pub(super) fn attach(binder: &Binder<'_>, table: &Table, partition: &Partition, bound: &mut BoundDdl) -> Result<()> {
+    let catalog = binder.catalog;
+    let object = object::resolve(binder, ObjectKind::Table, &ObjectName::Plain(partition.table.clone()))?;
+    object::check_owner(binder, &object)?;
+    let name = binder.relation_name(&partition.table)?;
+    let is_attached = || Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is already a partition"));
+    let child = catalog.table(&name).ok_or_else(is_attached)?;
+    let bounds = fragment::bounds(binder, table, &partition.bound)?;
+    check_can_attach(catalog, table, child)?;
+    check_columns(table, child)?;
+    let (mut preview, staging) = (CatalogPreview::new(binder, bound), rebuild::staging_name(binder, &name));
+    let sites = catalog.allocations.get(&child.id).into_iter().flat_map(|allocation| &allocation.sites);
+    let sites = sites.map(|site| catalog.site_name(*site)).collect();
+    let fragment = NewFragment { name: staging.to_string(), bounds, sites, adopted: None };
+    bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
+    bound
+        .steps
+        .push(DdlStep::Copy { source: name.clone(), statement: rebuild::copy(binder, table, &name, &table.name, &[]) });
+    bound.steps.push(check_all_arrived(catalog, &name, &staging));
+    cascade::drop_with_dependents(&preview.after(bound)?, std::slice::from_ref(&object), false, bound)
+        .map_err(|error| with_dependents("attach", &name, error))?;
+    bound.object(ObjectCommand::Rename {
+        object: ObjectId::Fragment(table.id, staging.to_string()),
+        name: name.to_string(),
+    });
+    let text = catalog.comment_on(&object).map(str::to_owned);
+    bound.object(ObjectCommand::Comment { object: ObjectId::Fragment(table.id, name.to_string()), text });
+    // Columns belong to the table, so a NOT NULL of only the partition becomes a CHECK constraint.
+    for own in column::visible(child).filter(|own| own.not_null) {
+        let (binder, table) = preview.table_after(bound, &table.name)?;
+        if !column::find(table, &own.name)?.not_null {
+            let check = TableConstraint::Check { name: None, expr: &build::is_not_null(build::column(&own.name)) };
+            alter_constraint::add_resolved(&binder, table, Some(&name), check, true, bound)?;
+        }
+    }
+    let is_own = |member: &str| !table.has_constraint(member) || table.partition_member(member).is_some();
+    copy_members(&preview.after(bound)?, child, is_own, &table.name, Some(&name), bound)
+}
+
+fn check_can_attach(catalog: &Catalog, table: &Table, child: &Table) -> Result<()> {
+    let is_partitioned = matches!(child.fragmentation, Fragmentation::List(_) | Fragmentation::Range(_))
+        || catalog.names.values().any(|object| *object == NamedObject::Fragment(child.id));
+    if is_partitioned || child.id == table.id {
+        return Err(Error::unsupported("a fragment cannot be fragmented further"));
+    }
+    if child.name.schema() != table.name.schema() {
+        return Err(Error::unsupported("a partition must be in the schema of its table"));
+    }
+    if !catalog.triggers_of(child.id).is_empty() || !catalog.policies_of(child.id).is_empty() {
+        return Err(Error::unsupported("a fragment cannot have its own triggers or policies"));
+    }
+    catalog.check_can_rebuild(table).and(catalog.check_can_rebuild(child))
+}
+
+fn check_columns(table: &Table, child: &Table) -> Result<()> {
+    let mismatch = |message: String| Err(Error::new(ErrorKind::DatatypeMismatch, message));
+    if let Some(extra) = column::visible(child).find(|column| table.position_of(&column.name).is_none()) {
+        return mismatch(format!(
+            "table \"{}\" contains column \"{}\" not found in parent \"{}\"",
+            child.name, extra.name, table.name
+        ));
+    }
+    for column in column::visible(table) {
+        let name = &column.name;
+        match column::find(child, name) {
+            Err(_) => return mismatch(format!("child table is missing column \"{name}\"")),
+            Ok(own)
+                if own.ty.exact() != column.ty.exact()
+                    || own.declared.map(|d| d.ty) != column.declared.map(|d| d.ty) =>
+            {
+                return mismatch(format!("child table \"{}\" has different type for column \"{name}\"", child.name));
+            }
+            Ok(own) if (&own.collation, &own.expression) != (&column.collation, &column.expression) => {
+                return mismatch(format!("column \"{name}\" in child table has another collation or expression"));
+            }
+            Ok(own) if column.not_null && !own.not_null => {
+                return mismatch(format!("column \"{name}\" in child table must be marked NOT NULL"));
+            }
+            Ok(_) => {}
+        }
+    }
+    let mut shared = table.checks.iter().filter(|check| table.partition_member(&check.name).is_none());
+    match shared
+        .find(|check| !child.checks.iter().any(|own| (&own.name, &own.expression) == (&check.name, &check.expression)))
+    {
+        Some(check) => mismatch(format!("child table is missing constraint \"{}\"", check.name)),
+        None => Ok(()),
+    }
+}
+
+/// Returns a step that fails if some of the copied rows were placed in other fragments.
+fn check_all_arrived(catalog: &Catalog, source: &RelationName, fragment: &RelationName) -> DdlStep {
+    let count = |name| {
+        let query =
+            build::select([build::call("count", [build::integer(1)])], build::table(table_name(catalog, name)), None);
+        Expr::from(ExprKind::Subquery(Box::new(query)))
+    };
+    let filter = Some(build::binary(count(source), "<>", count(fragment)));
+    let query =
+        Query::from(Select { targets: build::targets([build::integer(1)]), filter, ..Select::default() }).into();
+    let message = format!("partition constraint of relation \"{source}\" is violated by some row");
+    DdlStep::Check { locked_tables: vec![], query, error: Error::new(ErrorKind::CheckViolation, message) }
+}
+
+fn with_dependents(verb: &str, name: &str, error: Error) -> Error {
+    let Some(detail) = error.detail_text().filter(|_| error.kind() == ErrorKind::DependentObjects) else {
+        return error;
+    };
+    Error::unsupported(format!("cannot {verb} partition \"{name}\" while other objects depend on it")).detail(detail)
+}
+
+pub(super) fn detach(binder: &Binder<'_>, table: &Table, name: &QualifiedName, bound: &mut BoundDdl) -> Result<()> {
+    let (catalog, object, name) = (binder.catalog, object::relation(binder, name)?, binder.relation_name(name)?);
+    let Some((_, position)) = catalog.fragment(&name).filter(|(parent, _)| parent.id == table.id) else {
+        let message = format!("relation \"{name}\" is not a partition of relation \"{}\"", table.name);
+        return Err(Error::new(ErrorKind::UndefinedTable, message));
+    };
+    if catalog.topics.contains_key(&table.id) {
+        return Err(wrong_kind(&table.name, "table"));
+    }
+    catalog.check_can_rebuild(table)?;
+    let (mut preview, staging) = (CatalogPreview::new(binder, bound), rebuild::staging_name(binder, &name));
+    let sites = table.fragments[position].replicas.iter().map(|site| catalog.site_name(*site)).collect();
+    let mut new = NewTable { fragmentation: NewFragmentation::Replicated, sites, ..NewTable::new(&staging, vec![]) };
+    like::copy_definition(
+        binder,
+        &mut new,
+        &table.name,
+        &[(LikeOption::Defaults, true), (LikeOption::Generated, true)],
+    )?;
+    let key = atoll_model::choose_name(&name, "", "pkey", |key| catalog.names.contains_key(&name.sibling(key)));
+    new.primary_key = table.primary_key.as_ref().map(|_| (Some(key), column_names(table, &table.key)));
+    bound.apply(CatalogCommand::CreateTable(Box::new(new)));
+    bound
+        .steps
+        .push(DdlStep::Copy { source: name.clone(), statement: rebuild::copy(binder, table, &name, &staging, &[]) });
+    cascade::drop_with_dependents(&preview.after(bound)?, &[object], false, bound)
+        .map_err(|error| with_dependents("detach", &name, error))?;
+    bound.cascade(CatalogCommand::AlterTable { table: staging, change: TableChange::Rename(name.to_string()) });
+    bound.cascade(CatalogCommand::SetOwner { relation: name.clone(), owner: catalog.owner_of(table.id).to_owned() });
+    let applies = |member: &str| {
+        table.primary_key.as_deref() != Some(member)
+            && table.partition_member(member).is_none_or(|own| own.fragment == name.as_str())
+    };
+    copy_members(&preview.after(bound)?, table, applies, &name, None, bound)
+}
+
+/// Adds the selected indexes and constraints of `source` to the table `target`, or to only its `fragment`.
+fn copy_members(
+    binder: &Binder<'_>,
+    source: &Table,
+    is_selected: impl Fn(&str) -> bool,
+    target: &RelationName,
+    fragment: Option<&str>,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let mut preview = CatalogPreview::new(binder, bound);
+    let mut add = |name: &str, constraint: TableConstraint<'_>| {
+        let ((binder, table), is_valid) = (preview.table_after(bound, target)?, validation::is_valid(source, name));
+        validation::with_stored_path(&binder, |binder| {
+            alter_constraint::add_resolved(binder, table, fragment, constraint, is_valid, bound)
+        })
+    };
+    for name in source.index_names().filter(|name| is_selected(name)) {
+        let free = Some(name.clone()).filter(|name| !binder.catalog.names.contains_key(&target.sibling(name)));
+        let index = NewIndex::declare(free, partition_member::definition_of(source, name), source.has_constraint(name));
+        add(name, TableConstraint::Unique(index))?;
+    }
+    for check in source.checks.iter().filter(|check| is_selected(&check.name)) {
+        let condition = partition_member::without_guards(source, &check.name, &check.expression).unwrap_or_default();
+        add(
+            &check.name,
+            TableConstraint::Check { name: Some(check.name.clone()), expr: &parse_expression(&condition)? },
+        )?;
+    }
+    for key in source.foreign_keys.iter().filter(|key| is_selected(&key.name)) {
+        add(&key.name, TableConstraint::ForeignKey(declaration(binder.catalog, source, key)?))?;
+    }
+    Ok(())
+}
+
+fn declaration(catalog: &Catalog, table: &Table, key: &ForeignKey) -> Result<NewForeignKey> {
+    let ForeignKey { name, columns, parent, parent_columns, on_delete, on_update, options, deferral } = key.clone();
+    let parent =
+        catalog.tables.get(&parent).ok_or_else(|| Error::unsupported("a foreign key cannot reference a fragment"))?;
+    let (columns, parent_columns) = (column_names(table, &columns), column_names(parent, &parent_columns));
+    Ok(NewForeignKey {
+        name: Some(name),
+        columns,
+        parent: parent.name.clone(),
+        parent_columns,
+        on_delete,
+        on_update,
+        options,
+        deferral,
+    })
+}

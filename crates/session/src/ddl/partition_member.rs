@@ -1,0 +1,176 @@
+//! Binds the indexes and constraints of a single partition.
+//!
+//! Invariant: all fragments of a table have the same definition. An index or CHECK constraint of one fragment is
+//! therefore stored with the table, behind *guards*: conditions that test the fragment's bounds.
+
+use super::names::column_names;
+use super::{Binder, BoundDdl, DdlStep, index, table_name, validation};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, IndexDefinition, NewIndex, PartitionMember, RangeBound,
+    Result, Table, TableChange, Value, choose_name,
+};
+use atoll_query::schema::DEFINITION_SETTINGS;
+use atoll_query::{datums, user_types};
+use atoll_sql::syntax::tree::{CreateIndex, Expr, ExprKind, IsTest};
+use atoll_sql::syntax::{build, parse_expression};
+
+/// Binds CREATE INDEX on a table or fragment.
+pub(super) fn create_index(binder: &Binder<'_>, create: &CreateIndex) -> Result<BoundDdl> {
+    let fragment = binder.relation_name(&create.table.name)?;
+    let Some((table, _)) = binder.catalog.fragment(&fragment) else { return index::create_index(binder, create) };
+    let mut on_table = create.clone();
+    on_table.table.name = table_name(binder.catalog, &table.name);
+    let mut bound = index::create_index(binder, &on_table)?;
+    for step in std::mem::take(&mut bound.steps) {
+        if let DdlStep::Apply(CatalogCommand::CreateIndex { index, .. }) = step {
+            let index = NewIndex { name: create.name.as_deref().map(str::to_owned), ..index };
+            validation::with_stored_path(binder, |binder| add_index(binder, table, &fragment, index, &mut bound))?;
+        }
+    }
+    Ok(bound)
+}
+
+/// Adds an index to one fragment, unless the whole table has an equal one.
+pub(super) fn add_index(
+    binder: &Binder<'_>,
+    table: &Table,
+    fragment: &str,
+    mut index: NewIndex,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    index::bind(binder, table, &mut index)?;
+    let mut definition = index.declared();
+    let mut shared = table.index_names().filter(|name| table.partition_member(name).is_none());
+    if let Some(name) = shared.find(|name| definition_of(table, name) == definition) {
+        bound.notice("00000", format!("index \"{name}\" already covers partition \"{fragment}\", skipping"));
+        return Ok(());
+    }
+    let guards = match guards(binder.catalog, table, fragment) {
+        // Without guards, the index also covers the other fragments. That changes no result.
+        Err(_) if !definition.unique && !definition.is_exclusion() => vec![],
+        other => other?,
+    };
+    let (count, own) = (guards.len(), definition.predicate.as_deref().map(parse_expression).transpose()?);
+    if count > 0 {
+        definition.predicate = Some(build::and(guards.into_iter().chain(own)).to_string());
+    }
+    let is_taken = |name: &str| binder.catalog.names.contains_key(&table.name.sibling(name));
+    let label = if index.constraint { "key" } else { "idx" };
+    let name = index.name.unwrap_or_else(|| choose_name(fragment, &index.columns.join("_"), label, is_taken));
+    let index = NewIndex::declare(Some(name.clone()), definition, index.constraint);
+    validation::with_stored_path(binder, |binder| index::add(binder, table, index, bound))?;
+    assign(table, fragment, &name, count, bound);
+    Ok(())
+}
+
+/// Returns the definition of a secondary index without its guards, or else that of the primary key.
+pub(super) fn definition_of(table: &Table, name: &str) -> IndexDefinition<String> {
+    let Some(index) = table.declared_indexes().find(|index| index.name == name) else {
+        return IndexDefinition::plain(&column_names(table, &table.key), true);
+    };
+    let mut definition = table.new_index(index).declared();
+    definition.predicate = definition.predicate.and_then(|text| without_guards(table, name, &text));
+    definition
+}
+
+/// Removes the guards from the condition of an index or constraint. Returns `None` if nothing else remains.
+pub(super) fn without_guards(table: &Table, name: &str, condition: &str) -> Option<String> {
+    let Some(member) = table.partition_member(name).filter(|member| member.guards > 0) else {
+        return Some(condition.to_owned());
+    };
+    let (mut operands, join): (_, fn(Vec<Expr>) -> ExprKind) = match parse_expression(condition).ok()?.kind {
+        ExprKind::And(operands) => (operands, ExprKind::And),
+        ExprKind::Or(operands) => (operands, ExprKind::Or),
+        _ => return None,
+    };
+    operands.drain(..member.guards.min(operands.len()));
+    let rest = if operands.len() > 1 { join(operands).into() } else { operands.pop()? };
+    Some(rest.to_string())
+}
+
+/// Binds ALTER INDEX … ATTACH PARTITION. The table's index already covers the fragment, so it replaces the `child`.
+pub(super) fn attach_index(table: &Table, parent: &str, child: &str, bound: &mut BoundDdl) -> Result<()> {
+    // The child was not stored if the table already had an equal index.
+    let Some(index) = table.declared_indexes().find(|index| index.name == child) else { return Ok(()) };
+    if table.partition_member(child).is_none()
+        || table.partition_member(parent).is_some()
+        || definition_of(table, child) != definition_of(table, parent)
+    {
+        let message = format!("cannot attach index \"{child}\" as a partition of index \"{parent}\"");
+        return Err(
+            Error::new(ErrorKind::InvalidObjectDefinition, message).detail("The index definitions do not match.")
+        );
+    }
+    if index.constraint {
+        bound.alter(table, TableChange::DropConstraint { name: child.to_owned() });
+    } else {
+        bound.apply(CatalogCommand::DropIndex { name: table.name.sibling(child) });
+    }
+    Ok(())
+}
+
+/// Records that an index or constraint belongs to a fragment.
+pub(super) fn assign(table: &Table, fragment: &str, name: &str, guards: usize, bound: &mut BoundDdl) {
+    let member = PartitionMember { name: name.to_owned(), fragment: fragment.to_owned(), guards };
+    bound.alter(table, TableChange::AddPartitionMember(member));
+}
+
+/// Returns the name under which a constraint is stored. It gets a prefix if another fragment uses the same name.
+pub(super) fn stored_name(table: &Table, fragment: Option<&str>, name: String) -> String {
+    match fragment.zip(table.partition_member(&name)) {
+        Some((own, other)) if other.fragment != own => {
+            choose_name(own, &name, "part", |name| table.has_constraint(name))
+        }
+        _ => name,
+    }
+}
+
+/// Restricts the condition of a CHECK constraint to `fragment`, with one guard.
+pub(super) fn guard_check(
+    catalog: &Catalog,
+    table: &Table,
+    fragment: Option<&str>,
+    condition: String,
+) -> Result<String> {
+    let Some(fragment) = fragment else { return Ok(condition) };
+    let operand = Box::new(build::and(guards(catalog, table, fragment)?));
+    let is_outside = ExprKind::Is { operand, test: IsTest::True, negated: true }.into();
+    Ok(Expr::from(ExprKind::Or(vec![is_outside, parse_expression(&condition)?])).to_string())
+}
+
+/// Returns conditions that together hold for exactly the rows of a fragment. None of them is an AND or an OR.
+fn guards(catalog: &Catalog, table: &Table, fragment: &str) -> Result<Vec<Expr>> {
+    let unsupported = || {
+        Error::unsupported(format!("fragment \"{fragment}\" cannot have its own CHECK or unique constraint"))
+            .detail("This requires list or range bounds on a single column.")
+    };
+    let [position] = table.fragmentation_positions()[..] else { return Err(unsupported()) };
+    let key = &table.columns[position];
+    let (column, ty) = (|| build::column(&key.name), user_types::column_type(catalog, key)?);
+    let literal = |value: &Value| {
+        datums::from_column(value.clone(), key, &ty).map(|value| build::string(&value.to_text(&DEFINITION_SETTINGS)))
+    };
+    match &table.fragments.iter().find(|other| other.name == fragment).ok_or_else(unsupported)?.bounds {
+        FragmentBounds::List(values) => {
+            let list: Vec<_> = values.iter().filter(|value| !value.is_null()).map(literal).collect::<Result<_>>()?;
+            let is_listed =
+                Expr::from(ExprKind::InList { operand: Box::new(column()), list: list.clone(), negated: false });
+            Ok(vec![match &list[..] {
+                [] => build::is_null(column()),
+                _ if list.len() < values.len() => {
+                    ExprKind::Is { operand: Box::new(is_listed), test: IsTest::False, negated: true }.into()
+                }
+                [only] => build::binary(column(), "=", only.clone()),
+                _ => is_listed,
+            }])
+        }
+        FragmentBounds::Range { from, to } => {
+            let guard = |bounds: &[RangeBound], operator| match bounds {
+                [RangeBound::Value(value)] => literal(value).map(|bound| build::binary(column(), operator, bound)),
+                _ => Ok(build::is_not_null(column())),
+            };
+            Ok(vec![guard(from, ">=")?, guard(to, "<")?])
+        }
+        _ => Err(unsupported()),
+    }
+}

@@ -1,0 +1,45 @@
+//! Drops the temporary schemas of sessions that have ended, also by a crash.
+//!
+//! Invariant: each node drops the schemas of its own sessions. The coordinator also drops those of removed nodes.
+
+use super::internal::finish_transaction;
+use crate::commands::temporary;
+use crate::session::SqlSession;
+use crate::shared::EngineShared;
+use atoll_model::{BOOTSTRAP_ROLE, RelationId, Result, Schema, SessionKey};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// Interval between searches for abandoned schemas while no session ends.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Runs until the engine is dropped.
+pub(super) async fn run(engine: Weak<EngineShared>) {
+    while let Some(engine) = engine.upgrade() {
+        let (catalog, registry) = (engine.cluster.catalog(), engine.temporary_schemas.clone());
+        for schema in catalog.schemas.values() {
+            if schema.temporary.is_some_and(|key| is_abandoned(&engine, key))
+                && let Err(error) = Box::pin(drop_schema(&engine, schema)).await
+            {
+                tracing::debug!(schema = schema.name, %error, "could not drop a temporary schema, retrying");
+            }
+        }
+        drop((catalog, engine));
+        tokio::select! {
+            () = registry.abandoned.notified() => {}
+            () = tokio::time::sleep(SEARCH_INTERVAL) => {}
+        }
+    }
+}
+
+fn is_abandoned(engine: &EngineShared, key: SessionKey) -> bool {
+    let node = || engine.cluster.nodes().into_iter().find(|node| Some(node.node) == key.node);
+    !engine.temporary_schemas.contains(key)
+        && node().map_or_else(|| engine.cluster.is_cluster_coordinator(), |node| node.is_local)
+}
+
+async fn drop_schema(engine: &Arc<EngineShared>, schema: &Schema) -> Result<()> {
+    let mut session = SqlSession::internal(engine, BOOTSTRAP_ROLE, RelationId(schema.id.0), "temporary tables")?;
+    let result = temporary::drop_schema(&session.begin_statement().await?, schema.id).await;
+    finish_transaction(session, result).await
+}

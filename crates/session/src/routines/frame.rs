@@ -1,0 +1,157 @@
+//! The context of one running routine: its settings, its transaction and its subtransactions.
+//!
+//! Invariant: a setting that a routine changes applies from its next statement on, and then to its callers.
+
+use crate::settings::Settings;
+use crate::statement::{PendingSettings, SessionView, StatementContext};
+use atoll_model::{Error, ErrorKind, Result, Routine};
+use atoll_query::row::{self, NestedOptions, NestedResult, RowPlan, RunContext};
+use atoll_sql::types::Datum;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+/// Maximum number of routines that run within each other.
+const MAX_DEPTH: usize = 1000;
+
+/// The session's side of COMMIT and ROLLBACK in a procedure or a DO block.
+pub(crate) trait TransactionControl: Sync {
+    /// Ends the transaction. With `chain`, the next one has the same modes.
+    fn end(&self, commit: bool, chain: bool) -> BoxFuture<'_, Result<()>>;
+
+    /// Returns a context in the current transaction, which it begins if necessary.
+    fn context(&self) -> BoxFuture<'_, Result<StatementContext>>;
+}
+
+pub(super) struct Frame<'a> {
+    pub cx: StatementContext,
+    pub run: RunContext,
+    /// True if the routine may write, and each of its statements takes a snapshot.
+    pub is_volatile: bool,
+    /// Present if the routine may end the transaction.
+    pub control: Option<&'a dyn TransactionControl>,
+}
+
+/// The state at the start of a block with exception handlers.
+pub(super) struct Subtransaction {
+    savepoint: u64,
+    view: Arc<SessionView>,
+    pending_settings: PendingSettings,
+}
+
+impl<'a> Frame<'a> {
+    pub fn new(caller: &StatementContext, control: Option<&'a dyn TransactionControl>) -> Result<Self> {
+        let routine_depth = caller.view.routine_depth + 1;
+        if routine_depth > MAX_DEPTH {
+            return Err(Error::new(ErrorKind::StatementTooComplex, "stack depth limit exceeded")
+                .detail(format!("Routines can be nested at most {MAX_DEPTH} levels deep.")));
+        }
+        let cx = StatementContext::new(SessionView { routine_depth, ..SessionView::clone(&caller.view) });
+        let mut frame = Frame { run: cx.run_context(), cx, is_volatile: true, control };
+        frame.apply_pending_settings();
+        Ok(frame)
+    }
+
+    fn set_view(&mut self, view: SessionView) {
+        self.cx = StatementContext::new(view);
+        let transition_tables = std::mem::take(&mut self.run.transition_tables);
+        self.run = RunContext { transition_tables, interrupt: self.run.interrupt.clone(), ..self.cx.run_context() };
+    }
+
+    fn view(&self) -> SessionView {
+        SessionView::clone(&self.cx.view)
+    }
+
+    /// Applies the changes of settings so far. A new context also learns of a new temporary schema.
+    pub fn apply_pending_settings(&mut self) {
+        let (pending, version) = (self.cx.view.session.pending_settings.lock(), self.cx.view.settings_version);
+        let has_temporary_schema = self.cx.view.session.temporary.get().is_some();
+        if pending.has_changes_since(version) || (has_temporary_schema && self.cx.identity().temporary_schema.is_none())
+        {
+            let mut settings = Settings::clone(self.cx.settings());
+            let settings_version = pending.apply_since(version, &mut settings);
+            drop(pending);
+            self.set_view(SessionView { settings: Arc::new(settings), settings_version, ..self.view() });
+        }
+    }
+
+    /// Applies a routine's SET and SECURITY DEFINER clauses.
+    pub fn adopt_settings_of(&mut self, routine: &Routine) -> Result<()> {
+        let mut settings = Settings::clone(self.cx.settings());
+        if routine.security_definer {
+            let auth = self.cx.authorization();
+            let owner = auth.catalog_for(routine.id).owner_of(routine.id);
+            settings.act_as(owner, auth.current().is_superuser(owner));
+        }
+        routine.settings.iter().try_for_each(|(name, value)| settings.set(name, Some(value)))?;
+        self.set_view(SessionView { settings: Arc::new(settings), ..self.view() });
+        Ok(())
+    }
+
+    /// Occasionally lets other tasks run, and fails if the statement was cancelled or has timed out.
+    pub async fn step(&self) -> Result<()> {
+        tokio::task::coop::consume_budget().await;
+        self.run.interrupt.check()
+    }
+
+    /// Runs a plan whose privileges have been checked.
+    pub async fn run_plan(
+        &self,
+        plan: &RowPlan,
+        parameters: &[Datum],
+        max_rows: Option<usize>,
+    ) -> Result<NestedResult> {
+        if let Some(value) = row::evaluate_scalar(plan, &self.run, parameters) {
+            return Ok(NestedResult { count: 1, rows: vec![vec![value?]] });
+        }
+        let options = NestedOptions { is_volatile: self.is_volatile, max_rows };
+        row::run_nested(plan, &self.run, parameters, options).await
+    }
+
+    pub async fn begin_subtransaction(&mut self) -> Result<Subtransaction> {
+        // Otherwise a rollback could undo rows of the enclosing statements.
+        self.run.nesting.settle(&self.run).await?;
+        let view = self.cx.view.clone();
+        let pending_settings = view.session.pending_settings.lock().clone();
+        self.set_view(SessionView { savepoints: view.savepoints + 1, ..self.view() });
+        Ok(Subtransaction { savepoint: self.cx.txn.savepoint(), view, pending_settings })
+    }
+
+    pub async fn end_subtransaction(&mut self, subtransaction: Subtransaction, commit: bool) {
+        let Subtransaction { savepoint, view, pending_settings } = subtransaction;
+        let (session, index) = (&view.session, view.savepoints);
+        if !commit {
+            self.cx.txn.rollback_to(savepoint);
+            session.pending_settings.lock().restore(pending_settings);
+            session.routine_cursors.lock().close_since(index);
+            Box::pin(session.advisory.rollback_to_savepoint(index)).await;
+        }
+        self.cx.txn.release(savepoint);
+        session.routine_cursors.lock().release_savepoints(index);
+        session.advisory.release_savepoints(index);
+        self.set_view(SessionView::clone(&view));
+    }
+
+    /// Runs COMMIT or ROLLBACK.
+    pub async fn end_transaction(&mut self, commit: bool, chain: bool) -> Result<()> {
+        let message = match self.control {
+            None => "invalid transaction termination",
+            Some(control) if self.cx.view.savepoints == 0 => {
+                control.end(commit, chain).await?;
+                return self.follow_transaction().await;
+            }
+            Some(_) if commit => "cannot commit while a subtransaction is active",
+            Some(_) => "cannot roll back while a subtransaction is active",
+        };
+        Err(Error::with_sqlstate("2D000", message))
+    }
+
+    /// Moves to the session's current transaction, after a statement that may have ended this one.
+    pub async fn follow_transaction(&mut self) -> Result<()> {
+        if let Some(control) = self.control.filter(|_| self.cx.view.savepoints == 0) {
+            let SessionView { routine_depth, statement_start, .. } = *self.cx.view;
+            let current = control.context().await?;
+            self.set_view(SessionView { routine_depth, statement_start, ..SessionView::clone(&current.view) });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,198 @@
+//! Runs functions, procedures, trigger functions and DO blocks.
+//!
+//! Invariants:
+//! - A routine runs on the node of its session and in its transaction. Sites receive only its statements' rows.
+//! - Its statements are authorized like a client's, as the caller or, with SECURITY DEFINER, as the owner.
+//! - Recursion has a depth limit, and every loop checks for interrupts.
+
+mod convert;
+mod frame;
+mod plpgsql;
+mod results;
+mod sql_function;
+mod statements;
+mod trigger;
+
+pub(crate) use frame::TransactionControl;
+pub(crate) use results::{client_columns, client_rows};
+
+use crate::ddl;
+use crate::statement::StatementContext;
+use crate::statement::routines::{Compiled, PlanSlot, RoutineKey, RoutineRunner};
+use atoll_model::{
+    Error, ErrorKind, Privileges, RelationId, Result, RoutineBody, RoutineKind, RoutineVolatility, Securable, TypeRef,
+};
+use atoll_ports::session::Execution;
+use atoll_query::access::TriggerCall;
+use atoll_query::routines::{self, Code};
+use atoll_query::row::RowPlan;
+use atoll_query::schema::{CatalogSchema, DEFINITION_SETTINGS};
+use atoll_sql::algebra::Routine;
+use atoll_sql::bind::Context;
+use atoll_sql::catalog::TypeId;
+use atoll_sql::stack::Recursion;
+use atoll_sql::types::Datum;
+use frame::Frame;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+/// The entry point for the calls within statements.
+pub(crate) struct Routines;
+
+impl RoutineRunner for Routines {
+    fn function<'a>(
+        &self,
+        cx: StatementContext,
+        routine: &'a Routine,
+        arguments: Vec<Datum>,
+    ) -> BoxFuture<'a, Result<Vec<Datum>>> {
+        Box::pin(invoke(cx, routine, arguments, Caller::Statement))
+    }
+
+    fn trigger<'a>(&self, cx: StatementContext, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>> {
+        Box::pin(async move {
+            let routine = routines::signature(&cx.definitions(), &*definition(&cx, call.function)?)?;
+            let result = invoke(cx, &routine, Vec::new(), Caller::Trigger(&call)).await?;
+            trigger::returned_row(&call, result.first())
+        })
+    }
+}
+
+/// What calls a routine.
+#[derive(Clone, Copy)]
+enum Caller<'a> {
+    Statement,
+    /// A CALL that lets the procedure end the transaction.
+    NonAtomic(&'a dyn TransactionControl),
+    Trigger(&'a TriggerCall<'a>),
+}
+
+/// Runs a client's CALL, whose plan computes the arguments.
+pub(crate) async fn call(
+    cx: &StatementContext,
+    plan: &RowPlan,
+    parameters: &[Datum],
+    control: Option<&dyn TransactionControl>,
+) -> Result<Execution> {
+    let output = statements::call(&mut Frame::new(cx, control)?, plan, parameters).await?;
+    match output.columns {
+        Some(columns) => client_rows(&columns, &output.rows, &cx.identity().zone, "CALL"),
+        None => Ok(Execution::Done { tag: "CALL", rows: None }),
+    }
+}
+
+/// Runs DO.
+pub(crate) fn run_block<'a>(
+    cx: &'a StatementContext,
+    language: Option<&'a str>,
+    code: &'a str,
+    control: Option<&'a dyn TransactionControl>,
+) -> Recursion<'a, Result<()>> {
+    Recursion::new(async move {
+        let body @ RoutineBody::PlPgSql(_) = ddl::routine::body_in(language.unwrap_or("plpgsql"), code)? else {
+            return Err(Error::unsupported("language \"sql\" does not support inline code execution"));
+        };
+        let void = TypeRef::new(TypeId::VOID.oid());
+        let definition = atoll_model::Routine::new("inline_code_block".into(), RoutineKind::Function, void, body);
+        let routine = routines::signature(&cx.definitions(), &definition)?;
+        let compiled = compile(cx, &routine, &definition.body)?;
+        run(Frame::new(cx, control)?, &routine, &compiled, Vec::new(), None).await.map(drop)
+    })
+}
+
+fn definition(cx: &StatementContext, id: RelationId) -> Result<Arc<atoll_model::Routine>> {
+    let missing = || Error::new(ErrorKind::UndefinedFunction, format!("function with OID {} does not exist", id.0));
+    cx.catalog().routines.get(&id).cloned().ok_or_else(missing)
+}
+
+/// Runs a routine of the catalog, and returns one value for each row of its result.
+fn invoke<'a>(
+    cx: StatementContext,
+    routine: &'a Routine,
+    arguments: Vec<Datum>,
+    caller: Caller<'a>,
+) -> Recursion<'a, Result<Vec<Datum>>> {
+    Recursion::new(async move {
+        let definition = definition(&cx, RelationId(routine.oid))?;
+        let has_own_settings = definition.security_definer || !definition.settings.is_empty();
+        let (control, trigger) = match caller {
+            Caller::Statement => (None, None),
+            Caller::NonAtomic(control) => (Some(control).filter(|_| !has_own_settings), None),
+            Caller::Trigger(call) => (None, Some(call)),
+        };
+        // CREATE TRIGGER has checked the privilege for a trigger function.
+        if trigger.is_none() {
+            check_execute(&cx, &definition)?;
+        }
+        let mut frame = Frame::new(&cx, control)?;
+        frame.is_volatile = definition.volatility == RoutineVolatility::Volatile;
+        frame.run.transition_tables = trigger.map(|call| call.transition_tables.clone()).unwrap_or_default();
+        let pending = &cx.view.session.pending_settings;
+        let before = has_own_settings.then(|| pending.lock().clone());
+        if has_own_settings {
+            frame.adopt_settings_of(&definition)?;
+        }
+        let compiled = cached(&frame.cx, routine, &definition, trigger)?;
+        let result = run(frame, routine, &compiled, arguments, trigger).await;
+        if let Some(before) = before {
+            definition.settings.iter().for_each(|(name, _)| pending.lock().restore_local(&before, name));
+        }
+        result
+    })
+}
+
+fn check_execute(cx: &StatementContext, routine: &atoll_model::Routine) -> Result<()> {
+    let (auth, object) = (cx.authorization(), Securable::Relation(routine.id));
+    if auth.catalog_for(routine.id).privileges_of(&cx.identity().current_user, object).contains(Privileges::EXECUTE) {
+        return Ok(());
+    }
+    let message = format!("permission denied for {} {}", routine.kind.noun(), routine.name);
+    Err(Error::new(ErrorKind::InsufficientPrivilege, message))
+}
+
+fn cached(
+    cx: &StatementContext,
+    routine: &Routine,
+    definition: &atoll_model::Routine,
+    trigger: Option<&TriggerCall<'_>>,
+) -> Result<Arc<Compiled>> {
+    let parameter_types = routine.parameters.iter().map(|parameter| parameter.ty.oid()).collect();
+    let key = RoutineKey { routine: definition.id, parameter_types, trigger: trigger.map(|call| call.trigger.id) };
+    let mut cache = cx.view.session.routine_cache.lock();
+    if let Some(compiled) = cache.for_catalog(&cx.catalog()).routines.get(&key) {
+        return Ok(compiled.clone());
+    }
+    let compiled = Arc::new(compile(cx, routine, &definition.body)?);
+    cache.routines.insert(key, compiled.clone());
+    Ok(compiled)
+}
+
+fn compile(cx: &StatementContext, routine: &Routine, body: &RoutineBody) -> Result<Compiled> {
+    let definitions = cx.definitions();
+    let schema = CatalogSchema::new(&definitions, cx.identity());
+    let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: "" };
+    let code = Code::new(context, routine, body).map_err(Error::without_position)?;
+    Ok(Compiled { plans: (0..code.sql_count()).map(|_| PlanSlot::default()).collect(), code })
+}
+
+async fn run<'a>(
+    frame: Frame<'a>,
+    routine: &'a Routine,
+    compiled: &'a Compiled,
+    arguments: Vec<Datum>,
+    trigger: Option<&TriggerCall<'_>>,
+) -> Result<Vec<Datum>> {
+    let (is_volatile, plans) = (frame.is_volatile, compiled.plans.as_slice());
+    let result = match &compiled.code {
+        Code::Sql { statements, text, is_stored } => {
+            let body = sql_function::Body { statements, text, is_stored: *is_stored, plans };
+            sql_function::run(frame, routine, body, arguments).await
+        }
+        Code::PlPgSql(program, types) => {
+            let event = trigger.map(trigger::variables).transpose()?.unwrap_or_default();
+            plpgsql::run(frame, routine, plpgsql::Body { program, types, plans }, arguments, event).await
+        }
+    };
+    // A position would refer to the body, and not to the client's statement.
+    result.map_err(|error| if is_volatile { error.after_effects() } else { error }.without_position())
+}

@@ -1,0 +1,182 @@
+//! SQL statements with INTO, EXECUTE, the output arguments of CALL, and cursors.
+//!
+//! Invariant: the text of EXECUTE sees only the values after USING, and cannot end the transaction.
+
+use super::current_row;
+use super::interpreter::{Interpreter, null_error, within_statement};
+use crate::routines::convert::Typed;
+use crate::routines::statements::{self, Names, Output, Source};
+use crate::statement::routine_cursors::RoutineCursor;
+use crate::statement::routines::PlanSlot;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_sql::algebra::RoutineCall;
+use atoll_sql::catalog::TypeId;
+use atoll_sql::syntax::plpgsql::{Command, Direction, Fetch, IntoClause, OpenCursor, Sql, Target, VariableId};
+use atoll_sql::syntax::tree::{ExprKind, Statement};
+use atoll_sql::syntax::{self, Parsed};
+use atoll_sql::types::{Datum, RowType};
+use std::sync::Arc;
+
+type Rows = (Arc<RowType>, Vec<Vec<Datum>>);
+
+async fn run(i: &mut Interpreter<'_>, command: &Command) -> Result<Output> {
+    let (text, parameters) = match command {
+        Command::Static(sql) => return i.run(sql, None).await,
+        Command::Dynamic { text, parameters } => (text, parameters),
+    };
+    let text = i.text(text).await?.ok_or_else(|| null_error("query string argument of EXECUTE is null"))?;
+    let mut values = Vec::with_capacity(parameters.len());
+    for parameter in parameters {
+        values.push(i.evaluate(parameter).await?);
+    }
+    let mut last = Output::default();
+    for Parsed { statement, .. } in &syntax::parse(&text)? {
+        let (slot, control) = (&PlanSlot::default(), i.frame.control.take());
+        let source = Source { statement, text: &text, part: None, slot, names: Names::Numbers, values: &values };
+        let result = statements::run(&mut i.frame, &source, None).await;
+        i.frame.control = control;
+        last = result.map_err(|error| within_statement(error, &text))?;
+    }
+    Ok(last)
+}
+
+/// Runs a statement that must return rows.
+pub(super) async fn rows(i: &mut Interpreter<'_>, command: &Command) -> Result<Rows> {
+    require_rows(run(i, command).await?)
+}
+
+fn require_rows(output: Output) -> Result<Rows> {
+    let message = "cannot open a query that returns no rows as cursor";
+    Ok((output.columns.ok_or_else(|| Error::new(ErrorKind::InvalidCursorDefinition, message))?, output.rows))
+}
+
+pub(super) async fn run_into(i: &mut Interpreter<'_>, command: &Command, into: Option<&IntoClause>) -> Result<()> {
+    let Output { columns, rows, count, procedure } = run(i, command).await?;
+    let (has_several, first) = (rows.len() > 1, rows.into_iter().next());
+    let mut is_change = false;
+    i.row_count = count;
+    if let Command::Static(sql) = command {
+        if let Some(procedure) = procedure {
+            let row = Typed::row(&columns.unwrap_or_default(), first.unwrap_or_default())?;
+            for (index, target) in output_targets(i, sql, &procedure)?.iter().enumerate() {
+                i.assign(target, row.field(index)).await?;
+            }
+            return Ok(());
+        }
+        if let Statement::Dml(dml) = &*sql.statement {
+            is_change = !matches!(dml, syntax::tree::Dml::Query(_));
+            i.set_found(count > 0);
+        }
+        if into.is_none() && columns.is_some() {
+            return Err(Error::new(ErrorKind::Syntax, "query has no destination for result data")
+                .hint("If you want to discard the results of a SELECT, use PERFORM instead."));
+        }
+    }
+    let Some(IntoClause { targets, strict }) = into else { return Ok(()) };
+    let columns =
+        columns.ok_or_else(|| Error::new(ErrorKind::Syntax, "INTO used with a command that cannot return data"))?;
+    if *strict && first.is_none() {
+        return Err(Error::new(ErrorKind::NoRow, "query returned no rows"));
+    }
+    if has_several && (*strict || is_change) {
+        return Err(Error::with_sqlstate("P0003", "query returned more than one row")
+            .hint("Make sure the query returns a single row, or use LIMIT 1."));
+    }
+    i.assign_row(targets, Typed::row(&columns, first.unwrap_or_default())?).await
+}
+
+/// Returns the variables that CALL passes for the output parameters.
+fn output_targets(i: &Interpreter<'_>, sql: &Sql, procedure: &RoutineCall) -> Result<Vec<Target>> {
+    let program = i.body.program;
+    let variable = |index: usize| {
+        let Statement::Call(call) = &*sql.statement else { return None };
+        let ExprKind::Call(call) = &call.kind else { return None };
+        match &call.arguments.get(procedure.written.iter().position(|own| *own == index)?)?.value.kind {
+            ExprKind::Parameter(number) => program.namespace.variable(sql.scope, None, &format!("${number}")),
+            ExprKind::Column(names) => {
+                let (name, labels) = names.split_last()?;
+                program.namespace.variable(sql.scope, labels.last().map(|label| &**label), name)
+            }
+            _ => None,
+        }
+    };
+    let outputs = procedure.routine.parameters.iter().enumerate().filter(|(_, parameter)| parameter.mode.is_output());
+    let targets = outputs.map(|(index, parameter)| match variable(index) {
+        Some(id) => check_writable(i, id).map(|()| id.into()),
+        None => {
+            let problem = "is an output parameter but corresponding argument is not writable";
+            Err(Error::new(ErrorKind::Syntax, format!("procedure parameter \"{}\" {problem}", parameter.name)))
+        }
+    });
+    targets.collect()
+}
+
+fn check_writable(i: &Interpreter<'_>, id: VariableId) -> Result<()> {
+    let variable = &i.body.program.variables[id];
+    if variable.constant {
+        return Err(Error::with_sqlstate("22005", format!("variable \"{}\" is declared CONSTANT", variable.name)));
+    }
+    Ok(())
+}
+
+/// Runs the query of a cursor.
+pub(super) async fn cursor_rows(i: &mut Interpreter<'_>, open: &OpenCursor) -> Result<Rows> {
+    for (parameter, argument) in &open.arguments {
+        let value = i.evaluate(argument).await?;
+        i.assign(&(*parameter).into(), value).await?;
+    }
+    let program = i.body.program;
+    match (&open.query, &program.variables[open.variable].cursor) {
+        (Some(Command::Static(query)), _) => require_rows(current_row::query(i, query).await?),
+        (Some(query), _) => rows(i, query).await,
+        (_, Some(bound)) => require_rows(current_row::query(i, &bound.query).await?),
+        _ => Err(Error::internal("a cursor has no query")),
+    }
+}
+
+/// Returns the name that a cursor variable holds.
+fn cursor_name<'i>(i: &'i Interpreter<'_>, id: VariableId) -> Result<Option<&'i str>> {
+    if i.variables[id].ty.id != TypeId::REFCURSOR {
+        let message = format!("variable \"{}\" must be of type cursor or refcursor", i.body.program.variables[id].name);
+        return Err(Error::new(ErrorKind::DatatypeMismatch, message));
+    }
+    i.variables[id].value.get()
+}
+
+pub(super) fn opened_name<'i>(i: &'i Interpreter<'_>, id: VariableId) -> Result<&'i str> {
+    let variable = &i.body.program.variables[id].name;
+    cursor_name(i, id)?.ok_or_else(|| null_error(format!("cursor variable \"{variable}\" is null")))
+}
+
+pub(super) async fn open(i: &mut Interpreter<'_>, open: &OpenCursor) -> Result<()> {
+    let (columns, rows) = cursor_rows(i, open).await?;
+    let (view, name) = (&i.frame.cx.view, cursor_name(i, open.variable)?);
+    if name.is_none() {
+        check_writable(i, open.variable)?;
+    }
+    let cursor = RoutineCursor::new(columns, rows, open.no_scroll, view.savepoints);
+    let name = view.session.routine_cursors.lock().open(name, cursor)?;
+    i.variables[open.variable].value = name.into();
+    Ok(())
+}
+
+pub(super) async fn fetch(i: &mut Interpreter<'_>, fetch: &Fetch) -> Result<()> {
+    let direction = match &fetch.direction {
+        Direction::Fixed(direction) => *direction,
+        Direction::Counted(direction, count) => {
+            direction(i.integer(count, "relative or absolute cursor position is null").await?)
+        }
+    };
+    let (columns, mut rows) = {
+        let mut cursors = i.frame.cx.view.session.routine_cursors.lock();
+        let cursor = cursors.get(opened_name(i, fetch.variable)?)?;
+        (cursor.columns.clone(), cursor.fetch(direction)?)
+    };
+    i.row_count = rows.len() as u64;
+    i.set_found(!rows.is_empty());
+    i.assign_row(&fetch.targets, Typed::row(&columns, rows.pop().unwrap_or_default())?).await
+}
+
+pub(super) fn close(i: &Interpreter<'_>, variable: VariableId) -> Result<()> {
+    i.frame.cx.view.session.routine_cursors.lock().close(opened_name(i, variable)?)
+}

@@ -1,0 +1,197 @@
+//! The state of a running program, with the evaluation of expressions and the assignment of variables.
+//!
+//! Invariant: an error gets one line of context for each routine that it leaves or is caught in.
+
+use super::Body;
+use crate::routines::convert::{self, Typed};
+use crate::routines::frame::Frame;
+use crate::routines::statements::{self, Names, Output, Source};
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_sql::algebra::Routine;
+use atoll_sql::bind::variable_field;
+use atoll_sql::catalog::TypeId;
+use atoll_sql::syntax::plpgsql::{Scope, Sql, Target, VariableId};
+use atoll_sql::types::{Datum, Settings};
+
+/// How execution continues after a statement.
+pub(super) enum Flow {
+    Next,
+    Exit(Scope),
+    Continue(Scope),
+    Return(Option<Typed>),
+}
+
+/// What the program is doing, for the context of an error.
+#[derive(Clone, Copy)]
+pub(super) enum Place {
+    Statement(u32, &'static str),
+    Declaration(u32),
+    End,
+    /// An error that already has its context is raised again.
+    Reported,
+}
+
+pub(super) struct Interpreter<'a> {
+    pub frame: Frame<'a>,
+    pub routine: &'a Routine,
+    pub body: Body<'a>,
+    pub variables: Vec<Typed>,
+    /// The rows of a set-returning function so far, and their size.
+    pub results: Vec<Datum>,
+    pub result_bytes: usize,
+    /// The number of rows that the last SQL statement processed.
+    pub row_count: u64,
+    /// The error that the innermost running handler has caught.
+    pub caught: Option<Error>,
+    pub place: Place,
+    /// For each cursor variable whose FOR loop is running, the values beyond the columns of its current row.
+    pub loop_rows: Vec<(VariableId, Vec<Datum>)>,
+}
+
+pub(super) fn null_error(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::NullValueNotAllowed, message.into())
+}
+
+impl<'a> Interpreter<'a> {
+    pub fn new(
+        frame: Frame<'a>,
+        routine: &'a Routine,
+        body: Body<'a>,
+        arguments: Vec<Datum>,
+        event: Vec<Typed>,
+    ) -> Self {
+        let (mut arguments, mut variables) = (arguments.into_iter(), Vec::with_capacity(body.types.len()));
+        for parameter in &routine.parameters {
+            let argument = if routine.takes(parameter) { arguments.next() } else { None };
+            variables.push(Typed::new(argument.filter(|_| parameter.mode.is_input()), parameter.ty.clone()));
+        }
+        variables.push(Typed::new(false, TypeId::BOOL));
+        variables.extend(event);
+        variables.extend(body.types[variables.len()..].iter().map(|ty| Typed::new(Datum::Null, ty.clone())));
+        let (results, place) = (Vec::new(), Place::End);
+        Interpreter {
+            frame,
+            routine,
+            body,
+            variables,
+            results,
+            result_bytes: 0,
+            row_count: 0,
+            caught: None,
+            loop_rows: Vec::new(),
+            place,
+        }
+    }
+
+    pub fn set_found(&mut self, found: bool) {
+        self.variables[self.routine.parameters.len()].value = found.into();
+    }
+
+    /// Describes the current place as a line of CONTEXT.
+    pub fn context(&self) -> String {
+        // A DO block has no object ID, and is named without parentheses.
+        let name = if self.routine.oid == 0 { self.routine.name.to_string() } else { self.routine.to_string() };
+        match self.place {
+            Place::Statement(line, kind) => format!("PL/pgSQL function {name} line {line} at {kind}"),
+            Place::Declaration(line) => {
+                format!("PL/pgSQL function {name} line {line} during statement block local variable initialization")
+            }
+            Place::End | Place::Reported => format!("PL/pgSQL function {name}"),
+        }
+    }
+
+    pub fn locate(&self, error: Error) -> Error {
+        if matches!(self.place, Place::Reported) { error } else { error.within(self.context()) }
+    }
+
+    /// Runs a statement or an expression of the program.
+    pub async fn run(&mut self, sql: &Sql, max_rows: Option<usize>) -> Result<Output> {
+        let source = Source {
+            statement: &sql.statement,
+            text: &sql.text,
+            part: sql.part.as_deref(),
+            slot: &self.body.plans[sql.id],
+            names: Names::Program(self.body.program, sql.scope),
+            values: &self.variables,
+        };
+        let result = statements::run(&mut self.frame, &source, max_rows).await;
+        result.map_err(|error| if sql.is_expression { error } else { within_statement(error, &sql.text) })
+    }
+
+    pub async fn evaluate(&mut self, sql: &Sql) -> Result<Typed> {
+        let Output { columns, mut rows, .. } = self.run(sql, Some(2)).await?;
+        match columns.as_ref().map_or(&[][..], |columns| columns.fields.as_slice()) {
+            [_] if rows.len() > 1 => Err(Error::new(ErrorKind::Cardinality, "query returned more than one row")),
+            [column] => Ok(Typed::new(rows.pop().and_then(|mut row| row.pop()), column.ty.clone())),
+            columns => Err(Error::new(ErrorKind::Syntax, format!("query returned {} columns", columns.len()))),
+        }
+    }
+
+    async fn evaluate_as(&mut self, sql: &Sql, ty: TypeId) -> Result<Datum> {
+        let value = self.evaluate(sql).await?;
+        convert::to(&self.frame, value, &ty.into()).await
+    }
+
+    /// Returns true if the condition is absent or true.
+    pub async fn holds(&mut self, condition: Option<&Sql>) -> Result<bool> {
+        let Some(condition) = condition else { return Ok(true) };
+        Ok(self.evaluate_as(condition, TypeId::BOOL).await? == Datum::Bool(true))
+    }
+
+    /// Evaluates an integer. `if_null` is the message for NULL.
+    pub async fn integer(&mut self, sql: &Sql, if_null: &str) -> Result<i32> {
+        self.evaluate_as(sql, TypeId::INT4).await?.get::<Option<i32>>()?.ok_or_else(|| null_error(if_null))
+    }
+
+    /// Returns the text format of an expression's value, or `None` for NULL.
+    pub async fn text(&mut self, sql: &Sql) -> Result<Option<String>> {
+        let value = self.evaluate(sql).await?.value;
+        (!value.is_null()).then(|| value.try_to_text(&Settings::with_zone(&self.frame.cx.identity().zone)?)).transpose()
+    }
+
+    pub async fn assign(&mut self, target: &Target, mut value: Typed) -> Result<()> {
+        let (variable, declared) = (&self.body.program.variables[target.variable], &self.body.types[target.variable]);
+        if let Some(field) = &target.field {
+            let current = &self.variables[target.variable];
+            let (index, ty) = variable_field(&variable.name, &current.ty, field)?;
+            let row = current.ty.row.clone().unwrap_or_default();
+            let mut values = match &current.value {
+                Datum::Record(record) => record.values().to_vec(),
+                _ => vec![Datum::Null; row.fields.len()],
+            };
+            values[index] = convert::to(&self.frame, value, ty).await?;
+            value = Typed { value: Typed::row(&row, values)?.value, ty: current.ty.base().clone() };
+        }
+        if declared.id != TypeId::RECORD || declared.row.is_some() {
+            value = Typed { value: convert::to(&self.frame, value, declared).await?, ty: declared.clone() };
+        } else if value.ty.id != TypeId::RECORD {
+            value = Typed::new(convert::to(&self.frame, value, declared).await?, declared.clone());
+        }
+        if variable.not_null && value.value.is_null() {
+            let name = &variable.name;
+            return Err(null_error(format!("null value cannot be assigned to variable \"{name}\" declared NOT NULL")));
+        }
+        self.variables[target.variable] = value;
+        Ok(())
+    }
+
+    /// Assigns a row to one composite variable, or its fields to several variables.
+    pub async fn assign_row(&mut self, targets: &[Target], row: Typed) -> Result<()> {
+        if let [only @ Target { variable, field: None }] = targets
+            && self.body.types[*variable].id == TypeId::RECORD
+        {
+            return self.assign(only, row).await;
+        }
+        for (index, target) in targets.iter().enumerate() {
+            self.assign(target, row.field(index)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Adds a statement to the context of an error, unless it may contain a password.
+pub(super) fn within_statement(error: Error, text: &str) -> Error {
+    let lower = text.to_ascii_lowercase();
+    let may_be_secret = lower.contains("password") || (lower.contains("site") && lower.contains("options"));
+    if may_be_secret { error } else { error.within(format!("SQL statement \"{text}\"")) }
+}

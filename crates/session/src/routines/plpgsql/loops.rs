@@ -1,0 +1,140 @@
+//! LOOP, WHILE, FOR and FOREACH.
+//!
+//! Invariant: a loop over a query reads all rows first, so its body can write, run DDL and end the transaction.
+
+use super::interpreter::{Flow, Interpreter, null_error};
+use super::{commands, control};
+use crate::routines::convert::Typed;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::syntax::plpgsql::{IntegerRange, Loop, LoopKind, OpenCursor, Target};
+use atoll_sql::types::{Array, Datum, RowType};
+use std::sync::Arc;
+
+/// The values of the loop variable.
+type Items = Box<dyn Iterator<Item = Result<Typed>> + Send>;
+
+pub(super) async fn run(i: &mut Interpreter<'_>, repeated: &Loop) -> Result<Flow> {
+    let counter;
+    let (targets, items, are_rows) = match &repeated.kind {
+        LoopKind::While(condition) => {
+            while i.holds(condition.as_ref()).await? {
+                if let Some(flow) = iterate(i, repeated).await? {
+                    return Ok(flow);
+                }
+            }
+            return Ok(Flow::Next);
+        }
+        LoopKind::Range(range) => {
+            counter = [Target::from(range.variable)];
+            (counter.as_slice(), integers(i, range).await?, false)
+        }
+        LoopKind::Rows(targets, query) => {
+            let (columns, all) = commands::rows(i, query).await?;
+            if all.is_empty() {
+                i.assign_row(targets, Typed::row(&columns, Vec::new())?).await?;
+            }
+            (targets.as_slice(), rows(columns, all), true)
+        }
+        LoopKind::Cursor(target, open) => return over_cursor(i, repeated, target, open).await,
+        LoopKind::Array { targets, slice, array } => {
+            let is_array = matches!(targets.as_slice(), [only] if i.body.types[only.variable].element().is_some());
+            (targets.as_slice(), elements(i.evaluate(array).await?, *slice, is_array)?, targets.len() > 1)
+        }
+    };
+    let (mut found, mut flow) = (false, None);
+    for item in items {
+        found = true;
+        if are_rows {
+            i.assign_row(targets, item?).await?;
+        } else {
+            i.assign(&targets[0], item?).await?;
+        }
+        flow = iterate(i, repeated).await?;
+        if flow.is_some() {
+            break;
+        }
+    }
+    i.set_found(found);
+    Ok(flow.unwrap_or(Flow::Next))
+}
+
+async fn over_cursor(i: &mut Interpreter<'_>, repeated: &Loop, target: &Target, open: &OpenCursor) -> Result<Flow> {
+    let (columns, rows) = commands::cursor_rows(i, open).await?;
+    let (found, mut flow) = (!rows.is_empty(), None);
+    for mut row in rows {
+        let hidden = row.split_off(columns.fields.len());
+        i.assign(target, Typed::row(&columns, row)?).await?;
+        i.loop_rows.push((open.variable, hidden));
+        let result = iterate(i, repeated).await;
+        i.loop_rows.pop();
+        flow = result?;
+        if flow.is_some() {
+            break;
+        }
+    }
+    i.set_found(found);
+    Ok(flow.unwrap_or(Flow::Next))
+}
+
+/// Runs the body once. Returns how execution continues if the loop ends.
+async fn iterate(i: &mut Interpreter<'_>, repeated: &Loop) -> Result<Option<Flow>> {
+    Ok(match control::statements(i, &repeated.body).await? {
+        Flow::Next => None,
+        Flow::Continue(label) if label == repeated.label => None,
+        Flow::Exit(label) if label == repeated.label => Some(Flow::Next),
+        outer => Some(outer),
+    })
+}
+
+fn rows(columns: Arc<RowType>, rows: Vec<Vec<Datum>>) -> Items {
+    Box::new(rows.into_iter().map(move |row| Typed::row(&columns, row)))
+}
+
+async fn integers(i: &mut Interpreter<'_>, range: &IntegerRange) -> Result<Items> {
+    let first = i.integer(&range.first, "lower bound of FOR loop cannot be null").await?;
+    let last = i.integer(&range.last, "upper bound of FOR loop cannot be null").await?;
+    let step = match &range.step {
+        Some(step) => i.integer(step, "BY value of FOR loop cannot be null").await?,
+        None => 1,
+    };
+    let Ok(step @ 1..) = usize::try_from(step) else {
+        return Err(Error::new(ErrorKind::InvalidParameterValue, "BY value of FOR loop must be greater than zero"));
+    };
+    let item = |value: i32| Ok(Typed::new(value, TypeId::INT4));
+    let items: Items = if range.reverse {
+        Box::new((last..=first).rev().step_by(step).map(item))
+    } else {
+        Box::new((first..=last).step_by(step).map(item))
+    };
+    Ok(items)
+}
+
+/// Returns the elements of an array, or its parts with `slice` dimensions.
+fn elements(Typed { value, ty }: Typed, slice: usize, target_is_array: bool) -> Result<Items> {
+    let mismatch = |message: String| Err(Error::new(ErrorKind::DatatypeMismatch, message));
+    let ty = ty.base().clone();
+    let (array, element) = match (value, ty.element()) {
+        (Datum::Null, _) => return Err(null_error("FOREACH expression must not be null")),
+        (Datum::Array(array), Some(element)) => (array, element),
+        _ => return mismatch(format!("FOREACH expression must yield an array, not type {}", ty.name())),
+    };
+    let Some(outer) = array.dimensions().len().checked_sub(slice) else {
+        let message = format!("slice dimension ({slice}) is out of the valid range 0..{}", array.dimensions().len());
+        return Err(Error::new(ErrorKind::ArraySubscript, message));
+    };
+    match (slice, target_is_array) {
+        (0, true) => return mismatch("FOREACH loop variable must not be of an array type".into()),
+        (1.., false) => return mismatch("FOREACH ... SLICE loop variable must be of an array type".into()),
+        _ => {}
+    }
+    let inner = array.dimensions()[outer..].to_vec();
+    let size: usize = inner.iter().map(|dimension| dimension.length.unsigned_abs() as usize).product();
+    Ok(Box::new((0..array.elements().len()).step_by(size.max(1)).map(move |start| {
+        let part = &array.elements()[start..start + size];
+        if slice == 0 {
+            return Ok(Typed::new(part[0].clone(), element.clone()));
+        }
+        Ok(Typed::new(Array::new(array.element_type(), inner.clone(), part.to_vec())?, ty.clone()))
+    })))
+}

@@ -1,0 +1,56 @@
+//! Runs a function or procedure whose language is SQL.
+//!
+//! Invariant: each statement is bound when it is reached, and the last one yields the result.
+
+use super::convert::{self, Typed};
+use super::frame::Frame;
+use super::statements::{self, Names, Output, Source};
+use crate::statement::routines::PlanSlot;
+use atoll_model::Result;
+use atoll_query::routines;
+use atoll_sql::algebra::Routine;
+use atoll_sql::catalog::TypeId;
+use atoll_sql::syntax::tree::Statement;
+use atoll_sql::types::Datum;
+
+pub(super) struct Body<'a> {
+    pub statements: &'a [Statement],
+    pub text: &'a str,
+    pub is_stored: bool,
+    pub plans: &'a [PlanSlot],
+}
+
+pub(super) async fn run(
+    mut frame: Frame<'_>,
+    routine: &Routine,
+    body: Body<'_>,
+    arguments: Vec<Datum>,
+) -> Result<Vec<Datum>> {
+    let values: Vec<Typed> =
+        arguments.into_iter().zip(routine.arguments()).map(|(value, own)| Typed::new(value, own.ty.clone())).collect();
+    let (names, is_void) = (Names::Parameters(routine, body.is_stored), routine.result.id == TypeId::VOID);
+    let mut last = Output::default();
+    frame.control = None;
+    for (index, statement) in body.statements.iter().enumerate() {
+        frame.step().await?;
+        let source =
+            Source { statement, text: body.text, part: None, slot: &body.plans[index], names, values: &values };
+        let max_rows = (index + 1 == body.statements.len() && !routine.returns_set && !is_void).then_some(1);
+        let place = || format!("SQL function \"{}\" statement {}", routine.name, index + 1);
+        last = statements::run(&mut frame, &source, max_rows).await.map_err(|error| error.within(place()))?;
+    }
+    if is_void {
+        return Ok(Vec::new());
+    }
+    let has_fields = routines::returns_fields(routine, last.columns.as_deref())?;
+    let (columns, mut results) = (last.columns.unwrap_or_default(), Vec::new());
+    for mut row in last.rows.into_iter().take(if routine.returns_set { usize::MAX } else { 1 }) {
+        let value =
+            if has_fields { Typed::row(&columns, row)? } else { Typed::new(row.pop(), columns.fields[0].ty.clone()) };
+        if !has_fields && value.ty.id == TypeId::RECORD && value.ty.row.is_some() {
+            routines::returns_fields(routine, value.ty.row.as_deref())?;
+        }
+        results.push(convert::to(&frame, value, &routine.result).await?);
+    }
+    Ok(results)
+}

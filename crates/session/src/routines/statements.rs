@@ -1,0 +1,241 @@
+//! Binds and runs one SQL statement of a routine.
+//!
+//! Invariant: a cached plan is used only for the catalog, the identity and the variable types that it was bound with.
+
+use super::convert::Typed;
+use super::frame::Frame;
+use super::{Caller, invoke, run_block};
+use crate::commands::utility;
+use crate::ddl;
+use crate::settings::Settings;
+use crate::statement::routines::{CachedPlan, PlanSlot};
+use atoll_model::{Error, ErrorKind, Result, Value};
+use atoll_ports::session::Execution;
+use atoll_ports::site::Isolation;
+use atoll_query::access::{Identity, SessionAccess};
+use atoll_query::names::PUBLIC;
+use atoll_query::row::{BindOptions, NestedResult, RowPlan};
+use atoll_sql::algebra::{Routine, RoutineCall, VariableUse};
+use atoll_sql::bind::{Variables, procedural};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::syntax::plpgsql::{Program, Scope, VariableConflict};
+use atoll_sql::syntax::tree::{Dml, Expr, ObjectKind, Statement};
+use atoll_sql::types::{Datum, Field, RowType, Type};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+/// Maximum number of times that a statement is bound again after concurrent DDL.
+const MAX_ATTEMPTS: u32 = 10;
+
+/// How a statement names its variables.
+#[derive(Clone, Copy)]
+pub(super) enum Names<'a> {
+    Program(&'a Program, Scope),
+    /// The parameters of an SQL routine, and true if its body is a stored definition.
+    Parameters(&'a Routine, bool),
+    /// The values after USING.
+    Numbers,
+}
+
+/// A statement with its variables.
+pub(super) struct Source<'a> {
+    pub statement: &'a Statement,
+    pub text: &'a str,
+    /// The part of a variable that the statement's value replaces.
+    pub part: Option<&'a Expr>,
+    pub slot: &'a PlanSlot,
+    pub names: Names<'a>,
+    pub values: &'a [Typed],
+}
+
+impl Variables for Source<'_> {
+    fn find(&self, label: Option<&str>, name: &str) -> Option<(usize, Type)> {
+        let index = match self.names {
+            Names::Program(program, scope) => program.namespace.variable(scope, label, name)?,
+            Names::Parameters(routine, _) => routine.find(label, name)?.0,
+            Names::Numbers => name.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)?,
+        };
+        Some((index, self.values.get(index)?.ty.clone()))
+    }
+
+    fn conflict(&self) -> VariableConflict {
+        if let Names::Program(program, _) = self.names { program.conflict } else { VariableConflict::UseColumn }
+    }
+}
+
+/// The result of a statement.
+#[derive(Default)]
+pub(super) struct Output {
+    /// `None` if the statement returns no rows.
+    pub columns: Option<Arc<RowType>>,
+    pub rows: Vec<Vec<Datum>>,
+    /// The number of rows that were returned or changed.
+    pub count: u64,
+    /// The procedure that CALL has run.
+    pub procedure: Option<Arc<RoutineCall>>,
+}
+
+impl Output {
+    fn lines(name: &str, lines: impl IntoIterator<Item = String>) -> Output {
+        let columns = Some(Arc::new(RowType { fields: vec![Field { name: name.into(), ty: TypeId::TEXT.into() }] }));
+        let rows: Vec<_> = lines.into_iter().map(|line| vec![line.into()]).collect();
+        Output { columns, count: rows.len() as u64, rows, procedure: None }
+    }
+}
+
+/// Runs a statement. A query may stop after `max_rows` rows.
+pub(super) async fn run(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Option<usize>) -> Result<Output> {
+    frame.apply_pending_settings();
+    if !matches!(source.statement, Statement::Dml(_)) {
+        let other: BoxFuture<'_, _> = Box::pin(run_utility(frame, source));
+        return other.await;
+    }
+    let mut attempts = 0;
+    loop {
+        let (cached, parameters) = prepare(frame, source)?;
+        let plan = &cached.plan;
+        if !frame.is_volatile && (plan.writes() || plan.locks_rows) {
+            let command = format!("{:?}", plan.algebra.command).to_uppercase();
+            return Err(non_volatile(if plan.writes() { &command } else { "SELECT FOR UPDATE" }));
+        }
+        let can_restart = || frame.is_volatile && frame.cx.txn.options().isolation == Isolation::ReadCommitted;
+        match frame.run_plan(plan, &parameters, max_rows).await {
+            Ok(NestedResult { count, rows }) => {
+                return Ok(Output { columns: cached.columns.clone(), rows, count, procedure: None });
+            }
+            Err(error) if error.is_before_any_effect() && attempts < MAX_ATTEMPTS && can_restart() => attempts += 1,
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn non_volatile(command: &str) -> Error {
+    Error::unsupported(format!("{command} is not allowed in a non-volatile function"))
+}
+
+fn top_level_only(command: &str) -> Error {
+    Error::new(ErrorKind::ActiveTransaction, format!("{command} cannot be executed from a function"))
+}
+
+/// Returns the authorized plan of a statement, and the values of its parameters.
+fn prepare(frame: &Frame<'_>, source: &Source<'_>) -> Result<(Arc<CachedPlan>, Vec<Datum>)> {
+    let cx = &frame.cx;
+    let stored_path = matches!(source.names, Names::Parameters(_, true))
+        .then(|| Identity { search_path: format!("{PUBLIC}, pg_temp").into(), ..cx.identity().clone() });
+    let identity = stored_path.as_ref().unwrap_or(cx.identity());
+    let is_valid = |plan: &RowPlan| {
+        plan.is_valid_for(&cx.catalog(), identity)
+            && plan.algebra.variables.iter().all(|variable| source.values[variable.index].ty == variable.ty)
+    };
+    let mut slot = source.slot.lock();
+    let cached = match &*slot {
+        Some(cached) if is_valid(&cached.plan) => cached.clone(),
+        _ => slot.insert(Arc::new(CachedPlan::new(bind(frame, source, identity)?))).clone(),
+    };
+    if !cached.plan.accesses().is_empty() {
+        cached.privilege_check.check(&cx.authorization(), &identity.current_user, || cx.authorize(&cached.plan))?;
+    }
+    let value = |variable: &VariableUse| {
+        let whole = &source.values[variable.index];
+        variable.field.map_or_else(|| whole.value.clone(), |index| whole.field(index).value)
+    };
+    let parameters = cached.plan.algebra.variables.iter().map(value).collect();
+    Ok((cached, parameters))
+}
+
+fn bind(frame: &Frame<'_>, source: &Source<'_>, identity: &Identity) -> Result<RowPlan> {
+    let transition_tables = frame.run.transition_tables.as_slice();
+    let options = BindOptions { variables: Some(source), transition_tables, ..BindOptions::default() };
+    let dml = utility::dml_of(source.statement)?;
+    RowPlan::new(&frame.cx.definitions(), identity, options, &|context, _| match (
+        source.statement,
+        dml.as_deref(),
+        source.part,
+    ) {
+        (_, Some(Dml::Query(value)), Some(part)) => procedural::part_assignment(context, part, value),
+        (_, Some(dml), _) => context.statement(dml, &[]),
+        (Statement::Call(call), ..) => procedural::procedure_call(context, call, &[]),
+        _ => Err(Error::internal("the statement has no plan")),
+    })
+}
+
+/// Runs a procedure with the arguments that `plan` computes.
+pub(super) async fn call(frame: &mut Frame<'_>, plan: &RowPlan, parameters: &[Datum]) -> Result<Output> {
+    let procedure = plan.algebra.procedure.clone().ok_or_else(|| Error::internal("CALL has no procedure"))?;
+    let arguments = frame.run_plan(plan, parameters, None).await?.rows.pop().unwrap_or_default();
+    let caller = frame.control.map_or(Caller::Statement, Caller::NonAtomic);
+    let result = invoke(frame.cx.clone(), &procedure.routine, arguments, caller).await?;
+    frame.follow_transaction().await?;
+    let columns = procedure.routine.result.row.clone();
+    let rows = match result.first() {
+        Some(Datum::Record(record)) => vec![record.values().to_vec()],
+        _ if columns.is_some() => return Err(Error::with_sqlstate("XX000", "procedure returned null record")),
+        _ => Vec::new(),
+    };
+    Ok(Output { columns, rows, count: 0, procedure: Some(procedure) })
+}
+
+async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Output> {
+    use Statement as S;
+    let (statement, cx) = (source.statement, frame.cx.clone());
+    let command = || statement.to_string().split(' ').next().unwrap_or_default().to_owned();
+    match statement {
+        _ if !frame.is_volatile => return Err(non_volatile(&command())),
+        S::Call(_) => {
+            let (cached, parameters) = prepare(frame, source)?;
+            return call(frame, &cached.plan, &parameters).await;
+        }
+        S::Do { language, code } => {
+            run_block(&cx, language.as_deref(), code, frame.control).await?;
+            frame.follow_transaction().await?;
+        }
+        S::Set { local, setting } => {
+            let (name, value) = ddl::routine::setting_value(setting, Some(&*cx.view))?;
+            cx.view.set_setting(name, value.as_deref(), *local)?;
+        }
+        S::Reset(Some(name)) => drop(cx.view.set_setting(name, None, false)?),
+        S::Show(Some(name)) => {
+            return cx
+                .settings()
+                .get(name)
+                .map(|_| Output::lines(&Settings::display_name(name), cx.view.setting(name)));
+        }
+        S::CloseCursor(Some(name)) => cx.view.session.routine_cursors.lock().close(name)?,
+        // Statistics are always current, and commits are durable.
+        S::Analyze(_) | S::Checkpoint => {}
+        S::Vacuum(_) | S::Discard(_) | S::ClusterOperation(_) => return Err(top_level_only(&command())),
+        S::CreateDatabase { .. } => return Err(top_level_only("CREATE DATABASE")),
+        S::Drop(drop) if drop.kind == ObjectKind::Database => return Err(top_level_only("DROP DATABASE")),
+        S::Transaction(_)
+        | S::Copy(_)
+        | S::Reset(None)
+        | S::Show(None)
+        | S::ShowCreate(_)
+        | S::Prepare(_)
+        | S::Execute(_)
+        | S::Deallocate(_)
+        | S::DeclareCursor(_)
+        | S::Fetch { .. }
+        | S::Move { .. }
+        | S::CloseCursor(None) => {
+            return Err(Error::unsupported(format!("the SQL statement {} is not supported in a routine", command())));
+        }
+        _ => return run_command(frame, source).await,
+    }
+    Ok(Output::default())
+}
+
+/// Runs DDL, or another statement that a client would run in the same way.
+async fn run_command(frame: &Frame<'_>, source: &Source<'_>) -> Result<Output> {
+    frame.run.nesting.begin_utility(&frame.run).await?;
+    let (cached, parameters) = utility::dml_of(source.statement)?.map(|_| prepare(frame, source)).transpose()?.unzip();
+    let plan = cached.as_ref().map(|cached| &cached.plan);
+    Ok(match utility::run(&frame.cx, source.statement, source.text, plan, parameters.unwrap_or_default()).await? {
+        Execution::Rows { rows, .. } => {
+            let line = |value| if let Value::Text(line) = value { Some(line) } else { None };
+            Output::lines("QUERY PLAN", rows.into_iter().flatten().filter_map(line))
+        }
+        Execution::Done { rows: Some(count), .. } => Output { count, ..Output::default() },
+        _ => Output::default(),
+    })
+}

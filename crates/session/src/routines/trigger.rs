@@ -1,0 +1,45 @@
+//! What a trigger function receives and returns.
+//!
+//! Invariant: a returned row that replaces NEW has the table's column types, including their modifiers.
+
+use super::convert::{self, Typed};
+use atoll_model::{Result, TriggerTiming};
+use atoll_query::access::TriggerCall;
+use atoll_query::routines::TRIGGER_VARIABLES;
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::{Array, Datum, Dimension, Record};
+
+/// Returns the values of the [`TRIGGER_VARIABLES`].
+pub(super) fn variables(call: &TriggerCall<'_>) -> Result<Vec<Typed>> {
+    let TriggerCall { trigger, table, .. } = call;
+    let row_type = table.row_type();
+    let row = |values: Option<&[Datum]>| Some(Record::new(row_type.row.clone()?, values?.to_vec()));
+    let arguments: Vec<Datum> = trigger.arguments.iter().map(|argument| argument.as_str().into()).collect();
+    let length = i32::try_from(arguments.len()).unwrap_or(i32::MAX);
+    let arguments = (length > 0).then(|| Array::new(TypeId::TEXT, vec![Dimension { lower: 0, length }], arguments));
+    let values: [Datum; TRIGGER_VARIABLES.len()] = [
+        row(call.new).into(),
+        row(call.old).into(),
+        trigger.name.as_str().into(),
+        trigger.timing.name().into(),
+        if trigger.for_each_row { "ROW" } else { "STATEMENT" }.into(),
+        call.event.name().into(),
+        table.oid.into(),
+        table.name.clone().into(),
+        table.name.clone().into(),
+        table.schema.clone().into(),
+        length.into(),
+        arguments.transpose()?.into(),
+    ];
+    let types = TRIGGER_VARIABLES.map(|(_, ty)| if ty == TypeId::RECORD { row_type.clone() } else { ty.into() });
+    Ok(values.into_iter().zip(types).map(|(value, ty)| Typed { value, ty }).collect())
+}
+
+/// Returns the row with which the operation continues.
+pub(super) fn returned_row(call: &TriggerCall<'_>, result: Option<&Datum>) -> Result<Option<Vec<Datum>>> {
+    let is_used = call.trigger.for_each_row && call.trigger.timing != TriggerTiming::After;
+    let Some(Datum::Record(record)) = result.filter(|_| is_used) else { return Ok(None) };
+    let message = "returned row structure does not match the structure of the triggering table";
+    convert::check_structure(record.row_type(), call.table.columns.iter().map(|column| &column.ty), message)?;
+    Ok(Some(record.values().to_vec()))
+}

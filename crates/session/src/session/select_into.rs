@@ -1,0 +1,42 @@
+//! SELECT INTO, which is another spelling of CREATE TABLE AS.
+//!
+//! Invariant: only the INTO of a statement's first SELECT is removed. The binder rejects any other.
+
+use atoll_sql::syntax::tree::{
+    CreateTable, Dml, ObjectKind, Query, QueryBody, SelectInto, Statement, TableQuery, TableSource,
+};
+
+/// Converts SELECT INTO to CREATE TABLE AS, and returns other statements unchanged.
+pub(super) fn desugar(statement: Statement) -> Statement {
+    let Statement::Dml(Dml::Query(mut query)) = statement else { return statement };
+    let Some(SelectInto { table, persistence }) = take_into(&mut query) else {
+        return Statement::Dml(Dml::Query(query));
+    };
+    Statement::CreateTable(Box::new(CreateTable {
+        kind: ObjectKind::Table,
+        name: table,
+        persistence,
+        if_not_exists: false,
+        of_type: None,
+        partition_of: None,
+        elements: vec![],
+        inherits: vec![],
+        partition_by: None,
+        access_method: None,
+        options: vec![],
+        on_commit: None,
+        tablespace: None,
+        site_options: vec![],
+        query: Some(TableQuery { columns: vec![], source: TableSource::Query(query), with_data: true }),
+    }))
+}
+
+fn take_into(mut query: &mut Query) -> Option<SelectInto> {
+    loop {
+        match &mut query.body {
+            QueryBody::Select(select) => return select.into.take(),
+            QueryBody::SetOperation { left, .. } => query = left,
+            QueryBody::Values(_) => return None,
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! The settings that every statement reads, in parsed form.
+//!
+//! Invariant: the values have been validated, so parsing cannot fail.
+
+use super::values::{Forwarding, isolation, parse_duration};
+use atoll_ports::site::{Isolation, ReadConsistency};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The parsed values of the settings that every statement reads. Recomputed when a setting changes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ParsedSettings {
+    pub(super) lock_timeout: Duration,
+    pub(super) statement_timeout: Duration,
+    pub(super) isolation: Isolation,
+    pub(super) read_only: bool,
+    pub(super) synchronous_commit: bool,
+    pub(super) read_consistency: ReadConsistency,
+    pub(super) forwarding: Forwarding,
+    pub(super) cache_ttl: Option<Duration>,
+    pub(super) small_plans: bool,
+    pub(super) allows_batches: bool,
+    pub(super) has_request_id: bool,
+    pub(super) reports_writes: bool,
+}
+
+impl ParsedSettings {
+    pub(super) fn of(values: &BTreeMap<&'static str, String>) -> Self {
+        let time = |name: &str| parse_duration(&values[name].to_ascii_lowercase()).unwrap_or_default();
+        ParsedSettings {
+            lock_timeout: time("lock_timeout"),
+            statement_timeout: time("statement_timeout"),
+            isolation: isolation(&values["default_transaction_isolation"]).unwrap_or_default(),
+            read_only: values["default_transaction_read_only"] == "on",
+            synchronous_commit: values["synchronous_commit"] != "off",
+            read_consistency: match values["atoll.read_consistency"].as_str() {
+                "site" => ReadConsistency::Site,
+                "follower" => ReadConsistency::Follower,
+                _ => ReadConsistency::Cluster,
+            },
+            has_request_id: !values["atoll.request_id"].is_empty(),
+            reports_writes: values["atoll.report_writes"] == "on",
+            forwarding: Forwarding::from_setting(&values["atoll.forwarding"]),
+            small_plans: values["atoll.small_plans"] == "on",
+            allows_batches: values["atoll.executor"] != "rows",
+            cache_ttl: parse_duration(&values["atoll.cache_ttl"]),
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! A session's parsed routines with their plans, and its link to the interpreter.
+//!
+//! Invariant: the cache holds the routines of one catalog. A plan is checked again before each use, because a routine
+//! can change the catalog, the role or the search path while it runs.
+
+use super::StatementContext;
+use crate::privileges::PrivilegeCheckCache;
+use atoll_model::{Catalog, RelationId, Result};
+use atoll_query::access::TriggerCall;
+use atoll_query::routines::{self, Code};
+use atoll_query::row::RowPlan;
+use atoll_sql::algebra::Routine;
+use atoll_sql::types::{Datum, RowType};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// Maximum number of routines, and of conversions, that a session caches.
+const MAX_ENTRIES: usize = 512;
+
+/// Runs routines for statements. It is a trait because routines in turn run statements.
+pub(crate) trait RoutineRunner: Sync {
+    fn function<'a>(
+        &self,
+        cx: StatementContext,
+        routine: &'a Routine,
+        arguments: Vec<Datum>,
+    ) -> BoxFuture<'a, Result<Vec<Datum>>>;
+
+    fn trigger<'a>(&self, cx: StatementContext, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>>;
+}
+
+/// The plan of one statement of a routine.
+pub(crate) struct CachedPlan {
+    pub(crate) plan: Arc<RowPlan>,
+    /// The result columns, if the statement returns rows.
+    pub(crate) columns: Option<Arc<RowType>>,
+    pub(crate) privilege_check: PrivilegeCheckCache,
+}
+
+impl CachedPlan {
+    pub(crate) fn new(plan: RowPlan) -> Self {
+        let columns = routines::result_row(&plan.algebra);
+        CachedPlan { plan: Arc::new(plan), columns, privilege_check: PrivilegeCheckCache::default() }
+    }
+}
+
+/// Holds the last plan of a statement.
+pub(crate) type PlanSlot = Mutex<Option<Arc<CachedPlan>>>;
+
+/// The body of a routine, with a slot for each of its statements and expressions.
+pub(crate) struct Compiled {
+    pub(crate) code: Code,
+    pub(crate) plans: Vec<PlanSlot>,
+}
+
+/// Identifies one compilation of a routine. The types of its variables depend on those of its arguments and its trigger.
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) struct RoutineKey {
+    pub(crate) routine: RelationId,
+    pub(crate) parameter_types: Vec<u32>,
+    pub(crate) trigger: Option<RelationId>,
+}
+
+#[derive(Default)]
+pub(crate) struct RoutineCache {
+    catalog: Option<Arc<Catalog>>,
+    pub(crate) routines: HashMap<RoutineKey, Arc<Compiled>>,
+    /// The key has the OIDs of the source and target types, and the target's modifier.
+    pub(crate) conversions: HashMap<(u32, u32, i32), Arc<RowPlan>>,
+}
+
+impl RoutineCache {
+    /// Empties the cache if it is full or belongs to another catalog.
+    pub(crate) fn for_catalog(&mut self, catalog: &Arc<Catalog>) -> &mut Self {
+        let is_full = self.routines.len().max(self.conversions.len()) >= MAX_ENTRIES;
+        if is_full || !self.catalog.as_ref().is_some_and(|own| Arc::ptr_eq(own, catalog)) {
+            *self = RoutineCache { catalog: Some(catalog.clone()), ..RoutineCache::default() };
+        }
+        self
+    }
+}

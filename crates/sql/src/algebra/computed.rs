@@ -1,0 +1,65 @@
+//! The values that a table computes from each row: its generated columns, and the keys and predicates of its indexes.
+//!
+//! Invariant: these expressions are immutable, and read the table's column `n` as `ColumnId(n)`.
+
+use super::Expr;
+use crate::syntax::tree::Name;
+use atoll_model::Error;
+
+/// The bound expressions of a table.
+#[derive(Clone, Debug, Default)]
+pub struct Computed {
+    /// The generated columns, by index.
+    pub generated: Vec<(usize, Expr)>,
+    /// The indexes that are more than a list of columns.
+    pub indexes: Vec<ComputedIndex>,
+    /// The reason why the expressions could not be bound. The table can then be read, but not written.
+    pub error: Option<Error>,
+}
+
+impl Computed {
+    /// Returns the index with the given name.
+    pub fn index(&self, name: &str) -> Option<&ComputedIndex> {
+        self.indexes.iter().find(|index| index.name == name)
+    }
+}
+
+/// An index with computed keys or a predicate. Bounds refer to its computed values by numbers beyond those of the
+/// table's columns, which the backend chooses.
+#[derive(Clone, Debug)]
+pub struct ComputedIndex {
+    /// The name.
+    pub name: Name,
+    /// The keys.
+    pub keys: Vec<ComputedKey>,
+    /// The condition for a row to be in the index.
+    pub predicate: Option<Expr>,
+    /// The number of a value that is true for the rows in the index, if a scan must request them.
+    pub member: Option<usize>,
+    /// True for an exclusion constraint.
+    pub is_exclusion: bool,
+    /// True if the constraint is initially deferred.
+    pub is_deferred: bool,
+}
+
+/// A key of a [`ComputedIndex`].
+#[derive(Clone, Debug)]
+pub struct ComputedKey {
+    /// The column or expression.
+    pub expr: Expr,
+    /// The expression whose values the index stores instead, under a nondeterministic collation.
+    pub collation_key: Option<Expr>,
+    /// How a scan can search by the key.
+    pub search: KeySearch,
+}
+
+/// How a scan can search by a [`ComputedKey`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeySearch {
+    /// Not at all.
+    None,
+    /// By comparisons, with the column or computed value that has this number.
+    Ordered(usize),
+    /// By the terms in the computed value that has this number.
+    Terms(usize),
+}

@@ -1,0 +1,50 @@
+//! Finds the expressions that could reveal a row behind a [barrier](super::TableAccess::is_barrier), through an error
+//! or a user-defined function.
+//!
+//! Invariant: an operation that is not known to be safe counts as leaking.
+
+use super::{Conversion, Expr, ExprKind, Relation};
+use crate::stack;
+
+/// Returns true if an expression passes the values of columns only to operations that cannot reveal them.
+pub(super) fn is_leakproof(expr: &Expr) -> bool {
+    let is_safe = match &expr.kind {
+        ExprKind::Call(call) | ExprKind::Any(call) | ExprKind::All(call) | ExprKind::Distinct(call) => {
+            call.comparison().is_some() || (call.function.implementation == "<>" && call.has_comparable_keys())
+        }
+        ExprKind::Subquery(subquery) => !subquery.correlated,
+        ExprKind::Column(_)
+        | ExprKind::Convert(Conversion::Relabel, _)
+        | ExprKind::And(_)
+        | ExprKind::Or(_)
+        | ExprKind::Not(_)
+        | ExprKind::Test(..)
+        | ExprKind::Case(..)
+        | ExprKind::Coalesce(_) => true,
+        _ => false,
+    };
+    if is_safe { stack::grow(|| expr.operands().into_iter().all(is_leakproof)) } else { !expr.reads(|_| true) }
+}
+
+/// Returns true if no order of a relation's filters and joins can reveal a row that one of them rejects.
+pub(super) fn can_reorder(mut relation: &Relation) -> bool {
+    let mut unchecked = Vec::new();
+    // The operators above all filters receive only the rows that have passed them.
+    while let Relation::Project(input, _)
+    | Relation::Map(input, _)
+    | Relation::Sort(input, _)
+    | Relation::Limit(input, _)
+    | Relation::Distinct(input, _)
+    | Relation::Aggregate(input, _)
+    | Relation::Window(input, _)
+    | Relation::Modify(input, _) = relation
+    {
+        relation.for_each_subquery(&mut |subquery| unchecked.extend(subquery.relation.operators()));
+        relation = input;
+    }
+    let mut is_safe = true;
+    for operator in unchecked.into_iter().chain(relation.operators()) {
+        operator.for_each_expr(&mut |expr| is_safe = is_safe && is_leakproof(expr));
+    }
+    is_safe
+}

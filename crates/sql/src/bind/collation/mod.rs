@@ -1,0 +1,110 @@
+//! COLLATE, and the pass that applies collations to a bound plan.
+//!
+//! Invariant: after [`apply`], a plan has no collations. It compares collation keys bytewise where a collation applies,
+//! so executors, indexes and sites need not know about them.
+
+mod derive;
+mod operators;
+
+use super::binder::{Binder, error_at};
+use super::{Schema, call, coerce, lenient, type_name};
+use crate::algebra::{Expr, ExprKind, FunctionCall, Relation};
+use crate::catalog::TypeId;
+use crate::syntax::tree::QualifiedName;
+use crate::types::Collation;
+use atoll_model::{ErrorKind, Result};
+use std::collections::HashMap;
+
+/// The ICU collations of table columns, by the object ID of the table and the index of the column.
+pub type ColumnCollations = HashMap<(u32, usize), Collation>;
+
+/// The function that stands for COLLATE until [`apply`]. Its second argument is an index into `Binder::collations`.
+const MARKER: &str = "collate";
+
+/// Resolves a COLLATE clause on a value of type `ty`.
+pub(super) fn resolve(schema: &dyn Schema, name: &QualifiedName, ty: TypeId) -> Result<Collation> {
+    if !ty.info().collatable && ty != TypeId::UNKNOWN {
+        let message = format!("collations are not supported by type {ty}");
+        return Err(error_at(name.position, ErrorKind::DatatypeMismatch, message));
+    }
+    let standard = if lenient::is_bytewise_collation(schema, &name.name) { "C" } else { name.name.as_str() };
+    let mut found = if type_name::is_built_in(schema, name)? { Collation::named(standard) } else { None };
+    for entry in name.qualifiers.last().map_or(schema.search_path(), std::slice::from_ref) {
+        found = found.or(schema.collation(entry, &name.name)?);
+    }
+    found
+        .ok_or_else(|| Collation::undefined(&type_name::dotted(&name.qualifiers, &name.name)).position(name.position.0))
+}
+
+/// Checks the COLLATE clause in the column definition list of a function.
+pub(super) fn check_bytewise(schema: &dyn Schema, name: &QualifiedName, ty: TypeId) -> Result<()> {
+    if resolve(schema, name, ty)?.locale.is_none() {
+        return Ok(());
+    }
+    Err(error_at(
+        name.position,
+        ErrorKind::NotSupported,
+        "ICU collations are not supported in a column definition list",
+    ))
+}
+
+/// Binds `operand COLLATE name`.
+pub(super) fn bind(b: &mut Binder<'_>, mut operand: Expr, name: &QualifiedName) -> Result<Expr> {
+    let collation = resolve(b.schema, name, operand.ty.id)?;
+    if collation.locale.is_none() && !is_used(b) {
+        return Ok(operand);
+    }
+    coerce::resolve_unknown(b, &mut operand)?;
+    let index = b.collations.iter().position(|other| *other == collation).unwrap_or_else(|| {
+        b.collations.push(collation);
+        b.collations.len() - 1
+    });
+    wrap(&mut operand, MARKER, vec![Expr::constant(index as i32, TypeId::INT4)]).map(|()| operand)
+}
+
+/// Returns true if the statement so far names an ICU collation, or if a column has one.
+fn is_used(b: &Binder<'_>) -> bool {
+    let mut columns = b.accesses.iter().flat_map(|access| &access.table.columns);
+    !b.collations.is_empty()
+        || b.schema.column_collations().is_some_and(|all| !all.is_empty())
+        || columns.any(|column| column.collation.is_some())
+}
+
+/// Derives the collation of each operation of a plan, and makes the operation follow it. Returns the collations of the
+/// output columns, or an empty list if none can have one.
+pub(super) fn apply(b: &mut Binder<'_>, root: &mut Relation) -> Result<Vec<Option<Collation>>> {
+    if !is_used(b) {
+        return Ok(Vec::new());
+    }
+    let mut deriver = derive::Deriver::new(b);
+    deriver.relation(root)?;
+    let of = |column| deriver.column(column).needed_for(derive::Purpose::Order).ok()?.cloned();
+    Ok(root.columns().into_iter().map(of).collect())
+}
+
+/// Makes `expr` the first argument of a function that returns its type.
+fn wrap(expr: &mut Expr, function: &str, mut arguments: Vec<Expr>) -> Result<()> {
+    let declared: Vec<TypeId> = [TypeId::ANYELEMENT].into_iter().chain(arguments.iter().map(|it| it.ty.id)).collect();
+    let (function, ty, position) = (call::built_in(function, &declared)?, expr.ty.clone(), expr.position);
+    arguments.insert(0, std::mem::take(expr));
+    *expr = Expr::new(ExprKind::Call(FunctionCall::new(function, arguments)), ty, position);
+    Ok(())
+}
+
+/// Replaces a string, or each one in an array, with its collation key.
+fn to_key(expr: &mut Expr, collation: &Collation) -> Result<()> {
+    let locale = Expr::constant(collation.locale.clone(), TypeId::TEXT);
+    wrap(expr, "collation_key", vec![locale, Expr::constant(collation.deterministic, TypeId::BOOL)])?;
+    // A key is longer than its string.
+    expr.ty = expr.ty.id.into();
+    Ok(())
+}
+
+/// Like [`to_key`], for a key from which [`from_key`] can recover the string.
+fn to_reversible_key(expr: &mut Expr, collation: &Collation) -> Result<()> {
+    to_key(expr, &Collation { deterministic: true, ..collation.clone() })
+}
+
+fn from_key(expr: &mut Expr) -> Result<()> {
+    wrap(expr, "collated_value", Vec::new())
+}

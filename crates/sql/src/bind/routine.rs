@@ -1,0 +1,90 @@
+//! Calls of user-defined routines, once the overload is chosen.
+//!
+//! Invariant: defaults take part in the inference of polymorphic types, like the arguments that were written.
+
+use super::binder::{Binder, error_at};
+use super::candidates::Candidate;
+use super::clause::{self, Clause};
+use super::{assign, call, coerce, constructor, overload, polymorphic};
+use crate::algebra::{AggregateSteps, AggregateSupport, Callee, Expr, ExprKind, FunctionCall, Routine, RoutineCall};
+use crate::catalog::TypeId;
+use crate::syntax::tree::Position;
+use crate::types::{Datum, Type};
+use atoll_model::{Error, ErrorKind, Result};
+use std::sync::Arc;
+
+/// Converts and arranges the arguments. Returns the call and its result type.
+pub(super) fn bind_call(
+    b: &mut Binder<'_>,
+    routine: &Routine,
+    candidate: &Candidate,
+    mut arguments: Vec<Expr>,
+    position: Position,
+) -> Result<(FunctionCall, Type)> {
+    if routine.result.id == TypeId::TRIGGER {
+        return Err(Error::unsupported("trigger functions can only be called as triggers"));
+    }
+    let (mut declared, mut places) = (candidate.declared.clone(), candidate.parameters.clone());
+    for (index, parameter) in routine.arguments().enumerate() {
+        if let Some(default) = parameter.default.as_ref().filter(|_| !places.contains(&index)) {
+            arguments.push(b.in_definition(|b| {
+                let (value, ty) = (clause::bind_in(b, Clause::Default, default)?, &parameter.ty);
+                if ty.id.is_polymorphic() { Ok(value) } else { assign::to_column(b, value, &parameter.name, ty) }
+            })?);
+            declared.push(parameter.ty.clone());
+            places.push(index);
+        }
+    }
+    let inference = polymorphic::infer(&overload::types_of(&arguments), &declared).ok_or_else(|| {
+        error_at(position, ErrorKind::DatatypeMismatch, "arguments declared \"anyelement\" are not all alike")
+    })?;
+    let mut routine = routine.clone();
+    let types = routine.parameters.iter_mut().map(|parameter| &mut parameter.ty).chain([&mut routine.result]);
+    for ty in types.chain(routine.aggregate.as_mut().map(|support| &mut support.state)).chain(&mut declared) {
+        *ty = inference.actual(ty.clone(), position)?;
+    }
+    let routine = routine.with_output_row();
+
+    let mut by_parameter: Vec<Vec<Expr>> = routine.arguments().map(|_| Vec::new()).collect();
+    for ((argument, ty), place) in arguments.into_iter().zip(declared).zip(places) {
+        by_parameter[place].push(coerce::implicitly(b, argument, ty, "call")?);
+    }
+    if let (true, Some(elements), Some(last)) = (candidate.spread, by_parameter.last_mut(), routine.arguments().last())
+    {
+        *elements = vec![constructor::array_of(std::mem::take(elements), last.ty.clone())];
+    }
+    let steps = routine.aggregate.as_ref().map(|support| b.in_definition(|b| aggregate_steps(b, &routine, support)));
+    let (steps, written, result) = (steps.transpose()?, candidate.parameters.clone(), routine.result.clone());
+    let mut call = FunctionCall::new(routine.stand_in(), by_parameter.into_iter().flatten().collect());
+    call.routine = Some(Arc::new(RoutineCall { routine: Arc::new(routine), written, steps }));
+    Ok((call, result))
+}
+
+fn aggregate_steps(b: &mut Binder<'_>, routine: &Routine, support: &AggregateSupport) -> Result<AggregateSteps> {
+    let parameter = |index, ty: &Type| Expr::new(ExprKind::Parameter(index), ty.clone(), Position::default());
+    let state = parameter(0, &support.state);
+    let arguments = routine.arguments().zip(1..).map(|(argument, index)| parameter(index, &argument.ty));
+    let extra = routine.arguments().filter(|_| support.finish_extra);
+    let extra = extra.map(|argument| Expr::constant(Datum::Null, argument.ty.clone()));
+    let initial = support.initial.as_ref().map(|text| Datum::parse(text, &support.state, b.settings));
+    Ok(AggregateSteps {
+        initial: initial.transpose()?.unwrap_or_default(),
+        transition: apply(b, &support.transition, [state.clone()].into_iter().chain(arguments).collect())?,
+        strict: support.transition.function().strict,
+        finish: match &support.finish {
+            Some(finish) => apply(b, finish, [state].into_iter().chain(extra).collect())?,
+            None => state,
+        },
+    })
+}
+
+/// Calls the function behind an aggregate, an operator or a cast.
+pub(super) fn apply(b: &mut Binder<'_>, callee: &Callee, arguments: Vec<Expr>) -> Result<Expr> {
+    let mut syntax = call::plain(callee.function().name, Position::default());
+    syntax.variadic = true;
+    let candidate = Candidate::new(callee.clone(), &syntax, arguments.len());
+    let candidate = candidate.ok_or_else(|| Error::internal("a support function does not match its arguments"))?;
+    let mut expr = call::bind_candidate(b, &syntax, &candidate, arguments)?;
+    expr.mark_waiting();
+    Ok(expr)
+}

@@ -1,0 +1,64 @@
+//! The expressions that a table computes from each row.
+//!
+//! Invariant: the result reads the table's column `n` as `ColumnId(n)`, and has no subquery or parameter.
+
+use super::clause::{self, Clause};
+use super::query::{Output, Target};
+use super::{Context, assign, coerce, column_name, from};
+use crate::algebra::{Command, Expr, Relation, Table};
+use crate::syntax::tree::{self, Name};
+use atoll_model::{Error, ErrorKind, Result};
+use std::sync::Arc;
+
+/// What a table computes an expression for.
+#[derive(Clone, Copy, Debug)]
+pub enum RowUsage {
+    /// A key of an index.
+    IndexKey,
+    /// The condition of a partial index.
+    IndexPredicate,
+    /// The generated column with this index.
+    Generated(usize),
+}
+
+/// Binds an expression over a row of `table`. Also returns the name that it would have as a result column.
+///
+/// # Errors
+/// As for [`Context::statement`].
+pub fn row_expression(
+    context: Context<'_>,
+    table: &Arc<Table>,
+    syntax: &tree::Expr,
+    usage: RowUsage,
+) -> Result<(Expr, Name)> {
+    let plan = context.plan(Command::Select, &[], |b| {
+        b.in_query(|b| {
+            let access = b.new_access(table);
+            let (scan, item) = from::scan(b, table, access);
+            b.scopes.current().items.push(item);
+            let expr = match usage {
+                RowUsage::IndexKey => clause::bind_in(b, Clause::IndexKey, syntax)?,
+                RowUsage::IndexPredicate => {
+                    let condition = clause::bind_in(b, Clause::IndexPredicate, syntax)?;
+                    coerce::to_boolean(b, condition, "WHERE")?
+                }
+                RowUsage::Generated(index) => {
+                    let value = clause::bind_in(b, Clause::Generation, syntax)?;
+                    assign::to_column(b, value, &table.columns[index].name, &table.columns[index].ty)?
+                }
+            };
+            let target = Target { name: column_name::of(b, syntax, &expr), expr };
+            Ok(Output::new(Relation::Scan(Box::new(scan)), vec![target]))
+        })
+    })?;
+    if !plan.parameters.is_empty() {
+        let message = format!("there is no parameter ${}", plan.parameters.len());
+        return Err(Error::new(ErrorKind::UndefinedParameter, message));
+    }
+    let result = plan.root.columns().pop().zip(plan.output.iter().flatten().next());
+    let (column, output) = result.ok_or_else(|| Error::internal("an expression has no result"))?;
+    // A plain column does not appear as an expression.
+    let mut value = Expr::column(column, output.ty.clone());
+    plan.root.walk_exprs(&mut |expr| value = expr.clone());
+    Ok((value, output.name.clone()))
+}

@@ -1,0 +1,59 @@
+//! What `pg_dump` expects of every table and name: the column `tableoid`, and subscripts of the type `name`.
+
+use super::binder::Binder;
+use super::scope::Item;
+use super::{call, coerce, expr, operator, reference};
+use crate::algebra::{Expr, ExprKind, FunctionCall};
+use crate::catalog::TypeId;
+use crate::syntax::tree::{self, Position};
+use crate::types::Datum;
+use atoll_model::Result;
+
+/// Where the `tableoid` of a table's rows comes from.
+pub enum TableOid {
+    /// All rows have this value.
+    Fixed(u32),
+    /// A row has the OID of its partition, which the columns with these indexes determine.
+    PartitionKey(Vec<usize>),
+}
+
+/// Binds `tableoid` for the given item, or else for the only table of the current query.
+pub(super) fn table_oid(
+    b: &mut Binder<'_>,
+    item: Option<Item>,
+    name: &str,
+    position: Position,
+) -> Result<Option<Expr>> {
+    if name != "tableoid" {
+        return Ok(None);
+    }
+    let visible = b.scopes.outwards().take(1).flat_map(|(_, scope)| scope.visible_items());
+    let items = item.map_or_else(|| visible.filter(|item| item.unqualified).cloned().collect(), |item| vec![item]);
+    let [Item { row_source: Some(table), presence, columns, .. }] = items.as_slice() else { return Ok(None) };
+    if table.view.is_some() || table.oid == 0 {
+        return Ok(None);
+    }
+    let constant = |oid| Expr::new(ExprKind::Constant(Datum::Oid(oid)), TypeId::OID, position);
+    let value = match b.schema.table_oid(table) {
+        TableOid::Fixed(oid) => constant(oid),
+        TableOid::PartitionKey(key) => {
+            let values = key.iter().map(|index| b.read(columns[*index].1, Position::default()));
+            let arguments = std::iter::once(constant(table.oid)).chain(values).collect();
+            let function = call::built_in("partition_oid", &[TypeId::OID, TypeId::ANY])?;
+            Expr::new(ExprKind::Call(FunctionCall::new(function, arguments)), TypeId::OID, position)
+        }
+    };
+    Ok(Some(match presence {
+        Some(presence) => reference::unless_null(b.columns.reference(*presence, position), value),
+        None => value,
+    }))
+}
+
+/// Binds `name[index]`, which counts from 0.
+pub(super) fn name_character(b: &mut Binder<'_>, name: Expr, index: &tree::Expr) -> Result<Expr> {
+    let (position, one) = (name.position, Expr::constant(1, TypeId::INT4));
+    let operands = vec![expr::bind(b, index)?, one.clone()];
+    let start = operator::apply(b, &operator::named("+", position), operands)?;
+    let character = call::apply(b, &call::plain("substr", position), vec![name, start, one])?;
+    coerce::explicitly(b, character, &TypeId::CHAR.into(), position)
+}

@@ -1,0 +1,85 @@
+//! Calls whose meaning depends on a user-defined type: constructors, casts in function syntax, and `pg_typeof`.
+//!
+//! Invariant: the name of a type is tried only if no function matches.
+
+use super::binder::Binder;
+use super::{call, coerce, constructor, domain, set_calls, type_name};
+use crate::algebra::{Expr, ExprKind, FunctionCall, Relation};
+use crate::catalog::{CastContext, TypeId};
+use crate::syntax::tree;
+use crate::types::{Datum, Type};
+use atoll_model::Result;
+
+/// Binds a call that is named after a user-defined type. Takes the arguments if it returns an expression.
+pub(super) fn bind(b: &mut Binder<'_>, syntax: &tree::FunctionCall, arguments: &mut Vec<Expr>) -> Result<Option<Expr>> {
+    let found = type_name::find_user_type(b.schema, &syntax.name)?;
+    let Some(ty) = found.filter(|ty| call::is_simple(syntax) && ty.id != TypeId::RECORD) else { return Ok(None) };
+    let position = syntax.name.position;
+    let parameters: Vec<Type> = match (ty.subtype(), ty.range(), arguments.len()) {
+        (Some(subtype), _, 2 | 3) => vec![subtype.clone(), subtype, TypeId::TEXT.into()],
+        (_, Some(range), 1) if syntax.variadic => vec![coerce::array_type(&range, position)?],
+        (_, Some(range), count) => vec![range; count],
+        (.., 1) if coerce::converts(&arguments[0].ty, &ty, CastContext::Explicit) => {
+            return coerce::explicitly(b, arguments.remove(0), &ty, position).map(Some);
+        }
+        _ => return Ok(None),
+    };
+    let accepts = |(argument, ty): (&Expr, &Type)| coerce::converts(&argument.ty, ty, CastContext::Implicit);
+    if ty.domain().is_some() || !arguments.iter().zip(&parameters).all(accepts) {
+        return Ok(None);
+    }
+    let values = arguments.drain(..).zip(parameters).map(|(value, ty)| coerce::implicitly(b, value, ty, "call"));
+    let mut values = values.collect::<Result<Vec<_>>>()?;
+    let function = if let Some(range) = ty.range() {
+        if !syntax.variadic || values.len() != 1 {
+            values = vec![constructor::array_of(values, coerce::array_type(&range, position)?)];
+        }
+        call::built_in("make_multirange", &[TypeId::ANYARRAY])?
+    } else {
+        values.resize(3, Expr::constant("[)", TypeId::TEXT));
+        call::built_in("make_range", &[TypeId::ANYELEMENT, TypeId::ANYELEMENT, TypeId::TEXT])?
+    };
+    Ok(Some(Expr::new(ExprKind::Call(FunctionCall::new(function, values)), ty, position)))
+}
+
+/// Returns true for the functions that read the fields of a row from a document.
+fn populates_row(expr: &Expr) -> bool {
+    let ExprKind::Call(call) = &expr.kind else { return false };
+    ["populate_record", "to_record"].iter().any(|name| call.function.implementation.contains(name))
+}
+
+/// Completes the call of a built-in function that returns one value.
+pub(super) fn finish(b: &mut Binder<'_>, expr: Expr) -> Result<Expr> {
+    if let ExprKind::Call(call) = &expr.kind
+        && call.function.implementation == "pg_typeof"
+        && let Some(user) = &call.arguments[0].ty.user
+    {
+        let is_visible = user.schema == "pg_catalog" || b.schema.search_path().contains(&user.schema);
+        let name = Expr::constant(Datum::NamedOid(user.oid, user.sql_name(!is_visible).into()), TypeId::REGTYPE);
+        let position = expr.position;
+        return Ok(Expr::new(ExprKind::Let(Box::new(expr), Box::new(name)), TypeId::REGTYPE, position));
+    }
+    if expr.ty.row.is_some() && populates_row(&expr) { domain::validate(b, expr) } else { Ok(expr) }
+}
+
+/// Completes the call of a set-returning function. In FROM, it remains a call for [`validate_rows`].
+pub(super) fn finish_set(b: &mut Binder<'_>, call: Expr) -> Result<Expr> {
+    let is_unchecked = populates_row(&call);
+    let value = set_calls::bind(b, call)?;
+    if is_unchecked && value.as_column().is_some() { domain::validate(b, value) } else { Ok(value) }
+}
+
+/// Checks the domains in the rows that functions in FROM read from documents.
+pub(super) fn validate_rows(b: &mut Binder<'_>, functions: Relation) -> Result<Relation> {
+    let mut conditions = Vec::new();
+    if let Relation::Functions { calls, .. } = &functions {
+        for call in calls.iter().filter(|call| populates_row(&call.expr)) {
+            conditions.extend(domain::assertions(b, &call.columns)?);
+        }
+    }
+    Ok(if conditions.is_empty() {
+        functions
+    } else {
+        Relation::Filter(functions.into(), Expr::conjunction(conditions))
+    })
+}

@@ -1,0 +1,60 @@
+//! The extensions that CREATE EXTENSION can install.
+//!
+//! Invariant: each extension has a fixed range of object IDs for its types, functions and operators. They always exist,
+//! and installing the extension only makes their names visible.
+
+use super::{Cast, Function, Operator, TypeInfo};
+
+/// The first object ID of the first extension.
+pub(super) const FIRST_OID: u32 = 14_100;
+const OIDS_PER_EXTENSION: u32 = 100;
+/// The first object ID that the caller may use for its own functions. Extensions beyond it have no objects.
+const END_OID: u32 = 15_000;
+
+/// An entry of `pg_available_extensions`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Extension {
+    /// The name.
+    pub name: &'static str,
+    /// The only version.
+    pub version: &'static str,
+    /// The comment.
+    pub description: &'static str,
+}
+
+/// Returns the extension that the type, function or operator with this object ID belongs to.
+pub fn extension_of(oid: u32) -> Option<&'static Extension> {
+    let index = oid.checked_sub(FIRST_OID).filter(|_| oid < END_OID)? / OIDS_PER_EXTENSION;
+    super::extensions().get(index as usize)
+}
+
+/// Returns the extension with the given name.
+pub fn extension_named(name: &str) -> Option<&'static Extension> {
+    super::extensions().iter().find(|extension| extension.name == name)
+}
+
+impl Extension {
+    fn owns(&self, oid: u32) -> bool {
+        extension_of(oid) == Some(self)
+    }
+
+    /// Returns the extension's types.
+    pub fn types(&self) -> impl Iterator<Item = &'static TypeInfo> {
+        super::TYPES.iter().filter(|info| self.owns(info.id.oid()))
+    }
+
+    /// Returns the extension's functions.
+    pub fn functions(&self) -> impl Iterator<Item = &'static Function> {
+        super::FUNCTIONS.iter().filter(|function| self.owns(function.oid))
+    }
+
+    /// Returns the extension's operators.
+    pub fn operators(&self) -> impl Iterator<Item = &'static Operator> {
+        super::OPERATORS.iter().filter(|operator| self.owns(operator.oid))
+    }
+
+    /// Returns the casts from and to the extension's types.
+    pub fn casts(&self) -> impl Iterator<Item = &'static Cast> {
+        super::CASTS.iter().filter(|cast| self.owns(cast.source.max(cast.target).oid()))
+    }
+}

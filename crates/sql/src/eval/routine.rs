@@ -1,0 +1,69 @@
+//! Calls of user-defined functions and aggregates.
+//!
+//! Invariant: the backend runs the bodies of functions. An aggregate has no body, so its steps are evaluated here.
+
+use super::expression::{evaluate, evaluate_all};
+use super::machine::Machine;
+use crate::algebra::{AggregateSteps, Expr, FunctionCall, RoutineCall};
+use crate::catalog::Volatility;
+use crate::types::Datum;
+use atoll_model::Result;
+
+/// Calls a function, and returns one value for each row of its result.
+pub(super) async fn call<'a>(m: &mut Machine<'a>, call: &RoutineCall, arguments: &'a [Expr]) -> Result<Vec<Datum>> {
+    let arguments = evaluate_all(m, arguments).await?;
+    if call.routine.strict && arguments.iter().any(Datum::is_null) {
+        return Ok(Vec::new());
+    }
+    m.backend.call_routine(call, arguments).await
+}
+
+/// Calls a function that returns one value. If that cannot change during the statement, the function runs only once.
+pub(super) async fn scalar<'a>(
+    m: &mut Machine<'a>,
+    function: &RoutineCall,
+    written: &'a FunctionCall,
+) -> Result<Datum> {
+    // The address is odd, so that it differs from that of a subquery which contains the call.
+    let (address, arguments) = (std::ptr::from_ref(written).addr() + 1, &written.arguments);
+    if let Some(result) = m.results.get(&address) {
+        return Ok(result.clone());
+    }
+    let result = call(m, function, arguments).await?.pop().unwrap_or_default();
+    if function.routine.volatility != Volatility::Volatile && arguments.iter().all(Expr::is_constant) {
+        m.results.insert(address, result.clone());
+    }
+    Ok(result)
+}
+
+/// The state of a user-defined aggregate. A transition may wait, so rows are queued until a result is requested.
+#[derive(Default)]
+pub(super) struct DefinedAggregate {
+    /// `None` before the first transition.
+    state: Option<Datum>,
+    pub queued: Vec<Vec<Datum>>,
+}
+
+impl DefinedAggregate {
+    /// Returns the result for the rows so far.
+    pub async fn finish(&mut self, m: &mut Machine<'_>, steps: &AggregateSteps) -> Result<Datum> {
+        for mut row in std::mem::take(&mut self.queued) {
+            m.step().await?;
+            if steps.strict && row.iter().any(Datum::is_null) {
+                continue;
+            }
+            if steps.strict && self.state.is_none() && steps.initial.is_null() {
+                self.state = row.into_iter().next();
+                continue;
+            }
+            row.insert(0, self.state.take().unwrap_or_else(|| steps.initial.clone()));
+            self.state = Some(apply(m, &steps.transition, &row).await?);
+        }
+        apply(m, &steps.finish, std::slice::from_ref(self.state.as_ref().unwrap_or(&steps.initial))).await
+    }
+}
+
+async fn apply(m: &mut Machine<'_>, step: &Expr, parameters: &[Datum]) -> Result<Datum> {
+    let mut inner = Machine::new(0, parameters, &mut *m.backend, m.environment);
+    evaluate(&mut inner, step).await
+}

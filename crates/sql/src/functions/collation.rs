@@ -1,0 +1,108 @@
+//! The functions through which a plan applies ICU collations.
+//!
+//! Invariant: the collation key of a string is a string of the same type, and keys compare bytewise as their strings do
+//! in the collation. A deterministic key ends with its string.
+
+use super::registry::{Registry, scalar_functions};
+use super::{Accumulator, Call};
+use crate::types::extended::lowercase;
+use crate::types::{Datum, Extended, collation};
+use atoll_model::{Result, check_value_size};
+use icu_collator::CollatorBorrowed;
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+
+/// Precedes the string in a deterministic key. It sorts before the hexadecimal digits of ICU's sort key.
+const SEPARATOR: char = '!';
+const MAX_CACHED_COLLATORS: usize = 16;
+
+thread_local! {
+    static COLLATORS: RefCell<HashMap<String, Rc<CollatorBorrowed<'static>>>> = RefCell::default();
+}
+
+pub(super) fn register(registry: &mut Registry) {
+    scalar_functions! { registry, call;
+        "collation_key" (value: &Datum, locale: &str, deterministic: bool) => key(value, locale, deterministic)?;
+        "collated_value" (key: &Datum) =>
+            map_strings(key, &|key, _| Ok(key.split_once(SEPARATOR).map_or(key, |(_, text)| text).to_owned()))?;
+        "change_case" (text: &str, locale: &str, to_upper: bool) => change_case(text, locale, to_upper)?;
+        "equality_key" (value: &Datum) => {
+            let mut key = Vec::<u8>::new();
+            value.append_key(&mut key)?;
+            key
+        };
+    }
+    registry.aggregate(&["group_value"], || Box::new(FirstValue(Datum::Null)));
+}
+
+fn collator(locale: &str) -> Result<Rc<CollatorBorrowed<'static>>> {
+    COLLATORS.with_borrow_mut(|cache| {
+        if let Some(collator) = cache.get(locale) {
+            return Ok(Rc::clone(collator));
+        }
+        if cache.len() == MAX_CACHED_COLLATORS {
+            cache.clear();
+        }
+        let collator = Rc::new(collation::collator(locale)?);
+        cache.insert(locale.to_owned(), Rc::clone(&collator));
+        Ok(collator)
+    })
+}
+
+fn key(value: &Datum, locale: &str, deterministic: bool) -> Result<Datum> {
+    let collator = collator(locale)?;
+    map_strings(value, &|text, compared| {
+        check_value_size(4 * text.len())?;
+        let (mut bytes, mut key) = (Vec::<u8>::new(), String::new());
+        let Ok(()) = collator.write_sort_key_to(compared, &mut bytes);
+        check_value_size(2 * bytes.len() + text.len())?;
+        Datum::write_hex(&bytes, &mut key);
+        if deterministic {
+            key.push(SEPARATOR);
+            key.push_str(text);
+        }
+        Ok(key)
+    })
+}
+
+/// Applies Unicode's full case mapping. Turkish and Azerbaijani distinguish a dotted and a dotless I.
+fn change_case(text: &str, locale: &str, to_upper: bool) -> Result<String> {
+    let is_turkic = matches!(locale.split(['-', '_', '@']).next(), Some("tr" | "az"));
+    let mapped = match (to_upper, is_turkic) {
+        (true, true) => text.replace('i', "İ").to_uppercase(),
+        (true, false) => text.to_uppercase(),
+        (false, true) => text.replace('I', "ı").replace('İ', "i").to_lowercase(),
+        (false, false) => text.to_lowercase(),
+    };
+    check_value_size(mapped.len()).map(|()| mapped)
+}
+
+/// Replaces a string, or each one in an array. `map` also receives the form in which the string's type compares it.
+fn map_strings(value: &Datum, map: &dyn Fn(&str, &str) -> Result<String>) -> Result<Datum> {
+    Ok(match value {
+        Datum::Text(text) => Datum::Text(map(text, text)?.into()),
+        Datum::Bpchar(text) => Datum::Bpchar(map(text, text.trim_end_matches(' '))?.into()),
+        Datum::Extended(Extended::Citext(text)) => {
+            Datum::Extended(Extended::Citext(map(text, &lowercase(text).collect::<String>())?.into()))
+        }
+        Datum::Array(array) => array.map(array.element_type(), |element| map_strings(element, map))?.into(),
+        other => other.clone(),
+    })
+}
+
+/// The string that represents a group of strings that are equal but not identical.
+struct FirstValue(Datum);
+
+impl Accumulator for FirstValue {
+    fn add(&mut self, call: &Call<'_>) -> Result<()> {
+        if self.0.is_null() {
+            self.0 = call.argument::<&Datum>(0)?.clone();
+        }
+        Ok(())
+    }
+
+    fn finish(&self, _: &Call<'_>) -> Result<Datum> {
+        Ok(self.0.clone())
+    }
+}

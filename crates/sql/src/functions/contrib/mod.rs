@@ -1,0 +1,22 @@
+//! The functions of the extensions that PostgreSQL distributes in `contrib`.
+//!
+//! Invariant: the code does not depend on whether an extension is installed. The binder decides what a name can call.
+
+mod citext;
+mod crypto;
+mod hstore;
+mod ltree;
+mod password;
+pub(super) mod trigram;
+pub(super) mod unaccent;
+
+use super::registry::Registry;
+
+pub(super) fn register(registry: &mut Registry) {
+    citext::register(registry);
+    crypto::register(registry);
+    hstore::register(registry);
+    ltree::register(registry);
+    password::register(registry);
+    trigram::register(registry);
+}

@@ -1,0 +1,120 @@
+//! OPEN, FETCH, MOVE and CLOSE. Each rule starts after its keyword.
+//!
+//! Invariant: a bound cursor is opened with exactly one value for each of its parameters.
+
+use super::state::{State, syntax_error};
+use super::{CurrentOf, Direction, Fetch, OpenCursor, Sql, StatementKind, VariableId, VariableType, embedded};
+use crate::syntax::build;
+use crate::syntax::lexer::TokenKind;
+use crate::syntax::tree::{Dml, FetchDirection, RowFilter, Statement};
+use atoll_model::{Error, ErrorKind, Result};
+
+/// The name of the variables that hold the address for WHERE CURRENT OF.
+pub(super) const CURRENT_ROW: &str = "current row of cursor";
+
+/// Replaces the WHERE CURRENT OF of a statement, if it names a variable.
+pub(super) fn current_of(s: &mut State<'_>, sql: &mut Sql) -> Result<Option<CurrentOf>> {
+    let (target, filter) = match &mut *sql.statement {
+        Statement::Dml(Dml::Update(update)) => (&update.target, &mut update.filter),
+        Statement::Dml(Dml::Delete(delete)) => (&delete.target, &mut delete.filter),
+        _ => return Ok(None),
+    };
+    let Some(RowFilter::CurrentOf(name)) = filter else { return Ok(None) };
+    let Some(cursor) = s.namespace.variable(s.scope, None, name) else { return Ok(None) };
+    let (table, address) = (target.table.name.clone(), s.declare_plain(CURRENT_ROW, VariableType::Supplied)?);
+    let ctid = build::qualified_column(target.alias.as_ref().unwrap_or(&table.name), "ctid");
+    *filter = Some(RowFilter::Condition(build::binary(ctid, "=", build::column(CURRENT_ROW))));
+    sql.scope = s.scope;
+    Ok(Some(CurrentOf { cursor, table, address }))
+}
+
+/// Parses `[[NO] SCROLL]`, and returns true for NO SCROLL.
+pub(super) fn no_scroll(s: &mut State<'_>) -> Result<bool> {
+    Ok(!s.p.eat_word("scroll") && s.after("no", |s| s.p.expect_word("scroll"))?.is_some())
+}
+
+pub(super) fn variable(s: &mut State<'_>) -> Result<VariableId> {
+    let names = s.dotted_name()?;
+    match s.resolve(&names)? {
+        (variable, []) => Ok(variable),
+        _ => Err(Error::new(ErrorKind::DatatypeMismatch, "cursor variable must be a simple variable")),
+    }
+}
+
+pub(super) fn open(s: &mut State<'_>) -> Result<OpenCursor> {
+    let variable = variable(s)?;
+    if let Some(cursor) = &s.variables[variable].cursor {
+        let (parameters, no_scroll) = (cursor.parameters.clone(), cursor.no_scroll);
+        return Ok(OpenCursor { variable, arguments: arguments(s, variable, &parameters)?, query: None, no_scroll });
+    }
+    let no_scroll = no_scroll(s)?;
+    s.p.expect_word("for")?;
+    Ok(OpenCursor { variable, arguments: Vec::new(), query: Some(embedded::command(s)?), no_scroll })
+}
+
+fn arguments(s: &mut State<'_>, cursor: VariableId, parameters: &[VariableId]) -> Result<Vec<(VariableId, Sql)>> {
+    let cursor = format!("cursor \"{}\"", s.variables[cursor].name);
+    let mut values: Vec<(VariableId, Sql)> = Vec::new();
+    match (s.p.eat('('), parameters) {
+        (false, []) => return Ok(values),
+        (false, _) => return Err(syntax_error(format!("{cursor} has arguments"))),
+        (true, []) => return Err(syntax_error(format!("{cursor} has no arguments"))),
+        (true, _) => {}
+    }
+    for mut parameter in parameters {
+        if !values.is_empty() && !s.p.eat(',') {
+            return Err(syntax_error(format!("not enough arguments for {cursor}")));
+        }
+        if s.p.at_nth(1, TokenKind::ColonEquals) {
+            let name = s.p.col_label()?;
+            s.p.advance();
+            let named = parameters.iter().find(|parameter| s.variables[**parameter].name == name);
+            parameter = named.ok_or_else(|| syntax_error(format!("{cursor} has no argument named \"{name}\"")))?;
+        }
+        if values.iter().any(|(other, _)| other == parameter) {
+            let name = &s.variables[*parameter].name;
+            return Err(syntax_error(format!("value for parameter \"{name}\" of {cursor} specified more than once")));
+        }
+        values.push((*parameter, embedded::expression(s, &[",", ")"])?));
+    }
+    if s.p.eat(')') { Ok(values) } else { Err(syntax_error(format!("too many arguments for {cursor}"))) }
+}
+
+/// Parses FETCH if `has_targets` is true, and otherwise MOVE.
+pub(super) fn fetch(s: &mut State<'_>, has_targets: bool) -> Result<StatementKind> {
+    let (direction, is_single) = direction(s)?;
+    s.choose([("from", ()), ("in", ())]);
+    let (variable, mut targets) = (variable(s)?, Vec::new());
+    if has_targets {
+        s.p.expect_word("into")?;
+        targets = s.targets()?;
+        if !is_single {
+            return Err(Error::unsupported("FETCH statement cannot return multiple rows"));
+        }
+    }
+    Ok(StatementKind::Fetch(Fetch { variable, direction, targets }))
+}
+
+/// Returns the direction, and true if it covers a single row.
+fn direction(s: &mut State<'_>) -> Result<(Direction, bool)> {
+    use FetchDirection::{Absolute, Backward, BackwardAll, Forward, ForwardAll, Relative};
+    type Counted = fn(i32) -> FetchDirection;
+    let fixed = [("next", Forward(1)), ("prior", Backward(1)), ("first", Absolute(1)), ("last", Absolute(-1))];
+    if let Some(direction) = s.choose(fixed) {
+        return Ok((Direction::Fixed(direction), true));
+    }
+    if let Some(counted) = s.choose::<Counted>([("absolute", Absolute as Counted), ("relative", Relative)]) {
+        return Ok((Direction::Counted(counted, embedded::expression(s, &["from", "in"])?), true));
+    }
+    let is_backward = s.choose([("forward", false), ("backward", true)]);
+    let (counted, all): (Counted, _) =
+        if is_backward == Some(true) { (Backward, BackwardAll) } else { (Forward, ForwardAll) };
+    let at_cursor = is_backward.is_none() && (s.peek_variable().is_some() || s.p.at_nth(1, '.'));
+    Ok(if at_cursor || s.p.at_word("from") || s.p.at_word("in") {
+        (Direction::Fixed(counted(1)), true)
+    } else if s.p.eat_word("all") {
+        (Direction::Fixed(all), false)
+    } else {
+        (Direction::Counted(counted, embedded::expression(s, &["from", "in"])?), false)
+    })
+}
