@@ -20,7 +20,10 @@ export DATABASE_URL=postgresql://$PGUSER@$PGHOST:$PGPORT/$PGDATABASE
 
 finish() {
     local status=$?
-    { jobs -p | xargs -r kill -9 && wait; } 2>/dev/null || true
+    local running
+    running=$(jobs -p)
+    disown -a
+    xargs -r kill -9 <<<"$running" 2>/dev/null || true
     if ((status == 0)); then
         rm -rf "$work"
         echo "$application: passed"

@@ -92,7 +92,11 @@ pub(crate) enum ReadInstruction {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum NodeRequest {
     /// Announces a committed catalog and the replicas that it dropped. Response: `()`, once the catalog is current.
-    Catalog { stored: Vec<u8>, dropped: Vec<Purge> },
+    Catalog {
+        #[serde(with = "whole_bytes")]
+        stored: Vec<u8>,
+        dropped: Vec<Purge>,
+    },
     /// Announces that these replicas were purged. Response: `()`.
     Purged(Vec<Purge>),
     /// Announces acknowledged commits that these participants have not applied yet. Response: `()`.
@@ -151,6 +155,19 @@ pub(crate) enum NodeRequest {
     CatalogFormat,
     /// Delivers a numbered batch of notifications from this incarnation. Response: `()`.
     Notify(Incarnation, u64, Vec<Arc<Notification>>),
+}
+
+/// Copies bytes at once. The encoding is the same as that of a sequence, which `serde` processes byte by byte.
+mod whole_bytes {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(<[u8]>::to_vec)
+    }
 }
 
 impl NodeRequest {
