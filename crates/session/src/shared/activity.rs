@@ -125,8 +125,8 @@ impl Sessions {
         Some(allowed)
     }
 
-    /// Returns one row per session: process ID, user, application, times, state, transaction, statement and database ID.
-    /// State and statement are hidden unless `is_allowed` accepts the session's user.
+    /// Returns one row per session: process ID, user, application, times, state, transaction, statement and database
+    /// ID. State and statement are hidden unless `is_allowed` accepts the session's user.
     pub(crate) fn rows(&self, is_allowed: impl Fn(&str) -> bool) -> Vec<Row> {
         let mut entries: Vec<Arc<SessionEntry>> = self.0.lock().values().cloned().collect();
         entries.sort_by_key(|entry| entry.process_id);

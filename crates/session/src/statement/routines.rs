@@ -55,7 +55,8 @@ pub(crate) struct Compiled {
     pub(crate) plans: Vec<PlanSlot>,
 }
 
-/// Identifies one compilation of a routine. The types of its variables depend on those of its arguments and its trigger.
+/// Identifies one compilation of a routine. The types of its variables depend on those of its arguments and its
+/// trigger.
 #[derive(PartialEq, Eq, Hash)]
 pub(crate) struct RoutineKey {
     pub(crate) routine: RelationId,

@@ -13,7 +13,8 @@ use std::cmp::Ordering;
 const END: u8 = 0;
 const VALUE: u8 = 1;
 const NULL: u8 = 2;
-/// Ends the key of a record in place of its last NULLs, so that a key in an index stays valid if the type gains a field.
+/// Ends the key of a record in place of its last NULLs, so that a key in an index stays valid if the type gains a
+/// field.
 const ONLY_NULLS: u8 = 3;
 
 /// What a comparison is needed for. PostgreSQL names it in the error for an unordered type.

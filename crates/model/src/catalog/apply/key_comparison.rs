@@ -1,8 +1,8 @@
 //! Foreign keys on columns whose equal values can be stored differently, such as `citext`. They compare the sort keys
 //! that indexes keep in hidden columns.
 //!
-//! Invariant: after each command, such a key names the hidden columns of a unique index of its parent, and of indexes of
-//! its own table.
+//! Invariant: after each command, such a key names the hidden columns of a unique index of its parent, and of indexes
+//! of its own table.
 
 use crate::catalog::{Catalog, Column, ForeignKey, HiddenValue, Index, Table};
 use crate::{ColumnId, Error, Result};

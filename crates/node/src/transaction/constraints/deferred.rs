@@ -1,8 +1,8 @@
 //! Deferred constraint checks: `DEFERRABLE` and `SET CONSTRAINTS`.
 //!
 //! Every write is checked immediately, and a violation of a deferred constraint is recorded. The commit rechecks only
-//! those values, so a transaction without violations has no extra cost. Under a deferred unique or exclusion constraint,
-//! the written rows are recorded instead, and are checked only by the commit.
+//! those values, so a transaction without violations has no extra cost. Under a deferred unique or exclusion
+//! constraint, the written rows are recorded instead, and are checked only by the commit.
 //!
 //! Invariant: a transaction commits only if each recorded value has a locked parent row or no longer has a child row. A
 //! violation stays recorded even after it is fixed, because a rollback to a savepoint may undo the fix.
