@@ -125,8 +125,13 @@ async fn repeat(
         }
         cx.txn.begin_statement().await?;
     }
-    Err(Error::new(ErrorKind::SerializationFailure, "could not serialize access due to repeated concurrent updates")
-        .hint("Retry the statement."))
+    Err(too_many_attempts())
+}
+
+/// Returns the error for a statement that has started again too often.
+pub(super) fn too_many_attempts() -> Error {
+    Error::new(ErrorKind::SerializationFailure, "could not serialize access due to repeated concurrent updates")
+        .hint("Retry the statement.")
 }
 
 fn has_aggregate(plan: &RowPlan) -> bool {

@@ -49,7 +49,7 @@ async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) 
     };
     let tag = bound.tag;
     steps::execute(cx, bound).await?;
-    Ok(Execution::Done { tag, rows: None })
+    Ok(done(tag))
 }
 
 fn done(tag: &'static str) -> Execution {

@@ -15,7 +15,7 @@ use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::stored_table::StoredTable;
 use crate::{datums, metrics};
-use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
+use atoll_model::{Error, Result, Row, SqlType, Value};
 use atoll_ports::cluster::{Cluster, TableLock, Transaction};
 use atoll_ports::session::Execution;
 use atoll_ports::site::{LockMode, LockWait, RowChange};
@@ -192,10 +192,7 @@ impl Run<'_> {
             }
             txn.begin_statement().await?;
         }
-        Err(Error::new(
-            ErrorKind::SerializationFailure,
-            "could not serialize access due to repeated concurrent updates",
-        ))
+        Err(super::attempts::too_many_attempts())
     }
 
     async fn is_in_snapshot(&self, key: &[Value], fragments: Range<usize>) -> Result<bool> {
