@@ -4,7 +4,7 @@ use super::{leaderless, limits, names};
 use crate::catalog::{
     Allocation, Catalog, Check, Column, Generated, NamedObject, NewColumn, NewTable, ROW_ID_COLUMN, Table,
 };
-use crate::{ColumnId, Error, ErrorKind, ExactType, Fragmentation, RelationId, Result, SqlType, Value};
+use crate::{ColumnId, Error, ErrorKind, ExactType, RelationId, Result, SqlType, Value};
 use std::sync::Arc;
 
 impl Catalog {
@@ -20,23 +20,10 @@ impl Catalog {
         self.check_name_unused(&new.name)?;
         limits::check("tables", self.tables.len(), limits::MAX_RELATIONS)?;
         let mut table = Table {
-            id: RelationId(self.fresh_id()?),
-            name: new.name.clone(),
-            columns: vec![],
-            next_column: 1,
-            next_index: 1,
-            key: vec![],
-            primary_key: None,
-            indexes: vec![],
-            checks: vec![],
-            foreign_keys: vec![],
-            fragmentation: Fragmentation::None,
-            fragments: Default::default(),
             replication: new.replication.clone(),
             read_balance: new.read_balance,
             on_replica_down: new.on_replica_down,
-            repartitioning: Default::default(),
-            partition_members: vec![],
+            ..Table::new(RelationId(self.fresh_id()?), new.name.clone(), vec![])
         };
         self.names.insert(new.name.clone(), NamedObject::Table(table.id));
         for column in &new.columns {
