@@ -88,11 +88,29 @@ groups:
         annotations:
           summary: "consumer {{ $labels.consumer }} is failing"
           description: "SELECT last_error FROM atoll.consumers on that node shows the cause. The consumer resumes automatically once the cause is fixed."
+      - alert: AtollChangefeedFailing
+        expr: atoll_changefeed_failing > 0
+        for: 5m
+        annotations:
+          summary: "changefeed {{ $labels.changefeed }} is failing"
+          description: "SELECT last_error FROM atoll.changefeeds shows the cause and the remedy."
       - alert: AtollEventsRejected
         expr: sum by (consumer) (increase(atoll_consumer_events_total{outcome="rejected"}[10m])) > 0
         annotations:
           summary: "consumer {{ $labels.consumer }} is dead-lettering events"
           description: "SELECT sqlstate, reason FROM atoll.rejected_{{ $labels.consumer }} shows the cause. After fixing it, run ALTER CONSUMER {{ $labels.consumer }} RETRY."
+      - alert: AtollBackupTooOld
+        expr: time() - max without (instance) (atoll_backup_last_success_timestamp_seconds) > 2 * max without (instance) (atoll_backup_interval_seconds)
+        for: 1h
+        annotations:
+          summary: "the last good backup in repository {{ $labels.repository }} is older than twice its interval"
+          description: "SELECT * FROM atoll.backup_jobs shows whether backups fail, wait or take too long."
+      - alert: AtollBackupFailing
+        expr: max without (instance) (atoll_backup_failing) > 0
+        for: 15m
+        annotations:
+          summary: "backups to repository {{ $labels.repository }} are failing"
+          description: "SELECT last_error FROM atoll.repositories shows the cause. Scheduled backups are retried automatically."
       - alert: AtollFilesRunOut
         expr: process_open_fds{job="atoll"} / process_max_fds{job="atoll"} > 0.8
         for: 5m

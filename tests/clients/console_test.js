@@ -1,23 +1,24 @@
-// Drives the console in Chromium against a three-node cluster, and kills one node during the test.
+// Drives the console in Chromium against a three-node cluster, and kills two nodes during the test.
 //
-//   node console_test.js ADDRESS SQL_PORT VICTIM PID PAGE_PORT
+//   node console_test.js ADDRESS SQL_PORT VICTIM PID PAGE_PORT SECOND_PID
 //
-// ADDRESS and SQL_PORT belong to the node that serves the console. VICTIM and PID identify the node to kill.
+// ADDRESS and SQL_PORT belong to the node that serves the console. VICTIM and PID identify the first node to kill.
 // The nodes have http://127.0.0.1:PAGE_PORT in cors_origins.
 // ATOLL_SCREENSHOTS names a directory for screenshots of every screen.
 const assert = require('node:assert/strict');
 const { execSync } = require('node:child_process');
 const fs = require('node:fs');
 const http = require('node:http');
+const os = require('node:os');
 const { gzipSync } = require('node:zlib');
 const { Client } = require('pg');
 const { chromium } = require('playwright-core');
 
-const [address, port, victim, pid, pagePort] = process.argv.slice(2);
+const [address, port, victim, pid, pagePort, secondPid] = process.argv.slice(2);
 const base = `http://${address}`;
 const INJECTION = `<img src=x onerror="hit()">'; --`;
 const injectedName = `"${INJECTION.replaceAll('"', '""')}"`;
-const SCREENS = ['Overview', 'Map', 'Query', 'Activity', 'Load', 'Replicas', 'Streams', 'API', 'Cluster'];
+const SCREENS = 'Overview Map Query Tables Activity Load Replicas Streams API Cluster Groups Backups'.split(' ');
 
 let page;
 const sessions = [];
@@ -72,7 +73,7 @@ async function firstView() {
   const all = await Promise.all(bodies);
   const [sent, compressed] = [all, all.map((body) => gzipSync(body))].map((each) => Buffer.concat(each).length);
   console.log(`first view: ${sent} bytes, ${compressed} compressed, ${Math.round(await shown.jsonValue())} ms`);
-  assert.ok(sent < 60000);
+  assert.ok(sent < 75000);
   await click('SQL', panel('Findings'));
   await waitForText('FROM atoll.nodes');
 }
@@ -134,7 +135,10 @@ async function activity(sql) {
   await click('Cancel', page.getByRole('row', { name: "name = 'waits'" }));
   await confirm();
   assert.equal(await waited, '57014');
-  await holder.query('ROLLBACK');
+  const ended = new Promise((resolve) => holder.once('error', resolve));
+  await click('Terminate', page.getByRole('row', { name: "name = 'held'" }));
+  await confirm();
+  assert.equal((await ended).code, '57P01');
   await click('Add an index');
   await waitForText('CREATE INDEX ON users (name)');
   await confirm();
@@ -214,6 +218,125 @@ async function api(sql) {
   await waitForText('No cached results');
 }
 
+async function editor() {
+  await open('Query');
+  const statement = page.getByLabel('Statement');
+  await statement.fill('SELECT id\nFROM users\nWHERE ');
+  await page.keyboard.type('regi');
+  await page.getByRole('option', { name: 'region', selected: true }).waitFor();
+  const color = (element) => getComputedStyle(element).color;
+  assert.notEqual(await statement.getByText('SELECT').evaluate(color), await statement.evaluate(color));
+  await screenshot('editor');
+  await page.getByRole('option', { name: 'region' }).click();
+  await waitForText('WHERE region', statement);
+
+  await statement.fill("DELETE FROM users;\nSELECT 'selected ' || 'secret'");
+  for (const key of ['Shift+Home', 'Control+Enter']) await page.keyboard.press(key);
+  await waitForText('selected secret', panel('Result'));
+  await page.reload();
+  await page.getByText('History (3)').click();
+  await click('Edit', page.getByRole('row', { name: 'AS people' }));
+  await click('Run');
+  await waitForText('2000', panel('Result'));
+  await screenshot('history');
+}
+
+/** @type {(sql: Client) => Promise<void>} Browses a table in another database and schema, and replicates it. */
+async function tables(sql) {
+  await sql.query('CREATE DATABASE shop');
+  await page.reload();
+  await page.getByLabel('Database').selectOption('shop');
+  await run(`CREATE SCHEMA "a.b"; SET search_path = "a.b";
+    CREATE TABLE orders (id int PRIMARY KEY, item text DEFAULT 'tea' CHECK (item <> '')) WITH (fragments = 1);
+    CREATE INDEX by_item ON orders (item); INSERT INTO orders SELECT i, 'item ' || i FROM generate_series(1, 30) i`);
+  await panel('Result').waitFor();
+  await open('Tables');
+  await waitForText('shop.a.b.orders');
+  await screenshot('tables');
+  await page.getByRole('link', { name: 'shop.a.b.orders' }).click();
+  await waitForText("'tea'", panel('Columns'));
+  await waitForText('CREATE INDEX by_item', panel('Indexes and constraints'));
+  await click('Next');
+  await waitForText('item 26', panel('Rows'));
+
+  const dialog = page.getByRole('dialog');
+  await click('Change layout');
+  await dialog.getByLabel('Replication').selectOption('quorum');
+  await dialog.getByLabel('Replicas').fill('3');
+  await dialog.getByLabel('Fragments').fill('2');
+  await confirm();
+  await waitForText(/2 fragments.*3 copies.*quorum/);
+  await waitForText(/^done$/, panel('Layout changes'));
+  await screenshot('table');
+  await click('Change layout');
+  await dialog.getByLabel('Replication').selectOption('all');
+  await dialog.getByLabel('Replicas').fill('1');
+  await expectSingleCopyWarning('layout');
+  await open('Map');
+  await page.getByRole('row', { name: 'shop.a.b.orders' }).getByRole('button').first().click();
+  await dialog.getByLabel('To site').selectOption('main');
+  await expectSingleCopyWarning('move');
+}
+
+/** @param {string} name The name of the screenshot. */
+async function expectSingleCopyWarning(name) {
+  const dialog = page.getByRole('dialog');
+  await waitForText('a single copy', dialog);
+  assert.ok(await dialog.getByRole('button', { name: 'Run' }).isDisabled());
+  await screenshot(name);
+  await dialog.getByLabel('I accept').check();
+  await dialog.getByRole('button', { name: 'Run', disabled: false }).waitFor();
+  await click('Close', dialog);
+}
+
+/** @param {Client} sql */
+async function groups(sql) {
+  const [{ name, members, leader }] = (await sql.query('SELECT * FROM atoll.groups')).rows;
+  await open('Groups');
+  const card = page.getByRole('group', { name, exact: true });
+  for (const member of members.filter((one) => one !== leader)) {
+    await click('Make leader', card.getByRole('row', { name: member }));
+    await confirm();
+    await waitForText(`Led by ${member}`, card);
+  }
+  await waitForText('is healthy', card);
+  await screenshot('groups');
+}
+
+/** @param {Client} sql */
+async function backups(sql) {
+  const directory = fs.mkdtempSync(`${os.tmpdir()}/atoll-console-`);
+  process.on('exit', () => fs.rmSync(directory, { recursive: true }));
+  const act = async (button, fields = {}) => {
+    await click(button);
+    for (const [label, value] of Object.entries(fields)) await page.getByRole('dialog').getByLabel(label).fill(value);
+    await screenshot(button.replaceAll(' ', '-'));
+    await confirm();
+  };
+  const finished = (kind) => panel('Jobs').getByRole('row', { name: `${kind} vault done` }).waitFor();
+  await open('Backups');
+  await act('Add a repository', { Name: 'vault', 'S3 URL': directory, 'Back up every': '' });
+  await act('Back up now');
+  await act('Verify');
+  await finished('verify');
+  await act('Restore a table', { 'Table in the backup': INJECTION, 'New name': 'restored' });
+  await finished('restore');
+  assert.deepEqual((await sql.query('TABLE restored')).rows, [{ [INJECTION]: INJECTION }]);
+  await page.getByRole('button', { name: 'Verify' }).waitFor();
+  await screenshot('backups');
+  await sql.query('DROP TABLE restored');
+}
+
+async function overview() {
+  await open('Overview');
+  for (const node of [1, 2, 3]) {
+    await panel('Resources').getByRole('row', { name: new RegExp(`Node ${node}.*% of \\d+ core.*B of.*free`) }).waitFor();
+    await waitForText(new RegExp(`node ${node} [\\d.]+ [MG]B`), page.getByRole('figure', { name: 'Memory' }));
+  }
+  await waitForText('0 %', page.getByRole('figure', { name: 'CPU' }).locator('.value-axis'));
+  await screenshot('overview');
+}
+
 async function narrowAndDark() {
   await page.setViewportSize({ width: 360, height: 740 });
   await page.emulateMedia({ colorScheme: 'dark' });
@@ -276,20 +399,33 @@ async function allowedPage(browser, sql) {
   server.close();
 }
 
-async function lostNode() {
+/** @type {(sql: Client, sites: string[]) => Promise<void>} */
+async function lostNode(sql, sites) {
   await open('Cluster');
   const card = page.getByRole('group', { name: `Node ${victim}` });
   await waitForText('Not safe to stop', card);
+  // The size of this table's first replica is never reported.
+  await sql.query(`CREATE TABLE mirrored (id int) WITH (replication = 'all', sites = '${sites[2]}, ${sites[0]}')`);
+  await sql.query('INSERT INTO mirrored SELECT generate_series(1, 7)');
   process.kill(Number(pid), 'SIGKILL');
   await waitForText('Offline: restart it', card);
   await waitForText('The remaining nodes would not form a majority');
   await screenshot('cluster');
   await open('Overview');
   await waitForText(`Node ${victim} is down`);
-  await waitForText(/of users.* cannot be read or written.*Restart the node/);
-  await screenshot('now');
+  await waitForText(/of users.* cannot be read or written.*of mirrored cannot be written.*Restart the node/);
+  await waitForText(`The charts do not include node ${victim}`);
+  await screenshot('overview-down');
   await open('Map');
   await waitForText('south (down)');
+  await waitForText('size unknown', page.getByRole('rowheader', { name: 'users' }));
+  await waitForText('7 rows', page.getByRole('rowheader', { name: 'mirrored' }));
+  await screenshot('map-down');
+  await open('Tables');
+  await waitForText('unavailable', page.getByRole('row', { name: 'users' }));
+  await open('Groups');
+  await waitForText('One more failure stops its writes');
+  await screenshot('groups-down');
   await open('Replicas');
   await waitForText('1 replica cannot be reached');
 }
@@ -313,6 +449,22 @@ async function logIn() {
   await page.getByLabel('Password').waitFor();
 }
 
+/** To the remaining node, the loss of both others looks the same as being cut off from them. */
+async function lostMajority() {
+  await page.getByLabel('User').fill('atoll');
+  await page.getByLabel('Password').fill('other');
+  await click('Log in');
+  await waitForText('Log out');
+  process.kill(Number(secondPid), 'SIGKILL');
+  for (const screen of ['Overview', 'Cluster', 'Groups']) {
+    await open(screen);
+    await page.waitForFunction((title) => document.title.startsWith(title), screen);
+    await waitForText('This node may be cut off');
+    assert.doesNotMatch(await page.locator('main').innerText(), /Restart the node|restart it|Safe to stop/);
+    await screenshot(`minority-${screen}`);
+  }
+}
+
 async function main() {
   const executablePath = execSync('command -v chromium || command -v chromium-browser').toString().trim();
   const browser = await chromium.launch({ executablePath, args: ['--disable-gpu', '--disable-quic'] });
@@ -323,7 +475,11 @@ async function main() {
     const problems = [];
     page.on('pageerror', (error) => problems.push(error.stack));
     page.on('request', (request) => new URL(request.url()).origin === base || problems.push(request.url()));
-    const steps = [firstView, () => map(sites), () => query(sites), activity, load, replicas, streams, api, narrowAndDark, () => crossOriginPage(browser, sql), () => allowedPage(browser, sql), lostNode, logIn];
+    const steps = [
+      firstView, () => map(sites), () => query(sites), editor, tables, groups, backups, activity, load, replicas,
+      streams, api, overview, narrowAndDark, () => crossOriginPage(browser, sql), () => allowedPage(browser, sql),
+      () => lostNode(sql, sites), logIn, lostMajority,
+    ];
     for (const step of steps) {
       await step(sql).catch(async (error) => assert.fail(`${error.stack}\n${problems}\n${await page.locator('body').innerText()}`));
     }

@@ -62,7 +62,7 @@ with enter() as sandbox:
     manual.run("Renew a certificate", blocks=1)
     send("db2", "db2")
     manual.run("Renew a certificate")
-    assert served_certificate("db2") != old_certificate
+    wait_for("the certificate is reloaded", lambda: served_certificate("db2") != old_certificate)
     if has_prometheus:
         check_prometheus(hosts["lb"], [f"db{node}.example.com:8080" for node in (1, 2, 3)])
 

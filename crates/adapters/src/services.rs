@@ -7,13 +7,16 @@ use crate::kafka::Kafka;
 use crate::objects::files::Files;
 use crate::objects::s3::S3;
 use crate::redis::Redis;
-use atoll_model::{Result, Site};
+use atoll_model::{Repository, Result, Site};
 use atoll_ports::broker::Broker;
 use atoll_ports::objects::ObjectStore;
 use atoll_ports::services::{CacheServer, Services};
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
+
+/// The number of most recently opened repositories whose clients are cached.
+const MAX_CACHED_REPOSITORIES: usize = 16;
 
 type ClientCache<T> = Mutex<Vec<(Site, Arc<T>)>>;
 
@@ -23,12 +26,14 @@ pub struct Clients {
     brokers: ClientCache<Kafka>,
     caches: ClientCache<Redis>,
     buckets: ClientCache<S3>,
+    repositories: Mutex<Vec<(Repository, Arc<dyn ObjectStore>)>>,
 }
 
 impl Clients {
     /// Creates an empty client cache. Blobs without a site are stored in the directory `files`.
     pub fn new(files: PathBuf) -> Self {
-        Clients { files, brokers: Mutex::default(), caches: Mutex::default(), buckets: Mutex::default() }
+        let (brokers, caches, buckets, repositories) = Default::default();
+        Clients { files, brokers, caches, buckets, repositories }
     }
 }
 
@@ -47,6 +52,17 @@ impl Services for Clients {
     fn objects(&self, site: Option<&Site>) -> Result<Arc<dyn ObjectStore>> {
         let Some(site) = site else { return Ok(Arc::new(Files::new(&self.files))) };
         Ok(get_or_open(&self.buckets, site, S3::open)?)
+    }
+
+    fn repository(&self, repository: &Repository) -> Result<Arc<dyn ObjectStore>> {
+        let mut cache = self.repositories.lock();
+        if let Some((_, store)) = cache.iter().find(|(cached, _)| cached == repository) {
+            return Ok(store.clone());
+        }
+        let store = crate::objects::open_repository(repository)?;
+        cache.insert(0, (repository.clone(), store.clone()));
+        cache.truncate(MAX_CACHED_REPOSITORIES);
+        Ok(store)
     }
 
     fn broker(&self, site: &Site) -> Result<Arc<dyn Broker>> {

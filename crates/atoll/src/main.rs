@@ -3,12 +3,14 @@
 //! The server is in `atoll-server`, the client tools are in `atoll-tools`, and the benchmarks are in `atoll-bench`.
 //! This crate adds what a process needs around them: flags, logging, signals and the demo.
 
+mod backup;
 mod build_info;
 mod cert;
 mod demo;
 mod init;
 mod logging;
 mod manual;
+mod salvage;
 mod serve;
 mod serve_args;
 
@@ -135,6 +137,26 @@ atoll dump > schema.sql\n  \
 atoll dump postgres://atoll@old/shop | psql postgres://atoll@new/shop\n\n\
 Rows, roles and the options of external sites are not included. Use pg_dump --data-only for the rows.")]
     Dump(Box<dump::DumpArgs>),
+    /// Take, list and verify backups
+    #[command(after_help = "Examples:\n  \
+atoll backup create /mnt/backups    back up the local server to a directory\n  \
+atoll backup create vault --full\n  \
+atoll backup list https://s3.example.com/bucket --option region=eu-west-1\n  \
+atoll backup verify /mnt/backups --all\n\n\
+Exit codes: 0 success, 1 the backup failed or is damaged or missing, 2 usage or connection error.")]
+    Backup(Box<backup::BackupArgs>),
+    /// Restore a backup into an empty server or cluster, or restore one table
+    #[command(after_help = "Examples:\n  \
+atoll restore /mnt/backups\n  \
+atoll restore vault --table orders --as old_orders --as-of '2027-01-05 14:30+00'\n\n\
+Exit codes: 0 success, 1 the restore failed, 2 usage or connection error.")]
+    Restore(Box<atoll_tools::backup::RestoreArgs>),
+    /// Write a backup from the surviving data directories of a cluster that has lost its majority
+    #[command(after_help = "Examples:\n  \
+        atoll salvage --data /var/lib/atoll --to /mnt/salvage\n  \
+        atoll salvage --data node4 --data node5 --to https://s3.example.com/bucket\n\n\
+        Exit codes: 0 all fragments were read, 1 failure, 2 usage error, 3 the backup has incomplete fragments.")]
+    Salvage(Box<salvage::SalvageArgs>),
     /// Benchmark Atoll against PostgreSQL on this machine
     #[command(after_help = "Examples:\n  \
 atoll bench all > results.md\n  \
@@ -168,6 +190,7 @@ struct ConfigArgs {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
+    atoll_server::resources::set_version(build_info::VERSION);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().thread_stack_size(STACK_BYTES).build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
@@ -191,9 +214,12 @@ fn main() -> ExitCode {
             Command::Load(args) => load::run(*args).await,
             Command::Txn(args) => txn::run(*args).await,
             Command::Status(args) => status::run(*args).await,
+            Command::Salvage(args) => salvage::run(*args).await,
             Command::Cert(args) => cert::run(&args),
             Command::Dump(args) => dump::run(*args).await,
             Command::Verify(args) => verify::run(*args).await,
+            Command::Backup(args) => backup::run(*args).await,
+            Command::Restore(args) => atoll_tools::backup::restore(*args).await,
             Command::Bench(args) => {
                 let host = atoll_bench::Host { is_optimized: build_info::IS_OPTIMIZED, memory: memory::share(1).0 };
                 atoll_bench::run(*args, host).await

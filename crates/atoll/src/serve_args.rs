@@ -97,6 +97,9 @@ pub struct ServeArgs {
     /// The certificate's private key, a PEM file
     #[arg(long, env = "ATOLL_TLS_KEY", value_name = "FILE")]
     tls_key: Option<PathBuf>,
+    /// Reject SQL clients that do not use TLS [default: false]
+    #[arg(long, env = "ATOLL_TLS_REQUIRED", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    tls_required: Option<bool>,
     /// Maximum number of concurrent connections [default: 200]
     #[arg(long, env = "ATOLL_LIMITS_CONNECTIONS", value_name = "N")]
     limits_connections: Option<usize>,
@@ -184,6 +187,7 @@ clients"
         set(&mut c.log.send, self.log_send.map(Some));
         set(&mut c.tls.cert, self.tls_cert.map(Some));
         set(&mut c.tls.key, self.tls_key.map(Some));
+        set(&mut c.tls.required, self.tls_required);
         set(&mut c.limits.connections, self.limits_connections);
         set(&mut c.limits.message_size, self.limits_message_size);
         set(&mut c.limits.total_memory, self.limits_total_memory.map(Some));

@@ -4,6 +4,7 @@
 //! compared, so that a temporary slowdown of the machine affects both. The servers under test are child processes of
 //! the running executable, so this crate links no part of the server.
 
+mod backup;
 mod copy;
 mod endpoints;
 mod events;
@@ -94,6 +95,8 @@ enum Benchmark {
     Everyday,
     /// COPY of the demo's reads
     Copy,
+    /// Backup and restore of TPC-H, compared with pg_dump and pg_restore, and pgbench with the change log
+    Backup,
     /// An event consumer, compared with a hand-written one
     Events,
     /// A consumer from Kafka into PostgreSQL, compared with a hand-written one
@@ -204,6 +207,7 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
             Benchmark::Everyday => everyday::run(server_pair, &pgbench).await,
             Benchmark::Copy => copy::run(server_pair, "", args.copy_scale, args.rounds).await.map(|table| vec![table]),
             Benchmark::Events => events::run(server_pair, args.rounds).await.map(|table| vec![table]),
+            Benchmark::Backup => backup::run(&pgbench, args.tpch_scale).await,
             Benchmark::Kafka => kafka::run(&pgbench).await.map(|table| vec![table]),
             Benchmark::Endpoints => endpoints::run(server_pair, &pgbench).await.map(|table| vec![table]),
             Benchmark::Watching => monitoring::run(&pgbench).await.map(|table| vec![table]),

@@ -14,14 +14,18 @@ use super::report::{Table, median};
 use super::servers::{Server, process_cpu_seconds};
 
 /// The queries of the console's first screen, each with its polling interval in seconds.
-const CONSOLE_QUERIES: [(u32, &str); 9] = [
+const CONSOLE_QUERIES: [(u32, &str); 13] = [
     (2, "SELECT * FROM atoll.nodes ORDER BY node"),
     (
         2,
         "SELECT name, engine, node, state FROM atoll.sites JOIN atoll.site_states ON site = name ORDER BY node, site_id",
     ),
     (2, "SELECT fragment_id, table_name, site, state FROM atoll.replicas"),
-    (5, "SELECT * FROM atoll.history WHERE began > now() - interval '15 minutes' AND seconds >= 1 ORDER BY began"),
+    (5, "SELECT * FROM atoll.cluster_history WHERE began > now() - interval '15 minutes' AND seconds >= 1"),
+    (10, "SELECT * FROM atoll.node_resources"),
+    (10, "SELECT * FROM atoll.changefeeds"),
+    (10, "SELECT * FROM atoll.repositories"),
+    (10, "SELECT * FROM atoll.change_log"),
     (10, "SELECT * FROM atoll.moves ORDER BY started_at DESC LIMIT 20"),
     (10, "SELECT * FROM atoll.consumers"),
     (10, "SELECT * FROM atoll.materialized_views WHERE last_error IS NOT NULL"),

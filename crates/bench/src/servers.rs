@@ -203,9 +203,18 @@ impl Server {
 
     /// Returns the resident memory of the server process in bytes, from `/proc`.
     pub fn resident_bytes(&self) -> Option<u64> {
+        self.memory_status("VmRSS:")
+    }
+
+    /// Returns the highest resident memory since the server process started.
+    pub fn peak_resident_bytes(&self) -> Option<u64> {
+        self.memory_status("VmHWM:")
+    }
+
+    fn memory_status(&self, field: &str) -> Option<u64> {
         let pid = self.process()?;
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"))?;
+        let line = status.lines().find_map(|l| l.strip_prefix(field))?;
         line.split_ascii_whitespace().next()?.parse::<u64>().ok().map(|kib| kib << 10)
     }
 }

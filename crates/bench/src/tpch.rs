@@ -99,7 +99,8 @@ fn queries(scale: f64) -> Vec<(String, String)> {
         .collect()
 }
 
-async fn load(server: &Server, scale: f64) -> Result<(), BenchError> {
+/// Creates and fills the tables.
+pub async fn load(server: &Server, scale: f64) -> Result<(), BenchError> {
     let mut client = server.target.connect().await?;
     for statement in SCHEMA.split(';').filter(|s| s.contains("CREATE")) {
         client.query(statement).await?;

@@ -1,69 +1,146 @@
-// Derives findings from the system views. Each is { level, title, message, action or link }. The most severe come
-// first.
+// Derives findings from the system views. Each is { level, title, message, link }. The most severe come first.
 
-import { formatCount, formatNumber, formatList } from './parts.js';
-import { isDown, impactOfLoss } from './placement.js';
-import { name } from './server.js';
+import { distinct, formatCount, formatNumber, formatList } from './parts.js';
+import { impactOfLoss, isDown, memberNodes, minorityFinding } from './placement.js';
 
 /** Seconds that an event may wait, or a transaction may stay prepared, before it is reported. */
 const MAX_WAIT_SECONDS = 30;
 
+/** The share of a disk below which its free space is reported. */
+const MIN_FREE_SHARE = 0.02;
+
+/** @typedef {Record<string, object[]>} Views The rows of system views. */
+
+/** @param {Views} views */
 function* siteFindings({ nodes, sites, replicas, members }) {
-  const downNodes = nodes.filter((node) => node.state === 'down' || (node.state === 'left' && sites.some((site) => site.node === node.node)));
-  const alive = nodes.filter((node) => node.state === 'alive').length;
-  for (const { node, address } of downNodes) {
+  const all = memberNodes(nodes, sites);
+  const downNodes = all.filter((node) => !node.isReachable);
+  const isAtRisk = 2 * (all.length - downNodes.length - 1) <= all.length;
+  for (const { node, address, state } of downNodes) {
     const { isHarmful, message } = impactOfLoss((site) => site.node === node, sites, replicas, members);
-    const majority = alive <= downNodes.length ? 'The remaining nodes do not form a majority.' : alive - 1 <= downNodes.length + 1 ? 'If one more node fails, the cluster loses its majority.' : '';
-    const advice = `Restart the node at ${address} with its data directory. Its replicas then catch up automatically.`;
-    yield { level: isHarmful ? 'bad' : 'warn', title: `Node ${node} is down`, message: `${message} ${majority} ${advice}`, link: ['cluster', 'View cluster'] };
+    const majority = isAtRisk ? 'If one more node fails, the cluster loses its majority.' : '';
+    const advice = `Restart the node at ${address} with its data directory, or check its network if it is running.`;
+    yield {
+      level: isHarmful ? 'bad' : 'warn',
+      title: `Node ${node} is ${['down', 'left'].includes(state) ? 'down' : 'not responding'}`,
+      message: `${message} ${majority} ${advice}`,
+      link: ['cluster', 'View cluster'],
+    };
   }
-  for (const site of sites.filter((site) => isDown(site) && !downNodes.some(({ node }) => node === site.node))) {
+  const failedGroups = new Map(members.map((one) => [one.group_name, one.group_problem]).filter(([, why]) => why));
+  for (const [group, message] of failedGroups) {
+    yield { level: 'bad', title: `Replica group ${group} cannot commit`, message, link: ['groups', 'View group'] };
+  }
+  const isExplained = (site) => site.engine === 'quorum' || downNodes.some(({ node }) => node === site.node);
+  for (const site of sites.filter((site) => isDown(site) && !isExplained(site))) {
     const { isHarmful, message } = impactOfLoss((other) => other === site, sites, replicas, members);
     const advice = 'Start its server or check the network connection. Atoll reconnects automatically.';
-    yield { level: isHarmful ? 'bad' : 'warn', title: `Site ${site.name} is unreachable`, message: `${message} ${advice}`, link: ['map', 'View its fragments'] };
+    yield {
+      level: isHarmful ? 'bad' : 'warn',
+      title: `Site ${site.name} is unreachable`,
+      message: `${message} ${advice}`,
+      link: ['map', 'View its fragments'],
+    };
   }
-  const isReported = (member) => sites.some((site) => site.name === member && (isDown(site) || downNodes.some(({ node }) => node === site.node)));
-  for (const { group_name, member, problem } of members.filter((one) => one.role === 'down' && !isReported(one.member))) {
+  const isReported = (member) =>
+    sites.some((site) => site.name === member && (isDown(site) || downNodes.some(({ node }) => node === site.node)));
+  const downMembers = members.filter((one) => one.role === 'down' && !isReported(one.member));
+  for (const { group_name, member, problem } of downMembers) {
     const { isHarmful, message } = impactOfLoss((site) => site.name === member, sites, replicas, members);
-    yield { level: isHarmful ? 'bad' : 'warn', title: `Member ${member} of ${group_name} is down`, message: `${message} ${problem ?? ''}`, link: ['cluster', 'View group'] };
+    yield {
+      level: isHarmful ? 'bad' : 'warn',
+      title: `Member ${member} of ${group_name} is down`,
+      message: `${message} ${problem ?? ''}`,
+      link: ['groups', 'View group'],
+    };
   }
   const lost = replicas.filter((replica) => replica.state === 'lost');
   if (lost.length) {
-    const message = `Statements that use ${formatList(lost.map((replica) => replica.fragment))} fail. Start the node with its original data directory if you have it, then run ACCEPT DATA LOSS.`;
-    yield { level: 'bad', title: `${formatCount(lost.length, 'fragment has', 'fragments have')} no up-to-date replica`, message, link: ['map', 'View replicas'] };
+    const message = `Statements that use ${formatList(distinct(lost, 'fragment'))} fail.
+      Start the node with its original data directory if you have it, then run ACCEPT DATA LOSS.`;
+    yield {
+      level: 'bad',
+      title: `${formatCount(lost.length, 'fragment has', 'fragments have')} no up-to-date replica`,
+      message,
+      link: ['map', 'View replicas'],
+    };
   }
   const behind = replicas.filter((replica) => replica.state === 'behind');
   if (behind.length) {
-    const message = `Replicas on ${formatList([...new Set(behind.map((replica) => replica.site))])} have missed writes. They serve no reads until they have caught up.`;
-    yield { level: 'warn', title: `${formatCount(behind.length, 'replica is', 'replicas are')} behind`, message, link: ['map', 'View replicas'] };
+    const message = `Replicas on ${formatList(distinct(behind, 'site'))} have missed writes.
+      They serve no reads until they have caught up.`;
+    yield {
+      level: 'warn',
+      title: `${formatCount(behind.length, 'replica is', 'replicas are')} behind`,
+      message,
+      link: ['map', 'View replicas'],
+    };
   }
 }
 
-function* jobFindings({ moves, consumers, views }) {
+function* jobFindings({ moves, consumers, views, feeds, backups }) {
   for (const move of moves.filter((move) => move.state === 'failed')) {
-    yield { level: 'bad', title: `Could not move fragment ${move.fragment} to ${move.target}`, message: move.last_error, link: ['map', 'View move'] };
+    yield {
+      level: 'bad',
+      title: `Could not move fragment ${move.fragment} to ${move.target}`,
+      message: move.last_error,
+      link: ['map', 'View move'],
+    };
   }
   for (const consumer of consumers) {
     if (consumer.last_error || consumer.lag_seconds > MAX_WAIT_SECONDS) {
-      const cause = consumer.last_error ?? `The oldest event has waited ${formatNumber(consumer.lag_seconds)} s. Check the coordinator for errors.`;
+      const cause = consumer.last_error
+        ?? `The oldest event has waited ${formatNumber(consumer.lag_seconds)} s. Check the coordinator for errors.`;
       const title = `Consumer ${consumer.name} is ${consumer.last_error ? 'stuck' : 'behind'}`;
-      yield { level: 'bad', title, message: `${formatCount(consumer.waiting, 'event is pending', 'events are pending')}. ${cause}`, link: ['streams', 'View consumer'] };
+      yield {
+        level: 'bad',
+        title,
+        message: `${formatCount(consumer.waiting, 'event is pending', 'events are pending')}. ${cause}`,
+        link: ['streams', 'View consumer'],
+      };
     }
     if (consumer.rejected) {
       const title = `Consumer ${consumer.name} has ${formatCount(consumer.rejected, 'dead-lettered event')}`;
-      yield { level: 'warn', title, message: 'Other events are still processed. Fix the cause, then retry the failed events.', link: ['streams', 'View errors'] };
+      yield {
+        level: 'warn',
+        title,
+        message: 'Other events are still processed. Fix the cause, then retry the failed events.',
+        link: ['streams', 'View errors'],
+      };
     }
   }
-  for (const view of views) {
-    const action = { title: 'Refresh', sql: `REFRESH MATERIALIZED VIEW ${name(view.name)}` };
-    yield { level: 'warn', title: `Could not refresh view ${view.name}`, message: view.last_error, action };
+  for (const { name, last_error: message } of views) {
+    yield { level: 'warn', title: `Could not refresh view ${name}`, message, link: ['api', 'View it'] };
+  }
+  for (const { name, last_error: message } of feeds) {
+    yield { level: 'bad', title: `Changefeed ${name} is failing`, message, link: ['streams', 'View changefeed'] };
+  }
+  for (const { name, task, message } of backups) {
+    yield { level: 'bad', title: `${task} to ${name} has failed`, message, link: ['backups', 'View backups'] };
+  }
+}
+
+/** @param {Views} views */
+function* diskFindings({ resources }) {
+  for (const { node, refuses_writes, disk_free_bytes, disk_total_bytes } of resources) {
+    const [server, message] = [node ? `Node ${node}` : 'The server', 'Check its log, and free space on its data disk.'];
+    if (refuses_writes) yield { level: 'bad', title: `${server} rejects writes`, message };
+    else if (disk_free_bytes < MIN_FREE_SHARE * disk_total_bytes) {
+      yield { level: 'warn', title: `${server} is running out of disk space`, message };
+    }
   }
 }
 
 function* transactionFindings({ inDoubt }) {
   for (const { gid, site, decision } of inDoubt.filter((branch) => branch.age_ms > MAX_WAIT_SECONDS * 1000)) {
-    const advice = decision ? `The decision is ${decision}. The transaction ends when the site receives it.` : 'No decision is recorded. Check whether it committed on the other sites, and resolve it the same way.';
-    yield { level: 'bad', title: `A transaction is in doubt on ${site}`, message: `${gid} still holds its locks. ${advice}`, link: ['activity', 'View transaction'] };
+    const advice = decision ? `The decision is ${decision}. The transaction ends when the site receives it.`
+      : 'No decision is recorded. Check whether it committed on the other sites, and resolve it the same way.';
+    yield {
+      level: 'bad',
+      title: `A transaction is in doubt on ${site}`,
+      message: `${gid} still holds its locks. ${advice}`,
+      link: ['activity', 'View transaction'],
+    };
   }
 }
 
@@ -75,9 +152,24 @@ export function unreplicated(sites, replicas) {
   const nodeSites = new Set(sites.filter((site) => site.engine === 'embedded' && site.node).map((site) => site.name));
   const counts = new Map();
   for (const { fragment_id } of replicas) counts.set(fragment_id, (counts.get(fragment_id) ?? 0) + 1);
-  const tables = [...new Set(replicas.filter((replica) => counts.get(replica.fragment_id) === 1 && nodeSites.has(replica.site)).map((replica) => replica.table_name))];
-  const message = `${tables.sort().join(', ')}. Their rows are lost if a node loses its disk. Create tables WITH (replicas = 3, replication = 'quorum') to replicate them.`;
-  return tables.length ? { level: 'quiet', title: `${formatCount(tables.length, 'table is', 'tables are')} not replicated`, message } : null;
+  const isOnlyCopy = (replica) => counts.get(replica.fragment_id) === 1 && nodeSites.has(replica.site);
+  const tables = distinct(replicas.filter(isOnlyCopy), 'table_name');
+  if (!tables.length) return null;
+  const isInternal = (table) => table.startsWith('atoll.');
+  return {
+    level: 'quiet',
+    title: `${formatCount(tables.length, 'table is', 'tables are')} not replicated`,
+    message: `${formatList(tables.sort((a, b) => isInternal(a) - isInternal(b)))}.
+      Their rows are lost if a node loses its disk.`,
+    link: ['tables', 'Change their layout'],
+  };
 }
 
-export const findings = (state) => [...siteFindings(state), ...jobFindings(state), ...transactionFindings(state)].sort((a, b) => a.level.localeCompare(b.level));
+/** @param {Views} views */
+export function findings(views) {
+  // A node without a majority cannot tell which of the others have failed.
+  const minority = minorityFinding(views.nodes, views.sites);
+  if (minority) return [minority, ...diskFindings(views)];
+  const all = [siteFindings, diskFindings, jobFindings, transactionFindings].flatMap((find) => [...find(views)]);
+  return all.sort((a, b) => a.level.localeCompare(b.level));
+}

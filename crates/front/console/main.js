@@ -1,22 +1,31 @@
 // The application shell: login state and navigation. The URL only selects a screen, so a link cannot run a statement.
 
 import { html, render, useEffect, useRef, useState } from './vendor/preact.js';
-import { Failure, StatementDialog, onFormSubmit, useTask } from './parts.js';
+import { Failure, lazy, onFormSubmit, useTask } from './parts.js';
 import { isLoggedIn, logIn, logOut, useQuery } from './server.js';
 
 const SCREENS = new Map([
-  ['now', ['Overview', 'Health and performance']],
+  ['overview', ['Overview', 'Health and performance']],
   ['map', ['Map', 'Data placement']],
   ['query', ['Query', 'SQL editor and query plans']],
+  ['tables', ['Tables', 'Tables']],
   ['activity', ['Activity', 'Running statements and lock waits']],
   ['load', ['Load', 'Load by fragment']],
-  ['copies', ['Replicas', 'Leaderless replication status']],
-  ['streams', ['Streams', 'Topics and consumers']],
+  ['replicas', ['Replicas', 'Leaderless replication status']],
+  ['streams', ['Streams', 'Topics, consumers and changefeeds']],
   ['api', ['API', 'Endpoints, materialized views and result cache']],
-  ['cluster', ['Cluster', 'Nodes and replica groups']],
+  ['cluster', ['Cluster', 'Nodes and external databases']],
+  ['groups', ['Groups', 'Replica groups']],
+  ['backups', ['Backups', 'Backups and restores']],
 ]);
 
-const screenFromUrl = () => (SCREENS.has(location.hash.slice(1)) ? location.hash.slice(1) : 'now');
+const StatementDialog = lazy(() => import('./dialog.js'));
+
+/** @returns {string[]} The screen, and the object that it shows. */
+function routeFromUrl() {
+  const route = location.hash.slice(1).split('/');
+  return SCREENS.has(route[0]) ? route : ['overview'];
+}
 
 function Login() {
   const [{ busy, error }, startTask] = useTask();
@@ -33,7 +42,7 @@ function Login() {
     </section>`;
 }
 
-function Screen({ screen }) {
+function Screen({ screen, item }) {
   const [{ result: module, error }, startTask] = useTask();
   const heading = useRef();
   const [title, headline] = SCREENS.get(screen);
@@ -42,16 +51,19 @@ function Screen({ screen }) {
     if (document.activeElement.closest('nav')) heading.current.focus();
     startTask(() => import(`./screens/${screen}.js`));
   }, []);
-  return html`<h1 ref=${heading} tabindex="-1">${headline}</h1><${Failure} error=${error} />${module && html`<${module.default} />`}`;
+  return html`
+    <h1 ref=${heading} tabindex="-1">${headline}</h1>
+    <${Failure} error=${error} />
+    ${module && html`<${module.default} item=${item} />`}`;
 }
 
 function Console() {
-  const [screen, setScreen] = useState(screenFromUrl);
+  const [[screen, item], setRoute] = useState(routeFromUrl);
   const [proposal, setProposal] = useState(null);
   const [isChangingUser, setChangingUser] = useState(false);
   const currentUser = useQuery('SELECT current_user AS name', { period: 10000 });
   useEffect(() => {
-    addEventListener('hashchange', () => setScreen(screenFromUrl()));
+    addEventListener('hashchange', () => setRoute(routeFromUrl()));
     addEventListener('atoll-propose', (event) => setProposal(event.detail));
   }, []);
   const endSession = () => {
@@ -62,13 +74,18 @@ function Console() {
   return html`
     <header class="bar">
       <strong class="row"><img src="/console/icon.svg" alt="" width="22" height="22" />Atoll</strong>
-      <nav>${[...SCREENS].map(([id, [title]]) => html`<a href="#${id}" aria-current=${id === screen ? 'page' : undefined}>${title}</a>`)}</nav>
+      <nav>${[...SCREENS].map(([id, [title]]) => html`
+        <a href="#${id}" aria-current=${id === screen ? 'page' : undefined}>${title}</a>`)}</nav>
       ${currentUser.data && !isUnauthorized && html`
         <span class="row quiet">${currentUser.data[0].name}
-          ${isLoggedIn() ? html`<button onClick=${endSession}>Log out</button>` : html`<button onClick=${() => setChangingUser(!isChangingUser)}>Change user</button>`}
+          ${isLoggedIn() ? html`<button onClick=${endSession}>Log out</button>` : html`
+            <button onClick=${() => setChangingUser(!isChangingUser)}>Change user</button>`}
         </span>`}
     </header>
-    <main>${isUnauthorized || isChangingUser ? html`<${Login} />` : html`<${Screen} key=${screen} screen=${screen} />`}</main>
+    <main>${isUnauthorized || isChangingUser
+      ? html`<${Login} />`
+      : html`<${Screen} key=${screen} screen=${screen} item=${item} />`}
+    </main>
     ${proposal && html`<${StatementDialog} ...${proposal} onClose=${() => setProposal(null)} />`}`;
 }
 

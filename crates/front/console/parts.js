@@ -1,14 +1,18 @@
 // Shared UI components. Data from the database is rendered only as text nodes or attribute values, never as markup.
 
-import { html, useLayoutEffect, useRef, useState } from './vendor/preact.js';
-import { runQuery, refresh } from './server.js';
+import { html, useLayoutEffect, useState } from './vendor/preact.js';
 
 /** Number of rows that a table shows initially. */
 const PAGE_SIZE = 200;
 
-export const formatNumber = (n) => (n == null ? '–' : n.toLocaleString('en', Math.abs(n) < 100 ? { maximumSignificantDigits: 3 } : { maximumFractionDigits: 0 }));
+/** @type {(rows: object[], column: string) => any[]} */
+export const distinct = (rows, column) => [...new Set(rows.map((row) => row[column]))];
+
+export const formatNumber = (n) =>
+  n?.toLocaleString('en', Math.abs(n) < 100 ? { maximumSignificantDigits: 3 } : { maximumFractionDigits: 0 }) ?? '–';
 export const formatCount = (n, one, many = `${one}s`) => `${formatNumber(n)} ${n === 1 ? one : many}`;
-export const formatList = (names) => names.slice(0, 6).join(', ') + (names.length > 6 ? ` and ${names.length - 6} more` : '');
+export const formatList = (names) =>
+  names.slice(0, 6).join(', ') + (names.length > 6 ? ` and ${names.length - 6} more` : '');
 export const text = (value) => (typeof value === 'string' ? value : JSON.stringify(value));
 export const isNumber = ({ type }) => /^(smallint|integer|bigint|real|double precision|numeric(\(.*\))?)$/.test(type);
 
@@ -60,7 +64,9 @@ export function Panel({ title, queries, tools, children }) {
       </div>
       ${showsSql && queries.map(({ sql }) => html`<pre>${sql};</pre>`)}
       <${Failure} error=${error} />
-      ${isReady && html`<div class="stack ${error ? 'stale' : ''}">${children(...queries.map((query) => query.data))}</div>`}
+      ${isReady && error && html`<p class="quiet">The following may be incomplete or out of date.</p>`}
+      ${isReady && html`
+        <div class="stack ${error ? 'stale' : ''}">${children(...queries.map((query) => query.data))}</div>`}
       ${!isReady && !error && html`<p class="quiet">Loading…</p>`}
     </section>`;
 }
@@ -73,23 +79,29 @@ export function Rows({ of: { data, columns }, empty = 'No rows.', cells = {}, ac
     const value = row[column.name];
     if (value === null) return html`<td class="quiet ${isNumber(column) ? 'number' : ''}">${exact ? 'NULL' : '–'}</td>`;
     const isTime = !exact && column.type === 'timestamp with time zone';
-    const plain = isTime ? new Date(value).toLocaleString() : typeof value === 'number' && !exact ? formatNumber(value) : text(value);
+    const plain = isTime ? new Date(value).toLocaleString()
+      : typeof value === 'number' && !exact ? formatNumber(value) : text(value);
     const content = Object.hasOwn(cells, column.name) ? cells[column.name](row) : plain;
     return html`<td class=${isNumber(column) ? 'number' : content.length > 40 ? 'long' : ''}>${content}</td>`;
   };
   return html`
     <div class="scroll" tabindex="0">
-      <table>
+      <table class="rows ${exact ? 'compact' : ''}">
         <thead><tr>
-          ${columns.map((column) => html`<th class=${isNumber(column) ? 'number' : ''}>${exact ? column.name : column.name.replaceAll('_', ' ')}</th>`)}
+          ${columns.map((column) => html`
+            <th class=${isNumber(column) ? 'number' : ''}>
+              ${exact ? column.name : column.name.replaceAll('_', ' ')}
+            </th>`)}
           ${action && html`<th aria-label="actions"></th>`}
         </tr></thead>
         <tbody>${data.slice(0, shown).map((row) => html`
-          <tr key=${rowKey?.(row)}>${columns.map((column) => cell(row, column))}${action && html`<td>${action(row)}</td>`}</tr>`)}
+          <tr key=${rowKey?.(row)}>${columns.map((column) => cell(row, column))}${action && html`
+            <td>${action(row)}</td>`}</tr>`)}
         </tbody>
       </table>
     </div>
-    ${data.length > shown && html`<p><button onClick=${() => setShown(shown * 4)}>Show more of ${formatNumber(data.length)} rows</button></p>`}`;
+    ${data.length > shown && html`
+      <p><button onClick=${() => setShown(shown * 4)}>Show more of ${formatNumber(data.length)} rows</button></p>`}`;
 }
 
 /** A panel that shows the rows of one query. */
@@ -97,48 +109,42 @@ export const Listing = ({ title, of, tools, ...rest }) => html`
   <${Panel} title=${title} tools=${tools} queries=${[of]}>${() => html`<${Rows} of=${of} ...${rest} />`}<//>`;
 
 /**
- * Shows a statement in a dialog and runs it when the user confirms. `sql` is the statement, or a function that builds
- * it from the value of `field`, which is { label, value, isOptional } or { label, options }. `onRun` is called before
- * the statement runs, and may return a callback that is called after it succeeds. The shell owns the dialog, so panel
- * updates do not affect it.
+ * @typedef {object} Proposal A statement that the user must confirm.
+ * @property {string} title
+ * @property {string} [note]
+ * @property {string | ((value: any) => string | null)} sql The statement, or a function of the input's value.
+ * @property {string} [database] A form's value can have one too.
+ * @property {{ label: string, value?: string, isOptional?: boolean, options?: any[] }} [field] A single input.
+ * @property {{ value: object, Inputs: Function }} [form] Several inputs. `Inputs` receives `value` and `setValue`.
+ * @property {(value: any) => string | false} [warn] Returns a risk that the user must accept.
+ * @property {(value: any) => Promise<object>} [send] Sends a request that is not SQL. `sql` then only describes it.
+ * @property {boolean} [showsRows]
+ * @property {(statement: string) => Function | void} [onRun] May return a function that is called after success.
  */
-export const confirmStatement = (proposal) => dispatchEvent(new CustomEvent('atoll-propose', { detail: proposal }));
 
-export const Action = (proposal) => html`<button onClick=${() => confirmStatement(proposal)}>${proposal.title}</button>`;
+/** @param {Proposal} detail The shell owns the dialog, so panel updates do not affect it. */
+export const confirmStatement = (detail) => dispatchEvent(new CustomEvent('atoll-propose', { detail }));
 
-export function StatementDialog({ title, note, sql, field, showsRows, onRun, onClose }) {
-  const dialog = useRef();
-  const [value, setValue] = useState(field?.value ?? field?.options?.[0] ?? '');
-  const [{ busy, result, error }, startTask] = useTask();
-  useLayoutEffect(() => {
-    dialog.current.addEventListener('close', onClose);
-    dialog.current.showModal();
-  }, []);
-  const statement = field ? sql(value) : sql;
-  const run = () => startTask(async () => {
-    const onSuccess = onRun?.(statement);
-    const done = await runQuery(statement);
-    onSuccess?.();
-    refresh();
-    if (!showsRows) dialog.current?.close();
-    return done;
-  });
-  const onInput = (event) => setValue(event.target.value);
-  return html`
-    <dialog ref=${dialog} aria-label=${title}>
-      <form class="stack" onSubmit=${onFormSubmit(run)}>
-        <h2>${title}</h2>
-        ${note && html`<p>${note}</p>`}
-        ${field && html`<label>${field.label} ${field.options
-          ? html`<select onInput=${onInput}>${field.options.map((option) => html`<option value=${option}>${option}</option>`)}</select>`
-          : html`<input required=${!field.isOptional} value=${value} onInput=${onInput} />`}</label>`}
-        <pre>${statement}</pre>
-        <${Failure} error=${error} />
-        ${result && showsRows && html`<${Rows} of=${result} />`}
-        <div class="row">
-          <button class="primary" disabled=${busy}>${busy ? 'Running…' : 'Run'}</button>
-          <button type="button" onClick=${() => dialog.current.close()}>Close</button>
-        </div>
-      </form>
-    </dialog>`;
-}
+/** @param {Proposal} proposal */
+export const Action = (proposal) => html`
+  <button onClick=${() => confirmStatement(proposal)}>${proposal.title}</button>`;
+
+/** @param {{ level: string, title: string, message: string, link?: [string, string] }} props */
+export const Finding = ({ level, title, message, link }) => html`
+  <div class="finding row ${level}">
+    <div class="grow"><h3>${title}</h3><p>${message}</p></div>
+    ${link && html`<a href="#${link[0]}">${link[1]}</a>`}
+  </div>`;
+
+/** @param {{ label: string, value: any, options: any[], onSelect: (value: string) => void }} props */
+export const Select = ({ label, value, options, onSelect }) => html`
+  <label>${label} <select aria-label=${label} value=${value} onInput=${(event) => onSelect(event.target.value)}>
+    ${options.map((option) => html`<option value=${option}>${option}</option>`)}
+  </select></label>`;
+
+/** @type {(load: () => Promise<{ default: Function }>) => Function} Returns a component that is loaded on first use. */
+export const lazy = (load) => (props) => {
+  const [{ result: module, error }, startTask] = useTask();
+  useLayoutEffect(() => void startTask(load), []);
+  return module ? html`<${module.default} ...${props} />` : html`<${Failure} error=${error} />`;
+};

@@ -18,7 +18,8 @@ export async function request(path, { headers, ...options } = {}) {
     return await fetch(path, { ...options, headers, credentials: 'omit' });
   } catch (error) {
     if (error.name === 'AbortError') throw new Error('Cancelled.');
-    throw Object.assign(new Error('Could not connect to this node.'), { hint: 'Restart the node, or open the console on another node.' });
+    const hint = 'Check that it is running and that you can reach it, or open the console on another node.';
+    throw Object.assign(new Error('Could not connect to this node.'), { hint });
   }
 }
 
@@ -30,15 +31,18 @@ export async function json(response, exact) {
   return result;
 }
 
-export async function runQuery(query, { params, signal, exact } = {}) {
-  return json(await request('/query', { method: 'POST', body: JSON.stringify({ query, params }), signal }), exact);
+export async function runQuery(query, { params, signal, exact, database } = {}) {
+  const body = JSON.stringify({ query, params, database });
+  return json(await request('/query', { method: 'POST', body, signal }), exact);
 }
 
 /** Logs in and stores a token for this tab. The password is never stored. */
 export async function logIn(user, password) {
   const basic = `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)))}`;
-  const post = async (path, body) => json(await request(path, { method: 'POST', headers: { authorization: basic }, body: JSON.stringify(body) }));
+  const post = async (path, body) =>
+    json(await request(path, { method: 'POST', headers: { authorization: basic }, body: JSON.stringify(body) }));
   const { token } = await (password ? post('/tokens', { seconds: 8 * 3600 }) : post('/query', { query: 'SELECT 1' }));
+  logOut();
   sessionStorage.setItem(AUTHORIZATION_KEY, token ? `Bearer ${token}` : basic);
 }
 
@@ -52,7 +56,7 @@ export const refresh = () => dispatchEvent(new Event('atoll-refresh'));
  * Polls a query while the tab is visible. Returns { sql, data, columns, at, before, error }. After an error, the
  * previous rows are retained.
  */
-export function useQuery(sql, { period = POLL_INTERVAL_MS, exact } = {}) {
+export function useQuery(sql, { period = POLL_INTERVAL_MS, exact, database } = {}) {
   const [state, setState] = useState({});
   useEffect(() => {
     if (!sql) return undefined;
@@ -61,9 +65,11 @@ export function useQuery(sql, { period = POLL_INTERVAL_MS, exact } = {}) {
       clearTimeout(timer);
       const ownGeneration = ++generation;
       const withTiming = (result) => ({ ...result, at: performance.now(), before: { data: last.data, at: last.at } });
-      const next = document.hidden && last.data ? last : await runQuery(sql, { exact }).then(withTiming, (error) => ({ ...last, error }));
+      const next = document.hidden && last.data
+        ? last
+        : await runQuery(sql, { exact, database }).then(withTiming, (error) => ({ ...last, error }));
       if (ownGeneration !== generation) return;
-      setState((last = { ...next, sql }));
+      setState((last = { ...next, sql, database }));
       if (period) timer = setTimeout(load, period);
     };
     load();
@@ -73,6 +79,6 @@ export function useQuery(sql, { period = POLL_INTERVAL_MS, exact } = {}) {
       clearTimeout(timer);
       removeEventListener('atoll-refresh', load);
     };
-  }, [sql]);
-  return state.sql === sql ? state : { sql };
+  }, [sql, database]);
+  return state.sql === sql && state.database === database ? state : { sql };
 }

@@ -1,13 +1,14 @@
 //! The configuration of the listeners.
 
 use crate::http::CorsOrigin;
+use parking_lot::RwLock;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::{TlsAcceptor, rustls};
 
 /// The addresses, TLS settings and limits of the listeners.
 #[derive(Clone)]
@@ -20,6 +21,10 @@ pub struct FrontConfig {
     pub cors_origins: Vec<CorsOrigin>,
     /// The TLS configuration for both protocols. If `None`, clients that require TLS are rejected.
     pub tls: Option<Tls>,
+    /// True if wire protocol clients must use TLS. HTTP always does if `tls` is set.
+    pub requires_tls: bool,
+    /// This node's ID, if it is part of a cluster.
+    pub node_id: Option<u16>,
     /// The resource limits.
     pub limits: Limits,
     /// The secret from which the mock SCRAM salts of unknown users are derived, or `None` for a random secret. The
@@ -44,6 +49,8 @@ impl Default for FrontConfig {
             http_addrs: vec![SocketAddr::from(([127, 0, 0, 1], 8080))],
             cors_origins: vec![],
             tls: None,
+            requires_tls: false,
+            node_id: None,
             limits: Limits::default(),
             mock_secret: None,
             default_user: "atoll".to_string(),
@@ -103,11 +110,13 @@ impl Default for Limits {
     }
 }
 
-/// The server's TLS certificate and key.
+/// The server's TLS certificate and key, which all clones share.
 #[derive(Clone)]
-pub struct Tls {
-    pub(crate) sql: Arc<rustls::ServerConfig>,
-    pub(crate) http: Arc<rustls::ServerConfig>,
+pub struct Tls(Arc<RwLock<Acceptors>>);
+
+struct Acceptors {
+    sql: TlsAcceptor,
+    http: TlsAcceptor,
 }
 
 /// An error in a certificate or key.
@@ -132,6 +141,29 @@ impl Tls {
     /// # Errors
     /// Fails if either cannot be parsed or they do not match.
     pub fn from_pem(certificates: &[u8], key: &[u8]) -> Result<Tls, TlsError> {
+        Ok(Tls(Arc::new(RwLock::new(Acceptors::from_pem(certificates, key)?))))
+    }
+
+    /// Replaces the certificate for new connections.
+    ///
+    /// # Errors
+    /// As [`Tls::from_pem`]. The previous certificate then stays in use.
+    pub fn reload(&self, certificates: &[u8], key: &[u8]) -> Result<(), TlsError> {
+        *self.0.write() = Acceptors::from_pem(certificates, key)?;
+        Ok(())
+    }
+
+    pub(crate) fn sql(&self) -> TlsAcceptor {
+        self.0.read().sql.clone()
+    }
+
+    pub(crate) fn http(&self) -> TlsAcceptor {
+        self.0.read().http.clone()
+    }
+}
+
+impl Acceptors {
+    fn from_pem(certificates: &[u8], key: &[u8]) -> Result<Self, TlsError> {
         let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(certificates)
             .collect::<Result<_, _>>()
             .map_err(|e| TlsError::Pem { what: "certificate", why: e.to_string() })?;
@@ -149,6 +181,6 @@ impl Tls {
         sql.alpn_protocols = vec![b"postgresql".to_vec()];
         let mut http = config;
         http.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Tls { sql: Arc::new(sql), http: Arc::new(http) })
+        Ok(Acceptors { sql: Arc::new(sql).into(), http: Arc::new(http).into() })
     }
 }

@@ -16,6 +16,7 @@ mod http;
 mod listener;
 mod metrics;
 mod params;
+mod process_ids;
 mod wire;
 
 pub use access::{Availability, Unavailable, always_available};

@@ -132,7 +132,12 @@ impl Table {
 
     /// Returns the positions of the fragmentation key columns.
     pub fn fragmentation_positions(&self) -> Vec<usize> {
-        match &self.fragmentation {
+        self.key_positions_of(&self.fragmentation)
+    }
+
+    /// Returns the positions of the columns by which `scheme` would fragment this table.
+    pub(crate) fn key_positions_of(&self, scheme: &Fragmentation) -> Vec<usize> {
+        match scheme {
             Fragmentation::None => vec![],
             Fragmentation::List(c) | Fragmentation::Derived { column: c, .. } => {
                 self.position(*c).into_iter().collect()

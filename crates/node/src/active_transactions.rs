@@ -2,7 +2,7 @@
 //! longer needed.
 
 use crate::term;
-use atoll_model::CatalogVersion;
+use atoll_model::{CatalogVersion, RelationId};
 use atoll_ports::cluster::TransactionInfo;
 use atoll_ports::site::{Branch, ParticipantId};
 use parking_lot::Mutex;
@@ -23,6 +23,9 @@ pub(crate) trait ActiveTransaction: Send + Sync {
 
     /// Returns the version of the catalog that the transaction sees.
     fn catalog_version(&self) -> CatalogVersion;
+
+    /// Returns true if the transaction began to write before this change log was turned on.
+    fn bypasses_log(&self, log: RelationId) -> bool;
 
     fn info(&self) -> TransactionInfo;
 }

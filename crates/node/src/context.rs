@@ -5,6 +5,7 @@
 use crate::active_transactions::ActiveTransactions;
 use crate::admission::Admission;
 use crate::catalog::CatalogManager;
+use crate::commit_order::CommitOrder;
 use crate::coordinator::Coordinator;
 use crate::deadlocks::DeadlockDetector;
 use crate::fragment_versions::FragmentVersions;
@@ -39,6 +40,7 @@ pub(crate) struct NodeContext {
     pub(crate) sequences: Sequences,
     pub(crate) fragment_versions: FragmentVersions,
     pub(crate) serving: ServingReplicas,
+    pub(crate) commits: CommitOrder,
     pub(crate) meters: Meters,
     pub(crate) notifications: NotificationHub,
     pub(crate) replicator: Option<Arc<Replicator>>,

@@ -13,7 +13,7 @@
 use crate::active_transactions::{ActiveTransaction, ActiveTransactions};
 use crate::coordinator::Coordinator;
 use crate::table_locks::TableLockManager;
-use crate::term::{ClusterLock, NodeRequest, Term};
+use crate::term::{ClusterLock, NodeRequest, Resource, Term};
 use atoll_model::{Error, ErrorKind, ParticipantId, Result};
 use atoll_protocol::Incarnation;
 use atoll_protocol::locks::Mode;
@@ -162,6 +162,14 @@ impl DeadlockDetector<'_> {
         graph.is_victim(me)
     }
 
+    /// Returns the transactions on all nodes that hold a cluster-wide lock.
+    pub(crate) async fn holders(&self, resource: Resource) -> BTreeSet<ClusterTxnId> {
+        let mut graph = WaitForGraph { cluster_locks: self.local_cluster_locks(), ..WaitForGraph::default() };
+        self.add_remote_waits(&mut graph, None).await;
+        let holds = |locks: &&TxnClusterLocks| locks.held.iter().any(|(own, _)| *own == resource);
+        graph.cluster_locks.iter().filter(holds).map(|locks| locks.txn).collect()
+    }
+
     /// Returns the pairs of waiter and holder across all nodes and sites.
     pub(crate) async fn all_waits(&self) -> BTreeSet<(ClusterTxnId, ClusterTxnId)> {
         let mut graph =
@@ -237,10 +245,12 @@ impl WaitForGraph {
     }
 
     /// Orders transactions for victim selection. A waiter for an exclusive cluster-wide lock is chosen last, because
-    /// its node would keep requesting the lock and others would keep queueing behind that request.
-    fn rank(&self, id: ClusterTxnId) -> (bool, ClusterTxnId) {
+    /// its node would keep requesting the lock and others would keep queueing behind that request. Among those, the
+    /// holder of the catalog lock is chosen before a waiter for it, which may be committing.
+    fn rank(&self, id: ClusterTxnId) -> (bool, bool, ClusterTxnId) {
         let requested = self.cluster_locks.iter().find(|s| s.txn == id).and_then(|s| s.requested);
-        (!matches!(requested, Some((_, Mode::Exclusive))), id)
+        let waits_for_catalog = matches!(requested, Some((Resource::Catalog, _)));
+        (!matches!(requested, Some((_, Mode::Exclusive))), !waits_for_catalog, id)
     }
 
     /// Returns a function that lists the transactions that block a given one.

@@ -7,6 +7,7 @@
 //! | entry point | `node`: opens all components and implements [`atoll_ports::cluster`] |
 //! | background work | `replicas`, `splits`, `purge`, `verify`, `cluster_coordinator` |
 //! | transactions | `transaction` |
+//! | change log | `change_log`, with `commit_order` and `outbox` below the shared components |
 //! | shared components | `context`, `publish`, `catalog`, `home`, `role`, `table_locks`, `deadlocks`, `sequences` |
 //! | atomic commit | `coordinator` |
 //! | sites and replication | `sites`, `groups`, `leaderless`, `ownership` |
@@ -19,8 +20,11 @@
 mod active_transactions;
 mod admission;
 mod advisory;
+mod backup;
 mod catalog;
+mod change_log;
 mod cluster_coordinator;
+mod commit_order;
 mod context;
 mod coordinator;
 mod deadlocks;
@@ -28,6 +32,7 @@ mod fragment_versions;
 mod groups;
 mod home;
 mod indexed_catalog;
+mod job_store;
 mod leaderless;
 pub mod membership;
 mod meter;
@@ -35,6 +40,7 @@ pub mod minority;
 mod misplaced;
 mod node;
 mod notifications;
+mod outbox;
 mod ownership;
 mod persist;
 mod publish;
@@ -44,6 +50,7 @@ mod replicas;
 mod role;
 mod route;
 mod rows;
+pub mod salvage;
 mod sequences;
 mod serving;
 mod sites;

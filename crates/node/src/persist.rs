@@ -150,7 +150,7 @@ pub(crate) fn remove(branch: &dyn Branch, key: &[u8]) -> Result<()> {
     Ok(())
 }
 
-fn meta(branch: &dyn Branch) -> Result<&dyn Meta> {
+pub(crate) fn meta(branch: &dyn Branch) -> Result<&dyn Meta> {
     branch.meta().ok_or_else(|| Error::internal("node metadata is accessible only through a branch on the home site"))
 }
 

@@ -7,6 +7,7 @@
 //! values. Its position is written when the CREATE commits.
 
 use crate::persist;
+use crate::time::wall_clock;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Sequence};
 use atoll_ports::site::Branch;
 use parking_lot::RwLock;
@@ -36,6 +37,8 @@ struct Counter {
     next_lease_size: u64,
     /// True once the sequence's CREATE is committed.
     is_committed: bool,
+    /// The furthest value before a `setval`, and the time of the last such call.
+    peak: Option<(i64, i64)>,
 }
 
 /// A sequence and its counter, which is locked while values are allocated.
@@ -57,7 +60,7 @@ impl Sequences {
     /// Registers a sequence that a transaction has created but not yet committed.
     pub(crate) fn register_created(&self, sequence: &Arc<Sequence>) {
         let position = Position { next: Some(sequence.start), last: None };
-        let counter = Counter { position, leased: 0, next_lease_size: INITIAL_LEASE, is_committed: false };
+        let counter = Counter { position, leased: 0, next_lease_size: INITIAL_LEASE, is_committed: false, peak: None };
         self.counters.write().insert(sequence.id, (sequence.clone(), Arc::new(Mutex::new(counter))));
     }
 
@@ -116,7 +119,7 @@ impl Sequences {
             persist::read(&*branch, "sequence", &persist::sequence_key(sequence.id), FORMAT)?;
         branch.rollback();
         let position = stored.unwrap_or(Position { next: Some(sequence.start), last: None });
-        let counter = Counter { position, leased: 0, next_lease_size: INITIAL_LEASE, is_committed: true };
+        let counter = Counter { position, leased: 0, next_lease_size: INITIAL_LEASE, is_committed: true, peak: None };
         let mut counters = self.counters.write();
         Ok(counters.entry(sequence.id).or_insert_with(|| (sequence.clone(), Arc::new(Mutex::new(counter)))).1.clone())
     }
@@ -194,6 +197,8 @@ impl Sequences {
         if counter.is_committed {
             write(sequence.id, &position, store).await?;
         }
+        let values = counter.position.last.into_iter().chain(counter.peak.map(|(peak, _)| peak));
+        counter.peak = furthest(sequence, values).map(|peak| (peak, wall_clock()));
         counter.position = position;
         counter.leased = 0;
         Ok(())
@@ -208,6 +213,22 @@ impl Sequences {
             Some(last) => (last, true),
             None => (position.next.unwrap_or(sequence.start), false),
         })
+    }
+
+    /// Like [`Sequences::position`], but ignores any `setval` after `time` that has moved the sequence back.
+    pub(crate) async fn furthest_since(
+        &self,
+        sequence: &Arc<Sequence>,
+        time: i64,
+        store: &dyn SequenceStore,
+    ) -> Result<(i64, bool)> {
+        let position = self.position(sequence, store).await?;
+        let counter = self.counter(sequence, store).await?;
+        let mut counter = counter.lock().await;
+        counter.peak = counter.peak.filter(|(_, set_at)| *set_at > time);
+        let peak =
+            counter.peak.map(|(peak, _)| peak).filter(|peak| furthest(sequence, [*peak, position.0]) == Some(*peak));
+        Ok(peak.map_or(position, |peak| (peak, true)))
     }
 
     /// Writes the exact positions, so that a clean shutdown leaves no gaps.
@@ -225,10 +246,21 @@ impl Sequences {
     }
 }
 
+/// Like [`Sequences::position`], for a stored position whose whole lease may have been used.
+pub(crate) fn position_after_crash(sequence: &Sequence, stored: Option<&[u8]>) -> Result<(i64, bool)> {
+    let Some(stored) = stored else { return Ok((sequence.start, false)) };
+    let limit = if sequence.increment > 0 { sequence.max } else { sequence.min };
+    Ok(persist::decode::<Position>("sequence", FORMAT, stored)?.next.map_or((limit, true), |next| (next, false)))
+}
+
 async fn write(id: RelationId, position: &Position, store: &dyn SequenceStore) -> Result<()> {
     let branch = store.open().await?;
     persist::write(&*branch, &persist::sequence_key(id), FORMAT, position)?;
     branch.commit().await.map(|_| ())
+}
+
+fn furthest(sequence: &Sequence, values: impl IntoIterator<Item = i64>) -> Option<i64> {
+    if sequence.increment > 0 { values.into_iter().max() } else { values.into_iter().min() }
 }
 
 /// Returns the number of increments between `from` and the sequence's limit.

@@ -421,9 +421,17 @@ impl MemberSites for Sites {
 #[dyn_async]
 impl SiteInfo for Sites {
     fn statistics(&self, table: &Table, fragment: FragmentId) -> FragmentStatistics {
-        let replica_site = table.fragments.iter().find(|f| f.id == fragment).and_then(|f| f.replicas.first());
-        let site = replica_site.and_then(|site| self.get(*site).ok());
-        site.map(|open| open.site.statistics(fragment)).unwrap_or_default()
+        let replicas = table.fragments.iter().find(|f| f.id == fragment).into_iter().flat_map(|f| &f.replicas);
+        let mut sites = replicas.filter_map(|site| self.get(*site).ok());
+        let Some(first) = sites.next() else { return FragmentStatistics::default() };
+        let statistics = first.site.statistics(fragment);
+        if statistics.rows > 0 && !first.site.is_down() {
+            return statistics;
+        }
+        // The size at a site that is down or has not reported yet is unknown. Versions are comparable only at one site.
+        let mut others = sites.filter(|open| !open.site.is_down()).map(|open| open.site.statistics(fragment));
+        let size = others.find(|other| other.rows > 0).unwrap_or(statistics);
+        FragmentStatistics { change_version: statistics.change_version, ..size }
     }
 
     fn is_down(&self, site: SiteId) -> bool {

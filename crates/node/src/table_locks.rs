@@ -10,6 +10,7 @@
 
 use atoll_model::{Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::TableLock;
+use atoll_ports::monitor::{LockInfo, LockTarget};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -88,6 +89,32 @@ impl TableLockManager {
     /// Removes the unused entries of dropped tables.
     pub(crate) fn retain(&self, exists: impl Fn(RelationId) -> bool) {
         self.entries.write().retain(|id, entry| exists(*id) || Arc::strong_count(entry) > 1);
+    }
+
+    /// Returns the table locks that each transaction holds or waits for.
+    pub(crate) fn list(&self) -> HashMap<Owner, Vec<LockInfo>> {
+        let entries = self.entries.read().clone();
+        let mut locks: HashMap<Owner, Vec<LockInfo>> = HashMap::new();
+        let mut add = |owner, table, is_exclusive, is_granted| {
+            locks.entry(owner).or_default().push(LockInfo {
+                target: LockTarget::Table(table),
+                is_exclusive,
+                is_granted,
+            });
+        };
+        for (table, entry) in &entries {
+            let state = entry.state.lock();
+            state.writers.iter().for_each(|owner| add(*owner, *table, false, true));
+            state.exclusive.iter().for_each(|owner| add(*owner, *table, true, true));
+        }
+        for (owner, wait) in &*self.waits.lock() {
+            if let Wait::Table(awaited, lock) = wait
+                && let Some((table, _)) = entries.iter().find(|(_, entry)| Arc::ptr_eq(entry, awaited))
+            {
+                add(*owner, *table, *lock == TableLock::Exclusive, false);
+            }
+        }
+        locks
     }
 
     /// Acquires a lock that the caller does not hold yet.
@@ -198,6 +225,11 @@ impl TableLockManager {
         let locked = wait_with_deadlock_checks(lock, request).await?;
         self.catalog_holder.store(request.owner, Ordering::Release);
         Ok(locked)
+    }
+
+    /// Records that a transaction is about to release the catalog lock, although it continues.
+    pub(crate) fn forget_catalog_holder(&self, owner: Owner) {
+        let _ = self.catalog_holder.compare_exchange(owner, 0, Ordering::AcqRel, Ordering::Acquire);
     }
 
     /// Removes a transaction's wait from the wait-for graph.

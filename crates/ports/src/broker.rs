@@ -14,8 +14,8 @@ use std::time::Duration;
 pub struct NewRecord {
     /// The record key. Records with the same key go to the same partition, and records without one go to the first.
     pub key: Option<String>,
-    /// The payload.
-    pub value: String,
+    /// The payload. `None` for a tombstone.
+    pub value: Option<String>,
 }
 
 /// A record read from a broker.

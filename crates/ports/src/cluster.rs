@@ -8,6 +8,8 @@ pub use rules::{DeferredTrigger, ParentChange, ParentChanges, RowRules};
 pub use services::{AdvisoryLocks, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use transaction::{FragmentRef, FragmentVersion, TableLock, Transaction};
 
+use crate::backup::{BackupSource, JobStore};
+use crate::monitor::Monitor;
 use crate::site::{BranchOptions, Isolation, PreparedBranch};
 use crate::splits::Splitter;
 use atoll_model::leaderless::Clock;
@@ -65,11 +67,23 @@ pub trait Cluster: Send + Sync {
     /// Returns the administrative commands.
     fn maintenance(&self) -> Arc<dyn Maintenance>;
 
+    /// Returns the captured changes of the change log.
+    fn change_log(&self) -> Arc<dyn crate::change_log::ChangeCapture>;
+
     /// Returns the source of the system views.
     fn views(&self) -> Arc<dyn ClusterViews>;
 
+    /// Returns the service that observes the sessions and resources of all nodes.
+    fn monitor(&self) -> Arc<dyn Monitor>;
+
     /// Returns the service that splits and merges fragments.
     fn splitter(&self) -> Arc<dyn Splitter>;
+
+    /// Returns the source of backups.
+    fn backups(&self) -> Arc<dyn BackupSource>;
+
+    /// Returns the durable state of background jobs.
+    fn job_store(&self) -> Arc<dyn JobStore>;
 }
 
 /// The state of a cluster node, as observed by this node.
@@ -139,7 +153,7 @@ pub struct RebalanceRequest {
 pub struct MoveInfo {
     /// The table.
     pub table: String,
-    /// The fragment.
+    /// The fragment. Empty for a change of the table's layout, which `target` then describes.
     pub fragment: String,
     /// The site of the replica being replaced, or `None` for a stale replica that is catching up.
     pub source: Option<String>,

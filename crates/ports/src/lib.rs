@@ -9,13 +9,17 @@
 //! - `front` and `query` access object stores through [`objects`].
 
 pub mod advisory;
+pub mod backup;
 pub mod broker;
+pub mod change_log;
+pub mod changefeed;
 pub mod cluster;
 pub mod codec;
 pub mod digest;
 pub mod group;
 pub mod leaderless;
 pub mod mailbox;
+pub mod monitor;
 pub mod objects;
 pub mod query;
 pub mod repair;

@@ -31,7 +31,7 @@ pub struct Notification {
     pub channel: Channel,
     /// The text.
     pub payload: String,
-    /// The process ID of the sending session, on its own node.
+    /// The process ID of the sending session.
     pub sender: i32,
 }
 

@@ -39,8 +39,9 @@ pub trait ObjectStore: Send + Sync {
     /// `Io`, `SiteUnavailable`.
     async fn remove(&self, name: &str) -> Result<()>;
 
-    /// Lists all objects, including partial ones left by cancelled writes.
-    fn list(&self) -> BoxStream<'static, Result<ObjectEntry>>;
+    /// Lists the objects whose names start with `prefix`, in any order. A partial object that a crash has left has a
+    /// name that ends in `.part`.
+    fn list(&self, prefix: &str) -> BoxStream<'static, Result<ObjectEntry>>;
 }
 
 /// An entry in an object listing.
@@ -48,6 +49,8 @@ pub trait ObjectStore: Send + Sync {
 pub struct ObjectEntry {
     /// The object's name.
     pub name: String,
+    /// The object's size.
+    pub bytes: u64,
     /// The time at which it was written, in microseconds since the Unix epoch.
     pub written_at: i64,
 }

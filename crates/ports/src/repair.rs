@@ -22,6 +22,15 @@ pub enum Repair {
     },
     /// Returns lost fragments to service with their remaining rows.
     AcceptLoss(LossScope),
+    /// Continues a replica group that has lost its quorum from one member.
+    Reopen {
+        /// The group.
+        group: String,
+        /// The member whose rows are kept.
+        member: String,
+        /// False if the call only reports what may be lost, as an error.
+        accepts_loss: bool,
+    },
 }
 
 /// The fragments whose loss is accepted.

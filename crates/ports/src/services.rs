@@ -3,7 +3,7 @@
 use crate::broker::Broker;
 use crate::objects::ObjectStore;
 use atoll_macros::dyn_async;
-use atoll_model::{Result, Site};
+use atoll_model::{Repository, Result, Site};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +12,9 @@ use std::time::Duration;
 pub trait Services: Send + Sync {
     /// Returns the object store of a site, or the local file store for `None`.
     fn objects(&self, site: Option<&Site>) -> Result<Arc<dyn ObjectStore>>;
+
+    /// Returns the object store of a repository.
+    fn repository(&self, repository: &Repository) -> Result<Arc<dyn ObjectStore>>;
 
     /// Returns the broker of a site.
     fn broker(&self, site: &Site) -> Result<Arc<dyn Broker>>;

@@ -55,6 +55,16 @@ pub trait Database: Send + Sync {
         let _ = (endpoint, elapsed, failed);
     }
 
+    /// Returns the metrics of the changefeeds that run on this node.
+    fn changefeed_metrics(&self) -> Vec<crate::changefeed::FeedMetrics> {
+        vec![]
+    }
+
+    /// Returns the state of each backup repository, or nothing if this node cannot read it promptly.
+    async fn repositories(&self) -> Vec<crate::backup::RepositoryStatus> {
+        vec![]
+    }
+
     /// Returns the metrics of the consumers that run on this node.
     fn consumer_metrics(&self) -> Vec<ConsumerMetrics> {
         vec![]
@@ -102,6 +112,8 @@ pub struct Startup {
     pub settings: Vec<(String, String)>,
     /// The process ID that the listener reports to clients, also returned by `pg_backend_pid()`.
     pub process_id: i32,
+    /// The address of a wire protocol client.
+    pub client: Option<std::net::SocketAddr>,
 }
 
 /// The credentials that authenticate a user.
@@ -225,6 +237,11 @@ pub trait Session: Send {
 
     /// Returns the transaction status for ReadyForQuery.
     fn status(&self) -> TransactionStatus;
+
+    /// Returns how long the client may be idle in the current [status](Session::status), if that is limited.
+    fn idle_timeout(&self) -> Option<std::time::Duration> {
+        None
+    }
 
     /// Returns the session's time zone.
     fn zone(&self) -> Zone {

@@ -5,7 +5,7 @@
 //! and they resume after a crash.
 
 use atoll_macros::dyn_async;
-use atoll_model::{FragmentId, RelationName, RepartitionOp, Result, Value};
+use atoll_model::{FragmentId, LayoutRequest, RelationName, RepartitionOp, Result, Table, Value};
 
 /// Repartitions tables.
 #[dyn_async]
@@ -17,6 +17,26 @@ pub trait Splitter: Send + Sync {
     /// # Errors
     /// Any error from [`Catalog::apply`](atoll_model::Catalog::apply), or the error that aborted the repartition.
     async fn repartition(&self, table: &RelationName, operation: RepartitionOp) -> Result<()>;
+
+    /// Starts to change the layout of a table and its derived tables. Returns the table as the first catalog of the
+    /// change defines it.
+    ///
+    /// # Errors
+    /// Any error from [`Catalog::apply`](atoll_model::Catalog::apply). `SerializationFailure` if `table` is no longer
+    /// the current definition.
+    async fn begin_layout_change(&self, table: &Table, request: LayoutRequest) -> Result<Table>;
+
+    /// Waits for the end of the change that [`Splitter::begin_layout_change`] has returned.
+    ///
+    /// # Errors
+    /// The error that ended the change.
+    async fn await_layout_change(&self, started: &Table) -> Result<()>;
+
+    /// Cancels the layout change of a table or of a co-located table.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState` if there is none.
+    async fn cancel_layout_change(&self, table: &RelationName) -> Result<()>;
 
     /// Splits the currently hot fragments of a table and its co-located tables, or of all tables.
     ///

@@ -182,6 +182,21 @@ pub fn keep_resolutions(before: &Definitions, after: Catalog, routine: &ObjectId
     Ok((!replacements.is_empty()).then_some(CatalogCommand::ReplaceTexts(replacements)))
 }
 
+/// Binds the text at `index` among those of `object`, and returns it with the names that its objects have in `after`.
+///
+/// # Errors
+/// Those of the binder.
+pub fn translate(
+    before: &Definitions,
+    after: &Definitions,
+    object: &ObjectId,
+    index: usize,
+    text: &str,
+) -> Result<String> {
+    let stored = StoredText::new(before, object, index, text)?;
+    stored.translate(&stored_reader(after, &stored.source.path)).map(|(text, _)| text)
+}
+
 /// Returns the objects that a text refers to, in order, or `None` if it does not bind.
 fn used(definitions: &Definitions, object: &ObjectId, index: usize, text: &str) -> Option<Vec<ObjectId>> {
     let stored = StoredText::new(definitions, object, index, text).ok()?;

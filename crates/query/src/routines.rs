@@ -11,7 +11,7 @@ use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::plpgsql::{self, Header, Program, Returns, Variable, VariableType};
 use atoll_sql::syntax::tree::{Name, QualifiedName, Statement, TypeName};
 use atoll_sql::syntax::{self, parse_function_body};
-use atoll_sql::types::{RowType, Type};
+use atoll_sql::types::{Collation, RowType, Type};
 use std::sync::Arc;
 
 /// The names and types of the variables that describe a trigger's event.
@@ -49,8 +49,8 @@ pub enum Code {
         /// True if names are resolved as in a stored definition, and not in the caller's search path.
         is_stored: bool,
     },
-    /// A PL/pgSQL program, with the declared type of each variable.
-    PlPgSql(Box<Program>, Vec<Type>),
+    /// A PL/pgSQL program, with the declared type and the collation of each variable.
+    PlPgSql(Box<Program>, Vec<Type>, Vec<Option<Collation>>),
 }
 
 impl Code {
@@ -74,7 +74,7 @@ impl Code {
     pub fn sql_count(&self) -> usize {
         match self {
             Code::Sql { statements, .. } => statements.len(),
-            Code::PlPgSql(program, _) => program.sql_count,
+            Code::PlPgSql(program, ..) => program.sql_count,
         }
     }
 }
@@ -95,11 +95,26 @@ fn program(context: Context<'_>, routine: &Routine, text: &str) -> Result<Code> 
     };
     let (name, parameters, returns_set) = (routine.name.as_str(), routine.parameters.len(), routine.returns_set);
     let program = plpgsql::parse(text, &Header { name, variables: &names, parameters, returns, returns_set })?;
+    let mut collations = vec![routine.collation.clone(); names.len()];
     for variable in &program.variables[names.len()..] {
         let place = || format!("compilation of PL/pgSQL function \"{name}\" near line {}", variable.line);
-        types.push(variable_type(context, variable, &types).map_err(|error| error.within(place()))?);
+        let ty = variable_type(context, variable, &types).map_err(|error| error.within(place()))?;
+        collations.push(match (&variable.collation, &variable.ty) {
+            (Some(name), _) => procedural::collation(context, name, &ty).map_err(|error| error.within(place()))?,
+            (None, VariableType::Like(other)) => collations[*other].clone(),
+            (None, VariableType::Column(name)) => column_collation(context, name),
+            (None, _) => routine.collation.clone(),
+        });
+        types.push(ty);
     }
-    Ok(Code::PlPgSql(Box::new(program), types))
+    Ok(Code::PlPgSql(Box::new(program), types, collations))
+}
+
+fn column_collation(context: Context<'_>, column: &QualifiedName) -> Option<Collation> {
+    let mut table = column.clone();
+    table.name = table.qualifiers.pop()?;
+    let table = context.table(&table).ok()?;
+    table.columns[table.column_index(&column.name)?].collation.clone()
 }
 
 fn variable_type(context: Context<'_>, variable: &Variable, earlier: &[Type]) -> Result<Type> {
@@ -183,6 +198,8 @@ pub fn returns_fields(routine: &Routine, columns: Option<&RowType>) -> Result<bo
 /// Returns the names and types of a plan's result columns, or `None` if it returns no rows.
 pub fn result_row(plan: &atoll_sql::algebra::Plan) -> Option<Arc<RowType>> {
     let columns = plan.output.as_ref()?.iter();
+    let has_collations = columns.clone().any(|column| column.collation.is_some());
+    let collations = columns.clone().filter(|_| has_collations).map(|column| column.collation.clone()).collect();
     let fields = columns.map(|column| atoll_sql::types::Field { name: column.name.clone(), ty: column.ty.clone() });
-    Some(Arc::new(RowType { fields: fields.collect() }))
+    Some(Arc::new(RowType { fields: fields.collect(), collations }))
 }

@@ -11,8 +11,8 @@ mod tables;
 
 pub use computed::is_embedded;
 pub(crate) use rules::{Caller, transition_table};
-pub(crate) use tables::is_searchable;
 pub use tables::{input_table, row_of};
+pub(crate) use tables::{is_exact_composite, is_searchable, needs_embedded_index};
 
 use crate::access::Identity;
 use crate::catalogs::{self, SystemTable};

@@ -51,6 +51,7 @@ pub(crate) fn translate(
         result: type_of(routine.result)?,
         returns_set: routine.returns_set,
         strict: routine.strict,
+        collation: None,
         volatility: support.map(|callee| callee.function().volatility).max().unwrap_or(declared),
         aggregate,
     };

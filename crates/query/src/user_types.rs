@@ -114,7 +114,7 @@ fn kind(catalog: &Catalog, kind: &TypeKind) -> Result<UserKind> {
 
 fn composite<'a>(fields: impl Iterator<Item = (&'a String, Result<Type>)>) -> Result<UserKind> {
     let fields = fields.map(|(name, ty)| ty.map(|ty| Field { name: name.into(), ty })).collect::<Result<_>>()?;
-    Ok(UserKind::Composite(Arc::new(RowType { fields })))
+    Ok(UserKind::Composite(Arc::new(RowType::new(fields))))
 }
 
 fn domain(catalog: &Catalog, definition: &DomainType) -> Result<Domain> {

@@ -133,6 +133,8 @@ pub struct TlsConfig {
     pub cert: Option<PathBuf>,
     /// The private key.
     pub key: Option<PathBuf>,
+    /// True if SQL clients that do not use TLS are rejected.
+    pub required: bool,
 }
 
 /// Resource limits for one client and for the whole server.
@@ -280,6 +282,9 @@ impl ServeConfig {
         if self.tls.cert.is_some() != self.tls.key.is_some() {
             return invalid("tls.cert and tls.key must be given together");
         }
+        if self.tls.required && self.tls.cert.is_none() {
+            return invalid("tls.required needs tls.cert and tls.key");
+        }
         let cluster = &self.cluster;
         if [&cluster.ca, &cluster.cert, &cluster.key].iter().filter(|file| file.is_some()).count() % 3 != 0 {
             return invalid("cluster.ca, cluster.cert and cluster.key must be given together");
@@ -339,7 +344,7 @@ mod tests {
     #[test]
     fn the_example_names_every_setting() {
         // Optional settings have no default to serialize, so give them values.
-        let tls = TlsConfig { cert: Some("c".into()), key: Some("k".into()) };
+        let tls = TlsConfig { cert: Some("c".into()), key: Some("k".into()), required: true };
         let mut all = ServeConfig { tls, ..ServeConfig::default() }.with_memory_sizes();
         all.limits.spill_dir = Some("s".into());
         all.node_id = Some(1);

@@ -3,11 +3,13 @@
 //! Invariant: the gauges of the store do not depend on the cluster, because a node whose disk is full may have left the
 //! cluster.
 
+use crate::resources;
 use atoll_front::TableMetrics;
 use atoll_model::Table;
 use atoll_ports::cluster::Cluster;
 use atoll_storage::Store;
 use metrics::{Unit, describe_gauge, gauge};
+use std::path::{Path, PathBuf};
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -20,7 +22,7 @@ const MAX_TABLES: usize = 200;
 pub type TransactionCounter = Box<dyn Fn() -> usize + Send>;
 
 /// Updates the gauges of the store and of the transactions until the store is dropped.
-pub async fn update_periodically(store: Weak<Store>, open_transactions: TransactionCounter) {
+pub async fn update_periodically(store: Weak<Store>, directory: PathBuf, open_transactions: TransactionCounter) {
     describe_gauge!("atoll_storage_disk_bytes", Unit::Bytes, "Disk space used by the embedded sites");
     describe_gauge!("atoll_storage_locked_keys", "Number of keys locked by transactions");
     describe_gauge!("atoll_storage_refuses_writes", "1 if the store is rejecting writes");
@@ -29,18 +31,28 @@ pub async fn update_periodically(store: Weak<Store>, open_transactions: Transact
         let open = open_transactions();
         gauge!("atoll_transactions_open").set(open as f64);
         // Sampling reads directories, which blocks.
-        let _ = tokio::task::spawn_blocking(move || sample(&store)).await;
+        let directory = directory.clone();
+        let _ = tokio::task::spawn_blocking(move || sample(&store, &directory)).await;
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }
 
-fn sample(store: &Store) {
+fn sample(store: &Store, directory: &Path) {
+    if let Ok(disk) = nix::sys::statvfs::statvfs(directory) {
+        // The widths of these numbers depend on the platform.
+        let bytes = |blocks: u128| (blocks * u128::from(disk.fragment_size())).try_into().ok();
+        let mut sample = resources::lock();
+        sample.disk_free_bytes = bytes(disk.blocks_available().into());
+        sample.disk_total_bytes = bytes(disk.blocks().into());
+    }
     if let Ok(bytes) = store.disk_bytes() {
         gauge!("atoll_storage_disk_bytes").set(bytes as f64);
+        resources::lock().data_bytes = Some(bytes);
     }
     gauge!("atoll_storage_locked_keys").set(store.locked_keys() as f64);
     let refuses_writes = store.write_error().is_some() || store.is_disk_full();
     gauge!("atoll_storage_refuses_writes").set(f64::from(u8::from(refuses_writes)));
+    resources::lock().refuses_writes = refuses_writes;
 }
 
 /// Returns the estimated table sizes. Uses the last known estimates, and does not wait for other nodes or external

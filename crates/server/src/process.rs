@@ -1,9 +1,10 @@
 //! The process's resource usage, under the metric names that Prometheus client libraries use.
 
+use crate::resources;
 use metrics::{Unit, describe_gauge, gauge};
 use nix::time::{ClockId, clock_gettime};
 use std::fs;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The sampling interval.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -17,14 +18,24 @@ pub async fn watch() {
     describe_gauge!("process_start_time_seconds", Unit::Seconds, "Start time of the process since the Unix epoch");
     if let Ok(now) = SystemTime::now().duration_since(UNIX_EPOCH) {
         gauge!("process_start_time_seconds").set(now.as_secs_f64());
+        resources::lock().started_at = now.as_micros().try_into().ok();
     }
+    let cpus = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
+    resources::lock().cpus = Some(cpus);
+    let mut previous: Option<(Instant, f64)> = None;
     loop {
         if let Ok(used) = clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID) {
-            gauge!("process_cpu_seconds_total").set(Duration::from(used).as_secs_f64());
+            let used = Duration::from(used).as_secs_f64();
+            gauge!("process_cpu_seconds_total").set(used);
+            if let Some((sampled_at, used_before)) = previous.replace((Instant::now(), used)) {
+                let share = (used - used_before) / sampled_at.elapsed().as_secs_f64() / cpus as f64;
+                resources::lock().cpu_percent = Some((share.min(1.0) * 1000.0).round() / 10.0);
+            }
         }
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         if let Some(kilobytes) = number(&status, "VmRSS:") {
             gauge!("process_resident_memory_bytes").set(kilobytes * 1024.0);
+            resources::lock().memory_bytes = Some(kilobytes as u64 * 1024);
         }
         if let Ok(open) = fs::read_dir("/proc/self/fd") {
             gauge!("process_open_fds").set(open.count() as f64);

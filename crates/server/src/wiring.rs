@@ -24,7 +24,7 @@ use crate::clock::Clock;
 use crate::config::ServeConfig;
 use crate::gauges::{self, TransactionCounter};
 use crate::memory::MemorySizes;
-use crate::{cluster, password, process};
+use crate::{cluster, password, process, reload, resources};
 
 /// The participant ID of this process's embedded sites, which commit together as a single participant.
 const LOCAL_PARTICIPANT: ParticipantId = ParticipantId(0);
@@ -210,6 +210,7 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
     tokio::spawn(process::watch());
     let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(config);
     tracing::info!(%total, %queries, %columns, %blocks, "memory sizes");
+    resources::lock().memory_total_bytes = Some(total.0);
     let store = open_store(config).await?;
     let (backend, front) = match config.node_id {
         Some(id) => {
@@ -231,7 +232,11 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
         }
     };
     // The task ends when the store is dropped.
-    tokio::spawn(gauges::update_periodically(Arc::downgrade(&store), backend.transaction_counter()));
+    tokio::spawn(gauges::update_periodically(
+        Arc::downgrade(&store),
+        config.data.clone(),
+        backend.transaction_counter(),
+    ));
     Ok(RunningServer { front, backend, store })
 }
 
@@ -266,6 +271,7 @@ pub fn sql_engine(node: Arc<dyn Cluster>, workspace: Workspace, config: &ServeCo
         synchronous_commit: config.synchronous_commit,
         plan_cache_size: config.cache.plans,
         statistics: config.statistics,
+        resources: resources::latest,
         result_cache_bytes: config.cache.answers.0,
     };
     let services = Clients::new(config.data.join("blobs"));
@@ -281,6 +287,8 @@ pub fn front(config: &ServeConfig) -> Result<FrontConfig, StartError> {
         http_addrs: config.http_addr.all().to_vec(),
         cors_origins: config.cors_origins.clone(),
         tls: tls(config)?,
+        requires_tls: config.tls.required,
+        node_id: config.node_id,
         limits: Limits {
             max_connections: config.limits.connections,
             max_message_bytes: config.limits.message_size.as_usize(),
@@ -303,7 +311,15 @@ pub fn initial_password(config: &ServeConfig) -> Result<Option<String>, StartErr
 pub fn peer_tls(config: &ServeConfig) -> Result<Option<PeerTls>, StartError> {
     let cluster = &config.cluster;
     let (Some(ca), Some(cert), Some(key)) = (&cluster.ca, &cluster.cert, &cluster.key) else { return Ok(None) };
-    Ok(Some(PeerTls::from_pem(&read(ca)?, &read(cert)?, &read(key)?)?))
+    let contents = [read(ca)?, read(cert)?, read(key)?];
+    let tls = PeerTls::from_pem(&contents[0], &contents[1], &contents[2])?;
+    if let Some(node) = config.node_id.map(NodeId) {
+        let (files, shared) = ([ca.clone(), cert.clone(), key.clone()], tls.clone());
+        tokio::spawn(reload::watch("other nodes", files, contents, move |[ca, cert, key]| {
+            shared.reload(node, ca, cert, key)
+        }));
+    }
+    Ok(Some(tls))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, StartError> {
@@ -312,7 +328,12 @@ fn read(path: &Path) -> Result<Vec<u8>, StartError> {
 
 fn tls(config: &ServeConfig) -> Result<Option<Tls>, StartError> {
     let (Some(cert), Some(key)) = (&config.tls.cert, &config.tls.key) else { return Ok(None) };
-    let tls = Tls::from_pem(&read(cert)?, &read(key)?)
+    let contents = [read(cert)?, read(key)?];
+    let tls = Tls::from_pem(&contents[0], &contents[1])
         .map_err(|e| StartError::File { path: cert.display().to_string(), source: Box::new(e) })?;
+    let shared = tls.clone();
+    tokio::spawn(reload::watch("clients", [cert.clone(), key.clone()], contents, move |[cert, key]| {
+        shared.reload(cert, key)
+    }));
     Ok(Some(tls))
 }

@@ -44,10 +44,9 @@ impl SqlEngine {
         options: EngineOptions,
         services: Option<Arc<dyn Services>>,
     ) -> Self {
-        SqlEngine {
-            shared: Arc::new(EngineShared::new(cluster, workspace, options, services)),
-            initial_settings: moka::sync::Cache::new(MAX_INITIAL_SETTINGS),
-        }
+        let shared = Arc::new(EngineShared::new(cluster, workspace, options, services));
+        shared.cluster.monitor().attach(Arc::<EngineShared>::downgrade(&shared));
+        SqlEngine { shared, initial_settings: moka::sync::Cache::new(MAX_INITIAL_SETTINGS) }
     }
 
     /// Starts the engine's background jobs, which stop when it is dropped. Requires a tokio runtime.
@@ -70,7 +69,9 @@ impl Database for SqlEngine {
         let database = crate::privileges::check_connect(&catalog, &startup.user, &startup.database)?;
         let key = (catalog.version, database, startup.user.clone(), startup.role.clone(), startup.settings.clone());
         if let Some(settings) = self.initial_settings.get(&key) {
-            return Ok(Box::new(SqlSession::new(&self.shared, startup.process_id, settings, vec![])));
+            return Ok(Box::new(
+                SqlSession::new(&self.shared, startup.process_id, settings, vec![]).with_client(startup.client),
+            ));
         }
         let mut settings = self.shared.default_settings(&startup.user, role.superuser);
         settings.set_database(database);
@@ -101,7 +102,7 @@ impl Database for SqlEngine {
         if notices.is_empty() {
             self.initial_settings.insert(key, settings.clone());
         }
-        Ok(Box::new(SqlSession::new(&self.shared, startup.process_id, settings, notices)))
+        Ok(Box::new(SqlSession::new(&self.shared, startup.process_id, settings, notices).with_client(startup.client)))
     }
 
     fn catalog(&self) -> Arc<Catalog> {
@@ -120,6 +121,16 @@ impl Database for SqlEngine {
 
     fn record_endpoint_request(&self, endpoint: RelationId, duration: Duration, failed: bool) {
         self.shared.statement_stats.record_request(endpoint, duration, failed);
+    }
+
+    fn changefeed_metrics(&self) -> Vec<atoll_ports::changefeed::FeedMetrics> {
+        let (cluster, all) = (&self.shared.cluster, self.shared.jobs.changefeeds.lock());
+        let metrics = |id: &RelationId| all.get(id).filter(|_| cluster.is_cluster_coordinator()).cloned();
+        cluster.catalog().changefeeds.keys().filter_map(metrics).collect()
+    }
+
+    async fn repositories(&self) -> Vec<atoll_ports::backup::RepositoryStatus> {
+        crate::backups::repository_statuses(&*self.shared.cluster).await.unwrap_or_default()
     }
 
     fn consumer_metrics(&self) -> Vec<ConsumerMetrics> {

@@ -4,6 +4,7 @@
 //! metrics are stored here and rendered for each scrape.
 
 use atoll_model::{Catalog, Consumer, Error, FragmentId, RelationId};
+use atoll_ports::changefeed::FeedMetrics;
 use atoll_ports::session::ConsumerMetrics;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -19,6 +20,8 @@ pub(crate) struct Jobs {
     errors: Mutex<BTreeMap<RelationId, String>>,
     /// The inputs of each materialized view at its last refresh.
     pub(crate) refresh_inputs: Mutex<BTreeMap<RelationId, RefreshInputs>>,
+    /// The metrics of changefeeds.
+    pub(crate) changefeeds: Mutex<BTreeMap<RelationId, FeedMetrics>>,
     /// The metrics of consumers.
     pub(crate) consumers: ConsumerStats,
 }
@@ -37,6 +40,7 @@ impl Jobs {
     /// Removes the state of the jobs that are no longer in the catalog.
     pub(crate) fn retain(&self, catalog: &Catalog) {
         self.consumers.0.lock().retain(|id, _| catalog.consumers.contains_key(id));
+        self.changefeeds.lock().retain(|id, _| catalog.changefeeds.contains_key(id));
         self.errors.lock().retain(|id, _| catalog.tables.contains_key(id));
     }
 

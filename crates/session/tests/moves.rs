@@ -107,7 +107,7 @@ async fn writes_continue_while_a_replica_is_down() -> TestResult {
     c.run("ALTER TABLE t SET (on_replica_down = 'refuse')").await?;
     server.crash();
     assert_eq!(c.error_sqlstate("INSERT INTO t VALUES (6000, 6000)").await, "08006");
-    assert_eq!(c.error_sqlstate("ALTER TABLE t SET (fragments = 10)").await, "0A000");
+    assert_eq!(c.error_sqlstate("ALTER TABLE t RESET (fragments)").await, "0A000");
     Ok(())
 }
 

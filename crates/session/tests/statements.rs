@@ -82,8 +82,6 @@ async fn unsupported_session_statements_are_rejected() -> TestResult {
     let (_server, mut client) = server_with_table().await?;
     client.run("PREPARE p (bigint) AS SELECT $1").await?;
     for sql in [
-        "EXPLAIN EXECUTE p(1)",
-        "CREATE TABLE u AS EXECUTE p(1)",
         "EXECUTE p((SELECT max(id) FROM t))",
         "SET work_mem FROM CURRENT",
         "SET TRANSACTION SNAPSHOT 'x'",

@@ -35,9 +35,75 @@ pub static KNOWN_DIFFERENCES: &[KnownDifference] = &[
         reason: "PostgreSQL returns text that is not UTF-8 for a byte above 127.",
     },
     KnownDifference {
-        subjects: &["cast interval to interval", "operator +(time", "operator -(time"],
+        subjects: &[
+            "cast interval to",
+            "operator +(time",
+            "operator -(time",
+            "operator +(interval, time",
+            "interval_pl_time",
+            "time(interval)",
+            "time_",
+            "timetz_",
+            "in_range(time",
+            "overlaps(time,",
+        ],
         contains: "9223372036854775807 microseconds",
         reason: "PostgreSQL 15 wraps around on overflow.",
+    },
+    KnownDifference {
+        subjects: &["operator -(timestamp", "timestamp_mi(", "timestamptz_mi("],
+        contains: "Atoll:      22008 interval out of range",
+        reason: "PostgreSQL 15 wraps around on overflow.",
+    },
+    KnownDifference {
+        subjects: &["width_bucket(float8"],
+        contains: "(width_bucket int4) -2147483648",
+        reason: "PostgreSQL 15 wraps around on overflow.",
+    },
+    KnownDifference {
+        subjects: &["timezone(interval"],
+        contains: "timezone('25 hours',",
+        reason: "The literal is read as a POSIX zone. Its offset exceeds a day, and its transitions differ.",
+    },
+    KnownDifference {
+        subjects: &["age("],
+        contains: "'infinity'",
+        reason: "PostgreSQL 15 takes infinity for a day in the year 294277.",
+    },
+    KnownDifference {
+        subjects: &["array_prepend(", "operator ||(anycompatible,"],
+        contains: "54000 array lower bound is too large: 2147483646",
+        reason: "PostgreSQL returns an array with an upper bound beyond its limit.",
+    },
+    KnownDifference {
+        subjects: &["cast timestamptz to date", "date(timestamptz)"],
+        contains: "4714-11-24 00:00:00+00 BC",
+        reason: "PostgreSQL returns a date before its earliest one.",
+    },
+    KnownDifference {
+        subjects: &["mul_d_interval(", "interval_mul(", "operator *(interval", "operator *(float8, interval"],
+        contains: "'-2147483648",
+        reason: "PostgreSQL checks the range of the days before it removes their fraction.",
+    },
+    KnownDifference {
+        subjects: &["in_range(date"],
+        contains: "PostgreSQL: 22008",
+        reason: "The call has two errors, and Atoll reports the other.",
+    },
+    KnownDifference {
+        subjects: &["json_array_elements_text(", "json_populate_recordset(", "json_to_recordset("],
+        contains: "ud83d",
+        reason: "The call has two errors, and Atoll reports the other.",
+    },
+    KnownDifference {
+        subjects: &["operator -(date", "overlaps(timestamp"],
+        contains: "out of range: \"9223372036854775807 microseconds\"",
+        reason: "The literal has two errors, and Atoll reports the other.",
+    },
+    KnownDifference {
+        subjects: &["percentile_disc("],
+        contains: "PostgreSQL: 42804 cannot compare",
+        reason: "Atoll also sorts row values whose fields have different types.",
     },
     KnownDifference {
         subjects: &["to_char(int4, text)"],

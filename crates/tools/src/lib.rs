@@ -4,6 +4,7 @@
 //! `atoll-server` they use only the configuration.
 
 pub mod application;
+pub mod backup;
 pub mod dump;
 pub mod load;
 pub mod placement;

@@ -60,7 +60,7 @@ pub(super) async fn deliver(producer: &Producer, topic: &str, records: &[NewReco
 async fn enqueue(producer: &Producer, topic: &str, record: &NewRecord) -> Result<DeliveryFuture, KafkaError> {
     let NewRecord { key, value } = record;
     let partition = key.is_none().then_some(0);
-    let mut record = FutureRecord { key: key.as_ref(), partition, ..FutureRecord::to(topic).payload(value) };
+    let mut record = FutureRecord { key: key.as_ref(), payload: value.as_ref(), partition, ..FutureRecord::to(topic) };
     loop {
         match producer.send_result(record) {
             Ok(report) => return Ok(report),

@@ -163,7 +163,8 @@ WITH (topic = '…').",
     }
 
     async fn send(&self, topic: &str, records: Vec<NewRecord>) -> Result<()> {
-        let mut sizes = records.iter().map(|record| record.value.len() + record.key.as_ref().map_or(0, String::len));
+        let mut sizes =
+            records.iter().map(|record| record.value.iter().chain(&record.key).map(String::len).sum::<usize>());
         if let Some(bytes) = sizes.find(|bytes| *bytes > MAX_RECORD_BYTES) {
             let message = format!("event of {bytes} bytes exceeds the Kafka limit of {MAX_RECORD_BYTES} bytes");
             return Err(Error::new(ErrorKind::ProgramLimit, message));

@@ -9,6 +9,7 @@ use atoll_ports::objects::{ObjectBytes, ObjectEntry, ObjectStore};
 use bytes::BytesMut;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use std::fs;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, SeekFrom};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -19,22 +20,40 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 /// The number of bytes read at a time.
 const READ_CHUNK_BYTES: usize = 256 << 10;
 
+/// The number of entries listed at a time.
+const LIST_PAGE_SIZE: usize = 1000;
+
+/// Only the owner can enter a new directory.
+const DIRECTORY_MODE: u32 = 0o700;
+
 /// The extension of a file that is being written.
 const PARTIAL_EXTENSION: &str = "part";
 
-/// A directory of objects, which are sharded into subdirectories by the last characters of their names.
-#[derive(Debug)]
-pub struct Files(PathBuf);
+/// A directory of objects.
+#[derive(Clone, Debug)]
+pub struct Files {
+    root: PathBuf,
+    /// True if the last characters of a name select a subdirectory. Otherwise a name is a relative path.
+    is_sharded: bool,
+}
 
 impl Files {
-    /// Creates a store in `directory`, which is created on the first write.
+    /// Creates a store for random names in `directory`, which is created on the first write.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
-        Files(directory.into())
+        Files { root: directory.into(), is_sharded: true }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
-        let stem = name.split('.').next().unwrap_or_default();
-        self.0.join(stem.get(stem.len().saturating_sub(2)..).unwrap_or_default()).join(name)
+    /// Like [`Files::new`], for names whose slashes separate subdirectories.
+    pub fn nested(directory: impl Into<PathBuf>) -> Self {
+        Files { root: directory.into(), is_sharded: false }
+    }
+
+    fn path(&self, name: &str) -> Result<PathBuf> {
+        if name.split('/').any(|part| matches!(part, "" | "." | "..")) {
+            return Err(Error::new(ErrorKind::NoRow, format!("\"{name}\" is not a valid object name")));
+        }
+        let stem = name.split('.').next().filter(|_| self.is_sharded).unwrap_or_default();
+        Ok(self.root.join(stem.get(stem.len().saturating_sub(2)..).unwrap_or_default()).join(name))
     }
 }
 
@@ -53,11 +72,16 @@ impl Drop for PartialFileGuard<'_> {
 #[dyn_async]
 impl ObjectStore for Files {
     async fn write(&self, name: &str, mut bytes: ObjectBytes) -> Result<()> {
-        let path = self.path(name);
-        let part = path.with_extension(PARTIAL_EXTENSION);
-        let directory = path.parent().unwrap_or(&self.0).to_owned();
-        let failed = |error| file_error(&part, &error);
-        tokio::fs::create_dir_all(&directory).await.map_err(failed)?;
+        let path = self.path(name)?;
+        let mut part = path.clone();
+        if !self.is_sharded {
+            // Such a name can be written again after a crash has left its partial file.
+            part.add_extension(format!("{:x}", RandomState::new().hash_one(name)));
+        }
+        part.add_extension(PARTIAL_EXTENSION);
+        let directory = path.parent().unwrap_or(&self.root).to_owned();
+        let failed = |error| file_error(&path, &error);
+        tokio::fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&directory).await.map_err(failed)?;
         let mut file = File::create_new(&part).await.map_err(failed)?;
         let mut guard = PartialFileGuard(Some(&part));
         while let Some(bytes) = bytes.try_next().await? {
@@ -68,14 +92,19 @@ impl ObjectStore for Files {
         tokio::fs::rename(&part, &path).await.map_err(failed)?;
         guard.0 = None;
         // Sync the ancestor directories to make the name durable, because each of them may be new.
-        for directory in path.ancestors().skip(1).take(3) {
-            File::open(directory).await.map_err(failed)?.sync_all().await.map_err(failed)?;
+        for directory in path.ancestors().skip(1) {
+            let synced = async { File::open(directory).await?.sync_all().await }.await;
+            if !directory.starts_with(&self.root) {
+                // The parent of the store may not be readable.
+                break;
+            }
+            synced.map_err(failed)?;
         }
         Ok(())
     }
 
     async fn read(&self, name: &str, range: Range<u64>) -> Result<ObjectBytes> {
-        let path = self.path(name);
+        let path = self.path(name)?;
         let mut file = File::open(&path).await.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Error::new(ErrorKind::NoRow, format!("object \"{name}\" does not exist")),
             _ => file_error(&path, &error),
@@ -101,53 +130,75 @@ impl ObjectStore for Files {
     }
 
     async fn remove(&self, name: &str) -> Result<()> {
-        let path = self.path(name);
+        let path = self.path(name)?;
         match tokio::fs::remove_file(&path).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(&path, &error)),
             _ => Ok(()),
         }
     }
 
-    fn list(&self) -> BoxStream<'static, Result<ObjectEntry>> {
-        let root = self.0.clone();
-        stream::once(async move { run_blocking(move || child_paths(&root)).await })
-            .map_ok(|directories| stream::iter(directories.into_iter().map(Ok)))
-            .try_flatten()
-            .and_then(|directory| run_blocking(move || list_objects_in(&directory)))
-            .map_ok(|entries| stream::iter(entries.into_iter().map(Ok)))
-            .try_flatten()
-            .boxed()
+    fn list(&self, prefix: &str) -> BoxStream<'static, Result<ObjectEntry>> {
+        let start = self.root.join(prefix.rsplit_once('/').map_or("", |(directory, _)| directory));
+        let listing = Listing { store: self.clone(), prefix: prefix.to_owned(), pending: vec![start], current: None };
+        let pages = stream::try_unfold(listing, |mut listing| async move {
+            let task = tokio::task::spawn_blocking(move || (listing.next_page(), listing));
+            let (page, listing) = task.await.map_err(|e| Error::internal(format!("could not list objects: {e}")))?;
+            let page = page.map_err(|error| file_error(&listing.store.root, &error))?;
+            Ok::<_, Error>((!page.is_empty()).then(|| (stream::iter(page.into_iter().map(Ok::<_, Error>)), listing)))
+        });
+        pages.try_flatten().boxed()
     }
 }
 
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(format!("could not list objects: {e}")))?
+/// A walk over the files of a store.
+struct Listing {
+    store: Files,
+    prefix: String,
+    /// The directories that have not been opened yet.
+    pending: Vec<PathBuf>,
+    current: Option<fs::ReadDir>,
 }
 
-fn child_paths(root: &Path) -> Result<Vec<PathBuf>> {
-    let failed = |error| file_error(root, &error);
-    match fs::read_dir(root) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(vec![]),
-        entries => entries.map_err(failed)?.map(|entry| Ok(entry.map_err(failed)?.path())).collect(),
-    }
-}
-
-fn list_objects_in(directory: &Path) -> Result<Vec<ObjectEntry>> {
-    let mut objects = vec![];
-    for path in child_paths(directory)? {
-        let Some(name) = path.file_name().and_then(|name| name.to_str()) else { continue };
-        match fs::metadata(&path).and_then(|metadata| metadata.modified()) {
-            Ok(written_at) => {
-                let since_epoch = written_at.duration_since(UNIX_EPOCH).unwrap_or_default();
-                let written_at = i64::try_from(since_epoch.as_micros()).unwrap_or(i64::MAX);
-                objects.push(ObjectEntry { name: name.to_owned(), written_at });
+impl Listing {
+    /// Returns the next entries, or none at the end.
+    fn next_page(&mut self) -> io::Result<Vec<ObjectEntry>> {
+        let mut page = vec![];
+        while page.len() < LIST_PAGE_SIZE {
+            if let Some(entry) = self.current.as_mut().and_then(Iterator::next) {
+                page.extend(if_exists(self.visit(&entry?))?.flatten());
+            } else {
+                self.current = None;
+                let Some(directory) = self.pending.pop() else { break };
+                self.current = if_exists(fs::read_dir(directory))?;
             }
-            // The file was concurrently removed or renamed.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(file_error(&path, &error)),
         }
+        Ok(page)
     }
-    Ok(objects)
+
+    fn visit(&mut self, entry: &fs::DirEntry) -> io::Result<Option<ObjectEntry>> {
+        let path = entry.path();
+        if entry.file_type()?.is_dir() {
+            self.pending.push(path);
+            return Ok(None);
+        }
+        let relative = path.strip_prefix(&self.store.root).ok().map(Path::as_os_str);
+        let name = if self.store.is_sharded { path.file_name() } else { relative };
+        let Some(name) = name.and_then(|name| name.to_str()).filter(|name| name.starts_with(&self.prefix)) else {
+            return Ok(None);
+        };
+        let metadata = fs::metadata(&path)?;
+        let since_epoch = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let written_at = i64::try_from(since_epoch.as_micros()).unwrap_or(i64::MAX);
+        Ok(Some(ObjectEntry { name: name.to_owned(), bytes: metadata.len(), written_at }))
+    }
+}
+
+/// Returns `None` for a file that was never created, or was concurrently removed or renamed.
+fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 fn file_error(path: &Path, error: &io::Error) -> Error {
@@ -175,7 +226,7 @@ mod tests {
     async fn writes_are_atomic() -> TestResult {
         let directory = tempfile::tempdir()?;
         let files = Files::new(directory.path().join("objects"));
-        assert!(files.list().try_collect::<Vec<_>>().await?.is_empty());
+        assert!(files.list("").try_collect::<Vec<_>>().await?.is_empty());
         files.write("aabb", byte_stream(vec![Ok(Bytes::from_static(b"12")), Ok(Bytes::from_static(b"345"))])).await?;
         assert_eq!(read_range(&files, "aabb", 0..5).await?, b"12345");
         assert_eq!(read_range(&files, "aabb", 1..4).await?, b"234");
@@ -183,11 +234,11 @@ mod tests {
         let failed = files.write("ccdd", byte_stream(vec![Ok(Bytes::from_static(b"12")), Err(disconnect_error)])).await;
         assert_eq!(failed.map_err(|e| e.kind()), Err(ErrorKind::ProtocolViolation));
         assert_eq!(read_range(&files, "ccdd", 0..1).await.map_err(|e| e.kind()), Err(ErrorKind::NoRow));
-        let names: Vec<String> = files.list().map_ok(|entry| entry.name).try_collect().await?;
+        let names: Vec<String> = files.list("").map_ok(|entry| entry.name).try_collect().await?;
         assert_eq!(names, ["aabb"]);
         files.remove("aabb").await?;
         files.remove("aabb").await?;
-        assert!(files.list().try_collect::<Vec<_>>().await?.is_empty());
+        assert!(files.list("").try_collect::<Vec<_>>().await?.is_empty());
         Ok(())
     }
 
@@ -197,10 +248,26 @@ mod tests {
         let files = Files::new(directory.path());
         fs::create_dir_all(directory.path().join("bb"))?;
         fs::write(directory.path().join("bb/aabb.part"), "1")?;
-        let objects: Vec<ObjectEntry> = files.list().try_collect().await?;
+        let objects: Vec<ObjectEntry> = files.list("").try_collect().await?;
         assert_eq!(objects[0].name, "aabb.part");
         files.remove(&objects[0].name).await?;
-        assert!(files.list().try_collect::<Vec<_>>().await?.is_empty());
+        assert!(files.list("").try_collect::<Vec<_>>().await?.is_empty());
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn nested_names_are_listed_by_prefix() -> TestResult {
+        let directory = tempfile::tempdir()?;
+        let files = Files::nested(directory.path().join("objects"));
+        for name in ["a/b/one", "a/b/two", "c"] {
+            files.write(name, byte_stream(vec![Ok(Bytes::from_static(b"12"))])).await?;
+        }
+        for (prefix, count) in [("", 3), ("a", 2), ("a/b/", 2), ("a/b/o", 1), ("d/", 0)] {
+            let entries: Vec<ObjectEntry> = files.list(prefix).try_collect().await?;
+            assert_eq!(entries.len(), count, "{prefix}");
+            assert!(entries.iter().all(|entry| entry.name.starts_with(prefix) && entry.bytes == 2));
+        }
+        assert!(read_range(&files, "../objects/c", 0..1).await.is_err());
         Ok(())
     }
 }

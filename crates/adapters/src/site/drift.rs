@@ -83,10 +83,12 @@ pub(super) fn missing_indexes(
     };
     // A hidden key, which Atoll generates for a table without a primary key, also needs a unique index.
     let key = table.has_hidden_key().then(|| table.key_positions());
-    for positions in index_columns::unique_indexes(table)?.into_iter().map(|(_, positions)| positions).chain(key) {
+    let mut unique = index_columns::unique_indexes(table)?;
+    unique.retain(|(id, _)| id.and_then(|id| table.index(id)).is_none_or(|index| !index.invalid));
+    for positions in unique.into_iter().map(|(_, positions)| positions).chain(key) {
         require_index(true, positions);
     }
-    for index in table.indexes.iter().filter(|index| include_non_unique && !index.unique && index.is_btree()) {
+    for index in table.valid_indexes().filter(|index| include_non_unique && !index.unique && index.is_btree()) {
         require_index(false, index_columns::positions(table, Some(index.id))?);
     }
     Ok(missing)

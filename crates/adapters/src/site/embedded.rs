@@ -434,7 +434,7 @@ impl Branch for EmbeddedBranch {
     }
 
     async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
-        if let Some(before) = before.filter(|_| replica.table.leaderless().is_some()) {
+        if let Some(before) = before.filter(|before| before.leaderless().and(replica.table.leaderless()).is_some()) {
             return self.record_failure(
                 self.engine.leaderless_replica(replica)?.record_schema_change(&self.txn, self.lock_wait, before).await,
             );

@@ -78,6 +78,16 @@ pub async fn changed_in_place(fixture: &Fixture) -> TestResult {
     let rows = [account(1, "1@x", -210), account(2, "2@x", 99), account(3, "3@x", 100)];
     assert_eq!(fixture.rows(&replica).await?, rows);
 
+    // The returned old row is the one that a concurrent transaction has committed.
+    let (first, second) =
+        (fixture.begin(Isolation::ReadCommitted).await?, fixture.begin(Isolation::ReadCommitted).await?);
+    let (second_key, increment) = (key(2), balance_update(Arithmetic::Add, 1));
+    first.update_row(&replica, &second_key, &increment).await?;
+    let (change, _) = tokio::try_join!(second.update_returning(&replica, &second_key, &increment), first.commit())?;
+    assert_eq!(change, Some(RowChange::Update { old: account(2, "2@x", 100), new: account(2, "2@x", 101) }));
+    assert_eq!(second.update_returning(&replica, &key(9), &increment).await?, None);
+    second.rollback();
+
     // A concurrent commit is never overwritten. At the stricter isolation levels, the later update fails.
     let stale_branch = fixture.begin(Isolation::RepeatableRead).await?;
     assert!(stale_branch.get(&replica, &key(3)).await?.is_some());

@@ -246,7 +246,7 @@ macro_rules! on_both {
 on_both!(psql, pgbench, psycopg, sqlalchemy, asyncpg, node_postgres, pgjdbc, tokio_postgres);
 
 #[test]
-fn console_survives_failure_of_one_of_three_nodes() {
+fn console_operates_a_cluster_and_reports_its_failures() {
     let page_port = atoll_e2e::server::free_port().expect("a port should be free");
     let origin = format!("http://127.0.0.1:{page_port}");
     let cluster = atoll_e2e::cluster::Cluster::start_with(3, &|_| vec![("ATOLL_CORS_ORIGINS", origin.clone())]);
@@ -265,6 +265,7 @@ fn console_survives_failure_of_one_of_three_nodes() {
         "3".to_owned(),
         victim_pid.to_string(),
         page_port.to_string(),
+        cluster.node(2).process_id().expect("node should be running").to_string(),
     ]);
     print!("{}", run(&mut command, ""));
 }

@@ -104,6 +104,11 @@ fn applications_guide_examples_work() {
 }
 
 #[test]
+fn layout_guide_examples_work() {
+    assert!(check_document("docs/layouts.md") > 7, "the page's examples were not found");
+}
+
+#[test]
 fn splitting_guide_examples_work() {
     assert!(check_document("docs/splitting.md") > 15, "the page's examples were not found");
 }

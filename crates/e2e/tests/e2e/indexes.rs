@@ -107,15 +107,17 @@ fn indexes_are_used_and_change_no_result() -> io::Result<()> {
     compare(
         &mut client,
         "INSERT INTO %t SELECT n, nullif(n % 5, 4), nullif(n % 7, 6), ARRAY[n % 4, n % 9], \
-         jsonb_build_object('k', ARRAY[n % 11], n % 6, 0) FROM generate_series(1, 100) n",
+         jsonb_build_object('k', ARRAY[n % 11], n % 6, 0) FROM generate_series(1, 150) n",
     );
-    for keys in ["((a + b))", "((a + 1)) WHERE b > 0", "USING gin (tags, data)"] {
+    for keys in ["((a + b))", "((a + 1)) WHERE b > 0", "USING gin (tags, data)", "(a DESC, b) INCLUDE (tags)", "(data)"]
+    {
         run(&mut client, &format!("CREATE INDEX ON indexed {keys}"));
     }
     for filter in ["a + b = 1", "a + 1 = 2 AND b = 3", "tags @> '{1}'"] {
         let plan = rows(&mut client, &format!("EXPLAIN SELECT id FROM indexed WHERE {filter}")).concat();
         assert!(plan.contains("Scan on indexed (by index)"), "{plan}");
     }
+    let orders = ["b", "b DESC", "a + b", "a + 1 DESC, b", "a DESC, b", "a NULLS FIRST, b DESC NULLS LAST"];
     for round in 0..20 {
         run(&mut client, &format!("CREATE INDEX part ON indexed (b, id) WHERE {}", condition(&mut rng)));
         let filter = condition(&mut rng);
@@ -126,10 +128,22 @@ fn indexes_are_used_and_change_no_result() -> io::Result<()> {
             client = connect(&atoll);
         }
         for _ in 0..20 {
-            let (filter, order) = (condition(&mut rng), rng.pick(&["b", "b DESC", "a + b", "a + 1 DESC, b"]));
-            compare(&mut client, &format!("SELECT id FROM %t WHERE {filter} ORDER BY {order}, id LIMIT 50"));
+            let (filter, order) = (condition(&mut rng), rng.pick(&orders));
+            let limit = rng.pick(&[3, 50]);
+            compare(&mut client, &format!("SELECT id, tags FROM %t WHERE {filter} ORDER BY {order}, id LIMIT {limit}"));
         }
         run(&mut client, "DROP INDEX part");
     }
     Ok(())
+}
+
+#[test]
+fn mixed_order_reads_only_the_first_rows() {
+    let cluster = Cluster::start(2);
+    let mut client = connect(cluster.node(1));
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, a int, b int) WITH (fragments = 2)");
+    run(&mut client, "INSERT INTO t SELECT n, n % 2, n FROM generate_series(1, 1000) n; CREATE INDEX ON t (a DESC, b)");
+    // The condition fails for a row that ties with the first ones on the first key.
+    let first = "SELECT b FROM t WHERE 1 / (b - 999) = 0 ORDER BY a DESC, b LIMIT 3";
+    assert_eq!(rows(&mut client, first), ["1", "3", "5"]);
 }

@@ -8,50 +8,66 @@ const STATEMENTS = `SELECT query, total_ms, calls, mean_ms, p95_ms, failed, rows
        fragments::float8 / calls AS fragments, sites::float8 / calls AS sites, advice
 FROM atoll.statements WHERE fragments > 0 OR failed > 0 ORDER BY total_ms DESC LIMIT 50`;
 
-const RUNNING = `SELECT pid, backend_xid AS transaction, usename AS user_name, state, extract(epoch FROM now() - xact_start) AS seconds, query
-FROM pg_stat_activity WHERE state <> 'idle' AND xact_start < now() - interval '0.2 seconds' ORDER BY xact_start`;
+const RUNNING = `SELECT pid, node, user_name, database, application, state,
+  extract(epoch FROM now() - transaction_start) AS seconds, blocked_by, query
+FROM atoll.sessions WHERE transaction_start < now() - interval '0.2 seconds' ORDER BY transaction_start`;
 
-const WAITS = 'SELECT * FROM atoll.waits';
-const IN_DOUBT = 'SELECT site, gid, transaction_name, age_ms, decision, problem FROM atoll.in_doubt WHERE age_ms > 1000 OR problem IS NOT NULL';
+const IN_DOUBT = `SELECT site, gid, transaction_name, age_ms, decision, problem
+FROM atoll.in_doubt WHERE age_ms > 1000 OR problem IS NOT NULL`;
 const ENDED = `SELECT ended_at, outcome, array_to_string(participants, ', ') AS sites, reason
 FROM atoll.transactions_log ORDER BY ended_at DESC LIMIT 10`;
 
 /**
  * Renders the wait-for graph as trees rooted at the transactions that are not waiting. Each transaction is shown once,
  * because in a lock queue each waiter waits for all earlier ones.
+ * @param {object[]} running
  */
-function waitTrees(waits, running) {
-  const describe = (node, id) => `transaction ${id}${node === null ? '' : ` at node ${node}`}`;
-  const edges = waits.map((wait) => [describe(wait.node, wait.transaction_id), describe(wait.blocked_by_node, wait.blocked_by)]);
+function waitTrees(running) {
+  const describe = (pid) => (pid ? `session ${pid}` : 'a background task');
+  const edges = running.flatMap(({ pid, blocked_by }) => blocked_by.map((holder) => [pid, holder].map(describe)));
   const seen = new Set();
   const tree = (all, verb) => {
     const fresh = all.filter((transaction) => !seen.has(transaction) && seen.add(transaction));
     return fresh.length > 0 && html`<ul class="tree">${fresh.map((transaction) => {
-      const session = running.find((one) => describe(null, one.transaction) === transaction);
+      const session = running.find((one) => describe(one.pid) === transaction);
       return html`
-        <li><strong>${transaction}</strong> ${verb}${session && html` (${session.user_name}, ${session.state}): <code>${session.query}</code>`}
+        <li><strong>${transaction}</strong> ${verb}${session
+          && html` (${session.user_name}, ${session.state}): <code>${session.query}</code>`}
           ${tree(edges.filter(([, holder]) => holder === transaction).map(([waiter]) => waiter), 'is waiting')}
         </li>`;
     })}</ul>`;
   };
   const holders = edges.map(([, holder]) => holder);
   if (!holders.length) return html`<p class="quiet">No transaction is waiting for a lock.</p>`;
-  return [tree(holders.filter((transaction) => !edges.some(([waiter]) => waiter === transaction)), 'holds a lock'), tree(holders, 'is in a deadlock')];
+  const roots = holders.filter((holder) => !edges.some(([waiter]) => waiter === holder));
+  return [tree(roots, 'holds a lock'), tree(holders, 'is in a deadlock')];
 }
 
 export default function Activity() {
-  const [statements, running, waits] = [STATEMENTS, RUNNING, WAITS].map((sql) => useQuery(sql));
+  const [statements, running] = [STATEMENTS, RUNNING].map((sql) => useQuery(sql));
   const [inDoubt, ended] = [IN_DOUBT, ENDED].map((sql) => useQuery(sql, { period: 10000 }));
-  const advice = (row) => html`<${Action} title="Add an index" note="The query scans the whole table to filter on these columns. Writes are blocked while the index is built." sql=${row.advice} />`;
-  const cancel = (row) => row.state === 'active' && html`<${Action} title="Cancel" note=${row.query} sql="SELECT pg_cancel_backend(${row.pid})" />`;
+  const advice = (row) => html`
+    <${Action} title="Add an index"
+      note="The query scans the whole table to filter on these columns. Writes are blocked while the index is built."
+      sql=${row.advice} />`;
+  const signals = ({ pid, state, query }) => state && pid > 0 && html`
+    <div class="row">
+      ${state === 'active' && html`<${Action} title="Cancel" note=${query} sql="SELECT pg_cancel_backend(${pid})" />`}
+      <${Action} title="Terminate" note="Rolls back the session's transaction and closes its connection."
+        sql="SELECT pg_terminate_backend(${pid})" />
+    </div>`;
   const resolve = (row) => row.transaction_name && !row.decision && html`
-    <${Action} title="Resolve" note="Choose the outcome that the transaction had on its other sites. Otherwise it is only partially applied." field=${{ label: 'Outcome', options: ['rollback', 'commit'] }}
+    <${Action} title="Resolve"
+      note="Choose the outcome that the transaction had on its other sites. Otherwise it is only partially applied."
+      field=${{ label: 'Outcome', options: ['rollback', 'commit'] }}
       sql=${(by) => `SELECT atoll.resolve_transaction(${literal(row.transaction_name)}, ${literal(by)})`} />`;
-  const numbers = { pid: (row) => String(row.pid), transaction: (row) => String(row.transaction) };
+  const cells = { pid: (row) => String(row.pid), blocked_by: (row) => row.blocked_by.join(', ') };
   return html`
-    <${Listing} title="Running on this node" of=${running} empty="No transaction has been running for more than 0.2 seconds." cells=${numbers} action=${cancel} rowKey=${(row) => row.pid} />
-    <${Panel} title="Locks" queries=${[waits, running]}>${waitTrees}<//>
-    <${Listing} title="Statements by total time" of=${statements} empty="No statement on this node has accessed a table." cells=${{ advice }}
+    <${Listing} title="Open transactions" of=${running} cells=${cells} action=${signals} rowKey=${(row) => row.pid}
+      empty="No transaction has been running for more than 0.2 seconds." />
+    <${Panel} title="Locks" queries=${[running]}>${waitTrees}<//>
+    <${Listing} title="This node's statements by total time" of=${statements}
+      empty="No statement on this node has accessed a table." cells=${{ advice }}
       tools=${html`<${Action} title="Reset" sql="SELECT pg_stat_statements_reset()" />`} />
     <${Listing} title="In-doubt transactions" of=${inDoubt} empty="No transaction is in doubt." action=${resolve} />
     <${Listing} title="Recent distributed transactions" of=${ended} empty="No distributed transactions." />`;

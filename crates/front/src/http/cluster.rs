@@ -60,7 +60,7 @@ pub(super) struct ElectionRequest {
     group: Option<String>,
     /// The election policy. `raft` picks any up-to-date candidate, `bully` the node with the highest number or the last
     /// member, and `seer` the candidate with the lowest predicted commit latency. Defaults to the group's policy, or
-    /// the policy that the node was started with.
+    /// the policy that the node was started with. For a group, `member:NAME` picks that member.
     #[schema(example = "seer")]
     policy: Option<String>,
 }

@@ -5,6 +5,7 @@
 
 mod actions;
 mod auth;
+mod backups;
 mod blobs;
 mod body;
 mod built_in;
@@ -35,6 +36,7 @@ use crate::client::Client;
 use crate::config::{FrontConfig, Tls};
 use crate::listener::ClientListener;
 use crate::metrics::{GaugeGuard, StatementMetrics};
+use crate::process_ids::ProcessIds;
 use atoll_model::{Error, ErrorKind};
 use auth::Authenticator;
 use axum::extract::{DefaultBodyLimit, FromRef, State};
@@ -60,17 +62,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tokio_rustls::{TlsAcceptor, rustls};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::Service;
 use trace::Tracer;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa::{Modify, OpenApi, ToSchema};
-
-/// First process ID for HTTP requests. SQL connections use lower IDs, so the two ranges never collide when sessions are
-/// listed or cancelled by ID.
-pub(crate) const FIRST_PROCESS_ID: i32 = 1 << 30;
 
 /// Timeout for a TLS handshake, and for reading the request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -210,6 +207,8 @@ async fn metrics_text(State(state): State<MonitoringState>) -> impl IntoResponse
     groups::write_metrics(&state.process.groups().await, &mut text);
     if let Some(database) = state.access.current() {
         consumers::write_metrics(&database.consumer_metrics(), &mut text);
+        backups::write_metrics(database.as_ref(), &mut text).await;
+        consumers::write_feed_metrics(&database.changefeed_metrics(), &mut text);
     }
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
 }
@@ -286,6 +285,7 @@ fn router(
         limits: config.limits.clone(),
         metrics: StatementMetrics::new("http"),
         database_name: config.database.clone(),
+        process_ids: ProcessIds::for_http(config.node_id),
         tracer: Tracer::new(process.clone()),
     });
     let elections = Arc::new(ElectionHandlerState {
@@ -337,7 +337,7 @@ fn router(
 /// State shared by all HTTP connections.
 pub(crate) struct Server {
     router: Router,
-    tls: Option<Arc<rustls::ServerConfig>>,
+    tls: Option<Tls>,
     grace: Duration,
     /// Limits the number of open connections. Each holds one permit.
     connection_permits: Arc<Semaphore>,
@@ -358,7 +358,7 @@ impl Server {
     ) -> Self {
         Server {
             router: router(config, secret, access, process, metrics),
-            tls: config.tls.as_ref().map(|Tls { http, .. }| http.clone()),
+            tls: config.tls.clone(),
             grace: config.limits.shutdown_grace,
             connection_permits: Arc::new(Semaphore::new(config.limits.max_http_connections)),
             tasks: TaskTracker::new(),
@@ -395,9 +395,7 @@ impl Server {
         match self.tls.clone() {
             None => self.serve_requests(socket, client).await,
             Some(tls) => {
-                if let Ok(Ok(stream)) =
-                    tokio::time::timeout(HEADER_TIMEOUT, TlsAcceptor::from(tls).accept(socket)).await
-                {
+                if let Ok(Ok(stream)) = tokio::time::timeout(HEADER_TIMEOUT, tls.http().accept(socket)).await {
                     self.serve_requests(stream, client).await;
                 }
             }

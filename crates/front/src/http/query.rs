@@ -3,7 +3,6 @@
 //! Invariant: a request is one implicit transaction, which has committed if `success` is true. A request is cancelled
 //! when its client disconnects or it times out. Its session is dropped only after the engine has finished with it.
 
-use super::FIRST_PROCESS_ID;
 use super::auth::Authenticator;
 use super::idempotency::{self, IdempotentRequest};
 use super::json::{self, RawParam};
@@ -14,6 +13,7 @@ use crate::cells::{Cell, columns_of};
 use crate::client::Client;
 use crate::config::Limits;
 use crate::metrics::{StatementKind, StatementMetrics};
+use crate::process_ids::ProcessIds;
 use atoll_model::{Error, ErrorKind, Result, Returns, Value, Zone};
 use atoll_ports::session::{
     Canceller, Database, Execution, ParameterType, ResultColumn, Session, Startup, TransactionStatus,
@@ -27,7 +27,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 use utoipa::ToSchema;
 
@@ -41,6 +40,7 @@ pub(super) struct QueryRunner {
     pub(super) metrics: StatementMetrics,
     pub(super) database_name: String,
     pub(super) tracer: Tracer,
+    pub(super) process_ids: ProcessIds,
 }
 
 /// A statement with its parameters.
@@ -55,6 +55,8 @@ pub(super) struct QueryRequest {
     #[serde(default)]
     #[schema(value_type = Vec<Object>)]
     params: Vec<Box<RawValue>>,
+    /// The database in which the statement runs. The default is `atoll`.
+    database: Option<String>,
 }
 
 /// The result of a successful statement.
@@ -174,13 +176,19 @@ pub(super) async fn query(
     let request: QueryRequest = body::required(request).await?;
     let idempotent = key.map(|key| {
         let params = request.params.iter().map(|param| param.get());
-        let parts: Vec<&str> = std::iter::once(request.query.as_str()).chain(params).collect();
+        // No parameter looks like this, because it is not JSON.
+        let database = request.database.as_ref().map(|name| format!("database {name}"));
+        let parts: Vec<&str> =
+            std::iter::once(request.query.as_str()).chain(params).chain(database.as_deref()).collect();
         IdempotentRequest::new(&key, idempotency::QUERY_ENDPOINT.to_owned(), &user, &parts)
     });
     let idempotent = idempotent.transpose()?;
     let params = request.params.into_iter().map(RawParam::Json).collect();
     let step = SqlStep { sql: request.query, declared: vec![], params };
-    let startup = queries.startup(user, None);
+    let mut startup = queries.startup(user, None);
+    if let Some(name) = request.database {
+        startup.database = name;
+    }
     let options = ExecutionOptions {
         idempotency: idempotent,
         wants_timestamp: true,
@@ -223,13 +231,13 @@ pub(super) struct SqlStep {
 impl QueryRunner {
     /// Builds the session startup parameters for `user`. If `role` is set, the session runs with its privileges.
     pub(super) fn startup(&self, user: String, role: Option<String>) -> Startup {
-        static REQUESTS: AtomicI32 = AtomicI32::new(0);
         Startup {
             user,
             role,
             database: self.database_name.clone(),
             settings: vec![("application_name".to_string(), "http".to_string())],
-            process_id: FIRST_PROCESS_ID + REQUESTS.fetch_add(1, Ordering::Relaxed).rem_euclid(FIRST_PROCESS_ID),
+            process_id: self.process_ids.next(),
+            client: None,
         }
     }
 

@@ -11,6 +11,7 @@ use super::stream::ClientStream;
 use super::threads::ThreadPlacement;
 use crate::access::shutdown_error;
 use atoll_model::{Error, ErrorKind};
+use atoll_ports::mailbox::Mailbox;
 use atoll_ports::session::Canceller;
 use bytes::BytesMut;
 use metrics::Counter;
@@ -47,6 +48,10 @@ pub(super) struct Channel {
     pub(super) limit: usize,
     /// The connection's thread assignment. Set once the session has started.
     pub(super) placement: Option<Arc<ThreadPlacement>>,
+    /// The session's mailbox. Once it is closed, the client has only [`CLOSE_TIMEOUT`] to read its output.
+    pub(super) mailbox: Arc<Mailbox>,
+    /// True during a write, and after an interrupted one, which may have sent part of a message.
+    is_writing: bool,
     /// Resolves on shutdown. Created once per connection from a child token, because starting a wait takes a lock that
     /// all connections would otherwise contend for.
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -64,6 +69,8 @@ impl Channel {
             complete_at: None,
             limit,
             placement: None,
+            mailbox: Arc::default(),
+            is_writing: false,
             shutdown: Box::pin(shutdown.child_token().cancelled_owned()),
             received: metrics::counter!("atoll_sql_bytes_received_total"),
             sent: metrics::counter!("atoll_sql_bytes_sent_total"),
@@ -204,8 +211,24 @@ impl Channel {
         if self.due == 0 {
             return Ok(());
         }
-        self.io.write_all(&self.out[..self.due]).await?;
-        self.io.flush().await?;
+        if std::mem::replace(&mut self.is_writing, true) {
+            return Err(Stop::Disconnected);
+        }
+        let (io, due, mailbox) = (&mut self.io, &self.out[..self.due], &self.mailbox);
+        let write = async {
+            io.write_all(due).await?;
+            io.flush().await
+        };
+        let terminated = async {
+            mailbox.wait(false).await;
+            Box::pin(tokio::time::sleep(CLOSE_TIMEOUT)).await;
+        };
+        tokio::select! {
+            biased;
+            written = write => written?,
+            () = terminated => return Err(Stop::Disconnected),
+        }
+        self.is_writing = false;
         self.sent.increment(self.due as u64);
         self.complete_at = self.complete_at.and_then(|offset| offset.checked_sub(self.due));
         self.out.drain(..self.due);

@@ -36,6 +36,8 @@ pub(super) struct Connection {
     pub(super) statements: HashMap<Box<str>, Statement>,
     /// Portals by name. The unnamed portal has the empty name.
     pub(super) portals: HashMap<Box<str>, Portal>,
+    /// The time by which the client must send its next message. Set from ReadyForQuery until that message.
+    pub(super) idle_deadline: Option<tokio::time::Instant>,
     /// True if the session has been used since the last sync.
     pub(super) needs_sync: bool,
     /// True if an extended protocol message has failed. Messages are skipped until the next Sync.
@@ -46,6 +48,8 @@ impl Connection {
     /// Processes messages until the connection ends.
     pub(super) async fn run(mut self, placement: Arc<ThreadPlacement>) {
         self.channel.placement = Some(placement);
+        self.channel.mailbox = self.mailbox.clone();
+        self.start_idle_timer();
         let stop = loop {
             if let Err(stop) = self.process_next_message().await {
                 break stop;
@@ -56,14 +60,28 @@ impl Connection {
             backend::error(&mut self.channel.out, Severity::Fatal, &error, None);
             self.channel.mark_all_due();
         }
+        // Release the session's locks first, because the client may not be reading.
+        drop((self.portals, self.session));
         self.channel.close().await;
+    }
+
+    fn start_idle_timer(&mut self) {
+        self.idle_deadline =
+            self.session.idle_timeout().and_then(|timeout| tokio::time::Instant::now().checked_add(timeout));
     }
 
     async fn process_next_message(&mut self) -> Result<(), Stop> {
         let is_idle = !self.needs_sync && self.session.status() == TransactionStatus::Idle;
-        let frame = self.channel.next_frame_unless(self.mailbox.wait(is_idle)).await?;
+        let next = self.channel.next_frame_unless(self.mailbox.wait(is_idle));
+        let frame = match self.idle_deadline {
+            None => next.await?,
+            Some(deadline) => {
+                Box::pin(tokio::time::timeout_at(deadline, next)).await.map_err(|_| idle_timeout_error(is_idle))??
+            }
+        };
         self.check_not_terminated()?;
         let Some(frame) = frame else { return self.write_notifications().await };
+        self.idle_deadline = None;
         if self.skip_until_sync && !matches!(frame.tag, b'S' | b'X') {
             return Ok(());
         }
@@ -300,9 +318,18 @@ impl Connection {
             self.write_notifications().await?;
         }
         backend::ready(&mut self.channel.out, status);
+        self.start_idle_timer();
         self.channel.mark_all_due();
         Ok(())
     }
+}
+
+fn idle_timeout_error(is_outside_transaction: bool) -> Stop {
+    Stop::Fatal(if is_outside_transaction {
+        Error::new(ErrorKind::IdleSessionTimeout, "terminating connection due to idle-session timeout")
+    } else {
+        Error::new(ErrorKind::IdleInTransactionTimeout, "terminating connection due to idle-in-transaction timeout")
+    })
 }
 
 /// Returns the character offset of `statement` in `sql`, which is added to its error positions.

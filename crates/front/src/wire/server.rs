@@ -13,6 +13,7 @@ use crate::access::DatabaseAccess;
 use crate::config::{FrontConfig, Limits, Tls};
 use crate::listener::ClientListener;
 use crate::metrics::{GaugeGuard, StatementMetrics};
+use crate::process_ids::ProcessIds;
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::session::{Canceller, Database};
 use metrics::gauge;
@@ -22,13 +23,11 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
-use tokio_rustls::rustls;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -41,7 +40,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Server {
     pub(super) limits: Arc<Limits>,
     pub(super) metrics: Arc<StatementMetrics>,
-    pub(super) tls: Option<Arc<rustls::ServerConfig>>,
+    pub(super) tls: Option<Tls>,
+    pub(super) requires_tls: bool,
     pub(super) mock_secret: [u8; 32],
     pub(super) shutdown: CancellationToken,
     /// The runtime for long-running statements.
@@ -53,7 +53,7 @@ pub(crate) struct Server {
     connection_permits: Arc<Semaphore>,
     threads: ConnectionThreads,
     tasks: TaskTracker,
-    process_ids: AtomicI32,
+    process_ids: ProcessIds,
     cancellers: Mutex<HashMap<i32, (i32, Arc<Canceller>)>>,
 }
 
@@ -74,7 +74,8 @@ impl Server {
             session_permits: Arc::new(Semaphore::new(limits.max_connections)),
             limits: Arc::new(limits),
             metrics: Arc::new(StatementMetrics::new("sql")),
-            tls: config.tls.as_ref().map(|Tls { sql, .. }| sql.clone()),
+            tls: config.tls.clone(),
+            requires_tls: config.requires_tls,
             mock_secret,
             shutdown,
             workers: Workers::current(),
@@ -82,7 +83,7 @@ impl Server {
             connection_permits: Arc::new(Semaphore::new(connections)),
             threads: ConnectionThreads::start(std::thread::available_parallelism()?)?,
             tasks: TaskTracker::new(),
-            process_ids: AtomicI32::new(1),
+            process_ids: ProcessIds::for_wire(config.node_id),
             cancellers: Mutex::default(),
         })
     }
@@ -90,8 +91,8 @@ impl Server {
     /// Returns a process ID that no open session uses.
     pub(super) fn next_process_id(&self) -> i32 {
         loop {
-            let id = self.process_ids.fetch_add(1, Ordering::Relaxed) & (crate::http::FIRST_PROCESS_ID - 1);
-            if id != 0 && !self.cancellers.lock().contains_key(&id) {
+            let id = self.process_ids.next();
+            if !self.cancellers.lock().contains_key(&id) {
                 return id;
             }
         }

@@ -22,7 +22,6 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio_rustls::TlsAcceptor;
 
 const SSL_REQUEST: i32 = 80_877_103;
 const GSS_REQUEST: i32 = 80_877_104;
@@ -76,6 +75,7 @@ pub(super) async fn start(
                 metrics: server.metrics.clone(),
                 statements: HashMap::new(),
                 portals: HashMap::new(),
+                idle_deadline: None,
                 needs_sync: false,
                 skip_until_sync: false,
             };
@@ -92,7 +92,7 @@ impl PendingConnection {
         let mut first = [0u8];
         let mut stream = if socket.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE {
             let tls = server.tls.clone().ok_or(Stop::Disconnected)?;
-            let stream = TlsAcceptor::from(tls).accept(socket).await?;
+            let stream = tls.sql().accept(socket).await?;
             if stream.get_ref().1.alpn_protocol() != Some(b"postgresql") {
                 return Err(Stop::Disconnected);
             }
@@ -124,7 +124,7 @@ impl PendingConnection {
                         return Err(Stop::Disconnected);
                     }
                     socket.write_all(b"S").await?;
-                    stream = ClientStream::Tls(Box::new(TlsAcceptor::from(tls.clone()).accept(socket).await?));
+                    stream = ClientStream::Tls(Box::new(tls.sql().accept(socket).await?));
                 }
                 (mut plain, _) => {
                     plain.write_all(b"N").await?;
@@ -152,6 +152,11 @@ async fn negotiate(
         server.cancel(process_id, secret);
         return Ok(None);
     }
+    if server.requires_tls && !client.tls {
+        metrics::counter!("atoll_connections_refused_total", "reason" => "no_tls").increment(1);
+        let error = Error::new(ErrorKind::InvalidAuthorization, "this server accepts only TLS connections");
+        return Err(Stop::Fatal(error.hint("Connect with sslmode=require or sslmode=verify-full.")));
+    }
     let (major, minor) = (version >> 16, version & 0xffff);
     if major != 3 {
         let message = format!("unsupported frontend protocol {major}.{minor}: server supports 3.0 to 3.0");
@@ -174,6 +179,7 @@ async fn negotiate(
         server.session_permits.clone().try_acquire_owned().map_err(|_| Stop::Fatal(too_many_clients_error()))?;
     let process_id = server.next_process_id();
     startup.process_id = process_id;
+    startup.client = Some(client.address);
     let session = database.connect(startup).await.map_err(Stop::Fatal)?;
     let secret = i32::from_be_bytes(random().map_err(|e| Stop::Fatal(Error::internal(e.to_string())))?);
     server.register(process_id, secret, session.canceller());

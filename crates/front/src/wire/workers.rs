@@ -191,6 +191,10 @@ impl Session for OffloadingSession {
         }
     }
 
+    fn idle_timeout(&self) -> Option<std::time::Duration> {
+        self.session.as_ref()?.idle_timeout()
+    }
+
     fn status(&self) -> TransactionStatus {
         self.session.as_ref().map_or(TransactionStatus::Failed, |s| s.status())
     }

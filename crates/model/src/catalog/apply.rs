@@ -12,6 +12,8 @@
 mod adopt;
 mod alter;
 mod blobs;
+mod change_log;
+mod changefeeds;
 mod create;
 mod default_sites;
 mod dependencies;
@@ -22,6 +24,7 @@ mod fragments;
 mod groups;
 mod indexes;
 mod key_comparison;
+mod layout;
 mod leaderless;
 mod limits;
 mod losses;
@@ -36,7 +39,9 @@ mod rename;
 mod repartition;
 mod repartition_plan;
 mod replica_moves;
+mod repositories;
 mod restart;
+mod restore;
 mod roles;
 mod routines;
 mod rules;
@@ -47,6 +52,7 @@ mod type_rules;
 mod user_types;
 
 pub use names::choose as choose_name;
+pub use restore::{RestorePlan, RestoreScope, RestoreStep, SiteMapping};
 
 use super::{Catalog, CatalogCommand, NamedObject, NewSequence, OptionChange, Sequence, Site, SiteEngine, View};
 use crate::{CatalogVersion, ColumnId, Error, ErrorKind, RelationId, RelationName, Result, SiteId};
@@ -66,10 +72,12 @@ impl Catalog {
         if !matches!(command, CatalogCommand::Repartition { .. }) {
             next.abort_invalidated_repartitions(self);
         }
+        layout::reconcile(&mut next, self, command)?;
         next.check_lost_unchanged(self, command)?;
         next.check_replicas_up_to_date(self)?;
         next.check_broker_topics(self)?;
         next.check_groups(self)?;
+        changefeeds::check(&next, self)?;
         next.check_leaderless(self)?;
         extensions::check_collations(&next)?;
         next.check_computed_columns()?;
@@ -79,6 +87,7 @@ impl Catalog {
         rules::normalize(&mut next)?;
         next.remove_orphaned_access();
         next.unlogged.retain(|id| next.tables.contains_key(id) || next.sequences.contains_key(id));
+        change_log::update(&mut next)?;
         next.format = next.written_format();
         next.version = CatalogVersion(self.version.0 + 1);
         Ok(next)
@@ -89,6 +98,7 @@ impl Catalog {
             CatalogCommand::CreateSite { name, engine, options } => self.create_site(name, *engine, options),
             CatalogCommand::AlterSite { name, changes } => self.alter_site(name, changes),
             CatalogCommand::DropSite { name } => self.drop_site(name),
+            CatalogCommand::Repository(change) => repositories::apply(self, change),
             CatalogCommand::CreateTable(new) => self.create_table(new),
             CatalogCommand::CreateFragment { table, fragment } => self.create_fragment(table, fragment),
             CatalogCommand::DropFragment { name } => self.drop_fragment(name),
@@ -107,6 +117,7 @@ impl Catalog {
             CatalogCommand::RebuildReplica { table, fragment, site } => self.rebuild_replica(table, fragment, site),
             CatalogCommand::AcceptLoss { table, fragment, site } => self.accept_loss(table, fragment, site),
             CatalogCommand::Repartition { table, step } => self.apply_repartition_step(table, step),
+            CatalogCommand::Layout { table, step } => layout::apply(self, table, step),
             CatalogCommand::DropIndex { name } => self.drop_index(name),
             CatalogCommand::ReplaceTexts(replacements) => self.replace_texts(replacements),
             CatalogCommand::CreateView { name, columns, query, depends_on, replace } => {
@@ -123,6 +134,7 @@ impl Catalog {
             CatalogCommand::Type(command) => user_types::apply(self, command),
             CatalogCommand::CreateExtension(name) => extensions::create_extension(self, name),
             CatalogCommand::CreateCollation(collation) => extensions::create_collation(self, collation),
+            CatalogCommand::Restore(plan, step) => restore::apply(self, plan, *step),
             CatalogCommand::CreateBlobs => self.create_blobs(),
             CatalogCommand::CreateResponseTable => self.create_response_table(),
             CatalogCommand::CreateEndpoint { definition, depends_on, replace } => {
@@ -143,6 +155,7 @@ impl Catalog {
             CatalogCommand::CreateConsumer { definition, depends_on, replace } => {
                 self.create_consumer(definition, depends_on, *replace)
             }
+            CatalogCommand::Changefeed(name, change) => changefeeds::apply(self, name, change),
             CatalogCommand::DropConsumer { name } => self.drop_consumer(name),
 
             CatalogCommand::CreateRole { name, attributes } => self.create_role(name, attributes),

@@ -105,7 +105,7 @@ impl Table {
 
     /// Returns the names of the unique keys that a foreign key to these columns can use.
     pub fn keys_on<'a>(&'a self, columns: &'a [ColumnId]) -> impl Iterator<Item = &'a String> {
-        let unique = self.indexes.iter().filter(|index| index.unique).map(|index| {
+        let unique = self.valid_indexes().filter(|index| index.unique).map(|index| {
             let declared =
                 |id: &ColumnId| *columns.iter().find(|own| index.sort_key_of(**own) == Some(*id)).unwrap_or(id);
             (&index.name, index.columns.iter().map(declared).collect())

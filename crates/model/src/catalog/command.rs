@@ -30,6 +30,8 @@ pub enum CatalogCommand {
     },
     /// Changes the triggers, policies or options of a table or view.
     Rule(RelationName, super::RuleChange),
+    /// Creates, alters or drops a repository.
+    Repository(super::RepositoryChange),
     /// CREATE SITE
     CreateSite {
         /// The site's name.
@@ -172,6 +174,13 @@ pub enum CatalogCommand {
         /// The step.
         step: RepartitionStep,
     },
+    /// A step of a change of a table's fragmentation, allocation or replication.
+    Layout {
+        /// The table.
+        table: RelationName,
+        /// The step.
+        step: super::LayoutStep,
+    },
     /// DROP INDEX
     DropIndex {
         /// The index's name.
@@ -292,6 +301,8 @@ pub enum CatalogCommand {
         /// OR REPLACE. Pending events are preserved.
         replace: bool,
     },
+    /// Creates, changes or drops the changefeed with this name.
+    Changefeed(String, super::ChangefeedChange),
     /// DROP CONSUMER
     DropConsumer {
         /// The consumer's name.
@@ -361,6 +372,8 @@ pub enum CatalogCommand {
         owner: String,
     },
 
+    /// A step of RESTORE.
+    Restore(std::sync::Arc<super::RestorePlan>, super::RestoreStep),
     /// A change to databases or schemas.
     Namespace(NamespaceCommand),
     /// ALTER … OWNER TO, for any kind of object.

@@ -4,9 +4,12 @@
 //! hidden column of that row, so all replicas store the same values.
 
 use super::{Deferral, Index, NewIndex, Table};
-use crate::{ColumnId, SqlType};
+use crate::{ColumnId, SqlType, Value};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
+
+/// The oldest [format](super::CATALOG_FORMAT) that has invalid indexes.
+pub const INVALID_INDEX_FORMAT: u32 = 9;
 
 /// The declaration of an index. `C` refers to a column: by ID in the catalog, and by name in a command.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -15,6 +18,10 @@ pub struct IndexDefinition<C = ColumnId> {
     pub method: String,
     /// UNIQUE
     pub unique: bool,
+    /// True for a primary key that was declared DEFERRABLE. Its values can repeat until they are checked, so its table
+    /// has a hidden key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub primary: bool,
     /// The keys.
     pub keys: Vec<IndexKey<C>>,
     /// The columns after INCLUDE.
@@ -96,12 +103,17 @@ pub enum HiddenValue {
     End(usize),
     /// Always NULL. As the last column of a unique B-tree, it allows duplicates but lets writers lock their values.
     Guard,
+    /// True in the rows that a concurrent build has yet to index, whatever the predicate. NULL in all others.
+    Pending,
 }
 
 impl HiddenValue {
     /// Returns the type of the column.
     pub fn ty(self) -> SqlType {
-        if matches!(self, HiddenValue::Member | HiddenValue::Guard) { SqlType::Bool } else { SqlType::Bytea }
+        match self {
+            HiddenValue::Member | HiddenValue::Guard | HiddenValue::Pending => SqlType::Bool,
+            _ => SqlType::Bytea,
+        }
     }
 }
 
@@ -135,6 +147,7 @@ impl<C: Clone> IndexDefinition<C> {
         IndexDefinition {
             method: "btree".to_owned(),
             unique,
+            primary: false,
             keys: columns.iter().cloned().map(KeySource::Column).map(IndexKey::new).collect(),
             include: vec![],
             predicate: None,
@@ -165,10 +178,19 @@ impl<C: Clone> IndexDefinition<C> {
             };
             IndexKey { source, collation, operator_class, options, descending, nulls_first, operator, encoding }
         };
-        let IndexDefinition { method, unique, keys, include, predicate, nulls_not_distinct, deferral, options } =
-            self.clone();
+        let IndexDefinition {
+            method,
+            unique,
+            primary,
+            keys,
+            include,
+            predicate,
+            nulls_not_distinct,
+            deferral,
+            options,
+        } = self.clone();
         let (keys, include) = (keys.into_iter().map(convert_key).collect(), include.iter().map(&convert).collect());
-        IndexDefinition { method, unique, keys, include, predicate, nulls_not_distinct, deferral, options }
+        IndexDefinition { method, unique, primary, keys, include, predicate, nulls_not_distinct, deferral, options }
     }
 }
 
@@ -178,7 +200,7 @@ impl NewIndex {
         let columns: Vec<String> = definition.keys.iter().filter_map(IndexKey::column).cloned().collect();
         let unique = definition.unique;
         let definition = (definition != IndexDefinition::plain(&columns, unique)).then(|| Box::new(definition));
-        NewIndex { name, columns, unique, constraint, definition }
+        NewIndex { name, columns, unique, constraint, definition, concurrently: false }
     }
 
     /// Returns the declaration.
@@ -225,9 +247,42 @@ impl Index {
     pub fn is_btree(&self) -> bool {
         !self.columns.is_empty()
     }
+
+    /// Returns true if writers add their rows to the index. They do not in the first phase of a concurrent build.
+    pub fn is_ready(&self) -> bool {
+        !self.invalid || self.hidden_column(HiddenValue::Pending).is_some()
+    }
+
+    /// Returns true if a concurrent build has yet to index a row of `table`.
+    pub fn is_pending(&self, table: &Table, row: &[Value]) -> bool {
+        let flag = || table.position(self.hidden_column(HiddenValue::Pending)?);
+        self.invalid && flag().is_none_or(|position| !row[position].is_null())
+    }
+
+    fn is_primary(&self) -> bool {
+        self.definition.as_ref().is_some_and(|definition| definition.primary)
+    }
+
+    pub(super) fn needs_format_9(&self) -> bool {
+        self.invalid || self.covering || self.is_primary()
+    }
 }
 
 impl Table {
+    /// Returns the secondary indexes that have all their rows.
+    pub fn valid_indexes(&self) -> impl Iterator<Item = &Index> {
+        self.indexes.iter().filter(|index| !index.invalid)
+    }
+
+    /// Returns the columns of the declared primary key, which may be deferrable.
+    pub fn primary_key_columns(&self) -> Vec<ColumnId> {
+        match self.indexes.iter().find(|index| index.is_primary()) {
+            Some(index) => index.declared().keys.iter().filter_map(IndexKey::column).copied().collect(),
+            None if self.has_hidden_key() => vec![],
+            None => self.key.clone(),
+        }
+    }
+
     /// Returns the secondary indexes that statements can name. If storage does not compare the values of the primary
     /// key as SQL does, one more index enforces that key, and has its name.
     pub fn declared_indexes(&self) -> impl Iterator<Item = &Index> {

@@ -10,6 +10,8 @@
 mod access;
 mod apply;
 mod blob;
+mod change_log;
+mod changefeed;
 mod clauses;
 mod command;
 mod endpoint;
@@ -17,6 +19,7 @@ mod exclusion;
 mod extension;
 mod group;
 mod index;
+mod layout;
 mod leaderless;
 mod materialized;
 mod namespace;
@@ -25,6 +28,7 @@ mod policy;
 mod privileges;
 mod relation_name;
 mod repartition;
+mod repository;
 mod routine;
 mod rules;
 mod securable;
@@ -37,7 +41,10 @@ mod user_type;
 
 pub use access::*;
 pub use apply::choose_name;
+pub use apply::{RestorePlan, RestoreScope, RestoreStep, SiteMapping};
 pub use blob::*;
+pub use change_log::ChangeLog;
+pub use changefeed::*;
 pub use clauses::*;
 pub use command::*;
 pub use endpoint::*;
@@ -45,6 +52,7 @@ pub use exclusion::*;
 pub use extension::*;
 pub use group::*;
 pub use index::*;
+pub use layout::*;
 pub use leaderless::*;
 pub use materialized::*;
 pub use namespace::*;
@@ -53,6 +61,7 @@ pub use policy::*;
 pub use privileges::Privileges;
 pub use relation_name::RelationName;
 pub use repartition::*;
+pub use repository::{Repository, RepositoryChange};
 pub use routine::*;
 pub use rules::*;
 pub use securable::{DefaultKind, DefaultPrivileges};
@@ -78,9 +87,10 @@ use std::sync::Arc;
 /// - 6 adds lost fragments, which have no up-to-date replica left.
 /// - 7 adds columns of [exact types](crate::ExactType).
 /// - 8 adds databases, schemas, user-defined types, routines, triggers, policies and special indexes.
+/// - 9 adds repositories, the change log, changefeeds, and online changes of layouts and indexes.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
-pub const CATALOG_FORMAT: u32 = 8;
+pub const CATALOG_FORMAT: u32 = 9;
 
 /// The oldest [format](CATALOG_FORMAT) that has columns of exact types.
 pub const EXACT_TYPES_FORMAT: u32 = 7;
@@ -106,6 +116,9 @@ pub struct Catalog {
     /// Non-relational sites (object stores, message brokers and cache servers), by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, Arc<Site>>,
+    /// The locations of backups, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub repositories: BTreeMap<String, Arc<Repository>>,
     /// Databases by id.
     #[serde(default = "initial_databases", skip_serializing_if = "are_initial_databases")]
     pub databases: BTreeMap<DatabaseId, Arc<Database>>,
@@ -139,6 +152,9 @@ pub struct Catalog {
     /// Topics, by the ID of the underlying table.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub topics: BTreeMap<RelationId, Topic>,
+    /// Changefeeds, by the ID of their progress table.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub changefeeds: BTreeMap<RelationId, Arc<Changefeed>>,
     /// Consumers by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub consumers: BTreeMap<RelationId, Arc<Consumer>>,
@@ -160,6 +176,9 @@ pub struct Catalog {
     /// The options of each view.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub view_options: BTreeMap<RelationId, ViewOptions>,
+    /// The change log, if it is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change_log: Option<Arc<ChangeLog>>,
     /// Roles by name.
     pub roles: BTreeMap<String, Arc<Role>>,
     /// The default placement of each table's new fragments.
@@ -257,6 +276,7 @@ impl Catalog {
             routines: BTreeMap::new(),
             sites: [(main.id, Arc::new(main))].into(),
             services: BTreeMap::new(),
+            repositories: BTreeMap::new(),
             databases: initial_databases(),
             schemas: initial_schemas(),
             session_defaults: vec![],
@@ -269,6 +289,7 @@ impl Catalog {
             collations: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             topics: BTreeMap::new(),
+            changefeeds: BTreeMap::new(),
             consumers: BTreeMap::new(),
             materialized: BTreeMap::new(),
             cache_ttls: BTreeMap::new(),
@@ -276,6 +297,7 @@ impl Catalog {
             unchecked_tables: BTreeSet::new(),
             row_security: BTreeMap::new(),
             view_options: BTreeMap::new(),
+            change_log: None,
             roles: [(atoll.name.clone(), Arc::new(atoll))].into(),
             allocations: BTreeMap::new(),
             comments: BTreeMap::new(),
@@ -288,6 +310,9 @@ impl Catalog {
     /// Returns the oldest [format](CATALOG_FORMAT) that can represent this catalog. Older releases can therefore open a
     /// catalog that uses no newer features.
     pub fn written_format(&self) -> u32 {
+        if self.needs_format_9() {
+            return 9;
+        }
         if self.needs_format_8() {
             return 8;
         }
@@ -310,6 +335,16 @@ impl Catalog {
             && self.services.is_empty()
             && self.table(BLOBS_TABLE).is_none();
         if fits_format_2 { 2 } else { 3 }
+    }
+
+    fn needs_format_9(&self) -> bool {
+        !self.repositories.is_empty()
+            || self.uses_layout_changes()
+            || self.tables.values().flat_map(|table| &table.indexes).any(Index::needs_format_9)
+            || self
+                .session_defaults
+                .iter()
+                .any(|default| matches!(default.name.as_str(), "idle_session_timeout" | "log_min_duration_statement"))
     }
 
     fn needs_format_8(&self) -> bool {

@@ -7,7 +7,7 @@
 //! - Co-located tables are repartitioned together, with the same positions and sites, and have at most one repartition
 //!   in progress.
 
-use super::{Fragment, Table};
+use super::{Fragment, ReplicaChange, Table, TargetLayout};
 use crate::{FragmentBounds, FragmentId, Fragmentation, Fragments, SiteId, Value};
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +27,9 @@ pub struct RepartitionState {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "succession")]
     pub in_progress: Option<Repartition>,
+    /// The replica change in progress, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replica_change: Option<Box<ReplicaChange>>,
 }
 
 impl RepartitionState {
@@ -46,6 +49,9 @@ pub struct Repartition {
     pub targets: Fragments,
     /// True if the repartition was started automatically because of load.
     pub by_load: bool,
+    /// The layout that the switch installs. If there is one, all fragments are sources.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layout: Option<Box<TargetLayout>>,
 }
 
 /// A repartitioning operation. Values are those of the fragmentation key.
@@ -96,7 +102,8 @@ impl Table {
     /// Returns the repartition in progress if the fragment at `position` is one of its sources.
     pub fn repartition_of(&self, position: usize) -> Option<&Repartition> {
         let repartition = self.repartitioning.in_progress.as_ref()?;
-        repartition.sources.contains(&self.fragments.get(position)?.id).then_some(repartition)
+        let is_source = repartition.layout.is_some() || repartition.sources.contains(&self.fragments.get(position)?.id);
+        is_source.then_some(repartition)
     }
 
     /// Returns the positions of the source fragments of the repartition in progress.
@@ -111,11 +118,12 @@ impl Table {
     }
 
     /// Returns the index of the target fragment for a row of a source fragment, or `None` if it depends on the parent
-    /// row.
+    /// row or no target accepts it.
     pub fn target_of(&self, row: &[Value]) -> Option<usize> {
         let values = |positions: Vec<usize>| positions.into_iter().map(|position| &row[position]).collect::<Vec<_>>();
         let targets = &self.repartitioning.in_progress.as_ref()?.targets;
-        targets.find(&values(self.fragmentation_positions()), &values(self.key_positions()))
+        let scheme = self.target_layout().map_or(&self.fragmentation, |layout| &layout.fragmentation);
+        targets.find(&values(self.key_positions_of(scheme)), &values(self.key_positions()))
     }
 
     /// Returns true if writers cannot keep the targets up to date. The switching transaction then fills the targets

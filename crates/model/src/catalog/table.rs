@@ -131,12 +131,19 @@ pub struct Index {
     /// The columns that are computed for the index.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hidden: Vec<(ColumnId, super::HiddenValue)>,
+    /// True until a concurrent build has finished. Such an index may lack rows, so nothing reads it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub invalid: bool,
+    /// True if the entries have the values of the indexed and included columns.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub covering: bool,
 }
 
 impl Index {
     /// Creates a non-unique index.
     pub fn new(id: IndexId, name: impl Into<String>, columns: Vec<ColumnId>) -> Self {
-        Index { id, name: name.into(), columns, unique: false, constraint: false, definition: None, hidden: vec![] }
+        let (unique, constraint, definition, hidden, invalid, covering) = Default::default();
+        Index { id, name: name.into(), columns, unique, constraint, definition, hidden, invalid, covering }
     }
 }
 

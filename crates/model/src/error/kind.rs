@@ -260,6 +260,10 @@ kinds! {
     CoordinatorChanged = "57R01", "coordinator_changed";
     /// The server is not ready.
     CannotConnectNow = "57P03", "cannot_connect_now";
+    /// The session was idle for longer than `idle_session_timeout`.
+    IdleSessionTimeout = "57P05", "idle_session_timeout";
+    /// The session was idle in a transaction for longer than its timeout.
+    IdleInTransactionTimeout = "25P03", "idle_in_transaction_session_timeout";
     /// The current transaction is aborted and accepts only ROLLBACK.
     InFailedTransaction = "25P02", "in_failed_sql_transaction";
     /// The statement requires a transaction block.

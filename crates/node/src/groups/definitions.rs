@@ -14,6 +14,7 @@ use super::leader::{Leader, MemberHandle};
 use super::member::encode_table;
 use super::roster;
 use super::supervise::SupervisedGroup;
+use crate::outbox::Outbox;
 use atoll_model::{Catalog, ErrorKind, FragmentId, Result, SiteId, Table};
 use atoll_ports::site::{BranchOptions, Replica};
 use std::collections::BTreeMap;
@@ -132,6 +133,7 @@ fn parse_table(table: &str) -> Result<Table> {
 /// Returns the replicas that the catalog allocates to a group.
 fn allocated_replicas(catalog: &Catalog, group: SiteId) -> BTreeMap<FragmentId, Replica> {
     let mut replicas = BTreeMap::new();
+    replicas.extend(Outbox::at(catalog, group).map(|Outbox { replica }| (replica.fragment, replica)));
     for table in catalog.tables.values() {
         for fragment in table.fragments.iter().chain(table.target_fragments()) {
             if fragment.all_replicas().any(|site| site == group) {

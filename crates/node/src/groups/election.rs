@@ -249,19 +249,25 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
     Ok(leader)
 }
 
-/// Runs an election and transfers leadership to the winner.
+/// Runs an election and transfers leadership to the winner. The policy `member:NAME` excludes all other members.
 pub(super) async fn elect(
     leader: &Leader,
     policy: Option<&str>,
     requested: &watch::Sender<Option<SiteId>>,
 ) -> Result<GroupElection> {
     let MemberHandle { driver, member, ended, .. } = &leader.handle;
+    let chosen = policy.and_then(|policy| policy.strip_prefix("member:"));
+    let policy = policy.filter(|_| chosen.is_none());
+    let excluded = chosen.map(|name| other_members(driver, name)).transpose()?.unwrap_or_default();
     let invalid_policy = |error| Error::new(ErrorKind::InvalidParameterValue, format!("{error}"));
     let policy = policy.map(str::parse::<Policy>).transpose().map_err(invalid_policy)?.unwrap_or(driver.setup.policy);
     // The `raft` policy would always keep the current leader, so ignore the incumbent when an election is requested
     // explicitly.
-    let incumbent = (policy != Policy::Raft).then(|| member.id());
-    let (nominee, candidates) = driver.with_state(|state| nominate(driver, state, policy, incumbent, &BTreeSet::new()));
+    let incumbent = (policy != Policy::Raft && chosen.is_none()).then(|| member.id());
+    let (nominee, candidates) = driver.with_state(|state| nominate(driver, state, policy, incumbent, &excluded));
+    if let Some(name) = chosen.filter(|_| nominee.is_none_or(|nominee| excluded.contains(&nominee))) {
+        return Err(cannot_lead(name));
+    }
     let has_quorum = driver.with_state(|state| state.log.has_quorum());
     let nominee = nominee
         .filter(|_| has_quorum)
@@ -273,5 +279,28 @@ pub(super) async fn elect(
     let new_leader =
         driver.setup.leader_slot.leader().await.ok_or_else(|| driver.unavailable("no leader was elected"))?;
     let (previous, leader) = (Some(member.name.clone()), new_leader.handle.member.name.clone());
-    Ok(GroupElection { policy: policy.to_string(), previous_leader: previous, leader, candidates })
+    if let Some(name) = chosen.filter(|name| **name != leader) {
+        return Err(cannot_lead(name));
+    }
+    let (policy, candidates) =
+        chosen.map_or((policy.to_string(), candidates), |name| (format!("member:{name}"), vec![]));
+    Ok(GroupElection { policy, previous_leader: previous, leader, candidates })
+}
+
+/// Returns the members except the one with this name, which must exist.
+fn other_members(driver: &Driver, name: &str) -> Result<BTreeSet<SiteId>> {
+    driver.with_state(|state| {
+        let others = state.members.iter().filter(|(_, other)| other.member.name != name);
+        let others: BTreeSet<SiteId> = others.map(|(id, _)| *id).collect();
+        if others.len() == state.members.len() {
+            let message = format!("site \"{name}\" is not a member of replica group \"{}\"", driver.name());
+            return Err(Error::new(ErrorKind::UndefinedObject, message));
+        }
+        Ok(others)
+    })
+}
+
+fn cannot_lead(member: &str) -> Error {
+    Error::new(ErrorKind::NotInPrerequisiteState, format!("member \"{member}\" cannot become the leader"))
+        .detail("It is down or has not caught up.")
 }

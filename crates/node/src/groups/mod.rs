@@ -24,6 +24,7 @@
 //! - `member`, `store`: a member's connections, and the table that stores its log.
 //! - `epochs`, `rollback`, `definitions`: detect that a member or the catalog was restored from a backup.
 //! - `repair`: manual repair, by accepting data loss or rebuilding a member.
+//! - `reopen`, `salvage`: continue from a single member, or read its rows offline, after the quorum was lost.
 //! - `row_limit`: rejects rows that a member could not store.
 //! - `validate`, `check`, `status`: checks on DDL, comparison of members, and data for the system views.
 //!
@@ -51,12 +52,14 @@ mod validate;
 
 mod probe;
 mod rebuild;
+mod reopen;
 mod repair;
 mod replay;
 mod replicate;
 mod rollback;
 mod roster;
 mod row_limit;
+mod salvage;
 mod site;
 mod status;
 mod store;
@@ -64,8 +67,10 @@ mod supervise;
 
 pub(crate) use check::is_uncompared;
 pub(crate) use member::MemberSites;
+pub(crate) use reopen::reopen;
 pub(crate) use repair::{accept_loss, rebuild_member};
 pub(crate) use roster::Roster;
+pub(crate) use salvage::{FragmentImage, MemberImage};
 pub(crate) use site::GroupSite;
 pub(crate) use status::unavailable_info as unavailable_group;
 pub(crate) use store::log_fragment;

@@ -15,15 +15,26 @@ use super::{Roster, rebuild};
 use atoll_model::{Catalog, Error, ErrorKind, Result, SiteId};
 use atoll_protocol::group::{MemberRole, Progress};
 use futures::future::join_all;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// An operator's acceptance of data loss, which the next driver applies.
 pub(super) struct LossRecovery {
-    /// The member to continue from. `None` if the log is intact and only the definitions disagree with the catalog.
-    pub(super) survivor: Option<SiteId>,
+    pub(super) resumption: Resumption,
     pub(super) result_sender: oneshot::Sender<Result<()>>,
+}
+
+/// The state from which a group continues after data loss.
+#[derive(Clone, Copy)]
+pub(super) enum Resumption {
+    /// The log is intact, and only the definitions disagree with the catalog.
+    IntactLog,
+    /// The log of one member. Commits resume when enough other members are rebuilt from it.
+    From(SiteId),
+    /// The log of one member, which commits by itself until the others are rebuilt.
+    Alone(SiteId),
 }
 
 /// Recovers a group that is unavailable because it lost data. The group continues from its most advanced member and
@@ -39,19 +50,24 @@ pub(crate) async fn accept_loss(site: &GroupSite, group: SiteId) -> Result<bool>
     let Some(setup) = supervised.current_setup() else { return Ok(false) };
     let Some(roster) = Roster::read(&*setup.begin_home_branch().await?, group)? else { return Ok(false) };
     let driver = supervised.current_driver().ok();
-    let survivor = if driver.as_ref().is_some_and(|driver| driver.with_state(has_complete_voter)) {
+    let resumption = if driver.as_ref().is_some_and(|driver| driver.with_state(has_complete_voter)) {
         if supervised.blocking_error().is_none() {
             return Ok(false);
         }
-        None
+        Resumption::IntactLog
     } else {
         let watermarks = driver.map(|driver| driver.update_watermarks()).unwrap_or_default();
         let detector = RollbackDetector::new(&roster, watermarks, None);
         let Some(survivor) = choose_survivor(supervised, &setup, &roster, &detector).await else { return Ok(false) };
-        Some(survivor)
+        Resumption::From(survivor)
     };
+    resume(supervised, &setup, resumption).await.map(|()| true)
+}
+
+/// Replaces the group's driver with one that accepts data loss.
+pub(super) async fn resume(supervised: &SupervisedGroup, setup: &DriverSetup, resumption: Resumption) -> Result<()> {
     let (result_sender, outcome) = oneshot::channel();
-    *supervised.recovery.lock() = Some(LossRecovery { survivor, result_sender });
+    *supervised.recovery.lock() = Some(LossRecovery { resumption, result_sender });
     supervised.setup.send_modify(|_| ());
     let Some(Ok(outcome)) = supervised.stopped.run_until_cancelled(outcome).await else {
         return Err(unavailable(&setup.group.name, "its recovery was interrupted"));
@@ -60,7 +76,7 @@ pub(crate) async fn accept_loss(site: &GroupSite, group: SiteId) -> Result<bool>
     // Wait a limited time for a leader. A small group is serving again by then. A large one may still be rebuilding its
     // members.
     setup.leader_slot.leader().await;
-    Ok(true)
+    Ok(())
 }
 
 /// Returns true if a voter has the whole committed log, so that the driver can rebuild the other members by itself.
@@ -79,22 +95,9 @@ async fn choose_survivor(
     roster: &Roster,
     detector: &RollbackDetector,
 ) -> Option<SiteId> {
-    let responses =
-        join_all(roster.quorum_config.members.iter().map(|id| timeout(CATCH_UP_TIMEOUT, inspect(setup, *id)))).await;
-    let reachable: Vec<(SiteId, Inspection)> = roster
-        .quorum_config
-        .members
-        .iter()
-        .zip(responses)
-        .filter_map(|(id, response)| Some((*id, response.ok()?.ok()?)))
-        .collect();
-    let intact = reachable.iter().filter(|(id, inspection)| {
-        inspection.log.role == MemberRole::Voter
-            && !inspection.is_marked_stale
-            && !detector.is_stale(*id, &inspection.log)
-    });
+    let reachable = inspect_members(setup, &roster.quorum_config.members).await;
     // Members that are merely down have lost nothing, and may have the latest commits.
-    let intact = intact.count();
+    let intact = reachable.iter().filter(|(id, inspection)| detector.is_intact(*id, inspection)).count();
     let has_lost_nothing = intact >= roster.quorum_config.seal_quorum() || intact == reachable.len();
     if (roster.conflict.is_none() && has_lost_nothing) || reachable.len() < roster.quorum_config.commit_quorum() {
         return None;
@@ -102,12 +105,13 @@ async fn choose_survivor(
     for (id, inspection) in &reachable {
         group.epochs.advance_past(*id, inspection.epoch);
     }
-    let most_advanced = reachable.iter().max_by_key(|(_, inspection)| {
-        // Also consider the applied index, because the rows of a member that was just rebuilt are ahead of its log.
-        let index = inspection.log.last.max(inspection.applied.index);
-        (inspection.log.role != MemberRole::Blank, inspection.log.history.epoch_of(index), index)
-    });
-    most_advanced.map(|(id, _)| *id)
+    reachable.iter().max_by_key(|(_, inspection)| inspection.advancement()).map(|(id, _)| *id)
+}
+
+/// Returns the state of each member that responds.
+pub(super) async fn inspect_members(setup: &DriverSetup, members: &BTreeSet<SiteId>) -> Vec<(SiteId, Inspection)> {
+    let responses = join_all(members.iter().map(|id| timeout(CATCH_UP_TIMEOUT, inspect(setup, *id)))).await;
+    members.iter().zip(responses).filter_map(|(id, response)| Some((*id, response.ok()?.ok()?))).collect()
 }
 
 async fn inspect(setup: &DriverSetup, id: SiteId) -> Result<Inspection> {

@@ -177,7 +177,8 @@ fn map_unique_violation(replica: &Replica, error: Error) -> Error {
 }
 
 /// A key that is compared as sites compare it: positive and negative zero are equal, and so are all NaNs.
-struct Key(Vec<Value>);
+#[derive(Clone)]
+pub(super) struct Key(pub(super) Vec<Value>);
 
 impl PartialEq for Key {
     fn eq(&self, other: &Key) -> bool {

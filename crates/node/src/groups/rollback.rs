@@ -61,6 +61,11 @@ impl RollbackDetector {
         (is_behind && log.role == MemberRole::Voter) || self.is_discarded(member, log)
     }
 
+    /// Returns true if a member counts toward the quorum that opens the group.
+    pub(super) fn is_intact(&self, member: SiteId, found: &Inspection) -> bool {
+        found.log.role == MemberRole::Voter && !found.is_marked_stale && !self.is_stale(member, &found.log)
+    }
+
     /// Returns true if an operator discarded this log by accepting data loss.
     fn is_discarded(&self, member: SiteId, log: &MemberLog) -> bool {
         self.survivor != Some(member) && log.history.epoch_of(Index::MAX).unwrap_or(0) < self.loss_accepted

@@ -70,6 +70,16 @@ impl Roster {
         persist::read(home, "roster of a replica group", &persist::roster_key(group), FORMAT)
     }
 
+    /// Decodes a stored roster.
+    pub(crate) fn decode(stored: &[u8]) -> Result<Roster> {
+        persist::decode("roster of a replica group", FORMAT, stored)
+    }
+
+    /// Returns true if a log that ends at this batch lacks one that is known to be committed.
+    pub(crate) fn is_ahead_of(&self, epoch: Epoch, index: Index) -> bool {
+        epoch < self.loss_accepted || self.watermarks.values().any(|known| (known.epoch, known.index) > (epoch, index))
+    }
+
     /// Returns the sites that are not in `members` but may still have the group's tables.
     pub(crate) fn sites_to_retire(&self, members: &[SiteId]) -> BTreeSet<SiteId> {
         self.quorum_config.members.union(&self.former_members).copied().filter(|site| !members.contains(site)).collect()

@@ -104,6 +104,18 @@ pub(super) struct Inspection {
     pub(super) is_marked_stale: bool,
 }
 
+impl Inspection {
+    /// Returns the member's last batch. The rows of a member that was just rebuilt are ahead of its log.
+    pub(super) fn last_index(&self) -> Index {
+        self.log.last.max(self.applied.index)
+    }
+
+    /// Returns a key that is greatest for the member with the newest data.
+    pub(super) fn advancement(&self) -> (bool, Option<Epoch>, Index) {
+        (self.log.role != MemberRole::Blank, self.log.history.epoch_of(self.last_index()), self.last_index())
+    }
+}
+
 /// Returns the fragment in which members store a group's log. It is unique because sites and fragments share one ID
 /// space.
 pub(crate) fn log_fragment(group: SiteId) -> FragmentId {

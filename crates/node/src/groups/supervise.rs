@@ -10,7 +10,7 @@ use super::driver::{Driver, DriverState, MemberState, unavailable};
 use super::epochs::Epochs;
 use super::leader::LeaderSlot;
 use super::member::Member;
-use super::repair::{self, LossRecovery};
+use super::repair::{self, LossRecovery, Resumption};
 use super::rollback::{RollbackDetector, Watermarks};
 use super::{MemberSites, Roster, election, replicate, roster};
 use crate::term::Term;
@@ -258,8 +258,8 @@ async fn drive(
     let recovery = group.recovery.lock().take();
     let started = match recovery {
         None => start(group, &setup, epoch, stop_token, watermarks, None).await,
-        Some(LossRecovery { survivor, result_sender }) => {
-            let started = start_after_loss(group, &setup, epoch, stop_token, watermarks, survivor).await;
+        Some(LossRecovery { resumption, result_sender }) => {
+            let started = start_after_loss(group, &setup, epoch, stop_token, watermarks, resumption).await;
             let _ = result_sender.send(started.clone().map(drop));
             started
         }
@@ -270,17 +270,24 @@ async fn drive(
     }
 }
 
-/// Records the acceptance of data loss in the roster, and creates a driver that continues from `survivor`, if there is
-/// one.
+/// Records the acceptance of data loss in the roster, and creates a driver that continues the group.
 async fn start_after_loss(
     group: &SupervisedGroup,
     setup: &Arc<DriverSetup>,
     epoch: Epoch,
     stop_token: CancellationToken,
     mut watermarks: Watermarks,
-    survivor: Option<SiteId>,
+    resumption: Resumption,
 ) -> Result<(Arc<Driver>, Roster)> {
+    let survivor = match resumption {
+        Resumption::IntactLog => None,
+        Resumption::From(member) | Resumption::Alone(member) => Some(member),
+    };
     let accept = move |roster: &mut Roster| {
+        if let Resumption::Alone(member) = resumption {
+            roster.former_members = roster.sites_to_retire(&[member]);
+            roster.quorum_config = QuorumConfig { members: [member].into(), failures: 0 };
+        }
         roster.reconcile = true;
         if survivor.is_some() {
             roster.watermarks.clear();

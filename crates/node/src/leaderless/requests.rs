@@ -10,7 +10,7 @@
 use super::wire::LeaderlessRequest;
 use super::{LeaderlessReplicaId, Replicator};
 use atoll_model::leaderless::RequestRecord;
-use atoll_model::{ErrorKind, FragmentId, Result, SiteId, Table};
+use atoll_model::{ErrorKind, Fragment, FragmentId, Result, SiteId, Table};
 use std::time::Duration;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,7 +22,17 @@ impl Replicator {
     /// # Errors
     /// `SiteUnavailable`, or any error from writing.
     pub async fn copy_request_ids(&self, table: &Table) -> Result<()> {
-        for position in table.source_positions() {
+        self.copy_request_ids_to(table, table.source_positions(), table.target_fragments()).await
+    }
+
+    /// Like [`Replicator::copy_request_ids`], from the fragments at the positions `sources` to `targets`.
+    pub(crate) async fn copy_request_ids_to(
+        &self,
+        table: &Table,
+        sources: Vec<usize>,
+        targets: &[Fragment],
+    ) -> Result<()> {
+        for position in sources {
             let source = &table.fragments[position];
             let Some(site) = source.replicas.first().copied() else { continue };
             let mut after = vec![];
@@ -30,7 +40,7 @@ impl Replicator {
                 let records = ignore_old_release(table, self.request_records((source.id, site), after).await)?;
                 let Some(last) = records.last() else { break };
                 after = last.key.clone();
-                for target_fragment in table.target_fragments() {
+                for target_fragment in targets {
                     for target in &target_fragment.replicas {
                         let outcome =
                             self.inherit_requests((source.id, *target), target_fragment.id, records.clone()).await;

@@ -1,5 +1,6 @@
 //! Administrative commands. Those that need the cluster's coordinator are forwarded to it.
 
+use crate::change_log::CaptureService;
 use crate::context::NodeContext;
 use crate::replicas::{self, ReplicaManager};
 use crate::term::NodeRequest;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 pub(super) struct Admin {
     pub(super) node: Arc<NodeContext>,
     pub(super) replicas: Arc<ReplicaManager>,
+    pub(super) change_log: Arc<CaptureService>,
 }
 
 #[dyn_async]
@@ -43,7 +45,9 @@ impl Maintenance for Admin {
     }
 
     async fn repair(&self, repair: Repair) -> Result<Vec<String>> {
-        replicas::repair(&self.replicas, repair).await
+        let accepts_loss = matches!(repair, Repair::AcceptLoss(_) | Repair::Reopen { accepts_loss: true, .. });
+        let repaired = Box::pin(replicas::repair(&self.replicas, repair));
+        if accepts_loss { self.change_log.accept_loss(repaired).await } else { repaired.await }
     }
 
     async fn add_node(&self, address: &str) -> Result<()> {

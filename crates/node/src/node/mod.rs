@@ -3,6 +3,7 @@
 //! Invariant: a node serves one term. Its background tasks end when it is dropped.
 
 mod admin;
+mod monitor;
 mod rpc;
 mod sequences;
 mod views;
@@ -10,12 +11,16 @@ mod views;
 use crate::active_transactions::ActiveTransactions;
 use crate::admission::Admission;
 use crate::advisory::AdvisoryService;
+use crate::backup::BackupService;
 use crate::catalog::CatalogManager;
+use crate::change_log::CaptureService;
 use crate::cluster_coordinator::ClusterCoordinator;
+use crate::commit_order::CommitOrder;
 use crate::context::{CatalogObserver, NodeContext};
 use crate::coordinator::{Coordinator, TransactionOptions};
 use crate::fragment_versions::FragmentVersions;
 use crate::home::Home;
+use crate::job_store::HomeJobStore;
 use crate::meter::Meters;
 use crate::minority::MinorityState;
 use crate::notifications::NotificationHub;
@@ -34,13 +39,17 @@ use crate::transaction::Txn;
 use admin::Admin;
 use atoll_model::leaderless::Clock;
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, NodeId, Result, SiteId};
+use atoll_ports::backup::{BackupSource, JobStore};
+use atoll_ports::change_log::ChangeCapture;
 use atoll_ports::cluster::{
     AdvisoryLocks, Cluster, ClusterViews, DataDirectory, Maintenance, NodeInfo, SequenceAllocator, SiteInfo,
     Transaction,
 };
+use atoll_ports::monitor::Monitor;
 use atoll_ports::site::{BranchOptions, FenceTarget, Site};
 use atoll_ports::splits::Splitter;
 use atoll_protocol::locks::Mode;
+use monitor::ClusterMonitor;
 use sequences::SequenceService;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -61,8 +70,10 @@ pub struct Node {
     splits: Arc<SplitManager>,
     sequences: Arc<SequenceService>,
     advisory: Arc<AdvisoryService>,
+    backups: Arc<BackupService>,
     admin: Arc<Admin>,
     views: Arc<Views>,
+    monitor: Arc<ClusterMonitor>,
 }
 
 /// Drop guard that leaves the term if `Node::open` fails or is cancelled, so that peers do not wait for a node that
@@ -145,6 +156,7 @@ impl Node {
             home: Home { site: home, term },
             catalog: CatalogManager::new(role.clone(), catalog, purges),
             serving: ServingReplicas::new(role.clone()),
+            commits: CommitOrder::new(role.clone(), me.number),
             role,
             sites,
             coordinator,
@@ -173,7 +185,7 @@ impl Node {
         next_row_id: i64,
     ) -> Arc<Node> {
         let replicas = ReplicaManager::new(context.clone(), cluster_coordinator.clone());
-        let splits = SplitManager::new(context.clone());
+        let splits = SplitManager::new(context.clone(), replicas.clone());
         context
             .observers
             .get_or_init(|| vec![Arc::downgrade(&replicas) as Weak<dyn CatalogObserver>, Arc::downgrade(&splits) as _]);
@@ -188,10 +200,17 @@ impl Node {
         publish::notify_observers(&context);
         splits.start();
         tokio::spawn(hold_catalog_lock(Arc::downgrade(&context)));
+        let sequences = Arc::new(SequenceService { node: context.clone(), row_ids: AtomicI64::new(next_row_id) });
         Arc::new(Node {
-            sequences: Arc::new(SequenceService { node: context.clone(), row_ids: AtomicI64::new(next_row_id) }),
+            backups: Arc::new(BackupService::new(context.clone(), sequences.clone())),
+            sequences,
             advisory: Arc::new(AdvisoryService::new(context.role.clone(), context.coordinator.me())),
-            admin: Arc::new(Admin { node: context.clone(), replicas: replicas.clone() }),
+            monitor: Arc::new(ClusterMonitor::new(context.clone())),
+            admin: Arc::new(Admin {
+                node: context.clone(),
+                change_log: CaptureService::new(context.clone()),
+                replicas: replicas.clone(),
+            }),
             views: Arc::new(Views { node: context.clone(), replicas: replicas.clone(), splits: splits.clone() }),
             context,
             cluster_coordinator,
@@ -268,6 +287,11 @@ impl Node {
         Ok(())
     }
 
+    /// Continues to report the sessions that the node of an earlier term reported.
+    pub fn inherit_sessions(&self, previous: &Node) {
+        self.monitor.inherit(&previous.monitor);
+    }
+
     /// Returns the number of open transactions on this node.
     pub fn open_transactions(&self) -> usize {
         self.context.active.count()
@@ -336,8 +360,24 @@ impl Cluster for Node {
         self.admin.clone()
     }
 
+    fn monitor(&self) -> Arc<dyn Monitor> {
+        self.monitor.clone()
+    }
+
+    fn backups(&self) -> Arc<dyn BackupSource> {
+        self.backups.clone()
+    }
+
+    fn job_store(&self) -> Arc<dyn JobStore> {
+        Arc::new(HomeJobStore(self.context.clone()))
+    }
+
     fn splitter(&self) -> Arc<dyn Splitter> {
         self.splits.clone()
+    }
+
+    fn change_log(&self) -> Arc<dyn ChangeCapture> {
+        self.admin.change_log.clone()
     }
 
     fn views(&self) -> Arc<dyn ClusterViews> {

@@ -1,6 +1,7 @@
 //! Handles requests from the other nodes of a term.
 
 use super::Node;
+use crate::change_log;
 use crate::persist;
 use crate::publish;
 use crate::replicas;
@@ -50,11 +51,19 @@ impl RpcHandler for Node {
                 wire::encode(epoch, &failure)
             }
             NodeRequest::Repair(repair) => wire::encode(epoch, &self.admin.repair(repair).await?),
+            NodeRequest::InterruptLayoutChange(change) => {
+                self.splits.interrupt(change);
+                wire::encode(epoch, &())
+            }
             NodeRequest::CatalogFormat => wire::encode(epoch, &CATALOG_FORMAT),
             NodeRequest::Notify(sender, number, notifications) => {
                 node.notifications.receive(sender, number, &notifications);
                 wire::encode(epoch, &())
             }
+            NodeRequest::Monitor(request) => self.monitor.respond(epoch, request),
+            NodeRequest::Stamp => wire::encode(epoch, &node.commits.stamp().await?),
+            NodeRequest::DrainCommits => wire::encode(epoch, &change_log::drain_local(node).await?),
+            NodeRequest::UncapturedWriters(log) => wire::encode(epoch, &change_log::has_uncaptured_writers(node, log)),
             NodeRequest::Moves => wire::encode(epoch, &self.views.local_moves()),
             NodeRequest::Rebalance { leaving: drained_node, remove, wait } => {
                 wire::encode(epoch, &self.admin.rebalance(RebalanceRequest { drained_node, remove, wait }).await?)

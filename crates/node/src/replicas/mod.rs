@@ -90,6 +90,11 @@ impl ReplicaManager {
         })
     }
 
+    /// Returns the number of rows that a backfill has written, and the last error that delayed or ended it.
+    pub(crate) fn progress(&self, replica: ReplicaKey) -> (u64, Option<Error>) {
+        self.backfill_status(replica).map_or((0, None), |status| (status.checkpoint.written, status.error))
+    }
+
     fn backfill_status(&self, replica: ReplicaKey) -> Option<BackfillStatus> {
         self.backfill_status.lock().get(&replica).cloned()
     }

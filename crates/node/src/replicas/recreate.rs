@@ -7,6 +7,7 @@
 use super::chunk::BackfillTarget;
 use crate::context::NodeContext;
 use crate::indexed_catalog::IndexedCatalog;
+use crate::outbox::Outbox;
 use crate::route;
 use crate::rows::read_run;
 use crate::serving::maintenance_options;
@@ -32,6 +33,13 @@ pub(super) fn suggests_outdated_table(error: &Error) -> bool {
 /// Creates the tables that a site lacks. The catalog must already record that the site has lost its data.
 pub(crate) async fn create_missing_tables(definitions: &IndexedCatalog, site: &dyn Site) -> Result<()> {
     let id = site.id();
+    if let Some(Outbox { replica }) = Outbox::at(definitions, id) {
+        let probed = read_run(&*site.begin(maintenance_options()).await?, &replica, None, 1).await;
+        match probed {
+            Err(error) if is_missing_table(&error) => create(site, &replica).await?,
+            probed => drop(probed?),
+        }
+    }
     for table in definitions.tables.values() {
         for fragment in &table.fragments {
             if fragment.adopted.contains_key(&id) || !fragment.all_replicas().any(|replica_site| replica_site == id) {

@@ -73,6 +73,12 @@ pub(crate) async fn repair(manager: &ReplicaManager, repair: Repair) -> Result<V
             rebuild(manager, table, position, site_named(&catalog, &site)?, wait).await?;
             Ok(vec![])
         }
+        Repair::Reopen { group, member, accepts_loss } => {
+            let site = manager.node.sites.group(site_named(&catalog, &group)?).ok_or_else(|| {
+                Error::new(ErrorKind::WrongObjectType, format!("site \"{group}\" is not a replica group"))
+            })?;
+            groups::reopen(&site, site_named(&catalog, &member)?, accepts_loss).await
+        }
         Repair::AcceptLoss(scope) => accept_losses(&manager.node, &catalog, &scope).await,
     }
 }

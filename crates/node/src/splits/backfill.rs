@@ -1,4 +1,4 @@
-//! The task that runs one repartition (a split or merge). It copies the rows of the source fragments to the target
+//! The task that runs one split, merge or layout change. It copies the rows of the source fragments to the target
 //! fragments that will replace them, with one transaction per chunk. It then compares the digests of sources and
 //! targets, and switches to the targets.
 //!
@@ -7,45 +7,40 @@
 //! Invariants: a transaction that holds row locks never waits for another row. Transient errors are retried, and any
 //! other error aborts the repartition.
 
-use super::{RepartitionId, SplitManager, execute};
+use super::{RepartitionId, SplitManager, execute, layout};
 use crate::context::NodeContext;
-use crate::replicas::{self, BatchSizer};
+use crate::replicas::BatchSizer;
 use crate::route;
 use crate::rows::{self, Key};
 use crate::serving::maintenance_options;
 use crate::time::wall_clock;
 use crate::transaction::Txn;
-use atoll_model::{Catalog, Error, ErrorKind, Fragmentation, RelationId, RepartitionStep, Result, SiteId, Table};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, RepartitionStep, Result, SiteId, Table};
 use atoll_ports::cluster::{MoveInfo, SiteInfo, TableLock, Transaction as _};
 use atoll_ports::site::{BranchOptions, Isolation, LockWait};
 use atoll_protocol::Backoff;
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Backoff after transient errors.
-const BACKOFF: Backoff = Backoff { initial_delay: Duration::from_millis(50), max_delay: Duration::from_secs(5) };
+pub(super) const BACKOFF: Backoff =
+    Backoff { initial_delay: Duration::from_millis(50), max_delay: Duration::from_secs(5) };
 
 /// Time that the switch waits for existing writers, while blocking new ones, before it backs off.
-const SWITCH_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const SWITCH_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time for which a site that only the targets use may be down before the repartition is aborted.
 const MAX_SITE_DOWNTIME: Duration = Duration::from_secs(3);
 
-/// Starts a task for every repartition that has none.
-pub(super) fn start_tasks(splits: &Arc<SplitManager>, catalog: &Catalog) {
-    for root in catalog.tables.values().filter(|t| !matches!(t.fragmentation, Fragmentation::Derived { .. })) {
-        let Some(repartition) = root.target_fragments().first().map(|target| target.id) else { continue };
-        if let Entry::Vacant(entry) = splits.in_progress.lock().entry(repartition) {
-            entry.insert(initial_move_info(catalog, root));
-            tokio::spawn(RepartitionTask::new(catalog, root, repartition).run(Arc::downgrade(splits)));
-        }
-    }
-}
+/// The same time for a site that also stores some sources of a layout change. It is long enough for a restart.
+const MAX_SOURCE_DOWNTIME: Duration = Duration::from_secs(60);
 
-fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
+pub(super) fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
+    if root.target_layout().is_some() {
+        return layout::initial_move_info(catalog, root);
+    }
     let sources: Vec<&str> = root
         .source_positions()
         .into_iter()
@@ -83,11 +78,13 @@ enum TaskStep {
     },
     Verify(RelationId),
     Switch,
+    /// Copies all rows and switches, while writers wait.
+    FillAndSwitch,
     Abort(Error),
 }
 
-struct RepartitionTask {
-    /// The root of the co-located tables, as of the start of the task.
+pub(super) struct RepartitionTask {
+    /// The table from which the other changing tables are derived, as of the start of the task.
     root: Arc<Table>,
     id: RepartitionId,
     steps: VecDeque<TaskStep>,
@@ -97,8 +94,8 @@ struct RepartitionTask {
 }
 
 impl RepartitionTask {
-    fn new(catalog: &Catalog, root: &Arc<Table>, repartition: RepartitionId) -> RepartitionTask {
-        let tables = catalog.co_located(root.id);
+    pub(super) fn new(catalog: &Catalog, root: &Arc<Table>, repartition: RepartitionId) -> RepartitionTask {
+        let tables: Vec<RelationId> = catalog.changing_tables(root.id).iter().map(|table| table.id).collect();
         let copy = |table| {
             root.source_positions().into_iter().map(move |fragment_index| TaskStep::Copy {
                 table,
@@ -108,22 +105,25 @@ impl RepartitionTask {
         };
         let mut steps: VecDeque<TaskStep> = tables.iter().copied().flat_map(copy).collect();
         steps.extend(tables.into_iter().map(TaskStep::Verify).chain([TaskStep::Switch]));
+        if root.target_layout().is_some_and(|layout| layout.blocks_writers) {
+            steps = [TaskStep::FillAndSwitch].into();
+        }
         RepartitionTask { root: root.clone(), id: repartition, steps, sizer: BatchSizer::default(), down_since: None }
     }
 
-    async fn run(mut self, manager: Weak<SplitManager>) {
+    pub(super) async fn run(mut self, manager: Weak<SplitManager>) {
         let mut failures = 0;
         loop {
             let Some(manager) = manager.upgrade() else { return };
             let catalog = manager.node.catalog.latest();
             if !self.is_in_progress(&catalog) {
-                return self.end(&manager, &catalog);
+                return manager.end_task(&self.root, self.id, &catalog);
             }
             let Err(error) = self.step(&manager).await else {
                 (failures, self.down_since) = (0, None);
                 continue;
             };
-            self.handle_error(&manager, error);
+            self.handle_error(&manager, error).await;
             drop(manager);
             failures += 1;
             tokio::time::sleep(BACKOFF.after(failures)).await;
@@ -138,53 +138,57 @@ impl RepartitionTask {
             .is_some_and(|f| f.id == self.id)
     }
 
-    fn end(&self, manager: &SplitManager, catalog: &Catalog) {
-        let (table, splits) = (&self.root.name, manager);
-        if catalog
-            .tables
-            .get(&self.root.id)
-            .is_some_and(|current| current.repartitioning.generation > self.root.repartitioning.generation)
-        {
-            let targets: Vec<&str> = self.root.target_fragments().iter().map(|target| target.name.as_str()).collect();
-            tracing::info!(%table, targets = targets.join(", "), "new fragments are now serving");
-            splits.record_outcome(self.id, "done", None);
-        } else if splits.abort_error(self.id).is_none() {
-            splits.record_outcome(self.id, "cancelled", None);
-        }
-        splits.in_progress.lock().remove(&self.id);
-    }
-
-    fn handle_error(&mut self, manager: &SplitManager, error: Error) {
-        use ErrorKind::{AdminShutdown, CannotConnectNow, CoordinatorChanged, SiteUnavailable};
-        self.update_progress(manager, |info| info.last_error = Some(error.message().to_owned()));
+    async fn handle_error(&mut self, manager: &SplitManager, error: Error) {
+        manager.update_progress(self.id, |info| info.last_error = Some(error.message().to_owned()));
         self.sizer.shrink();
-        let is_down_too_long = error.kind() == SiteUnavailable
-            && self.down_since.get_or_insert_with(Instant::now).elapsed() > MAX_SITE_DOWNTIME
-            && self.has_targets_on_other_sites();
-        let is_transient = replicas::is_transient(&error)
-            || matches!(error.kind(), AdminShutdown | CannotConnectNow | CoordinatorChanged);
-        if (is_transient && !is_down_too_long) || matches!(self.steps.front(), Some(TaskStep::Abort(_))) {
-            tracing::info!(table = %self.root.name, %error, "repartition is delayed");
-        } else {
+        let gives_up = match (self.steps.front(), error.kind()) {
+            (Some(TaskStep::Abort(_)), _) => false,
+            // Another attempt would block the writers again, and fail in the same way.
+            (Some(TaskStep::FillAndSwitch), ErrorKind::DiskFull | ErrorKind::OutOfMemory) => true,
+            (_, ErrorKind::SiteUnavailable) => self.is_target_down_too_long(&manager.node).await,
+            _ => !super::is_transient(&error),
+        };
+        if gives_up {
             self.steps = [TaskStep::Abort(error)].into();
+        } else {
+            tracing::info!(table = %self.root.name, %error, "repartition is delayed");
+            self.repeat_verification(&manager.node.catalog.latest());
         }
     }
 
-    /// Returns true if a target is stored on a site that some source does not use, so that writers depend on an
-    /// additional site.
-    fn has_targets_on_other_sites(&self) -> bool {
-        let stores_all_sources = |site: &SiteId| {
-            self.root
-                .source_positions()
-                .iter()
-                .all(|fragment_index| self.root.fragments[*fragment_index].replicas.contains(site))
-        };
-        !self.root.target_fragments().iter().flat_map(|target| &target.replicas).all(stores_all_sources)
+    /// Discards the completed verifications if a target is in a replica group. A group can lose commits and resume
+    /// without a catalog change, which would otherwise abort the repartition.
+    fn repeat_verification(&mut self, catalog: &Catalog) {
+        let mut sites = self.root.target_fragments().iter().flat_map(|target| &target.replicas);
+        if matches!(self.steps.front(), Some(TaskStep::Verify(_) | TaskStep::Switch))
+            && sites.any(|site| catalog.is_group(*site))
+        {
+            let tables = catalog.changing_tables(self.root.id);
+            self.steps = tables.iter().map(|table| TaskStep::Verify(table.id)).chain([TaskStep::Switch]).collect();
+        }
     }
 
-    fn update_progress(&self, manager: &SplitManager, change: impl FnOnce(&mut MoveInfo)) {
-        if let Some(info) = manager.in_progress.lock().get_mut(&self.id) {
-            change(info);
+    /// Returns true if writers have failed for too long because of a site that they need only for the targets.
+    async fn is_target_down_too_long(&mut self, node: &NodeContext) -> bool {
+        let (root, downtime) = (&self.root, self.down_since.get_or_insert_with(Instant::now).elapsed());
+        let sites: BTreeSet<SiteId> = root.target_fragments().iter().flat_map(|f| &f.replicas).copied().collect();
+        let sources = root.source_positions();
+        for site in sites {
+            let stored = sources.iter().filter(|position| root.fragments[**position].replicas.contains(&site)).count();
+            let limit =
+                if stored > 0 && root.target_layout().is_some() { MAX_SOURCE_DOWNTIME } else { MAX_SITE_DOWNTIME };
+            if stored < sources.len() && downtime > limit && layout::check_reachable(node, [site].into()).await.is_err()
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Shows the phase of a layout change. A split or merge has only one state.
+    fn set_phase(&self, manager: &SplitManager, state: &'static str) {
+        if self.root.target_layout().is_some() {
+            manager.update_progress(self.id, |info| info.state = state.into());
         }
     }
 
@@ -206,6 +210,7 @@ impl RepartitionTask {
                     .collect()
             }
             Some(TaskStep::Verify(table)) => {
+                self.set_phase(manager, "verifying");
                 let isolation = Isolation::RepeatableRead;
                 let txn =
                     Txn::begin(&manager.node, BranchOptions { isolation, read_only: true, ..maintenance_options() });
@@ -213,7 +218,13 @@ impl RepartitionTask {
                 vec![]
             }
             Some(TaskStep::Abort(error)) => return self.abort(manager, error).await,
-            Some(TaskStep::Switch) | None => return self.switch(&manager.node).await,
+            Some(TaskStep::FillAndSwitch) => {
+                return Box::pin(layout::fill_and_switch(manager, &self.root, self.id)).await;
+            }
+            Some(TaskStep::Switch) | None => {
+                self.set_phase(manager, "switching");
+                return self.switch(&manager.node).await;
+            }
         };
         self.steps.pop_front();
         next_steps.into_iter().rev().for_each(|step| self.steps.push_front(step));
@@ -223,8 +234,7 @@ impl RepartitionTask {
     /// Returns a table of this repartition as `txn` sees it.
     fn table(&self, txn: &Txn, id: RelationId) -> Result<Arc<Table>> {
         let catalog = txn.catalog();
-        let table = catalog.tables.get(&id).filter(|_| self.is_in_progress(&catalog)).cloned();
-        table.ok_or_else(|| Error::new(ErrorKind::SerializationFailure, "the fragment split or merge was aborted"))
+        catalog.tables.get(&id).filter(|_| self.is_in_progress(&catalog)).cloned().ok_or_else(super::ended_error)
     }
 
     /// Copies one chunk and returns the follow-up steps.
@@ -247,16 +257,7 @@ impl RepartitionTask {
         let rest =
             (!run.reaches_end).then(|| TaskStep::Copy { table: id, fragment_index, after: keys.last().cloned() });
         let skipped = self.copy_keys(&manager.node, id, fragment_index, keys, LockWait::SkipLocked).await?;
-        let tables = manager.node.catalog.latest().co_located_tables(id);
-        let rows = |table: &Arc<Table>| {
-            let sources = table.repartitioning.in_progress.iter().flat_map(|succession| &succession.sources);
-            sources.map(|source| manager.node.sites.statistics(table, *source).rows).sum::<u64>()
-        };
-        let estimated = tables.iter().map(rows).sum();
-        self.update_progress(manager, |info| {
-            info.rows += run.rows.len() as u64;
-            (info.rows_written, info.rows_estimated) = (info.rows, estimated);
-        });
+        manager.count_copied_rows(self.id, id, run.rows.len());
         Ok(skipped.into_iter().chain(rest).collect())
     }
 

@@ -1,8 +1,8 @@
 //! Starts a repartition (a split or merge) and waits for it to finish. The *target fragments* are the new fragments
 //! that will replace the existing ones.
 //!
-//! Invariant: if writers cannot keep the target fragments up to date, no catalog that lists them as targets is ever
-//! committed. In that case, a single transaction starts the repartition, fills the targets and switches to them.
+//! Invariant: if writers cannot keep the target fragments up to date, a single transaction starts a split or merge,
+//! fills the targets and switches to them.
 
 use super::{RepartitionId, SplitManager, load};
 use crate::context::NodeContext;
@@ -11,8 +11,8 @@ use crate::serving::maintenance_options;
 use crate::term::NodeRequest;
 use crate::transaction::Txn;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, RelationId, RelationName, RepartitionOp,
-    RepartitionStep, Result, SiteId, Table,
+    Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, RelationName, RepartitionOp, RepartitionStep, Result,
+    SiteId, Table,
 };
 use atoll_ports::cluster::{SiteInfo, Transaction as _};
 use atoll_ports::site::BranchOptions;
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// Lock timeout for starting a manual repartition. A load-based one uses a shorter timeout, so that writers do not wait
 /// long.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 const AUTO_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of row keys sampled to find the median.
@@ -30,10 +30,8 @@ const MAX_SAMPLED_KEYS: usize = 4096;
 
 /// A repartition that has been started.
 pub(super) struct StartedRepartition {
-    table: RelationId,
-    id: RepartitionId,
-    /// The table's repartitioning generation before the switch to the target fragments, which increases it.
-    generation: u64,
+    /// The root table, as the first catalog of the repartition defines it.
+    table: Arc<Table>,
     /// The names of the target fragments.
     pub(super) targets: Vec<String>,
 }
@@ -59,19 +57,19 @@ pub(super) async fn begin(
     txn.apply(step_command(table, RepartitionStep::Begin { operation, by_load, down_sites })).await?;
     let catalog = txn.catalog();
     let tables = catalog.table(table).map(|table| catalog.co_located_tables(table.id)).unwrap_or_default();
-    let Some((root, first)) = tables.first().and_then(|root| Some((root, root.target_fragments().first()?))) else {
+    let Some(root) = tables.first() else {
         return Err(Error::internal(format!("table \"{table}\" has no target fragments")));
     };
     if tables.iter().any(|table| table.fills_targets_under_lock()) {
         for table in &tables {
-            txn.target_fill().fill_targets(table).await?;
+            txn.target_fill().fill_targets(table, &|_| {}).await?;
         }
         switch(node, &txn, table).await?;
     } else {
         txn.commit().await?;
     }
     let targets = root.target_fragments().iter().map(|target| target.name.clone()).collect();
-    Ok(StartedRepartition { table: root.id, id: first.id, generation: root.repartitioning.generation, targets })
+    Ok(StartedRepartition { table: root.clone(), targets })
 }
 
 pub(super) fn step_command(table: &RelationName, step: RepartitionStep) -> CatalogCommand {
@@ -87,33 +85,51 @@ pub(super) async fn switch(node: &Arc<NodeContext>, txn: &Txn, table: &RelationN
 
 /// Waits until the target fragments serve.
 pub(super) async fn wait_for(manager: &SplitManager, started: &StartedRepartition) -> Result<()> {
+    wait_for_change(manager, &started.table).await
+}
+
+/// Waits for the end of the repartition or replica change that the definition `started` records.
+pub(super) async fn wait_for_change(manager: &SplitManager, started: &Table) -> Result<()> {
+    let Some(id) = started.change_id() else { return Ok(()) };
+    let (change, view) = match started.target_layout() {
+        Some(_) => ("layout change", "atoll.layout_changes"),
+        None => ("fragment split or merge", "atoll.moves"),
+    };
     loop {
         let changed = manager.changed.notified();
         tokio::pin!(changed);
         changed.as_mut().enable();
-        match manager.node.catalog.latest().tables.get(&started.table) {
-            Some(table) if table.repartitioning.generation > started.generation => return Ok(()),
-            Some(table) if table.target_fragments().first().is_some_and(|target| target.id == started.id) => {}
-            _ => return Err(fetch_abort_error(manager, started.id).await?.unwrap_or_else(cancelled_error)),
+        match manager.node.catalog.latest().tables.get(&started.id) {
+            Some(table) if table.change_id() == Some(id) => {}
+            Some(table) if has_succeeded(started, table) => return Ok(()),
+            _ => return Err(fetch_abort_error(manager, id).await?.unwrap_or_else(|| cancelled_error(change))),
         }
         tokio::select! {
             () = changed => {}
-            () = manager.node.role.term_ended() => return Err(coordinator_changed_error()),
+            () = manager.node.role.term_ended() => return Err(coordinator_changed_error(change, view)),
         }
     }
 }
 
-fn cancelled_error() -> Error {
-    Error::new(ErrorKind::NotInPrerequisiteState, "the fragment split or merge was aborted")
+/// Returns true if the change that `started` records, which has ended, has taken effect in `current`.
+pub(super) fn has_succeeded(started: &Table, current: &Table) -> bool {
+    match &started.repartitioning.replica_change {
+        Some(change) => change.is_complete(current),
+        None => current.repartitioning.generation > started.repartitioning.generation,
+    }
+}
+
+fn cancelled_error(change: &str) -> Error {
+    Error::new(ErrorKind::NotInPrerequisiteState, format!("the {change} was aborted"))
         .detail("It was cancelled, or the table's definition or replicas were changed concurrently.")
 }
 
-fn coordinator_changed_error() -> Error {
+fn coordinator_changed_error(change: &str, view: &str) -> Error {
     Error::new(
         ErrorKind::StatementCompletionUnknown,
-        "the coordinator changed; the fragment split or merge continues on the new coordinator",
+        format!("the coordinator changed; the {change} continues on the new coordinator"),
     )
-    .hint("Use SELECT * FROM atoll.moves to see its progress.")
+    .hint(format!("Use SELECT * FROM {view} to see its progress."))
     .indeterminate()
 }
 

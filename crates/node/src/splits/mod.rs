@@ -7,6 +7,7 @@
 //! - [`execute`] starts a repartition.
 //! - [`backfill`] runs one task per repartition on the cluster coordinator. The task copies the existing rows to the
 //!   targets, and then switches to them.
+//! - [`layout`] starts and cancels changes of a table's layout. [`converge`] runs those that keep the fragments.
 //! - [`meter`] counts, on every node, the operations of its transactions on each fragment.
 //! - [`load`] sums those counts over all nodes.
 //! - [`policy`] decides which fragments to split or merge, without I/O.
@@ -20,7 +21,9 @@
 //! - A repartition that cannot be completed is aborted, and leaves the table unchanged.
 
 mod backfill;
+mod converge;
 mod hot;
+mod layout;
 mod load;
 
 mod execute;
@@ -28,26 +31,33 @@ mod policy;
 
 use crate::context::{CatalogObserver, NodeContext};
 use crate::meter;
+use crate::replicas::{self, ReplicaManager};
 use crate::term::NodeRequest;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, FragmentId, RelationName, RepartitionOp, Result};
-use atoll_ports::cluster::MoveInfo;
+use atoll_model::{
+    Catalog, Error, ErrorKind, FragmentId, LayoutRequest, RelationId, RelationName, RepartitionOp, Result, Table,
+};
+use atoll_ports::cluster::{MoveInfo, SiteInfo as _};
 use atoll_ports::splits::{FragmentLoad, HotFragment, Splitter};
 use futures::future::try_join_all;
 use parking_lot::Mutex;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// Number of finished repartitions retained for `atoll.moves`.
 const MAX_FINISHED_REPARTITIONS: usize = 100;
 
-/// Identifies a repartition by the ID of its first target fragment in the root table.
+/// Identifies a repartition or replica change. See [`Table::change_id`].
 type RepartitionId = FragmentId;
 
 /// Runs the tasks that split and merge fragments, and tracks their progress.
 pub(crate) struct SplitManager {
     node: Arc<NodeContext>,
+    replicas: Arc<ReplicaManager>,
+    /// The layout change that was last asked to release its table locks.
+    interrupted: watch::Sender<Option<RepartitionId>>,
     /// Repartitions that have a task on this node.
     in_progress: Mutex<BTreeMap<RepartitionId, MoveInfo>>,
     /// The most recently finished repartitions, each with its error if it failed.
@@ -57,9 +67,11 @@ pub(crate) struct SplitManager {
 }
 
 impl SplitManager {
-    pub(crate) fn new(node: Arc<NodeContext>) -> Arc<Self> {
+    pub(crate) fn new(node: Arc<NodeContext>, replicas: Arc<ReplicaManager>) -> Arc<Self> {
         Arc::new(SplitManager {
             node,
+            replicas,
+            interrupted: watch::Sender::new(None),
             in_progress: Mutex::default(),
             finished: Mutex::default(),
             changed: Arc::default(),
@@ -86,6 +98,57 @@ impl SplitManager {
         self.finished.lock().iter().find(|(finished, ..)| *finished == repartition)?.2.clone()
     }
 
+    /// Makes a layout change that blocks writers roll back and try again, so that it can be cancelled in between.
+    pub(crate) fn interrupt(&self, change: RepartitionId) {
+        self.interrupted.send_replace(Some(change));
+    }
+
+    /// Starts a task for every repartition and replica change that has none.
+    fn start_tasks(self: &Arc<Self>, catalog: &Catalog) {
+        for (head, id) in catalog.tables.values().filter_map(|table| Some((table, table.change_id()?))) {
+            if catalog.changing_tables(head.id).first().is_some_and(|first| first.id == head.id)
+                && let Entry::Vacant(entry) = self.in_progress.lock().entry(id)
+            {
+                entry.insert(backfill::initial_move_info(catalog, head));
+                if head.target_fragments().is_empty() {
+                    tokio::spawn(converge::run(Arc::downgrade(self), head.clone(), id));
+                } else {
+                    tokio::spawn(backfill::RepartitionTask::new(catalog, head, id).run(Arc::downgrade(self)));
+                }
+            }
+        }
+    }
+
+    /// Records the outcome of a change that `catalog` no longer has.
+    fn end_task(&self, started: &Table, id: RepartitionId, catalog: &Catalog) {
+        if let Some(table) = catalog.tables.get(&started.id).filter(|table| execute::has_succeeded(started, table)) {
+            tracing::info!(table = %table.name, layout = catalog.describe_layout(table), "new layout is now serving");
+            self.record_outcome(id, "done", None);
+        } else if self.abort_error(id).is_none() {
+            self.record_outcome(id, "cancelled", None);
+        }
+        self.in_progress.lock().remove(&id);
+    }
+
+    fn update_progress(&self, id: RepartitionId, change: impl FnOnce(&mut MoveInfo)) {
+        if let Some(info) = self.in_progress.lock().get_mut(&id) {
+            change(info);
+        }
+    }
+
+    /// Adds rows of `table` to the progress of its repartition.
+    fn count_copied_rows(&self, id: RepartitionId, table: RelationId, rows: usize) {
+        let source_rows = |table: &Arc<Table>| {
+            let sources = table.repartitioning.in_progress.iter().flat_map(|repartition| &repartition.sources);
+            sources.map(|source| self.node.sites.statistics(table, *source).rows).sum::<u64>()
+        };
+        let estimated: u64 = self.node.catalog.latest().changing_tables(table).iter().map(source_rows).sum();
+        self.update_progress(id, |info| {
+            info.rows += rows as u64;
+            (info.rows_written, info.rows_estimated) = (info.rows, estimated.max(info.rows));
+        });
+    }
+
     fn record_outcome(&self, repartition: RepartitionId, state: &'static str, error: Option<Error>) {
         let Some(info) = self.in_progress.lock().get(&repartition).cloned() else { return };
         let last_error = error.as_ref().map(|error| error.message().to_owned());
@@ -96,6 +159,17 @@ impl SplitManager {
             finished.pop_front();
         }
     }
+}
+
+/// Returns true if a task should retry after `error`.
+fn is_transient(error: &Error) -> bool {
+    use ErrorKind::{AdminShutdown, CannotConnectNow, CoordinatorChanged};
+    replicas::is_transient(error) || matches!(error.kind(), AdminShutdown | CannotConnectNow | CoordinatorChanged)
+}
+
+/// Returns the transient error of a step whose change has been aborted or interrupted.
+fn ended_error() -> Error {
+    Error::new(ErrorKind::SerializationFailure, "the change of the table's fragments was interrupted")
 }
 
 /// Starts a new measurement period at regular intervals.
@@ -112,7 +186,7 @@ impl CatalogObserver for SplitManager {
         let definitions = self.node.catalog.current.load();
         self.node.meters.apply_catalog(&definitions);
         if self.node.role.runs_maintenance() {
-            backfill::start_tasks(&self, &definitions);
+            self.start_tasks(&definitions);
         }
         self.changed.notify_waiters();
     }
@@ -122,6 +196,18 @@ impl CatalogObserver for SplitManager {
 impl Splitter for SplitManager {
     async fn repartition(&self, table: &RelationName, operation: RepartitionOp) -> Result<()> {
         execute::repartition(self, table, operation).await
+    }
+
+    async fn begin_layout_change(&self, table: &Table, request: LayoutRequest) -> Result<Table> {
+        layout::begin(&self.node, table, request).await
+    }
+
+    async fn await_layout_change(&self, started: &Table) -> Result<()> {
+        execute::wait_for_change(self, started).await
+    }
+
+    async fn cancel_layout_change(&self, table: &RelationName) -> Result<()> {
+        layout::cancel(self, table).await
     }
 
     async fn split_hot(&self, table: Option<&RelationName>) -> Result<Vec<HotFragment>> {

@@ -14,6 +14,7 @@ use crate::persist::Purge;
 use atoll_model::{Error, ErrorKind, FragmentId, NodeId, ParticipantId, RelationId, Result, SiteId};
 use atoll_ports::advisory::AdvisoryLock;
 use atoll_ports::mailbox::Notification;
+use atoll_ports::monitor::Signal;
 use atoll_ports::repair::Repair;
 use atoll_protocol::Incarnation;
 use atoll_protocol::locks::{LockNotification, Mode};
@@ -24,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The newest version of this format.
-const VERSION: u8 = 9;
+const VERSION: u8 = 10;
 const FIRST_VERSION: u8 = 1;
 
 /// The object of a cluster-wide lock.
@@ -36,6 +37,14 @@ pub(crate) enum Resource {
     Serving,
     /// A table: shared while a node's transactions write to it, exclusive while one changes its definition.
     Table(RelationId),
+    /// Held exclusively by the node that writes a backup.
+    Backup,
+}
+
+impl Resource {
+    /// The right to begin a commit, which a backup withholds while it takes its snapshots. It has an ID that no table
+    /// has, because a coordinator of an earlier release would not understand a new variant.
+    pub(crate) const COMMITS: Resource = Resource::Table(RelationId(2));
 }
 
 /// The first message of a stream.
@@ -155,6 +164,30 @@ pub(crate) enum NodeRequest {
     CatalogFormat,
     /// Delivers a numbered batch of notifications from this incarnation. Response: `()`.
     Notify(Incarnation, u64, Vec<Arc<Notification>>),
+    /// Makes a layout change release its table locks. Response: `()`.
+    InterruptLayoutChange(FragmentId),
+    /// Observes or signals the node's SQL engine.
+    Monitor(MonitorRequest),
+    /// Issues a stamp of the change log. Response: `Stamp`.
+    Stamp,
+    /// Waits for the node's logged commits. Response: `(u32, Vec<SiteId>)`, its incarnation number and the sites at
+    /// which an outcome is unknown.
+    DrainCommits,
+    /// Checks whether a transaction writes without capturing its changes for this change log. Response: `bool`.
+    UncapturedWriters(Option<RelationId>),
+}
+
+/// A request for a node's [`LocalMonitor`](atoll_ports::monitor::LocalMonitor).
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum MonitorRequest {
+    /// Lists the session with this process ID, or all. Response: `Vec<SessionInfo>`.
+    Sessions(Option<i32>),
+    /// Response: `bool`, true if the session exists.
+    Signal { process_id: i32, started_at: i64, signal: Signal },
+    /// Response: `Resources`.
+    Resources,
+    /// Response: `Vec<HistoryPeriod>`.
+    History,
 }
 
 /// Copies bytes at once. The encoding is the same as that of a sequence, which `serde` processes byte by byte.
@@ -182,6 +215,8 @@ impl NodeRequest {
             NodeRequest::Repair(_) => 7,
             NodeRequest::CatalogFormat => 8,
             NodeRequest::Notify(..) => 9,
+            NodeRequest::InterruptLayoutChange(_) | NodeRequest::Monitor(_) => 10,
+            NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,
             _ => FIRST_VERSION,
         }
     }

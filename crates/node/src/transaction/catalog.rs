@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub(super) struct CatalogState {
     pub(super) definitions: Arc<IndexedCatalog>,
-    /// Uncommitted catalog changes. Set once the transaction holds the catalog lock.
+    /// Uncommitted catalog changes. Set once the transaction has taken the catalog lock.
     pub(super) ddl: Option<CatalogOverlay>,
 }
 
@@ -27,6 +27,25 @@ impl CatalogState {
         // A savepoint that predates the lock may lack the DDL that other transactions have committed since.
         let ddl = savepoint.ddl.clone().unwrap_or_else(|| rolled_back.without_changes());
         *self = CatalogState { definitions: ddl.current.clone(), ddl: Some(ddl) };
+    }
+
+    /// Switches to the latest committed catalog, and keeps the uncommitted changes.
+    pub(super) fn refresh(&mut self, latest: Arc<IndexedCatalog>) -> Result<()> {
+        self.definitions = match &mut self.ddl {
+            Some(ddl) => ddl.rebase(latest).map(|()| ddl.current.clone())?,
+            None => latest,
+        };
+        Ok(())
+    }
+
+    /// Returns the version of the committed catalog that the transaction sees.
+    pub(super) fn committed_version(&self) -> atoll_model::CatalogVersion {
+        self.ddl.as_ref().map_or(self.definitions.version, CatalogOverlay::base_version)
+    }
+
+    /// Returns the overlay, if it has the newest definition of a table.
+    fn overlay_for(&self, table: &Table, latest: &IndexedCatalog) -> Option<&CatalogOverlay> {
+        self.ddl.as_ref().filter(|ddl| !ddl.is_behind(latest) || ddl.has_changed(table.id))
     }
 
     /// Returns true if a transaction can switch to a newer catalog and keep its snapshot, because no site, type or
@@ -58,7 +77,14 @@ impl CatalogView<'_> {
 
     /// Returns true if the transaction holds the catalog lock.
     pub(super) fn holds_catalog_lock(&self) -> bool {
-        self.catalog_state.lock().ddl.is_some()
+        self.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::is_locked)
+    }
+
+    /// Returns the latest committed catalog with the uncommitted changes. A conflict is left to the next statement.
+    pub(super) fn latest(&self) -> Arc<IndexedCatalog> {
+        let mut state = self.catalog_state.lock().clone();
+        let refreshed = state.refresh(self.node.catalog.current.load_full());
+        refreshed.map_or_else(|_| self.definitions(), |()| state.definitions)
     }
 
     /// Checks that `table` is still the current definition. Under the table's lock, it then remains current.
@@ -71,17 +97,31 @@ impl CatalogView<'_> {
                 && newest.topics.get(&table.id) == state.definitions.topics.get(&table.id)
                 && newest.has_same_rules(&state.definitions, table.id)
         };
-        let current = match &state.ddl {
+        let latest = self.node.catalog.current.load();
+        let current = match state.overlay_for(table, &latest) {
             Some(ddl) => is_current_in(&ddl.current),
-            None => is_current_in(&self.node.catalog.current.load()),
+            None => is_current_in(&latest),
         };
         if current { Ok(()) } else { Err(definition_changed_error(table)) }
+    }
+
+    /// Like [`CatalogView::check_current`], for a table that was only searched. It may have gained an index since.
+    pub(super) fn check_searched(&self, table: &Arc<Table>) -> Result<()> {
+        let has_only_gained_index = |new: &Arc<Table>| {
+            new.indexes != table.indexes
+                && table.valid_indexes().all(|index| new.indexes.contains(index))
+                && new.fragments == table.fragments
+                && new.foreign_keys == table.foreign_keys
+        };
+        self.check_current(table).or_else(|error| {
+            if self.latest().tables.get(&table.id).is_some_and(has_only_gained_index) { Ok(()) } else { Err(error) }
+        })
     }
 
     /// Checks that the child tables have not changed since the statement began. Only the parent rows were locked, so a
     /// concurrent change could have hidden children from the search.
     pub(super) fn check_children(&self, table: &Table, definitions: &IndexedCatalog) -> Result<()> {
-        if self.sees_newest_catalog() {
+        if self.sees_newest_catalog() || definitions.is_temporary(table.name.schema()) {
             return Ok(());
         }
         let newest = self.node.catalog.current.load();
@@ -90,7 +130,7 @@ impl CatalogView<'_> {
             return Err(definition_changed_error(table));
         }
         let tables = previous.into_iter().flat_map(Dependents::tables);
-        tables.filter_map(|id| definitions.tables.get(&id)).try_for_each(|child| self.check_current(child))
+        tables.filter_map(|id| definitions.tables.get(&id)).try_for_each(|child| self.check_searched(child))
     }
 
     /// Checks, after a snapshot is taken, that the replica was serving the fragment at that time.
@@ -134,9 +174,8 @@ impl CatalogView<'_> {
     }
 
     pub(super) fn sees_newest_catalog(&self) -> bool {
-        let state = self.catalog_state.lock();
-        // The holder of the catalog lock always has the newest catalog.
-        state.ddl.is_some() || Arc::ptr_eq(&state.definitions, &self.node.catalog.current.load())
+        let (state, latest) = (self.catalog_state.lock(), self.node.catalog.current.load());
+        state.ddl.as_ref().map_or_else(|| Arc::ptr_eq(&state.definitions, &latest), |ddl| !ddl.is_behind(&latest))
     }
 
     /// Returns true if `table` is the newest definition. A statement that rereads its rows may have been planned with

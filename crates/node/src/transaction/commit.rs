@@ -14,9 +14,11 @@
 
 use super::Txn;
 use super::branches::BranchList;
+use super::capture::Capture;
 use super::catalog::CatalogView;
 use super::pending_catalog::CatalogOverlay;
 use super::usage::Usage;
+use crate::change_log::{CommitTicket, records};
 use crate::context::NodeContext;
 use crate::coordinator::{self, CommitBranch, OutcomeHook};
 use crate::persist::Purge;
@@ -36,6 +38,7 @@ pub(super) struct Committer<'a> {
     pub(super) options: &'a BranchOptions,
     pub(super) catalog: CatalogView<'a>,
     pub(super) usage: Usage<'a>,
+    pub(super) capture: Capture<'a>,
 }
 
 impl Committer<'_> {
@@ -47,13 +50,9 @@ impl Committer<'_> {
     ) -> Result<Timestamp> {
         let changes_catalog = ddl.as_ref().is_some_and(CatalogOverlay::has_changes);
         let has_writes = changes_catalog || branches.iter().any(|(_, branch)| branch.has_writes());
-        let lease_check = if has_writes { self.node.role.check_term() } else { Ok(()) };
-        if let Err(error) = lease_check {
-            self.owner.release(ddl);
-            return Err(error);
-        }
-        let _serving = match self.lock_serving_replicas(has_writes).await {
-            Ok(guard) => guard,
+        let admitted = if has_writes { self.admit_writer(&branches, ddl.as_ref()).await } else { Ok((None, None)) };
+        let (_serving, ticket) = match admitted {
+            Ok(admitted) => admitted,
             Err(error) => {
                 self.owner.release(ddl);
                 return Err(error);
@@ -70,10 +69,13 @@ impl Committer<'_> {
         if is_one_phase && !changes_catalog {
             let outcome = commit_one_phase(branches, is_voter).await;
             self.usage.handle_unknown_outcome(&outcome);
+            if let Some(ticket) = ticket {
+                ticket.finish_with(&outcome);
+            }
             self.owner.release(ddl.filter(|_| outcome.is_err()));
             return outcome;
         }
-        let dropped = match self.prepare_catalog(&mut branches, ddl.as_ref()).await {
+        let dropped = match self.prepare_catalog(&mut branches, ddl.as_ref(), ticket.as_ref()).await {
             Ok(dropped) => dropped,
             Err(error) => {
                 self.owner.release(ddl);
@@ -83,7 +85,7 @@ impl Committer<'_> {
         let Some(txn) = self.owner.this.upgrade() else {
             return Err(Error::internal("transaction was dropped during its commit"));
         };
-        let finalizer = Box::new(CommitFinalizer { txn, ddl, dropped });
+        let finalizer = Box::new(CommitFinalizer { txn, ddl, dropped, ticket });
         if is_one_phase {
             // Use a separate task, so that a committed catalog is published even if the caller is cancelled.
             let task = tokio::spawn(async move {
@@ -105,12 +107,32 @@ impl Committer<'_> {
         coordinator::commit(&self.node.coordinator, self.id, commit_branches, finalizer).await
     }
 
+    /// Waits until a transaction that has written may commit. If it is logged, also writes its commit records.
+    async fn admit_writer(
+        &self,
+        branches: &BranchList,
+        ddl: Option<&CatalogOverlay>,
+    ) -> Result<(Option<ServingGuard<'_>>, Option<CommitTicket>)> {
+        let serving = self.lock_serving_replicas().await?;
+        let ddl = ddl.filter(|ddl| ddl.has_changes());
+        let has_logged_rows = self.capture.state.lock().has_rows();
+        let ticket = if has_logged_rows || ddl.is_some_and(|ddl| ddl.current.change_log.is_some()) {
+            let catalog = ddl.map_or_else(|| self.node.catalog.latest(), |ddl| ddl.current.catalog.clone());
+            Some(Box::pin(self.capture.begin_commit(branches, &catalog)).await?)
+        } else {
+            drop(self.node.commits.lock_shared().await?);
+            None
+        };
+        self.node.role.check_term()?;
+        Ok((serving, ticket))
+    }
+
     /// Locks the set of serving replicas for the commit of a serializable writer, and checks that it has not changed.
     ///
     /// Reads are validated on the replicas where they ran. Validation would miss a conflict with a transaction that
     /// writes to a replica that has started serving since then.
-    async fn lock_serving_replicas(&self, has_writes: bool) -> Result<Option<ServingGuard<'_>>> {
-        if !has_writes || self.options.isolation != Isolation::Serializable {
+    async fn lock_serving_replicas(&self) -> Result<Option<ServingGuard<'_>>> {
+        if self.options.isolation != Isolation::Serializable {
             return Ok(None);
         }
         let guard = self.node.serving.lock_serving_shared(self.options.lock_timeout).await?;
@@ -119,7 +141,12 @@ impl Committer<'_> {
     }
 
     /// Writes the changed catalog to the home participant's branch.
-    async fn prepare_catalog(&self, branches: &mut BranchList, ddl: Option<&CatalogOverlay>) -> Result<Vec<Purge>> {
+    async fn prepare_catalog(
+        &self,
+        branches: &mut BranchList,
+        ddl: Option<&CatalogOverlay>,
+        ticket: Option<&CommitTicket>,
+    ) -> Result<Vec<Purge>> {
         let Some(ddl) = ddl.filter(|ddl| ddl.has_changes()) else { return Ok(vec![]) };
         let home = self.node.home.site.participant();
         let branch = match branches.iter().find(|(p, _)| *p == home) {
@@ -130,6 +157,9 @@ impl Committer<'_> {
                 branch
             }
         };
+        let effects = std::mem::take(&mut self.capture.state.lock().effects);
+        let stamp = ticket.map(|ticket| ticket.stamp);
+        Box::pin(records::write_change(self.node, &*branch, &ddl.current, stamp, effects)).await?;
         ddl.write(self.node, &*branch).await
     }
 
@@ -185,12 +215,13 @@ struct CommitFinalizer {
     txn: Arc<Txn>,
     ddl: Option<CatalogOverlay>,
     dropped: Vec<Purge>,
+    ticket: Option<CommitTicket>,
 }
 
 #[dyn_async]
 impl OutcomeHook for CommitFinalizer {
     async fn on_outcome(self: Box<Self>, committed: bool) {
-        let CommitFinalizer { txn, ddl, dropped } = *self;
+        let CommitFinalizer { txn, ddl, dropped, ticket } = *self;
         match ddl {
             Some(ddl) if committed => {
                 if ddl.has_changes() {
@@ -199,6 +230,9 @@ impl OutcomeHook for CommitFinalizer {
                 txn.release(None);
             }
             ddl => txn.release(ddl),
+        }
+        if let Some(ticket) = ticket {
+            ticket.finish();
         }
     }
 }

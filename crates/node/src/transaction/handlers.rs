@@ -5,6 +5,7 @@
 
 use super::Txn;
 use super::branches::Branches;
+use super::capture::Capture;
 use super::catalog::CatalogView;
 use super::commit::Committer;
 use super::constraints::ConstraintChecker;
@@ -131,6 +132,10 @@ impl Txn {
         }
     }
 
+    pub(super) fn capture(&self) -> Capture<'_> {
+        Capture { node: &self.node, id: self.id, state: &self.capture_state, branches: self.branches() }
+    }
+
     pub(super) fn writer(&self) -> Writer<'_> {
         Writer {
             node: &self.node,
@@ -139,6 +144,7 @@ impl Txn {
             outgoing: &self.outgoing,
             has_events: &self.has_events,
             rules: None,
+            capture: self.capture(),
             catalog: self.catalog_view(),
             locks: self.locker(),
             branches: self.branches(),
@@ -179,6 +185,7 @@ impl Txn {
             parent_cache: &self.parent_cache,
             locks: self.locker(),
             storage: self.storage(),
+            capture: self.capture(),
             adoption: self.adoption(),
             groups: self.groups(),
             replica_sync: self.replica_sync(),
@@ -218,6 +225,7 @@ impl Txn {
     pub(super) fn committer(&self) -> Committer<'_> {
         Committer {
             owner: self,
+            capture: self.capture(),
             node: &self.node,
             id: self.id,
             options: &self.options,

@@ -1,19 +1,30 @@
 //! A transaction's table locks and its catalog lock, on this node and across the cluster.
 //!
-//! Invariant: the cluster-wide lock is taken before the local one, and both are held until the transaction ends.
+//! Invariant: the cluster-wide lock is taken before the local one, and both are held until the transaction ends. Only
+//! the catalog lock can be released earlier, after changes to temporary objects.
 
 use super::branches::Branches;
 use super::catalog::CatalogState;
 use super::pending_catalog::CatalogOverlay;
+use super::temporary_ddl::concurrent_change_error;
 use crate::admission::BYPASS_TIMEOUT;
+use crate::catalog::CatalogLockGuard;
 use crate::context::NodeContext;
 use crate::table_locks::{TableLockGuard, TableLockRequest};
 use crate::term::{self, Resource};
-use atoll_model::{Error, ErrorKind, RelationId, Result};
+use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Time for which a transaction that needs the catalog lock again leaves it to the holder to resolve a deadlock.
+const RELOCK_DEADLOCK_DELAY: Duration = Duration::from_secs(3);
+/// Interval between checks for whether a table's writers have ended.
+const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The locks that a transaction holds or waits for.
 #[derive(Default)]
@@ -24,6 +35,8 @@ pub(super) struct LockSet {
     cluster_locks: Mutex<Vec<term::ClusterLockGuard>>,
     /// The cluster-wide lock that the transaction is waiting for.
     awaited: Mutex<Option<term::ClusterLock>>,
+    /// For replicas of exclusively locked tables, true if the snapshot has their latest rows.
+    pub(super) current_replicas: Mutex<BTreeMap<(SiteId, FragmentId), bool>>,
 }
 
 impl LockSet {
@@ -60,32 +73,76 @@ impl Locker<'_> {
         self.catalog_overlay().await.map(|_| ())
     }
 
-    /// Returns the transaction's catalog overlay. If there is none yet, acquires the catalog lock and creates one.
-    pub(super) async fn catalog_overlay(&self) -> Result<CatalogOverlay> {
-        if let Some(ddl) = self.catalog_state.lock().ddl.clone() {
-            return Ok(ddl);
+    /// Releases the catalog lock if the transaction has changed only temporary objects, and has locked no others.
+    pub(super) fn unlock_after_temporary_ddl(&self) {
+        let Some(ddl) = self.catalog_state.lock().ddl.clone() else { return };
+        let is_permanent =
+            |id| ddl.current.relation_name(id).is_some_and(|own| !ddl.current.is_temporary(own.schema()));
+        let excludes_others = |held: &TableLockGuard| held.lock == TableLock::Exclusive && is_permanent(held.table);
+        if ddl.is_temporary()
+            && self.options.isolation == Isolation::ReadCommitted
+            && !self.lock_set.table_locks.lock().iter().any(excludes_others)
+        {
+            self.node.table_locks.forget_catalog_holder(self.id);
+            ddl.lock.lock().take();
         }
+    }
+
+    /// Acquires the catalog lock again if the commit needs it.
+    pub(super) async fn lock_for_commit(&self) -> Result<()> {
+        let is_temporary = self.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::is_temporary);
+        if is_temporary { Box::pin(self.lock_catalog()).await } else { Ok(()) }
+    }
+
+    /// Returns the transaction's catalog overlay, which then holds the catalog lock and has the latest catalog.
+    pub(super) async fn catalog_overlay(&self) -> Result<CatalogOverlay> {
+        let existing = self.catalog_state.lock().ddl.clone();
+        let ddl = if let Some(mut ddl) = existing {
+            if !ddl.is_locked() {
+                let lock = self.acquire_catalog_lock(RELOCK_DEADLOCK_DELAY).await?;
+                *ddl.lock.lock() = Some(lock);
+            }
+            ddl.rebase(self.node.catalog.current.load_full())?;
+            ddl
+        } else {
+            let lock = self.acquire_catalog_lock(Duration::ZERO).await?;
+            let base = self.node.catalog.current.load_full();
+            if self.options.isolation != Isolation::ReadCommitted && !self.catalog_state.lock().can_adopt(&base) {
+                return Err(concurrent_change_error());
+            }
+            CatalogOverlay::new(base, lock)
+        };
+        *self.catalog_state.lock() = CatalogState { definitions: ddl.current.clone(), ddl: Some(ddl.clone()) };
+        Ok(ddl)
+    }
+
+    async fn acquire_catalog_lock(&self, deadlock_delay: Duration) -> Result<CatalogLockGuard> {
         // Wait only briefly for an admission permit, because the change may not involve external databases. Idle
         // transactions on those databases must not block DDL.
         self.branches.admit(BYPASS_TIMEOUT, true).await?;
-        let is_deadlocked = || self.node.deadlocks().detect_local_deadlock(self.id);
+        let started_at = Instant::now();
+        let is_deadlocked =
+            || started_at.elapsed() >= deadlock_delay && self.node.deadlocks().detect_local_deadlock(self.id);
         let request =
             TableLockRequest { owner: self.id, timeout: self.options.lock_timeout, is_deadlocked: &is_deadlocked };
         let catalog_lock = self.wait_registered(Resource::Catalog, Mode::Exclusive, self.node.catalog.lock());
         let acquire = async { self.node.table_locks.lock_catalog(catalog_lock, &request).await? };
-        let lock = self.node.deadlocks().with_deadlock_detection(self.id, acquire).await?;
-        let base = self.node.catalog.current.load_full();
-        let mut state = self.catalog_state.lock();
-        if self.options.isolation != Isolation::ReadCommitted && !state.can_adopt(&base) {
-            return Err(Error::new(
-                ErrorKind::SerializationFailure,
-                "could not serialize access due to a concurrent catalog change",
-            )
-            .hint("The transaction might succeed if retried."));
+        self.node.deadlocks().with_deadlock_detection(self.id, acquire).await
+    }
+
+    /// Waits until the current holders of a table's cluster-wide lock have ended.
+    pub(super) async fn wait_for_writers(&self, table: RelationId) -> Result<()> {
+        let (detector, timeout) = (self.node.deadlocks(), self.options.lock_timeout);
+        let (mut writers, started_at) = (detector.holders(Resource::Table(table)).await, Instant::now());
+        while !writers.is_empty() {
+            if !timeout.is_zero() && started_at.elapsed() >= timeout {
+                return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout"));
+            }
+            tokio::time::sleep(WRITER_POLL_INTERVAL).await;
+            let current = detector.holders(Resource::Table(table)).await;
+            writers.retain(|writer| current.contains(writer));
         }
-        let ddl = CatalogOverlay::new(base.clone(), lock);
-        *state = CatalogState { definitions: base, ddl: Some(ddl.clone()) };
-        Ok(ddl)
+        Ok(())
     }
 
     /// Acquires a table lock unless it is already held.

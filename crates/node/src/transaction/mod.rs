@@ -8,8 +8,8 @@
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
 //! | reads | `snapshots`, `reader`, `usage` |
 //! | writes | `placement`, `write`, `constraints`, `leaderless`, `target_backfill` |
-//! | schema changes | `schema` |
-//! | commit | `commit` |
+//! | schema changes | `schema`, `temporary_ddl` |
+//! | commit and change log | `commit`, `capture` |
 //!
 //! Invariants:
 //!
@@ -19,6 +19,7 @@
 //!   the snapshot needs.
 
 mod branches;
+mod capture;
 mod catalog;
 mod commit;
 mod constraints;
@@ -34,6 +35,7 @@ mod schema;
 mod snapshots;
 mod statement;
 mod target_backfill;
+mod temporary_ddl;
 mod trigger_events;
 mod usage;
 mod write;
@@ -43,6 +45,7 @@ use crate::notifications::PendingCommands;
 use atoll_ports::cluster::Transaction as _;
 use atoll_ports::site::BranchOptions;
 use branches::{BranchList, BranchSet};
+use capture::CaptureState;
 use catalog::CatalogState;
 use constraints::deferred::DeferredState;
 use leaderless::LeaderlessState;
@@ -78,6 +81,7 @@ pub(crate) struct Txn {
     leaderless_state: Mutex<LeaderlessState>,
     /// Held while replicas of leaderless tables catch up.
     catch_up_lock: tokio::sync::Mutex<()>,
+    capture_state: Mutex<CaptureState>,
     outgoing: Mutex<BrokerEventBuffer>,
     channel_commands: Mutex<PendingCommands>,
     /// True if the transaction has written events that consumers wait for.
@@ -89,6 +93,7 @@ pub(crate) struct Txn {
 struct Savepoint {
     deferred: constraints::deferred::DeferredSavepoint,
     triggers: TriggerSavepoint,
+    capture: CaptureState,
     outgoing: usize,
     channel_commands: usize,
     catalog: CatalogState,
@@ -115,6 +120,7 @@ impl Txn {
                 trigger_events: Mutex::default(),
                 leaderless_state: Mutex::default(),
                 catch_up_lock: tokio::sync::Mutex::default(),
+                capture_state: Mutex::default(),
                 outgoing: Mutex::default(),
                 channel_commands: Mutex::default(),
                 has_events: AtomicBool::new(false),

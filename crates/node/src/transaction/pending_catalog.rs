@@ -1,15 +1,18 @@
 //! Uncommitted catalog changes: an overlay on the committed catalog that the commit stores and publishes.
 //!
-//! Invariant: the overlay holds the catalog lock, so it is always based on the latest committed catalog.
+//! Invariant: an overlay changes and commits only under the catalog lock, and on top of the latest committed catalog. It
+//! keeps the lock in between, unless all its changes are [temporary](super::temporary_ddl).
 
+use super::temporary_ddl::TemporaryDdl;
 use crate::catalog::CatalogLockGuard;
 use crate::context::NodeContext;
 use crate::groups::log_fragment;
 use crate::indexed_catalog::IndexedCatalog;
 use crate::persist::{self, CATALOG, PURGES, Purge};
 use crate::publish;
-use atoll_model::{Catalog, Fragment, Result, Table};
+use atoll_model::{Catalog, CatalogCommand, CatalogVersion, Fragment, Result, Table};
 use atoll_ports::site::Branch;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -22,23 +25,59 @@ pub(super) struct CatalogOverlay {
     /// The replicas that the transaction has both created and dropped.
     discarded: Vec<Purge>,
     /// The catalog lock, shared with the clones in savepoints.
-    _lock: Arc<CatalogLockGuard>,
+    pub(super) lock: Arc<Mutex<Option<CatalogLockGuard>>>,
+    /// The changes, if they can be replayed.
+    temporary: Option<TemporaryDdl>,
 }
 
 impl CatalogOverlay {
     /// Starts an overlay without changes.
     pub(super) fn new(base: Arc<IndexedCatalog>, lock: CatalogLockGuard) -> Self {
-        CatalogOverlay { current: base.clone(), base, discarded: vec![], _lock: Arc::new(lock) }
+        let (lock, temporary) = (Arc::new(Mutex::new(Some(lock))), Some(TemporaryDdl::default()));
+        CatalogOverlay { current: base.clone(), base, discarded: vec![], lock, temporary }
     }
 
-    /// Makes `next` the current catalog.
-    pub(super) fn advance(&mut self, next: Arc<IndexedCatalog>) {
+    pub(super) fn is_locked(&self) -> bool {
+        self.lock.lock().is_some()
+    }
+
+    /// Returns true if there are changes, and they do not need the lock.
+    pub(super) fn is_temporary(&self) -> bool {
+        self.temporary.is_some() && self.has_changes()
+    }
+
+    pub(super) fn has_changed(&self, table: atoll_model::RelationId) -> bool {
+        self.base.tables.get(&table).map(Arc::as_ptr) != self.current.tables.get(&table).map(Arc::as_ptr)
+    }
+
+    pub(super) fn base_version(&self) -> CatalogVersion {
+        self.base.version
+    }
+
+    /// Returns true if other transactions have changed the catalog while the overlay did not hold the lock.
+    pub(super) fn is_behind(&self, latest: &Catalog) -> bool {
+        self.temporary.is_some() && self.base.version < latest.version
+    }
+
+    /// Moves the changes on top of the latest committed catalog.
+    pub(super) fn rebase(&mut self, latest: Arc<IndexedCatalog>) -> Result<()> {
+        if let Some(commands) = self.temporary.as_ref().filter(|_| self.is_behind(&latest)) {
+            self.current = commands.replay(&self.base, &self.current, &latest)?;
+            self.base = latest;
+        }
+        Ok(())
+    }
+
+    /// Makes `next` the current catalog. It is the result of a command whose new objects start at `first_id`.
+    pub(super) fn advance(&mut self, command: CatalogCommand, first_id: u32, next: Arc<IndexedCatalog>) {
+        self.temporary = self.temporary.take().and_then(|commands| commands.with(command, first_id, &next));
         let is_changed = |table: &&Arc<Table>| next.tables.get(&table.id).is_none_or(|new| !Arc::ptr_eq(new, table));
         for table in self.current.tables.values().filter(is_changed) {
             let remains =
                 |f: &Fragment| next.tables.get(&table.id).is_some_and(|t| t.fragment_position(f.id).is_some());
-            let created = table.fragments.iter().filter(|f| f.id.0 >= self.base.next_id && f.adopted.is_empty());
-            for fragment in created.filter(|fragment| !remains(fragment)) {
+            let committed = self.base.tables.get(&table.id);
+            let is_created = |f: &Fragment| committed.is_none_or(|old| old.fragment_position(f.id).is_none());
+            for fragment in table.fragments.iter().filter(|f| !remains(f) && is_created(f) && f.adopted.is_empty()) {
                 self.discarded.extend(fragment.all_replicas().map(|site| (site, fragment.id)));
             }
         }
@@ -51,7 +90,8 @@ impl CatalogOverlay {
 
     /// Returns an overlay that has no changes but retains the lock.
     pub(super) fn without_changes(self) -> Self {
-        CatalogOverlay { current: self.base.clone(), discarded: vec![], ..self }
+        let temporary = Some(TemporaryDdl::default());
+        CatalogOverlay { current: self.base.clone(), discarded: vec![], temporary, ..self }
     }
 
     /// Writes the new catalog, the replicas to purge and the positions of new sequences to the committing branch.
@@ -129,7 +169,8 @@ pub(super) fn purgeable_replicas(catalog: &Catalog) -> impl Iterator<Item = Purg
             (f.id, f.all_replicas().filter(|site| !f.adopted.contains_key(site) || catalog.is_group(*site)));
         sites.map(|site| (site, id)).collect::<Vec<_>>()
     };
-    catalog.tables.values().flat_map(move |t| t.fragments.iter().chain(t.target_fragments()).flat_map(replicas_of))
+    let fragments = catalog.tables.values().flat_map(|t| t.fragments.iter().chain(t.target_fragments()));
+    fragments.flat_map(replicas_of).chain(catalog.outboxes())
 }
 
 /// Returns the purges to run on the members of dropped groups, because a dropped group cannot purge anything itself.

@@ -155,7 +155,7 @@ impl Placement<'_> {
         // The parent table's rows may have moved since the statement began, so check that its definition is still
         // current. The caller's lock on the child table prevents any later move.
         if !self.catalog.sees_newest_catalog() {
-            self.catalog.check_current(parent)?;
+            self.catalog.check_searched(parent)?;
         }
         if let Some(fragment_index) = parent_fragment {
             self.parent_cache.lock().put(parent.id, index, values, fragment_index);

@@ -39,6 +39,10 @@ impl Transaction for Txn {
         self.catalog_state.lock().definitions.catalog.clone()
     }
 
+    fn latest_catalog(&self) -> Arc<Catalog> {
+        self.catalog_view().latest().catalog.clone()
+    }
+
     fn set_single_read(&self) {
         self.branch_set.set_single_read();
     }
@@ -68,12 +72,25 @@ impl Transaction for Txn {
         self.statements().begin().await
     }
 
+    fn end_definitions(&self) {
+        self.locker().unlock_after_temporary_ddl();
+    }
+
+    async fn build_external_index(&self, table: &Arc<Table>, index: IndexId) -> Result<()> {
+        self.lock_table(table, TableLock::Write).await?;
+        self.storage().build_external_index(table, index).await
+    }
+
     async fn lock_sequence(&self, sequence: atoll_model::RelationId) -> Result<()> {
         self.locker().acquire_table_lock(sequence, TableLock::Write).await
     }
 
     async fn check_sees_all_rows(&self, table: &Arc<Table>) -> Result<()> {
-        self.schema().check_sees_all_rows(table).await
+        super::schema::visibility::check_sees_all_rows(&self.branches(), table).await
+    }
+
+    async fn wait_for_writers(&self, table: atoll_model::RelationId) -> Result<()> {
+        self.locker().wait_for_writers(table).await
     }
 
     async fn lock_table(&self, table: &Arc<Table>, lock: TableLock) -> Result<()> {
@@ -165,6 +182,10 @@ impl Transaction for Txn {
         self.node.deadlocks().with_deadlock_detection(self.id, self.writer().write_rows(table, changes)).await
     }
 
+    async fn load(&self, fragment: &FragmentRef, rows: Vec<Row>) -> Result<()> {
+        self.node.deadlocks().with_deadlock_detection(self.id, self.writer().load_rows(fragment, rows)).await
+    }
+
     async fn write_with(
         &self,
         table: &Arc<Table>,
@@ -187,6 +208,10 @@ impl Transaction for Txn {
 
     fn has_deferred_triggers(&self) -> bool {
         self.trigger_events.lock().has_pending()
+    }
+
+    fn deferred_trigger_tables(&self) -> Vec<atoll_model::RelationId> {
+        self.trigger_events.lock().pending_tables()
     }
 
     fn take_deferred_triggers(&self, all: bool) -> Vec<DeferredTrigger> {
@@ -219,6 +244,7 @@ impl Transaction for Txn {
         let savepoint = Savepoint {
             deferred: self.deferred_state.lock().savepoint(),
             triggers: self.trigger_events.lock().savepoint(),
+            capture: self.capture_state.lock().clone(),
             outgoing: self.outgoing.lock().savepoint(),
             channel_commands: self.channel_commands.lock().savepoint(),
             catalog: self.catalog_state.lock().clone(),
@@ -243,6 +269,7 @@ impl Transaction for Txn {
         let Some(savepoint) = savepoints.get(savepoint_index) else { return };
         self.deferred_state.lock().rollback_to(savepoint.deferred.clone());
         self.trigger_events.lock().rollback_to(savepoint.triggers);
+        self.capture_state.lock().clone_from(&savepoint.capture);
         self.outgoing.lock().rollback_to(savepoint.outgoing);
         self.channel_commands.lock().rollback_to(savepoint.channel_commands);
         self.catalog_state.lock().rollback_to(&savepoint.catalog, &self.node);
@@ -283,6 +310,7 @@ impl Transaction for Txn {
             self.rollback();
             return Err(error);
         }
+        self.locker().lock_for_commit().await.inspect_err(|_| self.rollback())?;
         let (branches, ddl) = self.finish().ok_or_else(transaction_ended_error)?;
         let has_writes =
             ddl.as_ref().is_some_and(CatalogOverlay::has_changes) || branches.iter().any(|(_, b)| b.has_writes());
@@ -328,7 +356,11 @@ impl ActiveTransaction for Txn {
     }
 
     fn catalog_version(&self) -> CatalogVersion {
-        self.catalog_state.lock().definitions.version
+        self.catalog_state.lock().committed_version()
+    }
+
+    fn bypasses_log(&self, log: atoll_model::RelationId) -> bool {
+        self.capture_state.lock().bypasses_log(log)
     }
 
     fn info(&self) -> TransactionInfo {

@@ -50,11 +50,7 @@ impl Statements<'_> {
             if needs_consistent_reads {
                 self.snapshot_state.snapshot_set.lock().renew(coordinator.ledger_time());
             }
-            let mut catalog = self.catalog_state.lock();
-            if catalog.ddl.is_none() {
-                catalog.definitions = latest;
-            }
-            drop(catalog);
+            self.catalog_state.lock().refresh(latest)?;
             self.branch_set.begin_statement();
         }
         Ok(())

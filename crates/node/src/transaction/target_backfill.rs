@@ -1,4 +1,4 @@
-//! Copies existing rows to the target fragments of a split or merge, and verifies the result.
+//! Copies existing rows to the target fragments of a repartition, and verifies the result.
 //!
 //! Invariant: a row is copied under its lock at the source fragment, or under an exclusive lock on the table.
 
@@ -9,7 +9,7 @@ use super::write::repartition::{self, TargetWriter, TargetWrites, replicas_of, t
 use crate::context::NodeContext;
 use crate::route;
 use crate::rows::{self, Key};
-use atoll_model::{Error, ErrorKind, Fragmentation, Replication, Result, Row, Table, Value};
+use atoll_model::{Error, ErrorKind, Fragmentation, Replication, Result, Table, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::site::{KeyRange, LockMode, LockWait, Replica, RowChange};
 use std::sync::Arc;
@@ -39,11 +39,13 @@ impl TargetFiller<'_> {
         let source = route::first_replica(table, fragment_index)?;
         let locked =
             self.branches.branch_at(source.site).await?.lock(&source, &keys, LockMode::Exclusive, wait).await?;
-        let (mut skipped, mut changes) = (vec![], vec![vec![]; table.target_fragments().len()]);
+        let (mut skipped, mut changes) = (vec![], TargetWrites::default());
         for (locked, key) in locked.into_iter().zip(keys) {
             match (locked.locked, locked.row) {
                 (false, _) => skipped.push(key),
-                (true, Some(row)) => changes[target_for_row(table, &row)?].push(RowChange::Insert(row)),
+                (true, Some(row)) => {
+                    changes.add(fragment_index, target_for_row(table, fragment_index, &row)?, RowChange::Insert(row));
+                }
                 // The transaction that deleted the row has also deleted it from the targets.
                 (true, None) => {}
             }
@@ -53,9 +55,12 @@ impl TargetFiller<'_> {
     }
 
     /// Copies all rows of a table to its empty target fragments. The caller must have locked the table exclusively and,
-    /// for a derived table, filled the target fragments of its parent table.
-    pub(crate) async fn fill_targets(&self, table: &Arc<Table>) -> Result<()> {
-        if let Some(replicator) = self.node.replicator.as_ref().filter(|_| table.leaderless().is_some()) {
+    /// for a derived table, filled the target fragments of its parent table. Reports each batch's rows to `progress`.
+    pub(crate) async fn fill_targets(&self, table: &Arc<Table>, progress: &(dyn Fn(usize) + Sync)) -> Result<()> {
+        let target = table.with_target_layout();
+        if let Some(replicator) =
+            self.node.replicator.as_ref().filter(|_| table.leaderless().and(target.leaderless()).is_some())
+        {
             replicator.copy_request_ids(table).await?;
         }
         // The replicas of a leaderless table have converged by now, so each target starts with unversioned rows. After
@@ -66,13 +71,20 @@ impl TargetFiller<'_> {
         let table = unversioned.as_ref().unwrap_or(table);
         for fragment_index in table.source_positions() {
             let source = route::first_replica(table, fragment_index)?;
+            self.node.coordinator.wait_for_acknowledged_commits(self.node.sites.participant(source.site)?).await?;
             let branch = self.branches.branch_at(source.site).await?;
             branch.begin_statement();
             let mut after = None;
             loop {
                 let batch = rows::read_run(&*branch, &source, after, SCAN_BATCH_ROWS).await?;
                 after = batch.rows.last().map(|row| table.key_of(row));
-                self.insert_into_targets(table, batch.rows).await?;
+                progress(batch.rows.len());
+                let mut changes = vec![vec![]; table.target_fragments().len()];
+                for row in batch.rows {
+                    changes[self.find_target(table, &target, fragment_index, &row).await?].push(RowChange::Insert(row));
+                }
+                self.insert_into_targets(table, changes).await?;
+                tokio::task::yield_now().await;
                 if batch.reaches_end {
                     break;
                 }
@@ -81,11 +93,7 @@ impl TargetFiller<'_> {
         Ok(())
     }
 
-    async fn insert_into_targets(&self, table: &Arc<Table>, rows: Vec<Row>) -> Result<()> {
-        let mut changes: TargetWrites = vec![vec![]; table.target_fragments().len()];
-        for row in rows {
-            changes[self.find_target(table, &row).await?].push(RowChange::Insert(row));
-        }
+    async fn insert_into_targets(&self, table: &Arc<Table>, changes: Vec<Vec<RowChange>>) -> Result<()> {
         for (target, changes) in table.target_fragments().iter().zip(changes).filter(|(_, changes)| !changes.is_empty())
         {
             for replica in replicas_of(table, target) {
@@ -95,16 +103,16 @@ impl TargetFiller<'_> {
         Ok(())
     }
 
-    /// Returns the target fragment for a row, looking up its parent row if necessary.
-    async fn find_target(&self, table: &Table, row: &[Value]) -> Result<usize> {
-        if !matches!(table.fragmentation, Fragmentation::Derived { direct: false, .. }) {
-            return target_for_row(table, row);
+    /// Returns the target fragment for a row, looking up its parent row if the table's `next` definition requires it.
+    async fn find_target(&self, table: &Table, next: &Table, source: usize, row: &[Value]) -> Result<usize> {
+        if !matches!(next.fragmentation, Fragmentation::Derived { direct: false, .. }) {
+            return target_for_row(table, source, row);
         }
-        if table.target_fragments().len() == 1 {
-            return Ok(0);
-        }
-        let (parent, value) = self.placement.parent_of(table, row)?;
-        for (target_index, target) in parent.target_fragments().iter().enumerate() {
+        let (parent, value) = self.placement.parent_of(next, row)?;
+        // A new parent keeps its fragments.
+        let fragments =
+            if parent.target_fragments().is_empty() { &parent.fragments[..] } else { parent.target_fragments() };
+        for (target_index, target) in fragments.iter().enumerate() {
             let Some(replica) = replicas_of(&parent, target).next() else { continue };
             if self
                 .branches
@@ -117,7 +125,8 @@ impl TargetFiller<'_> {
                 return Ok(target_index);
             }
         }
-        Err(repartition::misplaced_row_error(table))
+        let hint = format!("The row has no parent row in table \"{}\".", parent.name);
+        Err(repartition::misplaced_row_error(table).hint(hint))
     }
 
     /// Checks, in consistent snapshots, that the replicas of each target agree and that the targets' digests add up to

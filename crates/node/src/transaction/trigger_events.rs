@@ -38,6 +38,11 @@ impl TriggerEvents {
         !self.pending.is_empty()
     }
 
+    pub(super) fn pending_tables(&self) -> Vec<atoll_model::RelationId> {
+        let tables: BTreeSet<_> = self.pending.iter().map(|at| self.events[*at].table).collect();
+        tables.into_iter().collect()
+    }
+
     pub(super) fn take(&mut self, is_due: impl Fn(&DeferredTrigger) -> bool) -> Vec<DeferredTrigger> {
         let (due, pending): (BTreeSet<usize>, _) = self.pending.iter().partition(|at| is_due(&self.events[**at]));
         self.pending = pending;

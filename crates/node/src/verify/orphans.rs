@@ -35,6 +35,14 @@ impl OrphanCandidates {
     async fn list_in_doubt(&self) -> Vec<InDoubt> {
         let mut branches = self.node.coordinator.in_doubt().await;
         branches.retain(|branch| self.scope.as_ref().is_none_or(|scope| scope.contains(&branch.site)));
+        // A dropped site stays open until the node restarts, but its server may be gone for good.
+        let catalog = self.node.catalog.latest();
+        let dropped = self.node.sites.participants().into_iter().filter(|participant| {
+            catalog.sites.keys().all(|site| self.node.sites.participant(*site).ok() != Some(*participant))
+        });
+        let dropped: Vec<String> = dropped.map(|participant| self.node.coordinator.name_of(participant)).collect();
+        let is_dropped = |site: &String| dropped.contains(site) && catalog.site(site).is_none();
+        branches.retain(|branch| branch.problem.is_none() || !is_dropped(&branch.site));
         branches
     }
 

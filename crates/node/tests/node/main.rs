@@ -2,6 +2,7 @@
 
 mod adoption;
 mod atomic;
+mod change_log;
 mod ddl;
 mod fixture;
 mod groups;

@@ -176,7 +176,7 @@ impl Log {
     }
 
     /// Reads the entries in `range`, up to `max_bytes`. Returns at least one entry if the range has any.
-    fn entries(&self, range: impl RangeBounds<u64>, max_bytes: usize) -> Result<Vec<Entry<Types>>> {
+    pub(super) fn entries(&self, range: impl RangeBounds<u64>, max_bytes: usize) -> Result<Vec<Entry<Types>>> {
         let (from, to) = (range.start_bound().map(|index| key(*index)), range.end_bound().map(|index| key(*index)));
         let from = match &from {
             Bound::Unbounded => Bound::Included(&[ENTRY][..]),

@@ -41,7 +41,7 @@ mod suite;
 mod writes;
 
 pub use members::{Member, check_cluster};
-pub use stored::StoredState;
+pub use stored::{NewestValues, StoredState};
 
 use crate::wire;
 use atoll_macros::dyn_async;

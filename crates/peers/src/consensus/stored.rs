@@ -3,12 +3,14 @@
 //! Invariant: no [`Consensus`](super::Consensus) is open on the store during these calls.
 
 use super::disk::Disk;
+use super::entry::Batch;
 use super::log::{self, Log};
 use super::members::{Member, roles};
 use super::replica::{self, Replica};
 use atoll_model::{ClusterId, Error, ErrorKind, Result};
 use atoll_storage::{Store, TxnOptions};
-use openraft::{StorageHelper, StoredMembership};
+use openraft::{EntryPayload, StorageHelper, StoredMembership};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -16,6 +18,36 @@ use std::sync::Arc;
 pub struct StoredState {
     replica: Replica,
     members: Vec<Member>,
+}
+
+/// The replicated values after all entries in a node's log. A follower may be the only survivor of the majority that
+/// committed its last entries, without knowing that they are committed.
+pub struct NewestValues {
+    /// The Raft term and index of the last entry.
+    pub position: (u64, u64),
+    /// The values by key.
+    pub values: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+impl NewestValues {
+    /// Reads the values without starting Raft. Returns `None` if the store belongs to no cluster.
+    ///
+    /// # Errors
+    /// As [`StoredState::read`].
+    pub fn read(store: &Arc<Store>) -> Result<Option<NewestValues>> {
+        let disk = Disk::new(store.clone());
+        let log = Log::open(disk.clone())?;
+        let replica = Replica::open(disk, log.arrivals.clone(), log.stored.clone())?;
+        let (mut state, applied) = (replica.read(Clone::clone), *replica.index().borrow());
+        for entry in log.entries(applied + 1.., usize::MAX)? {
+            if let EntryPayload::Normal(Batch(commands)) = &entry.payload {
+                commands.iter().for_each(|command| state.apply(command, |_| ()));
+            }
+        }
+        let position = log.last().map_or((0, applied), |last| (last.leader_id.term, last.index.max(applied)));
+        let values = state.values.iter().map(|(key, value)| (key.clone(), value.to_vec())).collect();
+        Ok(state.head.cluster.map(|_| NewestValues { position, values }))
+    }
 }
 
 impl StoredState {

@@ -50,6 +50,14 @@ const SHORT_TIMEOUT: Duration = Duration::from_millis(700);
 /// The name of the record in the store.
 const RECORD: &str = "marks";
 
+/// Returns the cluster node to which a store belongs, if any.
+///
+/// # Errors
+/// Fails if the store cannot be read.
+pub fn owner_of(store: &Arc<Store>) -> Result<Option<NodeId>> {
+    Ok(Records::open(store)?.read::<Record>(RECORD)?.map(|record| record.table.node()))
+}
+
 /// This node's high-water marks. It must be registered as the handler of [`Service::HighWaterMarks`].
 pub struct HighWaterMarks {
     store: Arc<Store>,

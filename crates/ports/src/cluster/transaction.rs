@@ -53,6 +53,9 @@ pub trait Transaction: Send + Sync {
     /// Returns the catalog that was committed when the statement started, with the transaction's own DDL applied.
     fn catalog(&self) -> Arc<Catalog>;
 
+    /// Returns the latest committed catalog, with the transaction's own DDL applied.
+    fn latest_catalog(&self) -> Arc<Catalog>;
+
     /// Starts a statement. In `ReadCommitted`, this takes a new snapshot and catalog.
     ///
     /// # Errors
@@ -83,6 +86,16 @@ pub trait Transaction: Send + Sync {
     /// with a stricter isolation level.
     async fn lock_definitions(&self, tables: &[Arc<Table>]) -> Result<()>;
 
+    /// Ends a DDL statement. A `ReadCommitted` transaction that has changed only temporary objects gives up the DDL lock
+    /// until its next change or its commit.
+    fn end_definitions(&self);
+
+    /// Makes the external databases build an [invalid](atoll_model::Index::invalid) index while writes continue.
+    ///
+    /// # Errors
+    /// As `lock_table`, and `UniqueViolation`.
+    async fn build_external_index(&self, table: &Arc<Table>, index: IndexId) -> Result<()>;
+
     /// Keeps ALTER SEQUENCE from moving the sequence to a new counter until the transaction ends.
     ///
     /// # Errors
@@ -92,8 +105,15 @@ pub trait Transaction: Send + Sync {
     /// Checks that the snapshot has all committed rows of a table, which the transaction has locked exclusively.
     ///
     /// # Errors
-    /// `SerializationFailure` if it does not, or `NotSupported` if a site cannot tell.
+    /// `SerializationFailure` if it does not.
     async fn check_sees_all_rows(&self, table: &Arc<Table>) -> Result<()>;
+
+    /// Waits for the transactions that have locked a table on the nodes of a cluster, without making new ones wait. A
+    /// request for the exclusive lock would block those until it is granted, even if it has timed out.
+    ///
+    /// # Errors
+    /// `LockTimeout`.
+    async fn wait_for_writers(&self, table: atoll_model::RelationId) -> Result<()>;
 
     /// Acquires a table lock.
     ///
@@ -199,6 +219,13 @@ pub trait Transaction: Send + Sync {
     /// `UniqueViolation`, `ForeignKeyViolation`, `CheckViolation` (no fragment), `ReadOnlyTransaction`, `OutOfMemory`.
     async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()>;
 
+    /// Inserts rows into all replicas of a fragment of a staging table, for RESTORE. Checks only the keys within that
+    /// fragment, and records nothing in the change log.
+    ///
+    /// # Errors
+    /// As `write`.
+    async fn load(&self, fragment: &FragmentRef, rows: Vec<Row>) -> Result<()>;
+
     /// Like [`Transaction::write`], with rules for the rows that foreign key actions change.
     ///
     /// # Errors
@@ -220,6 +247,9 @@ pub trait Transaction: Send + Sync {
 
     /// Returns true if events of deferred triggers are pending. The transaction cannot commit until they are taken.
     fn has_deferred_triggers(&self) -> bool;
+
+    /// Returns the tables that have pending events.
+    fn deferred_trigger_tables(&self) -> Vec<atoll_model::RelationId>;
 
     /// Takes all pending events, or those whose triggers are no longer deferred. A rollback to an earlier savepoint
     /// makes them pending again.

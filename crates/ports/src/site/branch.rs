@@ -254,7 +254,21 @@ pub trait Branch: Send + Sync {
         )))
     }
 
-    /// Builds a new index from the existing rows.
+    /// Like [`Branch::update_row`], but returns the change, or `None` if the row does not exist.
+    ///
+    /// # Errors
+    /// As `update_row`.
+    async fn update_returning(
+        &self,
+        _replica: &Replica,
+        _key: &[Value],
+        _set: &[(usize, SiteExpr)],
+    ) -> Result<Option<RowChange>> {
+        Err(Error::unsupported("updating a row in a single request is not supported by this site"))
+    }
+
+    /// Builds a new index from the existing rows. An external database builds an invalid index without blocking
+    /// writers, unless it already has that index. A rollback need not undo such a build.
     ///
     /// # Errors
     /// `UniqueViolation`.

@@ -19,8 +19,8 @@ use std::collections::BTreeSet;
 pub struct QuorumConfig {
     /// The members.
     pub members: BTreeSet<SiteId>,
-    /// The number of members, t, that can be lost without losing a committed batch. At least 1 and less than the number
-    /// of members.
+    /// The number of members, t, that can be lost without losing a committed batch. Less than the number of members,
+    /// and 0 only for a group that was reopened from a single member.
     pub failures: usize,
 }
 

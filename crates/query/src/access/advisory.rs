@@ -36,16 +36,21 @@ pub enum AdvisoryCall {
     UnlockAll,
 }
 
+/// Converts a key of a database to its cluster-wide form, or back.
+pub(crate) fn toggle_database(key: AdvisoryKey, database: atoll_model::DatabaseId) -> AdvisoryKey {
+    let mask = (database.0 ^ atoll_model::DatabaseId::DEFAULT.0).wrapping_mul(0x9e37_79b1).cast_signed();
+    match key {
+        AdvisoryKey::One(key) => AdvisoryKey::One(key ^ (i64::from(mask) << 32)),
+        AdvisoryKey::Two(first, second) => AdvisoryKey::Two(first ^ mask, second ^ mask),
+    }
+}
+
 impl AdvisoryCall {
     /// Scrambles the key differently for each database, so that equal keys of two databases do not conflict.
     #[must_use]
     pub fn in_database(mut self, database: atoll_model::DatabaseId) -> AdvisoryCall {
-        let mask = (database.0 ^ atoll_model::DatabaseId::DEFAULT.0).wrapping_mul(0x9e37_79b1).cast_signed();
         if let AdvisoryCall::Lock { key, .. } | AdvisoryCall::Unlock { key, .. } = &mut self {
-            *key = match *key {
-                AdvisoryKey::One(key) => AdvisoryKey::One(key ^ (i64::from(mask) << 32)),
-                AdvisoryKey::Two(first, second) => AdvisoryKey::Two(first ^ mask, second ^ mask),
-            };
+            *key = toggle_database(*key, database);
         }
         self
     }

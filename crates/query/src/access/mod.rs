@@ -5,17 +5,21 @@
 mod advice;
 mod advisory;
 mod random;
+mod signals;
 mod totals;
 mod triggers;
 
 pub use advice::FilterColumns;
+pub(crate) use advisory::toggle_database;
 pub use advisory::{AdvisoryCall, AdvisoryScope};
 pub use random::RandomGenerator;
+pub use signals::send_signal;
 pub use totals::{StatementTotals, Totals};
 pub use triggers::{TransitionTable, TriggerCall};
 
 use atoll_model::{Consumer, DatabaseId, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};
 use atoll_ports::mailbox::Mailbox;
+use atoll_ports::monitor::{HistoryPeriod, Monitor};
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
@@ -63,6 +67,17 @@ impl Identity {
     }
 }
 
+/// A system view about backups.
+#[derive(Clone, Copy, Debug)]
+pub enum BackupView {
+    /// `atoll.repositories`
+    Repositories,
+    /// `atoll.backups`
+    Backups,
+    /// `atoll.backup_jobs`
+    Jobs,
+}
+
 /// The interface through which functions and system views access the current session.
 pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// Implements `pg_backend_pid()`.
@@ -92,21 +107,10 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn prepared_statements(&self) -> Vec<Row>;
     /// Returns the rows of `pg_cursors`.
     fn cursors(&self) -> Vec<Row>;
-    /// Returns one row per session on this node: process ID, user, application, session start, transaction start,
-    /// statement start, last state change, state, transaction ID and statement.
-    fn sessions(&self) -> Vec<Row>;
-    /// Returns the advisory locks that are held on this node, each after the process ID and database of its session.
-    fn advisory_locks(&self) -> Vec<(i32, DatabaseId, atoll_ports::advisory::AdvisoryLock)>;
-    /// Implements `pg_cancel_backend(…)`. Returns true if the session exists.
-    ///
-    /// # Errors
-    /// `InsufficientPrivilege`.
-    fn cancel(&self, process_id: i32) -> Result<bool>;
-    /// Implements `pg_terminate_backend(…)`. Returns true if the session exists.
-    ///
-    /// # Errors
-    /// `InsufficientPrivilege`.
-    fn terminate(&self, process_id: i32) -> Result<bool>;
+    /// Returns the service that lists and signals the sessions of all nodes. It checks no privileges.
+    fn monitor(&self) -> Arc<dyn Monitor>;
+    /// Returns true if the current role may view and cancel the statements of `user`.
+    fn can_monitor(&self, user: &str) -> bool;
     /// Implements `pg_notify(…)`.
     ///
     /// # Errors
@@ -117,7 +121,7 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// Returns the rows of `atoll.statements`.
     fn statements(&self) -> Vec<StatementTotals>;
     /// Returns the rows of `atoll.history`.
-    fn history(&self) -> Vec<Row>;
+    fn history(&self) -> Vec<HistoryPeriod>;
     /// Returns this node's request statistics for an endpoint.
     fn endpoint_stats(&self, endpoint: RelationId) -> Totals;
     /// Returns the numbers of statements on this node that have read and written a replica.
@@ -141,6 +145,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// Returns the last error of the job identified by `table`, if this node has recorded one and the session may see
     /// it.
     fn job_error(&self, table: RelationId) -> Option<String>;
+    /// Returns the rows of a view about backups. Only superusers see any.
+    fn backup_view(&self, view: BackupView) -> BoxFuture<'_, Result<Vec<Row>>>;
     /// Returns the size in bytes of one replica of a fragment.
     fn fragment_bytes(&self, table: &Table, fragment: FragmentId) -> u64;
     /// Returns true if a consumer processes many events with each execution of its statements.

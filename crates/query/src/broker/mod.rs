@@ -4,6 +4,7 @@
 //! Invariant: a broker cannot take part in an atomic commit, so a transaction that sends events cannot change anything
 //! else.
 
+pub mod feeds;
 pub mod offsets;
 pub mod queue;
 mod records;
@@ -18,6 +19,9 @@ use atoll_ports::cluster::Transaction;
 use atoll_ports::services::Services;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The object that tests whether a new repository is writable.
+const PROBE_OBJECT: &str = "atoll-check";
 
 /// A handle to the process's brokers, caches and object stores, if it has any.
 #[derive(Clone, Default)]
@@ -66,6 +70,21 @@ impl ExternalServices {
                     Some(site) => self.services()?.objects(Some(site)).map(drop),
                     None => Ok(()),
                 }
+            }
+            CatalogCommand::Repository(atoll_model::RepositoryChange::Create { name, .. }) => {
+                let repository = catalog.repository(name)?;
+                let store = self.services()?.repository(repository)?;
+                store.check().await?;
+                // A repository that is only used for restores may be read-only.
+                if repository.every().is_some() || repository.is_logged() {
+                    store.write(PROBE_OBJECT, Box::pin(futures::stream::empty())).await?;
+                    // The permission to delete is only needed for retention.
+                    let _ = store.remove(PROBE_OBJECT).await;
+                }
+                Ok(())
+            }
+            CatalogCommand::Repository(atoll_model::RepositoryChange::Alter { name, .. }) => {
+                self.services()?.repository(catalog.repository(name)?).map(drop)
             }
             CatalogCommand::CreateTopic { broker: Some(broker_topic), retention, .. } => {
                 let site = catalog

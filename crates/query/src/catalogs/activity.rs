@@ -1,4 +1,4 @@
-//! Views of this node's sessions and statement statistics.
+//! Views of this node's statement statistics and result cache, and of lock waits.
 
 use super::table::{Context, Declaration, async_table, b, o, optional_float, optional_text, t, table};
 use crate::access::StatementTotals;
@@ -10,91 +10,34 @@ use futures::FutureExt as _;
 
 /// Returns the activity views in `pg_catalog`.
 pub(super) fn tables() -> Vec<Declaration> {
-    vec![
-        table(
-            "pg_stat_activity",
-            "datid:oid datname:name pid:int4 leader_pid:int4 usesysid:oid usename:name application_name:text \
-             client_addr:inet client_hostname:text client_port:int4 backend_start:timestamptz xact_start:timestamptz \
-             query_start:timestamptz state_change:timestamptz wait_event_type:text wait_event:text state:text \
-             backend_xid:int8 backend_xmin:int8 query_id:int8 query:text backend_type:text",
-            |s| {
-                let row = |entry: Row| {
-                    let [
-                        pid,
-                        user,
-                        application,
-                        backend_start,
-                        transaction,
-                        query_start,
-                        state_change,
-                        state,
-                        xid,
-                        query,
-                        database,
-                    ] = <[Value; 11]>::try_from(entry).ok()?;
-                    let database = s.catalog.databases.values().find(|d| Value::Int8(d.id.0.into()) == database)?;
-                    let oid = match &user {
-                        Value::Text(name) => o(def::role_oid(s.catalog, name)),
-                        _ => Value::Null,
-                    };
-                    let null = || Value::Null;
-                    Some(vec![
-                        o(database.id.0),
-                        t(&database.name),
-                        pid,
-                        null(),
-                        oid,
-                        user,
-                        application,
-                        null(),
-                        null(),
-                        null(),
-                        backend_start,
-                        transaction,
-                        query_start,
-                        state_change,
-                        null(),
-                        null(),
-                        state,
-                        xid,
-                        null(),
-                        null(),
-                        query,
-                        t("client backend"),
-                    ])
-                };
-                s.session.sessions().into_iter().filter_map(row).collect()
-            },
-        ),
-        table(
-            "pg_stat_statements",
-            "userid:oid dbid:oid toplevel:bool queryid:int8 query:text plans:int8 total_plan_time:float8 calls:int8 \
+    vec![table(
+        "pg_stat_statements",
+        "userid:oid dbid:oid toplevel:bool queryid:int8 query:text plans:int8 total_plan_time:float8 calls:int8 \
              total_exec_time:float8 min_exec_time:float8 max_exec_time:float8 mean_exec_time:float8 \
              stddev_exec_time:float8 rows:int8",
-            |s| {
-                let row = |StatementTotals { user, normalized_text, totals, .. }| {
-                    let id = Value::Int8(atoll_model::hash_values(&[&t(&user), &t(&normalized_text)]).cast_signed());
-                    vec![
-                        o(def::role_oid(s.catalog, &user)),
-                        o(atoll_model::DatabaseId::DEFAULT.0),
-                        b(true),
-                        id,
-                        t(normalized_text),
-                        Value::Null,
-                        Value::Null,
-                        number(totals.calls),
-                        Value::Float8(totals.total_ms),
-                        Value::Null,
-                        Value::Float8(totals.max_ms),
-                        optional_float(totals.mean_ms()),
-                        Value::Null,
-                        number(totals.rows),
-                    ]
-                };
-                s.session.statements().into_iter().map(row).collect()
-            },
-        ),
-    ]
+        |s| {
+            let row = |StatementTotals { user, normalized_text, totals, .. }| {
+                let id = Value::Int8(atoll_model::hash_values(&[&t(&user), &t(&normalized_text)]).cast_signed());
+                vec![
+                    o(def::role_oid(s.catalog, &user)),
+                    o(atoll_model::DatabaseId::DEFAULT.0),
+                    b(true),
+                    id,
+                    t(normalized_text),
+                    Value::Null,
+                    Value::Null,
+                    number(totals.calls),
+                    Value::Float8(totals.total_ms),
+                    Value::Null,
+                    Value::Float8(totals.max_ms),
+                    optional_float(totals.mean_ms()),
+                    Value::Null,
+                    number(totals.rows),
+                ]
+            };
+            s.session.statements().into_iter().map(row).collect()
+        },
+    )]
 }
 
 /// Returns the activity views in the schema `atoll`.
@@ -109,12 +52,6 @@ pub(super) fn atoll_views() -> Vec<Declaration> {
         table("statements", STATEMENTS, |s| {
             s.session.statements().into_iter().map(|entry| statement_row(s, entry)).collect()
         }),
-        table(
-            "history",
-            "began:timestamptz seconds:float8 statements:int8 failed:int8 rows:int8 mean_ms:float8 p95_ms:float8 \
-             lag_seconds:float8",
-            |s| s.session.history(),
-        ),
         async_table("waits", "node:int8 transaction_id:int8 blocked_by_node:int8 blocked_by:int8", |context| {
             let transaction_columns =
                 |(node, id): NodeTransactionId| [node.map_or(Value::Null, |node| number(node.0.into())), number(id)];

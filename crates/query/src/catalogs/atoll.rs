@@ -4,7 +4,7 @@ use super::relations::table_size;
 use super::table::{Declaration, b, o, optional_float, optional_text, t, table};
 use crate::rows::number;
 use crate::system::definitions as def;
-use atoll_model::{Endpoint, ErrorKind, Fragmentation, KeySource, Returns, Value};
+use atoll_model::{Endpoint, ErrorKind, Fragmentation, KeySource, OnReplicaDown, Returns, Value};
 use std::collections::BTreeSet;
 
 pub(super) fn tables() -> Vec<Declaration> {
@@ -29,7 +29,8 @@ pub(super) fn tables() -> Vec<Declaration> {
         }),
         table(
             "tables",
-            "table_id:int8 name:text fragmentation:text fragments:int8 replication:text rows:int8 bytes:int8",
+            "table_id:int8 name:text fragmentation:text fragments:int8 replication:text rows:int8 bytes:int8 \
+             on_replica_down:text",
             |s| {
                 s.catalog
                     .tables
@@ -51,11 +52,25 @@ pub(super) fn tables() -> Vec<Declaration> {
                             t(def::replication(s.catalog, x).name()),
                             Value::Int8(rows),
                             Value::Int8(bytes),
+                            t(if x.on_replica_down == OnReplicaDown::CatchUp { "catch_up" } else { "refuse" }),
                         ]
                     })
                     .collect()
             },
         ),
+        table("table_names", "table_id:int8 name:text database:text schema_name:text relation:text", |s| {
+            let rows = s.catalog.tables.values().map(|x| {
+                let schema = x.name.schema();
+                vec![
+                    o(x.id.0),
+                    t(s.catalog.display_name(&x.name)),
+                    t(s.catalog.database_name(s.catalog.database_of(schema))),
+                    t(x.name.system_name().map_or(s.catalog.schema_name(schema), |_| super::ATOLL)),
+                    t(x.name.system_name().unwrap_or(x.name.as_str())),
+                ]
+            });
+            rows.collect()
+        }),
         super::fragments::definition(),
         table("replicas", "fragment_id:int8 table_name:text fragment:text site:text state:text", |s| {
             let mut rows = vec![];
@@ -148,6 +163,7 @@ pub(super) fn tables() -> Vec<Declaration> {
     tables.extend(super::leaderless::tables());
     tables.push(super::maps::table());
     tables.push(super::moves::table());
+    tables.push(super::moves::layout_changes());
     tables.push(super::nodes::table());
     tables
 }

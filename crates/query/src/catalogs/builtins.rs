@@ -5,7 +5,6 @@ use super::table::{Context, Declaration, datum_table, table};
 use crate::system::operator_classes::{CLASSES, METHODS, method_oid};
 use crate::system::{acl, definitions as def, settings};
 use atoll_model::{RelationId, SchemaId, Securable};
-use atoll_ports::advisory::AdvisoryKey;
 use atoll_sql::functions::{list_abbreviations, list_zones};
 use atoll_sql::types::TimestampTz;
 
@@ -61,28 +60,8 @@ fn tablespaces<'a>(cx: &Context<'a>) -> Vec<(&'a str, u32)> {
     list([("pg_default", DEFAULT_TABLESPACE)].into_iter().chain(sites))
 }
 
-/// Lists the advisory locks that the sessions of this node hold.
-fn locks() -> Declaration {
-    declare! { pg_locks(cx) for (pid, database, lock) in cx.session.advisory_locks() =>
-        locktype: text = "advisory", database: oid = database.0, relation: oid, page: int4, tuple: int2,
-        virtualxid: text, transactionid: xid, classid: oid = key_parts(lock.key)[0],
-        objid: oid = key_parts(lock.key)[1], objsubid: int2 = key_parts(lock.key)[2], virtualtransaction: text,
-        pid: int4 = pid, mode: text = if lock.shared { "ShareLock" } else { "ExclusiveLock" }, granted: bool = true,
-        fastpath: bool = false, waitstart: timestamptz,
-    }
-}
-
-/// Returns the two halves of a key, and the number of arguments that it was given as.
-fn key_parts(key: AdvisoryKey) -> [u32; 3] {
-    match key {
-        AdvisoryKey::One(key) => [(key >> 32) as u32, key as u32, 1],
-        AdvisoryKey::Two(high, low) => [high.cast_unsigned(), low.cast_unsigned(), 2],
-    }
-}
-
 fn session_tables() -> Vec<Declaration> {
     vec![
-        locks(),
         datum_table("pg_timezone_names", "name:text abbrev:text utc_offset:interval is_dst:bool", |s| {
             list(list_zones(TimestampTz::from_unix_micros(s.session.transaction_start())).flatten())
         }),

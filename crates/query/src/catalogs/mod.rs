@@ -6,8 +6,11 @@
 mod activity;
 mod atoll;
 mod attributes;
+mod backups;
 mod bounds;
 mod builtins;
+mod change_log;
+mod changefeeds;
 mod constraints;
 mod declare;
 mod dependencies;
@@ -21,10 +24,12 @@ mod moves;
 mod nodes;
 mod operators;
 mod relations;
+mod resources;
 mod roles;
 mod routines;
 mod rules;
 mod sequences;
+mod sessions;
 mod show_create;
 mod table;
 mod text;
@@ -90,12 +95,18 @@ static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
         (PG_CATALOG, roles::tables()),
         (PG_CATALOG, views::tables()),
         (PG_CATALOG, activity::tables()),
+        (PG_CATALOG, sessions::tables()),
         (PG_CATALOG, unsupported::tables()),
         (INFORMATION_SCHEMA, information_schema::tables()),
         (ATOLL, atoll::tables()),
         (ATOLL, topics::tables()),
+        (ATOLL, change_log::tables()),
         (ATOLL, show_create::tables()),
         (ATOLL, activity::atoll_views()),
+        (ATOLL, backups::tables()),
+        (ATOLL, changefeeds::tables()),
+        (ATOLL, sessions::atoll_views()),
+        (ATOLL, resources::tables()),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

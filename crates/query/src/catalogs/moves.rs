@@ -1,5 +1,5 @@
 //! `atoll.moves`: the progress of replica backfills, both for fragment moves and for replicas that are catching up
-//! after an outage.
+//! after an outage. `atoll.layout_changes`: the progress of changes to the layout of whole tables.
 
 use super::table::{Context, Declaration, async_table, optional_text, t, time};
 use crate::rows::number;
@@ -26,7 +26,30 @@ pub(super) fn table() -> Declaration {
                     optional_text(x.last_error),
                 ]
             };
-            async move { cluster.views().moves().await.into_iter().map(row).collect() }.boxed()
+            async move { cluster.views().moves().await.into_iter().filter(|x| !x.fragment.is_empty()).map(row).collect() }.boxed()
+        },
+    )
+}
+
+pub(super) fn layout_changes() -> Declaration {
+    async_table(
+        "layout_changes",
+        "table_name:text layout:text state:text rows_done:int8 rows_estimated:int8 started_at:timestamptz \
+         last_error:text",
+        |Context { cluster, .. }| {
+            let row = |x: MoveInfo| {
+                vec![
+                    t(x.table),
+                    t(x.target),
+                    t(x.state),
+                    number(x.rows),
+                    number(x.rows_estimated),
+                    time(x.started_at),
+                    optional_text(x.last_error),
+                ]
+            };
+            async move { cluster.views().moves().await.into_iter().filter(|x| x.fragment.is_empty()).map(row).collect() }
+                .boxed()
         },
     )
 }

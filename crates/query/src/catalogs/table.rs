@@ -190,6 +190,7 @@ fn convert(value: Value, ty: TypeId) -> Result<Datum> {
             }
         }
         (value, TypeId::JSONB) => datums::from_stored(value, &SqlType::Jsonb)?,
+        (value, TypeId::INET) => datums::from_stored(value, &SqlType::Inet)?,
         // The stored type only tells how to read a text value.
         (value, _) => datums::from_stored(value, &SqlType::Text)?,
     })
@@ -218,6 +219,11 @@ pub(super) fn optional_text(text: Option<String>) -> Value {
 /// Builds a timestamp from microseconds since the Unix epoch, or NULL.
 pub(super) fn time(micros: Option<i64>) -> Value {
     micros.map_or(Value::Null, Value::TimestampTz)
+}
+
+/// Builds a node's ID, or NULL.
+pub(super) fn optional_node(node: Option<atoll_model::NodeId>) -> Value {
+    node.map_or(Value::Null, |node| Value::Int8(node.0.into()))
 }
 
 /// Builds a text array.

@@ -49,7 +49,7 @@ impl AccessPath {
             return AccessPath { unique: true, ..best };
         }
         let mut most_equalities = best.equality_columns;
-        for index in &table.indexes {
+        for index in table.valid_indexes() {
             let Some(access) = Self::for_key_within(&index.columns, Some(index.id), domains, max_ranges) else {
                 continue;
             };

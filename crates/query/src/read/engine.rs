@@ -44,6 +44,11 @@ impl Engine {
         Engine { cluster, workspace }
     }
 
+    /// Returns the directory for temporary files.
+    pub fn spill_dir(&self) -> std::path::PathBuf {
+        self.workspace.spill_dir.clone()
+    }
+
     /// Optimizes a part of a query that `lower` has translated.
     pub(crate) fn optimize(&self, plan: LogicalPlan, interrupt: &Interrupt) -> Result<LogicalPlan> {
         let optimizer = Optimizer::with_rules(interrupt::interruptible_rules(rules::all(), interrupt));

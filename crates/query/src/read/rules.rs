@@ -3,9 +3,9 @@
 //! Invariant: no rule sees a functional dependency, and no condition moves to where it would apply to other rows.
 
 use super::dependencies::Forget;
-use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::common::{NullEquality, Result};
+use datafusion::logical_expr::{Expr, LogicalPlan, Operator, binary_expr};
 use datafusion::optimizer::push_down_filter::PushDownFilter;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use std::sync::Arc;
@@ -19,6 +19,7 @@ pub(super) fn all() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
         Arc::new(rules::eliminate_filter::EliminateFilter::new()),
         Arc::new(rules::eliminate_limit::EliminateLimit::new()),
         Arc::new(rules::extract_equijoin_predicate::ExtractEquijoinPredicate::new()),
+        Arc::new(PostponeNullableKeys),
         Arc::new(rules::eliminate_cross_join::EliminateCrossJoin::new()),
         Arc::new(rules::eliminate_outer_join::EliminateOuterJoin::new()),
         Arc::new(rules::push_down_limit::PushDownLimit::new()),
@@ -27,7 +28,35 @@ pub(super) fn all() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
         Arc::new(rules::common_subexpr_eliminate::CommonSubexprEliminate::new()),
         Arc::new(Forget),
         Arc::new(rules::optimize_projections::OptimizeProjections::new()),
+        Arc::new(rules::extract_equijoin_predicate::ExtractEquijoinPredicate::new()),
     ]
+}
+
+/// Turns the keys of a join on IS NOT DISTINCT FROM back into a condition, until the last rule extracts them again. When
+/// DataFusion 55 reorders joins, it makes all their keys treat NULL like those of the topmost join.
+#[derive(Debug)]
+struct PostponeNullableKeys;
+
+impl OptimizerRule for PostponeNullableKeys {
+    fn name(&self) -> &str {
+        "postpone_nullable_keys"
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        Some(ApplyOrder::BottomUp)
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        match plan {
+            LogicalPlan::Join(mut join) if join.null_equality == NullEquality::NullEqualsNull => {
+                let keys = join.on.drain(..).map(|(a, b)| binary_expr(a, Operator::IsNotDistinctFrom, b));
+                join.filter = keys.chain(join.filter.take()).reduce(Expr::and);
+                join.null_equality = NullEquality::NullEqualsNothing;
+                Ok(Transformed::yes(LogicalPlan::Join(join)))
+            }
+            other => Ok(Transformed::no(other)),
+        }
+    }
 }
 
 /// Filter pushdown, except where DataFusion 55 moves a condition without columns too far. An aggregate without keys

@@ -61,6 +61,7 @@ impl Default for WorkspaceOptions {
 pub struct Workspace {
     runtime: Arc<RuntimeEnv>,
     pub(super) memory_limit: usize,
+    pub(super) spill_dir: PathBuf,
     /// The rules and the configuration for a plan that runs as one task.
     pub(super) state: Arc<SessionState>,
     /// The rules and the configuration for a plan that reads many rows.
@@ -79,6 +80,7 @@ impl Workspace {
     /// # Errors
     /// `Io` if the spill directory cannot be used.
     pub fn new(options: WorkspaceOptions) -> Result<Self> {
+        let spill_dir = options.spill_dir.clone().unwrap_or_else(std::env::temp_dir);
         let mode = match options.spill_dir {
             Some(dir) => DiskManagerMode::Directories(vec![dir]),
             None => DiskManagerMode::OsTmpDirectory,
@@ -121,6 +123,7 @@ impl Workspace {
         Ok(Workspace {
             runtime,
             memory_limit: options.memory_limit,
+            spill_dir,
             state: Arc::new(state),
             parallel_state: Arc::new(parallel_state),
         })

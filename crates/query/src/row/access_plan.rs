@@ -2,9 +2,9 @@
 //!
 //! Invariant: the ranges cover every row that satisfies the request's restrictions.
 
-use super::computed;
 use super::stored_table::StoredTable;
 use super::terms::Cover;
+use super::{computed, mixed_order};
 use crate::read::{AccessPath, narrow_domain};
 use crate::{datums, schema};
 use atoll_model::{Column, ColumnId, Domain, HiddenValue, Index, SqlType, Table, Value};
@@ -34,7 +34,7 @@ pub(super) fn domains(table: &StoredTable, restrictions: &[(usize, Restriction)]
             stored(value).map_or(Bound::Unbounded, if inclusive { Bound::Included } else { Bound::Excluded })
         };
         let domain = match restriction {
-            Restriction::OneOf(values) if schema::is_searchable(column) => {
+            Restriction::OneOf(values) if schema::is_searchable(column) || schema::is_exact_composite(column) => {
                 let mut values: Vec<Value> = values.iter().filter_map(stored).collect();
                 values.sort_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
                 values.dedup_by(|a, b| a.matches(b));
@@ -62,8 +62,10 @@ fn has_stored_order(column: &Column) -> bool {
 /// How a scan finds its rows.
 pub(super) struct AccessPlan {
     pub(super) path: AccessPath,
-    /// The number of leading keys of the requested order that the ranges provide.
-    pub(super) sorted_keys: usize,
+    /// The leading keys of the requested order that the ranges provide.
+    pub(super) order: Vec<Order>,
+    /// The number of those keys that have only one value in each range.
+    pub(super) fixed_keys: usize,
     /// The alternatives that inverted indexes offer.
     pub(super) covers: Vec<Cover>,
 }
@@ -74,27 +76,40 @@ impl AccessPlan {
         request: &ScanRequest<'_>,
         domains: &Domains,
         max_ranges: usize,
+        is_external: &dyn Fn() -> bool,
     ) -> Self {
         let table = &*stored.table;
         // An index is used however small the table seems, because the statistics of external sites can be outdated.
         let mut path = AccessPath::choose_within(table, domains, u64::MAX, max_ranges);
         let covers = if path.unique { Vec::new() } else { covers(stored, &request.restrictions) };
         if !covers.is_empty() {
-            return AccessPlan { path, sorted_keys: 0, covers };
+            return AccessPlan { path, order: Vec::new(), fixed_keys: 0, covers };
         }
-        let order: Vec<_> =
-            request.order.iter().map(|(number, order)| (stored.restricted_column(*number), *order)).collect();
+        let sort_key = |(number, order): &(usize, Order)| {
+            let column = stored.restricted_column(*number);
+            (
+                column,
+                Order { nulls_first: if column.not_null { order.descending } else { order.nulls_first }, ..*order },
+            )
+        };
+        let mut order: Vec<_> = request.order.iter().map(sort_key).collect();
         let needs_few_rows = request.expected_rows.is_some();
+        let uniform = order.iter().take_while(|(_, own)| mixed_order::follows(*own, order[0].1.descending)).count();
+        // A mixed order takes several scans, which need not share a snapshot at an external database.
+        if uniform < order.len() && (!needs_few_rows || is_external()) {
+            order.truncate(uniform);
+        }
         if !path.is_bounded() {
             // The order matters most. A partial index comes next, because it skips rows.
             let merit = |path: &AccessPath| {
-                (if needs_few_rows { sorted_keys(&order, table, path) } else { 0 }, path.equality_columns > 0)
+                (if needs_few_rows { sorted_keys(&order, table, path).0 } else { 0 }, path.equality_columns > 0)
             };
-            let others = table.indexes.iter().filter_map(|index| whole_index(index, domains));
+            let others = table.valid_indexes().filter_map(|index| whole_index(index, domains));
             path = others.fold(path, |best, other| if merit(&other) > merit(&best) { other } else { best });
         }
-        let keys = sorted_keys(&order, table, &path);
-        AccessPlan { path, sorted_keys: if needs_few_rows || keys == order.len() { keys } else { 0 }, covers }
+        let (keys, fixed_keys) = sorted_keys(&order, table, &path);
+        order.truncate(if needs_few_rows || keys == request.order.len() { keys } else { 0 });
+        AccessPlan { path, order: order.into_iter().map(|(_, order)| order).collect(), fixed_keys, covers }
     }
 }
 
@@ -119,16 +134,14 @@ pub(super) fn index_columns<'t>(table: &'t Table, path: &AccessPath) -> &'t [Col
     path.index.and_then(|id| table.index(id)).map_or(&table.key, |index| &index.columns)
 }
 
-/// Returns the number of leading sort keys whose order each range has, if it is read in the direction of the first.
-fn sorted_keys(order: &[(&Column, Order)], table: &Table, path: &AccessPath) -> usize {
-    let Some((_, first)) = order.first().filter(|_| !path.unique) else { return 0 };
-    let agrees = |(id, (column, order)): &(&ColumnId, &(&Column, Order))| {
-        **id == column.id
-            && has_stored_order(column)
-            && order.descending == first.descending
-            && (column.not_null || order.nulls_first == first.descending)
-    };
+/// Returns the number of leading sort keys by which each range can be read, and the number of index columns with only
+/// one value that they start with.
+fn sorted_keys(order: &[(&Column, Order)], table: &Table, path: &AccessPath) -> (usize, usize) {
+    if order.is_empty() || path.unique {
+        return (0, 0);
+    }
+    let agrees = |(id, (column, _)): &(&ColumnId, &(&Column, Order))| **id == column.id && has_stored_order(column);
     let columns = index_columns(table, path);
-    let counts = (0..=path.equality_columns).map(|fixed| columns[fixed..].iter().zip(order).take_while(agrees).count());
-    counts.max().unwrap_or(0)
+    let count = |fixed: usize| columns[path.equality_columns - fixed..].iter().zip(order).take_while(agrees).count();
+    (0..=path.equality_columns).map(|fixed| (count(fixed), fixed)).max().unwrap_or_default()
 }

@@ -193,7 +193,7 @@ impl Backend for TransactionBackend<'_> {
             Source::Broker(_) => return virtual_tables::scan_broker(&request, plan, cx),
             Source::Input => return virtual_tables::scan_input(&request, cx),
         };
-        if let Some(originals) = self.scanning_frame().and_then(|frame| frame.originals(table.table.id)) {
+        if let Some(originals) = cx.nesting.hidden_writes(self.scanning_frame(), &table.table)? {
             let request = ScanRequest { identifies_rows: true, order: Vec::new(), ..request };
             let scan = TableScan::start(&cx.txn, &*cx.cluster, table, &request, false);
             return Ok(self.registered(originals.restore(scan, &cx.txn, table, &request), false));
@@ -274,7 +274,7 @@ impl Backend for TransactionBackend<'_> {
 
     async fn call_routine(&mut self, call: &RoutineCall, arguments: Vec<Datum>) -> Result<Vec<Datum>> {
         let frame = self.frame();
-        let _suspension = frame.suspend(&mut self.changes);
+        let _suspension = frame.suspend_for(call, &mut self.changes);
         self.cx.session.call_routine(call, arguments).await
     }
 

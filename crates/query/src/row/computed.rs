@@ -223,7 +223,7 @@ fn hidden_value(index: &Index, content: HiddenValue, keys: &[Datum]) -> Result<V
     Ok(match content {
         HiddenValue::Member => Value::Bool(true),
         HiddenValue::SortKey(nth) if definition.nulls_not_distinct || !keys[nth].is_null() => sort_key(&keys[nth])?,
-        HiddenValue::SortKey(_) | HiddenValue::Guard => Value::Null,
+        HiddenValue::SortKey(_) | HiddenValue::Guard | HiddenValue::Pending => Value::Null,
         HiddenValue::Terms => {
             terms::pack(keys.iter().enumerate().filter(|(nth, _)| definition.keys[*nth].encoding == KeyEncoding::Terms))
         }

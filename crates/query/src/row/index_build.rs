@@ -1,6 +1,6 @@
-//! Computes the hidden columns of a new index for the existing rows. Writing them adds the index's entries.
+//! Computes the hidden columns of an index for the existing rows. Writing them adds the index's entries.
 //!
-//! Invariant: the table is locked against writers, and the transaction sees its latest rows.
+//! Invariant: only the latest version of a row is written, under the table's exclusive lock or under the row's lock.
 
 use super::RunContext;
 use super::computed::Computer;
@@ -8,76 +8,166 @@ use super::plan::{BindOptions, RowPlan};
 use crate::access::Identity;
 use crate::rows;
 use crate::schema::Definitions;
-use atoll_model::{Error, ErrorKind, Index, Result, Row, SqlType, Table, Value};
-use atoll_ports::cluster::{FragmentRef, Transaction};
+use atoll_model::{Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value};
+use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::site::{KeyRange, LockMode, LockWait, RowChange, ScanRequest};
 use atoll_sql::syntax::tree::{Query, Select};
+use datafusion::arrow::array::Array as _;
 use futures::TryStreamExt;
 use std::ops::Bound;
 use std::sync::Arc;
 
 const CHUNK_ROWS: usize = 1024;
 
-/// Brings the hidden columns of an index up to date.
-///
-/// # Errors
-/// Those of the index's expressions, a violation of its constraint, and 40001 if the snapshot lacks committed rows.
-pub async fn build_index(
-    cx: &RunContext,
-    definitions: &Arc<Definitions>,
-    identity: &Identity,
-    table: &Arc<Table>,
-    index: &Index,
-) -> Result<()> {
-    cx.txn.lock_definitions(std::slice::from_ref(table)).await?;
-    cx.txn.check_sees_all_rows(table).await?;
-    let plan = RowPlan::bind(&Query::from(Select::default()).into(), definitions, identity, BindOptions::default())?;
-    let computer = Computer::new(&plan, cx, table)?;
-    for position in 0..table.fragments.len() {
-        let mut chunks = Chunks { fragment: FragmentRef { table: table.clone(), position }, after: None };
-        while let Some(old) = chunks.next(&*cx.txn).await? {
-            let mut new = old.clone();
-            computer.fill(std::slice::from_ref(index), &mut new).await?;
-            let changed = old.into_iter().zip(&new).filter(|(old, new)| old != *new);
-            let (keys, changes): (Vec<_>, Vec<_>) =
-                changed.map(|(old, new)| (table.key_of(new), RowChange::Update { old, new: new.clone() })).unzip();
-            if keys.is_empty() {
-                continue;
-            }
-            cx.txn.lock(&chunks.fragment, &keys, LockMode::NoKeyExclusive, LockWait::Wait).await?;
-            if let Err(error) = cx.txn.write(table, changes).await {
-                return Err(creation_error(computer.with_declared_key(error, &new).await, table, index));
+type Key = Vec<Value>;
+
+/// One transaction's part in the build of an index. Each method can fail with the errors of the index's expressions,
+/// and with a violation of its constraint.
+pub struct IndexBuild<'a> {
+    cx: RunContext,
+    plan: RowPlan,
+    table: &'a Arc<Table>,
+    index: &'a Index,
+}
+
+impl<'a> IndexBuild<'a> {
+    /// Prepares the evaluation of the index's expressions.
+    ///
+    /// # Errors
+    /// Those of the binder.
+    pub fn new(
+        cx: RunContext,
+        definitions: &Arc<Definitions>,
+        identity: &Identity,
+        table: &'a Arc<Table>,
+        index: &'a Index,
+    ) -> Result<Self> {
+        let plan =
+            RowPlan::bind(&Query::from(Select::default()).into(), definitions, identity, BindOptions::default())?;
+        Ok(IndexBuild { cx, plan, table, index })
+    }
+
+    /// Locks the table against writers, and updates all rows.
+    ///
+    /// # Errors
+    /// Also 40001 if the snapshot lacks committed rows.
+    pub async fn update_all(&self) -> Result<()> {
+        let txn = &self.cx.txn;
+        txn.lock_definitions(std::slice::from_ref(self.table)).await?;
+        txn.check_sees_all_rows(self.table).await?;
+        for position in 0..self.table.fragments.len() {
+            let mut rows = self.chunk(position, None).await?;
+            while let Some(last) = rows.last().map(|row| self.table.key_of(row)) {
+                let (old, new) = self.changes(rows).await?;
+                if !old.is_empty() {
+                    let (fragment, keys) = (self.fragment(position), self.keys(&old));
+                    txn.lock(&fragment, &keys, LockMode::NoKeyExclusive, LockWait::Wait).await?;
+                    self.write(old, new).await?;
+                }
+                rows = self.chunk(position, Some(last)).await?;
             }
         }
+        Ok(())
     }
-    Ok(())
-}
 
-/// Reads a fragment with one scan for each chunk, so that no scan is open during a write.
-struct Chunks {
-    fragment: FragmentRef,
-    after: Option<Vec<Value>>,
-}
+    /// Updates the next rows of a fragment, apart from those that other transactions have locked. Returns the last key
+    /// that was read, and the keys that were skipped.
+    ///
+    /// # Errors
+    /// Also 40001 if the table's definition has changed.
+    pub async fn update_chunk(&self, position: usize, after: Option<Key>) -> Result<(Option<Key>, Vec<Key>)> {
+        self.cx.txn.lock_table(self.table, TableLock::Write).await?;
+        let mut rows = self.chunk(position, after).await?;
+        let last = rows.last().map(|row| self.table.key_of(row));
+        if self.index.invalid {
+            rows.retain(|row| self.index.is_pending(self.table, row));
+        } else {
+            rows = self.changes(rows).await?.0;
+        }
+        Ok((last, self.update_rows(position, self.keys(&rows), LockWait::SkipLocked).await?))
+    }
 
-impl Chunks {
-    async fn next(&mut self, txn: &dyn Transaction) -> Result<Option<Vec<Row>>> {
-        let table = &self.fragment.table;
-        let request = ScanRequest {
-            columns: (0..table.columns.len()).collect(),
-            index: None,
-            range: KeyRange { lower: self.after.take().map_or(Bound::Unbounded, Bound::Excluded), ..KeyRange::ALL },
-            reverse: false,
-            limit: Some(CHUNK_ROWS),
-            batch_size: CHUNK_ROWS,
-        };
-        let types: Vec<SqlType> = table.columns.iter().map(|column| column.ty.clone()).collect();
-        let (mut batches, mut chunk) = (txn.scan(&self.fragment, request)?.1, Vec::new());
+    /// Locks and updates rows of a fragment. Returns the keys that were skipped.
+    ///
+    /// # Errors
+    /// As `update_chunk`.
+    pub async fn update_rows(&self, position: usize, keys: Vec<Key>, wait: LockWait) -> Result<Vec<Key>> {
+        let (txn, mut rows, mut skipped) = (&self.cx.txn, Vec::new(), Vec::new());
+        if keys.is_empty() {
+            return Ok(skipped);
+        }
+        // The write must not wait for a stronger lock.
+        let mode = if self.index.unique { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
+        let locks = txn.lock(&self.fragment(position), &keys, mode, wait).await?;
+        for (key, lock) in keys.into_iter().zip(locks) {
+            if lock.locked { rows.extend(lock.row) } else { skipped.push(key) }
+        }
+        // The parent of a co-located row can be as new as the row.
+        txn.begin_statement().await?;
+        let (old, new) = self.changes(rows).await?;
+        self.write(old, new).await.map(|()| skipped)
+    }
+
+    /// Returns true if a consistent snapshot of all fragments has a [pending](HiddenValue::Pending) row.
+    ///
+    /// # Errors
+    /// Those of a scan.
+    pub async fn has_pending_rows(&self) -> Result<bool> {
+        let flag = self.index.hidden_column(HiddenValue::Pending).and_then(|id| self.table.position(id));
+        let Some(flag) = flag else { return Ok(false) };
+        let fragments: Vec<_> = (0..self.table.fragments.len()).map(|position| self.fragment(position)).collect();
+        for fragment in &fragments {
+            self.cx.txn.site_for_read(fragment);
+        }
+        for fragment in &fragments {
+            let mut batches = self.cx.txn.scan(fragment, request(vec![flag]))?.1;
+            while let Some(batch) = batches.try_next().await? {
+                if batch.column(0).null_count() < batch.num_rows() {
+                    return Ok(true);
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(false)
+    }
+
+    fn fragment(&self, position: usize) -> FragmentRef {
+        FragmentRef { table: self.table.clone(), position }
+    }
+
+    fn keys(&self, rows: &[Row]) -> Vec<Key> {
+        rows.iter().map(|row| self.table.key_of(row)).collect()
+    }
+
+    /// Reads the next rows with a scan of their own, so that no scan is open during a write.
+    async fn chunk(&self, position: usize, after: Option<Key>) -> Result<Vec<Row>> {
+        let range = KeyRange { lower: after.map_or(Bound::Unbounded, Bound::Excluded), ..KeyRange::ALL };
+        let types: Vec<SqlType> = self.table.columns.iter().map(|column| column.ty.clone()).collect();
+        let request = ScanRequest { range, limit: Some(CHUNK_ROWS), ..request((0..types.len()).collect()) };
+        let (mut batches, mut chunk) = (self.cx.txn.scan(&self.fragment(position), request)?.1, Vec::new());
         while let Some(batch) = batches.try_next().await? {
             chunk.extend(rows::from_batch(&batch, &types)?);
         }
-        self.after = chunk.last().map(|row| table.key_of(row));
-        Ok(self.after.is_some().then_some(chunk))
+        Ok(chunk)
     }
+
+    /// Returns the old and the new versions of the rows whose hidden columns are outdated.
+    async fn changes(&self, old: Vec<Row>) -> Result<(Vec<Row>, Vec<Row>)> {
+        let mut new = old.clone();
+        Computer::new(&self.plan, &self.cx, self.table)?.fill(std::slice::from_ref(self.index), &mut new).await?;
+        Ok(old.into_iter().zip(new).filter(|(old, new)| old != new).unzip())
+    }
+
+    async fn write(&self, old: Vec<Row>, new: Vec<Row>) -> Result<()> {
+        let changes = old.into_iter().zip(new.clone()).map(|(old, new)| RowChange::Update { old, new }).collect();
+        let Err(error) = self.cx.txn.write(self.table, changes).await else { return Ok(()) };
+        let error = Computer::new(&self.plan, &self.cx, self.table)?.with_declared_key(error, &new).await;
+        Err(creation_error(error, self.table, self.index))
+    }
+}
+
+fn request(columns: Vec<usize>) -> ScanRequest {
+    ScanRequest { columns, index: None, range: KeyRange::ALL, reverse: false, limit: None, batch_size: CHUNK_ROWS }
 }
 
 /// Words a violation as PostgreSQL does while it builds an index.

@@ -23,6 +23,7 @@ mod history;
 mod identities;
 mod index_build;
 mod lookup;
+mod mixed_order;
 mod nested;
 mod output;
 mod plan;
@@ -42,7 +43,7 @@ pub use crate::access::{TransitionTable, TriggerCall};
 pub use bulk::BulkInsert;
 pub use constant::{evaluate_constant, evaluate_for_column};
 pub use explain::explain;
-pub use index_build::build_index;
+pub use index_build::IndexBuild;
 pub use nested::{NestedOptions, NestedResult, Nesting, run_nested};
 pub use plan::{BindOptions, RowPlan};
 pub use point::{PointContext, run_point};
@@ -162,7 +163,9 @@ async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) 
     let (started_at, is_inline) = (Instant::now(), plan.is_likely_short());
     let (columns, tag) = (plan.columns.clone(), tag(Command::Select));
     // A remote site gets one statement from the batch executor, instead of one for each lookup.
-    let may_be_small = cx.small_plans && !plan.has_effects && !plan.reads_remote_site(&*cx.cluster);
+    let may_be_small = cx.small_plans
+        && !plan.has_effects
+        && (!plan.reads_remote_site(&*cx.cluster) || suitability::reads_start_of_index(plan));
     if may_be_small
         && plan.history.begin_run()
         && let Some(rows) = query::run_small(plan, &cx, &parameters).await?

@@ -5,20 +5,20 @@
 use super::Usage;
 pub(super) use super::access_plan::domains;
 use super::access_plan::{AccessPlan, Domains, index_columns};
+use super::mixed_order::{self, Run, Runs, SortKey};
 use super::stored_table::StoredTable;
 use super::terms::Cover;
 use crate::read::AccessPath;
 use crate::row_id;
 use crate::rows;
 use atoll_macros::dyn_async;
-use atoll_model::{Domain, IndexId, Result, Row, Table, Value};
+use atoll_model::{Domain, IndexId, Result, Row, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{self, KeyRange};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows, TableSize};
 use datafusion::arrow::array::RecordBatch;
 use futures::TryStreamExt;
-use std::cmp::Ordering;
 use std::collections::{HashSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -43,8 +43,6 @@ pub(super) fn size(cluster: &dyn Cluster, table: &Table) -> TableSize {
 pub(super) struct TableScan {
     reader: Reader,
     parts: VecDeque<Part>,
-    /// The offsets of the sort columns in the rows that are read. Empty unless the parts are merged.
-    order: Vec<usize>,
     /// True if all rows are read by the first call.
     is_eager: bool,
     /// The ranges of inverted indexes that may replace the parts, until the first rows are requested.
@@ -71,6 +69,10 @@ struct Reader {
     index: Option<IndexId>,
     /// True if each range is a complete primary key, which is cheaper to look up than to scan.
     gets_rows: bool,
+    /// The sort columns in the rows that are read. Empty unless the parts are merged.
+    order: Vec<SortKey>,
+    /// For a mixed order, the numbers of index columns and of sort keys that have only one value in each part.
+    mixed: Option<(usize, usize)>,
     reverse: bool,
     batch_size: usize,
 }
@@ -80,11 +82,13 @@ struct Part {
     fragment: usize,
     state: PartState,
     rows: VecDeque<Row>,
+    /// The rest of the range, in a mixed order.
+    runs: Runs,
 }
 
 impl Part {
     fn new(fragment: usize, range: &KeyRange) -> Part {
-        Part { fragment, state: PartState::Unopened(range.clone()), rows: VecDeque::new() }
+        Part { fragment, state: PartState::Unopened(range.clone()), rows: VecDeque::new(), runs: Runs::default() }
     }
 }
 
@@ -102,15 +106,17 @@ impl TableScan {
         request: &ScanRequest<'_>,
         is_eager: bool,
     ) -> TableScan {
-        let (table, visible, domains) = (&stored.table, &stored.visible, domains(stored, &request.restrictions));
+        let (table, visible, mut domains) = (&stored.table, &stored.visible, domains(stored, &request.restrictions));
+        let is_external = || !crate::schema::is_embedded(&txn.catalog(), table);
+        domains.retain(|(column, _)| !(crate::schema::needs_embedded_index(table, *column) && is_external()));
         let has_long_list = domains.iter().any(|(_, domain)| matches!(domain, Domain::Values(list) if list.len() > 1));
         let lookups = if has_long_list { size(cluster, table).rows / ROWS_PER_LOOKUP } else { 0 };
         let max_ranges = lookups.clamp(MIN_RANGE_LIMIT, MAX_RANGE_LIMIT) as usize;
-        let AccessPlan { path: access, sorted_keys, covers } =
-            AccessPlan::choose(stored, request, &domains, max_ranges);
+        let AccessPlan { path: access, order, fixed_keys, covers } =
+            AccessPlan::choose(stored, request, &domains, max_ranges, &is_external);
         let fragments = stored.reduce(&domains);
         let parts = parts(table, &access, &fragments);
-        let sort_keys = &request.order[..if parts.len() <= MAX_MERGED_PARTS { sorted_keys } else { 0 }];
+        let sort_keys = &request.order[..if parts.len() <= MAX_MERGED_PARTS { order.len() } else { 0 }];
         let mut touched: Vec<usize> = parts.iter().map(|part| part.fragment).collect();
         touched.dedup();
         for position in &touched {
@@ -121,7 +127,9 @@ impl TableScan {
         positions.extend(stored.key.iter().filter(|_| request.identifies_rows || !covers.is_empty()));
         let first_sort_column = positions.len();
         positions.extend(sort_keys.iter().map(|(number, _)| stored.position(*number)));
-        let order = (first_sort_column..positions.len()).collect();
+        let order: Vec<SortKey> = (first_sort_column..positions.len()).zip(order).collect();
+        let reverse = order.first().is_some_and(|(_, order)| order.descending);
+        let is_mixed = !order.iter().all(|(_, order)| mixed_order::follows(*order, reverse));
         let mut scanned = positions.clone();
         scanned.sort_unstable();
         scanned.dedup();
@@ -135,12 +143,14 @@ impl TableScan {
             index: access.index,
             // A lock reports a concurrent change only for a row that was scanned.
             gets_rows: access.unique && access.index.is_none() && !request.identifies_rows,
-            reverse: sort_keys.first().is_some_and(|(_, order)| order.descending),
+            order,
+            mixed: is_mixed.then_some((access.equality_columns, fixed_keys)),
+            reverse,
             batch_size: request.expected_rows.map_or(MAX_BATCH_ROWS, |rows| rows.clamp(MIN_BATCH_ROWS, MAX_BATCH_ROWS)),
         };
         let sample = touched.first().filter(|_| !covers.is_empty() && access.equality_columns == 0);
         let other_rows = sample.map(|at| cluster.sites().statistics(table, table.fragments[*at].id).rows as usize);
-        TableScan { reader, parts, order, is_eager, covers, other_rows, returned: None, fragments: touched.len() }
+        TableScan { reader, parts, is_eager, covers, other_rows, returned: None, fragments: touched.len() }
     }
 
     /// Switches to an inverted index, if that reads fewer rows.
@@ -166,7 +176,7 @@ impl TableScan {
 
     /// Returns the next rows, each with the position of its fragment.
     async fn read(&mut self) -> Result<Vec<(usize, Row)>> {
-        if !self.order.is_empty() {
+        if !self.reader.order.is_empty() {
             return self.merge().await;
         }
         while let Some(part) = self.parts.front_mut() {
@@ -184,11 +194,7 @@ impl TableScan {
             self.reader.fill(part).await?;
         }
         self.parts.retain(|part| !part.rows.is_empty());
-        let compare = |a: &&mut Part, b: &&mut Part| {
-            let orderings = self.order.iter().map(|at| compare(&a.rows[0][*at], &b.rows[0][*at]));
-            let ordering = orderings.fold(Ordering::Equal, Ordering::then);
-            if self.reader.reverse { ordering.reverse() } else { ordering }
-        };
+        let compare = |a: &&mut Part, b: &&mut Part| mixed_order::compare(&self.reader.order, &a.rows[0], &b.rows[0]);
         let mut merged = Vec::new();
         while let Some(first) = self.parts.iter_mut().min_by(compare) {
             merged.extend(first.rows.pop_front().map(|row| (first.fragment, row)));
@@ -203,7 +209,7 @@ impl TableScan {
 #[dyn_async]
 impl TableRows for TableScan {
     fn sorted_prefix(&self) -> usize {
-        self.order.len()
+        self.reader.order.len()
     }
 
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
@@ -238,20 +244,49 @@ impl Reader {
                     let row = self.txn.get(&fragment, &key).await?;
                     part.rows.extend(row.map(|row| self.positions.iter().map(|at| row[*at].clone()).collect()));
                 }
-                PartState::Unopened(range) => {
-                    let (columns, &Reader { index, reverse, batch_size, .. }) = (self.scanned.clone(), self);
-                    let request = site::ScanRequest { columns, index, range, reverse, limit: None, batch_size };
-                    part.state = PartState::Open(self.txn.scan(&fragment, request)?.1);
-                }
+                PartState::Unopened(range) => match self.mixed {
+                    Some((columns, keys)) => part.runs = Runs::new(range, columns, keys),
+                    None => part.state = PartState::Open(self.open(&fragment, range, self.reverse, None)?),
+                },
                 PartState::Open(mut batches) => {
-                    let Some(batch) = batches.try_next().await? else { return Ok(false) };
+                    let Some(batch) = batches.try_next().await? else { continue };
                     part.rows = self.rows_of(&batch)?.into();
                     part.state = PartState::Open(batches);
                 }
-                PartState::Finished => return Ok(false),
+                PartState::Finished => match part.runs.next(&self.order) {
+                    Some(run) => Box::pin(self.read_run(&fragment, part, run)).await?,
+                    None => return Ok(false),
+                },
             }
         }
         Ok(true)
+    }
+
+    fn open(
+        &self,
+        fragment: &FragmentRef,
+        range: KeyRange,
+        reverse: bool,
+        limit: Option<usize>,
+    ) -> Result<BatchStream> {
+        let (columns, &Reader { index, batch_size, .. }) = (self.scanned.clone(), self);
+        Ok(self.txn.scan(fragment, site::ScanRequest { columns, index, range, reverse, limit, batch_size })?.1)
+    }
+
+    async fn read_run(&self, fragment: &FragmentRef, part: &mut Part, run: Run) -> Result<()> {
+        // The last row of a batch is always read again.
+        let limit = (!run.is_sorted(&self.order)).then_some(2 * self.batch_size);
+        let mut batches = self.open(fragment, run.range.clone(), run.is_reversed(&self.order), limit)?;
+        let Some(limit) = limit else {
+            part.state = PartState::Open(batches);
+            return Ok(());
+        };
+        let mut rows = Vec::new();
+        while let Some(batch) = batches.try_next().await? {
+            rows.extend(self.rows_of(&batch)?);
+        }
+        part.rows = part.runs.sort(&self.order, run, rows, limit).into();
+        Ok(())
     }
 
     fn rows_of(&self, batch: &RecordBatch) -> Result<Vec<Row>> {
@@ -278,11 +313,6 @@ impl Reader {
         }
         Ok(StoredRow { id, values })
     }
-}
-
-/// Compares values in index order, in which NULL comes last.
-fn compare(a: &Value, b: &Value) -> Ordering {
-    a.compare(b).unwrap_or_else(|| a.is_null().cmp(&b.is_null()))
 }
 
 /// Returns the ranges that each fragment can have rows in, by fragment.

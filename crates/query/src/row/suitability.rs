@@ -1,7 +1,7 @@
 //! Decides which statements may be large, and which can write their rows while they still read.
 //!
 //! Invariant: the decision depends only on the statement and the definitions of its tables. It does not change with
-//! their size, their sites or the node.
+//! their size or the node.
 
 use super::plan::RowPlan;
 use crate::schema::Source;
@@ -51,6 +51,26 @@ pub(super) fn may_be_large(plan: &RowPlan) -> bool {
     };
     // The two executors give a row different IDs, so two changes would not recognize it.
     !plan.locks_rows && !is_small && !plan.writes_in_with && plan.allows_batches()
+}
+
+/// Returns true for ORDER BY with LIMIT on the first column of a secondary index of an embedded table, unless an
+/// equality narrows the scan. The batch executor would read all rows for it.
+pub(super) fn reads_start_of_index(plan: &RowPlan) -> bool {
+    let Relation::Limit(input, _) = below_columns(&plan.algebra.root) else { return false };
+    let Relation::Sort(input, keys) = below_columns(input) else { return false };
+    let Some((scan, _)) = algebra::filtered_scan(below_columns(input)) else { return false };
+    let first = keys.first().and_then(|key| key.expr.as_column());
+    scan.table.indexes.iter().skip(1).filter_map(|index| index.first()).any(|at| Some(scan.columns[*at]) == first)
+        && reach(plan, MAX_LOOKUPS) > Reach::Prefix
+        && plan.table(&scan.table).is_ok_and(|stored| crate::schema::is_embedded(&plan.catalog, &stored.table))
+}
+
+/// Skips the operators that only compute or select columns.
+fn below_columns(mut relation: &Relation) -> &Relation {
+    while let Relation::Map(input, _) | Relation::Project(input, _) = relation {
+        relation = input;
+    }
+    relation
 }
 
 /// Returns the greatest reach of a statement's scans, if each may look up this many values.

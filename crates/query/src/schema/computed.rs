@@ -55,7 +55,7 @@ impl ComputedBinder<'_> {
             name: index.name.as_str().into(),
             keys: keys.collect::<Result<_>>()?,
             predicate: predicate.map(|syntax| self.expression(&syntax, RowUsage::IndexPredicate)).transpose()?,
-            member: self.number(index, HiddenValue::Member),
+            member: self.number(index, HiddenValue::Member).filter(|_| !index.invalid),
             is_exclusion: definition.is_exclusion(),
             is_deferred: definition.deferral == Deferral::Deferred,
         })
@@ -69,7 +69,7 @@ impl ComputedBinder<'_> {
         };
         let expr = self.expression(&syntax, RowUsage::IndexKey)?;
         let search = match key.encoding {
-            _ if key.operator.as_deref().is_some_and(|operator| operator != "=") => None,
+            _ if index.invalid || key.operator.as_deref().is_some_and(|operator| operator != "=") => None,
             KeyEncoding::Value if key.column().and_then(column).is_some_and(super::is_searchable) => {
                 expr.as_column().map(|column| KeySearch::Ordered(column.index()))
             }

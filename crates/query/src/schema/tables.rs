@@ -5,7 +5,7 @@
 use super::INPUT_OID;
 use crate::names::{self, PUBLIC};
 use crate::{collations, datums, user_types};
-use atoll_model::{Catalog, ColumnId, Generated, Result, Table};
+use atoll_model::{Catalog, ColumnId, ExactType, Generated, Result, SqlType, Table};
 use atoll_sql::algebra::{self, ColumnDefault, UniqueKey};
 use atoll_sql::syntax::tree::{Expr, Name};
 use atoll_sql::syntax::{build, parse_expression};
@@ -42,6 +42,20 @@ pub(crate) fn is_searchable(column: &atoll_model::Column) -> bool {
     datums::is_searchable(&column.ty) && column.has_stored_equality()
 }
 
+/// Returns true for a `jsonb` or array column in which an index finds equal values, but no ranges.
+pub(crate) fn is_exact_composite(column: &atoll_model::Column) -> bool {
+    matches!(column.ty, SqlType::Exact(ExactType::Jsonb | ExactType::Array(_)))
+        && column.declared.is_none()
+        && column.collation.is_none()
+}
+
+/// Returns true if an external database may miss equal values in an index on a column. MySQL compares `jsonb` as text,
+/// and therefore allows it in no primary key.
+pub(crate) fn needs_embedded_index(table: &Table, column: ColumnId) -> bool {
+    !table.key.contains(&column)
+        && table.position(column).is_some_and(|at| table.columns[at].ty == SqlType::Exact(ExactType::Jsonb))
+}
+
 /// Translates a table that need not be in the catalog yet, for binding expressions over its rows.
 ///
 /// # Errors
@@ -67,14 +81,20 @@ pub(super) fn stored_table(catalog: &Catalog, table: &Table, schema: &str, name:
         let collation = collations::of_column(catalog, column);
         translated.columns.push(algebra::Column { name, ty, collation, not_null: column.not_null, default });
     }
-    let unique =
-        table.declared_indexes().filter(|index| index.unique).map(|index| (&index.name, &index.columns, false));
+    let unique = table
+        .declared_indexes()
+        .filter(|index| index.unique && !index.invalid)
+        .map(|index| (&index.name, &index.columns, false));
     for (name, columns, primary) in table.primary_key.iter().map(|name| (name, &table.key, true)).chain(unique) {
         let columns = columns.iter().map(index_of).collect::<Option<_>>().unwrap_or_default();
         translated.unique_keys.push(UniqueKey { name: name.into(), columns, primary });
     }
-    for columns in std::iter::once(&table.key).chain(table.indexes.iter().map(|index| &index.columns)) {
-        let searchable = columns.iter().map_while(index_of).take_while(|at| is_searchable(visible[*at]));
+    let has_lookups = |column: &atoll_model::Column| {
+        let is_supported = || !needs_embedded_index(table, column.id) || super::is_embedded(catalog, table);
+        is_searchable(column) || (is_exact_composite(column) && is_supported())
+    };
+    for columns in std::iter::once(&table.key).chain(table.valid_indexes().map(|index| &index.columns)) {
+        let searchable = columns.iter().map_while(index_of).take_while(|at| has_lookups(visible[*at]));
         translated.indexes.push(searchable.collect());
     }
     for check in &table.checks {

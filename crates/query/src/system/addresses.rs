@@ -51,6 +51,11 @@ impl Address {
         Address::new(class::DEFAULT, 0xC000_0000 | (relation << 11) | u32::from(column.unsigned_abs()))
     }
 
+    /// The inverse of [`Address::default_of`].
+    pub fn column_of_default(self) -> Self {
+        Address::column((self.oid & !0xC000_0000) >> 11, (self.oid & 0x7FF) as i16)
+    }
+
     /// Returns `None` for the objects that PostgreSQL's catalogs do not list.
     pub fn of(catalog: &Catalog, object: &ObjectId) -> Option<Self> {
         let (class, oid) = match object {

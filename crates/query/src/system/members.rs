@@ -137,8 +137,8 @@ impl<'a> TableEntry<'a> {
                 oid: derived_oid(FIRST_INDEX, self.oid(), number),
                 name: name.clone(),
                 stored_name: name,
+                is_primary: number == 0 || definition.primary,
                 definition,
-                is_primary: number == 0,
                 is_constraint,
                 parent: is_inherited.then(|| derived_oid(FIRST_INDEX, table.id.0, number)),
             };
@@ -189,6 +189,11 @@ impl<'a> IndexEntry<'a> {
 
     pub fn object(&self) -> ObjectId {
         ObjectId::Index(self.owner.table.id, self.stored_name.to_owned())
+    }
+
+    /// Returns the stored index if its concurrent build has not finished.
+    pub fn unfinished(&self) -> Option<&'a atoll_model::Index> {
+        self.owner.table.indexes.iter().find(|index| index.invalid && index.name == self.stored_name)
     }
 
     /// Returns the names of the keys and of the included columns.

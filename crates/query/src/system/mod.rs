@@ -6,6 +6,7 @@
 pub(crate) mod acl;
 pub(crate) mod addresses;
 pub mod definitions;
+mod descriptions;
 pub mod functions;
 mod identifiers;
 pub(crate) mod lookup;
@@ -18,6 +19,7 @@ pub(crate) mod settings;
 pub(crate) mod signatures;
 pub(crate) mod texts;
 
+pub use operator_classes::check_operator_class;
 pub use reader::Reader;
 
 use crate::names::SearchPath;

@@ -1,6 +1,8 @@
 //! The access methods and operator classes that indexes can name.
 
+use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result};
 use atoll_sql::catalog::{self, TypeId};
+use atoll_sql::types::Type;
 use std::sync::LazyLock;
 
 /// The names and OIDs of the index access methods.
@@ -73,6 +75,54 @@ pub(crate) fn class_oid(method: &str, name: Option<&str>, ty: TypeId) -> u32 {
     let default = |ty: TypeId| classes().find(|class| class.is_default && class.input == ty);
     let named = name.and_then(|name| classes().find(|class| class.name == name));
     named.or_else(|| default(input_type(ty))).or_else(|| default(TypeId::TEXT)).map_or(0, |class| class.oid)
+}
+
+/// Checks that a database has an operator class, and that the class accepts a type.
+///
+/// # Errors
+/// 42704 or 42804.
+pub fn check_operator_class(
+    catalog: &Catalog,
+    database: DatabaseId,
+    method: &str,
+    class: &str,
+    ty: &Type,
+) -> Result<()> {
+    let is_installed = extension_of(class).is_none_or(|name| catalog.extension(database, name).is_some());
+    let input = class_input(method, class).filter(|_| is_installed).ok_or_else(|| {
+        let message = format!("operator class \"{class}\" does not exist for access method \"{method}\"");
+        Error::new(ErrorKind::UndefinedObject, message)
+    })?;
+    let accepts = match input {
+        TypeId::ANYRANGE => ty.subtype().is_some(),
+        TypeId::ANYMULTIRANGE => ty.range().is_some(),
+        TypeId::ANYARRAY | TypeId::ANYENUM => input == input_type(ty.id),
+        // A class stays with its key if the column changes to a related type.
+        _ => input == TypeId::RECORD || input.info().category == ty.id.info().category,
+    };
+    let message = || format!("operator class \"{class}\" does not accept data type {}", ty.name());
+    if accepts { Ok(()) } else { Err(Error::new(ErrorKind::DatatypeMismatch, message())) }
+}
+
+/// Returns the input type of a class. Most names consist of that type and of affixes that depend on the method.
+fn class_input(method: &str, class: &str) -> Option<TypeId> {
+    if let Some(listed) = CLASSES.iter().find(|own| own.method == method && own.name == class) {
+        return Some(listed.input);
+    }
+    let affixes: &[(&str, &str)] = match method {
+        "btree" => &[("btree_", ""), ("", "_image")],
+        "hash" => &[("hash_", ""), ("", "_pattern")],
+        "gin" => &[("gin_", "")],
+        "gist" => &[("gist_", "")],
+        "brin" => &[("", "_minmax"), ("", "_minmax_multi"), ("", "_bloom"), ("", "_inclusion")],
+        _ => &[("quad_", ""), ("kd_", "")],
+    };
+    let name = class.strip_suffix("_ops")?;
+    let stem = affixes.iter().find_map(|(prefix, suffix)| name.strip_prefix(prefix)?.strip_suffix(suffix));
+    let stem = stem.unwrap_or(name);
+    let of_extensions = [TypeId::CITEXT, TypeId::HSTORE, TypeId::LTREE].into_iter().chain(TypeId::LTREE.array());
+    let mut types = POLYMORPHIC.into_iter().chain(of_extensions).chain(catalog::types().iter().map(|ty| ty.id));
+    types.find(|ty| ty.info().name.trim_start_matches("any") == stem)
 }
 
 /// Returns the extension that provides a class.

@@ -8,8 +8,10 @@ use arc_swap::ArcSwap;
 use atoll_model::leaderless::Clock;
 use atoll_model::{Catalog, FragmentId};
 use atoll_node::Node;
+use atoll_ports::backup::{BackupSource, JobStore};
 use atoll_ports::cluster::{AdvisoryLocks, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 use atoll_ports::cluster::{Cluster, DataDirectory, NodeInfo, Transaction};
+use atoll_ports::monitor::Monitor;
 use atoll_ports::site::BranchOptions;
 use atoll_ports::splits::Splitter;
 
@@ -24,6 +26,7 @@ impl CurrentNode {
 
     /// Replaces the node when a new term begins.
     pub fn replace(&self, node: Arc<Node>) {
+        node.inherit_sessions(&self.node());
         self.0.store(node);
     }
 
@@ -78,8 +81,24 @@ impl Cluster for CurrentNode {
         self.0.load().maintenance()
     }
 
+    fn change_log(&self) -> Arc<dyn atoll_ports::change_log::ChangeCapture> {
+        self.0.load().change_log()
+    }
+
     fn views(&self) -> Arc<dyn ClusterViews> {
         self.0.load().views()
+    }
+
+    fn backups(&self) -> Arc<dyn BackupSource> {
+        self.0.load().backups()
+    }
+
+    fn job_store(&self) -> Arc<dyn JobStore> {
+        self.0.load().job_store()
+    }
+
+    fn monitor(&self) -> Arc<dyn Monitor> {
+        self.0.load().monitor()
     }
 
     fn splitter(&self) -> Arc<dyn Splitter> {

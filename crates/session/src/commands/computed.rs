@@ -5,9 +5,9 @@
 use crate::ddl;
 use crate::settings::Settings;
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Index, Result, Table};
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Index, Result, Table, TableChange};
 use atoll_ports::session::Execution;
-use atoll_query::row;
+use atoll_query::row::IndexBuild;
 use atoll_sql::syntax::tree::{Name, QualifiedName, Reindex};
 use std::sync::Arc;
 
@@ -25,21 +25,44 @@ pub(super) async fn reindex(cx: &StatementContext, reindex: &Reindex) -> Result<
     // The lock on the catalog keeps the definitions current.
     cx.with_binder(|binder| ddl::reindex_targets(binder, reindex))?;
     cx.txn.lock_definitions(&[]).await?;
-    for (table, index) in cx.with_binder(|binder| ddl::reindex_targets(binder, reindex))? {
-        build(cx, &table, &index).await?;
+    let mut targets = cx.with_binder(|binder| ddl::reindex_targets(binder, reindex))?;
+    // Replacing an index changes its table's definition.
+    targets.sort_by_key(|(_, index)| index.invalid);
+    for (table, index) in targets {
+        if index.invalid { replace(cx, &table, &index).await? } else { build(cx, &table, &index).await? }
     }
     Ok(Execution::Done { tag: "REINDEX", rows: None })
 }
 
+/// Drops an index and creates it again.
+async fn replace(cx: &StatementContext, table: &Table, index: &Index) -> Result<()> {
+    cx.txn.apply(CatalogCommand::DropIndex { name: table.name.sibling(&index.name) }).await?;
+    let create = CatalogCommand::CreateIndex { table: table.name.clone(), index: table.new_index(index) };
+    let before = cx.catalog();
+    cx.txn.apply(create.clone()).await?;
+    if let Some(change) = table.partition_member(&index.name).cloned().map(TableChange::AddPartitionMember) {
+        cx.txn.apply(CatalogCommand::AlterTable { table: table.name.clone(), change }).await?;
+    }
+    backfill(cx, &before, &create).await
+}
+
 async fn build(cx: &StatementContext, table: &Arc<Table>, index: &Index) -> Result<()> {
-    if index.hidden.is_empty() {
+    if index.hidden.is_empty() || index.invalid {
         return Ok(());
     }
+    Box::pin(start_build(cx, table, index)?.update_all()).await
+}
+
+pub(super) fn start_build<'a>(
+    cx: &StatementContext,
+    table: &'a Arc<Table>,
+    index: &'a Index,
+) -> Result<IndexBuild<'a>> {
     let (catalog, mut settings) = (cx.catalog(), Settings::clone(cx.settings()));
     let owner = catalog.owner_of(table.id);
     settings.restrict_to(owner, catalog.is_superuser(owner));
     let cx = cx.with_settings(Arc::new(settings));
-    Box::pin(row::build_index(&cx.run_context(), &cx.definitions(), cx.identity(), table, index)).await
+    IndexBuild::new(cx.run_context(), &cx.definitions(), cx.identity(), table, index)
 }
 
 /// Returns the column list of COPY. An empty list stays empty, unless the table has generated columns.

@@ -145,7 +145,7 @@ fn byte(option: &UtilityOption) -> Result<u8> {
     }
 }
 
-fn boolean(option: &UtilityOption) -> Result<bool> {
+pub(super) fn boolean(option: &UtilityOption) -> Result<bool> {
     let value = if option.value.is_none() { Ok(true) } else { text::parse_bool(&string(option)?) };
     value.map_err(|_| Error::new(ErrorKind::Syntax, format!("{} requires a Boolean value", option.name)))
 }

@@ -1,12 +1,12 @@
 //! The steps of DDL that read or write rows and counters.
 //!
-//! Invariant: a step that validates or copies a table holds its exclusive lock. Triggers and policies do not apply.
+//! Invariant: a step that validates or copies a table holds its exclusive lock, unless all writers already enforce the
+//! constraint. Triggers and policies do not apply.
 
-use crate::ddl;
+use crate::ddl::{self, DdlStep};
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, ObjectId, RelationName, Result, Table, TableChange};
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, RelationName, Result, Table, TableChange};
 use atoll_query::access::Identity;
-use atoll_query::references;
 use atoll_query::row::{BindOptions, RowPlan};
 use atoll_sql::syntax::tree::Dml;
 use std::sync::Arc;
@@ -16,22 +16,51 @@ fn bind(cx: &StatementContext, statement: &Dml, identity: &Identity) -> Result<A
     RowPlan::bind(statement, &cx.definitions(), identity, options).map(Arc::new).map_err(Error::without_position)
 }
 
-/// Locks tables, or those of the named fragments, against writes.
-async fn lock(cx: &StatementContext, names: &[RelationName]) -> Result<Vec<Arc<Table>>> {
-    let catalog = cx.catalog();
-    let tables: Vec<_> =
-        names.iter().filter_map(|name| catalog.tables.get(&catalog.secured_relation(name)?).cloned()).collect();
-    cx.txn.lock_definitions(&tables).await?;
-    Ok(tables)
+/// Returns the named tables, and those of the named fragments.
+fn tables(catalog: &Catalog, names: &[RelationName]) -> Vec<Arc<Table>> {
+    names.iter().filter_map(|name| catalog.tables.get(&catalog.secured_relation(name)?).cloned()).collect()
 }
 
-/// Locks tables against writes, and then returns true if `query` finds a row.
-pub(super) async fn finds_row(cx: &StatementContext, locked_tables: &[RelationName], query: &Dml) -> Result<bool> {
-    for table in lock(cx, locked_tables).await? {
-        // If a site cannot detect newer rows, the query validates the snapshot.
-        let checked = cx.txn.check_sees_all_rows(&table).await;
-        checked.or_else(|error| if error.kind() == ErrorKind::NotSupported { Ok(()) } else { Err(error) })?;
+/// Locks tables against writes, and checks that the transaction sees all their rows.
+pub(super) async fn lock(cx: &StatementContext, names: &[RelationName]) -> Result<()> {
+    let tables = tables(&cx.catalog(), names);
+    cx.txn.lock_definitions(&tables).await?;
+    for table in &tables {
+        cx.txn.check_sees_all_rows(table).await?;
     }
+    Ok(())
+}
+
+/// Returns the positions of the steps that validate constraints which have been enforced since the committed catalog
+/// `since`. No writer can add a violation, so these steps need no lock.
+pub(super) fn enforced_checks(catalog: &Catalog, since: &Catalog, steps: &[DdlStep]) -> Vec<usize> {
+    let is_unchanged = |table: &Arc<Table>| {
+        table.leaderless().is_none() && since.tables.get(&table.id).is_some_and(|old| Arc::ptr_eq(old, table))
+    };
+    let is_enforced = |pair: &&[DdlStep]| match pair {
+        [DdlStep::Check { locked_tables, .. }, DdlStep::Apply(CatalogCommand::AlterTable { change, .. })] => {
+            matches!(change, TableChange::SetValid { valid: true, .. })
+                && tables(catalog, locked_tables).iter().all(is_unchanged)
+        }
+        _ => false,
+    };
+    (0..steps.chunks(2).take_while(is_enforced).count()).map(|pair| 2 * pair).collect()
+}
+
+/// Runs a step's validation query while writes continue.
+pub(super) async fn check_enforced(cx: &StatementContext, step: &DdlStep) -> Result<()> {
+    let DdlStep::Check { query, error, .. } = step else { return Ok(()) };
+    // A query can see the commits of two sites out of order, and thus a row without its parent.
+    for _ in 0..2 {
+        if !finds_row(cx, query).await? {
+            return Ok(());
+        }
+        cx.txn.begin_statement().await?;
+    }
+    Err(error.clone())
+}
+
+pub(super) async fn finds_row(cx: &StatementContext, query: &Dml) -> Result<bool> {
     Ok(!cx.rows(&bind(cx, query, &ddl::stored_path(cx.identity()))?, &[]).await?.is_empty())
 }
 
@@ -41,9 +70,7 @@ pub(super) async fn run(cx: &StatementContext, statement: &Dml) -> Result<()> {
 
 /// Runs an INSERT that copies all rows of `source`.
 pub(super) async fn copy(cx: &StatementContext, source: &RelationName, statement: &Dml) -> Result<()> {
-    for table in lock(cx, std::slice::from_ref(source)).await? {
-        cx.txn.check_sees_all_rows(&table).await?;
-    }
+    lock(cx, std::slice::from_ref(source)).await?;
     run(cx, statement).await.map_err(|error| describe_existing_rows(source, error))
 }
 
@@ -93,10 +120,5 @@ pub(super) fn check_mergeable(cx: &StatementContext, command: &CatalogCommand) -
         _ => None,
     };
     let Some(table) = table.filter(|table| table.leaderless().is_some()) else { return Ok(()) };
-    table.checks.iter().try_for_each(|check| {
-        let read = references::dependencies(&cx.definitions(), &ObjectId::Constraint(table.id, check.name.clone()));
-        let mut columns: Vec<_> = table.columns.iter().map(|column| column.id).collect();
-        columns.retain(|column| read.contains(&ObjectId::Column(table.id, *column)));
-        Catalog::check_mergeable(table, &check.name, &columns)
-    })
+    ddl::layout::check_mergeable(&cx.definitions(), table)
 }

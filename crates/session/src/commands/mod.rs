@@ -2,10 +2,13 @@
 //!
 //! Invariant: each command checks its own privileges before it changes anything.
 
+mod changefeed;
 pub(crate) mod cluster;
 mod computed;
+pub(crate) mod concurrent;
 pub(crate) mod copy;
 mod data_steps;
+mod deferred;
 pub(crate) mod materialized;
 mod namespaces;
 mod ownership;
@@ -29,11 +32,13 @@ use atoll_sql::syntax::tree::{ImportForeignSchema, Statement};
 /// Binds and runs a DDL statement that was parsed from `text`.
 async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) -> Result<Execution> {
     cx.with_binder(|binder| privileges::check_before_binding(statement, &cx.authorization(), binder))?;
+    concurrent::warn_in_block(cx, statement);
     let bound = match statement {
         // A refresh never blocks readers, with or without CONCURRENTLY.
         Statement::RefreshMaterializedView { name, with_data, concurrently: _ } => {
             return materialized::refresh(cx, name, *with_data).await;
         }
+        Statement::Changefeed(name, action) => return Box::pin(changefeed::run(cx, name, action, text)).await,
         Statement::Listen(name) => return channels::listen(&cx.view, name).map(|()| done("LISTEN")),
         Statement::Unlisten(name) => return channels::unlisten(&cx.view, name.as_deref()).map(|()| done("UNLISTEN")),
         Statement::Notify { channel, payload } => {

@@ -1,14 +1,15 @@
 //! The parts of DDL that depend on databases, schemas and sessions, and that binding alone cannot handle.
 //!
-//! Invariant: a database is dropped or renamed only while this node has no clients in it.
+//! Invariant: a database is dropped or renamed only while no reachable node has clients in it.
 
 use super::{bind_and_run, temporary};
 use crate::ddl;
 use crate::settings::Settings;
 use crate::statement::StatementContext;
 use atoll_model::{DatabaseId, Error, ErrorKind, Result, SchemaId};
+use atoll_ports::monitor::Signal;
 use atoll_ports::session::Execution;
-use atoll_query::access::SessionAccess;
+use atoll_query::access::send_signal;
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::syntax::tree::{CreateSchema, ObjectAction, ObjectKind, ObjectName, QualifiedName, Statement};
 use std::sync::Arc;
@@ -35,6 +36,12 @@ pub(crate) async fn run_ddl(cx: &StatementContext, statement: &Statement, text: 
         {
             wait_for_clients(&cx, statement, &alter.object.name, false).await?;
         }
+        Statement::Drop(drop)
+            if matches!(drop.kind, ObjectKind::Endpoint | ObjectKind::Consumer)
+                && cx.identity().database != DatabaseId::DEFAULT =>
+        {
+            return Err(Error::unsupported("endpoints and consumers can be dropped only in database \"atoll\""));
+        }
         Statement::CreateEndpoint(_) | Statement::CreateConsumer(_) | Statement::AlterConsumer { .. } => {
             if cx.identity().database != DatabaseId::DEFAULT || !cx.catalog().schemas.contains_key(&SchemaId::PUBLIC) {
                 return Err(Error::unsupported("endpoints and consumers need schema \"public\" of database \"atoll\""));
@@ -58,7 +65,7 @@ async fn run_one(mut cx: StatementContext, mut statement: Statement, text: &str)
     clauses.apply(&cx).await.map(|()| execution)
 }
 
-/// Waits until this node has no clients in a database. With `force`, ends their sessions.
+/// Waits until no node has clients in a database. With `force`, ends their sessions.
 async fn wait_for_clients(cx: &StatementContext, statement: &Statement, name: &ObjectName, force: bool) -> Result<()> {
     // Binding checks the privileges.
     cx.with_binder(|binder| ddl::bind(statement, binder))?;
@@ -67,7 +74,15 @@ async fn wait_for_clients(cx: &StatementContext, statement: &Statement, name: &O
     let Some(database) = database.filter(|id| *id != DatabaseId::DEFAULT) else { return Ok(()) };
     let started_at = Instant::now();
     loop {
-        let clients = cx.shared.sessions.connected_to(database);
+        let mut clients = match cx.shared.cluster.monitor().find_sessions(None).await {
+            // A node that has failed soon leaves the term.
+            Err(_) if started_at.elapsed() < DISCONNECT_TIMEOUT => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            sessions => sessions?,
+        };
+        clients.retain(|client| client.database == database && client.process_id >= 0);
         let detail = match clients.len() {
             0 => return Ok(()),
             1 => "There is 1 other session using the database.".to_owned(),
@@ -78,7 +93,9 @@ async fn wait_for_clients(cx: &StatementContext, statement: &Statement, name: &O
             return Err(Error::new(ErrorKind::ObjectInUse, message).detail(detail));
         }
         if force {
-            clients.into_iter().try_for_each(|client| cx.view.terminate(client).map(drop))?;
+            for client in &clients {
+                send_signal(&*cx.view, client, Signal::Terminate).await?;
+            }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

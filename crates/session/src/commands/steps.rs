@@ -3,7 +3,7 @@
 //! Invariant: privileges are checked before the first step, and again once the catalog is locked. The generated queries
 //! and changes are not checked separately, because the role need not be able to read a table that it owns.
 
-use super::{computed, data_steps, ownership, unreplicated};
+use super::{computed, data_steps, deferred, ownership, unreplicated};
 use crate::ddl::{Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
@@ -89,9 +89,14 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     // Some DDL statements have no catalog command, but must still be checked against the latest catalog.
     recheck_privileges(cx, &steps, &initial_catalog)?;
     notices.into_iter().for_each(|notice| cx.notice(notice));
+    let enforced = data_steps::enforced_checks(&initial_catalog, &cx.shared.cluster.catalog(), &steps);
+    for position in &enforced {
+        Box::pin(data_steps::check_enforced(cx, &steps[*position])).await?;
+    }
     let mut is_first_command = true;
-    for step in &steps {
+    for (position, step) in steps.iter().enumerate() {
         match step {
+            DdlStep::Check { .. } if enforced.contains(&position) => {}
             DdlStep::Apply(command) | DdlStep::Cascade(command) => {
                 let truncation = Some(command).filter(|_| tag == "TRUNCATE TABLE");
                 super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::Before).await?;
@@ -102,6 +107,8 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 }
                 cx.shared.external.prepare(&cx.catalog(), command).await?;
                 cx.view.session.nesting.check_unused(&before, &cx.catalog(), tag)?;
+                deferred::check_no_pending_events(cx, &before, command, tag)?;
+                deferred::warn_of_immediate_keys(cx, &before, command);
                 data_steps::check_mergeable(cx, command)?;
                 Box::pin(computed::backfill(cx, &before, command)).await?;
                 super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::After).await?;
@@ -110,7 +117,8 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 }
             }
             DdlStep::Check { locked_tables, query, error } => {
-                if data_steps::finds_row(cx, locked_tables, query).await? {
+                data_steps::lock(cx, locked_tables).await?;
+                if data_steps::finds_row(cx, query).await? {
                     return Err(error.clone());
                 }
             }
@@ -124,6 +132,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     for message in cx.catalog().newly_disabled_endpoints(&initial_catalog) {
         cx.notice(Notice::new("WARNING", "01000", message));
     }
+    cx.txn.end_definitions();
     Ok(())
 }
 

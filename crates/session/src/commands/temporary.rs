@@ -73,6 +73,8 @@ pub(super) async fn prepare_table(cx: &mut StatementContext, create: &mut Create
     }
     let has_placement = !create.options.is_empty() || create.partition_by.is_some() || create.partition_of.is_some();
     if is_temporary && !has_placement && create.tablespace.is_none() {
+        // Only the transaction's own catalog may have the schema, so the privileges are checked against that one.
+        cx.txn.lock_definitions(&[]).await?;
         let (catalog, node) = (cx.catalog(), cx.view.session.temporary.get().and_then(|schema| schema.key.node));
         let mut embedded = catalog.sites.values().filter(|site| site.engine == atoll_model::SiteEngine::Embedded);
         create.tablespace = embedded.find(|site| site.node() == node).map(|site| site.name.as_str().into());

@@ -14,7 +14,11 @@ pub(super) fn notify(cx: &StatementContext, command: &CatalogCommand) {
         _ => return,
     };
     let catalog = cx.catalog();
-    let Some(table) = catalog.table(name).filter(|_| name.as_str() != BLOBS_TABLE) else { return };
+    let Some(table) =
+        catalog.table(name).filter(|_| name.as_str() != BLOBS_TABLE && !catalog.is_temporary(name.schema()))
+    else {
+        return;
+    };
     let mut created = table
         .fragments
         .iter()
@@ -26,8 +30,8 @@ pub(super) fn notify(cx: &StatementContext, command: &CatalogCommand) {
         Some(fragment) => format!("fragment \"{fragment}\" of table \"{name}\" is not replicated"),
         None => format!("table \"{name}\" is not replicated"),
     };
-    let hint = "Its rows are lost if a node loses its disk. To replicate a table, create it \
-                WITH (replicas = 3, replication = 'quorum') or WITH (replicas = 2, replication = 'all').";
+    let hint = "Its rows are lost if a node loses its disk. To replicate a table, use ALTER TABLE … \
+                SET (replicas = 3, replication = 'quorum') or SET (replicas = 2, replication = 'all').";
     cx.notice(Notice::new("NOTICE", "00000", message).hint(hint));
 }
 

@@ -24,7 +24,7 @@ pub(crate) fn dml_of(statement: &Statement) -> Result<Option<Cow<'_, Dml>>> {
         Statement::Explain { statement, .. } => {
             let command = match &**statement {
                 Statement::Dml(_) => return dml_of(statement),
-                Statement::Execute(_) => "EXECUTE",
+                Statement::Execute(_) => "EXECUTE in a routine",
                 Statement::DeclareCursor(_) => "DECLARE",
                 Statement::RefreshMaterializedView { .. } => "REFRESH",
                 _ => "CREATE",
@@ -34,7 +34,9 @@ pub(crate) fn dml_of(statement: &Statement) -> Result<Option<Cow<'_, Dml>>> {
         Statement::DeclareCursor(declare) => Box::new(declare.query.clone()),
         Statement::CreateTable(create) if let Some(query) = &create.query => match &query.source {
             TableSource::Query(query) => query.clone(),
-            TableSource::Execute(_) => return Err(Error::unsupported("CREATE TABLE AS EXECUTE is not supported")),
+            TableSource::Execute(_) => {
+                return Err(Error::unsupported("CREATE TABLE AS EXECUTE in a routine is not supported"));
+            }
         },
         _ => return Ok(None),
     };

@@ -1,7 +1,6 @@
 //! Adds, validates and alters the constraints of an existing table or fragment.
 //!
-//! Invariant: a constraint is committed as valid only after a query has verified that every row satisfies it, in the
-//! same transaction and under the table's exclusive lock.
+//! Invariant: a constraint is committed as valid only after a query has verified that every row satisfies it.
 
 use super::constraint::{self, TableConstraint};
 use super::steps::CatalogPreview;
@@ -40,8 +39,7 @@ pub(super) fn add(
         let (name, deferral) = (syntax.name.as_deref().map(str::to_owned), constraint::deferral(syntax.attributes));
         let index = index_constraint::take_existing(table, existing, name, deferral, bound)?;
         if matches!(syntax.kind, ConstraintKind::PrimaryKey(_)) {
-            index_constraint::check_primary_key(key, deferral)?;
-            Some(TableConstraint::PrimaryKey { name: index.name, columns: index.columns })
+            Some(index_constraint::primary_key(index))
         } else if deferral.is_never() {
             // The index keeps its layout, so it need not be dropped.
             bound.steps.pop();

@@ -94,7 +94,7 @@ fn set_option(catalog: &Catalog, table: &Table, name: &str, value: Option<&str>)
         _ => {
             return Err(Error::unsupported(format!("ALTER TABLE … SET ({name} = …) is not supported")).hint(
                 "Valid options are on_replica_down, auto_split, cache_ttl, write_quorum, read_quorum, sloppy_quorum \
-                 and topology.",
+                 and topology, and those of the layout: fragments, replicas, sites, replication and colocate_with.",
             ));
         }
     };

@@ -9,7 +9,8 @@ use super::{
     undefined_table, validation,
 };
 use atoll_model::{
-    Catalog, Column, Error, ErrorKind, NewColumn, ObjectId, Result, SiteEngine, SqlType, Table, TableChange,
+    Catalog, Column, Error, ErrorKind, Fragmentation, NewColumn, ObjectId, Result, SiteEngine, SqlType, Table,
+    TableChange,
 };
 use atoll_query::user_types::ColumnType;
 use atoll_sql::syntax::tree::{Expr, ExprKind, QualifiedName, TypeName};
@@ -92,6 +93,26 @@ impl TypeChange {
         Error::new(ErrorKind::DatatypeMismatch, message)
     }
 
+    /// Checks that the rows that are stored with their parent rows in `table` stay with them.
+    fn check_keeps_parents(&self, catalog: &Catalog, table: &Table) -> Result<()> {
+        let (old, new) = (&self.old.ty, &self.new.ty);
+        let are_integers = [old, new].iter().all(|ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8));
+        let keeps_values = self.is_cast && (are_integers || old == new || is_widening(old, new));
+        let places_rows = table.placement_positions().iter().any(|position| table.columns[*position].id == self.old.id);
+        let child = catalog.tables.values().find(|child| match child.fragmentation {
+            Fragmentation::Derived { parent, parent_column, direct: false, .. } => {
+                parent == table.id && (places_rows || parent_column == self.old.id)
+            }
+            _ => false,
+        });
+        let Some(child) = child.filter(|_| !keeps_values) else { return Ok(()) };
+        let (column, child) = (&self.old.name, &child.name);
+        Err(Error::unsupported(format!(
+            "cannot convert column \"{column}\" because table \"{child}\" is co-located by it"
+        ))
+        .hint(format!("Use ALTER TABLE {child} SET (colocate_with = none) first.")))
+    }
+
     /// Returns true if the stored values and index entries remain valid.
     fn keeps_storage(&self, catalog: &Catalog, table: &Table) -> bool {
         // An external database has its own copy of the type.
@@ -140,6 +161,7 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
     if rewritten.is_empty() {
         return Ok(());
     }
+    rewritten.iter().try_for_each(|change| change.check_keeps_parents(binder.catalog, table))?;
     let (mut layout, mut retyped) = (rebuild::layout_of(table), table.clone());
     for TypeChange { old, new, .. } in &rewritten {
         for column in retyped.columns.iter_mut().filter(|column| column.id == old.id) {
@@ -153,6 +175,13 @@ pub(super) fn apply(binder: &Binder<'_>, table: &Table, changes: &[TypeChange], 
     let values: Vec<_> = rewritten.iter().map(|change| (change.old.name.clone(), change.value.clone())).collect();
     rebuild::rebuild(binder, table, layout, &values, bound);
     let catalog = preview.after(bound)?.catalog;
+    for old in binder.catalog.co_located_tables(table.id).iter().skip(1) {
+        if catalog.tables.get(&old.id).is_some_and(|new| new.fragmentation != old.fragmentation) {
+            let message =
+                format!("table \"{}\" is no longer co-located, because its parent's key has another type", old.name);
+            bound.warning("01000", message);
+        }
+    }
     for dependent in &affected {
         if let ObjectId::Constraint(id, name) = dependent
             && let Some(table) = catalog.tables.get(id).filter(|table| validation::is_valid(table, name))

@@ -36,8 +36,7 @@ pub(super) fn resolve<'a>(
             return Err(Error::unsupported("cannot use an existing index in CREATE TABLE"));
         }
         ConstraintKind::PrimaryKey(key) => {
-            index_constraint::check_primary_key(key, deferral)?;
-            TableConstraint::PrimaryKey { name, columns: columns(&key.columns) }
+            index_constraint::primary_key(index_constraint::unique(name, columns(&key.columns), key, deferral)?)
         }
         ConstraintKind::Unique(key) => {
             TableConstraint::Unique(index_constraint::unique(name, columns(&key.columns), key, deferral)?)

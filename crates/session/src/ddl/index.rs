@@ -11,6 +11,7 @@ use atoll_model::{
     NewIndex, NewTable, RelationId, Result, Table,
 };
 use atoll_query::schema;
+use atoll_query::system::check_operator_class;
 use atoll_sql::algebra;
 use atoll_sql::bind::RowUsage;
 use atoll_sql::syntax::tree::{CreateIndex, Expr, ExprKind, IndexElement, Reindex, ReindexScope, StorageOption};
@@ -19,7 +20,7 @@ use std::sync::Arc;
 
 const TAG: &str = "CREATE INDEX";
 
-/// Binds the statement. CONCURRENTLY and ONLY are accepted, because they do not affect the resulting index.
+/// Binds the statement. CONCURRENTLY and ONLY do not affect the resulting index.
 pub(super) fn create_index(binder: &Binder<'_>, create: &CreateIndex) -> Result<BoundDdl> {
     let (catalog, table_name) = (binder.catalog, binder.relation_name(&create.table.name)?);
     let name = create.name.as_deref().map(str::to_owned);
@@ -35,6 +36,7 @@ pub(super) fn create_index(binder: &Binder<'_>, create: &CreateIndex) -> Result<
     let definition = IndexDefinition {
         method: method.to_owned(),
         unique: create.unique,
+        primary: false,
         keys: create.keys.iter().map(key).collect(),
         include: create.include.iter().map(|key| key_column(key, "included columns")).collect::<Result<_>>()?,
         predicate: create.filter.as_ref().map(ToString::to_string),
@@ -88,7 +90,10 @@ pub(super) fn storage_options(
 /// Binds an index of an existing table, and appends the step that creates it.
 pub(super) fn add(binder: &Binder<'_>, table: &Table, mut index: NewIndex, bound: &mut BoundDdl) -> Result<()> {
     bind(binder, table, &mut index)?;
-    let IndexDefinition { method, keys, .. } = index.declared();
+    let IndexDefinition { method, keys, primary, .. } = index.declared();
+    for column in table.columns.iter().filter(|own| primary && !own.not_null && index.columns.contains(&own.name)) {
+        bound.steps.push(super::validation::not_null(binder.catalog, &table.name, &column.name));
+    }
     if keys.iter().all(|key| key.encoding == KeyEncoding::Omitted) {
         bound.notice("00000", format!("the index is recorded but not built: {method} is not implemented for its keys"));
     } else if keys.iter().any(|key| key.encoding == KeyEncoding::Terms) && !schema::is_embedded(binder.catalog, table) {
@@ -121,6 +126,9 @@ pub(super) fn bind(binder: &Binder<'_>, table: &Table, index: &mut NewIndex) -> 
     }
     for key in &mut definition.keys {
         let values = bind_key(binder, table, &row, key)?;
+        if let Some(class) = &key.operator_class {
+            check_operator_class(binder.catalog, binder.identity.database, &declared.method, class, &values.ty)?;
+        }
         key.operator_class.take_if(|class| key.options.is_empty() && index_method::is_default_class(class, &values.ty));
         key.encoding = index_method::encoding(&declared, key, &values)?;
     }

@@ -1,8 +1,9 @@
 //! Translates UNIQUE and EXCLUDE constraints to indexes, which [`index::bind`] then binds, and resolves the names in
 //! SET CONSTRAINTS.
 //!
-//! Invariant: a primary key is always checked at the end of each statement, because rows are stored under it.
+//! Invariant: rows are stored under their primary key only if it is not deferrable. Otherwise it is an index too.
 
+use super::constraint::TableConstraint;
 use super::names::strings;
 use super::{Binder, BoundDdl, index};
 use atoll_model::{
@@ -38,14 +39,13 @@ pub(super) fn exclusion(name: Option<String>, exclusion: &Exclusion, deferral: D
     with_parameters(name, definition, parameters)
 }
 
-/// Validates the clauses of a primary key. INCLUDE has no effect, because the key's entries are the whole rows.
-pub(super) fn check_primary_key(key: &UniqueKey, deferral: Deferral) -> Result<()> {
-    if deferral == Deferral::Deferred {
-        return Err(Error::unsupported("INITIALLY DEFERRED is not supported for primary keys")
-            .detail("Rows are stored under their primary key.")
-            .hint("Use a deferred UNIQUE constraint on NOT NULL columns."));
-    }
-    index::storage_options("btree", &key.index.options, key.index.tablespace.as_deref()).map(drop)
+/// Turns a unique constraint into a primary key. If the rows are stored under it, its other clauses have no effect.
+pub(super) fn primary_key(mut index: NewIndex) -> TableConstraint<'static> {
+    let Some(definition) = index.definition.as_mut().filter(|own| !own.deferral.is_never()) else {
+        return TableConstraint::PrimaryKey { name: index.name, columns: index.columns };
+    };
+    definition.primary = true;
+    TableConstraint::Unique(index)
 }
 
 fn with_parameters(
@@ -69,6 +69,9 @@ pub(super) fn take_existing(
     if existing.is_some_and(|own| own.constraint) || table.primary_key.as_deref() == Some(index) {
         let message = format!("index \"{index}\" is already associated with a constraint");
         return Err(Error::new(ErrorKind::NotInPrerequisiteState, message));
+    }
+    if existing.is_some_and(|own| own.invalid) {
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, format!("index \"{index}\" is not valid")));
     }
     let missing = || Error::new(ErrorKind::UndefinedObject, format!("index \"{index}\" does not exist"));
     let definition = table.new_index(existing.ok_or_else(missing)?).declared();

@@ -63,13 +63,7 @@ pub(super) fn encoding(
     let is_set = ty.element().is_some() || matches!(ty.id, TypeId::INET | TypeId::CIDR);
     let has_terms = ty.element().is_some() || matches!(ty.id, TypeId::JSONB | TypeId::TSVECTOR | TypeId::HSTORE);
     let has_trigrams = key.operator_class.as_deref().is_some_and(|class| class.ends_with("_trgm_ops"));
-    let is_text = ty.id.info().category == TypeId::TEXT.info().category;
     match (method, key.operator.as_deref()) {
-        _ if has_trigrams && !is_text => {
-            let class = key.operator_class.as_deref().unwrap_or_default();
-            let message = format!("operator class \"{class}\" does not accept data type {}", ty.name());
-            Err(Error::new(ErrorKind::DatatypeMismatch, message))
-        }
         (_, Some("&&")) if is_range || is_set => Ok(KeyEncoding::Intervals),
         (_, Some("-|-")) if is_range => Ok(KeyEncoding::Intervals),
         ("btree" | "hash", None) | (_, Some("=" | "<>")) => ordered_encoding(definition, values),

@@ -13,7 +13,15 @@ pub(super) const OPTIONS: [&str; 5] = ["write_quorum", "read_quorum", "sloppy_qu
 /// # Errors
 /// `InvalidParameterValue`, or `UndefinedObject` for an unknown site.
 pub(super) fn parse_options(options: &[(String, String)], catalog: &Catalog) -> Result<LeaderlessOptions> {
-    let mut leaderless = LeaderlessOptions::default();
+    apply_options(LeaderlessOptions::default(), options, catalog)
+}
+
+/// Like [`parse_options`], but starts from the given settings.
+pub(super) fn apply_options(
+    mut leaderless: LeaderlessOptions,
+    options: &[(String, String)],
+    catalog: &Catalog,
+) -> Result<LeaderlessOptions> {
     for (name, value) in options {
         if name != "conflict" {
             leaderless.apply_change(parse_change(name, value, catalog)?);
@@ -30,7 +38,7 @@ pub(super) fn parse_options(options: &[(String, String)], catalog: &Catalog) -> 
 /// Parses one option into a `LeaderlessChange`.
 ///
 /// # Errors
-/// See [`parse_options`]. `NotSupported` for `conflict`, which cannot be changed.
+/// See [`parse_options`]. A change of `conflict` is a layout change, so that option is not recognized.
 pub(super) fn parse_change(name: &str, value: &str, catalog: &Catalog) -> Result<LeaderlessChange> {
     let mut change = LeaderlessChange::default();
     match name {
@@ -42,10 +50,7 @@ pub(super) fn parse_change(name: &str, value: &str, catalog: &Catalog) -> Result
             change.sloppy_quorum = Some(flag);
         }
         "topology" => change.topology = Some(parse_topology(value, catalog)?),
-        _ => {
-            return Err(Error::unsupported(format!("changing table option \"{name}\" is not supported"))
-                .hint("Create a new table and copy the rows with INSERT … SELECT."));
-        }
+        _ => return Err(super::options::unrecognized(name)),
     }
     Ok(change)
 }

@@ -11,6 +11,7 @@ mod alter_constraint;
 mod alter_options;
 mod binder;
 mod cascade;
+pub(crate) mod changefeed;
 mod collation;
 mod column;
 mod column_type;
@@ -32,6 +33,7 @@ mod import;
 mod index;
 mod index_constraint;
 mod index_method;
+pub(crate) mod layout;
 mod leaderless;
 mod like;
 mod names;
@@ -43,6 +45,7 @@ mod partition_member;
 mod placement;
 mod rebuild;
 mod rename;
+mod repository;
 mod roles;
 pub(crate) mod routine;
 mod rules;
@@ -113,6 +116,7 @@ pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
         }
         Statement::Comment { object, text } => comment::comment(binder, object, text.as_deref()),
 
+        Statement::Repository(name, action) => Ok(repository::bind(binder, name, action)),
         Statement::CreateExtension(create) => extension::create(binder, create),
         Statement::UpdateExtension { name, version } => extension::update(binder, name, version.as_deref()),
         Statement::CreateCollation { name, if_not_exists, options } => {

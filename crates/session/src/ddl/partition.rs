@@ -28,6 +28,9 @@ pub(super) fn attach(binder: &Binder<'_>, table: &Table, partition: &Partition, 
     let bounds = fragment::bounds(binder, table, &partition.bound)?;
     check_can_attach(catalog, table, child)?;
     check_columns(table, child)?;
+    if column::visible(table).zip(column::visible(child)).any(|(first, second)| first.name != second.name) {
+        bound.warning("01000", format!("columns of \"{name}\" now have the order of those of \"{}\"", table.name));
+    }
     let (mut preview, staging) = (CatalogPreview::new(binder, bound), rebuild::staging_name(binder, &name));
     let sites = catalog.allocations.get(&child.id).into_iter().flat_map(|allocation| &allocation.sites);
     let sites = sites.map(|site| catalog.site_name(*site)).collect();
@@ -69,7 +72,15 @@ fn check_can_attach(catalog: &Catalog, table: &Table, child: &Table) -> Result<(
     if !catalog.triggers_of(child.id).is_empty() || !catalog.policies_of(child.id).is_empty() {
         return Err(Error::unsupported("a fragment cannot have its own triggers or policies"));
     }
-    catalog.check_can_rebuild(table).and(catalog.check_can_rebuild(child))
+    check_can_copy(catalog, table).and(check_can_copy(catalog, child))
+}
+
+fn check_can_copy(catalog: &Catalog, table: &Table) -> Result<()> {
+    if table.leaderless().is_some() {
+        let message = format!("cannot attach or detach a partition because table \"{}\" is leaderless", table.name);
+        return Err(Error::unsupported(message));
+    }
+    catalog.check_can_rebuild(table)
 }
 
 fn check_columns(table: &Table, child: &Table) -> Result<()> {
@@ -138,7 +149,7 @@ pub(super) fn detach(binder: &Binder<'_>, table: &Table, name: &QualifiedName, b
     if catalog.topics.contains_key(&table.id) {
         return Err(wrong_kind(&table.name, "table"));
     }
-    catalog.check_can_rebuild(table)?;
+    check_can_copy(catalog, table)?;
     let (mut preview, staging) = (CatalogPreview::new(binder, bound), rebuild::staging_name(binder, &name));
     let sites = table.fragments[position].replicas.iter().map(|site| catalog.site_name(*site)).collect();
     let mut new = NewTable { fragmentation: NewFragmentation::Replicated, sites, ..NewTable::new(&staging, vec![]) };

@@ -40,11 +40,14 @@ pub(super) fn add_index(
 ) -> Result<()> {
     index::bind(binder, table, &mut index)?;
     let mut definition = index.declared();
-    let mut shared = table.index_names().filter(|name| table.partition_member(name).is_none());
+    let shared = table.primary_key.iter().chain(table.valid_indexes().map(|index| &index.name));
+    let mut shared = shared.filter(|name| table.partition_member(name).is_none());
     if let Some(name) = shared.find(|name| definition_of(table, name) == definition) {
         bound.notice("00000", format!("index \"{name}\" already covers partition \"{fragment}\", skipping"));
         return Ok(());
     }
+    // Several fragments can each have a primary key.
+    definition.primary = false;
     let guards = match guards(binder.catalog, table, fragment) {
         // Without guards, the index also covers the other fragments. That changes no result.
         Err(_) if !definition.unique && !definition.is_exclusion() => vec![],

@@ -55,7 +55,7 @@ fn create_site(name: &str, engine: Option<&str>, options: &[ForeignOption]) -> R
     Ok(BoundDdl::single("CREATE SITE", CatalogCommand::CreateSite { name: name.to_owned(), engine, options }))
 }
 
-fn option_change(change: &ForeignOptionChange) -> OptionChange {
+pub(super) fn option_change(change: &ForeignOptionChange) -> OptionChange {
     match change {
         ForeignOptionChange::Add(option) => OptionChange::Add(option.name.to_string(), option.value.0.to_string()),
         ForeignOptionChange::Set(option) => OptionChange::Set(option.name.to_string(), option.value.0.to_string()),

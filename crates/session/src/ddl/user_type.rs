@@ -262,6 +262,12 @@ fn alter_attribute(
         }
         _ => return Err(Error::unsupported("this action is not supported for composite types")),
     }
+    for dependent in atoll_query::references::dependents(binder.definitions, &ObjectId::Type(ty.id)) {
+        if let ObjectId::Index(_, index) = dependent {
+            let message = format!("cannot alter type \"{}\" because index \"{index}\" uses it", ty.name);
+            return Err(Error::unsupported(message).hint("Drop the index first, and create it again afterwards."));
+        }
+    }
     bound.apply(redefine(ty, TypeKind::Composite(attributes)));
     Ok(())
 }

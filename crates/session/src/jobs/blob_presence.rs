@@ -30,7 +30,7 @@ pub(super) async fn may_sweep(store: &dyn ObjectStore, directory: DataDirectory,
     let name = format!("{own_prefix}{now}");
     store.write(&name, stream::empty().boxed()).await?;
     let is_earlier = |entry: &ObjectEntry| std::future::ready(is_marker(&entry.name) && entry.name != name);
-    let earlier_markers: Vec<ObjectEntry> = store.list().try_filter(is_earlier).try_collect().await?;
+    let earlier_markers: Vec<ObjectEntry> = store.list("").try_filter(is_earlier).try_collect().await?;
     let mut is_shared = false;
     for entry in earlier_markers {
         if entry.name.starts_with(&own_prefix) || entry.written_at < now - PRESENCE_TTL {
@@ -68,7 +68,7 @@ mod tests {
     impl ObjectStore for FakeStore {
         async fn write(&self, name: &str, _bytes: ObjectBytes) -> Result<()> {
             let written_at = name.rsplit('-').next().and_then(|time| time.parse().ok()).unwrap_or(0);
-            self.0.lock().push(ObjectEntry { name: name.to_owned(), written_at });
+            self.0.lock().push(ObjectEntry { name: name.to_owned(), bytes: 0, written_at });
             Ok(())
         }
 
@@ -81,7 +81,7 @@ mod tests {
             Ok(())
         }
 
-        fn list(&self) -> BoxStream<'static, Result<ObjectEntry>> {
+        fn list(&self, _prefix: &str) -> BoxStream<'static, Result<ObjectEntry>> {
             let entries = self.0.lock().clone();
             stream::iter(entries.into_iter().map(Ok)).boxed()
         }

@@ -118,7 +118,12 @@ async fn sweep_rows(engine: &Arc<EngineShared>, after_id: &str) -> Result<Option
     let mut delete_session = session(engine, blobs)?;
     let expiry_parameters = [ids.as_slice(), &[time(clock::now() - ROW_GRACE_MICROS)]].concat();
     let result = remove_rows(engine, &mut delete_session, blobs, &expiry_parameters).await;
-    for blob in finish_transaction(delete_session, result).await? {
+    let deleted = finish_transaction(delete_session, result).await?;
+    if !deleted.is_empty() {
+        // The snapshot of a running backup may still have these rows.
+        drop(engine.cluster.backups().lock().await?);
+    }
+    for blob in deleted {
         let removed = async { engine.objects(ObjectStoreRef::Blob(&blob))?.remove(&blob.object).await };
         if let Err(error) = removed.await {
             // A later sweep removes the object as an orphan.
@@ -175,7 +180,7 @@ async fn remove_orphaned_objects_in(
     let cutoff = clock::now() - OBJECT_GRACE_MICROS;
     // Objects with other names were not written by Atoll.
     let is_leftover = move |name: &str, written: i64| written < cutoff && is_blob_object(name);
-    let candidates = store.list().try_filter(|entry| std::future::ready(is_leftover(&entry.name, entry.written_at)));
+    let candidates = store.list("").try_filter(|entry| std::future::ready(is_leftover(&entry.name, entry.written_at)));
     let mut candidates = candidates.try_chunks(PAGE_SIZE);
     let find = select("object", parse_expression("object = ANY ($1)")?);
     while let Some(entries) = candidates.try_next().await.map_err(|error| error.1)? {

@@ -3,9 +3,12 @@
 //! Invariant: each job is an ordinary transaction with its owner's privileges, so it is atomic. Only the cluster's
 //! coordinator runs jobs, because runs on several nodes would conflict. The exception is [`temporary`].
 
+mod backups;
 mod batch;
 mod blob_presence;
 mod blobs;
+mod change_log;
+mod changefeed;
 mod consumer;
 mod events;
 mod internal;
@@ -17,6 +20,7 @@ mod temporary;
 
 use crate::shared::EngineShared;
 use atoll_model::{Catalog, RelationId};
+use atoll_ports::monitor::LocalMonitor as _;
 use atoll_query::clock;
 use metrics::describe_counter;
 use parking_lot::Mutex;
@@ -67,6 +71,8 @@ pub(crate) async fn run(engine: Weak<EngineShared>) {
         "Fragments that materialized view refreshes have scanned, or whose cached partial result they have reused"
     );
     tokio::spawn(temporary::run(engine.clone()));
+    tokio::spawn(backups::run(engine.clone()));
+    tokio::spawn(change_log::run(engine.clone()));
     let mut previous_catalog = Arc::new(Catalog::initial());
     let running: Arc<Mutex<BTreeSet<RelationId>>> = Arc::default();
     let (mut last_retention_run, mut last_blob_sweep, mut catalog_version) = (Instant::now(), None::<Instant>, None);
@@ -75,7 +81,7 @@ pub(crate) async fn run(engine: Weak<EngineShared>) {
             let Some(engine) = engine.upgrade() else { return };
             let catalog = engine.cluster.catalog();
             log_disabled_endpoints(&mut previous_catalog, &catalog);
-            engine.statement_stats.history.tick(clock::now());
+            engine.statement_stats.history.tick(clock::now(), &engine.resources());
             if catalog_version.replace(catalog.version) != Some(catalog.version) {
                 engine.statement_stats.retain(&catalog);
                 engine.jobs.retain(&catalog);
@@ -87,6 +93,9 @@ pub(crate) async fn run(engine: Weak<EngineShared>) {
                 let weak = Arc::downgrade(&engine);
                 for id in catalog.consumers.keys().copied() {
                     spawn_unless_running(&running, id, consumer::run_consumer(weak.clone(), id));
+                }
+                for id in catalog.changefeeds.keys().copied() {
+                    spawn_unless_running(&running, id, changefeed::run(weak.clone(), id));
                 }
                 for id in refresh::due(&catalog) {
                     spawn_unless_running(&running, id, refresh::refresh(weak.clone(), id));

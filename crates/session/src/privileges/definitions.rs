@@ -116,7 +116,9 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         }
         CatalogCommand::CreateBlobs => Err(permission_denied(catalog, &BLOBS_TABLE.into())),
         CatalogCommand::CreateResponseTable => check_administrator(catalog, role, "create a system table"),
+        CatalogCommand::Restore(..) => check_administrator(catalog, role, "restore a backup"),
         CatalogCommand::CreateSite { .. } => check_administrator(catalog, role, "create site"),
+        CatalogCommand::Repository(_) => super::check_superuser(catalog, role, "change repositories"),
         CatalogCommand::AlterSite { .. } => check_administrator(catalog, role, "alter site"),
         CatalogCommand::DropSite { .. } => check_administrator(catalog, role, "drop site"),
         CatalogCommand::BeginMove { .. }
@@ -127,6 +129,14 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         | CatalogCommand::RebuildReplica { .. }
         | CatalogCommand::AcceptLoss { .. }
         | CatalogCommand::Rejoin { .. } => check_administrator(catalog, role, "move a fragment"),
+        CatalogCommand::Layout { table, step } => {
+            if let atoll_model::LayoutStep::Begin(request) = step
+                && let Some(NewFragmentation::Derived { parent, .. }) = &request.fragmentation
+            {
+                check_privileges(catalog, role, parent, Privileges::REFERENCES)?;
+            }
+            check_owner(catalog, role, table)
+        }
         CatalogCommand::Repartition { .. } => check_administrator(catalog, role, "split a fragment"),
         CatalogCommand::CreateTable(new) => check_create_table(new, catalog, role),
         CatalogCommand::CreateFragment { table, fragment } => {
@@ -203,6 +213,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
             check_privileges(catalog, role, &definition.topic, Privileges::SELECT.union(Privileges::REFERENCES))?;
             check_consumer_owner(catalog, role, &definition.name)
         }
+        CatalogCommand::Changefeed(..) => Err(insufficient_privilege("must be superuser to manage changefeeds")),
         CatalogCommand::DropConsumer { name } => check_consumer_owner(catalog, role, name),
         CatalogCommand::CreateSequence(new) => check_schema_create(catalog, role, new.name.schema()),
         CatalogCommand::CreateRole { name, attributes } => roles::check_create_role(name, attributes, catalog, role),

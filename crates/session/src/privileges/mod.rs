@@ -170,5 +170,14 @@ pub(crate) fn check_administrator(catalog: &Catalog, role: &str, action: &str) -
         .hint(format!("Only superusers and members of role {} may perform this operation.", atoll_model::ADMIN_ROLE)))
 }
 
+/// Checks that a role is a superuser.
+pub(crate) fn check_superuser(catalog: &Catalog, role: &str, action: &str) -> Result<()> {
+    if catalog.is_superuser(role) {
+        return Ok(());
+    }
+    Err(insufficient_privilege(format!("permission denied to {action}"))
+        .hint("Only superusers may perform this operation."))
+}
+
 #[cfg(test)]
 mod tests;

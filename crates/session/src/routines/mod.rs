@@ -157,7 +157,9 @@ fn cached(
     trigger: Option<&TriggerCall<'_>>,
 ) -> Result<Arc<Compiled>> {
     let parameter_types = routine.parameters.iter().map(|parameter| parameter.ty.oid()).collect();
-    let key = RoutineKey { routine: definition.id, parameter_types, trigger: trigger.map(|call| call.trigger.id) };
+    let collation = routine.collation.as_ref().map(|collation| atoll_query::collations::oid(&collation.reference));
+    let trigger = trigger.map(|call| call.trigger.id);
+    let key = RoutineKey { routine: definition.id, parameter_types, collation, trigger };
     let mut cache = cx.view.session.routine_cache.lock();
     if let Some(compiled) = cache.for_catalog(&cx.catalog()).routines.get(&key) {
         return Ok(compiled.clone());
@@ -188,9 +190,9 @@ async fn run<'a>(
             let body = sql_function::Body { statements, text, is_stored: *is_stored, plans };
             sql_function::run(frame, routine, body, arguments).await
         }
-        Code::PlPgSql(program, types) => {
+        Code::PlPgSql(program, types, collations) => {
             let event = trigger.map(trigger::variables).transpose()?.unwrap_or_default();
-            plpgsql::run(frame, routine, plpgsql::Body { program, types, plans }, arguments, event).await
+            plpgsql::run(frame, routine, plpgsql::Body { program, types, collations, plans }, arguments, event).await
         }
     };
     // A position would refer to the body, and not to the client's statement.

@@ -29,12 +29,20 @@ pub(super) async fn run(
     let values: Vec<Typed> =
         arguments.into_iter().zip(routine.arguments()).map(|(value, own)| Typed::new(value, own.ty.clone())).collect();
     let (names, is_void) = (Names::Parameters(routine, body.is_stored), routine.result.id == TypeId::VOID);
+    let collations = &routine.collation.clone().map(|own| vec![Some(own); values.len()]).unwrap_or_default();
     let mut last = Output::default();
     frame.control = None;
     for (index, statement) in body.statements.iter().enumerate() {
         frame.step().await?;
-        let source =
-            Source { statement, text: body.text, part: None, slot: &body.plans[index], names, values: &values };
+        let source = Source {
+            statement,
+            text: body.text,
+            part: None,
+            slot: &body.plans[index],
+            names,
+            values: &values,
+            collations,
+        };
         let max_rows = (index + 1 == body.statements.len() && !routine.returns_set && !is_void).then_some(1);
         let place = || format!("SQL function \"{}\" statement {}", routine.name, index + 1);
         last = statements::run(&mut frame, &source, max_rows).await.map_err(|error| error.within(place()))?;

@@ -12,15 +12,14 @@ use crate::statement::routines::{CachedPlan, PlanSlot};
 use atoll_model::{Error, ErrorKind, Result, Value};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
-use atoll_query::access::{Identity, SessionAccess};
-use atoll_query::names::PUBLIC;
+use atoll_query::access::SessionAccess;
 use atoll_query::row::{BindOptions, NestedResult, RowPlan};
 use atoll_sql::algebra::{Routine, RoutineCall, VariableUse};
 use atoll_sql::bind::{Variables, procedural};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::plpgsql::{Program, Scope, VariableConflict};
 use atoll_sql::syntax::tree::{Dml, Expr, ObjectKind, Statement};
-use atoll_sql::types::{Datum, Field, RowType, Type};
+use atoll_sql::types::{Collation, Datum, Field, RowType, Type};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
@@ -46,6 +45,7 @@ pub(super) struct Source<'a> {
     pub slot: &'a PlanSlot,
     pub names: Names<'a>,
     pub values: &'a [Typed],
+    pub collations: &'a [Option<Collation>],
 }
 
 impl Variables for Source<'_> {
@@ -56,6 +56,10 @@ impl Variables for Source<'_> {
             Names::Numbers => name.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)?,
         };
         Some((index, self.values.get(index)?.ty.clone()))
+    }
+
+    fn collations(&self) -> &[Option<Collation>] {
+        self.collations
     }
 
     fn conflict(&self) -> VariableConflict {
@@ -77,7 +81,7 @@ pub(super) struct Output {
 
 impl Output {
     fn lines(name: &str, lines: impl IntoIterator<Item = String>) -> Output {
-        let columns = Some(Arc::new(RowType { fields: vec![Field { name: name.into(), ty: TypeId::TEXT.into() }] }));
+        let columns = Some(Arc::new(RowType::new(vec![Field { name: name.into(), ty: TypeId::TEXT.into() }])));
         let rows: Vec<_> = lines.into_iter().map(|line| vec![line.into()]).collect();
         Output { columns, count: rows.len() as u64, rows, procedure: None }
     }
@@ -119,10 +123,7 @@ fn top_level_only(command: &str) -> Error {
 
 /// Returns the authorized plan of a statement, and the values of its parameters.
 fn prepare(frame: &Frame<'_>, source: &Source<'_>) -> Result<(Arc<CachedPlan>, Vec<Datum>)> {
-    let cx = &frame.cx;
-    let stored_path = matches!(source.names, Names::Parameters(_, true))
-        .then(|| Identity { search_path: format!("{PUBLIC}, pg_temp").into(), ..cx.identity().clone() });
-    let identity = stored_path.as_ref().unwrap_or(cx.identity());
+    let (cx, identity) = (&frame.cx, frame.cx.identity());
     let is_valid = |plan: &RowPlan| {
         plan.is_valid_for(&cx.catalog(), identity)
             && plan.algebra.variables.iter().all(|variable| source.values[variable.index].ty == variable.ty)
@@ -130,7 +131,7 @@ fn prepare(frame: &Frame<'_>, source: &Source<'_>) -> Result<(Arc<CachedPlan>, V
     let mut slot = source.slot.lock();
     let cached = match &*slot {
         Some(cached) if is_valid(&cached.plan) => cached.clone(),
-        _ => slot.insert(Arc::new(CachedPlan::new(bind(frame, source, identity)?))).clone(),
+        _ => slot.insert(Arc::new(CachedPlan::new(bind(frame, source)?))).clone(),
     };
     if !cached.plan.accesses().is_empty() {
         cached.privilege_check.check(&cx.authorization(), &identity.current_user, || cx.authorize(&cached.plan))?;
@@ -143,19 +144,18 @@ fn prepare(frame: &Frame<'_>, source: &Source<'_>) -> Result<(Arc<CachedPlan>, V
     Ok((cached, parameters))
 }
 
-fn bind(frame: &Frame<'_>, source: &Source<'_>, identity: &Identity) -> Result<RowPlan> {
+fn bind(frame: &Frame<'_>, source: &Source<'_>) -> Result<RowPlan> {
     let transition_tables = frame.run.transition_tables.as_slice();
     let options = BindOptions { variables: Some(source), transition_tables, ..BindOptions::default() };
     let dml = utility::dml_of(source.statement)?;
-    RowPlan::new(&frame.cx.definitions(), identity, options, &|context, _| match (
-        source.statement,
-        dml.as_deref(),
-        source.part,
-    ) {
-        (_, Some(Dml::Query(value)), Some(part)) => procedural::part_assignment(context, part, value),
-        (_, Some(dml), _) => context.statement(dml, &[]),
-        (Statement::Call(call), ..) => procedural::procedure_call(context, call, &[]),
-        _ => Err(Error::internal("the statement has no plan")),
+    RowPlan::new(&frame.cx.definitions(), frame.cx.identity(), options, &|context, _| {
+        context.schema.use_stored_path(matches!(source.names, Names::Parameters(_, true)));
+        match (source.statement, dml.as_deref(), source.part) {
+            (_, Some(Dml::Query(value)), Some(part)) => procedural::part_assignment(context, part, value),
+            (_, Some(dml), _) => context.statement(dml, &[]),
+            (Statement::Call(call), ..) => procedural::procedure_call(context, call, &[]),
+            _ => Err(Error::internal("the statement has no plan")),
+        }
     })
 }
 

@@ -92,15 +92,21 @@ impl TransactionBlock {
     /// Returns the catalog that the next statement is expected to see. In READ COMMITTED, that includes the DDL that
     /// other sessions have committed since the last statement.
     pub(super) fn catalog(&self) -> Arc<Catalog> {
-        let latest = self.shared().cluster.catalog();
+        let latest = self.latest_catalog();
         let Some(txn) = self.current.txn() else { return latest };
         let own = txn.catalog();
         if own.version < latest.version && txn.options().isolation == Isolation::ReadCommitted { latest } else { own }
     }
 
+    /// Returns the latest committed catalog, with the transaction's temporary objects.
+    fn latest_catalog(&self) -> Arc<Catalog> {
+        let txn = self.current.txn().filter(|_| self.state.temporary.get().is_some());
+        txn.map_or_else(|| self.shared().cluster.catalog(), |txn| txn.latest_catalog())
+    }
+
     /// Returns the authorization context for a transaction that sees `catalog`.
     pub(super) fn authorization(&self, catalog: Arc<Catalog>) -> AuthorizationContext {
-        AuthorizationContext::new(catalog, self.shared().cluster.catalog())
+        AuthorizationContext::new(catalog, self.latest_catalog())
     }
 
     /// Returns true if the transaction outlasts the statement: after BEGIN, or in a query string with several

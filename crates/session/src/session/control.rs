@@ -14,6 +14,7 @@ use crate::statement::cancellable;
 use atoll_model::{Catalog, Error, ErrorKind, Result};
 use atoll_ports::session::Execution;
 use atoll_query::access::AdvisoryCall;
+use atoll_query::system::Relations;
 use atoll_sql::syntax::tree::{ClusterOperation, DiscardTarget, Maintenance, Statement, TransactionControl};
 use std::time::Duration;
 
@@ -90,10 +91,12 @@ async fn control_transaction(
     }
     match control {
         Control::Begin(modes) | Control::Start(modes) => {
+            let options = set::apply_modes(block, modes)?;
+            // The transaction may already have begun.
+            block.set_options(options)?;
             if block.current.is_explicit() {
                 block.state.notice("WARNING", "25001", "there is already a transaction in progress");
             } else {
-                let options = set::apply_modes(block, modes)?;
                 block.begin(options);
             }
             Ok(if matches!(control, Control::Begin(_)) { "BEGIN" } else { "START TRANSACTION" })
@@ -199,6 +202,10 @@ fn check_tables_exist(
     let definitions = block.shared().definitions(catalog);
     let binder = ddl::Binder::new(&definitions, block.identity(), "");
     arguments.tables.iter().try_for_each(|(name, _)| {
+        let schema = name.qualifiers.last().map_or("pg_catalog", |schema| schema.as_str());
+        if definitions.system_oid(schema, &name.name).is_some() {
+            return Ok(());
+        }
         let name = binder.relation_name(name)?;
         if catalog.names.contains_key(&name) { Ok(()) } else { Err(ddl::undefined_table(&name)) }
     })

@@ -29,6 +29,8 @@ pub(super) struct CursorRows {
     /// `None` once the query has ended.
     unread: Option<BatchStream>,
     position: usize,
+    /// True if the query has raised an error. The cursor can outlive it through ROLLBACK TO.
+    has_failed: bool,
 }
 
 /// The rows that a movement has covered.
@@ -41,7 +43,15 @@ struct Covered {
 
 impl CursorRows {
     pub(super) fn new(query: BatchStream, scroll: Option<bool>) -> Self {
-        CursorRows { scroll, window: VecDeque::new(), window_bytes: 0, produced: 0, unread: Some(query), position: 0 }
+        CursorRows {
+            scroll,
+            window: VecDeque::new(),
+            window_bytes: 0,
+            produced: 0,
+            unread: Some(query),
+            position: 0,
+            has_failed: false,
+        }
     }
 
     /// Executes FETCH.
@@ -80,6 +90,12 @@ impl CursorRows {
 
     async fn travel(&mut self, direction: FetchDirection, covered: &mut Covered) -> Result<()> {
         use FetchDirection::{Absolute, Backward, BackwardAll, Forward, ForwardAll, Relative};
+        if self.has_failed {
+            return Err(Error::new(
+                ErrorKind::NotInPrerequisiteState,
+                "cursor cannot be run after its query has failed",
+            ));
+        }
         let row = match direction {
             Forward(0) | Backward(0) | Relative(0) if !(1..=self.produced).contains(&self.position) => return Ok(()),
             Forward(0) | Backward(0) | Relative(0) => return self.cover(self.position..=self.position, covered),
@@ -147,9 +163,10 @@ impl CursorRows {
     /// Adds the query's next batch to the window. Returns false at the end of the query.
     async fn read(&mut self) -> Result<bool> {
         let Some(unread) = &mut self.unread else { return Ok(false) };
-        let Some(batch) = unread.try_next().await? else {
-            self.unread = None;
-            return Ok(false);
+        let next = unread.try_next().await;
+        let Ok(Some(batch)) = next else {
+            (self.unread, self.has_failed) = (None, next.is_err());
+            return next.map(|_| false);
         };
         let first = self.produced + 1;
         self.produced += batch.num_rows();

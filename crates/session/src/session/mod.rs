@@ -12,6 +12,7 @@ mod call;
 mod control;
 mod cursor;
 mod cursor_rows;
+mod execute;
 mod forwarding;
 mod parse;
 mod prepare;
@@ -75,6 +76,12 @@ impl SqlSession {
             replica_usage: ReplicaUsage::default(),
             forwarding: ForwardingPolicy::default(),
         }
+    }
+
+    /// Records the client's address for `pg_stat_activity`.
+    pub(crate) fn with_client(self, client: Option<std::net::SocketAddr>) -> Self {
+        self.block.activity.set_client(client);
+        self
     }
 
     /// Opens an internal session with the privileges of `role`. `relation` and `name` identify it in
@@ -191,7 +198,7 @@ impl Session for SqlSession {
         } else {
             control::end_transaction(&mut self.block, &mut self.cursors, !failed).await.map(drop)
         };
-        self.block.activity.set_idle(self.status());
+        self.block.activity.set_idle(self.status(), self.block.settings());
         result
     }
 
@@ -221,6 +228,10 @@ impl Session for SqlSession {
 
     fn status(&self) -> TransactionStatus {
         self.block.current.status()
+    }
+
+    fn idle_timeout(&self) -> Option<std::time::Duration> {
+        self.block.settings().idle_timeout(self.status() != TransactionStatus::Idle)
     }
 
     fn zone(&self) -> Zone {

@@ -6,8 +6,8 @@
 use super::block::TransactionBlock;
 use super::bound::{Bound, Portal, Syntax, foreign_statement};
 use super::cursor::Cursors;
-use super::show;
 use super::template::Templated;
+use super::{execute, show};
 use crate::commands::{cluster, utility};
 use crate::shared::{MAX_STATEMENT_BYTES, PlanKey};
 use crate::{ddl, routines};
@@ -98,6 +98,19 @@ impl<'a> Preparer<'a> {
         Ok((target, Arc::new(plan)))
     }
 
+    /// Returns what `outer` runs, given the `target` of its EXECUTE.
+    pub(super) fn embed(&self, target: Arc<Prepared>, outer: Portal<'_>) -> Result<Arc<Prepared>> {
+        let statement = &outer.bound.syntax.statement;
+        if matches!(statement, Statement::Execute(_)) {
+            return Ok(target);
+        }
+        let Bound { syntax, plan, .. } = Portal::new(&target, &[])?.bound;
+        let declared = &plan.as_ref().ok_or_else(foreign_statement)?.declared_types;
+        let statement = execute::substitute(statement.clone(), &syntax.statement)?;
+        let syntax = Arc::new(Syntax { statement, text: syntax.text.clone() });
+        self.bind(outer.prepared.sql.clone(), syntax, declared).map_err(Error::without_position)
+    }
+
     /// Rebinds a statement after the catalog or the session's identity has changed.
     ///
     /// # Errors
@@ -133,12 +146,11 @@ impl<'a> Preparer<'a> {
         if let Some(prepared) = key.as_ref().and_then(|key| plans.get(key)) {
             return Ok(prepared);
         }
-        let plan = self.plan(&syntax, declared)?;
+        let execute = execute::find(&syntax.statement);
+        let plan = if execute.is_some() { None } else { self.plan(&syntax, declared)? };
         // The arguments of EXECUTE are bound here only for the types of their parameters.
-        let parameterized = match &syntax.statement {
-            Statement::Execute(execute) if sql.contains('$') => {
-                Some(self.bind_arguments(execute, &syntax.text, declared)?.1)
-            }
+        let parameterized = match execute {
+            Some(execute) if sql.contains('$') => Some(self.bind_arguments(execute, &syntax.text, declared)?.1),
             _ => plan.clone(),
         };
         let sent_type = |declared: &Option<ParameterType>| match declared {

@@ -12,7 +12,8 @@ use super::block::TransactionBlock;
 use super::bound::{Bound, Portal};
 use super::cursor::Cursors;
 use super::prepare::Preparer;
-use super::{caching, call, control, utility};
+use super::{caching, call, control, execute, utility};
+use crate::commands::concurrent;
 use crate::privileges::{self, SuperuserCache};
 use crate::shared::CacheLookup;
 use crate::statement::StatementContext;
@@ -59,18 +60,19 @@ impl Runner<'_> {
             Box::pin(self.block.state.advisory.revalidate()).await?;
         }
         let is_first = self.block.current.txn().is_none();
-        match statement {
-            Statement::Execute(execute) => Box::pin(self.run_named(execute, portal, is_first)).await,
-            _ => self.run_with_retries(portal, is_first).await,
+        match execute::find(statement) {
+            Some(execute) => Box::pin(self.run_named(execute, portal, is_first)).await,
+            None => self.run_with_retries(portal, is_first).await,
         }
     }
 
-    /// Runs EXECUTE.
+    /// Runs a statement with EXECUTE.
     async fn run_named(&mut self, execute: &Execute, portal: Portal<'_>, is_first: bool) -> Result<Execution> {
         let declared: Vec<_> =
             portal.types.iter().cloned().map(atoll_ports::session::ParameterType::Stored).map(Some).collect();
         let (target, arguments) =
             Preparer::new(self.block, self.cursors).bind_arguments(execute, &portal.bound.syntax.text, &declared)?;
+        let target = Preparer::new(self.block, self.cursors).embed(target, portal)?;
         let txn = self.block.transaction()?;
         let (cx, parameters) = (self.context(&txn), self.parameters(portal, &arguments)?);
         cx.authorize(&arguments)?;
@@ -92,7 +94,11 @@ impl Runner<'_> {
         let can_restart = is_single_read
             || plan.is_some_and(|plan| plan.writes() || plan.is_point())
             || matches!(portal.bound.syntax.statement, Statement::Copy(_));
-        let mut retries = Retries { is_first, can_restart, attempts: 0, waiting_since: None };
+        let is_ddl = matches!(
+            portal.bound.syntax.statement,
+            Statement::AlterTable(_) | Statement::CreateIndex(_) | Statement::Drop(_) | Statement::Truncate { .. }
+        );
+        let mut retries = Retries { is_first, is_ddl, can_restart, attempts: 0, waiting_since: None };
         loop {
             let txn = self.block.transaction()?;
             if is_single_read {
@@ -123,6 +129,13 @@ impl Runner<'_> {
             let cx = self.context(txn);
             if matches!(portal.bound.syntax.statement, Statement::Call(_) | Statement::Do { .. }) {
                 return Box::pin(call::run(&cx, self.block, self.cursors, portal, is_first)).await;
+            }
+            let syntax = &portal.bound.syntax;
+            let is_alone = is_first && !self.block.is_open() && !txn.options().read_only;
+            if is_alone && concurrent::is_requested(&syntax.statement) {
+                // The statement commits transactions of its own, so it cannot be retried as a whole.
+                self.block.current.rollback();
+                return Box::pin(concurrent::run(&cx, &syntax.statement, &syntax.text)).await;
             }
             return Box::pin(utility::run(&cx, self.block, self.cursors, portal)).await;
         };
@@ -188,6 +201,8 @@ struct Retries {
     is_first: bool,
     /// True if the statement may start again with a newer catalog, provided that it has had no effect.
     can_restart: bool,
+    /// True if the statement waits for a table's writers while it holds the catalog lock.
+    is_ddl: bool,
     attempts: u32,
     /// The time at which the statement began to wait for a new coordinator.
     waiting_since: Option<Instant>,
@@ -214,6 +229,11 @@ impl Retries {
                 // when its node is about to stop, so back off.
                 tokio::time::sleep(self.attempts * RETRY_DELAY).await;
             }
+        } else if has_attempts && self.is_first && self.is_ddl && error.kind() == ErrorKind::Deadlock {
+            // A writer needs the catalog lock, for example to commit a temporary table. Let it go first.
+            self.attempts += 1;
+            block.current.rollback();
+            tokio::time::sleep(RETRY_DELAY).await;
         } else if self.is_first
             && error.kind() == ErrorKind::CoordinatorChanged
             && error.outcome() == Outcome::Determinate

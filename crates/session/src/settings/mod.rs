@@ -124,8 +124,10 @@ impl Settings {
     pub(crate) fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         match Self::canonical(name)? {
             SettingName::Builtin(SESSION_CLOCK) => self.clock.set(value)?,
-            SettingName::Builtin("session_replication_role") if self.values["is_superuser"] != "on" => {
-                let message = "permission denied to set parameter \"session_replication_role\"";
+            SettingName::Builtin(name @ ("session_replication_role" | "log_min_duration_statement"))
+                if self.values["is_superuser"] != "on" =>
+            {
+                let message = format!("permission denied to set parameter \"{name}\"");
                 return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
             }
             SettingName::Builtin(name) => {
@@ -401,6 +403,18 @@ impl Settings {
     /// Returns `statement_timeout`. Zero means no timeout.
     pub(crate) fn statement_timeout(&self) -> Duration {
         self.parsed.statement_timeout
+    }
+
+    /// Returns how long the client may be idle, if that is limited.
+    pub(crate) fn idle_timeout(&self, is_in_transaction: bool) -> Option<Duration> {
+        let timeout =
+            if is_in_transaction { self.parsed.idle_in_transaction_timeout } else { self.parsed.idle_timeout };
+        (!timeout.is_zero()).then_some(timeout)
+    }
+
+    /// Returns `log_min_duration_statement`, unless it is off.
+    pub(crate) fn slow_statement_threshold(&self) -> Option<Duration> {
+        self.parsed.slow_statement_threshold
     }
 
     /// Returns the options of new transactions.

@@ -12,6 +12,9 @@ use std::time::Duration;
 pub(super) struct ParsedSettings {
     pub(super) lock_timeout: Duration,
     pub(super) statement_timeout: Duration,
+    pub(super) idle_timeout: Duration,
+    pub(super) idle_in_transaction_timeout: Duration,
+    pub(super) slow_statement_threshold: Option<Duration>,
     pub(super) isolation: Isolation,
     pub(super) read_only: bool,
     pub(super) synchronous_commit: bool,
@@ -30,6 +33,9 @@ impl ParsedSettings {
         ParsedSettings {
             lock_timeout: time("lock_timeout"),
             statement_timeout: time("statement_timeout"),
+            idle_timeout: time("idle_session_timeout"),
+            idle_in_transaction_timeout: time("idle_in_transaction_session_timeout"),
+            slow_statement_threshold: parse_duration(&values["log_min_duration_statement"]),
             isolation: isolation(&values["default_transaction_isolation"]).unwrap_or_default(),
             read_only: values["default_transaction_read_only"] == "on",
             synchronous_commit: values["synchronous_commit"] != "off",

@@ -91,7 +91,10 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         "default_transaction_isolation" | "transaction_isolation" => {
             isolation(&lower).map(|_| lower.clone()).ok_or_else(invalid)
         }
+        "log_min_duration_statement" if lower == "-1" => Ok(lower),
         "lock_timeout"
+        | "idle_session_timeout"
+        | "log_min_duration_statement"
         | "statement_timeout"
         | "atoll.cache_ttl"
         | "idle_in_transaction_session_timeout"

@@ -1,24 +1,30 @@
-//! The registry of this node's sessions, used by `pg_stat_activity` and `pg_cancel_backend(…)`.
+//! The registry of this node's sessions, and the log of their slow statements.
 //!
 //! Invariant: a session is registered for its whole lifetime.
 
 use crate::settings::Settings;
-use atoll_model::{DatabaseId, Error, ErrorKind, Row, Value};
-use atoll_ports::advisory::AdvisoryLock;
+use crate::stats::normalized_text;
+use atoll_model::{Error, ErrorKind};
 use atoll_ports::mailbox::Mailbox;
+use atoll_ports::monitor::{LockInfo, SessionInfo, Signal};
 use atoll_ports::session::{Canceller, TransactionStatus};
-use atoll_query::{clock, rows};
-use parking_lot::Mutex;
+use atoll_query::clock;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Maximum length of a text in a session's report.
+const MAX_REPORTED_CHARS: usize = 8192;
 
 /// The active sessions, by process ID.
 #[derive(Clone, Default)]
 pub(crate) struct Sessions(Arc<Mutex<HashMap<i32, Arc<SessionEntry>>>>);
 
-/// Returns the advisory locks that a session holds.
-type LockLister = Box<dyn Fn() -> HashSet<AdvisoryLock> + Send + Sync>;
+/// Returns the advisory locks that a session holds or waits for.
+type LockLister = Box<dyn Fn() -> HashSet<LockInfo> + Send + Sync>;
 
 /// The registry entry of one session.
 struct SessionEntry {
@@ -33,7 +39,9 @@ struct SessionEntry {
     transaction_id: AtomicU64,
 }
 
+#[derive(Clone)]
 struct Activity {
+    client: Option<SocketAddr>,
     state: &'static str,
     /// The current or most recent statement.
     query: Arc<str>,
@@ -62,6 +70,7 @@ impl Sessions {
     ) -> ActivityHandle {
         let now = clock::now();
         let activity = Activity {
+            client: None,
             state: "idle",
             query: "".into(),
             settings: settings.clone(),
@@ -69,96 +78,98 @@ impl Sessions {
             state_changed_at: now,
             transaction_started_at: None,
         };
-        let (user, canceller, activity) =
-            (settings.identity().session_user.clone(), canceller.clone(), Mutex::new(activity));
         let entry = Arc::new(SessionEntry {
             process_id,
-            user,
+            user: settings.identity().session_user.clone(),
             started_at: now,
             mailbox: mailbox.clone(),
             locks,
-            canceller,
-            activity,
+            canceller: canceller.clone(),
+            activity: Mutex::new(activity),
             transaction_id: AtomicU64::new(0),
         });
         self.0.lock().insert(process_id, entry.clone());
         ActivityHandle { sessions: self.clone(), entry }
     }
 
-    /// Cancels a session's current statement if `is_allowed` accepts its user. Returns whether it was allowed, or
-    /// `None` if there is no such session.
-    pub(crate) fn cancel(&self, process_id: i32, is_allowed: impl Fn(&str) -> bool) -> Option<bool> {
-        let entry = self.0.lock().get(&process_id).cloned()?;
-        let allowed = is_allowed(&entry.user);
-        if allowed {
-            entry.canceller.cancel();
-        }
-        Some(allowed)
-    }
-
-    /// Returns the process IDs of the clients that are connected to a database.
-    pub(crate) fn connected_to(&self, database: DatabaseId) -> Vec<i32> {
-        let entries = self.0.lock();
-        let connected = entries.values().filter(|entry| entry.activity.lock().settings.identity().database == database);
-        connected.map(|entry| entry.process_id).filter(|process_id| *process_id >= 0).collect()
-    }
-
-    /// Returns the advisory locks, each after the process ID and the database of its session.
-    pub(crate) fn advisory_locks(&self) -> Vec<(i32, DatabaseId, AdvisoryLock)> {
-        let entries: Vec<Arc<SessionEntry>> = self.0.lock().values().cloned().collect();
-        let locks = entries.iter().flat_map(|entry| {
-            let database = entry.activity.lock().settings.identity().database;
-            (entry.locks)().into_iter().map(move |lock| (entry.process_id, database, lock))
-        });
-        locks.collect()
-    }
-
-    /// Like [`Sessions::cancel`], but also ends the session.
-    pub(crate) fn terminate(&self, process_id: i32, is_allowed: impl Fn(&str) -> bool) -> Option<bool> {
-        let entry = self.0.lock().get(&process_id).cloned()?;
-        let allowed = is_allowed(&entry.user);
-        if allowed {
+    /// Signals a session. Returns false if it has ended.
+    pub(super) fn signal(&self, process_id: i32, started_at: i64, signal: Signal) -> bool {
+        let entry = self.0.lock().get(&process_id).cloned();
+        let Some(entry) = entry.filter(|entry| entry.started_at == started_at) else { return false };
+        if signal == Signal::Terminate {
             let message = "terminating connection due to administrator command";
             entry.mailbox.close(Error::new(ErrorKind::AdminShutdown, message));
-            entry.canceller.cancel();
         }
-        Some(allowed)
+        entry.canceller.cancel();
+        true
     }
 
-    /// Returns one row per session: process ID, user, application, times, state, transaction, statement and database
-    /// ID. State and statement are hidden unless `is_allowed` accepts the session's user.
-    pub(crate) fn rows(&self, is_allowed: impl Fn(&str) -> bool) -> Vec<Row> {
-        let mut entries: Vec<Arc<SessionEntry>> = self.0.lock().values().cloned().collect();
-        entries.sort_by_key(|entry| entry.process_id);
-        let time = |micros: Option<i64>| micros.map_or(Value::Null, Value::TimestampTz);
-        let row = |entry: Arc<SessionEntry>| {
-            let activity = entry.activity.lock();
-            let (state, query) = if is_allowed(&entry.user) {
-                (Value::Text(activity.state.to_owned()), activity.query.to_string())
-            } else {
-                (Value::Null, "<insufficient privilege>".to_owned())
-            };
-            vec![
-                Value::Int4(entry.process_id),
-                Value::Text(entry.user.to_string()),
-                Value::Text(activity.settings.get("application_name").unwrap_or_default().to_owned()),
-                Value::TimestampTz(entry.started_at),
-                time(activity.transaction_started_at),
-                time(activity.query_started_at),
-                Value::TimestampTz(activity.state_changed_at),
-                state,
-                activity
-                    .transaction_started_at
-                    .map_or(Value::Null, |_| rows::number(entry.transaction_id.load(Ordering::Relaxed))),
-                Value::Text(query),
-                Value::Int8(activity.settings.identity().database.0.into()),
-            ]
+    /// Describes one session or all, in the order of their process IDs.
+    pub(super) fn list(&self, process_id: Option<i32>) -> Vec<SessionInfo> {
+        let mut entries: Vec<Arc<SessionEntry>> = match process_id {
+            Some(process_id) => self.0.lock().get(&process_id).cloned().into_iter().collect(),
+            None => self.0.lock().values().cloned().collect(),
         };
-        entries.into_iter().map(row).collect()
+        entries.sort_by_key(|entry| entry.process_id);
+        entries.iter().map(|entry| entry.info()).collect()
+    }
+}
+
+impl SessionEntry {
+    fn info(&self) -> SessionInfo {
+        let activity = self.activity.lock().clone();
+        let shorten = |text: &str| text.chars().take(MAX_REPORTED_CHARS).collect::<String>();
+        SessionInfo {
+            node: None,
+            process_id: self.process_id,
+            user: self.user.to_string(),
+            database: activity.settings.identity().database,
+            application: shorten(activity.settings.get("application_name").unwrap_or_default()),
+            client: activity.client,
+            state: activity.state.into(),
+            query: shorten(&activity.query),
+            transaction_id: activity.transaction_started_at.map(|_| self.transaction_id.load(Ordering::Relaxed)),
+            started_at: self.started_at,
+            transaction_started_at: activity.transaction_started_at,
+            query_started_at: activity.query_started_at,
+            state_changed_at: activity.state_changed_at,
+            locks: (self.locks)().into_iter().collect(),
+            blocked_by: vec![],
+        }
+    }
+
+    /// Ends the current state, and logs the statement if it was slow. Its duration therefore includes sending its rows
+    /// and an implicit commit.
+    fn end_state(&self) -> MutexGuard<'_, Activity> {
+        let (now, mut activity) = (clock::now(), self.activity.lock());
+        let elapsed = Duration::from_micros((now - activity.state_changed_at).try_into().unwrap_or(0));
+        let is_slow = activity.settings.slow_statement_threshold().is_some_and(|threshold| elapsed >= threshold);
+        if is_slow && activity.state == SessionInfo::ACTIVE {
+            let ended = activity.clone();
+            MutexGuard::unlocked(&mut activity, || self.log_slow_statement(&ended, elapsed));
+        }
+        activity.state_changed_at = now;
+        activity
+    }
+
+    fn log_slow_statement(&self, activity: &Activity, elapsed: Duration) {
+        tracing::warn!(
+            duration_ms = elapsed.as_micros() as f64 / 1000.0,
+            pid = self.process_id,
+            user = &*self.user,
+            application = activity.settings.get("application_name").unwrap_or_default(),
+            statement = normalized_text(&activity.query),
+            "slow statement"
+        );
     }
 }
 
 impl ActivityHandle {
+    /// Records the client's address.
+    pub(crate) fn set_client(&self, client: Option<SocketAddr>) {
+        self.entry.activity.lock().client = client;
+    }
+
     /// Records the session's current transaction.
     pub(crate) fn set_transaction(&self, transaction: u64) {
         self.entry.transaction_id.store(transaction, Ordering::Relaxed);
@@ -166,34 +177,38 @@ impl ActivityHandle {
 
     /// Records that a statement has started.
     pub(crate) fn set_active(&self, query: &Arc<str>, settings: &Arc<Settings>, transaction_started_at: i64) {
-        let now = clock::now();
-        let mut activity = self.entry.activity.lock();
-        activity.state = "active";
+        let mut activity = self.change_state(SessionInfo::ACTIVE, settings);
         activity.query = query.clone();
-        if !Arc::ptr_eq(&activity.settings, settings) {
-            activity.settings = settings.clone();
-        }
-        (activity.query_started_at, activity.state_changed_at, activity.transaction_started_at) =
-            (Some(now), now, Some(transaction_started_at));
+        activity.query_started_at = Some(activity.state_changed_at);
+        activity.transaction_started_at = Some(transaction_started_at);
     }
 
     /// Records that the session is waiting for its client.
-    pub(crate) fn set_idle(&self, status: TransactionStatus) {
-        let mut activity = self.entry.activity.lock();
-        activity.state_changed_at = clock::now();
-        activity.state = match status {
+    pub(crate) fn set_idle(&self, status: TransactionStatus, settings: &Arc<Settings>) {
+        let state = match status {
             TransactionStatus::Idle => "idle",
             TransactionStatus::InTransaction => "idle in transaction",
             TransactionStatus::Failed => "idle in transaction (aborted)",
         };
+        let mut activity = self.change_state(state, settings);
         if status == TransactionStatus::Idle {
             activity.transaction_started_at = None;
         }
+    }
+
+    fn change_state(&self, state: &'static str, settings: &Arc<Settings>) -> MutexGuard<'_, Activity> {
+        let mut activity = self.entry.end_state();
+        activity.state = state;
+        if !Arc::ptr_eq(&activity.settings, settings) {
+            activity.settings = settings.clone();
+        }
+        activity
     }
 }
 
 impl Drop for ActivityHandle {
     fn drop(&mut self) {
+        drop(self.entry.end_state());
         let mut entries = self.sessions.0.lock();
         // A later session may have the same process ID.
         if entries.get(&self.entry.process_id).is_some_and(|entry| Arc::ptr_eq(entry, &self.entry)) {

@@ -3,6 +3,7 @@
 //! Invariant: a cache entry that is keyed by a catalog's address keeps that catalog alive, so the address stays unique.
 
 mod activity;
+mod monitor;
 mod plans;
 mod result_encoding;
 mod results;
@@ -45,6 +46,8 @@ pub struct EngineOptions {
     pub result_cache_bytes: u64,
     /// True if statement statistics are collected.
     pub statistics: bool,
+    /// Returns the latest sample of the server's resource usage.
+    pub resources: fn() -> atoll_ports::monitor::Resources,
 }
 
 /// State shared by all sessions.
@@ -116,6 +119,17 @@ secret_key '...').",
                 }
             }
         }
+    }
+
+    /// Returns a function that finds the store of a blob.
+    pub(crate) fn blob_stores(self: &Arc<Self>) -> Box<atoll_backup::BlobStores> {
+        let engine = self.clone();
+        Box::new(move |blob: &Blob| engine.objects(ObjectStoreRef::Blob(blob)))
+    }
+
+    /// Opens a repository, without accessing it.
+    pub(crate) fn repository(&self, repository: &atoll_model::Repository) -> Result<atoll_backup::RepositoryStore> {
+        Ok(atoll_backup::RepositoryStore::new(&repository.name, self.external.services()?.repository(repository)?))
     }
 
     /// Returns the binder's view of a catalog.

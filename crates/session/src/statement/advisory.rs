@@ -9,12 +9,13 @@
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::advisory::{AdvisoryKey, AdvisoryLock};
 use atoll_ports::cluster::Cluster;
+use atoll_ports::monitor::{LockInfo, LockTarget};
 use atoll_query::access::{AdvisoryCall, AdvisoryScope};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::HashSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 /// The initial and maximum delay between attempts to acquire a lock.
@@ -34,6 +35,8 @@ pub(crate) struct AdvisoryLocks {
 struct HeldLocks {
     /// The holds in order of acquisition.
     locks: Vec<LockHold>,
+    /// The lock that a running call waits for.
+    awaited: Weak<AdvisoryLock>,
     request_count: u64,
     /// The term in which the locks were acquired.
     term: u64,
@@ -52,9 +55,18 @@ impl AdvisoryLocks {
     }
 
     /// Returns a function with which other sessions can list the locks of this one.
-    pub(crate) fn lister(&self) -> impl Fn() -> HashSet<AdvisoryLock> + use<> {
+    pub(crate) fn lister(&self) -> impl Fn() -> HashSet<LockInfo> + use<> {
         let held = self.held.clone();
-        move || held.lock().locks.iter().map(|hold| hold.lock).collect()
+        let info = |lock: AdvisoryLock, is_granted| LockInfo {
+            target: LockTarget::Advisory(lock.key),
+            is_exclusive: !lock.shared,
+            is_granted,
+        };
+        move || {
+            let held = held.lock();
+            let awaited = held.awaited.upgrade().map(|lock| info(*lock, false));
+            held.locks.iter().map(|hold| info(hold.lock, true)).chain(awaited).collect()
+        }
     }
 
     /// Returns true if the session holds any advisory lock.
@@ -137,11 +149,13 @@ impl AdvisoryLocks {
         // The guard releases the requested lock if the wait fails or is cancelled.
         let guard = LockRequestGuard { cluster: &*self.cluster, lock: Some(lock) };
         let (started_at, mut retry_delay) = (Instant::now(), MIN_RETRY_DELAY);
+        let mut awaited = None;
         while !self.cluster.advisory_locks().try_advisory_lock(lock).await? {
             let Some(timeout) = wait else { return Ok(false) };
             if !timeout.is_zero() && started_at.elapsed() >= timeout {
                 return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout"));
             }
+            self.held.lock().awaited = Arc::downgrade(awaited.get_or_insert_with(|| Arc::new(lock)));
             tokio::time::sleep(retry_delay).await;
             retry_delay = (2 * retry_delay).min(MAX_RETRY_DELAY);
         }

@@ -149,5 +149,6 @@ impl StatementContext {
         let mut values = self.view.session.sequences.lock();
         let current = values.by_sequence.get(&old).copied();
         values.by_sequence.extend(current.map(|value| (new, value)));
+        values.last = values.last.map(|last| if last == old { new } else { last });
     }
 }

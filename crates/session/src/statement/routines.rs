@@ -61,6 +61,8 @@ pub(crate) struct Compiled {
 pub(crate) struct RoutineKey {
     pub(crate) routine: RelationId,
     pub(crate) parameter_types: Vec<u32>,
+    /// The object ID of the arguments' collation.
+    pub(crate) collation: Option<u32>,
     pub(crate) trigger: Option<RelationId>,
 }
 

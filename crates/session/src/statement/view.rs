@@ -13,6 +13,7 @@ use atoll_model::{
 };
 use atoll_ports::cluster::Transaction;
 use atoll_ports::mailbox::Mailbox;
+use atoll_ports::monitor::{HistoryPeriod, Monitor};
 use atoll_query::access::{AdvisoryCall, RandomGenerator, SessionAccess, StatementTotals, Totals, TriggerCall};
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::types::Datum;
@@ -57,7 +58,7 @@ impl SessionView {
     }
 
     pub(super) fn authorization_context(&self) -> AuthorizationContext {
-        AuthorizationContext::new(self.txn.catalog(), self.shared().cluster.catalog())
+        AuthorizationContext::new(self.txn.catalog(), self.txn.latest_catalog())
     }
 
     /// Returns a setting's effective value. For some settings, this comes from the session clock (used for leaderless
@@ -65,13 +66,6 @@ impl SessionView {
     fn effective_setting(&self, name: &str, value: &str) -> String {
         let clock_value = settings::clock_setting(name, &self.session.clock, &*self.shared().cluster);
         clock_value.unwrap_or_else(|| settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned())
-    }
-
-    /// Returns true if the current role may view and cancel the statements of `user`.
-    fn can_monitor(&self, user: &str) -> bool {
-        let auth = self.authorization_context();
-        let (catalog, role) = (auth.current(), self.role());
-        catalog.is_administrator(role) || catalog.has_privileges_of_role(role, user)
     }
 
     fn set_role(&self, role: Option<&str>, local: bool) -> Result<String> {
@@ -86,6 +80,17 @@ impl SessionView {
         pending.push("role", Some(role.into()), local, &self.settings);
         pending.push("is_superuser", Some(is_superuser.into()), local, &self.settings);
         Ok(role.into())
+    }
+
+    /// Checks that the transaction may change a sequence.
+    fn check_writable(&self, sequence: &Sequence, function: &str) -> Result<()> {
+        if !self.txn.options().read_only || self.txn.catalog().is_temporary(sequence.name.schema()) {
+            return Ok(());
+        }
+        Err(Error::new(
+            ErrorKind::ReadOnlyTransaction,
+            format!("cannot execute {function}() in a read-only transaction"),
+        ))
     }
 
     fn check_sequence_privilege(&self, sequence: &Sequence, any_of: Privileges) -> Result<()> {
@@ -122,6 +127,10 @@ impl SessionAccess for SessionView {
         let mut validated = self.settings.as_ref().clone();
         self.session.pending_settings.lock().apply_since(self.settings_version, &mut validated);
         validated.set(name, value)?;
+        if settings::mode(&self.txn.options(), name).is_some_and(|mode| validated.get(name).ok() != Some(mode)) {
+            let message = format!("parameter \"{name}\" must be set before any query");
+            return Err(Error::new(ErrorKind::ActiveTransaction, message));
+        }
         // The session clock is not stored with the settings.
         let value = if name.eq_ignore_ascii_case(settings::SESSION_CLOCK) {
             value.map(str::to_owned)
@@ -168,32 +177,14 @@ impl SessionAccess for SessionView {
         self.cursors.clone()
     }
 
-    fn advisory_locks(&self) -> Vec<(i32, atoll_model::DatabaseId, atoll_ports::advisory::AdvisoryLock)> {
-        self.shared().sessions.advisory_locks()
+    fn monitor(&self) -> Arc<dyn Monitor> {
+        self.shared().cluster.monitor()
     }
 
-    fn sessions(&self) -> Vec<Row> {
-        self.shared().sessions.rows(|user| self.can_monitor(user))
-    }
-
-    fn cancel(&self, process_id: i32) -> Result<bool> {
-        match self.shared().sessions.cancel(process_id, |user| self.can_monitor(user)) {
-            Some(false) => Err(Error::new(
-                ErrorKind::InsufficientPrivilege,
-                "must be a member of the role whose query is being canceled",
-            )),
-            cancelled => Ok(cancelled.is_some()),
-        }
-    }
-
-    fn terminate(&self, process_id: i32) -> Result<bool> {
-        match self.shared().sessions.terminate(process_id, |user| self.can_monitor(user)) {
-            Some(false) => Err(Error::new(
-                ErrorKind::InsufficientPrivilege,
-                "must be a member of the role whose process is being terminated",
-            )),
-            terminated => Ok(terminated.is_some()),
-        }
+    fn can_monitor(&self, user: &str) -> bool {
+        let auth = self.authorization_context();
+        let (catalog, role) = (auth.current(), self.role());
+        catalog.is_administrator(role) || catalog.has_privileges_of_role(role, user)
     }
 
     fn notify(&self, channel: &str, payload: &str) -> Result<()> {
@@ -208,8 +199,8 @@ impl SessionAccess for SessionView {
         self.shared().statement_stats.statements(|user| self.can_monitor(user))
     }
 
-    fn history(&self) -> Vec<Row> {
-        self.shared().statement_stats.history.rows()
+    fn history(&self) -> Vec<HistoryPeriod> {
+        self.shared().statement_stats.history.periods(atoll_query::clock::now())
     }
 
     fn endpoint_stats(&self, endpoint: RelationId) -> Totals {
@@ -259,6 +250,12 @@ impl SessionAccess for SessionView {
         Ok(())
     }
 
+    fn backup_view(&self, view: atoll_query::access::BackupView) -> BoxFuture<'_, Result<Vec<Row>>> {
+        let is_superuser = self.authorization_context().current().is_superuser(self.role());
+        async move { if is_superuser { crate::backups::views::rows(self.shared(), view).await } else { Ok(vec![]) } }
+            .boxed()
+    }
+
     fn job_error(&self, table: RelationId) -> Option<String> {
         let auth = self.authorization_context();
         let owner = auth.current().owner_of(table);
@@ -288,6 +285,7 @@ impl SessionAccess for SessionView {
     fn advance_sequence<'a>(&'a self, sequence: &'a Sequence) -> BoxFuture<'a, Result<i64>> {
         Box::pin(async move {
             self.check_sequence_privilege(sequence, Privileges::USAGE.union(Privileges::UPDATE))?;
+            self.check_writable(sequence, "nextval")?;
             self.txn.lock_sequence(sequence.id).await?;
             let value = self.shared().cluster.sequences().next_values(sequence.id, 1).await?;
             self.record_sequence_value(sequence.id, value);
@@ -315,6 +313,7 @@ impl SessionAccess for SessionView {
         let values = self.session.sequences.lock();
         values
             .last
+            .filter(|sequence| self.txn.catalog().sequences.contains_key(sequence))
             .and_then(|sequence| values.by_sequence.get(&sequence).copied())
             .ok_or_else(|| Error::new(ErrorKind::NotInPrerequisiteState, "lastval is not yet defined in this session"))
     }
@@ -322,6 +321,7 @@ impl SessionAccess for SessionView {
     fn position_sequence<'a>(&'a self, sequence: &'a Sequence, value: i64, called: bool) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             self.check_sequence_privilege(sequence, Privileges::UPDATE)?;
+            self.check_writable(sequence, "setval")?;
             self.shared().cluster.sequences().set_sequence(sequence.id, value, called).await?;
             if called {
                 self.session.sequences.lock().by_sequence.insert(sequence.id, value);

@@ -1,83 +1,101 @@
-//! This node's activity over the last 24 hours, shown in `atoll.history` for charts that do not need Prometheus.
+//! This node's activity over the last 24 hours, for charts that do not need Prometheus.
 //!
-//! Invariant: the periods are contiguous, and the last one is still open.
+//! Invariant: the periods are contiguous, and the last one is still open. They are aligned to the clock, so that the
+//! periods of different nodes can be added up.
 
 use super::calls::CallStats;
-use atoll_model::{Row, Value};
+use atoll_ports::monitor::{HistoryPeriod, Resources};
 use atoll_query::access::Totals;
-use atoll_query::clock;
-use atoll_query::rows::number;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 
-/// Minimum length of a period in microseconds.
+/// Length of a period in microseconds.
 const PERIOD_MICROS: i64 = 10_000_000;
 
 /// Number of periods that are retained.
 const MAX_PERIODS: usize = 24 * 360;
 
-#[derive(Clone, Copy, Default)]
-struct Period {
-    started_at: i64,
-    statements: Totals,
-    /// The longest time, in seconds, that an event waited for a consumer.
-    lag: Option<f64>,
-}
+/// A summary merges the periods beyond this age into longer ones.
+const DETAILED_MICROS: i64 = 3_600_000_000;
+const MERGED_PERIOD_MICROS: i64 = 300_000_000;
 
 /// The statistics of recent periods.
 #[derive(Default)]
 pub(crate) struct History {
     /// The statement statistics of the current period.
     pub(super) current: CallStats,
-    periods: Mutex<VecDeque<Period>>,
+    periods: Mutex<VecDeque<HistoryPeriod>>,
 }
 
 impl History {
-    /// Starts the next period if the current one has elapsed.
-    pub(crate) fn tick(&self, now: i64) {
+    /// Starts the next period if the current one has elapsed, and records the peak resource usage.
+    pub(crate) fn tick(&self, now: i64, resources: &Resources) {
+        let (cpu_percent, memory_bytes) = (resources.cpu_percent, resources.memory_bytes);
+        let sample = HistoryPeriod { started_at: now, cpu_percent, memory_bytes, ..HistoryPeriod::default() };
         let mut periods = self.periods.lock();
         match periods.back_mut() {
-            Some(last) if (0..PERIOD_MICROS).contains(&(now - last.started_at)) => return,
-            Some(last) => last.statements = self.current.take(),
+            Some(last) if now / PERIOD_MICROS == last.started_at / PERIOD_MICROS => return merge(last, &sample),
+            Some(last) => close(last, now, self.current.take()),
             None => {}
         }
         if periods.len() == MAX_PERIODS {
             periods.pop_front();
         }
-        periods.push_back(Period { started_at: now, ..Period::default() });
+        periods.push_back(sample);
     }
 
     /// Records that an event waited `seconds` for a consumer.
     pub(crate) fn record_lag(&self, seconds: f64) {
         if let Some(last) = self.periods.lock().back_mut() {
-            last.lag = Some(seconds.max(last.lag.unwrap_or_default()));
+            last.lag_seconds = peak(last.lag_seconds, Some(seconds.max(0.0)));
         }
     }
 
-    /// Returns one row per period: start, length in seconds, statements, failures, rows, mean and 95th percentile
-    /// latency in milliseconds, and lag.
-    pub(crate) fn rows(&self) -> Vec<Row> {
-        let mut periods = self.periods.lock().clone();
-        if let Some(last) = periods.back_mut() {
-            last.statements = self.current.totals();
+    /// Returns all periods, oldest first.
+    pub(crate) fn periods(&self, now: i64) -> Vec<HistoryPeriod> {
+        let mut periods = Vec::from(self.periods.lock().clone());
+        if let Some(last) = periods.last_mut() {
+            close(last, now, self.current.totals());
         }
-        let ends = periods.iter().skip(1).map(|next| next.started_at).chain([clock::now()]);
-        let row = |(Period { started_at, statements: s, lag }, end): (&Period, i64)| {
-            let (seconds, lag) =
-                (Value::Float8((end - started_at) as f64 / 1e6), lag.map_or(Value::Null, Value::Float8));
-            vec![
-                Value::TimestampTz(*started_at),
-                seconds,
-                number(s.calls),
-                number(s.failed),
-                number(s.rows),
-                s.mean_ms().map_or(Value::Null, Value::Float8),
-                s.p95_ms().map_or(Value::Null, Value::Float8),
-                lag,
-            ]
-        };
-        periods.iter().zip(ends).map(row).collect()
+        periods
     }
+
+    /// Returns the same time span in a few hundred periods.
+    pub(crate) fn summary(&self, now: i64) -> Vec<HistoryPeriod> {
+        let mut periods = self.periods(now);
+        periods.dedup_by(|next, merged| {
+            let is_merged = next.started_at < now - DETAILED_MICROS
+                && next.started_at / MERGED_PERIOD_MICROS == merged.started_at / MERGED_PERIOD_MICROS;
+            if is_merged {
+                merge(merged, next);
+            }
+            is_merged
+        });
+        periods
+    }
+}
+
+fn close(period: &mut HistoryPeriod, now: i64, totals: Totals) {
+    let Totals { calls: statements, failed, rows, total_ms, .. } = totals;
+    let seconds = (now - period.started_at) as f64 / 1e6;
+    *period = HistoryPeriod { seconds, statements, failed, rows, total_ms, p95_ms: totals.p95_ms(), ..*period };
+}
+
+/// Adds the counts of `other` to a period, and keeps the higher of each other value.
+fn merge(period: &mut HistoryPeriod, other: &HistoryPeriod) {
+    period.seconds += other.seconds;
+    period.statements += other.statements;
+    period.failed += other.failed;
+    period.rows += other.rows;
+    period.total_ms += other.total_ms;
+    period.p95_ms = peak(period.p95_ms, other.p95_ms);
+    period.lag_seconds = peak(period.lag_seconds, other.lag_seconds);
+    period.cpu_percent = peak(period.cpu_percent, other.cpu_percent);
+    period.memory_bytes = period.memory_bytes.max(other.memory_bytes);
+}
+
+fn peak(a: Option<f64>, b: Option<f64>) -> Option<f64> {
+    a.into_iter().chain(b).reduce(f64::max)
 }
 
 #[cfg(test)]
@@ -86,14 +104,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retains_one_day() {
-        let history = History::default();
-        for second in 0..25 * 3600 {
-            history.tick(second * 1_000_000);
+    fn retains_one_day_and_summarizes_it_without_loss() {
+        let (history, end) = (History::default(), 25 * 3600);
+        for second in 0..end {
+            let resources =
+                Resources { memory_bytes: Some(if second == 3725 { 9 } else { 1 }), ..Resources::default() };
+            history.tick(second * 1_000_000, &resources);
             history.current.add(Call::default(), 0);
         }
-        let rows = history.rows();
-        assert_eq!(rows[0][..2], [Value::TimestampTz(3_600_000_000), Value::Float8(10.0)]);
-        assert!(rows.len() == MAX_PERIODS && rows.iter().all(|row| row[2] == Value::Int8(10)));
+        let periods = history.periods(end * 1_000_000);
+        assert_eq!((periods[0].started_at, periods[0].seconds), (3_600_000_000, 10.0));
+        assert!(periods.len() == MAX_PERIODS && periods.iter().all(|period| period.statements == 10));
+
+        let summary = history.summary(end * 1_000_000);
+        assert_eq!(summary.len(), 23 * 12 + 360);
+        assert_eq!(summary.iter().map(|period| period.statements).sum::<u64>(), 24 * 3600);
+        assert_eq!((summary[0].seconds, summary[0].memory_bytes), (300.0, Some(9)));
     }
 }

@@ -254,7 +254,7 @@ impl Drop for CountingStream {
 }
 
 /// Returns a statement's text with its constants replaced by parameters.
-fn normalized_text(sql: &str) -> String {
+pub(crate) fn normalized_text(sql: &str) -> String {
     let normalized = if sql.len() <= MAX_TEXT_BYTES { syntax::normalize(sql) } else { None };
     normalized.unwrap_or_else(|| text_before_constants(sql))
 }

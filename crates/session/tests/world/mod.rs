@@ -37,6 +37,7 @@ impl TestServer {
         let embedded = EmbeddedEngine::new(store, ParticipantId(0), 16 << 20)?;
         let node = Node::open(Box::new(TestEnvironment(embedded))).await?;
         let options = EngineOptions {
+            resources: Default::default,
             statistics: true,
             lock_timeout: Duration::from_secs(10),
             synchronous_commit: true,

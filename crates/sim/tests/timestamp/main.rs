@@ -5,6 +5,7 @@
 //! 10).
 
 mod broken;
+mod commit_order;
 mod run;
 
 use atoll_model::NodeId;

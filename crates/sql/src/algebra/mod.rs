@@ -15,6 +15,7 @@ mod expr;
 mod implication;
 mod joins;
 mod leakproof;
+mod lists;
 mod modify;
 mod prune;
 mod pushdown;
@@ -89,6 +90,7 @@ impl Plan {
     /// Applies the rewrites that need no statistics: filters move towards their scans, and joins follow indexes.
     pub fn optimize(&mut self) {
         let has_barrier = self.has_barrier();
+        lists::build_lists(&mut self.root);
         pushdown::push_down_filters(&mut self.root, has_barrier);
         joins::plan_joins(&mut self.root);
         move_subqueries_to_input(&mut self.root, &mut self.column_types);

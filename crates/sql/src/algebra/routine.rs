@@ -6,7 +6,7 @@
 use super::Expr;
 use crate::catalog::{Function, FunctionKind, TypeId, Volatility};
 use crate::syntax::tree::{self, Name};
-use crate::types::{Datum, Field, RowType, Type};
+use crate::types::{Collation, Datum, Field, RowType, Type};
 use atoll_model::{ParameterMode, RelationId, RoutineKind, SupportFunction};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -32,6 +32,8 @@ pub struct Routine {
     pub volatility: Volatility,
     /// The definition of an aggregate.
     pub aggregate: Option<AggregateSupport>,
+    /// In a call, the collation of the arguments, unless they compare bytewise.
+    pub collation: Option<Collation>,
 }
 
 /// A parameter of a routine.
@@ -139,7 +141,7 @@ impl Routine {
             name: if name.is_empty() { format!("column{}", index + 1).into() } else { name.clone() },
             ty: ty.clone(),
         };
-        let row = RowType { fields: self.outputs().enumerate().map(field).collect() };
+        let row = RowType::new(self.outputs().enumerate().map(field).collect());
         if self.returns_outputs_as_row() { Routine { result: Type::record(Arc::new(row)), ..self } } else { self }
     }
 
@@ -179,9 +181,16 @@ impl fmt::Display for Routine {
     }
 }
 
+impl RoutineCall {
+    /// Makes the routine's parameters and variables follow a collation.
+    pub(crate) fn set_collation(&mut self, collation: &Collation) {
+        Arc::make_mut(&mut self.routine).collation = Some(collation.clone());
+    }
+}
+
 impl PartialEq for RoutineCall {
     fn eq(&self, other: &Self) -> bool {
-        self.routine.oid == other.routine.oid
+        self.routine.oid == other.routine.oid && self.routine.collation == other.routine.collation
     }
 }
 

@@ -37,7 +37,7 @@ impl Table {
     /// Returns the type of the table's rows.
     pub fn row_type(&self) -> Type {
         let fields = self.columns.iter().map(|column| Field { name: column.name.clone(), ty: column.ty.clone() });
-        let row = Arc::new(RowType { fields: fields.collect() });
+        let row = Arc::new(RowType::new(fields.collect()));
         let (schema, name) = (self.schema.clone(), self.name.clone());
         match self.oid {
             // The table is not in the catalog.

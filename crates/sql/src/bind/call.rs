@@ -219,7 +219,7 @@ fn output_row(function: &Function, arguments: &[Expr]) -> Option<Type> {
             .unwrap_or_else(|| ty.into())
     };
     let fields = function.outputs.iter().map(|(name, ty)| Field { name: Name::new_static(name), ty: actual(*ty) });
-    (function.outputs.len() > 1).then(|| Type::record(Arc::new(RowType { fields: fields.collect() })))
+    (function.outputs.len() > 1).then(|| Type::record(Arc::new(RowType::new(fields.collect()))))
 }
 
 /// Returns the first clause of a call that only an aggregate can have.

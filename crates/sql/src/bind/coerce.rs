@@ -171,7 +171,12 @@ fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
         }
         ExprKind::Constant(Datum::Text(_)) | ExprKind::Parameter(_) if ty.id.element().is_some_and(names_object) => {
             let position = expr.position;
-            let names = give_type(b, expr, &TypeId::TEXT_ARRAY.into())?;
+            let mut names = give_type(b, expr, &TypeId::TEXT_ARRAY.into())?;
+            if let ExprKind::Constant(Datum::Array(array)) = &mut names.kind {
+                let oid = |name: &Datum| b.schema.stored_object(ty.id.element()?, name.get().ok()?);
+                *array =
+                    array.map(TypeId::TEXT, |name| Ok(oid(name).map_or(name.clone(), |oid| oid.to_string().into())))?;
+            }
             return explicitly(b, names, &ty, position);
         }
         ExprKind::Constant(Datum::Text(text)) => {

@@ -83,7 +83,7 @@ pub(super) fn named_row(fields: Vec<Target>, position: Position) -> Result<Expr>
             (Field { name, ty }, expr)
         })
         .unzip();
-    let row = RowType { fields };
+    let row = RowType::new(fields);
     if !fits(&row, MAX_ROW_DEPTH, &mut { MAX_NESTED_FIELDS }) {
         return Err(error_at(position, ErrorKind::StatementTooComplex, "row value has too many nested fields"));
     }

@@ -126,7 +126,7 @@ fn fields(b: &Binder<'_>, expr: &mut Expr, definitions: &[ColumnType]) -> Result
         }
         (true, ..) => {
             let fields = defined_fields(b, definitions)?;
-            expr.ty = Type::record(Arc::new(RowType { fields: fields.clone() }));
+            expr.ty = Type::record(Arc::new(RowType::new(fields.clone())));
             if let ExprKind::Call(FunctionCall { routine: Some(call), .. }) = &mut expr.kind {
                 Arc::make_mut(&mut Arc::make_mut(call).routine).result = expr.ty.clone();
             }

@@ -6,12 +6,13 @@
 use super::binder::{Binder, Role};
 use super::clause::Clause;
 use super::query::Target;
-use super::{Schema, coerce, overload, type_name};
-use crate::algebra::{Conversion, Expr, ExprKind, Relation};
+use super::{Schema, coerce, overload, type_name, user_operators};
+use crate::algebra::{ColumnId, Conversion, Expr, ExprKind, Relation};
 use crate::catalog::{CastContext, CastMethod, TypeId};
-use crate::syntax::tree::{self, Position, QualifiedName, SessionValue};
+use crate::syntax::build;
+use crate::syntax::tree::{self, Name, Position, QualifiedName, SessionValue};
 use crate::types::{Datum, Type};
-use atoll_model::Result;
+use atoll_model::{Error, ErrorKind, Result};
 
 const STRINGS: &[TypeId] = &[TypeId::TEXT, TypeId::VARCHAR, TypeId::BPCHAR];
 
@@ -158,10 +159,12 @@ fn is_number(ty: TypeId) -> bool {
 /// Reads a string, or an array of them, as numbers if IN, ANY, BETWEEN, CASE or IS DISTINCT FROM compares it with a
 /// number. Parameters have their own rules.
 pub(super) fn compare_as_numbers(b: &mut Binder<'_>, left: &mut Expr, right: &mut Expr) -> Result<()> {
+    let types = [left.ty.clone(), right.ty.element().unwrap_or_else(|| right.ty.clone())];
     let (string, number) = if is_string(left.ty.id) { (left, right) } else { (right, left) };
     let has_parameter = [&*string, &*number].iter().any(|expr| matches!(expr.kind, ExprKind::Parameter(_)));
     let target = match number.ty.id {
         id if !is_string(string.ty.id) || !is_number(id) || has_parameter || !is_enabled(b) => return Ok(()),
+        _ if user_operators::find(b.schema, &build::name("="), &types).is_some() => return Ok(()),
         TypeId::INT2 | TypeId::INT4 => TypeId::INT8,
         id => id,
     };
@@ -236,6 +239,41 @@ pub(super) fn output_column(b: &mut Binder<'_>, name: &str) -> Result<Option<Exp
     b.duplicate(&expr).map(Some)
 }
 
+/// Finds `t.a` outside a subquery that has no alias and selects this column of the table `t`.
+pub(super) fn column_of_subquery(b: &Binder<'_>, qualifiers: &[Name], name: &str) -> Option<ColumnId> {
+    let is_meant = |column: &ColumnId| {
+        let info = b.columns.info(*column);
+        info.label.as_ref().is_some_and(|(item, own)| item.is_empty() && own == name)
+            && info.origin.as_ref().is_some_and(|(table, _)| qualifiers == std::slice::from_ref(&table.name))
+    };
+    let items = b.scopes.outwards().take(1).flat_map(|(_, scope)| scope.visible_items());
+    let mut matches = items.flat_map(|item| &item.columns).map(|(_, column)| *column).filter(is_meant);
+    matches.next().filter(|_| matches.next().is_none() && is_enabled(b))
+}
+
+/// Gives both sides of UNION BY NAME the same columns in the same order. A missing column is NULL.
+pub(super) fn align_by_name(left: &mut Vec<Target>, right: &mut Vec<Target>) -> Result<()> {
+    for side in [&*left, &*right] {
+        let mut names = std::collections::HashSet::new();
+        if let Some(Target { name, .. }) = side.iter().find(|target| !names.insert(&target.name)) {
+            return Err(Error::new(
+                ErrorKind::AmbiguousColumn,
+                format!("UNION BY NAME column \"{name}\" is ambiguous"),
+            ));
+        }
+    }
+    let null = |target: &Target| Target { name: target.name.clone(), expr: Expr::default() };
+    for target in std::mem::replace(right, left.iter().map(null).collect()) {
+        if let Some(own) = right.iter_mut().find(|own| own.name == target.name) {
+            *own = target;
+        } else {
+            left.push(null(&target));
+            right.push(target);
+        }
+    }
+    Ok(())
+}
+
 /// Returns the table that `FROM user` refers to, if there is one of that name. PostgreSQL reads the function USER.
 pub(super) fn user_table(b: &Binder<'_>, syntax: &tree::FromFunctions) -> Result<Option<QualifiedName>> {
     let [(call, _)] = syntax.calls.as_slice() else { return Ok(None) };
@@ -287,12 +325,20 @@ pub(super) fn groups_by_all(b: &Binder<'_>, select: &tree::Select) -> Result<boo
         && b.scopes.column("all", key.position)?.is_none())
 }
 
-/// Returns PostgreSQL's spelling of `count()`, `generate_series(stop)` or `percentile_cont(value, fraction)`.
-/// With ORDER BY instead of OVER, `first_value` and `last_value` are aggregates.
+/// Returns PostgreSQL's spelling of `count()`, `count(a, b)`, `generate_series(stop)` or
+/// `percentile_cont(value, fraction)`. Without OVER, `first_value` and `last_value` are aggregates.
 pub(super) fn standard_call(b: &Binder<'_>, call: &tree::FunctionCall) -> Option<tree::FunctionCall> {
     let spelling = (call.name.name.as_str(), call.arguments.len());
-    let is_ordered = !call.order_by.is_empty() && call.over.is_none() && call.name.qualifiers.is_empty();
-    if matches!(spelling, ("first_value" | "last_value", 1)) && is_ordered && is_enabled(b) {
+    let is_built_in = || {
+        let lacks_routine = |schema: &Name| b.schema.routines(schema, spelling.0).is_ok_and(|found| found.is_empty());
+        is_enabled(b) && call.name.qualifiers.is_empty() && b.schema.search_path().iter().all(lacks_routine)
+    };
+    if matches!(spelling, ("count", 2..)) && !call.distinct && is_built_in() {
+        let tests = call.arguments.iter().map(|argument| build::is_not_null(argument.value.clone()));
+        let filter = Some(build::and(call.filter.clone().into_iter().chain(tests)));
+        return Some(tree::FunctionCall { star: true, arguments: Vec::new(), filter, ..call.clone() });
+    }
+    if matches!(spelling, ("first_value" | "last_value", 1)) && call.over.is_none() && is_built_in() {
         let name = QualifiedName { qualifiers: vec!["atoll".into()], ..call.name.clone() };
         return Some(tree::FunctionCall { name, ..call.clone() });
     }

@@ -9,8 +9,9 @@ use super::{Context, call, candidates, coerce, indirection, overload, routine, t
 use crate::algebra::{Callee, Command, Expr, ExprKind, Plan, Relation};
 use crate::catalog::{CastContext, FunctionKind};
 use crate::syntax::tree::{self, Name, PathStep, Position, QualifiedName};
-use crate::types::{Datum, Type};
+use crate::types::{Collation, Datum, Type};
 use atoll_model::{Error, ErrorKind, Result, RoutineKind};
+use std::sync::Arc;
 
 /// Binds CALL. The plan has one column for each parameter of its [procedure](Plan::procedure).
 ///
@@ -47,6 +48,10 @@ pub fn procedure_call(context: Context<'_>, call: &tree::Expr, parameters: &[Opt
             Ok(Output::new(Relation::Unit, targets.collect()))
         })
     })?;
+    let collation = plan.output.iter().flatten().find_map(|column| column.collation.as_ref());
+    if let Some((procedure, collation)) = procedure.as_mut().zip(collation) {
+        Arc::make_mut(procedure).set_collation(collation);
+    }
     Ok(Plan { procedure, ..plan })
 }
 
@@ -60,6 +65,15 @@ pub fn conversion(context: Context<'_>, source: &Type, target: &Type) -> Result<
         let value = Expr::new(ExprKind::Parameter(b.parameters.add(source.clone())), source.clone(), Position(0));
         convert(b, value, target)
     })
+}
+
+/// Resolves the COLLATE clause of a variable. Returns `None` if the collation compares bytewise.
+///
+/// # Errors
+/// 42704 if the collation does not exist, and 42804 if the type has no collations.
+pub fn collation(context: Context<'_>, name: &QualifiedName, ty: &Type) -> Result<Option<Collation>> {
+    let collation = super::collation::resolve(context.schema, name, ty.id).map_err(Error::without_position)?;
+    Ok(collation.locale.is_some().then_some(collation))
 }
 
 /// Returns true if there is an assignment cast between two types.

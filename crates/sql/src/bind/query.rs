@@ -88,9 +88,9 @@ pub(super) fn bind(b: &mut Binder<'_>, query: &tree::Query, lock: Option<LockReq
                 let (relation, columns) = values(b, rows)?;
                 order(b, query, relation, Item::new(Some("*VALUES*".into()), columns))?
             }
-            QueryBody::SetOperation { operator, all, left, right } => {
+            QueryBody::SetOperation { operator, all, by_name, left, right } => {
                 b.scopes.current().locks.reject("UNION/INTERSECT/EXCEPT")?;
-                let (relation, columns) = set_operation(b, *operator, *all, left, right)?;
+                let (relation, columns) = set_operation(b, *operator, *all, *by_name, left, right)?;
                 order(b, query, relation, Item::new(None, columns))?
             }
         };
@@ -154,6 +154,7 @@ fn set_operation(
     b: &mut Binder<'_>,
     operator: SetOperator,
     all: bool,
+    by_name: bool,
     left: &tree::Query,
     right: &tree::Query,
 ) -> Result<(Relation, NamedColumns)> {
@@ -169,6 +170,9 @@ fn set_operation(
         recursion::behind_barrier(b, barrier.then_some(name), |b| bind(b, query, None))
     };
     let (mut left, mut right) = (side(left, barriers[0])?, side(right, barriers[1])?);
+    if by_name {
+        lenient::align_by_name(&mut left.targets, &mut right.targets)?;
+    }
     let named = match_columns(b, &mut left, &mut right, name, !(all && operator == SetOperator::Union))?;
     let (left, right) = (left.project(b)?.relation.into(), right.project(b)?.relation.into());
     let columns = named.iter().map(|(_, column)| *column).collect();

@@ -75,7 +75,7 @@ fn split(table: &tree::CommonTable) -> Result<(&tree::Query, bool, &tree::Query,
     let Dml::Query(query) = &table.statement else {
         return Err(invalid("must not contain data-modifying statements"));
     };
-    let QueryBody::SetOperation { operator: SetOperator::Union, all, left, right } = &query.body else {
+    let QueryBody::SetOperation { operator: SetOperator::Union, all, by_name: false, left, right } = &query.body else {
         return Err(invalid("does not have the form non-recursive-term UNION [ALL] recursive-term"));
     };
     let clauses = [

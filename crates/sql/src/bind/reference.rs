@@ -38,7 +38,11 @@ fn table_column(b: &mut Binder<'_>, names: &[Name], position: Position) -> Resul
             }),
         };
     };
-    if let Some(column) = item(b, qualifiers, position)?.column(name, position)? {
+    let column = match item(b, qualifiers, position) {
+        Ok(item) => item.column(name, position)?,
+        Err(error) => Some(lenient::column_of_subquery(b, qualifiers, name).ok_or(error)?),
+    };
+    if let Some(column) = column {
         return Ok(b.read(column, position));
     }
     if let Some(oid) = super::system_column::table_oid(b, Some(item(b, qualifiers, position)?.clone()), name, position)?

@@ -28,7 +28,8 @@ pub(super) fn table_oid(
         return Ok(None);
     }
     let visible = b.scopes.outwards().take(1).flat_map(|(_, scope)| scope.visible_items());
-    let items = item.map_or_else(|| visible.filter(|item| item.unqualified).cloned().collect(), |item| vec![item]);
+    let tables = visible.filter(|item| item.unqualified && item.row_source.is_some());
+    let items = item.map_or_else(|| tables.cloned().collect(), |item| vec![item]);
     let [Item { row_source: Some(table), presence, columns, .. }] = items.as_slice() else { return Ok(None) };
     if table.view.is_some() || table.oid == 0 {
         return Ok(None);

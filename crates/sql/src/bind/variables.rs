@@ -9,7 +9,7 @@ use crate::algebra::{Expr, ExprKind, Routine, RoutineParameter, VariableUse};
 use crate::catalog::TypeId;
 use crate::syntax::plpgsql::VariableConflict;
 use crate::syntax::tree::{Name, Position};
-use crate::types::Type;
+use crate::types::{Collation, Type};
 use atoll_model::{Error, ErrorKind, Result};
 
 /// The variables that a statement of a routine can read.
@@ -20,6 +20,11 @@ pub trait Variables: Sync {
 
     /// Returns what a name means if it also matches a column.
     fn conflict(&self) -> VariableConflict;
+
+    /// Returns the collations of the variables by index. A variable without one compares bytewise.
+    fn collations(&self) -> &[Option<Collation>] {
+        &[]
+    }
 }
 
 /// The variables of an SQL function are its input parameters, indexed as in [`Routine::arguments`].

@@ -29,7 +29,7 @@ pub(super) fn rename(query: &mut Query, names: &[&str]) {
                 target.alias = (column_name(&target.expr) != Some(*name)).then(|| Name::from(*name));
             }
         }
-        QueryBody::SetOperation { left, right, .. } => {
+        QueryBody::SetOperation { left, right, by_name: false, .. } => {
             for key in order_by {
                 if let Some(index) = result_index(&key.expr, &old) {
                     key.expr = build::integer(index as u32 + 1);
@@ -58,6 +58,11 @@ fn result_names(mut query: &Query) -> Vec<Name> {
     let name = |target: &Target| Name::from(target.alias.as_deref().or(column_name(&target.expr)).unwrap_or_default());
     loop {
         query = match &query.body {
+            QueryBody::SetOperation { left, right, by_name: true, .. } => {
+                let (names, mut added) = grow(|| (result_names(left), result_names(right)));
+                added.retain(|name| !names.contains(name));
+                return [names, added].concat();
+            }
             QueryBody::SetOperation { left, .. } => left,
             QueryBody::Select(select) => return select.targets.iter().map(name).collect(),
             QueryBody::Values(rows) => {

@@ -3,10 +3,12 @@
 //! Invariant: the collation key of a string is a string of the same type, and keys compare bytewise as their strings do
 //! in the collation. A deterministic key ends with its string.
 
+use super::case_mapping::change_case;
 use super::registry::{Registry, scalar_functions};
 use super::{Accumulator, Call};
+use crate::stack;
 use crate::types::extended::lowercase;
-use crate::types::{Datum, Extended, collation};
+use crate::types::{Array, Datum, Extended, Record, collation};
 use atoll_model::{Result, check_value_size};
 use icu_collator::CollatorBorrowed;
 use std::cell::RefCell;
@@ -26,7 +28,10 @@ pub(super) fn register(registry: &mut Registry) {
         "collation_key" (value: &Datum, locale: &str, deterministic: bool) => key(value, locale, deterministic)?;
         "collated_value" (key: &Datum) =>
             map_strings(key, &|key, _| Ok(key.split_once(SEPARATOR).map_or(key, |(_, text)| text).to_owned()))?;
-        "change_case" (text: &str, locale: &str, to_upper: bool) => change_case(text, locale, to_upper)?;
+        "field_collation_key" (row: &Datum, locale: &str, deterministic: bool, path: &Array) =>
+            map_field(row, path.elements(), &|value| key(value, locale, deterministic))?;
+        "change_case" (value: &Datum, locale: &str, function: &str) =>
+            map_strings(value, &|text, _| change_case(text, locale, function))?;
         "equality_key" (value: &Datum) => {
             let mut key = Vec::<u8>::new();
             value.append_key(&mut key)?;
@@ -66,16 +71,20 @@ fn key(value: &Datum, locale: &str, deterministic: bool) -> Result<Datum> {
     })
 }
 
-/// Applies Unicode's full case mapping. Turkish and Azerbaijani distinguish a dotted and a dotless I.
-fn change_case(text: &str, locale: &str, to_upper: bool) -> Result<String> {
-    let is_turkic = matches!(locale.split(['-', '_', '@']).next(), Some("tr" | "az"));
-    let mapped = match (to_upper, is_turkic) {
-        (true, true) => text.replace('i', "İ").to_uppercase(),
-        (true, false) => text.to_uppercase(),
-        (false, true) => text.replace('I', "ı").replace('İ', "i").to_lowercase(),
-        (false, false) => text.to_lowercase(),
-    };
-    check_value_size(mapped.len()).map(|()| mapped)
+/// Replaces the field at `path` in a row value, or in each one of an array.
+fn map_field(value: &Datum, path: &[Datum], map: &dyn Fn(&Datum) -> Result<Datum>) -> Result<Datum> {
+    let Some((index, rest)) = path.split_first() else { return map(value) };
+    Ok(match value {
+        Datum::Array(array) => array.map(array.element_type(), |element| map_field(element, path, map))?.into(),
+        Datum::Record(record) => {
+            let mut values = record.values().to_vec();
+            if let Some(field) = values.get_mut(index.get::<i32>()? as usize) {
+                *field = stack::grow(|| map_field(field, rest, map))?;
+            }
+            Record::new(record.row_type().clone(), values).into()
+        }
+        other => other.clone(),
+    })
 }
 
 /// Replaces a string, or each one in an array. `map` also receives the form in which the string's type compares it.

@@ -6,6 +6,7 @@
 mod array;
 mod binary;
 mod call;
+mod case_mapping;
 mod collation;
 mod contrib;
 mod datetime;

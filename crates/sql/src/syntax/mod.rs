@@ -24,7 +24,7 @@ pub mod visit;
 pub use body::split_body;
 pub use deparse::{format_domain_check, format_expression, format_query, quote_identifier, quote_literal};
 pub use keyword::{Keyword, KeywordCategory};
-pub use lexer::{MAX_NAME_BYTES, MAX_SQL_BYTES, truncate_identifier};
+pub use lexer::{MAX_NAME_BYTES, MAX_SQL_BYTES, may_contain_password, truncate_identifier};
 pub use normalize::normalize;
 pub use notice::Notice;
 pub use template::{Constant, Template};

@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn nested_types_must_be_ordered_and_equal() {
         let null_row = |ty: TypeId| {
-            let row_type = RowType { fields: vec![Field { name: "f1".into(), ty: ty.into() }] };
+            let row_type = RowType::new(vec![Field { name: "f1".into(), ty: ty.into() }]);
             Datum::from(Record::new(Arc::new(row_type), vec![Datum::Null]))
         };
         let state = |a: &Datum, b: &Datum| a.compare(b).map_err(|error| error.kind().sqlstate());

@@ -100,7 +100,7 @@ mod tests {
     /// Wraps NULL `depth` times in a record that has `width` copies of it.
     fn nested(depth: usize, width: usize) -> Datum {
         let field = Field { name: "f".into(), ty: TypeId::RECORD.into() };
-        let row_type = Arc::new(RowType { fields: vec![field; width] });
+        let row_type = Arc::new(RowType::new(vec![field; width]));
         (0..depth).fold(Datum::Null, |inner, _| Record::new(row_type.clone(), vec![inner; width]).into())
     }
 

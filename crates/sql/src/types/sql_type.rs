@@ -3,7 +3,7 @@
 //! Invariant: `id`, `modifier` and `row` describe the representation of the values. For a user-defined type, only
 //! [`Type::oid`] and [`Type::name`] identify the type itself.
 
-use super::{Domain, EnumValue, UserKind, UserType};
+use super::{Collation, Domain, EnumValue, UserKind, UserType};
 use crate::catalog::{self, TypeId};
 use atoll_model::{TypeRef, array_oid, multirange_oid};
 use smol_str::SmolStr;
@@ -188,6 +188,15 @@ impl From<TypeId> for Type {
 pub struct RowType {
     /// The fields in order.
     pub fields: Vec<Field>,
+    /// The collation of each field, for the result of a routine's query. Empty if all fields compare bytewise.
+    pub collations: Vec<Option<Collation>>,
+}
+
+impl RowType {
+    /// Creates a row type without collations.
+    pub fn new(fields: Vec<Field>) -> Self {
+        RowType { fields, collations: Vec::new() }
+    }
 }
 
 /// A field of a row value, or a column of a result.

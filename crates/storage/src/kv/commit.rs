@@ -198,6 +198,7 @@ impl Committer {
         // version always reads that version.
         for (timestamp, request) in &round.accepted {
             shared.sizes.apply(request.writes.deltas(), *timestamp);
+            shared.values.record(*timestamp, &request.writes);
         }
         shared.published.store(Arc::new(Published { timestamp: self.clock, snapshot: shared.db.snapshot() }));
         self.update_prepared_list(shared, &round);
@@ -395,7 +396,8 @@ impl Committer {
                 .sum()
         };
         let items: usize = accepted.iter().map(|(_, request)| batch_item_count(request)).sum();
-        let mode = if durable { PersistMode::SyncAll } else { PersistMode::Buffer };
+        // fdatasync also flushes the file's size and block map. It omits only times, which recovery does not read.
+        let mode = if durable { PersistMode::SyncData } else { PersistMode::Buffer };
         let mut batch = OwnedWriteBatch::with_capacity(shared.db.clone(), items + 1).durability(Some(mode));
         for (timestamp, request) in accepted {
             for part in request.writes.parts().iter().filter(|part| !bulk::is_large_part(shared, part)) {

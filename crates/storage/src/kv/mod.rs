@@ -22,6 +22,7 @@ mod stamped;
 mod stats;
 mod store;
 mod txn;
+mod value_cache;
 mod writes;
 
 pub use fjall::Slice;

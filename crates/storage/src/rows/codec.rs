@@ -5,12 +5,14 @@
 //! to make it distinct, and the payload is the offset of the row key (`u16`).
 //!
 //! A partial index has no entry for a row whose first value is NULL. An inverted index has one entry for each of the
-//! packed terms in its only column.
+//! packed terms in its only column. No index has an entry for a row that is [pending](Index::is_pending).
+//!
+//! In a covering index, the payload is instead the row, with NULL in the columns that the index does not cover.
 //!
 //! Invariant: a transaction that writes an entry holds the exclusive lock on the entry's unique values.
 
 use super::key::{byte_range, describe, encode_value, key_prefix};
-use super::row::{RowReader, corrupt};
+use super::row::{RowReader, corrupt, encode_row};
 use atoll_model::{ColumnId, Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value, packed};
 use fjall::Slice;
 use std::ops::Bound;
@@ -36,6 +38,10 @@ pub(crate) struct IndexCodec {
     is_partial: bool,
     is_inverted: bool,
     pub(crate) columns: Vec<(usize, SqlType)>,
+    /// The definition, if the index is invalid.
+    invalid: Option<Index>,
+    /// The positions of the values in the payload of a covering index. Empty for other indexes.
+    pub(crate) covered: Vec<usize>,
 }
 
 /// An encoded index entry.
@@ -66,6 +72,8 @@ impl TableCodec {
                 unique: index.unique,
                 is_partial: index.hidden_column(HiddenValue::Member).is_some(),
                 is_inverted: terms.is_some(),
+                invalid: index.invalid.then(|| index.clone()),
+                covered: covered_positions(&table, index),
                 columns: index.columns.iter().chain(&terms).map(column).collect::<Result<_>>()?,
             })
         };
@@ -151,6 +159,24 @@ impl TableCodec {
         Error::new(error.kind(), format!("table {}: {}", self.table.name, error.message())).table(&self.table.name)
     }
 
+    /// Returns true if a concurrent build has yet to index a row.
+    fn is_pending(&self, index: &IndexCodec, row: &[Value]) -> bool {
+        index.invalid.as_ref().is_some_and(|index| index.is_pending(&self.table, row))
+    }
+
+    /// Returns true if two versions of a row with the same key can have different keys in an index.
+    pub(crate) fn entry_keys_differ(&self, index: &IndexCodec, old: &[Value], new: &[Value]) -> bool {
+        index.columns.iter().any(|(position, _)| old.get(*position) != new.get(*position))
+            || self.is_pending(index, old) != self.is_pending(index, new)
+    }
+
+    /// Encodes the payload of an entry in a covering index.
+    pub(crate) fn covered_values(&self, index: &IndexCodec, row: &[Value]) -> Result<Vec<u8>> {
+        let (mut values, mut payload) = (vec![Value::Null; row.len()], Vec::new());
+        index.covered.iter().for_each(|position| values[*position] = row[*position].clone());
+        encode_row(&self.slots, &values, &mut payload).map(|()| payload)
+    }
+
     /// Encodes the index entries of the row whose storage key is `row_key`.
     pub(crate) fn index_entries(
         &self,
@@ -162,12 +188,17 @@ impl TableCodec {
         self.check_column_count(row)?;
         let values = || index.columns.iter().map(|(position, _)| &row[*position]);
         let (only, several) = match values().next() {
+            _ if self.is_pending(index, row) => (None, Vec::new()),
             Some(terms) if index.is_inverted => {
                 let entry = |term: &[u8]| self.index_entry(index, fragment, [&Value::Bytea(term.to_vec())], row_key);
                 (None, packed::items(terms).map(entry).collect::<Result<_>>()?)
             }
             Some(first) if !(index.is_partial && first.is_null()) => {
-                (Some(self.index_entry(index, fragment, values(), row_key)?), Vec::new())
+                let mut entry = self.index_entry(index, fragment, values(), row_key)?;
+                if !index.covered.is_empty() {
+                    entry.payload = self.covered_values(index, row)?;
+                }
+                (Some(entry), Vec::new())
             }
             _ => (None, Vec::new()),
         };
@@ -207,7 +238,16 @@ impl TableCodec {
     }
 
     /// Returns the storage key of the row that an index entry points to.
-    pub(crate) fn row_key_of_entry(&self, fragment: u32, key: &[u8], payload: &[u8]) -> Result<Vec<u8>> {
+    pub(crate) fn row_key_of_entry(
+        &self,
+        index: &IndexCodec,
+        fragment: u32,
+        key: &[u8],
+        payload: &[u8],
+    ) -> Result<Vec<u8>> {
+        if !index.covered.is_empty() {
+            return self.key_of(fragment, &self.decode(payload)?);
+        }
         let corrupt_entry = || self.with_table_name(corrupt("index entry"));
         let (head, inline_key) = payload.split_at_checked(2).ok_or_else(corrupt_entry)?;
         let tail = if head == ROW_KEY_IN_PAYLOAD {
@@ -271,4 +311,12 @@ impl TableCodec {
             .constraint(name)
             .table(&self.table.name)
     }
+}
+
+fn covered_positions(table: &Table, index: &Index) -> Vec<usize> {
+    // Merging the versions of a leaderless row maintains only the keys of entries.
+    let Some(definition) = index.definition.as_ref().filter(|_| index.covering && table.leaderless().is_none()) else {
+        return Vec::new();
+    };
+    definition.columns().chain(&index.columns).chain(&table.key).filter_map(|id| table.position(*id)).collect()
 }

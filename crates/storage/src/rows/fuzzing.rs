@@ -420,12 +420,12 @@ fn check_index_entries(generator: &mut Generator<'_>) {
         // The values are too long for an index entry.
         return;
     };
-    assert_eq!(codec.row_key_of_entry(7, &entry.key, &entry.payload).ok().as_ref(), Some(&row_key));
+    assert_eq!(codec.row_key_of_entry(index, 7, &entry.key, &entry.payload).ok().as_ref(), Some(&row_key));
     assert_eq!(entry.exclusive, index.unique && !row.iter().any(Value::is_null));
     let (mut key, mut payload) = (entry.key, entry.payload);
     generator.mutate(&mut key);
     generator.mutate(&mut payload);
-    if let Err(error) = codec.row_key_of_entry(7, &key, &payload) {
+    if let Err(error) = codec.row_key_of_entry(index, 7, &key, &payload) {
         assert_eq!(error.kind(), ErrorKind::DataCorrupted);
     }
 }

@@ -55,8 +55,8 @@ impl Iterator for Batches {
 pub struct RowBatches {
     codec: Arc<TableCodec>,
     fragment: u32,
-    /// The view in which an index scan looks up rows.
-    rows: Option<View>,
+    /// The view in which an index scan looks up rows, and the position of the index.
+    rows: Option<(View, usize)>,
     scan: Scan,
     builder: BatchBuilder,
     remaining: usize,
@@ -104,7 +104,9 @@ impl TableCodec {
         let remaining = plan.limit.unwrap_or(usize::MAX);
         let builder = BatchBuilder::new(self, &plan.columns, plan.batch_size.clamp(1, 1 << 20).min(remaining.max(1)))?;
         let scan = view.scan(as_bytes(&lower), as_bytes(&upper), plan.reverse);
-        let rows = (plan.index != 0 && !builder.is_count_only()).then(|| view.clone());
+        let index = self.indexes.iter().position(|index| index.id == plan.index);
+        let needs_rows = |index: &usize| !plan.columns.iter().all(|at| self.indexes[*index].covered.contains(at));
+        let rows = index.filter(needs_rows).map(|index| (view.clone(), index));
         Ok(RowBatches { codec: self.clone(), fragment, rows, scan, builder, remaining })
     }
 }
@@ -128,8 +130,9 @@ impl RowBatches {
             }
             match &self.rows {
                 None => self.builder.push(stored.payload())?,
-                Some(rows) => {
-                    let row_key = self.codec.row_key_of_entry(self.fragment, &key, stored.payload())?;
+                Some((rows, index)) => {
+                    let index = &self.codec.indexes[*index];
+                    let row_key = self.codec.row_key_of_entry(index, self.fragment, &key, stored.payload())?;
                     let row = rows.get(&row_key)?.ok_or_else(|| corrupt("index entry without row"))?;
                     self.builder.push(row.payload())?;
                 }

@@ -124,7 +124,7 @@ impl TableCodec {
             self.lock_key(context, index, &key, mode).await?;
             match txn.latest(space, &key)? {
                 None => return Ok(None),
-                Some(entry) => self.row_key_of_entry(fragment, &key, entry.payload())?,
+                Some(entry) => self.row_key_of_entry(codec, fragment, &key, entry.payload())?,
             }
         };
         match txn.latest(space, &row_key)? {
@@ -170,11 +170,12 @@ impl TableCodec {
                     let (from, to) = (self.key_of(fragment, old)?, self.key_of(fragment, new)?);
                     let new_key = from != to;
                     if new_key
-                        || self.indexes.iter().any(|index| index.unique && indexed_values_differ(index, old, new))
+                        || self.indexes.iter().any(|index| index.unique && self.entry_keys_differ(index, old, new))
                     {
                         self.lock_key(context, 0, &from, LockMode::Exclusive).await?;
                     }
-                    for index in self.indexes.iter().filter(|index| new_key || indexed_values_differ(index, old, new)) {
+                    for index in self.indexes.iter().filter(|index| new_key || self.entry_keys_differ(index, old, new))
+                    {
                         self.remove_entries(context, index, old, &from).await?;
                     }
                     if new_key {
@@ -220,8 +221,13 @@ impl TableCodec {
         for index in &self.indexes {
             let mut entries = Vec::with_capacity(pending_rows.len());
             for PendingRow { row, key, old, new_key } in &pending_rows {
-                if *new_key || old.is_none_or(|old| indexed_values_differ(index, old, row)) {
+                if *new_key || old.is_none_or(|old| self.entry_keys_differ(index, old, row)) {
                     entries.extend(self.index_entries(index, fragment, row, key)?.map(|entry| (entry, *row)));
+                } else if let Some(old) = old.filter(|_| !index.covered.is_empty())
+                    && let Some(entry) = self.index_entries(index, fragment, row, key)?.next()
+                    && entry.payload != self.covered_values(index, old)?
+                {
+                    txn.put(space, &entry.key, &entry.payload)?;
                 }
             }
             self.add_entries(context, index, &entries).await?;
@@ -371,9 +377,4 @@ fn find_existing_key(context: WriteContext<'_>, new_keys: &[(&[u8], &Row)], sort
         }
     }
     Ok(None)
-}
-
-/// Returns true if `old` and `new` differ in an indexed column.
-fn indexed_values_differ(index: &IndexCodec, old: &[Value], new: &[Value]) -> bool {
-    index.columns.iter().any(|(position, _)| old.get(*position) != new.get(*position))
 }

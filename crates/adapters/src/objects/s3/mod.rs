@@ -136,13 +136,13 @@ impl S3 {
         self.transport.call(request).await.map(drop).map_err(|e| S3Failure::from_error(&e))
     }
 
-    async fn list_page(&self, page: PaginatedListOptions) -> object_store::Result<PaginatedListResult> {
-        self.bucket.list_paginated(Some(self.options.prefix.as_str()), page).await
+    async fn list_page(&self, prefix: &str, page: PaginatedListOptions) -> object_store::Result<PaginatedListResult> {
+        self.bucket.list_paginated(Some(&format!("{}{prefix}", self.options.prefix)), page).await
     }
 
     async fn check_access(&self) -> std::result::Result<(), S3Failure> {
         let page = PaginatedListOptions { max_keys: Some(1), ..PaginatedListOptions::default() };
-        match self.list_page(page).await.map_err(|e| S3Failure::from_error(&e)) {
+        match self.list_page("", page).await.map_err(|e| S3Failure::from_error(&e)) {
             // Blobs work without the permission to list; only the removal of orphaned objects needs it.
             Err(failure) if failure.has_code("AccessDenied") => {
                 self.put(&Path::from(PROBE_OBJECT), Bytes::new()).await?;
@@ -207,18 +207,22 @@ impl ObjectStore for S3 {
         }
     }
 
-    fn list(&self) -> BoxStream<'static, Result<ObjectEntry>> {
-        let this = self.clone();
+    fn list(&self, prefix: &str) -> BoxStream<'static, Result<ObjectEntry>> {
+        let (this, prefix) = (self.clone(), prefix.to_owned());
         let pages = stream::try_unfold(Some(PaginatedListOptions::default()), move |next| {
-            let this = this.clone();
+            let (this, prefix) = (this.clone(), prefix.clone());
             async move {
                 let Some(request) = next else { return Ok(None) };
-                let page = this.list_page(request).await.map_err(|e| this.error(&e))?;
+                let page = this.list_page(&prefix, request).await.map_err(|e| this.error(&e))?;
                 let mut entries = vec![];
                 for object in page.result.objects {
                     if let Some(name) = transport::listed_key(&object.location).strip_prefix(&this.options.prefix) {
                         let written_at = object.last_modified.timestamp_micros();
-                        entries.push(Ok::<_, Error>(ObjectEntry { name: name.to_owned(), written_at }));
+                        entries.push(Ok::<_, Error>(ObjectEntry {
+                            name: name.to_owned(),
+                            bytes: object.size,
+                            written_at,
+                        }));
                     }
                 }
                 let token = page.page_token.filter(|token| !token.is_empty());

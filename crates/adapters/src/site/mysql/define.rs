@@ -292,6 +292,10 @@ pub(super) async fn build_index(inner: &Arc<BranchInner>, layout: &Layout, index
     let conn = inner.transaction_for_write().await?;
     inner.prepare_write(&layout.table).await?;
     let build = async {
+        let registered = format!("SELECT part FROM {} WHERE {}", inner.site.system.parts, parts_of(layout, index));
+        if definition.invalid && !conn.query_text(&registered).await?.is_empty() {
+            return Ok(());
+        }
         limit_column_lengths(inner, &conn, layout, index).await?;
         add_index(inner, &conn, layout, definition).await
     };
@@ -358,14 +362,20 @@ async fn add_index(inner: &BranchInner, conn: &SiteConnection, layout: &Layout, 
     let candidate = DropCandidate::new(layout, name.clone(), signature);
     inner.pending_index_drops.lock().after_rollback.push(candidate);
     let create_sql = format!("CREATE {unique}INDEX {} ON {} ({columns})", quote(&name), layout.relation);
-    execute_ddl(inner, layout, &create_sql).await?;
-    register_part(inner, conn, layout, &name).await.map(|_| ())
+    // A concurrent writer must not take the new index for a leftover.
+    register_part(inner, conn, layout, &name).await?;
+    execute_ddl(inner, layout, &create_sql).await
+}
+
+/// Returns the condition that selects an index in `atoll_parts`.
+fn parts_of(layout: &Layout, index: IndexId) -> String {
+    format!("fragment = {} AND part LIKE 'i{index}|_%' ESCAPE '|'", layout.fragment.0)
 }
 
 /// Unregisters an index. It is dropped after the commit.
 async fn unregister_index(inner: &BranchInner, conn: &SiteConnection, layout: &Layout, index: IndexId) -> Result<()> {
     let parts = &inner.site.system.parts;
-    let condition = format!("fragment = {} AND part LIKE 'i{index}|_%' ESCAPE '|'", layout.fragment.0);
+    let condition = parts_of(layout, index);
     let names = conn.query_text(&format!("SELECT part FROM {parts} WHERE {condition} FOR UPDATE")).await?;
     conn.execute(&format!("DELETE FROM {parts} WHERE {condition}")).await?;
     let candidate = |row| DropCandidate::new(layout, column_string(row, 0), String::new());

@@ -102,6 +102,8 @@ async fn differences(inner: &BranchInner, conn: &SiteConnection, layout: &Layout
         }
     }
     let extra_columns = site_columns.iter().filter(|f| layout.table.position_of(&f.name).is_none());
+    // A concurrent index build leaves its flag behind.
+    let extra_columns = extra_columns.filter(|f| layout.adopted || !f.name.starts_with("atoll_index_"));
     drifts.extend(extra_columns.map(|other| drift::extra_column(&other.name)));
     drifts.extend(index_drift(inner, conn, layout).await?);
     Ok(drifts)
@@ -132,9 +134,10 @@ fn column_drift(layout: &Layout, position: usize, site_column: &ExistingColumn) 
 async fn index_drift(inner: &BranchInner, conn: &SiteConnection, layout: &Layout) -> Result<Vec<Drift>> {
     let sql = "SELECT i.indisunique AND i.indimmediate, \
                ARRAY(SELECT a.attname::text FROM unnest(i.indkey) WITH ORDINALITY AS n(attnum, at) \
-                     JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = n.attnum ORDER BY n.at) \
+                     JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = n.attnum \
+                     WHERE n.at <= i.indnkeyatts ORDER BY n.at) \
                FROM pg_index i WHERE i.indrelid = to_regclass($1) AND i.indisvalid \
-               AND i.indpred IS NULL AND i.indexprs IS NULL AND i.indnkeyatts = i.indnatts";
+               AND i.indpred IS NULL AND i.indexprs IS NULL";
     let rows = inner.record_failure(conn.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
     let decode = |row: &tokio_postgres::Row| Some((row.try_get(0).ok()?, row.try_get(1).ok()?));
     drift::missing_indexes(

@@ -413,6 +413,15 @@ impl Branch for PostgresBranch {
         write::apply(&self.0, &*self.0.site.layout(replica)?, changes).await
     }
 
+    async fn update_returning(
+        &self,
+        replica: &Replica,
+        key: &[Value],
+        set: &[(usize, SiteExpr)],
+    ) -> Result<Option<RowChange>> {
+        write::update_returning(&self.0, &*self.0.site.layout(replica)?, key, set).await
+    }
+
     async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
         write::update_row(&self.0, &*self.0.site.layout(replica)?, key, set).await
     }

@@ -4,8 +4,8 @@
 //! evaluates them once for all replicas before it sends a row. The server's DDL is transactional, so it is rolled back
 //! with the branch.
 //!
-//! Invariant: if [`define`] succeeds, the site's table has exactly the columns of the definition. An adopted table is
-//! inspected but never altered.
+//! Invariant: if [`define`] succeeds, the site's table has exactly the columns of the definition, and the flags of
+//! earlier concurrent builds. An adopted table is inspected but never altered.
 
 use super::adopt;
 use super::branch::BranchInner;
@@ -13,7 +13,7 @@ use super::connection::SiteConnection;
 use super::layout::{Layout, literal, quote, table_name};
 use super::types;
 use crate::site::ddl_checks;
-use atoll_model::{Column, ErrorKind, Index, IndexId, Result, Table, text};
+use atoll_model::{Column, ErrorKind, HiddenValue, Index, IndexId, Result, Table, text};
 use std::sync::Arc;
 use tokio_postgres::types::Type;
 
@@ -60,10 +60,27 @@ pub(super) async fn build_index(inner: &Arc<BranchInner>, layout: &Layout, index
     if !definition.is_btree() {
         return Ok(());
     }
+    if definition.invalid {
+        return inner.record_table_failure(layout, build_concurrently(inner, layout, definition).await);
+    }
     let conn = inner.transaction_for_write().await?;
     inner.prepare_write(&layout.table)?;
-    let outcome = conn.execute(&create_index_command(layout, definition)?).await;
+    let outcome = conn.execute(&create_index_command(layout, definition, false)?).await;
     inner.record_table_failure(layout, outcome)
+}
+
+/// Builds an index outside the transaction. Replaces what a failed attempt has left.
+async fn build_concurrently(inner: &BranchInner, layout: &Layout, index: &Index) -> Result<()> {
+    let conn = SiteConnection::autocommit(&inner.site.pool).await?;
+    let name = format!("{}.{}", quote(&layout.schema), quote(&layout.index_name(Some(index.id))));
+    let sql = "SELECT FROM pg_index WHERE indexrelid = to_regclass($1) AND indisvalid";
+    let is_built = async || conn.query(sql, &[(&name, Type::TEXT)]).await.map(|rows| !rows.is_empty());
+    // Another session's build makes IF NOT EXISTS succeed, even if that build fails.
+    while !is_built().await? {
+        conn.execute(&format!("DROP INDEX CONCURRENTLY IF EXISTS {name}")).await?;
+        conn.execute(&create_index_command(layout, index, true)?).await?;
+    }
+    Ok(())
 }
 
 /// Creates the schema in a separate transaction. Otherwise one of two transactions that both create it would block
@@ -97,7 +114,7 @@ fn create_commands(layout: &Layout) -> Result<Vec<String>> {
     parts.push(format!("CONSTRAINT {} PRIMARY KEY ({key})", quote(&layout.index_name(None))));
     let mut commands = vec![format!("CREATE TABLE IF NOT EXISTS {} ({})", layout.relation, parts.join(", "))];
     for index in table.indexes.iter().filter(|index| index.is_btree()) {
-        commands.push(create_index_command(layout, index)?);
+        commands.push(create_index_command(layout, index, false)?);
     }
     commands.push(comment_command(layout));
     Ok(commands)
@@ -108,12 +125,31 @@ fn comment_command(layout: &Layout) -> String {
     format!("COMMENT ON TABLE {} IS {text}", layout.relation)
 }
 
-fn create_index_command(layout: &Layout, index: &Index) -> Result<String> {
+fn create_index_command(layout: &Layout, index: &Index, concurrently: bool) -> Result<String> {
+    let mode = if concurrently { "CONCURRENTLY " } else { "" };
     let unique = if index.unique { "UNIQUE " } else { "" };
     let name = quote(&layout.index_name(Some(index.id)));
-    let columns: Vec<String> =
-        layout.index_positions(Some(index.id))?.into_iter().map(|position| layout.ordered(position)).collect();
-    Ok(format!("CREATE {unique}INDEX IF NOT EXISTS {name} ON {} ({})", layout.relation, columns.join(", ")))
+    let (table, definition) = (&layout.table, index.declared());
+    // Pushed-down queries use the declared order. They name no hidden column.
+    let is_plain = index.columns.iter().all(|id| definition.columns().any(|own| own == id));
+    let key = |position: usize| {
+        let declared = definition.keys.iter().find(|key| is_plain && key.column() == Some(&table.columns[position].id));
+        let order = match declared.map(|key| (key.descending, key.nulls_first)) {
+            Some((true, true)) => " DESC",
+            Some((true, false)) => " DESC NULLS LAST",
+            Some((false, true)) => " NULLS FIRST",
+            _ => "",
+        };
+        format!("{}{order}", layout.ordered(position))
+    };
+    let keys = layout.index_positions(Some(index.id))?.into_iter().map(key).collect::<Vec<_>>().join(", ");
+    let included: Vec<usize> = definition.include.iter().filter_map(|id| table.position(*id)).collect();
+    let include = if index.covering && is_plain {
+        format!(" INCLUDE ({})", layout.column_list(&included))
+    } else {
+        String::new()
+    };
+    Ok(format!("CREATE {unique}INDEX {mode}IF NOT EXISTS {name} ON {} ({keys}){include}", layout.relation))
 }
 
 /// Returns the commands that change the table from the definition `before` to the current one.
@@ -125,7 +161,9 @@ fn alter_commands(layout: &Layout, before: &Table) -> Result<Vec<String>> {
         let name = format!("{}_i{}", table_name(layout.fragment), index.id);
         commands.push(format!("DROP INDEX IF EXISTS {}.{}", quote(&layout.schema), quote(&name)));
     }
-    for column in before.columns.iter().filter(|c| table.position(c.id).is_none()) {
+    // The flag of a concurrent build stays, because readers with the previous definition still select it.
+    let flags: Vec<_> = before.indexes.iter().filter_map(|index| index.hidden_column(HiddenValue::Pending)).collect();
+    for column in before.columns.iter().filter(|c| table.position(c.id).is_none() && !flags.contains(&c.id)) {
         commands.push(format!("ALTER TABLE {relation} DROP COLUMN {}", quote(&column.name)));
     }
     for column in &table.columns {

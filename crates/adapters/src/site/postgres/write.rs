@@ -5,7 +5,7 @@
 //! Invariant: every statement must affect exactly as many rows as it was given. A different count means that the
 //! transaction has lost its locks, and the transaction fails.
 
-use super::branch::{BranchInner, decode_row};
+use super::branch::{BranchInner, decode_columns, decode_row};
 use super::connection::SiteConnection;
 use super::layout::Layout;
 use super::lock;
@@ -193,18 +193,10 @@ pub(super) async fn update_row(
 ) -> Result<bool> {
     inner.prepare_write(&layout.table)?;
     let conn = inner.transaction_for_write().await?;
-    let mut values: Vec<(&SqlType, &Value)> = layout.key.iter().map(|position| layout.ty(*position)).zip(key).collect();
     let outcome = async {
-        let mut sql = format!("UPDATE {} SET ", layout.relation);
-        for (n, (position, expr)) in set.iter().enumerate() {
-            sql.push_str(if n > 0 { ", " } else { "" });
-            sql.push_str(layout.column(*position));
-            sql.push_str(" = ");
-            write_expression(layout, expr, &mut values, &mut sql)?;
-        }
+        let (mut sql, params) = begin_update(layout, key, set)?;
         sql.push_str(" WHERE ");
         sql.push_str(&layout.key_condition);
-        let params: Vec<Param<'_>> = values.iter().map(|(ty, value)| Param(ty, value)).collect();
         if !layout.read_back.is_likely() {
             return Ok((conn.execute_dml(&sql, &with_pg_types(&params)).await? > 0, None));
         }
@@ -217,6 +209,55 @@ pub(super) async fn update_row(
         inner.last_write.store(layout, key, row);
     }
     Ok(exists)
+}
+
+/// Like [`update_row`], but returns the change. The subquery locks the row, so it yields the version that is replaced.
+pub(super) async fn update_returning(
+    inner: &BranchInner,
+    layout: &Layout,
+    key: &[Value],
+    set: &[(usize, SiteExpr)],
+) -> Result<Option<RowChange>> {
+    inner.prepare_write(&layout.table)?;
+    let conn = inner.transaction_for_write().await?;
+    let outcome = async {
+        let (mut sql, params) = begin_update(layout, key, set)?;
+        let positions = set.iter().map(|(position, _)| *position).collect::<std::collections::BTreeSet<_>>();
+        let replaced: Vec<String> =
+            positions.iter().map(|p| format!("{} AS atoll_old_{p}", layout.column(*p))).collect();
+        let Layout { relation, key_condition, columns, .. } = layout;
+        let _ = write!(
+            sql,
+            " FROM (SELECT {} FROM {relation} WHERE {key_condition} FOR NO KEY UPDATE) AS atoll_old \
+             WHERE {key_condition} RETURNING atoll_old.*, {columns}",
+            replaced.join(", ")
+        );
+        let rows = conn.query(&sql, &with_pg_types(&params)).await?;
+        let Some(row) = rows.first() else { return Ok(None) };
+        let new = decode_row(layout, row, positions.len())?;
+        let (mut old, mut replaced) = (new.clone(), decode_columns(layout, row, 0, positions.iter().copied())?);
+        positions.iter().for_each(|position| std::mem::swap(&mut old[*position], &mut replaced[*position]));
+        inner.last_write.store(layout, key, Some(new.clone()));
+        Ok(Some(RowChange::Update { old, new }))
+    };
+    inner.record_table_failure(layout, outcome.await)
+}
+
+/// Returns an UPDATE up to the end of its SET clause, and its parameters, which begin with the key.
+fn begin_update<'a>(
+    layout: &'a Layout,
+    key: &'a [Value],
+    set: &'a [(usize, SiteExpr)],
+) -> Result<(String, Vec<Param<'a>>)> {
+    let mut values: Vec<(&SqlType, &Value)> = layout.key.iter().map(|position| layout.ty(*position)).zip(key).collect();
+    let mut sql = format!("UPDATE {} SET ", layout.relation);
+    for (n, (position, expr)) in set.iter().enumerate() {
+        sql.push_str(if n > 0 { ", " } else { "" });
+        sql.push_str(layout.column(*position));
+        sql.push_str(" = ");
+        write_expression(layout, expr, &mut values, &mut sql)?;
+    }
+    Ok((sql, values.into_iter().map(|(ty, value)| Param(ty, value)).collect()))
 }
 
 /// Writes an expression over the row. Constants become parameters, so that the prepared statement can be reused.

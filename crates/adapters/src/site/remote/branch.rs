@@ -188,6 +188,17 @@ impl Branch for RemoteBranch {
             .await
     }
 
+    async fn update_returning(
+        &self,
+        replica: &Replica,
+        key: &[Value],
+        set: &[(usize, SiteExpr)],
+    ) -> Result<Option<RowChange>> {
+        // Only the change log needs this request, and every node that can read its catalog supports it.
+        let request = |replica| Request::UpdateReturning(replica, Cow::Borrowed(key), Cow::Borrowed(set));
+        self.call_for_replica(replica, request).await
+    }
+
     async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
         self.call_for_replica(replica, |replica| Request::BuildIndex(replica, index)).await
     }

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 /// The current protocol version. [`MIN_VERSION`] is the oldest supported one.
-pub(super) const VERSION: u16 = 6;
+pub(super) const VERSION: u16 = 7;
 pub(super) const MIN_VERSION: u16 = 2;
 
 /// Returns the mode to request from a node with the given protocol version. Before version 6 there are only two modes.
@@ -135,6 +135,8 @@ pub(super) enum Request<'a> {
     Version(ReplicaRef),
     /// `()`. Since version 5.
     ApplyOnce(ReplicaRef, Cow<'a, [RowChange]>, Cow<'a, str>),
+    /// `Option<RowChange>`. Since version 7.
+    UpdateReturning(ReplicaRef, Cow<'a, [Value]>, Cow<'a, [(usize, SiteExpr)]>),
 }
 
 /// A request that belongs to no branch. Each variant documents the `Ok` type of its response.

@@ -5,6 +5,7 @@
 
 use crate::transport::certificates::node_name;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
+use parking_lot::RwLock;
 use std::fmt;
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -20,9 +21,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 const REISSUE_HINT: &str = "Issue a new certificate for the node with `atoll cert`.";
 
-/// A node's certificate, and the CA that must have signed its peers' certificates.
+/// A node's certificate, and the CA that must have signed its peers' certificates. All clones share them.
 #[derive(Clone)]
-pub struct PeerTls {
+pub struct PeerTls(Arc<RwLock<Configs>>);
+
+#[derive(Clone)]
+struct Configs {
     certificate: CertificateDer<'static>,
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
@@ -72,7 +76,23 @@ impl PeerTls {
         server.alpn_protocols = vec![b"h2".to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        Ok(PeerTls { certificate: chain[0].clone(), client: Arc::new(client), server: Arc::new(server) })
+        let configs = Configs { certificate: chain[0].clone(), client: Arc::new(client), server: Arc::new(server) };
+        Ok(PeerTls(Arc::new(RwLock::new(configs))))
+    }
+
+    /// Replaces the certificates of `node` for new connections.
+    ///
+    /// # Errors
+    /// As [`PeerTls::from_pem`], or if the certificate names another node. The previous ones then stay in use.
+    pub fn reload(&self, node: NodeId, ca: &[u8], certificate: &[u8], key: &[u8]) -> Result<()> {
+        let replacement = PeerTls::from_pem(ca, certificate, key)?;
+        replacement.check_node(node)?;
+        *self.0.write() = replacement.configs();
+        Ok(())
+    }
+
+    fn configs(&self) -> Configs {
+        self.0.read().clone()
     }
 
     /// Checks that the certificate belongs to the given node.
@@ -80,7 +100,7 @@ impl PeerTls {
     /// # Errors
     /// `ConfigurationFile` if it does not.
     pub(super) fn check_node(&self, node: NodeId) -> Result<()> {
-        check_node_name(&self.certificate, node)
+        check_node_name(&self.configs().certificate, node)
             .map_err(|reason| tls_config_error("the node's certificate", reason).hint(REISSUE_HINT))
     }
 
@@ -89,14 +109,14 @@ impl PeerTls {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        TlsConnector::from(self.client.clone()).connect(host, stream).await
+        TlsConnector::from(self.configs().client).connect(host, stream).await
     }
 
     pub(super) async fn accept<S>(&self, stream: S) -> io::Result<(server::TlsStream<S>, Peer)>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let stream = TlsAcceptor::from(self.server.clone()).accept(stream).await?;
+        let stream = TlsAcceptor::from(self.configs().server).accept(stream).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
         let peer = Peer { certificate, verified_node: OnceLock::new() };
         Ok((stream, peer))

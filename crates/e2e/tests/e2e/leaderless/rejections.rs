@@ -65,9 +65,8 @@ fn rejects_features_that_require_replica_coordination() {
         (serializable("SELECT * FROM t"), "serializable"),
         (serializable("SELECT * FROM t WHERE id = 1"), "serializable"),
         (serializable("INSERT INTO t (id) VALUES (2)"), "serializable"),
-        ("ALTER TABLE t SET (replication = 'all')".into(), "replication"),
-        ("ALTER TABLE copied SET (replication = 'leaderless')".into(), "replication"),
-        ("ALTER TABLE t SET (conflict = 'lww')".into(), "conflict"),
+        ("ALTER TABLE t PARTITION BY HASH (a)".into(), "key"),
+        ("ALTER TABLE t ALTER tags TYPE text".into(), "merge"),
     ];
     assert_eq!(check_rejections(&mut server, "0A000", &statements), NO_ROWS);
     assert_eq!(server.rows("SELECT * FROM t"), ["1,1,2,0,{}"]);

@@ -7,6 +7,7 @@ mod members;
 mod rejections;
 mod restores;
 mod rounds;
+mod survivor;
 mod tables;
 
 use atoll_e2e::cluster::CLUSTER_TIMEOUT;

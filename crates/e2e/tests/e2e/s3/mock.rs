@@ -230,8 +230,9 @@ impl MockState {
         let next = self.objects.keys().find(|key| key.starts_with(prefix) && key.as_str() > continuation_token);
         let page = next.map(|key| {
             let year = if self.old_keys.contains(key) { 2001 } else { 2099 };
+            let size = self.objects[key].len();
             format!(
-                "<Contents><Key>{key}</Key><Size>0</Size><LastModified>{year}-01-01T00:00:00.000Z</LastModified>\
+                "<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>{year}-01-01T00:00:00.000Z</LastModified>\
                  </Contents><NextContinuationToken>{key}</NextContinuationToken>"
             )
         });

@@ -65,6 +65,37 @@ fn uploads_have_equal_parts_and_a_content_length() -> TestResult {
 }
 
 #[test]
+fn backup_to_bucket_needs_valid_credentials_and_never_shows_them() -> TestResult {
+    let (mock, atoll) = start("/films", CREDENTIALS)?;
+    let (mut client, url) = (connect(&atoll), format!("'http://{}/films'", mock.address));
+    let (wrong, right) = ("access_key 'other', secret_key 'hunter2'", "access_key 'key', secret_key 'hunter2'");
+    for (sql, expected) in [
+        (format!("CREATE REPOSITORY r OPTIONS (url {url}, {wrong})"), "28P01"),
+        (format!("BACKUP TO {url} OPTIONS ({wrong})"), "28P01"),
+        (format!("VERIFY BACKUP IN {url} OPTIONS ({wrong})"), "28P01"),
+        (format!("RESTORE FROM {url} OPTIONS ({wrong})"), "28P01"),
+        (format!("BACKUP TO {url} OPTIONS (access_key 'key' 'hunter2')"), "42601"),
+    ] {
+        let (sqlstate, message) = expect_sql_error(&mut client, &sql);
+        assert!(sqlstate == expected && !message.contains("hunter2"), "{sql}: {sqlstate} {message}");
+    }
+    assert!(mock.state().objects.is_empty());
+
+    let id = upload(&atoll, b"content")?;
+    run(&mut client, &format!("CREATE REPOSITORY r OPTIONS (url {url}, {right})"));
+    run(&mut client, "BACKUP TO r");
+    run(&mut client, "VERIFY BACKUP IN r");
+    for view in ["repositories", "backups", "backup_jobs", "statements"] {
+        assert!(!rows(&mut client, &format!("TABLE atoll.{view}")).concat().contains("hunter2"), "{view}");
+    }
+    assert!(!std::fs::read_to_string(atoll.log())?.contains("hunter2"));
+    let target = Atoll::start();
+    run(&mut connect(&target), &format!("RESTORE FROM {url} OPTIONS ({right})"));
+    assert_eq!(download(&target, &id)?.body, b"content");
+    Ok(())
+}
+
+#[test]
 fn transient_failures_are_retried() -> TestResult {
     let (mock, atoll) = start("/films", CREDENTIALS)?;
     for (fault, length) in [

@@ -1,6 +1,8 @@
 //! Tests that split fragments, merge them, and salt keys (spread one key's rows over several buckets) under load, on
 //! every engine and across crashes. Query results must not be affected.
 
+mod layout_changes;
+mod layout_pairs;
 mod load;
 mod twins;
 

@@ -42,7 +42,7 @@ impl Catalog {
             }
             TableChange::SetNotNull { column: name, not_null } => {
                 let column = column_mut(&mut table, name)?;
-                if !not_null && stored.key.contains(&column.id) {
+                if !not_null && stored.primary_key_columns().contains(&column.id) {
                     let message = format!("column \"{name}\" is in a primary key");
                     return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
                 }
@@ -68,6 +68,7 @@ impl Catalog {
             TableChange::PromoteIndex(name) => {
                 table.indexes.iter_mut().filter(|i| i.name == *name).for_each(|i| i.constraint = true);
             }
+            TableChange::AdvanceIndex(index) => self.advance_index(&mut table, *index)?,
             TableChange::AddPartitionMember(member) => table.partition_members.push(member.clone()),
             TableChange::DropConstraint { name } => return self.drop_constraint(table, name),
             TableChange::OwnSequence { column, sequence } => {

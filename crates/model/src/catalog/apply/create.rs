@@ -235,6 +235,12 @@ pub(super) fn derived_column_type(declared: SqlType, parent: SqlType) -> Option<
     }
 }
 
+/// Returns true if equal values of two types have the same hash.
+pub(super) fn hashes_alike(own: &SqlType, parent: &SqlType) -> bool {
+    [own, parent].iter().all(|ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8))
+        || derived_column_type(own.clone(), parent.clone()).as_ref() == Some(own)
+}
+
 /// Returns true if `value` is NULL or has type `ty`.
 pub(super) fn value_has_type(ty: &SqlType, value: &Value) -> bool {
     match (ty, value) {

@@ -40,13 +40,13 @@ impl Catalog {
         let stored = if new.parent == child.name { None } else { Some(self.table_named(&new.parent)?) };
         let parent = stored.as_deref().unwrap_or(child);
         let parent_columns = if new.parent_columns.is_empty() {
-            if parent.has_hidden_key() {
+            if parent.primary_key_columns().is_empty() {
                 return Err(Error::new(
                     ErrorKind::UndefinedObject,
                     format!("there is no primary key for referenced table \"{}\"", parent.name),
                 ));
             }
-            parent.key.clone()
+            parent.primary_key_columns()
         } else {
             parent.bind(&new.parent_columns, no_column)?
         };

@@ -7,7 +7,7 @@
 //! - If the column value alone determines the fragment (`direct`), a derived table has the same bounds as its parent,
 //!   so its rows can be placed without reading the parent.
 
-use super::create::{check_indexable, derived_column_type, value_has_type};
+use super::create::{check_indexable, derived_column_type, hashes_alike, value_has_type};
 use super::{limits, names};
 use crate::catalog::{Allocation, Catalog, Fragment, NamedObject, NewFragment, NewFragmentation, NewTable, Table};
 use crate::{
@@ -158,7 +158,10 @@ impl Catalog {
         })?;
         let ty = |t: &Table, c: ColumnId| t.columns.iter().find(|x| x.id == c).map(|x| x.ty.clone());
         let types = ty(table, id).zip(ty(&parent, parent_column));
-        let column_type = types.and_then(|(own, referenced)| derived_column_type(own, referenced));
+        let column_type = types.and_then(|(own, referenced)| {
+            let may_differ = hashes_alike(&own, &referenced) && !(direct && self.has_typed_bounds(&parent));
+            derived_column_type(own.clone(), referenced).or(may_differ.then_some(own))
+        });
         let (Some(position), Some(column_type)) = (table.position(id), column_type) else {
             return Err(Error::new(
                 ErrorKind::DatatypeMismatch,
@@ -294,7 +297,7 @@ impl Catalog {
 }
 
 /// Returns the parent column that the child's `column` refers to, and whether the value alone determines the fragment.
-fn referenced_parent_column(parent: &Table, column: &str) -> Option<(ColumnId, bool)> {
+pub(super) fn referenced_parent_column(parent: &Table, column: &str) -> Option<(ColumnId, bool)> {
     let fragmentation_column = match &parent.fragmentation {
         Fragmentation::List(c) | Fragmentation::Derived { column: c, direct: true, .. } => Some(*c),
         Fragmentation::Range(cs) | Fragmentation::Hash(cs) if cs.len() == 1 => cs.first().copied(),
@@ -316,7 +319,7 @@ fn referenced_parent_column(parent: &Table, column: &str) -> Option<(ColumnId, b
     }
 }
 
-fn derived_fragment(
+pub(super) fn derived_fragment(
     child: &str,
     parent: &str,
     id: FragmentId,
@@ -347,7 +350,7 @@ pub(super) fn round_robin_sites(sites: &[SiteId], position: usize, replicas: u32
     sites.iter().cycle().skip(position % sites.len()).take(replicas as usize).copied().collect()
 }
 
-fn check_partition_key(table: &Table) -> Result<()> {
+pub(super) fn check_partition_key(table: &Table) -> Result<()> {
     for position in table.fragmentation_positions() {
         check_indexable(table, table.columns[position].id)?;
     }
@@ -363,7 +366,7 @@ fn table_definition_error(message: impl Into<String>) -> Error {
 }
 
 /// Checks that a new fragment's bounds are valid and do not overlap those of existing fragments.
-fn check_bounds(table: &Table, name: &str, bounds: &FragmentBounds) -> Result<()> {
+pub(super) fn check_bounds(table: &Table, name: &str, bounds: &FragmentBounds) -> Result<()> {
     let columns: Vec<_> = table.fragmentation_positions().into_iter().map(|p| &table.columns[p]).collect();
     let kind = match &table.fragmentation {
         Fragmentation::List(_) => "list",

@@ -24,8 +24,11 @@ impl Catalog {
     /// `InvalidParameterValue` if there are too few sites or the options conflict. `UndefinedObject` if a site does not
     /// exist.
     pub fn allocate_to_groups(&self, command: &mut CatalogCommand) -> Result<Vec<CatalogCommand>> {
-        let mut allocator = GroupAllocator { catalog: self.clone(), commands: vec![] };
+        let mut allocator = GroupAllocator::new(self);
         match command {
+            CatalogCommand::Layout { table, step: crate::LayoutStep::Begin(request) } => {
+                super::layout::plan(self, &mut allocator, &*self.table_named(table)?, request)?;
+            }
             CatalogCommand::CreateTable(table)
             | CatalogCommand::CreateTopic { table, .. }
             | CatalogCommand::CreateMaterialized { table, .. } => allocator.allocate_table(table)?,
@@ -41,7 +44,7 @@ impl Catalog {
         Ok(allocator.commands)
     }
 
-    fn sites_named(&self, names: &[String]) -> Result<Vec<SiteId>> {
+    pub(super) fn sites_named(&self, names: &[String]) -> Result<Vec<SiteId>> {
         names.iter().map(|name| self.site_named(name)).collect()
     }
 
@@ -118,13 +121,23 @@ impl Catalog {
 }
 
 /// Finds or creates the replica groups that a command needs.
-struct GroupAllocator {
+pub(super) struct GroupAllocator {
     /// The catalog, including the groups created so far.
-    catalog: Catalog,
-    commands: Vec<CatalogCommand>,
+    pub(super) catalog: Catalog,
+    pub(super) commands: Vec<CatalogCommand>,
 }
 
 impl GroupAllocator {
+    pub(super) fn new(catalog: &Catalog) -> Self {
+        GroupAllocator { catalog: catalog.clone(), commands: vec![] }
+    }
+
+    /// Like [`GroupAllocator::find_or_create`], but returns the group's ID.
+    pub(super) fn group_id(&mut self, members: &[SiteId], options: &BTreeMap<String, String>) -> Result<SiteId> {
+        let name = self.find_or_create(members, options)?;
+        self.catalog.site_named(&name)
+    }
+
     fn allocate_table(&mut self, table: &mut NewTable) -> Result<()> {
         let specified_sites = self.catalog.sites_named(&table.sites)?;
         let all_sites_are_groups =

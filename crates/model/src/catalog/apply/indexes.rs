@@ -5,7 +5,7 @@
 use super::create::{check_indexable, duplicate_constraint_error, missing_key_column_error};
 use super::{limits, names};
 use crate::catalog::{Catalog, Column, HiddenValue, Index, IndexDefinition, KeyEncoding, KeySource, NewIndex, Table};
-use crate::{ColumnId, Error, ErrorKind, IndexId, RelationName, Result};
+use crate::{ColumnId, Error, ErrorKind, IndexId, RelationName, Result, SiteEngine, Value};
 use std::sync::Arc;
 
 impl Catalog {
@@ -22,19 +22,56 @@ impl Catalog {
         limits::check("indexes on a table", table.indexes.len(), limits::MAX_INDEXES)?;
         let declared = new.declared();
         let definition = resolve_columns(table, new, &declared)?;
+        if definition.primary {
+            declare_primary_key(table, &definition)?;
+        }
         let name = new.name.clone().unwrap_or_else(|| {
             let label = match new.constraint {
+                true if declared.primary => return self.choose_name(&table.name, "", "pkey"),
                 true if declared.is_exclusion() => "excl",
                 true => "key",
                 false => "idx",
             };
-            self.choose_name(&table.name, &column_names(&declared), label)
+            let is_taken = |name: &str| {
+                self.names.contains_key(&table.name.sibling(name)) || (new.constraint && table.has_constraint(name))
+            };
+            names::choose(&table.name, &column_names(&declared), label, is_taken)
         });
         if new.constraint && table.has_constraint(&name) && !self.names.contains_key(&table.name.sibling(&name)) {
             return Err(duplicate_constraint_error(table, &name));
         }
         self.register_index_name(table, &name)?;
-        lay_out(table, &name, definition, new.constraint)
+        lay_out(table, &name, definition, new.constraint)?;
+        if let Some(index) = table.indexes.last_mut() {
+            index.invalid = new.concurrently;
+        }
+        Ok(())
+    }
+
+    /// Ends a phase of a concurrent build. After the first, all rows are pending, unless external databases have done
+    /// all the work. After the second, the index is valid.
+    pub(super) fn advance_index(&self, table: &mut Table, id: IndexId) -> Result<()> {
+        let Some(position) = table.indexes.iter().position(|index| index.id == id && index.invalid) else {
+            return Ok(());
+        };
+        let mut index = table.indexes[position].clone();
+        if let Some(flag) = index.hidden_column(HiddenValue::Pending) {
+            index.hidden.retain(|(column, _)| *column != flag);
+            table.columns.retain(|column| column.id != flag);
+            index.invalid = false;
+        } else if index.unique || !index.hidden.is_empty() || (index.is_btree() && self.has_embedded_replica(table)) {
+            add_hidden_column(table, &mut index, HiddenValue::Pending)?;
+        } else {
+            index.invalid = false;
+        }
+        table.indexes[position] = index;
+        Ok(())
+    }
+
+    fn has_embedded_replica(&self, table: &Table) -> bool {
+        let sites = table.fragments.iter().flat_map(|fragment| fragment.all_replicas());
+        let mut sites = sites.flat_map(|site| self.storage_sites(site));
+        sites.any(|site| self.sites.get(&site).is_some_and(|site| site.engine == SiteEngine::Embedded))
     }
 
     /// Adds the index that enforces the primary key, if storage does not compare that key's values as SQL does.
@@ -72,8 +109,8 @@ impl Catalog {
         }
         for (table, name, columns) in needed {
             let Some(table) = self.tables.get_mut(&table).map(Arc::make_mut) else { continue };
-            table.take_index(&name);
-            lay_out(table, &name, IndexDefinition::plain(&columns, true), true)?;
+            let primary = table.take_index(&name).is_some_and(|index| index.declared().primary);
+            lay_out(table, &name, IndexDefinition { primary, ..IndexDefinition::plain(&columns, true) }, true)?;
         }
         Ok(())
     }
@@ -105,6 +142,18 @@ impl Catalog {
         }
         Ok(())
     }
+}
+
+/// Checks that a deferrable primary key is the only one, and makes its columns NOT NULL.
+fn declare_primary_key(table: &mut Table, definition: &IndexDefinition) -> Result<()> {
+    if !table.primary_key_columns().is_empty() {
+        let message = format!("multiple primary keys for table \"{}\" are not allowed", table.name);
+        return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
+    }
+    for column in &mut table.columns {
+        column.not_null |= definition.keys.iter().any(|key| key.column() == Some(&column.id));
+    }
+    Ok(())
 }
 
 fn resolve_columns(table: &Table, new: &NewIndex, declared: &IndexDefinition<String>) -> Result<IndexDefinition> {
@@ -150,18 +199,23 @@ fn lay_out(table: &mut Table, name: &str, definition: IndexDefinition, constrain
         check_indexable(table, *key.column().ok_or_else(|| Error::internal("an index expression has no encoding"))?)?;
     }
     let is_guarded = definition.is_exclusion() || !definition.deferral.is_never();
-    index.columns = btree_columns(&definition, is_guarded, &mut |content| {
-        limits::check("columns in a table", table.columns.len(), limits::MAX_COLUMNS)?;
-        let id = ColumnId(take_number(&mut table.next_column, "column")?);
-        let name = names::choose("atoll", "index", &id.0.to_string(), |name| table.position_of(name).is_some());
-        table.columns.push(Column { hidden: true, ..Column::new(id, name.as_str(), content.ty()) });
-        index.hidden.push((id, content));
-        Ok(id)
-    })?;
+    index.columns =
+        btree_columns(&definition, is_guarded, &mut |content| add_hidden_column(table, &mut index, content))?;
+    index.covering = index.is_btree() && !definition.include.is_empty();
     (index.unique, index.constraint) = (definition.unique || is_guarded, constraint);
     index.definition = (*index.declared() != definition).then(|| Box::new(definition));
     table.indexes.push(index);
     Ok(())
+}
+
+fn add_hidden_column(table: &mut Table, index: &mut Index, content: HiddenValue) -> Result<ColumnId> {
+    limits::check("columns in a table", table.columns.len(), limits::MAX_COLUMNS)?;
+    let id = ColumnId(take_number(&mut table.next_column, "column")?);
+    let name = names::choose("atoll", "index", &id.0.to_string(), |name| table.position_of(name).is_some());
+    let missing = if content == HiddenValue::Pending { Value::Bool(true) } else { Value::Null };
+    table.columns.push(Column { hidden: true, missing, ..Column::new(id, name.as_str(), content.ty()) });
+    index.hidden.push((id, content));
+    Ok(id)
 }
 
 /// Returns the columns of an index's B-tree. Calls `hide` for each hidden column, whether it is among them or not.

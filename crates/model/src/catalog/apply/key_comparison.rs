@@ -18,7 +18,8 @@ impl Catalog {
 impl Index {
     /// Returns the hidden column that has the sort key of `column` in all rows, and NULL for NULL.
     pub fn sort_key_of(&self, column: ColumnId) -> Option<ColumnId> {
-        let definition = self.definition.as_ref().filter(|own| own.predicate.is_none() && !own.nulls_not_distinct)?;
+        let definition = self.definition.as_ref().filter(|_| !self.invalid);
+        let definition = definition.filter(|own| own.predicate.is_none() && !own.nulls_not_distinct)?;
         self.hidden_column(HiddenValue::SortKey(definition.keys.iter().position(|key| key.column() == Some(&column))?))
     }
 }

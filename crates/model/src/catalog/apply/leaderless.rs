@@ -221,7 +221,7 @@ fn is_siblings(options: &LeaderlessOptions, column: &Column) -> bool {
     options.conflict == Conflict::Vector && column.name == SIBLINGS_COLUMN
 }
 
-fn foreign_key_error(table: &Table) -> Error {
+pub(super) fn foreign_key_error(table: &Table) -> Error {
     unsupported_feature_error(
         table,
         "a foreign key",

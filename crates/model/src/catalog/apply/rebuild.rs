@@ -4,9 +4,9 @@
 //! Invariant: the table keeps its ID and the IDs of its visible columns, so all references to it remain valid. Each new
 //! fragment has the name, bounds and sites of the one that it replaces. A staging table is never committed.
 
-use super::create::check_indexable;
+use super::create::{check_indexable, hashes_alike};
 use super::foreign_keys::check_key_types;
-use crate::catalog::{Catalog, Column, NamedObject, NewColumn, NewLayout, Table};
+use crate::catalog::{Catalog, Column, NamedObject, NewColumn, NewLayout, Replication, SIBLINGS_COLUMN, Table};
 use crate::{
     ColumnId, Error, ErrorKind, FragmentBounds, FragmentId, Fragmentation, RelationId, RelationName, Result, Value,
 };
@@ -18,9 +18,7 @@ impl Catalog {
     /// # Errors
     /// `NotSupported`, with the reason.
     pub fn check_can_rebuild(&self, table: &Table) -> Result<()> {
-        let reason = if table.leaderless().is_some() {
-            "it is leaderless"
-        } else if table.fragments.iter().any(|fragment| !fragment.adopted.is_empty()) {
+        let reason = if table.fragments.iter().any(|fragment| !fragment.adopted.is_empty()) {
             "it is adopted from an external database"
         } else if self.broker_topic(table.id).is_some() {
             "it is stored on a broker"
@@ -39,10 +37,9 @@ impl Catalog {
         let old = self.table_named(name)?;
         self.check_can_rebuild(&old)?;
         self.check_name_unused(staging)?;
-        if old.fragments.iter().any(|fragment| !fragment.joining.is_empty() || !fragment.stale_replicas.is_empty()) {
-            let message = format!("table \"{name}\" has replicas that are being backfilled or are stale");
-            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
-                .hint("Retry when all of its replicas are serving. Their progress is shown in atoll.moves."));
+        super::layout::check_all_serve(&old)?;
+        if let Some(column) = layout.columns.iter().find(|column| is_merged(&old, column)) {
+            return Err(cannot_rebuild(&old, &format!("its replicas merge the values of column \"{}\"", column.name)));
         }
         // The copy has the table's ID and name until it is complete, so new indexes and sequences belong to the table.
         let mut new = Table { primary_key: None, indexes: vec![], ..(*old).clone() };
@@ -67,6 +64,10 @@ impl Catalog {
         for fragment in &mut new.fragments {
             fragment.id = FragmentId(self.fresh_id()?);
         }
+        if new.leaderless().is_some() {
+            // As in a split, all replicas receive the same unversioned rows.
+            new.replication = Replication::All;
+        }
         let id = RelationId(self.fresh_id()?);
         let (checks, foreign_keys, partition_members, repartitioning) = Default::default();
         let new = Table { id, name: staging.clone(), checks, foreign_keys, partition_members, repartitioning, ..new };
@@ -76,6 +77,7 @@ impl Catalog {
     }
 
     /// Lets default fragmentation follow the key. Rejects changes that would invalidate bounds or co-location.
+    /// The caller must keep the values that place rows, if other rows are stored with them.
     fn adapt_fragmentation(&self, old: &Table, new: &mut Table, changed: &[ColumnId]) -> Result<()> {
         let is_new_key = new.key != old.key || old.key.iter().any(|column| changed.contains(column));
         if is_new_key && self.topics.contains_key(&old.id) {
@@ -95,16 +97,15 @@ impl Catalog {
             return Err(cannot_rebuild(old, "it has a salted key").hint("Use ALTER TABLE … UNSALT KEY first."));
         }
         let is_affected = |child: &&Arc<Table>| match child.fragmentation {
-            Fragmentation::Derived { parent_column, direct, .. } => {
-                placing.is_some() || changed.contains(&parent_column) || (is_new_key && !direct)
-            }
+            Fragmentation::Derived { direct, .. } => new.key != old.key && !direct,
             _ => false,
         };
         if let Some(child) = children.iter().find(is_affected) {
             return Err(cannot_rebuild(old, &format!("table \"{}\" is co-located by its key", child.name)));
         }
+        let is_derived = matches!(old.fragmentation, Fragmentation::Derived { .. }) && !self.has_typed_bounds(old);
         match placing {
-            Some(column) if !is_sharded => Err(Error::new(
+            Some(column) if !is_sharded && !is_derived => Err(Error::new(
                 ErrorKind::InvalidTableDefinition,
                 format!(
                     "cannot alter column \"{}\" because it is part of the partition key of relation \"{}\"",
@@ -116,13 +117,56 @@ impl Catalog {
         }
     }
 
+    /// Returns true if the bounds of a table's fragments, or of later ones, hold values of its key's type.
+    pub(super) fn has_typed_bounds(&self, table: &Table) -> bool {
+        match &table.fragmentation {
+            Fragmentation::List(_) | Fragmentation::Range(_) => true,
+            Fragmentation::Derived { parent, direct: true, .. } => {
+                self.tables.get(parent).is_some_and(|parent| self.has_typed_bounds(parent))
+            }
+            _ => table.fragments.are_salted(),
+        }
+    }
+
+    /// Ends the co-location of a table whose values no longer hash like its parent's. No row has to move.
+    fn detach_if_incompatible(&mut self, table: &Arc<Table>) {
+        let Fragmentation::Derived { parent, column, parent_column, direct: true } = table.fragmentation else {
+            return;
+        };
+        let ty = |table: &Table, id| Some(table.columns[table.position(id)?].ty.clone());
+        let referenced = self.tables.get(&parent).and_then(|parent| ty(parent, parent_column));
+        if ty(table, column).zip(referenced).is_none_or(|(own, referenced)| hashes_alike(&own, &referenced)) {
+            return;
+        }
+        let root = self.root_of(table).clone();
+        let fragmentation = match root.fragmentation {
+            Fragmentation::None => Fragmentation::None,
+            _ => Fragmentation::Hash(vec![column]),
+        };
+        self.tables.insert(table.id, Arc::new(Table { fragmentation, ..(**table).clone() }));
+        if let Some(allocation) = self.allocations.get(&root.id).cloned() {
+            self.allocations.insert(table.id, allocation);
+        }
+    }
+
     pub(super) fn finish_rebuild(&mut self, name: &RelationName, staging: &RelationName) -> Result<()> {
         let (old, staging) = (self.table_named(name)?, self.table_named(staging)?);
         self.names.remove(&staging.name);
         self.tables.remove(&staging.id);
-        let Table { id, name, checks, foreign_keys, partition_members, repartitioning, .. } = (*old).clone();
-        let new =
-            Arc::new(Table { id, name, checks, foreign_keys, partition_members, repartitioning, ..(*staging).clone() });
+        let Table { id, name, checks, foreign_keys, partition_members, mut repartitioning, replication, .. } =
+            (*old).clone();
+        // A leaderless replica looks for unversioned rows only after the first generation.
+        repartitioning.generation += u64::from(old.leaderless().is_some());
+        let new = Arc::new(Table {
+            id,
+            name,
+            checks,
+            foreign_keys,
+            partition_members,
+            repartitioning,
+            replication,
+            ..(*staging).clone()
+        });
         self.tables.insert(id, new.clone());
         for child in self.derived_from(id) {
             let mut child = (*child).clone();
@@ -135,6 +179,9 @@ impl Catalog {
             }
             self.tables.insert(child.id, Arc::new(child));
         }
+        for table in self.derived_from(id).iter().chain([&new]) {
+            self.detach_if_incompatible(table);
+        }
         self.references_to(id).try_for_each(|(child, key)| check_key_types(child, &new, key))?;
         let mut parents = new.foreign_keys.iter().filter_map(|key| Some((self.tables.get(&key.parent)?, key)));
         parents.try_for_each(|(parent, key)| check_key_types(&new, parent, key))
@@ -144,6 +191,13 @@ impl Catalog {
 /// Gives a column the type and the collation of `new`.
 pub(super) fn set_type(column: &mut Column, new: &NewColumn) {
     (column.ty, column.declared, column.collation) = (new.ty.clone(), new.declared, new.collation.clone());
+}
+
+/// Returns true for a counter, a set or the siblings of a leaderless table.
+fn is_merged(table: &Table, column: &NewColumn) -> bool {
+    let Some(options) = table.leaderless() else { return false };
+    let merge = table.position_of(&column.name).and_then(|position| options.merge_of(table.columns[position].id));
+    merge.or(column.merge).is_some() || column.name == SIBLINGS_COLUMN
 }
 
 fn cannot_rebuild(table: &Table, reason: &str) -> Error {

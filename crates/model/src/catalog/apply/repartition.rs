@@ -3,8 +3,8 @@
 //! Invariant: the target fragments (the new fragments that will replace the source fragments) are built from the table
 //! definitions as of the start of the repartition. Any other change to one of these tables aborts the repartition.
 
-use super::limits;
 use super::repartition_plan::{RepartitionPlan, prerequisite_error};
+use super::{layout, limits};
 use crate::catalog::{Catalog, Fragment, NamedObject, Repartition, RepartitionStep, Table};
 use crate::{Error, FragmentBounds, FragmentId, Fragmentation, RelationId, RelationName, Result, SYSTEM_SCHEMA};
 use std::sync::Arc;
@@ -37,26 +37,20 @@ impl Catalog {
     pub(super) fn apply_repartition_step(&mut self, table: &RelationName, step: &RepartitionStep) -> Result<()> {
         let named_table = self.table_named(table)?;
         let root = self.root_of(&named_table).clone();
-        match (step, &root.repartitioning.in_progress) {
-            (RepartitionStep::Begin { operation, by_load, down_sites }, None) => {
+        let changing = self.changing_tables(root.id);
+        match (step, changing.first().and_then(|head| head.repartitioning.in_progress.as_ref())) {
+            (RepartitionStep::Begin { operation, by_load, down_sites }, _) => {
+                layout::check_idle(self, &root)?;
                 self.check_may_be_split(&root)?;
-                if root.fragments.iter().any(|f| !f.joining.is_empty() || !f.stale_replicas.is_empty()) {
-                    return Err(prerequisite_error(format!(
-                        "table \"{table}\" has replicas that are being backfilled or are stale"
-                    ))
-                    .hint("Retry when all of its replicas are serving. Their progress is shown in atoll.moves."));
-                }
+                layout::check_all_serve(&root)?;
                 let plan = self.plan_repartition(&root, operation, down_sites)?;
                 self.begin_repartition(root.id, &plan, *by_load)
             }
-            (RepartitionStep::Begin { .. }, Some(_)) => {
-                Err(prerequisite_error(format!("fragments of table \"{table}\" are already being split or merged"))
-                    .hint("Check the progress in atoll.moves and wait for it to finish, or use CANCEL MOVE."))
-            }
             (_, None) => Err(prerequisite_error(format!("no fragment of table \"{table}\" is being split or merged"))),
-            (RepartitionStep::Switch, Some(_)) => {
-                self.co_located(root.id).into_iter().try_for_each(|id| self.switch_to_targets(id))
-            }
+            (RepartitionStep::Switch, Some(_)) => changing.iter().try_for_each(|table| match table.target_layout() {
+                Some(target) => layout::switch(self, table, target),
+                None => self.switch_to_targets(table.id),
+            }),
             (RepartitionStep::Abort, Some(_)) => {
                 self.abort_repartition(&self.co_located(root.id));
                 Ok(())
@@ -112,7 +106,8 @@ impl Catalog {
             }
             let sources = plan.sources.iter().map(|position| table.fragments[*position].id).collect();
             let mut table = Arc::unwrap_or_clone(table);
-            table.repartitioning.in_progress = Some(Repartition { sources, targets: targets.into(), by_load });
+            table.repartitioning.in_progress =
+                Some(Repartition { sources, targets: targets.into(), by_load, layout: None });
             self.tables.insert(table.id, Arc::new(table));
         }
         Ok(())
@@ -121,7 +116,7 @@ impl Catalog {
     fn switch_to_targets(&mut self, id: RelationId) -> Result<()> {
         let Some(old) = self.tables.get(&id).cloned() else { return Ok(()) };
         let mut table = (*old).clone();
-        let (Some(Repartition { sources, targets, by_load }), Some(&first)) =
+        let (Some(Repartition { sources, targets, by_load, .. }), Some(&first)) =
             (table.repartitioning.in_progress.take(), old.source_positions().first())
         else {
             return Err(Error::internal(format!(

@@ -117,6 +117,10 @@ impl Catalog {
             return Err(Error::unsupported("salting a key of the default fragment is not supported")
                 .hint("Create a separate fragment for the key first."));
         }
+        // The buckets of directly derived tables get the same key, and an integer column may have another width.
+        let is_direct =
+            |t: &&std::sync::Arc<Table>| matches!(t.fragmentation, Fragmentation::Derived { direct: true, .. });
+        self.co_located_tables(table.id).iter().filter(is_direct).try_for_each(|child| check_values(child, key, 1))?;
         let has_many_rows_per_key =
             |t: &Table| t.key_positions().iter().any(|position| !t.fragmentation_positions().contains(position));
         if !self.co_located(table.id).iter().filter_map(|id| self.tables.get(id)).any(|t| has_many_rows_per_key(t)) {

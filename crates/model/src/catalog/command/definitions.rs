@@ -175,12 +175,15 @@ pub struct NewIndex {
     /// The declaration, unless `columns` and `unique` say it all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Box<crate::IndexDefinition<String>>>,
+    /// True if the index starts out [invalid](crate::Index::invalid), and later transactions build it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub concurrently: bool,
 }
 
 impl NewIndex {
     /// Creates a non-unique index with a generated name.
     pub fn new(columns: Vec<String>) -> Self {
-        NewIndex { name: None, columns, unique: false, constraint: false, definition: None }
+        NewIndex { name: None, columns, unique: false, constraint: false, definition: None, concurrently: false }
     }
 }
 
@@ -287,6 +290,8 @@ pub enum TableChange {
     },
     /// ADD UNIQUE USING INDEX. The named index becomes a constraint.
     PromoteIndex(String),
+    /// Ends the current phase of an index's concurrent build.
+    AdvanceIndex(crate::IndexId),
     /// ALTER CONSTRAINT
     SetDeferral {
         /// The foreign key's name.

@@ -35,6 +35,8 @@ struct Lookup<K> {
 /// A unique index whose equal values could be stored in different fragments.
 struct GlobalUniqueIndex<'a> {
     index: Option<IndexId>,
+    /// The definition, if the index is invalid.
+    invalid: Option<&'a atoll_model::Index>,
     name: &'a str,
     columns: &'a [ColumnId],
     positions: Vec<usize>,
@@ -81,7 +83,10 @@ impl<'t> PendingChecks<'t> {
                 old.is_some_and(|old| !exclusion.applies_to(old) && visible.all(|at| old[at] == new[at]));
         }
         for (constraint, index) in self.indexes.iter().enumerate() {
-            if let Some(values) = changed_values(old, new, &index.positions) {
+            let is_indexed = |row: &&Row| index.invalid.is_none_or(|own| !own.is_pending(self.table, row));
+            if is_indexed(&new)
+                && let Some(values) = changed_values(old.filter(is_indexed), new, &index.positions)
+            {
                 self.unique_values.push(Lookup { constraint, fragment_index, values });
             }
         }
@@ -283,6 +288,7 @@ fn global_unique_indexes(table: &Table) -> Vec<GlobalUniqueIndex<'_>> {
         .filter(|(_, _, columns)| !table.is_fragment_local(columns))
         .map(|(index, name, columns)| GlobalUniqueIndex {
             index,
+            invalid: index.and_then(|id| table.index(id)).filter(|index| index.invalid),
             name,
             columns,
             positions: columns.iter().filter_map(|c| table.position(*c)).collect(),
@@ -322,8 +328,7 @@ impl ParentIndex {
             return Ok(ParentIndex { index: None, permutation });
         }
         parent
-            .indexes
-            .iter()
+            .valid_indexes()
             .filter(|i| i.unique)
             .find_map(|i| permuted(&i.columns).map(|permutation| ParentIndex { index: Some(i.id), permutation }))
             .ok_or_else(|| {
@@ -373,8 +378,7 @@ pub(super) async fn matching_keys(
     let (index, range) = match prefix(&table.key) {
         Some(values) => (None, KeyRange::prefix(values)),
         None => table
-            .indexes
-            .iter()
+            .valid_indexes()
             .find_map(|i| prefix(&i.columns).map(|values| (Some(i.id), KeyRange::prefix(values))))
             .unwrap_or((None, KeyRange::ALL)),
     };

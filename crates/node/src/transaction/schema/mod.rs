@@ -9,7 +9,9 @@ mod connection_test;
 pub(super) mod groups;
 pub(super) mod replica_sync;
 pub(super) mod storage;
+pub(super) mod visibility;
 
+use super::capture::Capture;
 use super::catalog::CatalogState;
 use super::locks::Locker;
 use super::placement::LockedParents;
@@ -19,12 +21,11 @@ use crate::meter;
 use crate::term::{NodeRequest, Resource};
 use adopt::Adoption;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, NewForeignKey, RelationId, RepartitionStep, Result, Table, TableChange,
+    Catalog, CatalogCommand, Error, ErrorKind, LayoutStep, NewForeignKey, ObjectCommand, ObjectId, RelationId,
+    RepartitionStep, Result, Table, TableChange,
 };
-use atoll_model::{ObjectCommand, ObjectId, SiteEngine, hash_values};
 use atoll_ports::cluster::TableLock;
-use atoll_ports::site::{Branch, BranchOptions, Isolation, Replica};
-use futures::TryStreamExt as _;
+use atoll_ports::site::BranchOptions;
 use futures::future::join_all;
 use groups::GroupChange;
 use parking_lot::Mutex;
@@ -42,6 +43,7 @@ pub(super) struct SchemaChange<'a> {
     pub(super) parent_cache: &'a Mutex<LockedParents>,
     pub(super) locks: Locker<'a>,
     pub(super) storage: StorageChange<'a>,
+    pub(super) capture: Capture<'a>,
     pub(super) adoption: Adoption<'a>,
     pub(super) groups: GroupChange<'a>,
     pub(super) replica_sync: ReplicaSync<'a>,
@@ -76,6 +78,9 @@ impl SchemaChange<'_> {
         }
         for id in changed_tables(&ddl.current, &next, &command) {
             self.locks.acquire_table_lock(id, TableLock::Exclusive).await?;
+            if let Some(table) = next.tables.get(&id) {
+                Box::pin(visibility::record_before_change(&self.storage.branches, table)).await?;
+            }
         }
         self.replica_sync.converge_for_command(&ddl.current, &next, &command).await?;
         for site in next.sites.values() {
@@ -85,14 +90,17 @@ impl SchemaChange<'_> {
         self.groups.check_groups(&ddl.current, &next, &command).await?;
         let next = Arc::new(next);
         match command {
-            // The target fragments of a split or merge get their storage when it starts. No other storage changes.
-            CatalogCommand::Repartition { .. } => self.storage.define_targets(&ddl.current, &next).await?,
+            // The target fragments of a repartition get their storage when it starts. No other storage changes.
+            CatalogCommand::Repartition { .. } | CatalogCommand::Layout { step: LayoutStep::Begin(_), .. } => {
+                self.storage.define_targets(&ddl.current, &next).await?
+            }
             _ => self.storage.define_replicas(&ddl.current, &next).await?,
         }
         self.adoption.process_adopted_replicas(&ddl.current, &next, &command).await?;
         self.check_truncated_sites_reachable(&ddl.current, &command).await?;
         self.storage.build_new_indexes(&ddl.current, &next).await?;
         self.storage.check_default_fragment(&ddl.current, &next, &command).await?;
+        self.capture.record_command(&ddl.current, &next, &command).await?;
         for (id, sequence) in &next.sequences {
             if !ddl.current.sequences.contains_key(id) {
                 self.node.sequences.register_created(sequence);
@@ -100,48 +108,9 @@ impl SchemaChange<'_> {
         }
         let definitions = IndexedCatalog::new(next);
         self.parent_cache.lock().clear();
-        ddl.advance(definitions.clone());
+        ddl.advance(command, base.next_id, definitions.clone());
         *self.catalog_state.lock() = CatalogState { definitions, ddl: Some(ddl) };
         Ok(())
-    }
-
-    /// Checks that no rows of a locked table were committed after the snapshot. A copy of the table would lose them.
-    pub(super) async fn check_sees_all_rows(&self, table: &Arc<Table>) -> Result<()> {
-        let committed = self.node.catalog.current.load_full();
-        let old = committed.tables.get(&table.id).filter(|_| self.options.isolation != Isolation::ReadCommitted);
-        let Some(old) = old else { return Ok(()) };
-        for position in old.fragments.iter().filter_map(|fragment| table.fragment_position(fragment.id)) {
-            let replica = crate::route::first_replica(table, position)?;
-            let own = self.storage.branches.branch_at(replica.site).await?;
-            if committed.sites.get(&replica.site).is_none_or(|site| site.engine != SiteEngine::Embedded) {
-                // If the transaction has altered the site's table, another connection cannot read it.
-                let is_unaltered = old.columns == table.columns && old.indexes == table.indexes;
-                if !(is_unaltered && self.equals_latest(&*own, &replica).await?) {
-                    let message = format!("this change of table \"{}\" requires READ COMMITTED", table.name);
-                    return Err(Error::unsupported(message).detail("The table has changed since the snapshot."));
-                }
-            } else if own.version(&replica).await?.is_none() {
-                let message = "could not serialize access due to concurrent update";
-                return Err(Error::new(ErrorKind::SerializationFailure, message).table(&table.name));
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns true if `own` sees exactly the latest committed rows of a replica.
-    async fn equals_latest(&self, own: &dyn Branch, replica: &Replica) -> Result<bool> {
-        let options = BranchOptions { isolation: Isolation::ReadCommitted, read_only: true, ..*self.options };
-        let latest = self.node.sites.get(replica.site)?.site.begin(options).await?;
-        let positions: Vec<usize> = (0..replica.table.columns.len()).collect();
-        let mut sums = [0_u64; 2];
-        for (sum, branch) in sums.iter_mut().zip([own, &*latest]) {
-            let mut chunks = crate::rows::scan_columns(branch, replica, None, &positions)?;
-            while let Some(rows) = chunks.try_next().await? {
-                *sum =
-                    rows.iter().fold(*sum, |sum, row| sum.wrapping_add(hash_values(&row.iter().collect::<Vec<_>>())));
-            }
-        }
-        Ok(sums[0] == sums[1])
     }
 
     /// For each truncated fragment that is stored at a single participant, checks that this participant is reachable.
@@ -196,6 +165,7 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
             | CatalogCommand::MarkSiteDataLost { .. }
             | CatalogCommand::RebuildReplica { .. }
             | CatalogCommand::AcceptLoss { .. }
+            | CatalogCommand::Layout { step: LayoutStep::Finish, .. }
             | CatalogCommand::Object(ObjectCommand::FinishRebuild { .. })
             | CatalogCommand::Repartition { step: RepartitionStep::Switch, .. }
     ) {

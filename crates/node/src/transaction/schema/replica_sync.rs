@@ -5,7 +5,8 @@
 use crate::context::NodeContext;
 use crate::transaction::locks::Locker;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentId, Result, SiteId, Table, TableChange,
+    Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentId, LayoutStep, RepartitionStep, Result, SiteId,
+    Table, TableChange,
 };
 use atoll_ports::cluster::TableLock;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -46,12 +47,22 @@ impl ReplicaSync<'_> {
                 | CatalogCommand::MarkSiteStale { .. }
                 | CatalogCommand::MarkSiteDataLost { .. }
                 | CatalogCommand::Rejoin { .. }
+                | CatalogCommand::Layout { step: LayoutStep::AddReplicas | LayoutStep::Cancel, .. }
+                | CatalogCommand::Repartition { step: RepartitionStep::Abort, .. }
                 | CatalogCommand::AlterTable { change: TableChange::SetLeaderless(_), .. } => {}
                 // All replicas of some fragment are unreachable, so its rows are effectively lost. Allow the table to
                 // be dropped without synchronization. Otherwise the nodes of those replicas could never be removed.
                 CatalogCommand::DropTable { .. } if table.fragments.iter().any(is_unreachable) => {}
                 CatalogCommand::PromoteReplica { fragment, .. } => {
                     self.converge_replicas(table, Some(fragment)).await?
+                }
+                CatalogCommand::Object(atoll_model::ObjectCommand::FinishRebuild { .. }) => {
+                    self.converge_replicas(table, None).await?;
+                    let committed = self.node.catalog.current.load_full();
+                    if let Some((old, new)) = committed.tables.get(&table.id).zip(next.tables.get(&table.id)) {
+                        let sources = (0..old.fragments.len()).collect();
+                        self.node.replicator()?.copy_request_ids_to(old, sources, &new.fragments).await?;
+                    }
                 }
                 _ => self.converge_replicas(table, None).await?,
             }

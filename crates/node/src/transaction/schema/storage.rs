@@ -1,8 +1,10 @@
 //! The storage side of a schema change: creates replicas, builds indexes and validates existing rows.
 //!
-//! Invariant: the caller holds exclusive locks on the tables, so their rows do not change meanwhile.
+//! Invariant: the caller holds exclusive locks on the tables, so their rows do not change meanwhile. Only an invalid
+//! index is built under a shared lock.
 
 use super::groups::uncommitted_group_error;
+use super::visibility::check_sees_all_rows;
 use crate::context::NodeContext;
 use crate::indexed_catalog::IndexedCatalog;
 use crate::route;
@@ -10,7 +12,8 @@ use crate::rows::{Chunks, Describe, scan_columns};
 use crate::transaction::branches::{Branches, name_unavailable_site};
 use crate::transaction::write::repartition::replicas_of;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentBounds, IndexId, Result, SiteId, Table, Value,
+    Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentBounds, IndexId, Result, SiteEngine, SiteId, Table,
+    Value,
 };
 use atoll_ports::site::LockMode;
 use futures::TryStreamExt as _;
@@ -67,8 +70,9 @@ impl StorageChange<'_> {
         let is_new =
             |table: &&Arc<Table>| previous.tables.get(&table.id).is_some_and(|old| old.target_fragments().is_empty());
         let mut replicas = vec![];
-        for table in next.tables.values().filter(is_new) {
-            table.target_fragments().iter().for_each(|target| replicas.extend(replicas_of(table, target)));
+        for table in next.tables.values().filter(|table| !table.target_fragments().is_empty()).filter(is_new) {
+            let definition = Arc::new(table.with_target_layout());
+            table.target_fragments().iter().for_each(|target| replicas.extend(replicas_of(&definition, target)));
         }
         for replica in replicas {
             self.branches.branch_at(replica.site).await?.define(&replica, None).await?;
@@ -82,7 +86,7 @@ impl StorageChange<'_> {
             let Some(old) = earlier_definition(previous, *id, table).filter(|old| !Arc::ptr_eq(old, table)) else {
                 continue;
             };
-            for index in table.indexes.iter().filter(|i| i.is_btree() && old.index(i.id).is_none()) {
+            for index in table.valid_indexes().filter(|i| i.is_btree() && old.index(i.id).is_none()) {
                 for fragment_index in 0..table.fragments.len() {
                     for site in table.fragments[fragment_index].written_replicas() {
                         let replica = route::replica(table, fragment_index, site)?;
@@ -92,6 +96,19 @@ impl StorageChange<'_> {
                 // Hidden columns are still NULL. Their values are checked when they are written.
                 if index.unique && index.hidden.is_empty() && !table.is_fragment_local(&index.columns) {
                     self.check_unique_over_fragments(table, index.id).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Builds an invalid index at the external databases.
+    pub(in crate::transaction) async fn build_external_index(&self, table: &Arc<Table>, index: IndexId) -> Result<()> {
+        for (fragment_index, fragment) in table.fragments.iter().enumerate() {
+            for site in fragment.all_replicas().collect::<Vec<_>>() {
+                if matches!(self.node.sites.get(site)?.site.engine(), SiteEngine::Postgres | SiteEngine::Mysql) {
+                    let replica = route::replica(table, fragment_index, site)?;
+                    self.branches.branch_at(site).await?.build_index(&replica, index).await?;
                 }
             }
         }
@@ -140,8 +157,8 @@ impl StorageChange<'_> {
     ) -> Result<Chunks> {
         let replica = route::first_replica(table, fragment_index)?;
         let branch = self.branches.branch_at(replica.site).await?;
-        // In `ReadCommitted`, take a new snapshot. The stricter isolation levels reject DDL anyway if the catalog has
-        // changed since the transaction began.
+        // In `ReadCommitted`, take a new snapshot. The stricter isolation levels keep theirs.
+        Box::pin(check_sees_all_rows(&self.branches, table)).await?;
         branch.begin_statement();
         scan_columns(&*branch, &replica, index, positions)
     }

@@ -141,7 +141,7 @@ impl BackfillWriter<'_> {
             for change in changes {
                 let (RowChange::Insert(new) | RowChange::Update { new, .. }) = change else { continue };
                 let values: Vec<Value> = positions.iter().map(|p| new[*p].clone()).collect();
-                if values.iter().any(Value::is_null) {
+                if values.iter().any(Value::is_null) || index.is_pending(table, new) {
                     continue;
                 }
                 let conflicting_row = branch.find_unique(replica, Some(index.id), &values, LockMode::Exclusive).await?;

@@ -9,6 +9,7 @@ pub(super) mod event_buffer;
 pub(super) mod repartition;
 
 use super::branches::Branches;
+use super::capture::Capture;
 use super::catalog::CatalogView;
 use super::constraints::deferred::DeferredChecks;
 use super::constraints::{ConstraintChecker, PendingChecks};
@@ -58,6 +59,7 @@ pub(super) struct Writer<'a> {
     pub(super) outgoing: &'a Mutex<BrokerEventBuffer>,
     pub(super) has_events: &'a AtomicBool,
     pub(super) rules: Option<&'a dyn RowRules>,
+    pub(super) capture: Capture<'a>,
     pub(super) catalog: CatalogView<'a>,
     pub(super) locks: Locker<'a>,
     pub(super) branches: Branches<'a>,
@@ -117,6 +119,18 @@ impl<'w> Writer<'w> {
         self.write_placed(table, placed, 0).await
     }
 
+    /// Inserts rows that are already placed, and known to satisfy all constraints.
+    pub(super) async fn load_rows(&self, fragment: &FragmentRef, rows: Vec<Vec<Value>>) -> Result<()> {
+        let FragmentRef { table, position } = fragment;
+        self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
+        self.catalog.check_current(table)?;
+        let changes = rows.into_iter().map(RowChange::Insert).collect();
+        if table.repartition_of(*position).is_some() || self.capture.covers(table) {
+            return Box::pin(self.write_rows(table, changes)).await;
+        }
+        self.apply_to_fragment(table, *position, changes).await
+    }
+
     /// Runs the foreign key actions and checks that the earlier writes of a statement have postponed.
     pub(super) async fn complete_writes(&self, postponed: Vec<ParentChanges>) -> Result<()> {
         for (table, changes) in postponed {
@@ -154,7 +168,17 @@ impl<'w> Writer<'w> {
         self.catalog.check_current(table).map_err(Error::before_any_effect)?;
         self.usage.record_write(&table.fragments[fragment_index]);
         self.node.meters.count_key(table, fragment_index, key);
-        let outcome = self.branches.branch_at(replica.site).await?.update_row(&replica, key, set).await;
+        let branch = self.branches.branch_at(replica.site).await?;
+        let outcome = if self.capture.covers(table) {
+            let change =
+                self.branches.detect_site_failure(replica.site, branch.update_returning(&replica, key, set).await)?;
+            let placed =
+                change.map(|change| PlacedChange { change, from: Some(fragment_index), to: Some(fragment_index) });
+            Box::pin(self.capture.record(table, self.capture.encode(table, placed.as_slice())?)).await?;
+            Ok(placed.is_some())
+        } else {
+            branch.update_row(&replica, key, set).await
+        };
         if matches!(outcome, Ok(true)) {
             self.node.sites.get(replica.site)?.write_metrics.count_update();
         }
@@ -223,7 +247,11 @@ impl<'w> Writer<'w> {
         let queues = definitions.topics.get(&table.id).map_or(&[][..], |topic| &topic.queue_tables);
         let events = if queues.is_empty() { vec![] } else { new_keys(table, &placed) };
         let target_changes = target_writes(table, &placed)?;
+        let captured = self.capture.encode(table, &placed)?;
         self.apply_placed(table, placed).await?;
+        if !captured.is_empty() {
+            Box::pin(self.capture.record(table, captured)).await?;
+        }
         self.constraints.check_unique(&checks).await?;
         // Write to the target fragments of a split or merge only after the uniqueness check, because the target of a
         // merge cannot hold two rows with the same unique value from its two sources.

@@ -1,4 +1,4 @@
-//! Writes to the target fragments of a split or merge.
+//! Writes to the target fragments of a split, merge or layout change.
 //!
 //! Invariants: a transaction writes a row to a target fragment only while it holds that row's lock at the source
 //! fragment's first replica. Targets start empty and miss no write. A target's rows are therefore never out of date,
@@ -12,41 +12,65 @@ use crate::rows;
 use crate::transaction::branches::Branches;
 use atoll_model::{Error, ErrorKind, Fragment, Result, SiteId, Table, Value};
 use atoll_ports::site::{Replica, RowChange};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The changes to each target fragment, by position.
-pub(crate) type TargetWrites = Vec<Vec<RowChange>>;
+/// Changes to the target fragments of one table.
+#[derive(Default)]
+pub(crate) struct TargetWrites {
+    /// The positions of the source fragments that store the rows.
+    sources: BTreeSet<usize>,
+    /// The changes to each target fragment, by position.
+    changes: BTreeMap<usize, Vec<RowChange>>,
+}
+
+impl TargetWrites {
+    pub(crate) fn add(&mut self, source: usize, target: usize, change: RowChange) {
+        self.sources.insert(source);
+        self.changes.entry(target).or_default().push(change);
+    }
+}
 
 /// Translates a table's changes to changes of its target fragments. Returns `None` if there are none.
 pub(super) fn target_writes(table: &Table, placed: &[PlacedChange]) -> Result<Option<TargetWrites>> {
-    if table.target_fragments().is_empty() {
+    if table.target_fragments().is_empty() || table.target_layout().is_some_and(|layout| layout.blocks_writers) {
         return Ok(None);
     }
-    let mut changes = vec![vec![]; table.target_fragments().len()];
-    let is_source = |fragment_index: Option<usize>| {
-        fragment_index.is_some_and(|fragment_index| table.repartition_of(fragment_index).is_some())
-    };
+    let mut writes = TargetWrites::default();
+    let is_source = |position: &usize| table.repartition_of(*position).is_some();
     for PlacedChange { change, from, to } in placed {
+        // An old row that no target accepts has not been copied.
         if let RowChange::Update { old, .. } | RowChange::Delete(old) = change
-            && is_source(*from)
+            && let Some(source) = from.filter(is_source)
+            && let Ok(target) = target_for_row(table, source, old)
         {
-            changes[target_for_row(table, old)?].push(RowChange::Delete(old.clone()));
+            writes.add(source, target, RowChange::Delete(old.clone()));
         }
         if let RowChange::Update { new, .. } | RowChange::Insert(new) = change
-            && is_source(*to)
+            && let Some(source) = to.filter(is_source)
         {
-            changes[target_for_row(table, new)?].push(RowChange::Insert(new.clone()));
+            writes.add(source, target_for_row(table, source, new)?, RowChange::Insert(new.clone()));
         }
     }
-    Ok(changes.iter().any(|target_changes| !target_changes.is_empty()).then_some(changes))
+    Ok((!writes.changes.is_empty()).then_some(writes))
 }
 
-pub(crate) fn target_for_row(table: &Table, row: &[Value]) -> Result<usize> {
-    table.target_of(row).ok_or_else(|| misplaced_row_error(table))
+/// Returns the position of the target for a row of the fragment at `source`.
+pub(crate) fn target_for_row(table: &Table, source: usize, row: &[Value]) -> Result<usize> {
+    match table.target_layout() {
+        Some(layout) if layout.keeps_bounds => Ok(source),
+        _ => table.target_of(row).ok_or_else(|| misplaced_row_error(table)),
+    }
 }
 
+/// Returns the error for a row that no target accepts. It omits the row, because every role can read it in a view.
 pub(crate) fn misplaced_row_error(table: &Table) -> Error {
+    if table.target_layout().is_some() {
+        let message = format!("no partition of the new layout of relation \"{}\" found for row", table.name);
+        return Error::new(ErrorKind::CheckViolation, message)
+            .hint("A DEFAULT partition accepts all other rows, including those whose partition key is NULL.")
+            .table(&table.name);
+    }
     Error::new(ErrorKind::DataCorrupted, format!("a row of table \"{}\" is stored in the wrong fragment", table.name))
         .hint("Run VERIFY to find it.")
         .table(&table.name)
@@ -65,11 +89,11 @@ pub(crate) struct TargetWriter<'a> {
 
 impl TargetWriter<'_> {
     /// Applies changes to the target fragments. The caller must hold the row locks on the sources.
-    pub(crate) async fn write_targets(&self, table: &Arc<Table>, changes: TargetWrites) -> Result<()> {
-        let written: Vec<_> =
-            table.target_fragments().iter().zip(changes).filter(|(_, changes)| !changes.is_empty()).collect();
+    pub(crate) async fn write_targets(&self, table: &Arc<Table>, writes: TargetWrites) -> Result<()> {
+        let targets = table.target_fragments();
+        let written: Vec<_> = writes.changes.into_iter().map(|(target, changes)| (&targets[target], changes)).collect();
         let mut sites: Vec<SiteId> = written.iter().flat_map(|(target, _)| target.replicas.clone()).collect();
-        for fragment_index in table.source_positions() {
+        for fragment_index in writes.sources {
             sites.push(route::first_replica(table, fragment_index)?.site);
         }
         let participants =

@@ -45,7 +45,8 @@ pub(super) fn create(cx: &Context<'_>, id: RelationId) -> Vec<String> {
         _ => [vec![create_table(cx, table)], placement::fragments(cx, table)].concat(),
     };
     let indexes = TableEntry::of(catalog, table).with_partitions().into_iter().flat_map(TableEntry::indexes);
-    let declared = indexes.filter(|index| !index.is_constraint && index.parent.is_none());
+    let declared =
+        indexes.filter(|index| !index.is_constraint && index.parent.is_none() && index.unfinished().is_none());
     all.extend(declared.map(|index| print::index(reader, &index, true, false)));
     all
 }

@@ -11,6 +11,8 @@ use crate::row::triggers::{Cascades, EventQueue};
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table};
 use atoll_ports::cluster::ParentChanges;
 use atoll_ports::site::RowChange;
+use atoll_sql::algebra::RoutineCall;
+use atoll_sql::catalog::Volatility;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::mem;
@@ -28,7 +30,10 @@ pub(in crate::row) struct Frame {
     pub postponed: Mutex<Vec<ParentChanges>>,
     /// The statement's buffered changes, while it waits.
     changes: Mutex<Vec<TableChanges>>,
-    originals: Mutex<HashMap<RelationId, Arc<OriginalRows>>>,
+    /// An entry is an error if its rows have exceeded the memory limit.
+    originals: Mutex<HashMap<RelationId, Result<Arc<OriginalRows>>>>,
+    /// While the statement waits for a function that is not volatile, the trigger depth of that call.
+    stable_call: Mutex<Option<usize>>,
     /// True while nested statements share the statement's snapshot, so that its later scans are consistent.
     holds_snapshot: AtomicBool,
     has_flushed: AtomicBool,
@@ -45,6 +50,7 @@ impl Drop for Suspension<'_> {
     fn drop(&mut self) {
         self.frame.cx.nesting.frames.lock().retain(|frame| !std::ptr::eq(&raw const **frame, self.frame));
         *self.changes = mem::take(&mut *self.frame.changes.lock());
+        *self.frame.stable_call.lock() = None;
     }
 }
 
@@ -58,6 +64,7 @@ impl Frame {
             postponed: Mutex::default(),
             changes: Mutex::default(),
             originals: Mutex::default(),
+            stable_call: Mutex::default(),
             holds_snapshot: AtomicBool::new(plan.summary.may_scan_again),
             has_flushed: AtomicBool::new(false),
             writes_at_start: cx.nesting.writes(),
@@ -69,6 +76,23 @@ impl Frame {
         *self.changes.lock() = mem::take(changes);
         self.cx.nesting.frames.lock().push(self.clone());
         Suspension { frame: self, changes }
+    }
+
+    /// Like [`Frame::suspend`], for the call of a function.
+    pub fn suspend_for<'a>(
+        self: &'a Arc<Self>,
+        call: &RoutineCall,
+        changes: &'a mut Vec<TableChanges>,
+    ) -> Suspension<'a> {
+        let is_stable = call.routine.volatility != Volatility::Volatile;
+        *self.stable_call.lock() = is_stable.then(|| self.cx.nesting.trigger_depth());
+        self.suspend(changes)
+    }
+
+    /// Returns true if the statements that run directly within this one must see the rows that it sees. That excludes
+    /// those of the triggers that a flush fires.
+    pub(super) fn shares_rows(&self) -> bool {
+        *self.stable_call.lock() == Some(self.cx.nesting.trigger_depth())
     }
 
     /// Returns true if some of the statement's changes have been written for a nested statement.
@@ -86,16 +110,29 @@ impl Frame {
     }
 
     /// Returns the rows of a table that have been written while the statement waited, if there are any.
-    pub fn originals(&self, table: RelationId) -> Option<Arc<OriginalRows>> {
-        self.originals.lock().get(&table).cloned()
+    pub fn originals(&self, table: &Table) -> Result<Option<Arc<OriginalRows>>> {
+        self.originals.lock().get(&table.id).filter(|_| self.may_read(table)).cloned().transpose()
+    }
+
+    /// Returns true if the statement or its STABLE functions may read a table, which DDL has not changed since.
+    fn may_read(&self, table: &Table) -> bool {
+        let own = self.summary.rules.catalog().tables.get(&table.id);
+        (self.summary.calls_stable_routines || self.summary.scanned.contains(&table.id))
+            && own.is_some_and(|own| own.columns == table.columns && own.key == table.key)
     }
 
     pub(super) fn record<'c>(&self, table: &Table, changes: impl Iterator<Item = &'c RowChange>) -> Result<()> {
-        let own = self.summary.rules.catalog().tables.get(&table.id);
-        if !self.summary.scanned.contains(&table.id) || own.is_none_or(|own| own.columns != table.columns) {
+        if !self.may_read(table) {
             return Ok(());
         }
-        Arc::make_mut(self.originals.lock().entry(table.id).or_default()).record(table, changes)
+        let mut originals = self.originals.lock();
+        let Ok(rows) = originals.entry(table.id).or_insert_with(|| Ok(Arc::default())) else { return Ok(()) };
+        match Arc::make_mut(rows).record(table, changes) {
+            // A STABLE function may never read the table.
+            Err(error) if !self.summary.scanned.contains(&table.id) => _ = originals.insert(table.id, Err(error)),
+            result => result?,
+        }
+        Ok(())
     }
 
     /// Returns the tables that the waiting statement reads or changes.

@@ -38,7 +38,7 @@ impl LockedRows {
                 && stored.to_datums(row.clone())?.iter().zip(&read).all(|(a, b)| a == b || text(a) == text(b))
             {
                 self.0.insert((modify.table.oid, id), row);
-            } else if let Some(originals) = frame.originals(stored.table.id)
+            } else if let Some(originals) = frame.originals(&stored.table)?
                 && originals.contains(&id, &stored.table, txn).await?
             {
                 return Err(modified_by_trigger(deletes));

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A statement of a volatile routine sees the rows that the enclosing statements have changed so far. Their buffered
 //!   changes are written when a nested statement could observe them, and before a savepoint.
-//! - The scans of an enclosing statement see no write that happens while it waits.
+//! - The scans of an enclosing statement see no write that happens while it waits. Nor do its STABLE functions.
 
 mod frame;
 mod locks;
@@ -27,6 +27,7 @@ use atoll_sql::types::Datum;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use scans::OriginalRows;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -103,9 +104,17 @@ impl Nesting {
         self.writes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns true if a waiting statement scans a table, so that writes must be recorded.
+    /// Returns true if a waiting statement may read a table, so that writes must be recorded.
     pub(super) fn records_writes(&self) -> bool {
-        self.frames.lock().iter().any(|frame| !frame.summary.scanned.is_empty())
+        self.frames.lock().iter().any(|frame| frame.summary.calls_stable_routines || !frame.summary.scanned.is_empty())
+    }
+
+    /// Returns the writes to a table that the running statement must not see. `own` is its frame. Within STABLE
+    /// functions, they are those since the start of the calling statement.
+    pub(super) fn hidden_writes(&self, own: Option<&Arc<Frame>>, table: &Table) -> Result<Option<Arc<OriginalRows>>> {
+        let frames = self.frames.lock();
+        let first = frames.iter().rposition(|frame| !frame.shares_rows()).map_or(0, |index| index + 1);
+        frames[first..].iter().chain(own).find_map(|frame| frame.originals(table).transpose()).transpose()
     }
 
     /// Tells the waiting statements about changes that are about to be written.
@@ -196,7 +205,10 @@ async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Op
         return attempts::run(plan, cx, parameters, max_rows).await;
     }
     let mut environment = StatementEnvironment::new(plan, cx);
-    if plan.may_be_large && cx.allows_batches && !plan.has_effects {
+    // The batch executor cannot hide writes.
+    let mut scanned = plan.summary.scanned.iter().filter_map(|id| plan.catalog.tables.get(id));
+    let is_current = |table: &Arc<Table>| matches!(cx.nesting.hidden_writes(None, table), Ok(None));
+    if plan.may_be_large && cx.allows_batches && !plan.has_effects && scanned.all(is_current) {
         environment = environment.with_budget(ROW_EXECUTOR_CHECKS);
     }
     let mut backend = TransactionBackend::new(plan, cx, false);

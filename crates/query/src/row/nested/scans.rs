@@ -9,13 +9,13 @@ use crate::row::scan::TableScan;
 use crate::row::stored_table::StoredTable;
 use crate::row_id;
 use atoll_macros::dyn_async;
-use atoll_model::{Domain, Error, ErrorKind, Result, Row, Table, Value};
+use atoll_model::{ColumnId, Domain, Error, ErrorKind, Result, Row, Table, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::site::RowChange;
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows};
 use atoll_sql::types::Datum;
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::hash_map::{Entry, HashMap};
 use std::sync::{Arc, Weak};
 
 /// The scans that a statement has started and not dropped.
@@ -96,7 +96,8 @@ impl TableRows for ScanHandle {
 /// The rows of one table that have been written while a statement waited.
 #[derive(Clone, Default)]
 pub(in crate::row) struct OriginalRows {
-    keys: HashSet<RowId>,
+    /// The key of each row, with its index in `rows`.
+    keys: HashMap<RowId, Option<usize>>,
     /// The first version of each of these rows, unless it is new.
     rows: Vec<Row>,
     usage: Usage,
@@ -107,9 +108,10 @@ impl OriginalRows {
         let mut new_rows = Vec::new();
         for change in changes {
             if let RowChange::Update { old, .. } | RowChange::Delete(old) = change
-                && self.keys.insert(encode(&table.key_of(old))?)
+                && let Entry::Vacant(entry) = self.keys.entry(encode(&table.key_of(old))?)
             {
                 self.usage.add(old)?;
+                entry.insert(Some(self.rows.len()));
                 self.rows.push(old.clone());
             }
             if let RowChange::Update { new, .. } | RowChange::Insert(new) = change {
@@ -118,7 +120,8 @@ impl OriginalRows {
         }
         // A row can take the key of a later one.
         for key in new_rows.into_iter().map(|row| table.key_of(row)) {
-            if self.keys.insert(encode(&key)?) {
+            if let Entry::Vacant(entry) = self.keys.entry(encode(&key)?) {
+                entry.insert(None);
                 self.usage.add(&key)?;
             }
         }
@@ -127,7 +130,7 @@ impl OriginalRows {
 
     /// Returns true if the row with this ID has been written.
     pub async fn contains(&self, id: &RowId, table: &Arc<Table>, txn: &dyn Transaction) -> Result<bool> {
-        Ok(self.keys.contains(&encode(&row_id::locate(id, table, txn).await?.1)?))
+        Ok(self.keys.contains_key(&encode(&row_id::locate(id, table, txn).await?.1)?))
     }
 
     /// Corrects a scan, which must identify its rows.
@@ -138,8 +141,12 @@ impl OriginalRows {
         table: &Arc<StoredTable>,
         request: &ScanRequest<'_>,
     ) -> Box<dyn TableRows> {
-        let mut missing: Vec<&Row> = self.rows.iter().collect();
-        for (column, domain) in access_plan::domains(table, &request.restrictions) {
+        let domains = access_plan::domains(table, &request.restrictions);
+        let mut missing: Vec<&Row> = match only_key(&table.table, &domains) {
+            Some(key) => self.keys.get(&key).into_iter().flatten().map(|index| &self.rows[*index]).collect(),
+            None => self.rows.iter().collect(),
+        };
+        for (column, domain) in domains {
             if let (Domain::Values(values), Some(position)) = (domain, table.table.position(column)) {
                 missing.retain(|row| values.iter().any(|value| value.matches(&row[position])));
             }
@@ -147,6 +154,18 @@ impl OriginalRows {
         let (missing, columns) = (missing.into_iter().cloned().collect(), request.columns.to_vec());
         Box::new(RestoringScan { scan, txn: txn.clone(), table: table.clone(), originals: self, missing, columns })
     }
+}
+
+/// Returns the key of a lookup, if every equal key has the same encoding.
+fn only_key(table: &Table, domains: &[(ColumnId, Domain)]) -> Option<RowId> {
+    let value = |column: &ColumnId| {
+        let (_, Domain::Values(values)) = domains.iter().find(|(own, _)| own == column)? else { return None };
+        let [value @ (Value::Int4(_) | Value::Int8(_) | Value::Text(_))] = &values[..] else {
+            return None;
+        };
+        Some(value.clone())
+    };
+    encode(&table.key.iter().map(value).collect::<Option<Vec<_>>>()?).ok()
 }
 
 fn encode(key: &[Value]) -> Result<RowId> {

@@ -22,6 +22,8 @@ pub(in crate::row) struct Summary {
     pub triggered: Vec<Operation>,
     pub calls_routines: bool,
     pub calls_volatile_routines: bool,
+    /// True if the statement calls a STABLE function, which can read any table as of the statement's start.
+    pub calls_stable_routines: bool,
     /// True if triggers run between the statement's rows.
     pub has_early_triggers: bool,
     /// True if the statement updates or deletes rows that it has scanned.
@@ -41,6 +43,7 @@ impl Summary {
             triggered: Vec::new(),
             calls_routines: false,
             calls_volatile_routines: false,
+            calls_stable_routines: false,
             has_early_triggers: false,
             changes_scanned_rows: false,
             may_scan_again: false,
@@ -48,6 +51,7 @@ impl Summary {
         };
         root.operators().into_iter().for_each(|operator| summary.add_operator(operator));
         summary.may_scan_again &= !summary.scanned.is_empty();
+        summary.may_scan_again |= summary.calls_stable_routines;
         summary
     }
 
@@ -89,6 +93,7 @@ impl Summary {
     fn add_call(&mut self, call: &FunctionCall) {
         if call.routine.is_some() {
             self.calls_routines = true;
+            self.calls_stable_routines |= call.function.volatility == Volatility::Stable;
             self.calls_volatile_routines |= call.function.volatility == Volatility::Volatile;
         }
     }

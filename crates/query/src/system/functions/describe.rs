@@ -6,7 +6,7 @@ use super::objects::{self, reader};
 use super::{Call, CallContext, Code};
 use crate::system::addresses::{self, Address, class};
 use crate::system::members::{ConstraintEntry, IndexEntry, TableEntry};
-use crate::system::{Reader, definitions, print, signatures};
+use crate::system::{Reader, definitions, descriptions, print, signatures};
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, RelationId, Result, Routine, RoutineKind, Table};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::quote_identifier;
@@ -17,6 +17,11 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "col_description" => column_comment,
         "obj_description" | "shobj_description" => object_comment,
         "partition_oid" => partition_oid,
+        "pg_describe_object" => |cx, call| {
+            let (class, oid) = (call.argument(0)?, call.argument(1)?);
+            let address = i16::try_from(call.argument::<i32>(2)?).ok().map(|column| Address { class, oid, column });
+            Ok(address.and_then(|address| descriptions::describe(&reader(cx), address)).into())
+        },
         "pg_get_constraintdef" => constraint,
         "pg_get_function_arg_default" => |cx, call| {
             let position = usize::try_from(call.argument::<i32>(1)?.saturating_sub(1)).ok();

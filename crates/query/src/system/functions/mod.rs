@@ -4,6 +4,7 @@
 //! element for each row.
 
 mod acl_items;
+mod backends;
 mod constants;
 mod describe;
 mod objects;
@@ -56,7 +57,7 @@ impl<'a> Call<'a> {
     /// Returns the result of a set-returning function with several output parameters.
     fn records(&self, rows: Vec<Vec<Datum>>) -> Datum {
         let fields = self.function.outputs.iter().map(|&(name, ty)| Field { name: name.into(), ty: ty.into() });
-        let row_type = Arc::new(RowType { fields: fields.collect() });
+        let row_type = Arc::new(RowType::new(fields.collect()));
         let records = rows.into_iter().map(|row| Datum::Record(Record::new(row_type.clone(), row)));
         Array::from_elements(TypeId::RECORD, records.collect()).into()
     }

@@ -29,10 +29,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
             Ok(cx.catalog.is_row_security_active(table, &cx.identity.current_user).into())
         },
         "pg_backend_pid" => |cx, _| Ok(cx.session.process_id().into()),
-        "pg_cancel_backend" => |cx, call| cx.session.cancel(call.argument(0)?).map(Datum::Bool),
         "txid_current" | "pg_current_xact_id" => |cx, _| Ok(cx.session.transaction_id().cast_signed().into()),
         "pg_client_encoding" => |cx, _| Ok(cx.session.setting("client_encoding").into()),
-        "pg_terminate_backend" => |cx, call| cx.session.terminate(call.argument(0)?).map(Datum::Bool),
         "pg_notify" => notify,
         "pg_listening_channels" => |cx, _| {
             let names = cx.session.mailbox().channel_names().into_iter().map(Datum::from);

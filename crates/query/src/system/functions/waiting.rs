@@ -2,11 +2,12 @@
 //!
 //! Invariant: they wait asynchronously, so cancel requests and timeouts can interrupt them.
 
-use super::{Call, CallContext, objects};
+use super::{Call, CallContext, backends, objects};
 use crate::access::AdvisoryCall;
 use crate::clock;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::advisory::AdvisoryKey;
+use atoll_ports::monitor::Signal;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Settings, TimestampTz};
 use std::time::Duration;
@@ -18,6 +19,8 @@ pub(super) enum Operation {
     SetValue,
     Sleep,
     Advisory,
+    Signal(Signal),
+    BlockingPids,
     Locate,
     ResolveTransaction,
 }
@@ -28,6 +31,9 @@ impl Operation {
             "nextval" => Operation::NextValue,
             "setval" => Operation::SetValue,
             "pg_sleep" | "pg_sleep_for" | "pg_sleep_until" => Operation::Sleep,
+            "pg_cancel_backend" => Operation::Signal(Signal::Cancel),
+            "pg_terminate_backend" => Operation::Signal(Signal::Terminate),
+            "pg_blocking_pids" => Operation::BlockingPids,
             "locate" => Operation::Locate,
             "resolve_transaction" => Operation::ResolveTransaction,
             _ if name.starts_with("pg_advisory_") || name.starts_with("pg_try_advisory_") => Operation::Advisory,
@@ -44,6 +50,8 @@ impl Operation {
             Operation::SetValue => set_value(cx, call).await,
             Operation::Sleep => sleep(call).await,
             Operation::Advisory => advisory(cx, call).await,
+            Operation::Signal(signal) => Box::pin(backends::signal(cx, call, signal)).await,
+            Operation::BlockingPids => Box::pin(backends::blocking_pids(cx, call)).await,
             Operation::Locate => locate(cx, call).await,
             Operation::ResolveTransaction => resolve_transaction(cx, call).await,
         }

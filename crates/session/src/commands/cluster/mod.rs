@@ -3,6 +3,9 @@
 //! Invariant: only administrators may run these statements, and only outside a transaction block, because their work
 //! continues independently of the session.
 
+mod backup;
+mod layout;
+mod restore;
 mod splits;
 mod verify;
 
@@ -48,6 +51,7 @@ pub(crate) fn columns(operation: &ClusterOperation) -> Vec<ResultColumn> {
     match operation {
         ClusterOperation::SplitHotFragments(_) => splits::hot_fragment_columns(),
         ClusterOperation::Verify(_) => verify::columns(),
+        ClusterOperation::Backup(action, _) => backup::columns(action),
         _ => vec![],
     }
 }
@@ -64,7 +68,13 @@ pub(crate) async fn run(
     use ClusterOperation as Op;
     let (cluster, catalog) = (&cx.shared.cluster, cx.shared.cluster.catalog());
     let (command, action) = describe(operation);
-    privileges::check_administrator(&catalog, &cx.identity.current_user, action)?;
+    // A layout change requires the table's owner instead.
+    if !matches!(operation, Op::ChangeLayout(_) | Op::CancelLayoutChange(_)) {
+        if matches!(operation, Op::Backup(..)) {
+            privileges::check_superuser(&catalog, &cx.identity.current_user, action)?;
+        }
+        privileges::check_administrator(&catalog, &cx.identity.current_user, action)?;
+    }
     check_not_in_block(cx, operation, command)?;
     let maintenance = cluster.maintenance();
     match operation {
@@ -73,6 +83,8 @@ pub(crate) async fn run(
             let (from, to) = (from.as_ref().map(Name::to_string), to.to_string());
             maintenance.move_fragment(MoveRequest { table, fragment, from, to, wait: *wait }).await?;
         }
+        Op::ChangeLayout(change) => return Box::pin(layout::change(cx, &catalog, change, notices)).await,
+        Op::CancelLayoutChange(table) => Box::pin(layout::cancel(cx, &catalog, table)).await?,
         Op::CancelMove(fragment) => {
             let (table, fragment) = resolve_fragment(cx, &catalog, fragment)?;
             maintenance.cancel_move(&table, &fragment).await?;
@@ -82,6 +94,10 @@ pub(crate) async fn run(
             repair(cx, Repair::Rebuild { table, fragment, site: site.to_string(), wait: *wait }, notices).await?;
         }
         Op::AcceptDataLoss(scope) => repair(cx, Repair::AcceptLoss(loss_scope(cx, scope)), notices).await?,
+        Op::ReopenSite { group, member, accepts_loss } => {
+            let (group, member) = (group.to_string(), member.to_string());
+            repair(cx, Repair::Reopen { group, member, accepts_loss: *accepts_loss }, notices).await?;
+        }
         Op::AddNode(address) => maintenance.add_node(address).await?,
         Op::DrainNode { node, wait } | Op::RemoveNode { node, wait } => {
             let remove = matches!(operation, Op::RemoveNode { .. });
@@ -98,6 +114,7 @@ pub(crate) async fn run(
         Op::UnsaltKey { table, key } => return splits::salt(cx, &catalog, table, key, None).await,
         Op::SplitHotFragments(table) => return splits::split_hot(cx, table.as_ref()).await,
         Op::ResetFragmentStatistics => cluster.splitter().reset_loads().await?,
+        Op::Backup(action, location) => return Box::pin(backup::run(cx, action, location, notices)).await,
         Op::Verify(tables) => return verify::start(cx, &catalog, tables),
     }
     Ok(Execution::Done { tag: command, rows: None })
@@ -108,9 +125,12 @@ fn describe(operation: &ClusterOperation) -> (&'static str, &'static str) {
     use ClusterOperation as Op;
     match operation {
         Op::MoveFragment { .. } => ("MOVE FRAGMENT", "move a fragment"),
+        Op::ChangeLayout(_) => ("a layout change", "change a layout"),
+        Op::CancelLayoutChange(_) => ("CANCEL LAYOUT CHANGE", "change a layout"),
         Op::CancelMove(_) => ("CANCEL MOVE", "move a fragment"),
         Op::RebuildFragment { .. } => ("REBUILD FRAGMENT", "rebuild a replica"),
         Op::AcceptDataLoss(_) => ("ACCEPT DATA LOSS", "accept data loss"),
+        Op::ReopenSite { .. } => ("REOPEN SITE", "accept data loss"),
         Op::AddNode(_) => ("ADD NODE", "add a node"),
         Op::DrainNode { .. } => ("DRAIN NODE", "move fragments between nodes"),
         Op::RemoveNode { .. } => ("REMOVE NODE", "move fragments between nodes"),
@@ -123,6 +143,7 @@ fn describe(operation: &ClusterOperation) -> (&'static str, &'static str) {
         Op::ResetFragmentStatistics => ("RESET FRAGMENT STATISTICS", "reset fragment statistics"),
         // VERIFY changes nothing, but it reveals row keys and blocks DDL.
         Op::Verify(_) => ("VERIFY", "verify tables"),
+        Op::Backup(action, _) => backup::describe(action),
     }
 }
 

@@ -32,7 +32,15 @@ async fn run(i: &mut Interpreter<'_>, command: &Command) -> Result<Output> {
     let mut last = Output::default();
     for Parsed { statement, .. } in &syntax::parse(&text)? {
         let (slot, control) = (&PlanSlot::default(), i.frame.control.take());
-        let source = Source { statement, text: &text, part: None, slot, names: Names::Numbers, values: &values };
+        let source = Source {
+            statement,
+            text: &text,
+            part: None,
+            slot,
+            names: Names::Numbers,
+            values: &values,
+            collations: &[],
+        };
         let result = statements::run(&mut i.frame, &source, None).await;
         i.frame.control = control;
         last = result.map_err(|error| within_statement(error, &text))?;

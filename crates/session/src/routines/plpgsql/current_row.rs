@@ -37,7 +37,15 @@ pub(super) async fn query(i: &mut Interpreter<'_>, sql: &Sql) -> Result<Output> 
         return i.run(sql, None).await;
     };
     let (slot, names) = (&PlanSlot::default(), Names::Program(program, sql.scope));
-    let source = Source { statement: &statement, text: &sql.text, part: None, slot, names, values: &i.variables };
+    let source = Source {
+        statement: &statement,
+        text: &sql.text,
+        part: None,
+        slot,
+        names,
+        values: &i.variables,
+        collations: i.body.collations,
+    };
     let result = statements::run(&mut i.frame, &source, None).await;
     // The query does not bind if it aggregates its rows.
     if slot.lock().is_none() {

@@ -113,6 +113,7 @@ impl<'a> Interpreter<'a> {
             slot: &self.body.plans[sql.id],
             names: Names::Program(self.body.program, sql.scope),
             values: &self.variables,
+            collations: self.body.collations,
         };
         let result = statements::run(&mut self.frame, &source, max_rows).await;
         result.map_err(|error| if sql.is_expression { error } else { within_statement(error, &sql.text) })
@@ -191,7 +192,6 @@ impl<'a> Interpreter<'a> {
 
 /// Adds a statement to the context of an error, unless it may contain a password.
 pub(super) fn within_statement(error: Error, text: &str) -> Error {
-    let lower = text.to_ascii_lowercase();
-    let may_be_secret = lower.contains("password") || (lower.contains("site") && lower.contains("options"));
+    let may_be_secret = atoll_sql::syntax::may_contain_password(text);
     if may_be_secret { error } else { error.within(format!("SQL statement \"{text}\"")) }
 }

@@ -16,7 +16,7 @@ use crate::statement::routines::PlanSlot;
 use atoll_model::Result;
 use atoll_sql::algebra::Routine;
 use atoll_sql::syntax::plpgsql::Program;
-use atoll_sql::types::{Datum, Type};
+use atoll_sql::types::{Collation, Datum, Type};
 use interpreter::Interpreter;
 
 #[derive(Clone, Copy)]
@@ -24,6 +24,7 @@ pub(super) struct Body<'a> {
     pub program: &'a Program,
     /// The declared type of each variable.
     pub types: &'a [Type],
+    pub collations: &'a [Option<Collation>],
     pub plans: &'a [PlanSlot],
 }
 

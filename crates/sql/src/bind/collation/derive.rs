@@ -2,77 +2,16 @@
 //!
 //! Invariant: a column's collation is derived before any expression that reads the column.
 
-use super::{MARKER, from_key, operators, to_key, to_reversible_key, wrap};
+use super::derived::{Derived, Purpose, from_key};
+use super::{MARKER, operators, wrap};
 use crate::algebra::{ColumnId, CommonTableId, Expr, ExprKind, FunctionCall, Relation};
 use crate::bind::binder::Binder;
 use crate::catalog::TypeId;
 use crate::stack::grow;
 use crate::types::{Collation, Type};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
 use std::collections::HashMap;
-
-/// The collation of an expression, and where it comes from.
-#[derive(Clone, Default)]
-pub(super) enum Derived {
-    #[default]
-    Default,
-    /// From a column.
-    Implicit(Collation),
-    /// From columns with different collations.
-    Indeterminate,
-    /// From COLLATE.
-    Explicit(Collation),
-}
-
-/// What an operation needs a collation for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
-    Equality,
-    Order,
-}
-
-impl Derived {
-    pub(super) fn combine<'d>(operands: impl IntoIterator<Item = &'d Derived>) -> Result<Derived> {
-        operands.into_iter().try_fold(Derived::Default, |so_far, next| match (so_far, next.clone()) {
-            (Derived::Explicit(a), Derived::Explicit(b)) if a != b => {
-                let message =
-                    format!("collation mismatch between explicit collations \"{}\" and \"{}\"", a.name, b.name);
-                Err(Error::new(ErrorKind::CollationMismatch, message))
-            }
-            (Derived::Explicit(collation), _) | (_, Derived::Explicit(collation)) => Ok(Derived::Explicit(collation)),
-            (Derived::Default, other) | (other, Derived::Default) => Ok(other),
-            (Derived::Implicit(a), Derived::Implicit(b)) if a == b => Ok(Derived::Implicit(a)),
-            _ => Ok(Derived::Indeterminate),
-        })
-    }
-
-    /// Returns the collation, unless a bytewise comparison serves the purpose.
-    pub(super) fn needed_for(&self, purpose: Purpose) -> Result<Option<&Collation>> {
-        match self {
-            Derived::Default => Ok(None),
-            Derived::Implicit(collation) | Derived::Explicit(collation) => {
-                Ok(Some(collation).filter(|it| it.locale.is_some() && (purpose == Purpose::Order || !it.deterministic)))
-            }
-            Derived::Indeterminate => {
-                let message = "could not determine which collation to use for string comparison";
-                Err(Error::new(ErrorKind::IndeterminateCollation, message)
-                    .hint("Use the COLLATE clause to set the collation explicitly."))
-            }
-        }
-    }
-
-    /// Replaces `expr` with its collation key, if the purpose requires that.
-    pub(super) fn apply(&self, purpose: Purpose, expr: &mut Expr) -> Result<()> {
-        self.needed_for(purpose)?.map_or(Ok(()), |collation| to_key(expr, collation))
-    }
-
-    pub(super) fn require_deterministic(&self, operation: &str) -> Result<()> {
-        if self.needed_for(Purpose::Equality)?.is_none() {
-            return Ok(());
-        }
-        Err(Error::unsupported(format!("nondeterministic collations are not supported for {operation}")))
-    }
-}
+use std::sync::Arc;
 
 pub(super) struct Deriver<'b, 'a> {
     pub(super) b: &'b mut Binder<'a>,
@@ -81,11 +20,14 @@ pub(super) struct Deriver<'b, 'a> {
     columns: HashMap<ColumnId, Derived>,
     /// The collation of [`ExprKind::Operand`].
     operand: Derived,
+    /// The collation of all parameters, within the steps of an aggregate.
+    step_parameters: Option<Derived>,
 }
 
 impl<'b, 'a> Deriver<'b, 'a> {
     pub(super) fn new(b: &'b mut Binder<'a>) -> Self {
-        Deriver { b, common_tables: HashMap::new(), columns: HashMap::new(), operand: Derived::Default }
+        let (common_tables, columns, operand) = Default::default();
+        Deriver { b, common_tables, columns, operand, step_parameters: None }
     }
 
     pub(super) fn relation(&mut self, relation: &mut Relation) -> Result<()> {
@@ -93,29 +35,42 @@ impl<'b, 'a> Deriver<'b, 'a> {
     }
 
     pub(super) fn column(&self, column: ColumnId) -> Derived {
+        let info = self.b.columns.info(column);
         let declared = || {
-            let (table, index) = self.b.columns.info(column).origin.as_ref()?;
-            table.columns.get(*index)?.collation.clone().map(Derived::Implicit)
+            let (table, index) = info.origin.as_ref()?;
+            table.columns.get(*index)?.collation.as_ref()
         };
-        self.columns.get(&column).cloned().or_else(declared).unwrap_or_default()
-    }
-
-    /// Returns the collation of a field, which has one only in the row type of a table.
-    pub(super) fn field(&self, row: &Type, index: usize) -> Derived {
-        let collation = self.b.schema.column_collations().and_then(|all| all.get(&(row.base().oid(), index)));
-        collation.cloned().map(Derived::Implicit).unwrap_or_default()
+        self.columns.get(&column).cloned().unwrap_or_else(|| Derived::implicit(declared()))
     }
 
     /// Gives a column the collation of its value.
     pub(super) fn define(&mut self, column: ColumnId, derived: Derived) {
-        let derived = match derived {
-            _ if !self.b.columns.info(column).ty.id.info().collatable => return,
-            Derived::Default => return,
-            Derived::Explicit(collation) if collation.locale.is_none() => Derived::Default,
-            Derived::Explicit(collation) => Derived::Implicit(collation),
-            other => other,
+        self.columns.insert(column, derived.into_implicit().restricted_to(self.b.columns.info(column).ty.id));
+    }
+
+    /// Returns the collations of a value of type `ty`. A row type that declares those of its fields overrides `derived`.
+    fn typed(&self, derived: Derived, ty: &Type) -> Result<Derived> {
+        let derived = derived.restricted_to(ty.id);
+        let element = ty.base().element().unwrap_or_else(|| ty.clone());
+        let (ty, tables) = (element.base(), self.b.schema.column_collations());
+        let Some(row) = &ty.row else { return Ok(derived) };
+        let used = self.b.accesses.iter().map(|access| &access.table).find(|table| table.oid == ty.oid());
+        if ty.user.is_none() && row.collations.is_empty() {
+            return Ok(derived);
+        }
+        let declared = |index: usize| match (row.collations.get(index), used) {
+            (Some(collation), _) => collation.as_ref(),
+            (None, Some(table)) => table.columns.get(index)?.collation.as_ref(),
+            (None, None) => tables?.get(&(ty.oid(), index)),
         };
-        self.columns.insert(column, derived);
+        Derived::row((0..row.fields.len()).map(|index| Derived::implicit(declared(index))).collect())
+    }
+
+    fn variable(&self, parameter: usize) -> Result<Derived> {
+        let Some(variable) = self.b.variables.get(parameter) else { return Ok(Derived::default()) };
+        let collation = self.b.schema.variables().and_then(|all| all.collations().get(variable.index)?.as_ref());
+        let whole = self.typed(Derived::implicit(collation), &variable.ty)?;
+        Ok(variable.field.into_iter().fold(whole, |row, index| row.field(index)))
     }
 
     pub(super) fn each<'e>(&mut self, exprs: impl IntoIterator<Item = &'e mut Expr>) -> Result<Vec<Derived>> {
@@ -125,17 +80,14 @@ impl<'b, 'a> Deriver<'b, 'a> {
     /// Rewrites an expression, and returns its collation.
     pub(super) fn expr(&mut self, expr: &mut Expr) -> Result<Derived> {
         let derived = grow(|| self.operation(expr))?;
-        Ok(if expr.ty.id.info().collatable { derived } else { Derived::Default })
+        self.typed(derived, &expr.ty)
     }
 
     fn operation(&mut self, expr: &mut Expr) -> Result<Derived> {
         match &mut expr.kind {
             ExprKind::Column(column) => Ok(self.column(*column)),
-            ExprKind::Field(row, index) => self.expr(row).map(|_| self.field(&row.ty, *index)),
-            ExprKind::Parameter(index) => {
-                let variable = self.b.variables.get(*index);
-                Ok(variable.and_then(|variable| Some(self.field(&variable.ty, variable.field?))).unwrap_or_default())
-            }
+            ExprKind::Field(row, index) => self.expr(row).map(|row| row.field(*index)),
+            ExprKind::Parameter(index) => self.step_parameters.clone().map_or_else(|| self.variable(*index), Ok),
             ExprKind::Operand => Ok(self.operand.clone()),
             ExprKind::Let(value, body) | ExprKind::MapArray(value, body) => {
                 let inner = self.expr(value)?;
@@ -146,13 +98,11 @@ impl<'b, 'a> Deriver<'b, 'a> {
                 self.relation(&mut subquery.relation)?;
                 self.expr(&mut subquery.value)
             }
-            ExprKind::Call(call) if matches!(call.function.implementation, "upper" | "lower") => {
-                let derived = self.call(call)?;
-                if let Some(collation) = derived.needed_for(Purpose::Order)? {
-                    let locale = Expr::constant(collation.locale.clone(), TypeId::TEXT);
-                    let to_upper = Expr::constant(call.function.name == "upper", TypeId::BOOL);
+            ExprKind::Call(call) if matches!(call.function.implementation, "upper" | "lower" | "initcap") => {
+                let (derived, case) = (self.call(call)?, call.function.implementation);
+                if let Some(collation) = derived.collation()? {
                     *expr = call.arguments.swap_remove(0);
-                    wrap(expr, "change_case", vec![locale, to_upper])?;
+                    change_case(expr, collation, case)?;
                     expr.ty = TypeId::TEXT.into();
                 }
                 Ok(derived)
@@ -160,20 +110,23 @@ impl<'b, 'a> Deriver<'b, 'a> {
             ExprKind::Call(call) if call.function.implementation == MARKER => {
                 let index = call.arguments[1].as_constant().map_or(Ok(0), |index| index.get::<i32>())?;
                 *expr = call.arguments.swap_remove(0);
-                self.expr(expr).map(|_| Derived::Explicit(self.b.collations[index as usize].clone()))
+                self.expr(expr).map(|_| Derived::explicit(self.b.collations[index as usize].clone()))
             }
             ExprKind::Call(call) | ExprKind::Distinct(call) | ExprKind::Any(call) | ExprKind::All(call) => {
                 self.call(call)
             }
-            ExprKind::CompareRows(calls) => calls.iter_mut().try_fold(Derived::Default, |_, call| self.call(call)),
-            ExprKind::Row(fields) => self.each(fields).map(|_| Derived::Default),
+            ExprKind::CompareRows(calls) => calls.iter_mut().try_fold(Derived::default(), |_, call| self.call(call)),
+            ExprKind::Row(fields) => Derived::row(self.each(fields)?),
             ExprKind::NullIf(call) => {
                 let derived = Derived::combine(&self.each(&mut call.arguments)?)?;
-                if let Some(collation) = derived.needed_for(Purpose::Equality)? {
+                if derived.matters_for(Purpose::Equality)? {
                     let (mut equality, ty) = (call.clone(), call.arguments[0].ty.clone());
                     let operand = Expr::new(ExprKind::Operand, ty.clone(), expr.position);
                     let value = std::mem::replace(&mut equality.arguments[0], operand.clone());
-                    equality.arguments.iter_mut().try_for_each(|argument| to_key(argument, collation))?;
+                    equality
+                        .arguments
+                        .iter_mut()
+                        .try_for_each(|argument| derived.apply(Purpose::Equality, argument))?;
                     let condition = Expr::new(ExprKind::Call(equality), call.function.result, expr.position);
                     let case =
                         ExprKind::Case(vec![(condition, Expr::constant(None::<&str>, ty.clone()))], operand.into());
@@ -183,8 +136,8 @@ impl<'b, 'a> Deriver<'b, 'a> {
             }
             ExprKind::Greatest(operands) | ExprKind::Least(operands) => {
                 let derived = Derived::combine(&self.each(operands.iter_mut())?)?;
-                if let Some(collation) = derived.needed_for(Purpose::Order)? {
-                    operands.iter_mut().try_for_each(|operand| to_reversible_key(operand, collation))?;
+                if derived.matters_for(Purpose::Order)? {
+                    operands.iter_mut().try_for_each(|operand| derived.apply_reversibly(operand))?;
                     expr.ty = expr.ty.id.into();
                     from_key(expr)?;
                 }
@@ -200,19 +153,29 @@ impl<'b, 'a> Deriver<'b, 'a> {
 
     fn call(&mut self, call: &mut FunctionCall) -> Result<Derived> {
         let derived = Derived::combine(&self.each(&mut call.arguments)?)?;
-        let mut compare = |purpose: Purpose| {
-            let mut strings = call.arguments.iter_mut().filter(|argument| argument.ty.id.info().collatable);
-            strings.try_for_each(|argument| derived.apply(purpose, argument))
-        };
+        if call.routine.is_some() {
+            return self.pass_to_routine(call, &derived).map(|()| derived.restricted_to(TypeId::TEXT));
+        }
+        let mut arguments = call.arguments.iter_mut();
+        let mut compare = |purpose: Purpose| arguments.try_for_each(|argument| derived.apply(purpose, argument));
         match call.function.implementation {
-            "<" | "<=" | ">" | ">=" | "compare" => compare(Purpose::Order),
+            "<" | "<=" | ">" | ">=" | "compare" | "width_bucket_array" => compare(Purpose::Order),
             "=" | "<>" | "equality_key" | "arraycontains" | "arraycontained" | "arrayoverlap" => {
                 compare(Purpose::Equality)
             }
             "array_position" | "array_position_start" | "array_positions" => compare(Purpose::Equality),
+            other if other.ends_with("_larger") || other.ends_with("_smaller") => match derived.collation()? {
+                Some(_) => Err(Error::unsupported(format!("{other} is not supported with an ICU collation"))
+                    .hint("Use GREATEST or LEAST.")),
+                None => Ok(()),
+            },
             "array_remove" | "array_replace" => derived.require_deterministic(call.function.name),
             "textlike" | "textnlike" | "namelike" | "namenlike" => derived.require_deterministic("LIKE"),
-            "texticlike" | "texticnlike" | "nameiclike" | "nameicnlike" => derived.require_deterministic("ILIKE"),
+            "texticlike" | "texticnlike" | "nameiclike" | "nameicnlike" => {
+                derived.require_deterministic("ILIKE")?;
+                let fold = |collation| arguments.try_for_each(|argument| change_case(argument, collation, "lower"));
+                derived.collation()?.map_or(Ok(()), fold)
+            }
             "textpos" | "replace_text" | "split_part" | "text_to_array" | "text_to_table" | "text_starts_with" => {
                 derived.require_deterministic("substring searches")
             }
@@ -221,4 +184,27 @@ impl<'b, 'a> Deriver<'b, 'a> {
         }?;
         Ok(derived)
     }
+
+    /// Gives a user-defined routine the collation of its arguments. It need not compare them, so they may disagree.
+    pub(super) fn pass_to_routine(&mut self, call: &mut FunctionCall, arguments: &Derived) -> Result<()> {
+        let (Some(routine), Ok(Some(collation))) = (&mut call.routine, arguments.collation()) else { return Ok(()) };
+        let routine = Arc::make_mut(routine);
+        routine.set_collation(collation);
+        let Some(steps) = &mut routine.steps else { return Ok(()) };
+        self.step_parameters = Some(Derived::implicit(Some(collation)));
+        for step in [&mut steps.transition, &mut steps.finish] {
+            self.expr(step)?;
+            step.mark_waiting();
+        }
+        self.step_parameters = None;
+        Ok(())
+    }
+}
+
+/// Applies `upper`, `lower` or `initcap` with the rules of a collation.
+fn change_case(expr: &mut Expr, collation: &Collation, function: &str) -> Result<()> {
+    let locale = Expr::constant(collation.locale.clone(), TypeId::TEXT);
+    wrap(expr, "change_case", vec![locale, Expr::constant(function, TypeId::TEXT)])?;
+    expr.ty = expr.ty.id.into();
+    Ok(())
 }

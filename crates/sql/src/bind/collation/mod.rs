@@ -4,6 +4,7 @@
 //! so executors, indexes and sites need not know about them.
 
 mod derive;
+mod derived;
 mod operators;
 
 use super::binder::{Binder, error_at};
@@ -62,10 +63,12 @@ pub(super) fn bind(b: &mut Binder<'_>, mut operand: Expr, name: &QualifiedName) 
     wrap(&mut operand, MARKER, vec![Expr::constant(index as i32, TypeId::INT4)]).map(|()| operand)
 }
 
-/// Returns true if the statement so far names an ICU collation, or if a column has one.
+/// Returns true if the statement so far names an ICU collation, or if a column or a variable has one.
 fn is_used(b: &Binder<'_>) -> bool {
     let mut columns = b.accesses.iter().flat_map(|access| &access.table.columns);
     !b.collations.is_empty()
+        || b.schema.variables().is_some_and(|variables| variables.collations().iter().any(Option::is_some))
+        || b.variables.iter().flat_map(|variable| &variable.ty.row).any(|row| !row.collations.is_empty())
         || b.schema.column_collations().is_some_and(|all| !all.is_empty())
         || columns.any(|column| column.collation.is_some())
 }
@@ -78,7 +81,7 @@ pub(super) fn apply(b: &mut Binder<'_>, root: &mut Relation) -> Result<Vec<Optio
     }
     let mut deriver = derive::Deriver::new(b);
     deriver.relation(root)?;
-    let of = |column| deriver.column(column).needed_for(derive::Purpose::Order).ok()?.cloned();
+    let of = |column| deriver.column(column).collation().ok()?.cloned();
     Ok(root.columns().into_iter().map(of).collect())
 }
 
@@ -89,22 +92,4 @@ fn wrap(expr: &mut Expr, function: &str, mut arguments: Vec<Expr>) -> Result<()>
     arguments.insert(0, std::mem::take(expr));
     *expr = Expr::new(ExprKind::Call(FunctionCall::new(function, arguments)), ty, position);
     Ok(())
-}
-
-/// Replaces a string, or each one in an array, with its collation key.
-fn to_key(expr: &mut Expr, collation: &Collation) -> Result<()> {
-    let locale = Expr::constant(collation.locale.clone(), TypeId::TEXT);
-    wrap(expr, "collation_key", vec![locale, Expr::constant(collation.deterministic, TypeId::BOOL)])?;
-    // A key is longer than its string.
-    expr.ty = expr.ty.id.into();
-    Ok(())
-}
-
-/// Like [`to_key`], for a key from which [`from_key`] can recover the string.
-fn to_reversible_key(expr: &mut Expr, collation: &Collation) -> Result<()> {
-    to_key(expr, &Collation { deterministic: true, ..collation.clone() })
-}
-
-fn from_key(expr: &mut Expr) -> Result<()> {
-    wrap(expr, "collated_value", Vec::new())
 }

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a rewritten operator has the same output columns as before.
 
-use super::derive::{Derived, Deriver, Purpose};
-use super::{from_key, to_key, to_reversible_key};
+use super::derive::Deriver;
+use super::derived::{Derived, Purpose, from_key};
 use crate::algebra::{
     Action, Aggregate, AggregateCall, ArgumentOrder, ColumnId, Expr, FrameBound, FunctionCall, Modify, Order, Relation,
     SetOperator, Window,
@@ -56,7 +56,7 @@ fn operator(d: &mut Deriver<'_, '_>, relation: &mut Relation) -> Result<Computed
             for call in calls {
                 let derived = d.expr(&mut call.expr)?;
                 for (index, column) in call.columns.iter().enumerate() {
-                    d.define(*column, if call.expand { d.field(&call.expr.ty, index) } else { derived.clone() });
+                    d.define(*column, if call.expand { derived.field(index) } else { derived.clone() });
                 }
             }
         }
@@ -105,7 +105,7 @@ fn define_rows(d: &mut Deriver<'_, '_>, modify: &Modify) {
     });
     for row in updates.flat_map(|update| [&update.existing, &update.excluded]).chain([&modify.new_row]) {
         for (id, column) in row.iter().zip(&modify.table.columns) {
-            d.define(*id, column.collation.clone().map(Derived::Implicit).unwrap_or_default());
+            d.define(*id, Derived::implicit(column.collation.as_ref()));
         }
     }
 }
@@ -117,18 +117,19 @@ fn key(d: &mut Deriver<'_, '_>, purpose: Purpose, expr: &mut Expr) -> Result<()>
 /// Replaces `column` with a new one for its collation key, and returns the old one.
 fn replace_column(d: &mut Deriver<'_, '_>, column: &mut ColumnId) -> ColumnId {
     let info = d.b.columns.info(*column);
-    let (ty, level) = (info.ty.id, info.level);
-    std::mem::replace(column, d.b.columns.add(ty.into(), level, Role::Input))
+    let (ty, level) = (if info.ty.id.info().collatable { info.ty.id.into() } else { info.ty.clone() }, info.level);
+    std::mem::replace(column, d.b.columns.add(ty, level, Role::Input))
 }
 
 /// Replaces the columns that have a nondeterministic collation with their keys, which are added to `input`.
 fn equality_columns(d: &mut Deriver<'_, '_>, input: &mut Relation, columns: &mut [ColumnId]) -> Result<()> {
     let mut keys = Computed::new();
     for column in columns {
-        if let Some(collation) = d.column(*column).needed_for(Purpose::Equality)? {
+        let derived = d.column(*column);
+        if derived.matters_for(Purpose::Equality)? {
             let old = replace_column(d, column);
             let mut key = d.b.columns.reference(old, Position::default());
-            to_key(&mut key, collation)?;
+            derived.apply(Purpose::Equality, &mut key)?;
             keys.push((*column, key));
         }
     }
@@ -149,7 +150,9 @@ fn grouping(d: &mut Deriver<'_, '_>, aggregate: &mut Aggregate) -> Result<Comput
     for (column, expr) in &mut aggregate.keys {
         let derived = d.expr(expr)?;
         d.define(*column, derived.clone());
-        let Some(collation) = derived.needed_for(Purpose::Equality)? else { continue };
+        if !derived.matters_for(Purpose::Equality)? {
+            continue;
+        }
         if aggregate.sets.len() > 1 {
             derived.require_deterministic("grouping sets")?;
         }
@@ -158,7 +161,7 @@ fn grouping(d: &mut Deriver<'_, '_>, aggregate: &mut Aggregate) -> Result<Comput
         let call =
             AggregateCall { call, direct_arguments, ty: expr.ty.clone(), distinct, order_by, sort_values, filter };
         representatives.push((replace_column(d, column), call));
-        to_key(expr, collation)?;
+        derived.apply(Purpose::Equality, expr)?;
     }
     for (column, call) in &mut aggregate.calls {
         let derived = aggregate_clauses(d, call)?;
@@ -179,20 +182,16 @@ fn aggregate_clauses(d: &mut Deriver<'_, '_>, aggregate: &mut AggregateCall) -> 
             let derived = Derived::combine([&direct[index], &derived[index]])?;
             [value, argument].into_iter().try_for_each(|expr| derived.apply(Purpose::Order, expr))?;
         }
-        return Ok(Derived::Default);
+        return Ok(Derived::default());
     }
     // DISTINCT sorts the arguments.
-    if *distinct
-        && order_by.is_empty()
-        && call.function.name != "count"
-        && derived[0].needed_for(Purpose::Order)?.is_some()
-    {
+    if *distinct && order_by.is_empty() && call.function.name != "count" && derived[0].matters_for(Purpose::Order)? {
         order_by.push(ArgumentOrder { index: 0, order: Order::default() });
     }
     for order in order_by.iter_mut().filter(|order| order.index < derived.len()) {
-        if let Some(collation) = derived[order.index].needed_for(Purpose::Order)? {
+        if derived[order.index].matters_for(Purpose::Order)? {
             let mut value = call.arguments[order.index].clone();
-            to_key(&mut value, collation)?;
+            derived[order.index].apply(Purpose::Order, &mut value)?;
             order.index = derived.len() + sort_values.len();
             sort_values.push(value);
         }
@@ -216,9 +215,12 @@ fn aggregate_result(
     derived: &Derived,
 ) -> Result<Option<(ColumnId, Expr)>> {
     d.define(*column, derived.clone());
+    d.pass_to_routine(call, derived)?;
     let ("min" | "max", [argument]) = (call.function.name, call.arguments.as_mut_slice()) else { return Ok(None) };
-    let Some(collation) = derived.needed_for(Purpose::Order)? else { return Ok(None) };
-    to_reversible_key(argument, collation)?;
+    if !derived.matters_for(Purpose::Order)? {
+        return Ok(None);
+    }
+    derived.apply_reversibly(argument)?;
     let result = replace_column(d, column);
     let mut value = d.b.columns.reference(*column, Position::default());
     from_key(&mut value).map(|()| Some((result, value)))

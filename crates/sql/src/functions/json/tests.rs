@@ -111,8 +111,7 @@ fn functions_match_postgresql() {
 #[test]
 fn objects_are_converted_to_rows() {
     let field = |name: &str, id: TypeId| Field { name: name.into(), ty: Type::from(id) };
-    let row =
-        Type::record(Arc::new(RowType { fields: vec![field("a", TypeId::INT4_ARRAY), field("b", TypeId::TEXT)] }));
+    let row = Type::record(Arc::new(RowType::new(vec![field("a", TypeId::INT4_ARRAY), field("b", TypeId::TEXT)])));
     let cases = [
         (r#"{"a": [[1, "2"], [null, 4]], "b": {"c" : 1}}"#, r#"("{{1,2},{NULL,4}}","{""c"" : 1}")"#),
         (r#"{"a": "{1}", "b": "\u0078"}"#, "({1},x)"),

@@ -38,11 +38,12 @@ impl Display for QueryBody {
                 f.write_str("VALUES ")?;
                 separated(f, rows, ", ", |f, row| write!(f, "({})", Commas(row)))
             }
-            QueryBody::SetOperation { operator, all, left, right } => {
+            QueryBody::SetOperation { operator, all, by_name, left, right } => {
                 let level = binding_strength(self);
                 write_set_operand(f, left, binding_strength(&left.body) < level)?;
                 write!(f, " {operator} ")?;
                 write_if(f, *all, "ALL ")?;
+                write_if(f, *by_name, "BY NAME ")?;
                 write_set_operand(f, right, binding_strength(&right.body) <= level)
             }
         }

@@ -202,8 +202,12 @@ pub(super) fn error_near(message: &str, text: &str, range: Range<usize>) -> Erro
     Error::new(ErrorKind::Syntax, message).position(position)
 }
 
-/// The password of a role follows PASSWORD, and that of a site can be part of a URL in its OPTIONS.
-fn may_contain_password(text: &str) -> bool {
+/// Returns true if a statement must not be quoted in errors and logs. The password of a role follows PASSWORD, and the
+/// credentials of sites and repositories are in their OPTIONS.
+pub fn may_contain_password(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
-    text.contains("password") || (text.contains("site") && text.contains("options"))
+    let has_options = |subject: &&str| text.contains(*subject) && text.contains("options");
+    text.contains("password")
+        || text.contains("secret_key")
+        || ["site", "repository", "backup", "restore"].iter().any(has_options)
 }

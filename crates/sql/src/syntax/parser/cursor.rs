@@ -348,6 +348,11 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
+    /// Adds a warning about the current statement.
+    pub fn warn(&mut self, message: &str) {
+        self.warnings.push(Notice { severity: "WARNING", sqlstate: "01000", message: message.to_owned() });
+    }
+
     /// Removes and returns the notices about the tokens consumed so far.
     pub fn take_notices(&mut self) -> Vec<Notice> {
         let count = self.tokens.truncations.partition_point(|(end, _)| *end <= self.previous_end());

@@ -121,7 +121,7 @@ pub(in crate::syntax) fn table_reference(p: &mut Parser) -> Result<TableReferenc
 }
 
 fn alias(p: &mut Parser) -> Result<Option<Alias>> {
-    if lenient::at_qualify(p) || (!p.eat(K::As) && !p.at_col_id()) {
+    if lenient::at_qualify(p) || !(p.eat(K::As) || p.at_col_id() || lenient::at_bare_alias(p)) {
         return Ok(None);
     }
     Ok(Some(Alias { name: p.col_id()?, columns: optional_column_names(p)? }))

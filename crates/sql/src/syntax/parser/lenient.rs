@@ -1,13 +1,14 @@
 //! Syntax beyond PostgreSQL 15's that programs and stored definitions rely on.
 //!
 //! Invariant: except for [`interval`], these rules apply only in [`Grammar::Lenient`], which is tried after
-//! PostgreSQL's grammar has rejected a text. Apart from QUALIFY, their trees are displayed in standard syntax.
+//! PostgreSQL's grammar has rejected a text. Their trees are displayed in standard syntax, apart from QUALIFY and
+//! UNION BY NAME.
 
 use super::names::system_name;
 use super::{Parser, call, constant, expr, from, select, special, types};
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::tree::{
-    Expr, ExprKind, FromItem, FunctionCall, Join, JoinCondition, JoinKind, Literal, QualifiedName, Select,
+    Expr, ExprKind, FromItem, FunctionCall, Join, JoinCondition, JoinKind, Literal, QualifiedName, Query, Select,
 };
 use crate::syntax::{Keyword as K, build};
 use atoll_model::Result;
@@ -35,6 +36,24 @@ pub(super) fn at_name(p: &Parser) -> bool {
 /// Returns true at a label without AS that PostgreSQL would reject, as in `SELECT a day, b`.
 pub(super) fn at_bare_label(p: &Parser) -> bool {
     p.is_lenient() && p.at_col_id() && select::follows_target(p.peek_nth(1))
+}
+
+/// Returns true at a reserved word that is a table's alias without AS, because it cannot continue the statement.
+pub(super) fn at_bare_alias(p: &Parser) -> bool {
+    const CONTINUATIONS: [K; 11] = [
+        K::Join,
+        K::Inner,
+        K::Left,
+        K::Right,
+        K::Full,
+        K::Outer,
+        K::Cross,
+        K::Natural,
+        K::Using,
+        K::Tablesample,
+        K::End,
+    ];
+    at_name(p) && !select::follows_target(p.peek()) && !CONTINUATIONS.into_iter().any(|keyword| p.at(keyword))
 }
 
 /// Consumes the parentheses of `current_timestamp()` and the like.
@@ -108,20 +127,33 @@ pub(super) fn at_semijoin(p: &Parser) -> bool {
     p.is_lenient() && (p.at(K::Left) || p.at(K::Right)) && (p.at_word_nth(1, "semi") || p.at_word_nth(1, "anti"))
 }
 
-/// Parses `{LEFT | RIGHT} {SEMI | ANTI} JOIN … ON …` as a join with `LATERAL (SELECT WHERE [NOT] EXISTS (…))`.
+/// Parses `{LEFT | RIGHT} {SEMI | ANTI} JOIN` as a join with `LATERAL (SELECT WHERE [NOT] EXISTS (…))`.
 pub(super) fn semijoin(p: &mut Parser, left: FromItem) -> Result<FromItem> {
-    const ADDED_LEVELS: usize = 6;
+    const ADDED_LEVELS: usize = 9;
     let (keeps_left, is_anti) = (p.at(K::Left), p.at_word_nth(1, "anti"));
     p.advance();
     p.advance();
     p.expect(K::Join)?;
     let right = from::item(p)?;
-    p.expect(K::On)?;
     let (left, other) = if keeps_left { (left, right) } else { (right, left) };
-    let exists = build::exists(build::select([], other, Some(expr::expr(p)?)));
+    let exists = build::exists(matching_rows(p, other)?);
     (0..ADDED_LEVELS).try_for_each(|_| p.deepen())?;
     let test = Select { filter: Some(if is_anti { build::not(exists) } else { exists }), ..Select::default() };
     let right = FromItem::Subquery { query: Box::new(test.into()), alias: None, lateral: true };
     let join = Join { kind: JoinKind::Inner, left, right, condition: JoinCondition::Cross, alias: None };
     Ok(FromItem::Join(Box::new(join)))
+}
+
+/// Parses the condition of a semijoin, and returns the query for the rows of `right` that satisfy it.
+fn matching_rows(p: &mut Parser, right: FromItem) -> Result<Query> {
+    if p.eat(K::On) {
+        return Ok(build::select([], right, Some(expr::expr(p)?)));
+    }
+    p.expect(K::Using)?;
+    let columns = p.parenthesized_list(Parser::col_id)?;
+    let key = Select { targets: build::targets(columns.iter().map(|name| build::column(name))), ..Select::default() };
+    let left = FromItem::Subquery { query: Box::new(key.into()), alias: None, lateral: false };
+    let condition = JoinCondition::Using { columns, alias: None };
+    let join = Join { kind: JoinKind::Inner, left, right, condition, alias: None };
+    Ok(build::select([], FromItem::Join(Box::new(join)), None))
 }

@@ -64,7 +64,8 @@ fn set_operation(
     p.deepen()?;
     p.advance();
     let all = !p.eat(K::Distinct) && p.eat(K::All);
-    Ok(new_query(QueryBody::SetOperation { operator, all, left, right: p.nested(right_operand)? }))
+    let by_name = operator == SetOperator::Union && p.is_lenient() && p.eat_all(&[K::By, K::Name]);
+    Ok(new_query(QueryBody::SetOperation { operator, all, by_name, left, right: p.nested(right_operand)? }))
 }
 
 fn operand(p: &mut Parser) -> Result<Box<Query>> {

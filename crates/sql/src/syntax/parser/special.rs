@@ -129,6 +129,10 @@ pub(super) fn normal_form(p: &mut Parser) -> Result<Expr> {
 
 fn position_in(p: &mut Parser, position: Position) -> Result<ExprKind> {
     let needle = restricted_expr(p)?;
+    if p.is_lenient() && p.eat(',') {
+        // With a comma, the text to search comes first.
+        return Ok(system_call("position", vec![needle, expr(p)?], position));
+    }
     p.expect(K::In)?;
     Ok(system_call("position", vec![restricted_expr(p)?, needle], position))
 }

@@ -41,11 +41,7 @@ fn declaration(s: &mut State<'_>) -> Result<Option<VariableId>> {
         return s.declare(Variable { name, ty: built_in("refcursor"), cursor, line, ..Variable::default() }).map(Some);
     }
     let (constant, ty) = (s.p.eat_word("constant"), variable_type(s)?);
-    if s.p.eat_word("collate") && !matches!(&*names::any_name(&mut s.p)?.name, "default" | "C" | "POSIX") {
-        return Err(
-            Error::unsupported("COLLATE on a variable is not supported").hint("Use COLLATE in the expressions.")
-        );
-    }
+    let collation = s.after("collate", |s| names::any_name(&mut s.p))?;
     let not_null = s.after("not", |s| s.p.expect_word("null"))?.is_some();
     let has_default = s.eat_assignment() || s.p.eat_word("default");
     let default = has_default.then(|| embedded::expression(s, &[])).transpose()?;
@@ -53,7 +49,7 @@ fn declaration(s: &mut State<'_>) -> Result<Option<VariableId>> {
         let message = format!("variable \"{name}\" must have a default value, since it's declared NOT NULL");
         return Err(Error::new(ErrorKind::NullValueNotAllowed, message));
     }
-    s.declare(Variable { name, ty, constant, not_null, default, cursor: None, line }).map(Some)
+    s.declare(Variable { name, ty, collation, constant, not_null, default, cursor: None, line }).map(Some)
 }
 
 fn variable_type(s: &mut State<'_>) -> Result<VariableType> {

@@ -34,6 +34,7 @@ pub enum VariableConflict {
 pub struct Variable {
     pub name: Name,
     pub ty: VariableType,
+    pub collation: Option<QualifiedName>,
     pub constant: bool,
     pub not_null: bool,
     pub default: Option<Sql>,

@@ -25,6 +25,8 @@ pub enum QueryBody {
     SetOperation {
         operator: SetOperator,
         all: bool,
+        /// UNION BY NAME, which matches columns by their names. Only in the lenient grammar.
+        by_name: bool,
         left: Box<Query>,
         right: Box<Query>,
     },

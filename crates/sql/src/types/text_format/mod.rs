@@ -194,7 +194,7 @@ mod tests {
     use std::sync::Arc;
 
     fn row_of(types: &[Type]) -> Arc<RowType> {
-        Arc::new(RowType { fields: types.iter().map(|ty| Field { name: "f".into(), ty: ty.clone() }).collect() })
+        Arc::new(RowType::new(types.iter().map(|ty| Field { name: "f".into(), ty: ty.clone() }).collect()))
     }
 
     #[test]

@@ -19,6 +19,7 @@ use tokio::task::JoinError;
 pub(super) enum ResponseBody {
     Done(()),
     Flag(bool),
+    Change(Option<atoll_ports::site::RowChange>),
     Row(Option<Row>),
     Rows(Vec<Result<Option<Row>>>),
     Locked(Vec<LockedRow>),
@@ -56,9 +57,12 @@ pub(super) async fn handle_branch_request(
         Request::ApplyOnce(replica_ref, changes, request) => {
             ResponseBody::Done(branch.apply_once(&replica(replica_ref)?, changes.into_owned(), &request).await?)
         }
-        Request::UpdateRow(replica_ref, key, set) => {
-            ResponseBody::Flag(update_row(&*branch, &replica(replica_ref)?, key.into_owned(), &set).await?)
-        }
+        Request::UpdateRow(replica_ref, key, set) => ResponseBody::Flag(
+            update_row(&*branch, &replica(replica_ref)?, key.into_owned(), &set, |_| ()).await?.is_some(),
+        ),
+        Request::UpdateReturning(replica_ref, key, set) => ResponseBody::Change(
+            update_row(&*branch, &replica(replica_ref)?, key.into_owned(), &set, Clone::clone).await?,
+        ),
         Request::BuildIndex(replica_ref, index) => {
             ResponseBody::Done(branch.build_index(&replica(replica_ref)?, index).await?)
         }

@@ -8,22 +8,26 @@ use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use atoll_ports::query::{Arithmetic, SiteExpr};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
 
-/// Locks the row with the given key and applies the assignments. Returns false if the row does not exist.
-pub(super) async fn update_row(
+/// Locks the row with the given key and applies the assignments. Returns what `report` makes of the change, or
+/// `None` if the row does not exist.
+pub(super) async fn update_row<T>(
     branch: &dyn Branch,
     replica: &Replica,
     key: Vec<Value>,
     assignments: &[(usize, SiteExpr)],
-) -> Result<bool> {
+    report: fn(&RowChange) -> T,
+) -> Result<Option<T>> {
     let mut locked = branch.lock(replica, &[key], LockMode::NoKeyExclusive, LockWait::Wait).await?;
-    let Some(old) = locked.pop().and_then(|locked| locked.row) else { return Ok(false) };
+    let Some(old) = locked.pop().and_then(|locked| locked.row) else { return Ok(None) };
     let mut new = old.clone();
     for (position, expr) in assignments {
         *new.get_mut(*position).ok_or_else(|| malformed_message(&"column position is out of range"))? =
             evaluate(&old, expr)?;
     }
-    branch.apply(replica, vec![RowChange::Update { old, new }]).await?;
-    Ok(true)
+    let change = RowChange::Update { old, new };
+    let reported = report(&change);
+    branch.apply(replica, vec![change]).await?;
+    Ok(Some(reported))
 }
 
 fn evaluate(row: &[Value], expr: &SiteExpr) -> Result<Value> {

@@ -79,7 +79,7 @@ fn body(p: &mut Page, body: &QueryBody) {
             p.put(" VALUES ");
             p.list(rows, ", ", |p, row| p.parentheses(true, |p| p.list(row, ",", expr::write)));
         }
-        QueryBody::SetOperation { operator, all, left, right } => {
+        QueryBody::SetOperation { operator, all, by_name, left, right } => {
             let continues = matches!(
                 &left.body,
                 QueryBody::SetOperation { operator: first, all: first_all, .. } if (first, first_all) == (operator, all)
@@ -87,6 +87,7 @@ fn body(p: &mut Page, body: &QueryBody) {
             set_operand(p, left, continues);
             p.line(&operator.to_string());
             p.put_if(*all, " ALL");
+            p.put_if(*by_name, " BY NAME");
             p.line("");
             set_operand(p, right, false);
         }

@@ -20,9 +20,15 @@ impl Display for ClusterOperation {
                 write_name(f, " FROM ", from)?;
                 write!(f, " TO {}{}", Quoted(to), when(!wait, NO_WAIT))
             }
+            Self::ChangeLayout(change) => change.fmt(f),
+            Self::CancelLayoutChange(table) => write!(f, "CANCEL LAYOUT CHANGE OF TABLE {table}"),
             Self::CancelMove(fragment) => write!(f, "CANCEL MOVE OF FRAGMENT {fragment}"),
             Self::RebuildFragment { fragment, site, wait } => {
                 write!(f, "REBUILD FRAGMENT {fragment} AT {}{}", Quoted(site), when(!wait, NO_WAIT))
+            }
+            Self::ReopenSite { group, member, accepts_loss } => {
+                write!(f, "REOPEN SITE {} FROM {}", Quoted(group), Quoted(member))?;
+                write_if(f, *accepts_loss, " ACCEPT DATA LOSS")
             }
             Self::AcceptDataLoss(scope) => write!(f, "ACCEPT DATA LOSS {scope}"),
             Self::SplitFragment { fragment, at } => {
@@ -41,6 +47,7 @@ impl Display for ClusterOperation {
                 write!(f, "ALTER TABLE {table} SALT KEY ({}) INTO {buckets} BUCKETS", Commas(key))
             }
             Self::UnsaltKey { table, key } => write!(f, "ALTER TABLE {table} UNSALT KEY ({})", Commas(key)),
+            Self::Backup(action, location) => super::backup::write_operation(f, action, location),
             Self::ResetFragmentStatistics => f.write_str("RESET FRAGMENT STATISTICS"),
             Self::AddNode(address) => write!(f, "ADD NODE {}", quote_literal(address)),
             Self::DrainNode { node, wait } => write!(f, "DRAIN NODE {node}{}", when(!wait, NO_WAIT)),

@@ -3,9 +3,12 @@
 //! Invariant: optional keywords such as COLUMN are always written, so a name is never mistaken for one of them.
 
 mod alter_table;
+mod backup;
+mod changefeed;
 mod cluster;
 mod definition;
 mod function;
+mod layout;
 mod object;
 mod option;
 mod role;
@@ -178,8 +181,10 @@ impl Display for Statement {
             Statement::AlterSite { name, changes } => {
                 write!(f, "ALTER SITE {} OPTIONS ({})", Quoted(name), Commas(changes))
             }
+            Statement::Repository(name, action) => backup::write_repository(f, name, action),
             Statement::ClusterOperation(operation) => operation.fmt(f),
             Statement::CreateEndpoint(endpoint) => endpoint.fmt(f),
+            Statement::Changefeed(name, action) => changefeed::write(f, name, action),
             Statement::CreateConsumer(consumer) => consumer.fmt(f),
             Statement::AlterConsumer { name, action } => write!(f, "ALTER CONSUMER {} {action}", Quoted(name)),
             Statement::ShowCreate(object) => write!(f, "SHOW CREATE {object}"),

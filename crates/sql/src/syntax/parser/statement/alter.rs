@@ -67,8 +67,7 @@ fn alter_relation(p: &mut Parser, kind: ObjectKind) -> Result<Statement> {
             return Ok(Statement::AlterSequence { name: table.name, if_exists, options });
         }
     }
-    let actions = alter_table::actions(p, kind)?;
-    Ok(Statement::AlterTable(Box::new(AlterTable { kind, table, if_exists, actions })))
+    super::layout::or_actions(p, kind, table, if_exists)
 }
 
 fn alter_type(p: &mut Parser) -> Result<Statement> {

@@ -5,6 +5,17 @@ CREATE SITE primary <=> CREATE SITE "primary"
 CREATE SITE IF NOT EXISTS s ENGINE postgres OPTIONS (url 'postgres://a', user 'b')
 ALTER SITE s OPTIONS (SET url 'a', ADD pool_size '4', DROP schema, set 'b')
 DROP SITE IF EXISTS a, default
+CREATE REPOSITORY IF NOT EXISTS vault OPTIONS (url '/mnt/a', every '1 day')
+ALTER REPOSITORY vault OPTIONS (SET keep '2 days', DROP every)
+DROP REPOSITORY IF EXISTS vault
+BACKUP TO vault WITH (full) <=> BACKUP TO vault WITH (full = true)
+BACKUP TO 'https://h/b' OPTIONS (access_key 'a', secret_key 's')
+SHOW BACKUPS IN '/mnt/a'
+VERIFY BACKUP IN vault
+VERIFY BACKUP ALL IN vault
+VERIFY BACKUP 'id' IN '/mnt/a'
+RESTORE FROM vault AS OF '2027-01-05' WITH (sites = 'a = b', salvaged = 1)
+RESTORE TABLE s.t AS old FROM '/mnt/a'
 IMPORT FOREIGN SCHEMA a FROM SERVER s
 IMPORT FOREIGN SCHEMA a EXCEPT (order, "B") FROM SERVER s
 
@@ -32,6 +43,12 @@ SPLIT HOT FRAGMENTS OF public.t
 MERGE FRAGMENTS a, b OF t
 ALTER TABLE public.t SALT KEY (1, 'a') INTO 4 BUCKETS
 ALTER TABLE t UNSALT KEY (1)
+ALTER TABLE IF EXISTS t SET (fragments = 3, sites = 'a, b', colocate_with = none, wait = false)
+ALTER TOPIC t SET (replicas = 2)
+ALTER MATERIALIZED VIEW t PARTITION BY NONE
+ALTER TABLE t PARTITION BY HASH (a, b) WITH (fragments = 4)
+ALTER TABLE t PARTITION BY LIST (a) (PARTITION x FOR VALUES IN (1) TABLESPACE s, PARTITION y DEFAULT WITH (sites = 'a'))
+CANCEL LAYOUT CHANGE OF TABLE public.t
 RESET FRAGMENT STATISTICS
 ADD NODE 'a:7433'
 DRAIN NODE 3 WITH (wait = false)

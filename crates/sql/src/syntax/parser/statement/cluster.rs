@@ -56,7 +56,7 @@ pub(super) fn starts_operation(p: &Parser) -> bool {
         Some(Keyword::Merge) => p.at_word_nth(1, "FRAGMENTS"),
         Some(Keyword::Add) => true,
         Some(_) => false,
-        None => ["CANCEL", "REBUILD", "ACCEPT", "SPLIT", "DRAIN", "REMOVE", "REBALANCE", "VERIFY"]
+        None => ["CANCEL", "REBUILD", "ACCEPT", "REOPEN", "SPLIT", "DRAIN", "REMOVE", "REBALANCE", "VERIFY"]
             .iter()
             .any(|word| p.at_word(word)),
     }
@@ -65,9 +65,11 @@ pub(super) fn starts_operation(p: &Parser) -> bool {
 pub(super) fn operation(p: &mut Parser) -> Result<Statement> {
     use ClusterOperation as C;
     type OperationRule = fn(&mut Parser) -> Result<ClusterOperation>;
-    let rules: [(&str, OperationRule); 13] = [
+    let rules: [(&str, OperationRule); _] = [
+        ("REOPEN SITE", reopen_site),
         ("MOVE FRAGMENT", move_fragment),
         ("CANCEL MOVE OF FRAGMENT", |p| fragment(p).map(C::CancelMove)),
+        ("CANCEL LAYOUT CHANGE OF TABLE", |p| words::qualified_label(p).map(C::CancelLayoutChange)),
         ("REBUILD FRAGMENT", rebuild_fragment),
         ("ACCEPT DATA LOSS", |p| data_loss_scope(p).map(C::AcceptDataLoss)),
         ("SPLIT FRAGMENT", split_fragment),
@@ -105,6 +107,12 @@ fn rebuild_fragment(p: &mut Parser) -> Result<ClusterOperation> {
     let fragment = fragment(p)?;
     p.expect(Keyword::At)?;
     Ok(ClusterOperation::RebuildFragment { fragment, site: label(p)?, wait: wait(p)? })
+}
+
+fn reopen_site(p: &mut Parser) -> Result<ClusterOperation> {
+    let group = label(p)?;
+    p.expect(Keyword::From)?;
+    Ok(ClusterOperation::ReopenSite { group, member: label(p)?, accepts_loss: words::clause(p, "ACCEPT DATA LOSS")? })
 }
 
 fn data_loss_scope(p: &mut Parser) -> Result<DataLossScope> {

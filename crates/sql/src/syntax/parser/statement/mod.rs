@@ -7,6 +7,8 @@
 
 mod alter;
 mod alter_table;
+mod backup;
+mod changefeed;
 mod cluster;
 mod constraint;
 mod copy;
@@ -14,6 +16,7 @@ mod create;
 mod definition;
 mod function;
 mod grant;
+mod layout;
 mod object;
 mod operator;
 mod option;
@@ -35,7 +38,7 @@ pub(in crate::syntax) use option::storage_options;
 
 use super::{Parser, dml};
 use crate::syntax::Keyword;
-use crate::syntax::lexer::TokenKind;
+use crate::syntax::lexer::{TokenKind, may_contain_password};
 use crate::syntax::tree::Statement;
 use atoll_model::{Error, ErrorKind, Result};
 
@@ -58,6 +61,9 @@ pub(in crate::syntax) fn statement(p: &mut Parser) -> Result<Statement> {
 /// Returns the rule for the statement at the cursor, unless it is a query or DML.
 fn select_rule(p: &Parser) -> Option<Rule> {
     use Keyword as K;
+    if let Some(rule) = backup::select_rule(p) {
+        return Some(rule);
+    }
     if cluster::starts_operation(p) {
         return Some(cluster::operation);
     }
@@ -88,6 +94,7 @@ fn select_rule(p: &Parser) -> Option<Rule> {
         K::Do => utility::do_block,
         K::Call => utility::call,
         K::Copy => copy::copy,
+        K::Create | K::Alter | K::Drop if p.at_word_nth(1, "CHANGEFEED") => changefeed::statement,
         K::Create => create::create,
         K::Alter => alter::alter,
         K::Drop => object::drop_objects,
@@ -112,10 +119,4 @@ fn redact(p: &Parser, error: Error) -> Error {
         }
         _ => error.clone(),
     }
-}
-
-/// A role's password follows PASSWORD, and a site's password is in OPTIONS.
-fn may_contain_password(text: &str) -> bool {
-    let text = text.to_ascii_lowercase();
-    text.contains("password") || (text.contains("site") && text.contains("options"))
 }

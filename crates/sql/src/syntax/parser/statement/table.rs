@@ -138,7 +138,7 @@ fn typed_elements(p: &mut Parser) -> Result<Vec<TableElement>> {
     })
 }
 
-fn partition_by(p: &mut Parser) -> Result<PartitionBy> {
+pub(super) fn partition_by(p: &mut Parser) -> Result<PartitionBy> {
     let name = p.col_id()?;
     let keys = p.parenthesized_list(partition_key)?;
     match PartitionStrategy::ALL.iter().find(|strategy| strategy.keywords().eq_ignore_ascii_case(&name)) {

@@ -7,6 +7,9 @@ use smol_str::SmolStr;
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum ClusterOperation {
+    ChangeLayout(Box<super::ChangeLayout>),
+    /// `CANCEL LAYOUT CHANGE OF TABLE table`
+    CancelLayoutChange(QualifiedName),
     /// `MOVE FRAGMENT fragment [FROM site] TO site`
     MoveFragment {
         fragment: FragmentName,
@@ -23,6 +26,12 @@ pub enum ClusterOperation {
         wait: bool,
     },
     AcceptDataLoss(DataLossScope),
+    /// `REOPEN SITE group FROM member [ACCEPT DATA LOSS]`
+    ReopenSite {
+        group: Name,
+        member: Name,
+        accepts_loss: bool,
+    },
     /// `SPLIT FRAGMENT fragment [AT (value, …)]`
     SplitFragment {
         fragment: FragmentName,
@@ -63,6 +72,7 @@ pub enum ClusterOperation {
     },
     /// `VERIFY TABLE table, …`. The list is empty for `VERIFY [ALL]`.
     Verify(Vec<QualifiedName>),
+    Backup(super::BackupAction, super::BackupLocation),
 }
 
 /// `fragment [OF table]`

@@ -38,9 +38,12 @@ macro_rules! phrases {
 }
 
 mod alter_table;
+mod backup;
+mod changefeed;
 mod cluster;
 mod definition;
 mod function;
+mod layout;
 mod object;
 mod option;
 mod role;
@@ -50,9 +53,12 @@ mod table;
 mod utility;
 
 pub use alter_table::*;
+pub use backup::*;
+pub use changefeed::*;
 pub use cluster::*;
 pub use definition::*;
 pub use function::*;
+pub use layout::*;
 pub use object::*;
 pub use option::*;
 pub use role::*;
@@ -271,8 +277,10 @@ pub enum Statement {
         name: Name,
         changes: Vec<ForeignOptionChange>,
     },
+    Repository(Name, Box<RepositoryAction>),
     ClusterOperation(Box<ClusterOperation>),
     CreateEndpoint(Box<CreateEndpoint>),
+    Changefeed(Name, Box<ChangefeedAction>),
     CreateConsumer(Box<CreateConsumer>),
     AlterConsumer {
         name: Name,

@@ -1,0 +1,108 @@
+//! The content of blobs in a repository.
+//!
+//! Invariant: a copy is named after the blob's own object, whose name is never reused. Its bytes are compared with the
+//! blob's ID whenever they are written or read.
+
+use crate::job::blocking;
+use crate::manifest::{Chunk, Manifest, hexadecimal};
+use crate::store::RepositoryStore;
+use atoll_model::{BLOBS_TABLE, Blob, ClusterId, Error, ErrorKind, Result, Table, Value};
+use atoll_ports::objects::{ObjectBytes, ObjectStore};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use ring::digest::{Context, SHA256};
+use std::sync::Arc;
+
+/// The number of blobs that are copied or checked at a time.
+pub(crate) const CONCURRENT_BLOBS: usize = 8;
+
+/// Finds the store that has the content of a blob.
+pub type BlobStores = dyn Fn(&Blob) -> Result<Arc<dyn ObjectStore>> + Send + Sync;
+
+/// Interprets a row of the blobs table.
+///
+/// # Errors
+/// `Internal` if the row has another shape.
+pub fn from_row(row: &[Value]) -> Result<Blob> {
+    let [Value::Text(id), Value::Int8(bytes), Value::Text(media_type), _, Value::Text(object), site, ..] = row else {
+        return Err(Error::internal(format!("a row of table \"{BLOBS_TABLE}\" has unexpected values")));
+    };
+    let site = if let Value::Text(site) = site { Some(site.clone()) } else { None };
+    let bytes = bytes.unsigned_abs();
+    Ok(Blob { id: id.clone(), bytes, media_type: media_type.clone(), object: object.clone(), site })
+}
+
+/// Returns the chunks of the blobs table in a backup.
+pub(crate) fn chunks(manifest: &Manifest) -> Vec<(&Arc<Table>, &Chunk)> {
+    let Some(table) = manifest.catalog.table(BLOBS_TABLE) else { return vec![] };
+    manifest.tables.get(&table.id).into_iter().flatten().map(|chunk| (table, chunk)).collect()
+}
+
+/// Reads the blobs that one of these chunks describes.
+pub(crate) async fn in_chunk(store: &RepositoryStore, table: &Arc<Table>, chunk: &Chunk) -> Result<Vec<Blob>> {
+    store.rows(table, chunk).await?.iter().map(|row| from_row(row)).collect()
+}
+
+/// Returns the name of the copy of a blob's object.
+pub(crate) fn name(cluster: ClusterId, object: &str) -> String {
+    format!("blobs/{:016x}/{object}", cluster.0)
+}
+
+/// Copies a blob into the repository unless it is already there. Returns the number of bytes written.
+///
+/// # Errors
+/// `DataCorrupted` if the original is missing or damaged, or any error from either store.
+pub async fn copy(store: &RepositoryStore, cluster: ClusterId, blob: &Blob, sources: &BlobStores) -> Result<u64> {
+    let (name, last_byte) = (name(cluster, &blob.object), blob.bytes.saturating_sub(1)..blob.bytes);
+    let probe = async { store.objects().read(&name, last_byte).await?.try_next().await };
+    if probe.await.is_ok() { Ok(0) } else { write(store, cluster, blob, sources).await }
+}
+
+/// Like [`copy`], but replaces an existing copy.
+pub(crate) async fn write(
+    store: &RepositoryStore,
+    cluster: ClusterId,
+    blob: &Blob,
+    sources: &BlobStores,
+) -> Result<u64> {
+    let lost = Error::new(ErrorKind::DataCorrupted, format!("the content of blob {} is missing or damaged", blob.id))
+        .hint(format!("Put its object \"{}\" back, or delete its row from {BLOBS_TABLE}.", blob.object));
+    let content = match sources(blob)?.read(&blob.object, 0..blob.bytes).await {
+        Err(error) if error.kind() == ErrorKind::NoRow => return Err(lost),
+        content => checked(content?, blob, lost),
+    };
+    store.objects().write(&name(cluster, &blob.object), content).await.map(|()| blob.bytes)
+}
+
+/// Reads a blob from the repository.
+///
+/// # Errors
+/// `DataCorrupted`, from the call or at the end of the stream, or any error from the store.
+pub async fn read(store: &RepositoryStore, cluster: ClusterId, blob: &Blob) -> Result<ObjectBytes> {
+    if blob.bytes == 0 {
+        return Ok(stream::empty().boxed());
+    }
+    let (store, name, bytes) = (store.clone(), name(cluster, &blob.object), blob.bytes);
+    let mismatch = store.damaged(&name, "its checksum does not match");
+    let opened = store.objects().read(&name, 0..bytes).await;
+    let content = stream::iter([opened]).try_flatten().or_else(move |error| {
+        let (store, name) = (store.clone(), name.clone());
+        async move { Err(store.diagnose(&name, bytes, error).await) }
+    });
+    Ok(checked(content.boxed(), blob, mismatch))
+}
+
+/// Passes `content` through, and ends it with `mismatch` unless it has the blob's digest.
+fn checked(content: ObjectBytes, blob: &Blob, mismatch: Error) -> ObjectBytes {
+    let state = (content, Context::new(&SHA256), blob.id.clone(), mismatch);
+    let parts = stream::try_unfold(state, |(mut content, mut digest, id, mismatch)| async move {
+        let Some(part) = content.try_next().await? else {
+            return if hexadecimal(digest.finish().as_ref()) == id { Ok(None) } else { Err(mismatch) };
+        };
+        blocking(move || {
+            digest.update(&part);
+            Ok(Some((part, (content, digest, id, mismatch))))
+        })
+        .await
+    });
+    parts.boxed()
+}

@@ -1,0 +1,301 @@
+//! Writes a snapshot to a repository.
+//!
+//! Invariant: the summary is written last, so an interrupted backup is invisible. A backup reuses only the chunks of
+//! its cluster's newest backup and of later attempts, which retention never removes.
+
+use crate::blobs::{self, BlobStores, CONCURRENT_BLOBS};
+use crate::chunk::{ChunkEncoder, EncodedChunk};
+use crate::envelope;
+use crate::job::{Progress, blocking, now, task_error};
+use crate::manifest::{
+    BACKUP_FORMAT, BackupSummary, Chunk, ID_TIME_FORMAT, Manifest, ObjectRef, SUMMARIES, data_prefix, sha256,
+    split_data_name, time_of_id,
+};
+use crate::store::RepositoryStore;
+use atoll_model::{ClusterId, Error, ErrorKind, FragmentId, RelationId, Result, Table};
+use atoll_ports::backup::{BackupSnapshot, has_backed_up_rows};
+use chrono::{TimeDelta, Utc};
+use futures::TryStreamExt as _;
+use futures::future::{join_all, try_join};
+use serde::Serialize;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+use tokio::task::JoinSet;
+
+/// The number of chunks that are compressed and uploaded at a time.
+const CONCURRENT_UPLOADS: usize = 6;
+
+/// The options of one backup.
+#[derive(Clone, Debug, Default)]
+pub struct BackupOptions {
+    /// The result of [`next_backup_id`], if the caller has needed it in advance.
+    pub id: Option<String>,
+    /// True to reuse no object.
+    pub full: bool,
+    /// Marks the backup as salvaged, with these problems. Unreadable blobs are then added instead of causing an error.
+    pub salvage: Option<Vec<String>>,
+}
+
+/// Returns the greatest ID under which a cluster has written data, whether or not that backup was completed.
+///
+/// # Errors
+/// Any error from the store.
+pub async fn last_attempt(store: &RepositoryStore, cluster: ClusterId) -> Result<Option<String>> {
+    let (mut entries, mut last) = (store.list(&data_prefix(cluster)), None);
+    while let Some(entry) = entries.try_next().await? {
+        let id = split_data_name(&entry.name).map(|(id, _)| id).filter(|id| time_of_id(id).is_some());
+        last = last.max(id.map(str::to_owned));
+    }
+    Ok(last)
+}
+
+/// Returns an ID that is greater than `after` and all IDs in the repository, even if the clock has gone back.
+///
+/// # Errors
+/// Any error from the store.
+pub async fn next_backup_id(store: &RepositoryStore, after: Option<String>) -> Result<String> {
+    let last = store.summary_sizes().await?.into_keys().next_back().max(after);
+    let earliest = last.and_then(|id| time_of_id(&id)?.checked_add_signed(TimeDelta::milliseconds(1)));
+    let time = Utc::now().naive_utc().max(earliest.unwrap_or_default());
+    Ok(format!("{}-{:04x}", time.format(ID_TIME_FORMAT), rand::random::<u16>()))
+}
+
+/// Writes a backup. No other backup of the same cluster may run at the same time.
+///
+/// # Errors
+/// Any error from the snapshot or the stores. The chunks that were written remain for the next attempt, unless they
+/// have filled the disk.
+pub async fn create_backup(
+    store: &RepositoryStore,
+    snapshot: &dyn BackupSnapshot,
+    blobs: &BlobStores,
+    options: BackupOptions,
+    progress: &Progress,
+) -> Result<BackupSummary> {
+    let cluster = snapshot.moment().cluster;
+    let id = match &options.id {
+        Some(id) => id.clone(),
+        None => next_backup_id(store, last_attempt(store, cluster).await?).await?,
+    };
+    let reusable = if options.full { HashMap::new() } else { reusable_objects(store, cluster).await? };
+    let prefix = format!("{}{id}_", data_prefix(cluster));
+    let uploader = Arc::new(Uploader { store: store.clone(), prefix, reusable });
+    let (uploads, chunks) = (JoinSet::new(), BTreeMap::new());
+    let mut writer =
+        BackupWriter { store, snapshot, options, progress, uploader, uploads, chunks, bytes: 0, written_bytes: 0 };
+    let result = Box::pin(writer.write(id, blobs)).await;
+    if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::DiskFull)
+        && let Err(error) = writer.discard().await
+    {
+        tracing::warn!(%error, "could not remove the chunks of a failed backup");
+    }
+    result
+}
+
+/// Returns the names of the objects that a backup may reuse, by checksum.
+async fn reusable_objects(store: &RepositoryStore, cluster: ClusterId) -> Result<HashMap<String, String>> {
+    let (mut newest, mut listed) = (String::new(), HashSet::new());
+    for (id, bytes) in store.summary_sizes().await?.into_iter().rev() {
+        // An unreadable backup must not prevent the next one.
+        match store.summary(&id, bytes).await {
+            Ok(backup) if backup.cluster != cluster => continue,
+            Ok(backup) => listed.extend(store.manifest(&backup).await.into_iter().flat_map(Manifest::into_chunk_names)),
+            Err(_) => {}
+        }
+        newest = id;
+        break;
+    }
+    let (mut entries, mut reusable) = (store.list(&data_prefix(cluster)), HashMap::new());
+    while let Some(entry) = entries.try_next().await? {
+        if let Some((id, checksum)) = split_data_name(&entry.name)
+            && (id > newest.as_str() || listed.contains(&entry.name))
+        {
+            reusable.insert(checksum.to_owned(), entry.name.clone());
+        }
+    }
+    Ok(reusable)
+}
+
+/// Stores chunks and manifests, unless the repository already has them.
+struct Uploader {
+    store: RepositoryStore,
+    /// The prefix of the names of new objects.
+    prefix: String,
+    reusable: HashMap<String, String>,
+}
+
+impl Uploader {
+    async fn upload(&self, encode: impl FnOnce() -> Result<Vec<u8>> + Send + 'static) -> Result<ObjectRef> {
+        let (sha256, content) = blocking(move || encode().map(|content| (sha256(&content), content))).await?;
+        let bytes = content.len() as u64;
+        // Without the comparison, a damaged object would spread to all later backups.
+        if let Some(name) = self.reusable.get(&sha256)
+            && self.store.read(name, bytes).await.is_ok_and(|stored| stored == content)
+        {
+            return Ok(ObjectRef { name: name.clone(), bytes, sha256 });
+        }
+        let name = format!("{}{sha256}", self.prefix);
+        self.store.write(&name, content).await?;
+        Ok(ObjectRef { name, bytes, sha256 })
+    }
+}
+
+/// A chunk's table, and its position among all chunks of the backup.
+type ChunkKey = (RelationId, usize);
+
+struct BackupWriter<'a> {
+    store: &'a RepositoryStore,
+    snapshot: &'a dyn BackupSnapshot,
+    options: BackupOptions,
+    progress: &'a Progress,
+    uploader: Arc<Uploader>,
+    uploads: JoinSet<Result<(ChunkKey, Chunk)>>,
+    chunks: BTreeMap<ChunkKey, Chunk>,
+    bytes: u64,
+    written_bytes: u64,
+}
+
+impl BackupWriter<'_> {
+    async fn write(&mut self, id: String, sources: &BlobStores) -> Result<BackupSummary> {
+        let moment = self.snapshot.moment();
+        let tables = self.write_tables().await?;
+        self.snapshot.validate().await?;
+        let manifest =
+            Manifest { catalog: moment.catalog.without_secrets(), sequences: moment.sequences.clone(), tables };
+        self.write_blobs(&manifest, sources).await?;
+        self.progress.set_phase("writing the manifest");
+        let summary = BackupSummary {
+            id,
+            cluster: moment.cluster,
+            taken_at: moment.taken_at,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            tables: manifest.tables.len() as u64,
+            rows: manifest.tables.values().flatten().map(|chunk| chunk.rows).sum(),
+            bytes: self.bytes,
+            written_bytes: self.written_bytes,
+            pause_micros: moment.pause.as_micros() as u64,
+            log: moment.log,
+            salvage: self.options.salvage.take(),
+            manifest: self.uploader.upload(move || seal_json(manifest.catalog.format, &manifest)).await?,
+            finished_at: now(),
+        };
+        let name = format!("{SUMMARIES}{}", summary.id);
+        let published = async {
+            self.store.write(&name, seal_json(BACKUP_FORMAT, &summary)?).await?;
+            // If the term has ended, another node's retention may have removed the chunks in the meantime.
+            self.snapshot.validate().await
+        };
+        if let Err(error) = published.await {
+            self.store.remove(&name).await?;
+            return Err(error);
+        }
+        Ok(summary)
+    }
+
+    async fn write_tables(&mut self) -> Result<BTreeMap<RelationId, Vec<Chunk>>> {
+        let catalog = &self.snapshot.moment().catalog;
+        let mut tables: BTreeMap<RelationId, Vec<Chunk>> = BTreeMap::new();
+        self.progress.set_total(self.snapshot.estimated_rows());
+        for table in catalog.tables.values() {
+            if has_backed_up_rows(catalog, table) {
+                self.progress.set_phase(format!("copying {}", table.name));
+                tables.insert(table.id, vec![]);
+                for fragment in &table.fragments {
+                    self.write_fragment(table, fragment.id).await?;
+                }
+            }
+        }
+        self.await_uploads(0).await?;
+        for ((table, _), chunk) in std::mem::take(&mut self.chunks) {
+            tables.entry(table).or_default().push(chunk);
+        }
+        Ok(tables)
+    }
+
+    async fn write_fragment(&mut self, table: &Arc<Table>, fragment: FragmentId) -> Result<()> {
+        let mut batches = self.snapshot.scan(table, fragment).await?;
+        let (mut encoder, mut next) = (ChunkEncoder::new(table), batches.try_next().await?);
+        while let Some(batch) = next {
+            let encode = blocking(move || Ok((encoder.push(&batch)?, encoder)));
+            let complete;
+            ((complete, encoder), next) = try_join(encode, batches.try_next()).await?;
+            for chunk in complete {
+                self.start_upload(table.id, fragment, chunk).await?;
+            }
+        }
+        match encoder.finish() {
+            Some(chunk) => self.start_upload(table.id, fragment, chunk).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn start_upload(&mut self, table: RelationId, fragment: FragmentId, chunk: EncodedChunk) -> Result<()> {
+        self.await_uploads(CONCURRENT_UPLOADS - 1).await?;
+        let (uploader, key) = (self.uploader.clone(), (table, self.chunks.len() + self.uploads.len()));
+        let EncodedChunk { rows, payload } = chunk;
+        self.uploads.spawn(async move {
+            let object = uploader.upload(move || envelope::compress(&payload)).await?;
+            Ok((key, Chunk { fragment, rows, object }))
+        });
+        Ok(())
+    }
+
+    /// Waits until at most `limit` uploads are pending.
+    async fn await_uploads(&mut self, limit: usize) -> Result<()> {
+        while self.uploads.len() > limit
+            && let Some(upload) = self.uploads.join_next().await
+        {
+            let (key, chunk) = upload.map_err(task_error)??;
+            self.count(chunk.rows, chunk.object.bytes, chunk.object.name.starts_with(&self.uploader.prefix));
+            self.chunks.insert(key, chunk);
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, rows: u64, bytes: u64, is_new: bool) {
+        self.progress.advance(rows, bytes);
+        self.bytes += bytes;
+        self.written_bytes += if is_new { bytes } else { 0 };
+    }
+
+    async fn write_blobs(&mut self, manifest: &Manifest, sources: &BlobStores) -> Result<()> {
+        let (store, cluster, full) = (self.store, self.snapshot.moment().cluster, self.options.full);
+        let mut unreadable = 0_u64;
+        for (table, chunk) in blobs::chunks(manifest) {
+            self.progress.set_phase("copying blobs");
+            for group in blobs::in_chunk(store, table, chunk).await?.chunks(CONCURRENT_BLOBS) {
+                let results = match full {
+                    true => join_all(group.iter().map(|blob| blobs::write(store, cluster, blob, sources))).await,
+                    false => join_all(group.iter().map(|blob| blobs::copy(store, cluster, blob, sources))).await,
+                };
+                for (blob, result) in group.iter().zip(results) {
+                    match result {
+                        Err(e) if self.options.salvage.is_some() && e.kind() != ErrorKind::DiskFull => unreadable += 1,
+                        written => self.count(0, blob.bytes, written? > 0),
+                    }
+                }
+            }
+        }
+        if let Some(problems) = self.options.salvage.as_mut().filter(|_| unreadable > 0) {
+            problems.push(format!("The content of {unreadable} blobs could not be copied."));
+        }
+        Ok(())
+    }
+
+    /// Removes the chunks that this attempt has written.
+    async fn discard(&mut self) -> Result<()> {
+        while self.uploads.join_next().await.is_some() {}
+        // After the end of the term, another node's backup may be reusing them.
+        self.snapshot.validate().await?;
+        let mut entries = self.store.list(&self.uploader.prefix);
+        while let Some(entry) = entries.try_next().await? {
+            self.store.remove(&entry.name).await?;
+        }
+        Ok(())
+    }
+}
+
+fn seal_json(format: u32, value: &impl Serialize) -> Result<Vec<u8>> {
+    let json = serde_json::to_vec(value).map_err(|e| Error::internal(format!("could not encode a manifest: {e}")))?;
+    envelope::seal(format, &json)
+}

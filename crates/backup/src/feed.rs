@@ -1,0 +1,240 @@
+//! Reads a changefeed's events from a repository: the rows of a backup, and then the change log.
+//!
+//! The tables of each transaction are those that the changefeed had in the catalog of that time.
+//!
+//! Invariant: a reader that starts at a batch's position returns exactly the events after that batch.
+
+use crate::log::{LogArchive, LogEnd, LogEvent, LogReader};
+use crate::{Chunk, RepositoryStore};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Row, Table, Value};
+use atoll_ports::change_log::{LoggedAction, LoggedChange, Stamp};
+use atoll_ports::changefeed::{ChangeEvent, FeedPhase, FeedPosition};
+use atoll_ports::site::RowChange;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// The size in bytes after which a batch ends with its transaction.
+const TARGET_BATCH_BYTES: usize = 1 << 20;
+/// The size in bytes after which a batch ends within a transaction.
+const MAX_BATCH_BYTES: usize = 8 << 20;
+/// The approximate size of an event without its rows.
+const EVENT_BYTES: usize = 256;
+/// The number of transactions after which a batch ends even if it has no events.
+const MAX_BATCH_TRANSACTIONS: usize = 100_000;
+
+/// Reads the events of one changefeed. It must be discarded after an error or a cancelled call.
+pub struct FeedReader {
+    feed: RelationId,
+    store: RepositoryStore,
+    archive: LogArchive,
+    position: FeedPosition,
+    log: Option<LogReader>,
+    /// The last catalog that was read from the log, with its stamp.
+    logged_catalog: Option<(Stamp, Arc<Catalog>)>,
+    /// The unread chunks of the snapshot, once its manifest has been read.
+    chunks: Option<VecDeque<(Arc<Table>, Chunk)>>,
+    unit: Unit,
+}
+
+/// The transaction or snapshot that is being read.
+struct Unit {
+    catalog: Arc<Catalog>,
+    stamp: Stamp,
+    /// The number of events that have been read, including those that were published before.
+    count: u64,
+    pending: VecDeque<ChangeEvent>,
+}
+
+impl Unit {
+    fn new(catalog: Arc<Catalog>, stamp: Stamp) -> Self {
+        Unit { catalog, stamp, count: 0, pending: VecDeque::new() }
+    }
+
+    fn push(&mut self, table: &Arc<Table>, (before, after): (Option<Row>, Option<Row>), is_snapshot: bool) {
+        let (catalog, table, stamp, number) = (self.catalog.clone(), table.clone(), self.stamp, self.count);
+        self.pending.push_back(ChangeEvent { catalog, table, stamp, number, before, after, is_snapshot });
+        self.count += 1;
+    }
+
+    fn table_ids(&self, feed: RelationId) -> &[RelationId] {
+        self.catalog.changefeeds.get(&feed).map_or(&[], |feed| &feed.tables)
+    }
+}
+
+/// The outcome of reading from the repository once.
+#[derive(PartialEq, Eq)]
+enum Step {
+    WithinTransaction,
+    Boundary,
+    End,
+}
+
+impl FeedReader {
+    /// Creates a reader.
+    pub fn new(feed: RelationId, store: RepositoryStore, position: FeedPosition) -> Self {
+        let archive = LogArchive::new(store.objects().clone(), position.after.log);
+        let unit = Unit::new(Arc::new(Catalog::initial()), position.after.stamp);
+        FeedReader { feed, store, archive, position, log: None, logged_catalog: None, chunks: None, unit }
+    }
+
+    /// Returns the position after the last batch.
+    pub fn position(&self) -> &FeedPosition {
+        &self.position
+    }
+
+    /// Returns the next events. The log is complete up to `archived`. The position may advance without any events.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState` at a gap or if the log has expired, or the repository's error.
+    pub async fn next_batch(&mut self, archived: Stamp) -> Result<Vec<ChangeEvent>> {
+        let (mut events, mut bytes, mut transactions) = (vec![], 0, 0);
+        while bytes < MAX_BATCH_BYTES {
+            if let Some(event) = self.unit.pending.pop_front() {
+                if event.number >= self.position.offset {
+                    bytes +=
+                        EVENT_BYTES + event.before.iter().chain(&event.after).flatten().map(Value::size).sum::<usize>();
+                    self.position.offset = event.number + 1;
+                    events.push(event);
+                }
+                continue;
+            }
+            let step = match self.read(archived).await {
+                Ok(step) => step,
+                Err(error) if events.is_empty() => return Err(error),
+                // Publish everything before the error, which the next call meets again.
+                Err(_) => {
+                    (self.log, self.chunks) = (None, None);
+                    Step::End
+                }
+            };
+            transactions += usize::from(step == Step::Boundary);
+            let is_full = bytes >= TARGET_BATCH_BYTES || transactions >= MAX_BATCH_TRANSACTIONS;
+            if step == Step::End || (step == Step::Boundary && is_full) {
+                break;
+            }
+        }
+        Ok(events)
+    }
+
+    async fn read(&mut self, archived: Stamp) -> Result<Step> {
+        match self.position.phase.clone() {
+            FeedPhase::Log => self.read_log(archived).await,
+            FeedPhase::Snapshot { backup: None, .. } => Ok(Step::End),
+            FeedPhase::Snapshot { backup: Some(backup), truncates } => self.read_snapshot(&backup, truncates).await,
+            FeedPhase::Gap(message) => Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
+                .hint("Continue with ALTER CHANGEFEED ... SKIP GAP, or publish all rows again with RESTART.")),
+        }
+    }
+
+    async fn read_snapshot(&mut self, backup: &str, truncates: bool) -> Result<Step> {
+        let Some(chunks) = &mut self.chunks else {
+            return self.open_snapshot(backup, truncates).await.map(|()| Step::WithinTransaction);
+        };
+        match chunks.pop_front() {
+            Some((_, chunk)) if self.unit.count + chunk.rows <= self.position.offset => self.unit.count += chunk.rows,
+            Some((table, chunk)) => {
+                for row in self.store.rows(&table, &chunk).await? {
+                    self.unit.push(&table, (None, Some(row)), true);
+                }
+            }
+            None => {
+                (self.position.phase, self.position.offset) = (FeedPhase::Log, 0);
+                return Ok(Step::End);
+            }
+        }
+        Ok(Step::WithinTransaction)
+    }
+
+    async fn open_snapshot(&mut self, backup: &str, truncates: bool) -> Result<()> {
+        let mut manifest = self.store.manifest(&self.store.find(Some(backup)).await.map_err(suggest_restart)?).await?;
+        let (catalog, chunks) = (Arc::new(manifest.catalog), self.chunks.insert(VecDeque::new()));
+        self.unit = Unit::new(catalog.clone(), self.position.after.stamp);
+        let tables: Vec<_> = self.unit.table_ids(self.feed).iter().filter_map(|id| catalog.tables.get(id)).collect();
+        for table in tables {
+            if truncates {
+                self.unit.push(table, (None, None), true);
+            }
+            chunks.extend(manifest.tables.remove(&table.id).into_iter().flatten().map(|chunk| (table.clone(), chunk)));
+        }
+        Ok(())
+    }
+
+    async fn read_log(&mut self, archived: Stamp) -> Result<Step> {
+        let after = self.position.after.stamp;
+        if self.log.is_none() && archived <= after {
+            return Ok(Step::End);
+        }
+        let log = self.log.get_or_insert_with(|| self.archive.read(after, LogEnd::Stamp(archived)));
+        Ok(match log.next().await.map_err(suggest_restart)? {
+            Some(LogEvent::Begin { stamp, catalog }) => {
+                let logged = match self.logged_catalog.take().filter(|(loaded, _)| *loaded == catalog) {
+                    Some(logged) => logged,
+                    None => (catalog, Arc::new(self.archive.catalog(catalog).await?)),
+                };
+                self.unit = Unit::new(self.logged_catalog.insert(logged).1.clone(), stamp);
+                Step::WithinTransaction
+            }
+            Some(LogEvent::Change(change)) => self.add(change),
+            Some(LogEvent::Commit) => {
+                (self.position.after.stamp, self.position.offset) = (self.unit.stamp, 0);
+                Step::Boundary
+            }
+            None => {
+                self.position.after.stamp = log.position();
+                self.log = None;
+                Step::End
+            }
+        })
+    }
+
+    fn add(&mut self, LoggedChange { table, action }: LoggedChange) -> Step {
+        let unit = &mut self.unit;
+        let Some(table) =
+            unit.catalog.tables.get(&table).filter(|_| unit.table_ids(self.feed).contains(&table)).cloned()
+        else {
+            return Step::WithinTransaction;
+        };
+        match action {
+            LoggedAction::Rows(rows) => {
+                let is_copy = rows.is_copy;
+                for change in rows.into_changes(&table) {
+                    let images = match change {
+                        RowChange::Insert(new) => (None, Some(new)),
+                        RowChange::Update { old, new } if looks_unchanged(&table, &old, &new) => continue,
+                        RowChange::Update { old, new } => (Some(old), Some(new)),
+                        RowChange::Delete(old) => (Some(old), None),
+                    };
+                    unit.push(&table, images, is_copy);
+                }
+            }
+            LoggedAction::Truncate => unit.push(&table, (None, None), false),
+            LoggedAction::Rewrite => unit.push(&table, (None, None), true),
+            // A gap takes the number of an event, so that a position can lie after it.
+            LoggedAction::Gap(cause) => {
+                unit.count += 1;
+                if unit.count > self.position.offset {
+                    let name = unit.catalog.display_name(&table.name);
+                    let message = format!("the change log has a gap for table \"{name}\": {cause}");
+                    (self.position.phase, self.position.offset) = (FeedPhase::Gap(message), unit.count);
+                    return Step::End;
+                }
+            }
+        }
+        Step::WithinTransaction
+    }
+}
+
+/// Returns true if an update changes no visible column, as when an index is built.
+fn looks_unchanged(table: &Table, old: &Row, new: &Row) -> bool {
+    table.columns.iter().zip(old.iter().zip(new)).all(|(column, (old, new))| column.hidden || old.is_same_as(new))
+}
+
+/// Adds the remedy to an error about something that the repository no longer has.
+fn suggest_restart(error: Error) -> Error {
+    match error.kind() {
+        ErrorKind::NotInPrerequisiteState | ErrorKind::DataCorrupted | ErrorKind::UndefinedObject => {
+            error.hint("ALTER CHANGEFEED ... RESTART publishes all rows again.")
+        }
+        _ => error,
+    }
+}

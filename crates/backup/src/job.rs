@@ -1,0 +1,69 @@
+//! The clock, the progress counters and the thread pool of long-running jobs.
+//!
+//! Invariant: compression, hashing and decoding run through [`blocking`], never on a runtime's worker thread.
+
+use atoll_model::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinError;
+
+/// Returns the current time, in microseconds since the Unix epoch.
+pub fn now() -> i64 {
+    chrono::Utc::now().timestamp_micros()
+}
+
+/// Runs CPU-heavy work on the blocking thread pool.
+///
+/// # Errors
+/// Those of `work`, or `AdminShutdown`.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(task_error)?
+}
+
+pub(crate) fn task_error(error: JoinError) -> Error {
+    let kind = if error.is_cancelled() { ErrorKind::AdminShutdown } else { ErrorKind::Internal };
+    Error::new(kind, format!("a background task has failed: {error}"))
+}
+
+/// The progress of a job at one time.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ProgressReport {
+    /// The current step.
+    pub phase: String,
+    /// The number of rows processed.
+    pub rows: u64,
+    /// The estimated total number of rows.
+    pub total_rows: u64,
+    /// The compressed size of the processed data.
+    pub bytes: u64,
+}
+
+/// The progress of a running job, which other tasks can read.
+#[derive(Debug, Default)]
+pub struct Progress(Mutex<ProgressReport>);
+
+impl Progress {
+    /// Sets the expected number of rows, and restarts the counts.
+    pub fn set_total(&self, rows: u64) {
+        let mut report = self.0.lock();
+        (report.rows, report.total_rows, report.bytes) = (0, rows, 0);
+    }
+
+    /// Counts processed data.
+    pub fn advance(&self, rows: u64, bytes: u64) {
+        let mut report = self.0.lock();
+        report.rows += rows;
+        report.bytes += bytes;
+        report.total_rows = report.total_rows.max(report.rows);
+    }
+
+    /// Names the current step.
+    pub fn set_phase(&self, phase: impl Into<String>) {
+        self.0.lock().phase = phase.into();
+    }
+
+    /// Returns the current values.
+    pub fn get(&self) -> ProgressReport {
+        self.0.lock().clone()
+    }
+}

@@ -1,0 +1,38 @@
+//! Backups, restores, the change log and changefeeds, and the repository that stores them.
+//!
+//! | Object | Content |
+//! |---|---|
+//! | `backups/ID` | A [`BackupSummary`]. Writing it publishes the backup |
+//! | `data/CLUSTER/ID_SHA256` | A [`Chunk`] of rows or a [`Manifest`], first written by the backup `ID` |
+//! | `blobs/CLUSTER/OBJECT` | The content of a blob |
+//! | `log/STAMP/…` | The change [`log`] that was turned on at this stamp |
+//!
+//! Invariant: the content of an object never changes, and every byte that is read is covered by a checksum.
+
+pub mod blobs;
+mod chunk;
+mod create;
+pub mod envelope;
+pub mod feed;
+mod job;
+mod listing;
+pub mod log;
+mod manifest;
+pub mod restore;
+mod retention;
+mod store;
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
+mod values;
+mod verify;
+
+pub use blobs::BlobStores;
+pub use create::{BackupOptions, create_backup, last_attempt, next_backup_id};
+pub use job::{Progress, ProgressReport, blocking, now};
+pub use listing::{ListedBackup, list_backups};
+pub use manifest::{BackupSummary, Chunk, Manifest, ObjectRef, sha256};
+pub use retention::apply_retention;
+pub use store::RepositoryStore;
+pub use verify::{Verified, verify_backups};

@@ -1,0 +1,183 @@
+//! Moves captured changes from the sites to the repository.
+//!
+//! Invariant: a segment's span is durable before the segment is written, and its changes are deleted only afterwards.
+//! After a crash, the next archiver therefore writes the same segment. A segment that lies beyond the durable span must
+//! come from a copy of the data directory.
+
+use super::{LogArchive, segment};
+use atoll_model::{BLOBS_TABLE, Catalog, Error, ErrorKind, RelationId, Result, Row};
+use atoll_ports::change_log::{
+    CapturedSegment, ChangeCapture, LogEvent, LogStatus, LoggedAction, LoggedChange, SequencePositions, Span, SpanKind,
+    Stamp,
+};
+use atoll_ports::objects::ObjectStore;
+use atoll_ports::site::RowChange;
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, TryStreamExt as _};
+use std::sync::Arc;
+
+/// The longest time without a segment, in microseconds. An empty segment proves that nothing has changed.
+const MAX_IDLE_MICROS: i64 = 10_000_000;
+
+/// Copies the content of a blob to the repository, given its row.
+pub type CopyBlob = Arc<dyn Fn(Row) -> BoxFuture<'static, Result<()>> + Send + Sync>;
+
+/// What one coordinator remembers between rounds of archiving.
+#[derive(Default)]
+pub struct Archiver {
+    /// The end of the archive, if the last round has confirmed it.
+    confirmed: Option<Stamp>,
+    /// The newest catalog in the repository, and its table of blobs.
+    catalog: Option<(Stamp, Option<RelationId>)>,
+    /// The sequences and the end time of the last segment that was not empty.
+    sequences: SequencePositions,
+    last_change: i64,
+}
+
+impl Archiver {
+    /// Archives the next segment, and updates `status`.
+    ///
+    /// # Errors
+    /// Any error from the sites or the repository. Pass it to [`Archiver::handle_failure`].
+    pub async fn archive(
+        &mut self,
+        capture: &dyn ChangeCapture,
+        status: &mut LogStatus,
+        store: Arc<dyn ObjectStore>,
+        copy_blob: CopyBlob,
+    ) -> Result<()> {
+        let archive = LogArchive::new(store, status.archived.log);
+        if self.confirmed != Some(status.archived.stamp) || status.pending.is_some() {
+            self.catalog = None;
+            if recover(&archive, status).await? {
+                capture.store(status).await?;
+            }
+            self.confirmed = Some(status.archived.stamp);
+        }
+        let captured = capture.read(status).await?;
+        let span = captured.span;
+        if !captured.is_idle || captured.sequences != self.sequences {
+            (self.sequences, self.last_change) = (captured.sequences.clone(), span.through.time);
+        }
+        let idle_interval = MAX_IDLE_MICROS.min((span.through.time - self.last_change) / 8);
+        if (0..idle_interval).contains(&(span.through.time - span.after.time)) && status.error.is_none() {
+            return Ok(());
+        }
+        if status.pending != Some(span) {
+            begin(capture, status, span).await?;
+        }
+        self.write(capture, status, &archive, captured, copy_blob).await?;
+        (status.archived.stamp, status.pending, status.error) = (span.through, None, None);
+        capture.store(status).await?;
+        self.confirmed = Some(span.through);
+        capture.trim(status, span.through).await
+    }
+
+    async fn write(
+        &mut self,
+        capture: &dyn ChangeCapture,
+        status: &LogStatus,
+        archive: &LogArchive,
+        captured: CapturedSegment,
+        copy_blob: CopyBlob,
+    ) -> Result<()> {
+        let CapturedSegment { span, catalogs, sequences, mut events, .. } = captured;
+        let mut blob_tables = vec![];
+        for stamp in catalogs {
+            if self.catalog.is_none_or(|(written, _)| written != stamp) {
+                let catalog = capture.catalog(status, stamp).await?;
+                let blobs = blob_table(&catalog);
+                if archive.find(&archive.catalog_name(stamp)).await?.is_none() {
+                    archive.write_catalog(stamp, catalog).await?;
+                }
+                self.catalog = Some((stamp, blobs));
+            }
+            blob_tables.extend(self.catalog.and_then(|(_, blobs)| blobs));
+        }
+        blob_tables.dedup();
+        for table in blob_tables {
+            let copy_blob = copy_blob.clone();
+            events = events.and_then(move |event| copy_blobs(event, table, copy_blob.clone())).boxed();
+        }
+        archive.store.write(&archive.segment_name(span), segment::encode(archive.log, span, sequences, events)).await
+    }
+
+    /// Records why archiving has failed. If a site holds more than `max_log` bytes, discards the captured changes.
+    ///
+    /// # Errors
+    /// Any error from storing the status.
+    pub async fn handle_failure(
+        capture: &dyn ChangeCapture,
+        status: &mut LogStatus,
+        error: &Error,
+        max_log: u64,
+    ) -> Result<()> {
+        let message =
+            error.hint_text().map_or(error.message().to_owned(), |hint| format!("{}. {hint}", error.message()));
+        if status.error.as_ref() != Some(&message) {
+            tracing::warn!(%error, "could not archive the change log; retrying");
+            status.error = Some(message);
+            capture.store(status).await?;
+        }
+        let Some(through) = capture.overflow(status, max_log).await? else { return Ok(()) };
+        let span = Span { after: status.archived.stamp, through, kind: SpanKind::Lost };
+        begin(capture, status, span).await?;
+        capture.trim(status, through).await
+    }
+}
+
+/// Makes the span of the next segment durable.
+async fn begin(capture: &dyn ChangeCapture, status: &mut LogStatus, span: Span) -> Result<()> {
+    let last_gap = if span.kind == SpanKind::Complete { status.last_gap } else { span.through };
+    let next = LogStatus { pending: Some(span), last_gap, ..status.clone() };
+    capture.store(&next).await?;
+    *status = next;
+    if span.kind == SpanKind::Lost {
+        metrics::counter!("atoll_change_log_gaps_total").increment(1);
+        tracing::error!("changes were lost or exceeded max_log, so later times can be restored only from a new backup");
+    }
+    Ok(())
+}
+
+/// Compares the status with the repository. Returns true if that has completed the pending segment.
+async fn recover(archive: &LogArchive, status: &mut LogStatus) -> Result<bool> {
+    let is_written = match status.pending {
+        Some(span) => archive.find(&archive.segment_name(span)).await?.is_some(),
+        None => false,
+    };
+    if let Some(span) = status.pending.take_if(|_| is_written) {
+        status.archived.stamp = span.through;
+    }
+    let end = status.archived.stamp;
+    let mut segments = archive.segments(Some(end)).await?;
+    if segments.is_empty() {
+        segments = archive.segments(None).await?;
+    }
+    // An attempt that seemed to fail may have written the segment that a lost span has replaced.
+    let is_replaced = |span: Span| status.pending.is_some_and(|lost| lost.kind == SpanKind::Lost && span.after == end);
+    if segments.iter().any(|segment| segment.span.through > end && !is_replaced(segment.span)) {
+        let message = "the repository has a later change log, so this data directory is a copy or was restored";
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
+            .hint("To start a new log, turn the repository's log off and on again."));
+    }
+    Ok(is_written)
+}
+
+fn blob_table(catalog: &Catalog) -> Option<RelationId> {
+    catalog.table(BLOBS_TABLE).map(|table| table.id)
+}
+
+/// Copies the blobs whose rows an event writes to `table`, and returns the event.
+async fn copy_blobs(event: LogEvent<Vec<u8>>, table: RelationId, copy_blob: CopyBlob) -> Result<LogEvent<Vec<u8>>> {
+    if let LogEvent::Change(bytes) = &event
+        && postcard::from_bytes::<RelationId>(bytes) == Ok(table)
+        && let Ok(LoggedChange { action: LoggedAction::Rows(rows), .. }) = postcard::from_bytes(bytes)
+    {
+        for change in rows.changes {
+            if let RowChange::Insert(row) | RowChange::Update { new: row, .. } = change {
+                copy_blob(row).await?;
+            }
+        }
+    }
+    Ok(event)
+}

@@ -1,0 +1,240 @@
+//! The archive of the change log.
+//!
+//! | Object below `log/STAMP/` | Content |
+//! |---|---|
+//! | `segments/PERIOD/AFTER-THROUGH.KIND` | The transactions of a [`Span`] |
+//! | `catalogs/PERIOD/STAMP` | The catalog that the transaction with this stamp committed |
+//!
+//! A period is about an hour, which keeps directories small.
+//!
+//! Invariant: each segment begins where the previous one ends, so the names alone show which times are restorable and
+//! whether a segment is missing. Only the marker of a lost span may overlap another segment.
+
+mod archiver;
+mod reader;
+mod segment;
+#[cfg(test)]
+mod tests;
+
+pub use archiver::{Archiver, CopyBlob};
+pub use atoll_ports::change_log::LogEvent;
+pub use reader::{LogEnd, LogReader};
+
+use crate::{blocking, envelope};
+use atoll_model::{CATALOG_FORMAT, Catalog, Error, ErrorKind, Result};
+use atoll_ports::change_log::{LogPosition, Span, SpanKind, Stamp};
+use atoll_ports::objects::{ObjectEntry, ObjectStore};
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use std::fmt;
+use std::sync::Arc;
+
+/// The number of low bits of a time that do not affect its period.
+const PERIOD_BITS: u32 = 32;
+
+/// A segment in the repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Segment {
+    span: Span,
+    bytes: u64,
+}
+
+/// The objects of one change log in a repository.
+#[derive(Clone)]
+pub struct LogArchive {
+    store: Arc<dyn ObjectStore>,
+    log: Stamp,
+}
+
+impl LogArchive {
+    /// Opens the log that was turned on at the stamp `log`.
+    pub fn new(store: Arc<dyn ObjectStore>, log: Stamp) -> Self {
+        LogArchive { store, log }
+    }
+
+    /// Reads the transactions that follow a stamp.
+    pub fn read(&self, after: Stamp, end: LogEnd) -> LogReader {
+        LogReader::new(self.clone(), after, end)
+    }
+
+    /// Reads the catalog that a [`LogEvent::Begin`] refers to.
+    ///
+    /// # Errors
+    /// `DataCorrupted` if its object is missing or damaged, or any error from the store.
+    pub async fn catalog(&self, stamp: Stamp) -> Result<Catalog> {
+        let name = self.catalog_name(stamp);
+        let entry = self.find(&name).await?.ok_or_else(|| damaged(&name, "it is missing"))?;
+        let chunks: Vec<Bytes> = self.store.read(&name, 0..entry.bytes).await?.try_collect().await?;
+        blocking(move || {
+            let json = open_envelope(&name, CATALOG_FORMAT, &chunks.concat())?;
+            let (stored, catalog): (Stamp, Catalog) = serde_json::from_slice(&json).map_err(|e| damaged(&name, e))?;
+            if stored == stamp { Ok(catalog) } else { Err(damaged(&name, "it has the content of another object")) }
+        })
+        .await
+    }
+
+    async fn write_catalog(&self, stamp: Stamp, catalog: Catalog) -> Result<()> {
+        let bytes = blocking(move || {
+            let json = serde_json::to_vec(&(stamp, &catalog)).map_err(|error| Error::internal(error.to_string()))?;
+            envelope::seal(catalog.written_format(), &json)
+        });
+        let bytes = Bytes::from(bytes.await?);
+        self.store.write(&self.catalog_name(stamp), stream::iter([Ok(bytes)]).boxed()).await
+    }
+
+    /// Returns, for each backup, the first and the last time to which all tables can be restored from it.
+    ///
+    /// # Errors
+    /// Any error from the store.
+    pub async fn intervals(&self, backups: &[Stamp]) -> Result<Vec<(i64, i64)>> {
+        let segments = self.segments(None).await?;
+        Ok(backups.iter().map(|backup| (backup.time, restorable_until(&segments, *backup))).collect())
+    }
+
+    /// Reads all segments and catalogs from a stamp up to the next lost span. Returns the number of segments.
+    ///
+    /// # Errors
+    /// `DataCorrupted` if an object is missing or damaged, or any error from the store.
+    pub async fn verify(&self, after: Stamp) -> Result<u64> {
+        let mut segments = self.segments(None).await?;
+        segments.retain(|segment| segment.span.through > after);
+        let readable = segments.iter().take_while(|segment| segment.span.kind != SpanKind::Lost).count();
+        let end = segments.get(readable).map_or(LogEnd::Latest, |lost| LogEnd::Stamp(lost.span.after));
+        let (mut reader, mut verified) = (self.read(after, end), None);
+        while let Some(event) = reader.next().await? {
+            if let LogEvent::Begin { catalog, .. } = event
+                && verified.replace(catalog) != Some(catalog)
+            {
+                self.catalog(catalog).await?;
+            }
+        }
+        Ok(readable as u64)
+    }
+
+    fn prefix(&self) -> String {
+        format!("log/{}/", self.log)
+    }
+
+    fn directory(&self, kind: &str, stamp: Stamp) -> String {
+        format!("{}{kind}/{}/", self.prefix(), stamp.time >> PERIOD_BITS)
+    }
+
+    fn catalog_name(&self, stamp: Stamp) -> String {
+        format!("{}{stamp}", self.directory("catalogs", stamp))
+    }
+
+    fn segment_name(&self, Span { after, through, kind }: Span) -> String {
+        format!("{}{after}-{through}.{}", self.directory("segments", after), extension(kind))
+    }
+
+    async fn find(&self, name: &str) -> Result<Option<ObjectEntry>> {
+        let entries: Vec<ObjectEntry> = self.store.list(name).try_collect().await?;
+        Ok(entries.into_iter().find(|entry| entry.name == name))
+    }
+
+    /// Lists in order the segments that begin in the period of a stamp, or all segments.
+    async fn segments(&self, period: Option<Stamp>) -> Result<Vec<Segment>> {
+        let all = || format!("{}segments/", self.prefix());
+        self.list_segments(&period.map_or_else(all, |stamp| self.directory("segments", stamp))).await
+    }
+
+    /// Lists the segments that begin exactly at a stamp.
+    async fn successors(&self, after: Stamp) -> Result<Vec<Segment>> {
+        self.list_segments(&format!("{}{after}", self.directory("segments", after))).await
+    }
+
+    async fn list_segments(&self, prefix: &str) -> Result<Vec<Segment>> {
+        let (mut entries, mut segments) = (self.store.list(prefix), vec![]);
+        while let Some(entry) = entries.try_next().await? {
+            segments.extend(parse_span(&entry.name).map(|span| Segment { span, bytes: entry.bytes }));
+        }
+        segments.sort();
+        Ok(segments)
+    }
+
+    /// Removes the objects that the transactions after a stamp do not need.
+    async fn remove_before(&self, stamp: Stamp) -> Result<u64> {
+        let (mut entries, mut catalogs, mut removed) = (self.store.list(&self.prefix()), vec![], 0);
+        while let Some(ObjectEntry { name, written_at, .. }) = entries.try_next().await? {
+            let is_abandoned = name.ends_with(".part") && written_at < stamp.time - (1 << PERIOD_BITS);
+            if is_abandoned || parse_span(&name).is_some_and(|span| span.through < stamp) {
+                self.store.remove(&name).await?;
+                removed += 1;
+            }
+            catalogs.extend(name.rsplit('/').next().and_then(Stamp::parse).filter(|catalog| *catalog <= stamp));
+        }
+        catalogs.sort();
+        catalogs.pop();
+        for catalog in &catalogs {
+            self.store.remove(&self.catalog_name(*catalog)).await?;
+        }
+        Ok(removed + catalogs.len() as u64)
+    }
+}
+
+/// Removes from each log what precedes the oldest of its positions in `kept`. Returns the number of objects.
+///
+/// # Errors
+/// Any error from the store.
+pub async fn remove_expired(store: &Arc<dyn ObjectStore>, kept: &[LogPosition]) -> Result<u64> {
+    let (mut oldest, mut removed) = (kept.to_vec(), 0);
+    oldest.sort_by_key(|position| (position.log, position.stamp));
+    oldest.dedup_by_key(|position| position.log);
+    for LogPosition { log, stamp } in oldest {
+        removed += LogArchive::new(store.clone(), log).remove_before(stamp).await?;
+    }
+    Ok(removed)
+}
+
+/// Removes a log that has been turned off. Returns the number of objects.
+///
+/// # Errors
+/// Any error from the store.
+pub async fn remove_log(store: &Arc<dyn ObjectStore>, log: Stamp) -> Result<u64> {
+    let (mut entries, mut removed) = (store.list(&LogArchive::new(store.clone(), log).prefix()), 0);
+    while let Some(entry) = entries.try_next().await? {
+        store.remove(&entry.name).await?;
+        removed += 1;
+    }
+    Ok(removed)
+}
+
+fn restorable_until(segments: &[Segment], backup: Stamp) -> i64 {
+    let mut position = backup;
+    for Segment { span, .. } in segments.iter().filter(|segment| segment.span.through > backup) {
+        match span.kind {
+            _ if span.after > position => break,
+            SpanKind::Complete => position = span.through,
+            SpanKind::TableGap => return span.through.time - 1,
+            SpanKind::Lost => break,
+        }
+    }
+    position.time
+}
+
+fn extension(kind: SpanKind) -> &'static str {
+    match kind {
+        SpanKind::Complete => "log",
+        SpanKind::TableGap => "gap",
+        SpanKind::Lost => "lost",
+    }
+}
+
+fn parse_span(name: &str) -> Option<Span> {
+    let (range, suffix) = name.rsplit('/').next()?.split_once('.')?;
+    let (after, through) = range.split_once('-')?;
+    let kind =
+        [SpanKind::Complete, SpanKind::TableGap, SpanKind::Lost].into_iter().find(|k| extension(*k) == suffix)?;
+    Some(Span { after: Stamp::parse(after)?, through: Stamp::parse(through)?, kind })
+}
+
+fn open_envelope(name: &str, format: u32, bytes: &[u8]) -> Result<Vec<u8>> {
+    envelope::open(format, bytes).map_err(|error| match error.kind() {
+        ErrorKind::NotSupported => error,
+        _ => damaged(name, error.message()),
+    })
+}
+
+fn damaged(name: &str, reason: impl fmt::Display) -> Error {
+    Error::new(ErrorKind::DataCorrupted, format!("object \"{name}\" of the change log is damaged: {reason}"))
+}

@@ -1,0 +1,152 @@
+//! Reads a range of the log, segment by segment.
+//!
+//! Invariant: the reader returns every transaction from its start to its end, or an error.
+
+use super::segment::SegmentReader;
+use super::{LogArchive, Segment};
+use atoll_model::{Error, ErrorKind, Result, SqlType, Value, text};
+use atoll_ports::change_log::{LogEvent, SequencePositions, SpanKind, Stamp};
+use std::collections::VecDeque;
+
+/// The point at which a reader stops.
+#[derive(Clone, Copy, Debug)]
+pub enum LogEnd {
+    /// After the transactions up to this stamp.
+    Stamp(Stamp),
+    /// Before the first transaction that committed after this time, in microseconds since the Unix epoch.
+    Time(i64),
+    /// At the end of the archive.
+    Latest,
+}
+
+impl LogEnd {
+    fn excludes(self, stamp: Stamp) -> bool {
+        match self {
+            LogEnd::Stamp(end) => stamp > end,
+            LogEnd::Time(end) => stamp.time > end,
+            LogEnd::Latest => false,
+        }
+    }
+}
+
+/// Reads transactions in the order of their stamps. It cannot continue after an error or a cancelled call.
+pub struct LogReader {
+    archive: LogArchive,
+    end: LogEnd,
+    position: Stamp,
+    /// The stamp of the transaction that is being read.
+    current: Stamp,
+    sequences: SequencePositions,
+    segment: Option<SegmentReader>,
+    /// The last listing, or `None` before the first.
+    listed: Option<VecDeque<Segment>>,
+}
+
+impl LogReader {
+    pub(super) fn new(archive: LogArchive, after: Stamp, end: LogEnd) -> Self {
+        let (sequences, segment, listed) = Default::default();
+        LogReader { archive, end, position: after, current: after, sequences, segment, listed }
+    }
+
+    /// Returns a stamp up to which all transactions have been returned, and after which none has been completed.
+    pub fn position(&self) -> Stamp {
+        self.position
+    }
+
+    /// Returns positions of sequences that are not behind any row that has been read.
+    pub fn sequences(&self) -> &SequencePositions {
+        &self.sequences
+    }
+
+    /// Returns the next event, or `None` at the end.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState` if the archive has a gap or ends too early. `DataCorrupted` if a segment is missing or
+    /// damaged.
+    pub async fn next(&mut self) -> Result<Option<LogEvent>> {
+        while !self.end.excludes(Stamp { time: self.position.time.saturating_add(1), ..self.position }) {
+            let Some(reader) = &mut self.segment else {
+                let Some(segment) = Box::pin(self.find_segment()).await? else { break };
+                self.segment = Some(SegmentReader::new(self.archive.clone(), segment));
+                continue;
+            };
+            let event = reader.next(&mut self.sequences).await?;
+            match &event {
+                Some(LogEvent::Begin { stamp, .. }) => self.current = *stamp,
+                Some(_) => {}
+                None => (self.current, self.segment) = (reader.segment.span.through, None),
+            }
+            if self.current <= self.position {
+                continue;
+            }
+            if self.end.excludes(self.current) {
+                if let LogEnd::Stamp(end) = self.end {
+                    self.position = end;
+                }
+                self.end = LogEnd::Stamp(self.position);
+                break;
+            }
+            if matches!(event, None | Some(LogEvent::Commit)) {
+                self.position = self.current;
+            }
+            if event.is_some() {
+                return Ok(event);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Finds the segment that continues from the current position, with the smallest listing that has it.
+    async fn find_segment(&mut self) -> Result<Option<Segment>> {
+        let position = self.position;
+        // A changefeed that keeps up reads one segment at a time.
+        if self.listed.is_none() && matches!(self.end, LogEnd::Stamp(_)) {
+            self.listed = Some(self.archive.successors(position).await?.into());
+        }
+        let listed = self.listed.get_or_insert_default();
+        for period in [Some(position), None] {
+            if covering(listed, position)?.is_none() {
+                *listed = self.archive.segments(period).await?.into();
+            }
+        }
+        let unavailable = |message: String| {
+            Error::new(ErrorKind::NotInPrerequisiteState, message)
+                .hint("SHOW BACKUPS lists the times that can be restored.")
+        };
+        let since = time_text(position);
+        match (covering(listed, position)?, listed.front()) {
+            (Some(Segment { span, .. }), _) if span.kind == SpanKind::Lost => {
+                Err(unavailable(format!("the change log has a gap from {since} to {}", time_text(span.through)))
+                    .detail("The changes exceeded max_log before they could be archived, or a site lost them."))
+            }
+            (Some(segment), _) => Ok(Some(segment)),
+            (None, Some(later)) => {
+                let message = format!("the change log from {since} to {} is missing", time_text(later.span.after));
+                Err(Error::new(ErrorKind::DataCorrupted, message)
+                    .detail("Its segments have expired, or were removed from the repository."))
+            }
+            (None, None) if matches!(self.end, LogEnd::Latest) => Ok(None),
+            (None, None) => Err(unavailable(format!("the change log is archived only until {since}"))),
+        }
+    }
+}
+
+/// Drops the segments that end at `position` or earlier, and returns the one that continues from it.
+fn covering(listed: &mut VecDeque<Segment>, position: Stamp) -> Result<Option<Segment>> {
+    while listed.front().is_some_and(|segment| segment.span.through <= position) {
+        listed.pop_front();
+    }
+    let covering = listed.iter().take_while(|s| s.span.after <= position).filter(|s| s.span.through > position);
+    let mut readable = covering.clone().filter(|segment| segment.span.kind != SpanKind::Lost);
+    let first = readable.next();
+    if readable.next().is_some() {
+        let message = format!("the change log has two different continuations after {}", time_text(position));
+        return Err(Error::new(ErrorKind::DataCorrupted, message)
+            .detail("A copy of the data directory has archived to the same repository."));
+    }
+    Ok(first.or(covering.last()).copied())
+}
+
+fn time_text(stamp: Stamp) -> String {
+    text::to_text(&SqlType::TimestampTz(None), &Value::TimestampTz(stamp.time))
+}

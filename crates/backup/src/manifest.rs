@@ -1,0 +1,125 @@
+//! The descriptions of a backup, and the names of its objects.
+//!
+//! Invariant: a manifest lists all chunks of its backup, including reused ones, so no backup depends on another.
+
+use crate::envelope::corrupted;
+use atoll_model::{Catalog, ClusterId, FragmentId, RelationId, Result, Table};
+use atoll_ports::change_log::LogPosition;
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The format of summaries, manifests and chunks. A manifest's envelope has the format of its catalog instead.
+pub(crate) const BACKUP_FORMAT: u32 = 1;
+
+/// The prefix of the names of summaries.
+pub(crate) const SUMMARIES: &str = "backups/";
+
+/// The suffix of an object whose write was interrupted.
+pub(crate) const PARTIAL_SUFFIX: &str = ".part";
+
+/// The name and expected content of an object.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectRef {
+    /// The name within the repository.
+    pub name: String,
+    /// The size.
+    pub bytes: u64,
+    /// The checksum, in hexadecimal.
+    pub sha256: String,
+}
+
+/// The short description of a complete backup.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BackupSummary {
+    /// The backup's ID. Later backups have greater IDs.
+    pub id: String,
+    /// The cluster that was backed up.
+    pub cluster: ClusterId,
+    /// The time of the snapshot, in microseconds since the Unix epoch.
+    pub taken_at: i64,
+    /// The time at which the backup was complete.
+    pub finished_at: i64,
+    /// The release of Atoll that wrote the backup.
+    pub version: String,
+    /// The number of tables.
+    pub tables: u64,
+    /// The number of rows.
+    pub rows: u64,
+    /// The stored size of all chunks and blobs.
+    pub bytes: u64,
+    /// The part of `bytes` that the repository did not have yet.
+    pub written_bytes: u64,
+    /// How long commits were paused.
+    pub pause_micros: u64,
+    /// The snapshot's position in the change log, if the log was on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<LogPosition>,
+    /// Set if the backup was salvaged and may be inconsistent. Describes its known problems.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub salvage: Option<Vec<String>>,
+    /// The backup's manifest.
+    pub manifest: ObjectRef,
+}
+
+/// The contents of a backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Manifest {
+    /// The catalog, [without secrets](Catalog::without_secrets).
+    pub catalog: Catalog,
+    /// The `last_value` and `is_called` of each sequence.
+    pub sequences: BTreeMap<RelationId, (i64, bool)>,
+    /// The chunks of each table, fragment by fragment. They have all columns of the table in `catalog`.
+    pub tables: BTreeMap<RelationId, Vec<Chunk>>,
+}
+
+impl Manifest {
+    /// Returns the definition of a table that has chunks.
+    pub(crate) fn table(&self, id: RelationId) -> Result<&Arc<Table>> {
+        self.catalog.tables.get(&id).ok_or_else(|| corrupted(format!("the catalog of the backup has no table {id}")))
+    }
+
+    pub(crate) fn into_chunk_names(self) -> impl Iterator<Item = String> {
+        self.tables.into_values().flatten().map(|chunk| chunk.object.name)
+    }
+}
+
+/// Consecutive rows of a fragment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Chunk {
+    /// The fragment.
+    pub fragment: FragmentId,
+    /// The number of rows.
+    pub rows: u64,
+    /// The object that stores them.
+    pub object: ObjectRef,
+}
+
+/// Returns the prefix of the names of a cluster's chunks and manifests.
+pub(crate) fn data_prefix(cluster: ClusterId) -> String {
+    format!("data/{:016x}/", cluster.0)
+}
+
+/// Splits the name of a chunk or manifest into the ID of the backup that wrote it, and its checksum.
+pub(crate) fn split_data_name(name: &str) -> Option<(&str, &str)> {
+    name.rsplit('/').next()?.split_once('_')
+}
+
+/// Returns the SHA-256 of some bytes, in hexadecimal.
+pub fn sha256(bytes: &[u8]) -> String {
+    hexadecimal(digest(&SHA256, bytes).as_ref())
+}
+
+pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The format of the time at the start of a backup's ID. A random suffix follows it.
+pub(crate) const ID_TIME_FORMAT: &str = "%Y%m%d-%H%M%S%.3f";
+
+/// Returns the time in a backup's ID, or `None` if the text is not an ID.
+pub(crate) fn time_of_id(id: &str) -> Option<chrono::NaiveDateTime> {
+    let (time, _) = id.rsplit_once('-').filter(|(_, suffix)| u16::from_str_radix(suffix, 16).is_ok())?;
+    chrono::NaiveDateTime::parse_from_str(time, ID_TIME_FORMAT).ok()
+}

@@ -1,0 +1,255 @@
+//! Reduces the logged changes of a table to the last image of each key. Intermediate states are never loaded, because
+//! they need not satisfy the table's final constraints.
+//!
+//! Invariant: memory is bounded. If the images do not fit, the backup's rows and the changes are partitioned by a hash
+//! of the key, recursively, as in a Grace hash join. Partitioning preserves the order of each key's changes.
+
+use super::spool::{Spool, SpoolFile};
+use atoll_model::{ColumnId, RelationId, Result, Row, Table, Value, hash_values};
+use atoll_ports::change_log::{LoggedAction, LoggedChange, LoggedRows};
+use atoll_ports::site::RowChange;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+/// Maximum size of the changes that wait to be written to a file.
+const BUFFER_BYTES: usize = 4 << 20;
+/// The number of bits of a key's hash that select its partition at one level.
+const PARTITION_BITS: u32 = 6;
+
+/// The changes of a table since a backup.
+pub(super) struct TableChanges {
+    /// Pairs of column IDs and row changes, since the table was last emptied.
+    pub(super) rows: Spool,
+    /// True if the rows of the backup no longer count.
+    pub(super) is_emptied: bool,
+    /// The reason why the rows are unknown.
+    pub(super) gap: Option<String>,
+}
+
+/// Groups the changes of a log by table.
+pub(super) struct LogSpool {
+    pub(super) tables: BTreeMap<RelationId, TableChanges>,
+    file: Arc<SpoolFile>,
+    buffered: usize,
+}
+
+impl LogSpool {
+    pub(super) fn new(file: Arc<SpoolFile>) -> Self {
+        LogSpool { tables: BTreeMap::new(), file, buffered: 0 }
+    }
+
+    pub(super) fn add(&mut self, change: LoggedChange) -> Result<()> {
+        let new = |is_emptied| TableChanges { rows: Spool::new(&self.file), is_emptied, gap: None };
+        let table = self.tables.entry(change.table).or_insert_with(|| new(false));
+        match change.action {
+            LoggedAction::Rows(rows) => self.buffered += table.rows.push(&(rows.columns, rows.changes))?,
+            LoggedAction::Truncate | LoggedAction::Rewrite => *table = new(true),
+            LoggedAction::Gap(cause) => table.gap = Some(cause.to_string()),
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.buffered > BUFFER_BYTES
+    }
+
+    pub(super) fn flush(&mut self) -> Result<()> {
+        self.buffered = 0;
+        self.tables.values_mut().try_for_each(|table| table.rows.flush_above(0))
+    }
+}
+
+/// A row, and whether it exists after a change.
+type Image = (Row, bool);
+
+/// Visits the images in [`TableChanges::rows`] until `visit` returns false. Returns true if it never did.
+fn visit_log(table: &Table, log: &Spool, mut visit: impl FnMut(Image) -> Result<bool>) -> Result<bool> {
+    log.visit(|(columns, changes): (Vec<ColumnId>, Vec<RowChange>)| {
+        for change in (LoggedRows { columns, changes, is_copy: false }).into_changes(table) {
+            let image = match change {
+                RowChange::Insert(row) | RowChange::Update { new: row, .. } => (row, true),
+                RowChange::Delete(row) => (row, false),
+            };
+            if !visit(image)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    })
+}
+
+/// A key that is compared as in SQL, so `1.0` equals `1.00`.
+struct Key(Vec<Value>);
+
+impl Key {
+    fn hash_code(&self) -> u64 {
+        hash_values(&self.0.iter().collect::<Vec<_>>())
+    }
+}
+
+/// Orders the values of keys. An array in a key can contain NULL.
+fn compare(a: &[Value], b: &[Value]) -> Ordering {
+    let mut orders = a.iter().zip(b).map(|pair| match pair {
+        (Value::Array(a), Value::Array(b)) => compare(a, b),
+        (a, b) => a.compare(b).unwrap_or_else(|| a.is_null().cmp(&b.is_null())),
+    });
+    orders.find(|order| order.is_ne()).unwrap_or(a.len().cmp(&b.len()))
+}
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Key) -> bool {
+        compare(&self.0, &other.0).is_eq()
+    }
+}
+
+impl Eq for Key {}
+
+impl Hash for Key {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(self.hash_code());
+    }
+}
+
+/// The last image of each changed key, or `None` if its row was deleted.
+#[derive(Default)]
+pub(super) struct LastImages {
+    rows: HashMap<Key, Option<Row>>,
+    bytes: usize,
+}
+
+impl LastImages {
+    /// Reduces the changes of a table. Returns `None` if the images need more than `limit` bytes.
+    pub(super) fn of_log(table: &Table, log: &Spool, limit: usize) -> Result<Option<Self>> {
+        let mut images = LastImages::default();
+        Ok(visit_log(table, log, |image| Ok(images.put(table, image) <= limit))?.then_some(images))
+    }
+
+    /// Records an image, and returns the size of all.
+    fn put(&mut self, table: &Table, (row, exists): Image) -> usize {
+        let (key, row) = (Key(table.key_of(&row)), exists.then_some(row));
+        let entry_bytes = size_of::<(Key, Row)>() + row_bytes(&key.0);
+        self.bytes += row.as_deref().map_or(0, row_bytes);
+        match self.rows.insert(key, row) {
+            Some(old) => self.bytes -= old.as_deref().map_or(0, row_bytes),
+            None => self.bytes += entry_bytes,
+        }
+        self.bytes
+    }
+
+    /// Returns true if a row of the backup was changed or deleted.
+    pub(super) fn supersedes(&self, table: &Table, row: &[Value]) -> bool {
+        !self.rows.is_empty() && self.rows.contains_key(&Key(table.key_of(row)))
+    }
+
+    /// Removes the rows that exist and returns them in key order. Their keys remain.
+    pub(super) fn take_rows(&mut self) -> Vec<Row> {
+        let mut rows: Vec<_> = self.rows.iter_mut().filter_map(|(key, row)| Some((key, row.take()?))).collect();
+        rows.sort_unstable_by(|(a, _), (b, _)| compare(&a.0, &b.0));
+        rows.into_iter().map(|(_, row)| row).collect()
+    }
+}
+
+pub(super) fn row_bytes(row: &[Value]) -> usize {
+    row.iter().map(Value::size).sum()
+}
+
+/// The images of a table's rows, partitioned by key.
+pub(super) struct Partitions {
+    table: Arc<Table>,
+    /// The partitions, each with the number of hash bits that its keys have in common.
+    spools: Vec<(Spool, u32)>,
+    /// The number of hash bits that all keys have in common.
+    shift: u32,
+}
+
+impl Partitions {
+    pub(super) fn new(table: Arc<Table>, file: &Arc<SpoolFile>, shift: u32) -> Self {
+        let spools = (0..1_usize << PARTITION_BITS).map(|_| (Spool::new(file), shift + PARTITION_BITS)).collect();
+        Partitions { table, spools, shift }
+    }
+
+    fn add(&mut self, image: &Image) -> Result<()> {
+        let position = (Key(self.table.key_of(&image.0)).hash_code() >> self.shift) as usize % self.spools.len();
+        let (spool, _) = &mut self.spools[position];
+        spool.push(image)?;
+        spool.flush_above(BUFFER_BYTES >> PARTITION_BITS)
+    }
+
+    /// Adds rows of the backup, which must precede the log.
+    pub(super) fn add_rows(&mut self, rows: Vec<Row>) -> Result<()> {
+        rows.into_iter().try_for_each(|row| self.add(&(row, true)))
+    }
+
+    pub(super) fn add_log(&mut self, log: &Spool) -> Result<()> {
+        visit_log(&self.table.clone(), log, |image| self.add(&image).map(|()| true)).map(drop)
+    }
+
+    /// Removes and returns about `limit` bytes of final rows. Nothing may be added afterwards.
+    pub(super) fn next_rows(&mut self, limit: usize) -> Result<Option<Vec<Row>>> {
+        while let Some((spool, shift)) = self.spools.pop() {
+            let mut images = LastImages::default();
+            // A single row can exceed the limit.
+            if spool.visit(|image| Ok(images.put(&self.table, image) <= limit || shift >= u64::BITS))? {
+                return Ok(Some(images.take_rows()));
+            }
+            let mut parts = Partitions::new(self.table.clone(), &spool.new_file()?, shift);
+            spool.visit(|image: Image| parts.add(&image).map(|()| true))?;
+            self.spools.extend(parts.spools);
+        }
+        Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use atoll_model::{Column, SqlType};
+    use rand::{Rng as _, SeedableRng as _};
+
+    #[test]
+    fn reduction_equals_replay_under_any_memory_limit() -> Result<()> {
+        let ids = vec![ColumnId(1), ColumnId(2)];
+        let columns = ids.iter().map(|id| Column::new(*id, "c", SqlType::Int4)).collect();
+        let table = Arc::new(Table { key: vec![ids[0]], ..Table::new(RelationId(1), "t".into(), columns) });
+        let row = |key: i32, value: i32| vec![Value::Int4(key), Value::Int4(value)];
+        let backup: Vec<Row> = (0..1000).map(|key| row(key, -1)).collect();
+        let mut replayed: BTreeMap<i32, Row> = (0..).zip(backup.clone()).collect();
+        let (file, mut rng) = (SpoolFile::create(std::env::temp_dir())?, rand::rngs::StdRng::seed_from_u64(1));
+        let mut log = Spool::new(&file);
+        for value in 0..3000 {
+            let key = rng.random_range(0..1500);
+            let change = match replayed.insert(key, row(key, value)) {
+                None => RowChange::Insert(row(key, value)),
+                Some(old) if rng.random() => RowChange::Update { old, new: row(key, value) },
+                Some(old) => {
+                    replayed.remove(&key);
+                    RowChange::Delete(old)
+                }
+            };
+            log.push(&(&ids, vec![change]))?;
+            log.flush_above(500)?;
+        }
+        let check = |mut rows: Vec<Row>| {
+            rows.sort_by(|a, b| compare(a, b));
+            assert!(rows.iter().eq(replayed.values()));
+        };
+        let mut images = LastImages::of_log(&table, &log, usize::MAX)?.expect("the images should fit");
+        let mut rows = images.take_rows();
+        rows.extend(backup.iter().filter(|row| !images.supersedes(&table, row)).cloned());
+        check(rows);
+        for limit in [500, 20_000] {
+            assert!(LastImages::of_log(&table, &log, limit)?.is_none());
+            let (mut partitions, mut all) = (Partitions::new(table.clone(), &file, 0), vec![]);
+            partitions.add_rows(backup.clone())?;
+            partitions.add_log(&log)?;
+            while let Some(rows) = partitions.next_rows(limit)? {
+                assert!(rows.iter().map(|row| row_bytes(row)).sum::<usize>() <= limit);
+                all.extend(rows);
+            }
+            check(all);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,238 @@
+//! Loads the rows of one table into its staging table, in concurrent transactions of bounded size.
+//!
+//! Invariant: each key is inserted once and never changed, so the transactions do not conflict, and embedded sites
+//! write them as bulk loads.
+
+use super::RestoreTarget;
+use super::changes::{LastImages, Partitions, row_bytes};
+use super::source::TableInput;
+use super::spool::Spool;
+use crate::{Chunk, blobs, blocking};
+use atoll_model::{BLOBS_TABLE, Error, ErrorKind, RelationName, Result, Row, RowPlacement, Table, Value};
+use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::task::JoinSet;
+
+/// The number of concurrent transactions.
+const WRITERS: usize = 3;
+/// The number of consecutive chunks for each task, which usually fit in one transaction. Fewer cause more compaction.
+const TASK_CHUNKS: usize = 32;
+/// Maximum size of the rows in one transaction, counted for each replica.
+const TRANSACTION_BYTES: usize = 208 << 20;
+/// The same for replica groups, which replicate a transaction when it commits.
+const GROUP_TRANSACTION_BYTES: usize = 1 << 20;
+/// The same for leaderless tables, whose commits wait only briefly for the other replicas.
+const LEADERLESS_TRANSACTION_BYTES: usize = 64 << 10;
+/// Maximum size of the rows in one request to a site.
+const WRITE_BYTES: usize = 1 << 20;
+/// Maximum size of the images of changed rows in memory.
+const IMAGE_BYTES: usize = 64 << 20;
+
+/// Loads one table.
+pub(super) struct TableLoader {
+    pub(super) target: RestoreTarget,
+    pub(super) input: TableInput,
+    pub(super) staging: RelationName,
+}
+
+/// The work of one task.
+enum Batch {
+    /// The rows of these chunks that have no later image.
+    Chunks(Vec<Chunk>, Arc<LastImages>),
+    Rows(Vec<Row>),
+}
+
+impl TableLoader {
+    /// Loads the table, with the changes in `log`. Returns the number of rows.
+    pub(super) async fn run(self, log: Option<Spool>) -> Result<u64> {
+        let (table, loader) = (self.input.table.clone(), Arc::new(self));
+        let mut tasks = Tasks { loader: loader.clone(), running: JoinSet::new(), rows: 0 };
+        let mut images = LastImages::default();
+        if let Some(log) = log {
+            match blocking(move || Ok((LastImages::of_log(&table, &log, IMAGE_BYTES)?, log))).await? {
+                (None, log) => return loader.run_partitioned(log, tasks).await,
+                (Some(reduced), _) => images = reduced,
+            }
+        }
+        let (changed, images) = blocking(move || Ok((images.take_rows(), Arc::new(images)))).await?;
+        for chunks in loader.input.chunks.chunks(TASK_CHUNKS) {
+            tasks.start(Batch::Chunks(chunks.to_vec(), images.clone())).await?;
+        }
+        tasks.start(Batch::Rows(changed)).await?;
+        tasks.wait_until(0).await
+    }
+
+    async fn run_partitioned(&self, log: Spool, mut tasks: Tasks) -> Result<u64> {
+        let mut parts = Partitions::new(self.input.table.clone(), &log.new_file()?, 0);
+        for chunk in &self.input.chunks {
+            let rows = self.input.rows(chunk).await?;
+            parts = blocking(move || parts.add_rows(rows).map(|()| parts)).await?;
+        }
+        parts = blocking(move || parts.add_log(&log).map(|()| parts)).await?;
+        while let (Some(rows), rest) = blocking(move || Ok((parts.next_rows(IMAGE_BYTES)?, parts))).await? {
+            parts = rest;
+            tasks.start(Batch::Rows(rows)).await?;
+        }
+        tasks.wait_until(0).await
+    }
+
+    async fn load(self: Arc<Self>, batch: Batch) -> Result<u64> {
+        let (mut writer, table) = (Writer { loader: &self, open: None, rows: 0 }, &self.input.table);
+        match batch {
+            Batch::Rows(rows) => writer.write(rows, None).await?,
+            Batch::Chunks(chunks, images) => {
+                for chunk in chunks {
+                    let mut rows = self.input.rows(&chunk).await?;
+                    rows.retain(|row| !images.supersedes(table, row));
+                    let position = table.fragment_position(chunk.fragment).filter(|_| self.input.keeps_placement);
+                    writer.write(rows, position.map(|position| table.fragments[position].name.as_str())).await?;
+                    self.target.progress.advance(0, chunk.object.bytes);
+                }
+            }
+        }
+        if let Some(open) = writer.open {
+            open.txn.commit().await?;
+        }
+        Ok(writer.rows)
+    }
+
+    /// Replaces the values that are only valid in the original cluster: hidden keys, and the locations of blobs.
+    async fn localize(&self, rows: &mut [Row]) -> Result<()> {
+        let table = &self.input.table;
+        if let (true, [position]) = (table.has_hidden_key(), table.key_positions().as_slice()) {
+            let first = self.target.cluster.sequences().row_ids(rows.len() as u32);
+            rows.iter_mut().zip(first..).for_each(|(row, id)| row[*position] = Value::Int8(id));
+        }
+        if table.name == RelationName::public(BLOBS_TABLE) {
+            for row in rows {
+                self.copy_blob(row).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy_blob(&self, row: &mut Row) -> Result<()> {
+        let ((store, site), blob) = (self.target.blobs.clone()?, blobs::from_row(row)?);
+        let name = format!("{:032x}", rand::random::<u128>());
+        match store.write(&name, blobs::read(&self.input.store, self.input.cluster, &blob).await?).await {
+            // The backup reports the loss. The row stays for its references, and an upload repairs it.
+            Err(error) if self.input.is_salvaged && error.kind() == ErrorKind::DataCorrupted => {}
+            written => written?,
+        }
+        for (column, value) in [("object", Value::Text(name)), ("site", site.map_or(Value::Null, Value::Text))] {
+            let position = self.input.table.position_of(column);
+            row[position.ok_or_else(|| Error::internal(format!("blobs have no column \"{column}\"")))?] = value;
+        }
+        Ok(())
+    }
+
+    async fn begin(&self) -> Result<OpenTransaction> {
+        let txn = self.target.begin();
+        loop {
+            txn.begin_statement().await?;
+            let catalog = txn.catalog();
+            let dropped = || Error::new(ErrorKind::UndefinedTable, "a staging table was dropped during the restore");
+            let table = catalog.table(&self.staging).cloned().ok_or_else(dropped)?;
+            match txn.lock_table(&table, TableLock::Write).await {
+                // A fragment has moved. The lock is now held, so the definition is stable.
+                Err(error) if error.kind() == ErrorKind::SerializationFailure => continue,
+                locked => locked?,
+            }
+            let has_group = table.fragments.iter().any(|own| own.replicas.iter().any(|site| catalog.is_group(*site)));
+            let remaining = match has_group {
+                _ if table.leaderless().is_some() => LEADERLESS_TRANSACTION_BYTES,
+                true => GROUP_TRANSACTION_BYTES,
+                false => TRANSACTION_BYTES / table.fragments.iter().fold(1, |most, own| own.replicas.len().max(most)),
+            };
+            return Ok(OpenTransaction { txn, table, remaining });
+        }
+    }
+}
+
+/// The tasks that load a table. Dropping this value aborts them.
+struct Tasks {
+    loader: Arc<TableLoader>,
+    running: JoinSet<Result<u64>>,
+    rows: u64,
+}
+
+impl Tasks {
+    async fn start(&mut self, batch: Batch) -> Result<()> {
+        self.wait_until(WRITERS - 1).await?;
+        self.running.spawn_on(self.loader.clone().load(batch), &self.loader.target.workers);
+        Ok(())
+    }
+
+    /// Waits until at most `count` tasks run. Returns the number of rows that the others have loaded.
+    async fn wait_until(&mut self, count: usize) -> Result<u64> {
+        while self.running.len() > count
+            && let Some(result) = self.running.join_next().await
+        {
+            self.rows += result.map_err(|error| Error::internal(format!("loading task failed: {error}")))??;
+        }
+        Ok(self.rows)
+    }
+}
+
+struct OpenTransaction {
+    txn: Arc<dyn Transaction>,
+    table: Arc<Table>,
+    /// The number of bytes after which the transaction commits.
+    remaining: usize,
+}
+
+impl OpenTransaction {
+    /// Inserts rows. `origin` names the fragment of their parent rows, if it is known.
+    async fn insert(&self, rows: Vec<Row>, origin: Option<&str>) -> Result<()> {
+        let origin = self.table.fragments.iter().position(|fragment| Some(fragment.name.as_str()) == origin);
+        let mut placed: BTreeMap<usize, Vec<Row>> = BTreeMap::new();
+        for row in rows {
+            let position = match (self.table.place(&row), origin) {
+                (RowPlacement::Fragment(position), _) | (RowPlacement::WithParent, Some(position)) => position,
+                _ => self.txn.place(&self.table, &row).await?,
+            };
+            placed.entry(position).or_default().push(row);
+        }
+        for (position, rows) in placed {
+            self.txn.load(&FragmentRef { table: self.table.clone(), position }, rows).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Divides rows among requests and transactions.
+struct Writer<'a> {
+    loader: &'a TableLoader,
+    open: Option<OpenTransaction>,
+    rows: u64,
+}
+
+impl Writer<'_> {
+    async fn write(&mut self, mut rows: Vec<Row>, origin: Option<&str>) -> Result<()> {
+        self.loader.localize(&mut rows).await?;
+        self.rows += rows.len() as u64;
+        let mut rows = rows.into_iter();
+        while !rows.as_slice().is_empty() {
+            let open = match self.open.take() {
+                Some(open) => open,
+                None => self.loader.begin().await?,
+            };
+            let (mut request, mut bytes) = (vec![], 0);
+            while bytes <= WRITE_BYTES.min(open.remaining)
+                && let Some(row) = rows.next()
+            {
+                bytes += row_bytes(&row);
+                request.push(row);
+            }
+            self.loader.target.progress.advance(request.len() as u64, 0);
+            open.insert(request, origin).await?;
+            match open.remaining.checked_sub(bytes) {
+                Some(remaining) => self.open = Some(OpenTransaction { remaining, ..open }),
+                None => _ = open.txn.commit().await?,
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+}

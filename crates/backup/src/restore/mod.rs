@@ -1,0 +1,198 @@
+//! Restores a backup, optionally rolled forward with the change log. Many transactions load staging tables in a
+//! temporary schema, and one commit then turns them into the restored tables.
+//!
+//! Invariant: nothing is visible before that commit. After a crash or a cancellation, the staging tables are dropped
+//! like the temporary tables of any session that has ended.
+
+mod changes;
+mod load;
+mod source;
+mod spool;
+
+pub use source::{RestoreSource, SourceOptions};
+
+use crate::Progress;
+use atoll_model::{
+    BOOTSTRAP_ROLE, Catalog, CatalogCommand, DatabaseId, Error, ErrorKind, Fragmentation, NamespaceCommand,
+    RestorePlan, RestoreScope, RestoreStep, Result, SchemaId, SessionKey, SiteMapping, Table,
+};
+use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_ports::objects::ObjectStore;
+use atoll_ports::site::BranchOptions;
+use load::TableLoader;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+/// The cluster that receives a restore.
+#[derive(Clone)]
+pub struct RestoreTarget {
+    /// The node that runs the restore.
+    pub cluster: Arc<dyn Cluster>,
+    /// The store for new blobs and the name of its site, or the reason why there is none.
+    pub blobs: Result<(Arc<dyn ObjectStore>, Option<String>)>,
+    /// The runtime for the loading tasks.
+    pub workers: Handle,
+    /// Receives the progress.
+    pub progress: Arc<Progress>,
+}
+
+impl RestoreTarget {
+    fn begin(&self) -> Arc<dyn Transaction> {
+        // A long transaction of another session must not waste the whole load.
+        self.cluster.begin(BranchOptions { lock_timeout: Duration::ZERO, ..BranchOptions::default() })
+    }
+
+    async fn commit(&self, commands: Vec<CatalogCommand>) -> Result<()> {
+        let txn = self.begin();
+        for command in commands {
+            txn.apply(command).await?;
+        }
+        txn.commit().await.map(drop)
+    }
+}
+
+/// A restore that is ready to run.
+pub struct Restore<'a> {
+    /// The state to restore.
+    pub source: RestoreSource,
+    /// The cluster to restore it into.
+    pub target: RestoreTarget,
+    /// The objects to restore.
+    pub scope: RestoreScope,
+    /// The replacements for the backup's sites.
+    pub sites: SiteMapping,
+    /// The name and the key of a temporary schema that the caller keeps registered.
+    pub staging: (String, SessionKey),
+    /// Adapts the stored SQL texts of the restored objects to the target.
+    pub adapt_texts: &'a TextAdapter<'a>,
+}
+
+/// Checks the texts that a plan adds between two catalogs of the target, and returns the command that adapts them.
+pub type TextAdapter<'a> = dyn Fn(&RestorePlan, &Catalog, &Catalog) -> Result<CatalogCommand> + Sync + 'a;
+
+/// The result of a restore.
+pub struct Restored {
+    /// The number of tables.
+    pub tables: u64,
+    /// The number of rows.
+    pub rows: u64,
+    /// The ways in which the restored objects differ from the original ones.
+    pub warnings: Vec<String>,
+}
+
+impl Restore<'_> {
+    /// Runs the restore.
+    ///
+    /// # Errors
+    /// Any error of the plan, the repository or a site. Unless it is indeterminate, the target is unchanged.
+    pub async fn run(mut self) -> Result<Restored> {
+        let plan = self.plan()?;
+        let mut warnings: Vec<String> = plan.warnings.iter().cloned().collect();
+        for table in plan.tables() {
+            warnings.extend(self.source.check_table(table)?);
+        }
+        self.target.progress.set_total(plan.tables().map(|table| self.source.estimated_rows(table.id)).sum());
+        self.target.commit(plan.new_groups.clone()).await?;
+        let result = Box::pin(self.load_and_publish()).await;
+        if result.is_err()
+            && let Err(error) = self.clean_up(&plan).await
+        {
+            tracing::warn!(%error, "could not clean up after a failed restore; its tables are dropped later");
+        }
+        Ok(Restored { tables: plan.tables().count() as u64, rows: result?, warnings })
+    }
+
+    fn plan(&self) -> Result<Arc<RestorePlan>> {
+        let (source, target) = (self.source.catalog.clone(), self.target.cluster.catalog());
+        RestorePlan::new(source, self.scope.clone(), &target, &self.sites).map(Arc::new)
+    }
+
+    async fn load_and_publish(&mut self) -> Result<u64> {
+        let plan = self.plan()?;
+        self.target.progress.set_phase("creating tables");
+        let schema = self.stage(&plan).await?;
+        let (mut tables, mut rows): (Vec<Arc<Table>>, u64) = (plan.tables().cloned().collect(), 0);
+        // A co-located row is placed by looking up its parent.
+        tables.sort_by_key(|table| ancestors(&self.source.catalog, table));
+        for table in tables {
+            let name = self.source.catalog.display_name(&table.name);
+            self.target.progress.set_phase(format!("loading {name}"));
+            let staging = RestorePlan::staging_name(schema, table.id);
+            let (input, changes) = self.source.take_table(table);
+            let loaded = TableLoader { target: self.target.clone(), input, staging }.run(changes).await;
+            rows += loaded.map_err(|error| error.within(format!("restoring table \"{name}\"")))?;
+        }
+        self.target.progress.set_phase("committing");
+        self.publish(&plan, schema).await.map(|()| rows)
+    }
+
+    fn staging_schema(&self, catalog: &Catalog) -> Option<SchemaId> {
+        catalog.schema(DatabaseId::DEFAULT, &self.staging.0).map(|schema| schema.id)
+    }
+
+    /// Creates the staging tables, and checks that they could be published.
+    async fn stage(&self, plan: &Arc<RestorePlan>) -> Result<SchemaId> {
+        let (txn, step) = (self.target.begin(), |step| CatalogCommand::Restore(plan.clone(), step));
+        let create = NamespaceCommand::CreateSchema {
+            database: DatabaseId::DEFAULT,
+            name: self.staging.0.clone(),
+            owner: BOOTSTRAP_ROLE.to_owned(),
+            temporary: Some(self.staging.1),
+        };
+        txn.apply(step(RestoreStep::ReserveIds)).await?;
+        txn.apply(CatalogCommand::Namespace(create)).await?;
+        let before = txn.catalog();
+        let schema = self.staging_schema(&before).ok_or_else(|| Error::internal("staging schema is missing"))?;
+        let staged = before.apply(&step(RestoreStep::Stage(schema)))?;
+        (self.adapt_texts)(plan, &before, &staged.apply(&step(RestoreStep::Publish(schema)))?)?;
+        txn.apply(step(RestoreStep::Stage(schema))).await.map_err(|error| self.name_table(plan, schema, error))?;
+        txn.commit().await.map(|_| schema)
+    }
+
+    /// Adds the name of the restored table to an error that names its staging table.
+    fn name_table(&self, plan: &RestorePlan, schema: SchemaId, error: Error) -> Error {
+        match plan.tables().find(|table| error.message().contains(&*RestorePlan::staging_name(schema, table.id))) {
+            Some(table) => {
+                error.within(format!("restoring table \"{}\"", self.source.catalog.display_name(&table.name)))
+            }
+            None => error,
+        }
+    }
+
+    async fn publish(&self, plan: &Arc<RestorePlan>, schema: SchemaId) -> Result<()> {
+        let txn = self.target.begin();
+        txn.lock_definitions(&[]).await?;
+        let before = txn.catalog();
+        txn.apply(CatalogCommand::Restore(plan.clone(), RestoreStep::Publish(schema))).await?;
+        let after = txn.catalog();
+        txn.apply((self.adapt_texts)(plan, &before, &after)?).await?;
+        let created: Vec<_> = after.sequences.values().filter(|new| !before.sequences.contains_key(&new.id)).collect();
+        for (old, new) in plan.sequences().into_iter().zip(created) {
+            let (value, is_called) = self.source.sequence_position(old).ok_or_else(|| {
+                Error::new(ErrorKind::DataCorrupted, format!("backup has no position for sequence \"{}\"", new.name))
+            })?;
+            self.target.cluster.sequences().set_sequence(new.id, value, is_called).await?;
+        }
+        txn.commit().await.map(drop)
+    }
+
+    /// Drops the staging tables, and the replica groups that `plan` has created.
+    async fn clean_up(&self, plan: &Arc<RestorePlan>) -> Result<()> {
+        let schema = self.staging_schema(&self.target.cluster.catalog());
+        let mut commands = vec![];
+        commands.extend(schema.map(|schema| CatalogCommand::Restore(plan.clone(), RestoreStep::Discard(schema))));
+        for group in &plan.new_groups {
+            if let CatalogCommand::CreateSite { name, .. } = group {
+                commands.push(CatalogCommand::DropSite { name: name.clone() });
+            }
+        }
+        self.target.commit(commands).await
+    }
+}
+
+/// Counts the tables from which a table's fragmentation is derived.
+fn ancestors(catalog: &Catalog, table: &Table) -> usize {
+    let Fragmentation::Derived { parent, .. } = &table.fragmentation else { return 0 };
+    catalog.tables.get(parent).map_or(0, |parent| 1 + ancestors(catalog, parent))
+}

@@ -1,0 +1,260 @@
+//! The state that a restore brings back: a backup, and the part of the change log that follows it.
+//!
+//! Invariant: the catalog, the sequences and the rows of all logged tables belong to the same commit.
+
+use super::changes::{LogSpool, TableChanges};
+use super::spool::{Spool, SpoolFile};
+use crate::log::{LogArchive, LogEnd, LogEvent};
+use crate::{BackupSummary, Chunk, Manifest, Progress, RepositoryStore, blocking};
+use atoll_model::{Catalog, ClusterId, Column, Error, ErrorKind, RelationId, Result, Row, Table, Value};
+use atoll_ports::cluster::Cluster;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Maximum time to wait until this cluster has archived a recent commit.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+const CHOOSE_BACKUP: &str = "Choose a backup from SHOW BACKUPS, and specify WITH (backup = '…').";
+
+/// Selects the state to restore.
+pub struct SourceOptions {
+    /// The ID of a backup, or `None` for the newest suitable one.
+    pub backup: Option<String>,
+    /// How far to apply the change log, if at all.
+    pub as_of: Option<LogEnd>,
+    /// True if a salvaged backup is acceptable.
+    pub salvaged: bool,
+    /// True to ignore the backups of other clusters, if this one has any.
+    pub prefers_own: bool,
+    /// The directory for temporary files.
+    pub spill_dir: PathBuf,
+}
+
+/// A state of a cluster, as a repository holds it.
+pub struct RestoreSource {
+    /// The definitions. The caller may remove objects and columns.
+    pub catalog: Catalog,
+    /// The backup that the state is based on.
+    pub backup: BackupSummary,
+    /// The time of the state, in microseconds since the Unix epoch.
+    pub time: i64,
+    store: RepositoryStore,
+    manifest: Manifest,
+    /// The changes since the backup, or `None` if the log is not applied.
+    changes: Option<BTreeMap<RelationId, TableChanges>>,
+}
+
+impl RestoreSource {
+    /// Reads a backup's manifest, and copies the changes that follow it to a temporary file.
+    ///
+    /// # Errors
+    /// - `UndefinedObject` if there is no such backup.
+    /// - `NotInPrerequisiteState` if the choice is ambiguous, or the time cannot be restored.
+    /// - `DataCorrupted`, or any other error of the repository.
+    pub async fn open(
+        store: &RepositoryStore,
+        cluster: &dyn Cluster,
+        options: SourceOptions,
+        progress: &Progress,
+    ) -> Result<Self> {
+        let backups = match options.backup.as_deref() {
+            Some(id) => vec![store.find(Some(id)).await?],
+            None => store.backups().await.map_err(|error| match error.kind() {
+                ErrorKind::DataCorrupted => error.hint(CHOOSE_BACKUP),
+                _ => error,
+            })?,
+        };
+        let own = cluster.backups().cluster();
+        let backup = choose(store, backups, own, &options)?;
+        let manifest = store.manifest(&backup).await?;
+        let (catalog, time) = (manifest.catalog.clone(), backup.taken_at);
+        let mut source = RestoreSource { catalog, backup, time, store: store.clone(), manifest, changes: None };
+        if source.backup.salvage.is_some() {
+            let keys = source.catalog.tables.values_mut().flat_map(|table| &mut Arc::make_mut(table).foreign_keys);
+            keys.for_each(|key| key.options.not_valid = true);
+        }
+        if let Some(end) = options.as_of {
+            progress.set_phase("reading the change log");
+            if source.backup.cluster == own {
+                await_archiver(cluster, if let LogEnd::Time(time) = end { time } else { crate::now() }).await?;
+            }
+            let directory = options.spill_dir;
+            source.roll_forward(end, blocking(move || SpoolFile::create(directory)).await?).await?;
+        }
+        Ok(source)
+    }
+
+    async fn roll_forward(&mut self, end: LogEnd, file: Arc<SpoolFile>) -> Result<()> {
+        let start = self.backup.log.ok_or_else(|| {
+            not_restorable(format!("backup {} has no change log", self.backup.id))
+                .hint("AS OF needs a backup that was taken while its repository had the option log 'on'.")
+        })?;
+        let requested = if let LogEnd::Time(time) = end { Some(time) } else { None };
+        let archive = LogArchive::new(self.store.objects().clone(), start.log);
+        let (mut reader, mut spool, mut last_catalog) = (archive.read(start.stamp, end), LogSpool::new(file), None);
+        while let Some(event) = reader.next().await? {
+            match event {
+                LogEvent::Begin { catalog, .. } => last_catalog = Some(catalog),
+                LogEvent::Change(change) => spool.add(change)?,
+                LogEvent::Commit => tokio::task::consume_budget().await,
+            }
+            if spool.is_full() {
+                spool = blocking(move || spool.flush().map(|()| spool)).await?;
+            }
+        }
+        if let Some(stamp) = last_catalog {
+            self.catalog = archive.catalog(stamp).await?;
+        }
+        self.time = requested.unwrap_or(reader.position().time);
+        self.manifest.sequences.extend(reader.sequences());
+        self.changes = Some(spool.tables);
+        Ok(())
+    }
+
+    /// Checks that a table's rows are known. Returns a warning if they are those of an earlier time.
+    pub(super) fn check_table(&self, table: &Table) -> Result<Option<String>> {
+        let Some(changes) = &self.changes else { return Ok(None) };
+        let name = self.catalog.display_name(&table.name);
+        let unknown = |cause: &str| {
+            not_restorable(format!("table \"{name}\" cannot be restored to this time"))
+                .detail(format!("It changed after backup {} in a way that is not logged: {cause}.", self.backup.id))
+                .hint(
+                    "Choose a time that SHOW BACKUPS lists as restorable, or restore other tables with RESTORE TABLE.",
+                )
+        };
+        if let Some(cause) = changes.get(&table.id).and_then(|changes| changes.gap.as_deref()) {
+            return Err(unknown(cause));
+        }
+        if table.leaderless().is_none() {
+            return Ok(None);
+        }
+        // Rows that have since been corrected could violate a newer constraint.
+        let fits = |old: &Arc<Table>| {
+            let is_same = |new: &Column| match old.position(new.id).map(|position| &old.columns[position]) {
+                Some(old) => old.ty == new.ty && old.declared == new.declared && (old.not_null || !new.not_null),
+                None => !new.not_null || !new.missing.is_null(),
+            };
+            old.key == table.key && table.columns.iter().all(is_same)
+        };
+        if !self.manifest.catalog.tables.get(&table.id).is_none_or(fits) {
+            return Err(unknown("a column of this leaderless table was altered"));
+        }
+        Ok(Some(format!("leaderless table \"{name}\" has the rows that it had in backup {}", self.backup.id)))
+    }
+
+    pub(super) fn estimated_rows(&self, table: RelationId) -> u64 {
+        self.manifest.tables.get(&table).into_iter().flatten().map(|chunk| chunk.rows).sum()
+    }
+
+    pub(super) fn sequence_position(&self, sequence: RelationId) -> Option<(i64, bool)> {
+        self.manifest.sequences.get(&sequence).copied()
+    }
+
+    /// Removes and returns the chunks of a table that still count, and the changes that follow them.
+    pub(super) fn take_table(&mut self, table: Arc<Table>) -> (TableInput, Option<Spool>) {
+        let changes = self.changes.as_mut().and_then(|changes| changes.remove(&table.id));
+        let is_emptied = changes.as_ref().is_some_and(|changes| changes.is_emptied);
+        let input = TableInput {
+            store: self.store.clone(),
+            cluster: self.backup.cluster,
+            chunks: self.manifest.tables.remove(&table.id).filter(|_| !is_emptied).unwrap_or_default(),
+            stored: self.manifest.catalog.tables.get(&table.id).unwrap_or(&table).clone(),
+            keeps_placement: self.changes.is_none(),
+            is_salvaged: self.backup.salvage.is_some(),
+            table,
+        };
+        (input, changes.map(|changes| changes.rows))
+    }
+}
+
+/// The rows of one table in a backup.
+pub(super) struct TableInput {
+    pub(super) store: RepositoryStore,
+    pub(super) cluster: ClusterId,
+    pub(super) chunks: Vec<Chunk>,
+    /// The definition to restore.
+    pub(super) table: Arc<Table>,
+    /// The definition in the backup.
+    stored: Arc<Table>,
+    /// True if each co-located row belongs to the fragment of its chunk.
+    pub(super) keeps_placement: bool,
+    pub(super) is_salvaged: bool,
+}
+
+impl TableInput {
+    /// Returns the rows of a chunk, with the columns to restore.
+    pub(super) async fn rows(&self, chunk: &Chunk) -> Result<Vec<Row>> {
+        let rows = self.store.rows(&self.stored, chunk).await?;
+        if self.stored.columns == self.table.columns {
+            return Ok(rows);
+        }
+        let sources: Vec<_> = self.table.columns.iter().map(|own| (self.stored.position(own.id), own)).collect();
+        let convert = |mut row: Row| {
+            let value = |(position, column): &(Option<usize>, &Column)| match position {
+                Some(position) => std::mem::replace(&mut row[*position], Value::Null),
+                None => column.missing.clone(),
+            };
+            sources.iter().map(value).collect::<Row>()
+        };
+        Ok(rows.into_iter().map(convert).collect())
+    }
+}
+
+/// Chooses among backups, which are ordered from the oldest to the newest.
+fn choose(
+    store: &RepositoryStore,
+    mut backups: Vec<BackupSummary>,
+    own: ClusterId,
+    options: &SourceOptions,
+) -> Result<BackupSummary> {
+    if backups.is_empty() {
+        return Err(Error::new(ErrorKind::UndefinedObject, format!("repository \"{}\" has no backups", store.name())));
+    }
+    if let Some(LogEnd::Time(time)) = options.as_of {
+        backups.retain(|backup| backup.log.map_or(backup.taken_at, |position| position.stamp.time) <= time);
+    }
+    if options.as_of.is_some() && options.backup.is_none() {
+        backups.retain(|backup| backup.salvage.is_none());
+    }
+    // A new cluster may already have backed up its empty state.
+    let is_new = !backups.iter().any(|backup| backup.cluster == own && backup.tables > 0);
+    if is_new && backups.iter().any(|backup| backup.cluster != own) {
+        backups.retain(|backup| backup.cluster != own);
+    } else if options.prefers_own {
+        backups.retain(|backup| backup.cluster == own);
+    }
+    let newest = backups.pop().ok_or_else(|| {
+        not_restorable("no backup was taken before this time".to_owned()).hint("SHOW BACKUPS lists the backups.")
+    })?;
+    // A restored cluster succeeds the original. Clusters that take turns are unrelated.
+    if backups.iter().skip_while(|other| other.cluster != newest.cluster).any(|other| other.cluster != newest.cluster) {
+        return Err(not_restorable(format!("repository \"{}\" has backups of several clusters", store.name()))
+            .detail(format!("The newest suitable backup is {}.", newest.id))
+            .hint(CHOOSE_BACKUP));
+    }
+    if newest.salvage.is_some() && !options.salvaged {
+        return Err(not_restorable(format!("backup {} was salvaged and may be inconsistent", newest.id))
+            .detail("It can lack fragments, and can have parts of transactions.")
+            .hint("Specify WITH (salvaged = true) to accept that, or choose another using WITH (backup = '…')."));
+    }
+    Ok(newest)
+}
+
+/// Gives this cluster's archiver some time to reach `time`, unless that is in the future.
+async fn await_archiver(cluster: &dyn Cluster, time: i64) -> Result<()> {
+    let started = Instant::now();
+    while time <= crate::now()
+        && started.elapsed() < ARCHIVE_TIMEOUT
+        && cluster.change_log().status().await?.is_some_and(|status| status.archived.stamp.time < time)
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn not_restorable(message: String) -> Error {
+    Error::new(ErrorKind::NotInPrerequisiteState, message)
+}

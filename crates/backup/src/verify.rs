@@ -1,0 +1,152 @@
+//! Checks that backups can be restored, by reading everything that a restore would read.
+//!
+//! Invariant: damage does not end the check, so the error counts all damaged objects that it can reach.
+
+use crate::blobs::{self, CONCURRENT_BLOBS};
+use crate::job::Progress;
+use crate::log::LogArchive;
+use crate::manifest::{BackupSummary, Chunk, Manifest};
+use crate::store::RepositoryStore;
+use atoll_model::{Blob, ClusterId, Error, ErrorKind, RelationId, Result};
+use atoll_ports::change_log::Stamp;
+use futures::TryStreamExt as _;
+use futures::future::join_all;
+use std::collections::{BTreeMap, HashSet};
+
+const CONCURRENT_CHUNKS: usize = 4;
+
+/// The number of damaged objects that the error names.
+const MAX_REPORTED: usize = 20;
+
+/// A backup that has passed the check.
+#[derive(Clone, Debug)]
+pub struct Verified {
+    /// The backup.
+    pub backup: BackupSummary,
+    /// The number of its objects. The first backup of a change log also counts the log's segments.
+    pub objects: u64,
+}
+
+/// Checks backups, which must be ordered from oldest to newest, and the change log after them.
+///
+/// # Errors
+/// `DataCorrupted` with the damaged objects in its detail, `UndefinedObject` if there are no backups, or any error from
+/// the store.
+pub async fn verify_backups(
+    store: &RepositoryStore,
+    backups: Vec<BackupSummary>,
+    progress: &Progress,
+) -> Result<Vec<Verified>> {
+    if backups.is_empty() {
+        return Err(Error::new(ErrorKind::UndefinedObject, format!("repository \"{}\" has no backups", store.name())));
+    }
+    progress.set_total(backups.iter().map(|backup| backup.rows).sum());
+    let (intact_chunks, logs, reported) = Default::default();
+    let mut verifier = Verifier { store, progress, intact_chunks, logs, reported, objects: 0, problems: 0 };
+    let mut verified = vec![];
+    for backup in backups {
+        progress.set_phase(format!("checking {}", backup.id));
+        Box::pin(verifier.check_backup(&backup)).await?;
+        verified.push(Verified { backup, objects: std::mem::take(&mut verifier.objects) });
+    }
+    if verifier.problems == 0 {
+        return Ok(verified);
+    }
+    let noun = if verifier.problems == 1 { "problem" } else { "problems" };
+    let message = format!("verification of repository \"{}\" found {} {noun}", store.name(), verifier.problems);
+    Err(Error::new(ErrorKind::DataCorrupted, message)
+        .detail(verifier.reported.join("\n"))
+        .hint("Take a new backup with BACKUP TO ... WITH (full = true), which reuses no object."))
+}
+
+struct Verifier<'a> {
+    store: &'a RepositoryStore,
+    progress: &'a Progress,
+    /// The chunks that earlier backups share with this one need no second check.
+    intact_chunks: HashSet<(RelationId, String)>,
+    /// The time up to which each change log has been checked.
+    logs: BTreeMap<Stamp, i64>,
+    reported: Vec<String>,
+    objects: u64,
+    problems: u64,
+}
+
+impl Verifier<'_> {
+    async fn check_backup(&mut self, backup: &BackupSummary) -> Result<()> {
+        let store = self.store;
+        if let Some(position) = backup.log
+            && self.logs.get(&position.log).is_none_or(|checked| *checked < position.stamp.time)
+        {
+            let archive = LogArchive::new(store.objects().clone(), position.log);
+            let interval = archive.intervals(&[position.stamp]).await?.pop();
+            self.logs.extend(interval.map(|(_, end)| (position.log, end)));
+            let segments = archive.verify(position.stamp).await;
+            self.objects += self.record("Change log", segments)?.unwrap_or_default();
+        }
+        self.objects += 2;
+        let manifest = store.manifest(backup).await;
+        let Some(manifest) = self.record(&format!("Backup {}", backup.id), manifest)? else { return Ok(()) };
+        for (table, chunks) in &manifest.tables {
+            let subject = format!("Backup {}, table \"{}\"", backup.id, manifest.table(*table)?.name);
+            for group in chunks.chunks(CONCURRENT_CHUNKS) {
+                let results = join_all(group.iter().map(|chunk| self.check_chunk(&manifest, *table, chunk))).await;
+                for (chunk, result) in group.iter().zip(results) {
+                    if self.record(&subject, result)?.is_some() {
+                        self.intact_chunks.insert((*table, chunk.object.name.clone()));
+                    }
+                    self.objects += 1;
+                    self.progress.advance(chunk.rows, chunk.object.bytes);
+                }
+            }
+        }
+        self.check_blobs(backup, &manifest).await
+    }
+
+    async fn check_chunk(&self, manifest: &Manifest, table: RelationId, chunk: &Chunk) -> Result<()> {
+        if self.is_intact(table, chunk) {
+            Ok(())
+        } else {
+            self.store.rows(manifest.table(table)?, chunk).await.map(drop)
+        }
+    }
+
+    fn is_intact(&self, table: RelationId, chunk: &Chunk) -> bool {
+        self.intact_chunks.contains(&(table, chunk.object.name.clone()))
+    }
+
+    async fn check_blobs(&mut self, backup: &BackupSummary, manifest: &Manifest) -> Result<()> {
+        let (store, mut chunks) = (self.store, blobs::chunks(manifest));
+        chunks.retain(|(table, chunk)| self.is_intact(table.id, chunk));
+        for (table, chunk) in chunks {
+            for group in blobs::in_chunk(store, table, chunk).await?.chunks(CONCURRENT_BLOBS) {
+                let results = join_all(group.iter().map(|blob| check_blob(store, backup.cluster, blob))).await;
+                for (blob, result) in group.iter().zip(results) {
+                    self.record(&format!("Backup {}, blob {}", backup.id, blob.id), result)?;
+                    self.objects += 1;
+                    self.progress.advance(0, blob.bytes);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Turns damage into a finding, and passes other errors on.
+    fn record<T>(&mut self, subject: &str, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(error) if error.kind() == ErrorKind::DataCorrupted => {
+                self.problems += 1;
+                if self.reported.len() < MAX_REPORTED {
+                    self.reported.push(format!("{subject}: {error}."));
+                }
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+}
+
+async fn check_blob(store: &RepositoryStore, cluster: ClusterId, blob: &Blob) -> Result<()> {
+    let mut content = blobs::read(store, cluster, blob).await?;
+    while content.try_next().await?.is_some() {}
+    Ok(())
+}

@@ -1,0 +1,160 @@
+//! Tests for `docs/changefeeds.md`. `ATOLL_FEED_CRASHES` sets the number of crashes in the last test.
+
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::{Atoll, Server};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
+use rdkafka::consumer::{BaseConsumer, Consumer as _};
+use rdkafka::mocking::MockCluster;
+use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
+use std::time::Duration;
+use tempfile::TempDir;
+
+type TestResult = Result<(), Box<dyn std::error::Error>>;
+
+const STATE_SQL: &str = "SELECT state FROM atoll.changefeeds";
+
+fn start_log(server: &dyn Server) -> (TempDir, Client) {
+    let (repository, mut client) = (TempDir::new().expect("should create a directory"), connect(server));
+    run(&mut client, &format!("CREATE REPOSITORY vault OPTIONS (url '{}', log 'on')", repository.path().display()));
+    (repository, client)
+}
+
+/// Runs each statement of a script separately.
+fn run_all(client: &mut Client, script: &str) {
+    script.split(';').for_each(|statement| run(client, statement));
+}
+
+/// Waits until everything that has committed is published.
+fn catch_up(client: &mut Client) {
+    let now = rows(client, "SELECT clock_timestamp()").remove(0);
+    let query = format!("SELECT published_until >= '{now}', last_error FROM atoll.changefeeds");
+    await_query_result(client, &query, &["t,-"]);
+}
+
+/// Waits until the topic has exactly these events, and deletes them.
+#[track_caller]
+fn take_events(client: &mut Client, expected: &[&str]) {
+    let query = "SELECT translate(concat_ws('|', op, key, before, after), '\" ', '') FROM changes ORDER BY event_id";
+    await_query_result(client, query, expected);
+    run(client, "DELETE FROM changes");
+}
+
+#[test]
+fn events_follow_rows_and_definitions() {
+    let atoll = Atoll::start();
+    let (_repository, mut client) = start_log(&atoll);
+    run_all(
+        &mut client,
+        "CREATE TYPE mood AS ENUM ('sad', 'ok'); CREATE TABLE t (k int PRIMARY KEY, v mood);
+         CREATE TABLE loose (n int) PARTITION BY LIST (n); CREATE TABLE one PARTITION OF loose FOR VALUES IN (1);
+         CREATE TABLE rest PARTITION OF loose DEFAULT; INSERT INTO t VALUES (1, 'sad');
+         CREATE CHANGEFEED f FOR t INTO changes; INSERT INTO loose VALUES (2); CREATE INDEX ON t ((k + 1));
+         BEGIN; UPDATE t SET v = 'ok'; SAVEPOINT s; DELETE FROM t; ROLLBACK TO s; UPDATE t SET k = 2; COMMIT",
+    );
+    take_events(&mut client, &["u|{k:1}|{k:1,v:sad}|{k:1,v:ok}", "d|{k:1}|{k:1,v:ok}", "c|{k:2}|{k:2,v:ok}"]);
+
+    run_all(
+        &mut client,
+        "ALTER CHANGEFEED f PAUSE; TRUNCATE t; ALTER TYPE mood RENAME VALUE 'ok' TO 'fine';
+         INSERT INTO t VALUES (3, 'fine'); ALTER TABLE t RENAME v TO w; ALTER TABLE t ALTER w TYPE int USING 7;
+         ALTER CHANGEFEED f FOR loose; DROP TABLE t; INSERT INTO loose VALUES (1); DROP TABLE one;
+         INSERT INTO loose VALUES (3)",
+    );
+    assert_eq!(rows(&mut client, STATE_SQL), ["paused"]);
+    run(&mut client, "ALTER CHANGEFEED f RESUME");
+    await_query_result(&mut client, STATE_SQL, &["failing"]);
+    take_events(&mut client, &["t", "c|{k:3}|{k:3,v:fine}", "t", "r|{k:3}|{k:3,w:7}", "c|{n:1}"]);
+    assert_eq!(atoll.metric("atoll_changefeed_events_total{changefeed=\"f\"}"), 8.0);
+    run(&mut client, "ALTER CHANGEFEED f SKIP GAP");
+    take_events(&mut client, &["c|{n:3}"]);
+    run_all(&mut client, "CREATE SITE other; MOVE FRAGMENT \"atoll.feed_f\" TO other; ALTER CHANGEFEED f RESTART");
+    take_events(&mut client, &["t", "r|{n:2}", "r|{n:3}"]);
+
+    run_all(&mut client, "CREATE TEMP TABLE scratch (n int); CREATE ROLE reader");
+    for (statement, sqlstate) in [
+        ("DROP TABLE loose CASCADE", "2BP01"),
+        ("DROP TOPIC changes", "2BP01"),
+        ("ALTER TABLE changes DROP after", "42804"),
+        ("DROP REPOSITORY vault", "55000"),
+        ("ALTER CHANGEFEED f SKIP GAP", "55000"),
+        ("ALTER CHANGEFEED g PAUSE", "42704"),
+        ("CREATE CHANGEFEED f FOR loose INTO other", "42710"),
+        ("CREATE CHANGEFEED g FOR changes INTO other", "0A000"),
+        ("CREATE CHANGEFEED g FOR scratch INTO other", "0A000"),
+        ("CREATE CHANGEFEED g FOR loose INTO other WITH (tombstones)", "22023"),
+        ("CREATE CHANGEFEED g FOR loose INTO changes WITH (inital)", "22023"),
+        ("SET LOCAL ROLE reader; ALTER CHANGEFEED f PAUSE", "42501"),
+    ] {
+        assert_eq!(expect_sql_error(&mut client, statement).0, sqlstate, "{statement}");
+    }
+    run_all(&mut client, "DROP CHANGEFEED f; DROP CHANGEFEED IF EXISTS f; DROP TABLE loose; DROP REPOSITORY vault");
+}
+
+#[test]
+fn kafka_records_have_the_envelope_of_debezium() -> TestResult {
+    let (kafka, atoll) = (MockCluster::new(1)?, Atoll::start());
+    kafka.create_topic("shop.t", 1, 1)?;
+    let (_repository, mut client) = start_log(&atoll);
+    run(&mut client, &format!("CREATE SITE bus ENGINE kafka OPTIONS (url 'kafka://{}')", kafka.bootstrap_servers()));
+    run_all(
+        &mut client,
+        "CREATE TABLE t (k int PRIMARY KEY, d numeric, j json);
+         CREATE CHANGEFEED f FOR t INTO changes WITH (topic = 'shop.t', tombstones) TABLESPACE bus;
+         INSERT INTO t VALUES (1, 1.50, '[\"\\u0000\"]'); DELETE FROM t",
+    );
+    let consumer: BaseConsumer =
+        ClientConfig::new().set("bootstrap.servers", kafka.bootstrap_servers()).set("group.id", "test").create()?;
+    let mut partitions = TopicPartitionList::new();
+    partitions.add_partition_offset("shop.t", 0, Offset::Beginning)?;
+    consumer.assign(&partitions)?;
+    let row = r#"{"k":1,"d":1.50,"j":"[\"\\u0000\"]"}"#;
+    for expected in [Some(("null", row, "c")), Some((row, "null", "d")), None] {
+        let record = consumer.poll(Duration::from_secs(60)).ok_or("no record arrived")??;
+        assert_eq!(record.key(), Some(&br#"{"k":1}"#[..]));
+        assert_eq!(record.payload().is_some(), expected.is_some());
+        let Some(((before, after, op), value)) = expected.zip(record.payload()) else { continue };
+        let (text, json) = (std::str::from_utf8(value)?, serde_json::from_slice::<serde_json::Value>(value)?);
+        assert!(text.starts_with(&format!(r#"{{"before":{before},"after":{after},"#)), "{text}");
+        assert!(json["op"] == op && json["ts_ms"].is_i64() && json["source"]["table"] == "t", "{text}");
+    }
+    Ok(())
+}
+
+#[test]
+fn each_change_is_published_once_across_crashes_of_the_coordinator() -> TestResult {
+    const ROWS: usize = 200;
+    let crashes = std::env::var("ATOLL_FEED_CRASHES").map_or(Ok(2), |count| count.parse::<usize>())?;
+    let mut cluster = Cluster::start(3);
+    let (_repository, mut client) = start_log(&cluster);
+    run_all(
+        &mut client,
+        &format!(
+            "CREATE TABLE t (k int PRIMARY KEY, n int) WITH (replicas = 2);
+             INSERT INTO t SELECT i, 0 FROM generate_series(1, {ROWS}) i;
+             CREATE CHANGEFEED f FOR t INTO changes WITH (initial)"
+        ),
+    );
+    for round in 0..crashes {
+        let mut updates = 0;
+        cluster.eventually("the changefeed is busy", |client| {
+            updates += 1;
+            client.query(&format!("UPDATE t SET n = n + 1 WHERE k % 10 = {}", updates % 10))?;
+            Ok(updates > 10 + round % 7 && client.query(STATE_SQL)?.scalar() == Some("running"))
+        })?;
+        let coordinator = cluster.coordinator()?;
+        cluster.kill(coordinator);
+        cluster.restart(coordinator)?;
+    }
+    cluster.eventually("all nodes serve", |client| client.query("UPDATE t SET n = n + 1").map(|_| true))?;
+    let mut client = connect(&cluster);
+    catch_up(&mut client);
+    // A lost, repeated or reordered event breaks the chain of its key.
+    let broken = "SELECT count(*) FROM (SELECT before, lag(after) OVER (PARTITION BY key ORDER BY event_id) AS previous,
+                      source->>'sequence' <= lag(source->>'sequence') OVER (ORDER BY event_id) AS is_late FROM changes) e
+                  WHERE before IS DISTINCT FROM previous OR is_late";
+    assert_eq!(rows(&mut client, broken), ["0"]);
+    let rebuilt = "SELECT DISTINCT ON (key) after->>'k', after->>'n' FROM changes ORDER BY key, event_id DESC";
+    assert_eq!(rows(&mut client, rebuilt), rows(&mut client, "SELECT * FROM t ORDER BY k"));
+    Ok(())
+}

@@ -1,0 +1,77 @@
+//! Tests of the change log's gaps, and of archiving while nodes fail and leave.
+
+use super::rounds::retry;
+use super::{Vault, await_archive, now};
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
+use std::fs;
+
+fn restore(time: &str) -> String {
+    format!("RESTORE TABLE t AS old FROM vault AS OF '{time}'")
+}
+
+fn restored_ids(client: &mut Client, time: &str) -> Vec<String> {
+    await_archive(client);
+    run(client, "DROP TABLE IF EXISTS old");
+    run(client, &restore(time));
+    rows(client, "SELECT id FROM old ORDER BY 1")
+}
+
+#[test]
+fn discards_changes_beyond_max_log_and_recovers_with_a_backup() {
+    let (atoll, vault) = (Atoll::start(), Vault::new());
+    let client = &mut connect(&atoll);
+    run(client, "CREATE TABLE t (id serial PRIMARY KEY, body text)");
+    vault.start_log(client);
+    run(client, "ALTER REPOSITORY vault OPTIONS (ADD max_log '1MB')");
+    run(client, "INSERT INTO t (body) VALUES ('a'), ('b')");
+    let before = now(client);
+    run(client, "SELECT setval('t_id_seq', 1)");
+    await_archive(client);
+
+    let [log, moved] = ["log", "moved"].map(|name| vault.directory.path().join(name));
+    fs::rename(&log, &moved).and_then(|()| fs::write(&log, "not a directory")).expect("should block the log");
+    await_query_result(client, "SELECT error IS NOT NULL, last_gap_at IS NULL FROM atoll.change_log", &["t,t"]);
+    let within = now(client);
+    run(client, "INSERT INTO t VALUES (3, repeat('x', 2000000))");
+    await_query_result(client, "SELECT last_gap_at IS NULL FROM atoll.change_log", &["f"]);
+    fs::remove_file(&log).and_then(|()| fs::rename(&moved, &log)).expect("should unblock the log");
+    await_query_result(client, "SELECT bool_or(taken_at > last_gap_at) FROM atoll.backups, atoll.change_log", &["t"]);
+    run(client, "DELETE FROM t WHERE id = 1");
+    let after = now(client);
+    await_archive(client);
+
+    let (state, message) = expect_sql_error(client, &restore(&within));
+    assert!(state == "55000" && message.contains("gap"), "{message}");
+    assert_eq!(restored_ids(client, &after), ["2", "3"]);
+    assert_eq!(restored_ids(client, &before), ["1", "2"]);
+    assert_eq!(rows(client, "INSERT INTO old DEFAULT VALUES RETURNING id"), ["3"]);
+}
+
+#[test]
+fn skips_a_dead_node_only_if_other_replicas_have_its_changes() {
+    let (mut cluster, vault) = (Cluster::start(3), Vault::new());
+    let victim = cluster.coordinator().expect("coordinator");
+    let survivor = victim % 3 + 1;
+    let client = &mut connect(cluster.node(survivor));
+    run(client, "CREATE TABLE t (id int PRIMARY KEY) WITH (replicas = 2, on_replica_down = 'catch_up')");
+    vault.start_log(client);
+    run(client, "INSERT INTO t SELECT generate_series(1, 6)");
+    cluster.kill(victim);
+    retry(cluster.node(survivor), "UPDATE t SET id = id + 10 WHERE id < 10");
+    await_archive(client);
+    cluster.restart(victim).expect("node should restart");
+    await_query_result(client, "SELECT DISTINCT state FROM atoll.replicas", &["serving"]);
+
+    run(client, "CREATE TABLE unreplicated (id int PRIMARY KEY)");
+    cluster.kill(victim);
+    await_query_result(client, "SELECT error LIKE 'cannot read the changes at site%' FROM atoll.change_log", &["t"]);
+    cluster.restart(victim).expect("node should restart");
+    retry(cluster.node(survivor), "DELETE FROM t WHERE id > 12");
+    let time = now(client);
+    await_archive(client);
+    assert_eq!(rows(client, "SELECT last_gap_at IS NULL FROM atoll.change_log"), ["t"]);
+    assert_eq!(restored_ids(client, &time), ["11", "12"]);
+}

@@ -1,0 +1,221 @@
+//! Tests of RESTORE. Each compares a restored state with what the original returned at that time.
+
+mod change_log;
+mod failures;
+mod rounds;
+
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::http;
+use atoll_e2e::mariadb::MariaDb;
+use atoll_e2e::server::{Atoll, PostgreSql, Server};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
+use tempfile::TempDir;
+
+/// A repository in a temporary directory.
+struct Vault {
+    directory: TempDir,
+    /// The location, as an SQL literal.
+    url: String,
+}
+
+impl Vault {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().expect("should create a directory");
+        Vault { url: format!("'{}'", directory.path().display()), directory }
+    }
+
+    /// Turns the change log on, and waits for the backup that this starts.
+    fn start_log(&self, client: &mut Client) {
+        run(client, &format!("CREATE REPOSITORY vault OPTIONS (url {}, log 'on')", self.url));
+        await_query_result(client, "SELECT count(*) FROM atoll.backups WHERE restorable_until IS NOT NULL", &["1"]);
+    }
+}
+
+fn now(client: &mut Client) -> String {
+    rows(client, "SELECT clock_timestamp()").concat()
+}
+
+fn await_archive(client: &mut Client) {
+    let query = format!("SELECT archived_until >= '{}' FROM atoll.change_log", now(client));
+    await_query_result(client, &query, &["t"]);
+}
+
+/// Creates one object of each kind.
+fn create_objects(server: &dyn Server) -> Client {
+    let mut client = connect(server);
+    include_str!("objects.sql").split_terminator(";\n").for_each(|sql| run(&mut client, sql));
+    await_query_result(&mut client, "SELECT count(*) FROM clicked", &["2"]);
+    client
+}
+
+/// Returns the permanent objects of the current database and their rows.
+fn state(client: &mut Client) -> Vec<String> {
+    let is_permanent = "c.oid >= 16384 AND relpersistence = 'p' AND relnamespace <> 'atoll'::regnamespace";
+    let relations =
+        format!("SELECT oid::regclass FROM pg_class c WHERE {is_permanent} AND relkind IN ('r','p','v','m')");
+    let contents = rows(client, &relations).into_iter().map(|name| format!("SELECT '{name}', * FROM {name}"));
+    let definitions = [
+        format!("SELECT oid::regclass, relacl, obj_description(oid, 'pg_class') FROM pg_class c WHERE {is_permanent}"),
+        format!(
+            "SELECT pg_get_constraintdef(k.oid) FROM pg_constraint k JOIN pg_class c ON c.oid = conrelid AND {is_permanent}"
+        ),
+        "SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE NOT tgisinternal".to_owned(),
+        "TABLE pg_policies".to_owned(),
+        "SELECT datname FROM pg_database".to_owned(),
+    ];
+    let mut lines: Vec<String> = contents.chain(definitions).flat_map(|query| rows(client, &query)).collect();
+    lines.sort();
+    lines
+}
+
+/// Checks that rows are in the right fragments, and that replicas agree.
+fn verify(client: &mut Client) {
+    let report = rows(client, "VERIFY");
+    assert!(report.iter().all(|line| line.contains(",summary,")), "{report:#?}");
+}
+
+/// Checks that the restored objects of `objects.sql` work.
+fn use_objects(client: &mut Client) {
+    verify(client);
+    assert_eq!(rows(client, "INSERT INTO customers (region, name) VALUES (0, 'New') RETURNING id"), ["10"]);
+    assert_eq!(rows(client, "SELECT count(*) FROM notes"), ["10"]);
+    assert_eq!(expect_sql_error(client, "INSERT INTO customers (region, name) VALUES (0, 'NAME 1')").0, "23505");
+    assert_eq!(expect_sql_error(client, "DELETE FROM customers WHERE id = 1").0, "23503");
+    assert_eq!(rows(client, "SELECT count(*) FROM shop.orders WHERE state > 'paid'"), ["7"]);
+    assert_eq!(rows(client, "SELECT n FROM amounts WHERE doc @> '{\"a\": 1.5}'"), ["1.0"]);
+    assert_eq!(rows(client, "UPDATE votes SET n = n + 1 WHERE id = 3 RETURNING n"), ["4"]);
+    run(client, "INSERT INTO clicks (page) VALUES (3)");
+    await_query_result(client, "SELECT page FROM clicked ORDER BY 1", &["1", "2", "3"]);
+    run(client, "SET ROLE ann");
+    assert_eq!(rows(client, "SELECT count(*) FROM customers"), ["4"]);
+}
+
+#[test]
+fn restores_all_objects_into_a_cluster_and_back_into_one_site() {
+    let (original, first, second) = (Atoll::start(), Vault::new(), Vault::new());
+    let client = &mut create_objects(&original);
+    run(client, "CREATE TEMP TABLE scratch (id serial PRIMARY KEY); CREATE TEMP VIEW seen AS TABLE customers");
+    run(client, &format!("BACKUP TO {}", first.url));
+    let expected = state(client);
+
+    let cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(cluster.coordinator().expect("coordinator") % 3 + 1));
+    run(client, &format!("RESTORE FROM {}", first.url));
+    assert_eq!(client.notices(), [""; 0]);
+    assert_eq!(rows(client, "SELECT count(*) FROM atoll.group_members"), ["3"]);
+    assert_eq!(state(&mut connect(&cluster)), expected);
+    run(client, &format!("BACKUP TO {}", second.url));
+    use_objects(client);
+
+    let mut single = Atoll::start();
+    let client = &mut connect(&single);
+    run(client, &format!("RESTORE FROM {}", second.url));
+    assert!(client.notices().iter().any(|notice| notice.contains("\"votes\" has fewer")), "{:?}", client.notices());
+    single.terminate().and_then(|()| single.restart()).expect("server should restart");
+    assert_eq!(state(&mut connect(&single)), expected);
+    use_objects(&mut connect(&single));
+}
+
+#[test]
+fn restores_into_other_engines_with_blobs() {
+    let (original, target, vault) = (Atoll::start(), Atoll::start(), Vault::new());
+    let (postgres, mut mariadb) = (PostgreSql::start(), MariaDb::start(&[]).expect("MariaDB should start"));
+    let client = &mut create_objects(&original);
+    let upload = http::request(original.http_address(), &["POST /blobs", "Content-Type: image/png"], b"content");
+    let blob = upload.expect("upload").field("id").expect("the response has an ID");
+    run(client, "DROP TABLE likes");
+    run(client, &format!("BACKUP TO {}", vault.url));
+    let expected = state(client);
+
+    let client = &mut connect(&target);
+    run(client, &format!("CREATE SITE s1 ENGINE postgres OPTIONS (url '{}')", postgres.url()));
+    run(client, &format!("CREATE SITE m ENGINE mysql OPTIONS (url '{}')", mariadb.fresh_database().expect("database")));
+    run(client, &format!("RESTORE FROM {} WITH (sites = 's2 = m, s1_s2_s3_group = m')", vault.url));
+    assert_eq!(state(client), expected);
+    assert_eq!(rows(client, "SELECT site FROM atoll.replicas WHERE table_name = 'customers' ORDER BY 1"), ["m", "s1"]);
+    let download = http::request(target.http_address(), &[&format!("GET /blobs/{blob}")], b"");
+    assert_eq!(download.expect("download").text(), "content");
+    use_objects(client);
+}
+
+#[test]
+fn restores_the_state_after_each_kind_of_change() {
+    let (original, vault) = (Atoll::start(), Vault::new());
+    let client = &mut create_objects(&original);
+    vault.start_log(client);
+    let steps = [
+        "SELECT 1",
+        "UPDATE customers SET region = 1 - region; UPDATE amounts SET n = n * 1.0; UPDATE votes SET id = id + 10;
+         DELETE FROM notes WHERE tags[1] = '1'; ALTER TABLE visits ADD seen int DEFAULT 7;
+         UPDATE visits SET seen = 8 WHERE id = 2; REFRESH MATERIALIZED VIEW stored_sales",
+        "UPDATE visits SET seen = id; CREATE UNIQUE INDEX ON visits ((-seen)); ALTER TABLE amounts DROP doc;
+         DELETE FROM amounts WHERE n = 1; ALTER TABLE votes ALTER id TYPE text; TRUNCATE notes;
+         INSERT INTO notes VALUES ('after'); CREATE TABLE later (id serial PRIMARY KEY);
+         INSERT INTO later DEFAULT VALUES; ALTER TABLE clicked ADD PRIMARY KEY (page)",
+        "DROP TABLE later; ALTER TABLE amounts RENAME TO later; ALTER TABLE visits UNSALT KEY (1);
+         DELETE FROM visits WHERE id < 5; DROP SCHEMA shop CASCADE",
+    ];
+    let states = steps.map(|step| {
+        step.split(';').for_each(|sql| run(client, sql));
+        (state(client), now(client))
+    });
+    await_archive(client);
+    for (expected, time) in &states {
+        let target = Atoll::start();
+        let client = &mut connect(&target);
+        run(client, &format!("RESTORE FROM {} AS OF '{time}'", vault.url));
+        assert_eq!(state(client), *expected);
+        verify(client);
+    }
+    run(client, &format!("RESTORE TABLE later AS dropped FROM vault AS OF '{}'", states[2].1));
+    assert_eq!(rows(client, "INSERT INTO dropped DEFAULT VALUES RETURNING id > 1"), ["t"]);
+    for time in ["2001-01-01", "2999-01-01"] {
+        assert_eq!(expect_sql_error(client, &format!("RESTORE TABLE notes AS n FROM vault AS OF '{time}'")).0, "55000");
+    }
+}
+
+#[test]
+fn restored_defaults_use_the_copies_of_owned_sequences() {
+    let (atoll, vault) = (Atoll::start(), Vault::new());
+    let client = &mut connect(&atoll);
+    run(client, "CREATE SEQUENCE s; CREATE TABLE t (code text DEFAULT 'x' || nextval('s'))");
+    run(client, "ALTER SEQUENCE s OWNED BY t.code; INSERT INTO t DEFAULT VALUES");
+    run(client, &format!("BACKUP TO {}", vault.url));
+    run(client, "DROP TABLE t; CREATE SCHEMA \"New\"");
+    for name in ["\"New\".t", "t", "u"] {
+        run(client, &format!("RESTORE TABLE t AS {name} FROM {}", vault.url));
+        assert_eq!(rows(client, &format!("INSERT INTO {name} DEFAULT VALUES RETURNING code")), ["x2"]);
+    }
+}
+
+#[test]
+fn restores_one_table_beside_the_original() {
+    let (atoll, vault) = (Atoll::start(), Vault::new());
+    let (client, url) = (&mut create_objects(&atoll), &vault.url);
+    run(client, &format!("BACKUP TO {url}"));
+    let before = state(client);
+    for table in ["customers", "shop.orders", "notes", "votes", "likes", "visits", "stored_sales", "clicks"] {
+        run(client, &format!("RESTORE TABLE {table} AS old FROM {url}"));
+        assert_eq!(rows(client, "TABLE old ORDER BY 1, 2"), rows(client, &format!("TABLE {table} ORDER BY 1, 2")));
+        if table == "customers" {
+            assert_eq!(rows(client, "INSERT INTO old_east (region, name) VALUES (0, 'New') RETURNING id"), ["10"]);
+            assert_eq!(expect_sql_error(client, "INSERT INTO old (name) VALUES ('NAME 3')").0, "23505");
+            assert_eq!(expect_sql_error(client, "INSERT INTO old (name) VALUES ('')").0, "23514");
+        }
+        verify(client);
+        run(client, "DROP TABLE old");
+    }
+    assert_eq!(state(client), before);
+    assert_eq!(expect_sql_error(client, &format!("RESTORE TABLE notes FROM {url}")).0, "42P07");
+    assert_eq!(expect_sql_error(client, &format!("RESTORE TABLE sales AS t FROM {url}")).0, "42P01");
+    run(client, "ALTER DOMAIN price ADD CHECK (VALUE < 100)");
+    assert_eq!(expect_sql_error(client, &format!("RESTORE TABLE shop.orders AS t FROM {url}")).0, "42804");
+
+    // Missing types are created, but functions are not.
+    let other = &mut Client::connect(atoll.address(), "atoll", "other").expect("should connect");
+    run(other, &format!("RESTORE TABLE atoll.shop.orders AS orders FROM {url}"));
+    assert_eq!(rows(other, "SELECT count(*) FROM orders WHERE state > 'paid'"), ["7"]);
+    assert_eq!(expect_sql_error(other, &format!("RESTORE TABLE atoll.public.customers FROM {url}")).0, "42883");
+    use_objects(client);
+}

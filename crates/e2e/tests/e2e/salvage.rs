@@ -1,0 +1,76 @@
+//! Destroys a majority, and recovers with the commands in `docs/lost-majority.md`.
+
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::{Atoll, atoll_command};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use std::path::Path;
+use std::process::Command;
+use tempfile::TempDir;
+
+const MANUAL: &str = include_str!("../../../../docs/lost-majority.md");
+
+/// Returns the command of the manual that starts with `start`, for another repository.
+fn from_manual(start: &str, repository: &TempDir) -> String {
+    let line = MANUAL.lines().map(str::trim).find(|line| line.starts_with(start)).expect("the manual should have it");
+    line.replace("/mnt/salvage", &repository.path().to_string_lossy())
+}
+
+/// Runs `atoll salvage`, and returns the repository, the exit code and the output.
+pub(crate) fn salvage(data: &Path) -> (TempDir, Option<i32>, String) {
+    let repository = TempDir::new().expect("should create a directory");
+    let line = from_manual("atoll salvage", &repository).replace("/var/lib/atoll", &data.to_string_lossy());
+    let output = atoll_command().and_then(|mut command| command.args(line.split(' ').skip(1)).output());
+    let output = output.expect("the command should start");
+    (repository, output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[test]
+fn the_rows_of_one_of_three_nodes_come_back() -> Result<(), Box<dyn std::error::Error>> {
+    let mut cluster = Cluster::start(3);
+    let mut client = connect(cluster.node(1));
+    let sites = rows(&mut client, "SELECT name FROM atoll.sites ORDER BY node");
+    let layouts = [
+        ("gone", format!("TABLESPACE {}", sites[0])),
+        ("single", format!("TABLESPACE {}", sites[2])),
+        ("everywhere", "WITH (fragments = 4, replicas = 3)".to_owned()),
+        ("leaderless", "WITH (replication = 'leaderless', replicas = 3, write_quorum = 3)".to_owned()),
+        ("quorum", "WITH (replication = 'quorum')".to_owned()),
+    ];
+    for (table, layout) in &layouts {
+        run(&mut client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, note text) {layout}"));
+        run(&mut client, &format!("INSERT INTO {table} SELECT i, md5(i::text) FROM generate_series(1, 300) i"));
+    }
+    run(&mut client, "CREATE TABLE numbered (id serial, note text) WITH (replicas = 3)");
+    run(&mut client, "INSERT INTO numbered (note) VALUES ('a'), ('b')");
+    let (_, code, output) = salvage(&cluster.node(3).data());
+    assert!(code == Some(1) && output.contains("in use"), "{output}");
+
+    // From now on, node 3 is part of every quorum. It has no time to apply the last commits.
+    cluster.stop(2)?;
+    let tables = ["single", "everywhere", "leaderless", "numbered"];
+    let contents = |client: &mut _| tables.map(|table| rows(client, &format!("SELECT * FROM {table} ORDER BY id")));
+    await_query_result(&mut client, "SELECT count(*) FROM atoll.group_members WHERE role = 'down'", &["1"]);
+    let expected = contents(&mut client);
+    run(&mut client, "CREATE VIEW latest AS SELECT count(*), max(id) FROM quorum");
+    run(&mut client, "DELETE FROM quorum WHERE id > 100");
+    run(&mut client, "INSERT INTO quorum VALUES (1000)");
+    [3, 1].into_iter().for_each(|id| cluster.kill(id));
+    (1..=2).try_for_each(|id| cluster.replace_disk(id, None))?;
+
+    let before = cluster.copy_disk(3)?;
+    let (repository, code, output) = salvage(&cluster.node(3).data());
+    assert!(code == Some(3) && output.contains("table \"gone\" is missing"), "{output}");
+    assert!(Command::new("diff").arg("-r").arg(before.path()).arg(cluster.node(3).data()).status()?.success());
+
+    let target = Atoll::start();
+    let mut client = connect(&target);
+    let (_, message) = expect_sql_error(&mut client, &format!("RESTORE FROM '{}'", repository.path().display()));
+    assert!(message.contains("salvage"), "{message}");
+    run(&mut client, &from_manual("RESTORE", &repository));
+    assert!(rows(&mut client, &from_manual("VERIFY", &repository)).iter().all(|row| row.contains(",summary,")));
+    assert_eq!(contents(&mut client), expected);
+    assert_eq!(rows(&mut client, "TABLE latest"), ["101,1000"]);
+    assert_eq!(rows(&mut client, "SELECT count(*) FROM gone"), ["0"]);
+    assert_eq!(rows(&mut client, "INSERT INTO numbered (note) VALUES ('c') RETURNING id > 2"), ["t"]);
+    Ok(())
+}

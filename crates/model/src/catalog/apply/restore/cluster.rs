@@ -1,0 +1,81 @@
+//! Installs all objects of a backup in an empty catalog.
+//!
+//! Invariant: the objects keep their IDs, so stored OIDs stay valid. The target keeps its sites, repositories and
+//! roles, so a restore locks no operator out.
+
+use super::SiteMapping;
+use crate::{Catalog, DatabaseId, Error, ErrorKind, Result, SchemaId, Securable, SessionDefault, SiteEngine, Table};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Adapts the objects of `source` other than tables to the target.
+pub(super) fn prepare(
+    source: &mut Catalog,
+    target: &Catalog,
+    mapping: &SiteMapping,
+    warnings: &mut BTreeSet<String>,
+) -> Result<()> {
+    check_empty(target, None)?;
+    if !source.changefeeds.is_empty() {
+        warnings.insert("changefeeds are not restored".to_owned());
+        source.remove_changefeeds();
+    }
+    for topic in source.topics.values_mut().filter_map(|topic| topic.broker.as_mut()) {
+        let name = mapping.target_of(&topic.site).unwrap_or(&topic.site);
+        let site = target.service(name).filter(|site| site.engine == SiteEngine::Kafka);
+        topic.site = site.ok_or_else(|| super::sites::missing_site(&topic.site, SiteEngine::Kafka))?.name.clone();
+    }
+    for (name, role) in &source.roles {
+        if target.roles.get(name).is_some_and(|existing| existing != role) {
+            warnings.insert(format!("role \"{name}\" already exists, and keeps its attributes and password"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a catalog has no database objects, apart from the schema `staging`.
+pub(super) fn check_empty(catalog: &Catalog, staging: Option<SchemaId>) -> Result<()> {
+    let databases = catalog.databases.keys().copied().filter(|id| *id != DatabaseId::DEFAULT);
+    let schemas = catalog.schemas.keys().copied().filter(|id| *id != SchemaId::PUBLIC && Some(*id) != staging);
+    let members = (catalog.tables.keys().chain(catalog.views.keys()).chain(catalog.sequences.keys()))
+        .chain(catalog.types.keys().chain(catalog.routines.keys()).chain(catalog.endpoints.keys()))
+        .chain(catalog.extensions.keys().chain(catalog.collations.keys()));
+    let mut objects = (databases.map(Securable::Database))
+        .chain(schemas.map(Securable::Schema))
+        .chain(members.copied().map(Securable::Relation));
+    let Some(object) = objects.next() else { return Ok(()) };
+    let (kind, name) = catalog.kind_and_name(object);
+    let hint = match object {
+        Securable::Schema(id) if catalog.is_temporary(id) => {
+            "The schema belongs to a session or to another restore. Retry when that has ended."
+        }
+        _ => "Restore into a new cluster, or use RESTORE TABLE … AS … to restore one table under a new name.",
+    };
+    Err(Error::new(ErrorKind::NotInPrerequisiteState, "cannot restore because the target is not empty")
+        .detail(format!("It contains {kind} \"{name}\"."))
+        .hint(hint))
+}
+
+pub(super) fn install(catalog: &mut Catalog, source: &Catalog, tables: Vec<Table>) -> Result<()> {
+    check_empty(catalog, None)?;
+    let Catalog {
+        version, next_id, sites, services, repositories, change_log, roles, access, session_defaults, ..
+    } = catalog.clone();
+    let tables = tables.into_iter().map(|table| (table.id, Arc::new(table))).collect();
+    *catalog = Catalog { version, next_id, sites, services, repositories, change_log, tables, ..source.clone() };
+    catalog.roles.extend(roles);
+    for (role, members) in access.members {
+        for (member, membership) in members {
+            // The backup has no membership in a role that it does not know, so these cannot form a cycle.
+            if !source.roles.contains_key(&member) {
+                catalog.access.members.entry(role.clone()).or_default().insert(member, membership);
+            }
+        }
+    }
+    let is_restored = |own: &SessionDefault| {
+        let mut restored = source.session_defaults.iter();
+        restored.any(|other| (other.database, &other.role, &other.name) == (own.database, &own.role, &own.name))
+    };
+    catalog.session_defaults.extend(session_defaults.into_iter().filter(|own| !is_restored(own)));
+    Ok(())
+}

@@ -1,0 +1,223 @@
+//! Places the tables of a backup on the sites of the target.
+//!
+//! Invariant: each site of the backup maps to one site of the target, so co-located tables stay co-located. A table
+//! keeps its fragments, and loses replicas only with a warning.
+
+use super::super::groups::GroupAllocator;
+use crate::{
+    Allocation, Catalog, CatalogCommand, Error, ErrorKind, GroupOptions, Replication, Result, Site, SiteEngine, SiteId,
+    Table, Topology, name_in_option,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Stands for the sites that the mapping does not name, and that the target does not have.
+const OTHER_SITES: &str = "*";
+
+/// The option `sites` of RESTORE: for sites of the backup, the names of the sites that replace them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SiteMapping(BTreeMap<String, String>);
+
+impl SiteMapping {
+    /// Parses a list such as `hk = pg2, * = main`.
+    ///
+    /// # Errors
+    /// `InvalidParameterValue`.
+    pub fn parse(list: &str) -> Result<Self> {
+        let invalid = || {
+            Error::new(ErrorKind::InvalidParameterValue, format!("invalid value for option \"sites\": \"{list}\""))
+                .hint("Name each site of the backup at most once, as in 'old1 = new1, old2 = new2'.")
+        };
+        let mut mapping = BTreeMap::new();
+        for pair in list.split(',') {
+            let names: Vec<String> = pair.split('=').map(name_in_option).collect();
+            let [from, to] = <[String; 2]>::try_from(names).map_err(|_| invalid())?;
+            if from.is_empty() || to.is_empty() || mapping.insert(from, to).is_some() {
+                return Err(invalid());
+            }
+        }
+        Ok(SiteMapping(mapping))
+    }
+
+    pub(super) fn target_of(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+}
+
+/// Maps sites, and creates the replica groups that the target lacks.
+pub(super) struct Placer<'a> {
+    source: &'a Catalog,
+    target: GroupAllocator,
+    fallback: Option<SiteId>,
+    mapped: BTreeMap<SiteId, SiteId>,
+}
+
+impl<'a> Placer<'a> {
+    pub(super) fn new(source: &'a Catalog, target: &Catalog, mapping: &SiteMapping) -> Result<Self> {
+        let is_known =
+            |name: &str| name == OTHER_SITES || source.site(name).is_some() || source.service(name).is_some();
+        if let Some(name) = mapping.0.keys().find(|name| !is_known(name)) {
+            let names: Vec<&str> = source.sites.values().map(|site| site.name.as_str()).collect();
+            return Err(Error::new(
+                ErrorKind::UndefinedObject,
+                format!("site \"{name}\" does not exist in the backup"),
+            )
+            .detail(format!("The sites of the backup are: {}.", names.join(", "))));
+        }
+        let named = |name: &str| mapping.target_of(name).map(|to| target.site_named(to)).transpose();
+        let mut mapped = BTreeMap::new();
+        for site in source.sites.values() {
+            let to = named(&site.name)?.or(target.site(&site.name).map(|same| same.id));
+            mapped.extend(to.map(|to| (site.id, to)));
+        }
+        let fallback = named(OTHER_SITES)?;
+        Ok(Placer { source, target: GroupAllocator::new(target), fallback, mapped })
+    }
+
+    pub(super) fn into_new_groups(self) -> Vec<CatalogCommand> {
+        self.target.commands
+    }
+
+    /// Returns a table with the target's sites and without unfinished moves, and the allocation of its new fragments.
+    pub(super) fn place(&mut self, source: &Table, warnings: &mut BTreeSet<String>) -> Result<(Table, Allocation)> {
+        let (mut table, name) = (source.clone(), self.source.display_name(&source.name));
+        (table.repartitioning.in_progress, table.repartitioning.replica_change) = (None, None);
+        for fragment in &mut table.fragments {
+            let pending = fragment.joining.iter().chain(&fragment.stale_replicas);
+            let additional = pending.filter(|(_, replica)| replica.replaces.is_none()).map(|(site, _)| site);
+            let old: Vec<SiteId> = fragment.replicas.iter().chain(additional).copied().collect();
+            fragment.replicas = self.map_all(&old)?;
+            if failure_domains(&self.target.catalog, &fragment.replicas) < failure_domains(self.source, &old) {
+                warnings.insert(format!("table \"{name}\" has fewer independent replicas than in the backup"));
+            }
+            if !fragment.adopted.is_empty() {
+                warnings.insert(format!("adopted table \"{name}\" is restored as an ordinary table"));
+            }
+            (fragment.adopted, fragment.joining, fragment.stale_replicas, fragment.lost) = Default::default();
+        }
+        let allocation = self.allocation(source);
+        let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas).chain(&allocation.sites);
+        if table.replication == Replication::Quorum && !sites.all(|site| self.target.catalog.is_group(*site)) {
+            warnings.insert(format!("table \"{name}\" has replication = 'all' because it has no replica group"));
+            table.replication = Replication::All;
+        }
+        self.adapt_leaderless(&mut table);
+        Ok((table, allocation))
+    }
+
+    fn allocation(&mut self, table: &Table) -> Allocation {
+        let source = self.source;
+        let Some(old) = source.allocations.get(&table.id) else { return Allocation { sites: vec![], replicas: 1 } };
+        // A site that stores no rows need not exist.
+        let sites = distinct(old.sites.iter().filter_map(|site| self.map(*site).ok()).collect());
+        let available = if sites.is_empty() { self.target.catalog.embedded_sites().len() } else { sites.len() };
+        Allocation { sites, replicas: old.replicas.min(available as u32).max(1) }
+    }
+
+    fn adapt_leaderless(&self, table: &mut Table) {
+        let Replication::Leaderless(options) = &mut table.replication else { return };
+        if let Topology::Edges(edges) = &mut options.topology {
+            let mapped = edges.iter().filter_map(|(from, to)| Some((*self.mapped.get(from)?, *self.mapped.get(to)?)));
+            *edges = mapped.filter(|(from, to)| from != to).collect();
+        }
+        for fragment in &table.fragments {
+            options.write_quorum = options.write_quorum.min(fragment.replicas.len() as u32);
+            options.read_quorum = options.read_quorum.min(fragment.replicas.len() as u32);
+            if options.topology == Topology::Edges(vec![])
+                || options.topology.unreachable_pair(&fragment.replicas).is_some()
+            {
+                options.topology = Topology::Mesh;
+            }
+        }
+    }
+
+    /// Maps the sites of a fragment's replicas. Omits those that would store the fragment a second time.
+    fn map_all(&mut self, sites: &[SiteId]) -> Result<Vec<SiteId>> {
+        let mut mapped = sites.iter().map(|site| self.map(*site)).collect::<Result<Vec<_>>>()?;
+        let mut stores = BTreeSet::new();
+        mapped.retain(|site| self.target.catalog.storage_sites(*site).into_iter().all(|store| stores.insert(store)));
+        Ok(mapped)
+    }
+
+    fn map(&mut self, id: SiteId) -> Result<SiteId> {
+        if let Some(mapped) = self.mapped.get(&id) {
+            return Ok(*mapped);
+        }
+        let source = self.source;
+        let site = source.sites.get(&id).ok_or_else(|| Error::internal(format!("the backup has no site {id}")))?;
+        let mapped = match site.engine {
+            SiteEngine::Quorum => self.map_group(site)?,
+            SiteEngine::Embedded => self.fallback.or_else(|| self.map_embedded(site)),
+            _ => self.fallback,
+        };
+        let mapped = mapped.ok_or_else(|| missing_site(&site.name, site.engine))?;
+        self.mapped.insert(id, mapped);
+        Ok(mapped)
+    }
+
+    /// Assigns the backup's nodes, or the sites of a standalone server, to the target's in turn.
+    fn map_embedded(&self, site: &Site) -> Option<SiteId> {
+        let (source, target) = (self.source, &self.target.catalog);
+        let is_same_host =
+            |other: &SiteId| *other == site.id || (site.node().is_some() && source.sites[other].node() == site.node());
+        let position = hosts(source).iter().position(is_same_host)?;
+        hosts(target).into_iter().cycle().nth(position)
+    }
+
+    /// Returns a group of the mapped members, or the first of them if they are too few for a group.
+    fn map_group(&mut self, group: &Site) -> Result<Option<SiteId>> {
+        let old = self.source.storage_sites(group.id);
+        let members = self.map_all(&old)?;
+        let members = self.target.catalog.one_site_per_node(members);
+        if !GroupOptions::SIZES.contains(&members.len()) {
+            return Ok(members.first().copied());
+        }
+        let mut options = group.options.clone();
+        if members.len() < old.len() {
+            options.remove("failures");
+        }
+        self.target.group_id(&members, &options).map(Some)
+    }
+}
+
+/// Returns one embedded site of each node, in the order of the nodes.
+fn hosts(catalog: &Catalog) -> Vec<SiteId> {
+    let mut sites = catalog.one_site_per_node(catalog.embedded_sites());
+    sites.sort_by_key(|site| catalog.sites[site].node());
+    sites
+}
+
+/// Counts the stores of these replicas. The sites of one cluster node count once.
+fn failure_domains(catalog: &Catalog, replicas: &[SiteId]) -> usize {
+    catalog.one_site_per_node(replicas.iter().flat_map(|site| catalog.storage_sites(*site)).collect()).len()
+}
+
+fn distinct(mut sites: Vec<SiteId>) -> Vec<SiteId> {
+    let mut seen = BTreeSet::new();
+    sites.retain(|site| seen.insert(*site));
+    sites
+}
+
+pub(super) fn missing_site(name: &str, engine: SiteEngine) -> Error {
+    Error::new(ErrorKind::UndefinedObject, format!("site \"{name}\" of the backup does not exist in the target"))
+        .detail(format!("The site has engine {}. A backup contains no addresses or credentials.", engine.name()))
+        .hint(format!("Create the site with CREATE SITE, or choose another using WITH (sites = '{name} = …')."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_short_mapping_is_rejected_or_survives_quoting() {
+        let mut accepted = 0;
+        for seed in 0..6_usize.pow(7) {
+            let list: String = (0..7).map(|n| ['"', ',', '=', ' ', 'A', 'é'][seed / 6_usize.pow(n) % 6]).collect();
+            let Ok(mapping) = SiteMapping::parse(&list) else { continue };
+            let quote = |name: &String| GroupOptions::format_members([name.as_str()]);
+            let pairs: Vec<_> = mapping.0.iter().map(|(from, to)| format!("{} = {}", quote(from), quote(to))).collect();
+            assert_eq!(SiteMapping::parse(&pairs.join(",")).ok(), Some(mapping), "{list}");
+            accepted += 1;
+        }
+        assert!(accepted > 1000 && SiteMapping::parse("a=b,A=c").is_err());
+    }
+}

@@ -1,0 +1,188 @@
+//! Collects the sessions, resource usage and history of all nodes, and delivers signals to sessions.
+//!
+//! Invariant: a node answers a [`MonitorRequest`] from its own state, without waiting.
+
+use crate::context::NodeContext;
+use crate::term::wire::{self, MonitorRequest};
+use crate::term::{NodeRequest, Resource};
+use atoll_macros::dyn_async;
+use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_ports::monitor::{
+    HistoryPeriod, LocalMonitor, LockInfo, LockTarget, Monitor, Resources, SessionInfo, Signal,
+};
+use atoll_protocol::locks::Mode;
+use bytes::Bytes;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+/// The [`Monitor`] of one term.
+pub(super) struct ClusterMonitor {
+    node: Arc<NodeContext>,
+    local: Mutex<Option<Weak<dyn LocalMonitor>>>,
+}
+
+/// The reports of the nodes that responded, in node order.
+struct Responses<T> {
+    reports: Vec<(Option<NodeId>, T)>,
+    /// The error from a node that did not respond, although its release supports the request.
+    failure: Option<Error>,
+}
+
+impl ClusterMonitor {
+    pub(super) fn new(node: Arc<NodeContext>) -> Self {
+        ClusterMonitor { node, local: Mutex::new(None) }
+    }
+
+    /// Takes over the source of reports from the monitor of an earlier term.
+    pub(super) fn inherit(&self, previous: &ClusterMonitor) {
+        let local = previous.local.lock().clone();
+        *self.local.lock() = local;
+    }
+
+    /// Returns the encoded response to another node's request.
+    pub(super) fn respond(&self, epoch: u64, request: MonitorRequest) -> Result<Bytes> {
+        let local = self.local().ok_or_else(|| Error::new(ErrorKind::CannotConnectNow, "the node is starting up"))?;
+        match request {
+            MonitorRequest::Sessions(process_id) => wire::encode(epoch, &self.local_sessions(&*local, process_id)),
+            MonitorRequest::Signal { process_id, started_at, signal } => {
+                wire::encode(epoch, &local.signal(process_id, started_at, signal))
+            }
+            MonitorRequest::Resources => wire::encode(epoch, &local.resources()),
+            MonitorRequest::History => wire::encode(epoch, &local.history()),
+        }
+    }
+
+    fn local(&self) -> Option<Arc<dyn LocalMonitor>> {
+        self.local.lock().as_ref()?.upgrade()
+    }
+
+    fn me(&self) -> Option<NodeId> {
+        self.node.role.term.as_ref().map(|term| term.links().me())
+    }
+
+    /// Returns this node's sessions, with the locks of their transactions.
+    fn local_sessions(&self, local: &dyn LocalMonitor, process_id: Option<i32>) -> Vec<SessionInfo> {
+        let mut locks = self.node.table_locks.list();
+        for txn in self.node.active.all() {
+            let locks = locks.entry(txn.number()).or_default();
+            locks.push(LockInfo {
+                target: LockTarget::Transaction(txn.number()),
+                is_exclusive: true,
+                is_granted: true,
+            });
+            if let (_, Some((Resource::Table(table), mode))) = txn.cluster_locks() {
+                let is_exclusive = mode == Mode::Exclusive;
+                locks.push(LockInfo { target: LockTarget::Table(table), is_exclusive, is_granted: false });
+            }
+        }
+        let mut sessions = local.sessions(process_id);
+        for session in &mut sessions {
+            session.node = self.me();
+            session.locks.extend(session.transaction_id.and_then(|id| locks.remove(&id)).unwrap_or_default());
+        }
+        sessions
+    }
+
+    async fn gather<T: DeserializeOwned>(&self, own: Option<T>, request: MonitorRequest) -> Responses<T> {
+        let mut failure = None;
+        let mut reports = Vec::from_iter(own.map(|report| (self.me(), report)));
+        if let Some(term) = &self.node.role.term {
+            let request = NodeRequest::Monitor(request);
+            let peers: Vec<NodeId> = term.other_members().into_iter().map(|peer| peer.node).collect();
+            let calls: Vec<_> = peers.iter().map(|peer| term.call::<T>(*peer, &request)).collect();
+            let responses = join_all(calls).await;
+            for (peer, response) in peers.into_iter().zip(responses) {
+                match response {
+                    Ok(report) => reports.push((Some(peer), report)),
+                    Err(error) if error.kind() == ErrorKind::NotSupported => {}
+                    Err(error) => failure = Some(error),
+                }
+            }
+        }
+        reports.sort_by_key(|(node, _)| *node);
+        Responses { reports, failure }
+    }
+
+    async fn gather_sessions(&self, process_id: Option<i32>) -> (Vec<SessionInfo>, Option<Error>) {
+        let own = self.local().map(|local| self.local_sessions(&*local, process_id));
+        let Responses { reports, failure } = self.gather(own, MonitorRequest::Sessions(process_id)).await;
+        (reports.into_iter().flat_map(|(_, sessions)| sessions).collect(), failure)
+    }
+}
+
+#[dyn_async]
+impl Monitor for ClusterMonitor {
+    fn attach(&self, local: Weak<dyn LocalMonitor>) {
+        *self.local.lock() = Some(local);
+    }
+
+    async fn sessions(&self) -> Vec<SessionInfo> {
+        self.gather_sessions(None).await.0
+    }
+
+    async fn sessions_with_blockers(&self) -> Vec<SessionInfo> {
+        let detector = self.node.deadlocks();
+        let (mut sessions, waits) = futures::join!(self.sessions(), detector.all_waits());
+        let by_transaction: HashMap<_, _> = sessions
+            .iter()
+            .enumerate()
+            .map(|(index, session)| ((session.node, session.transaction_id), index))
+            .collect();
+        let index_of = |node, number| by_transaction.get(&(self.me().and(Some(node)), Some(number))).copied();
+        for ((waiter_node, waiter), (holder_node, holder)) in waits {
+            let Some(waiter) = index_of(waiter_node.node, waiter) else { continue };
+            let blocker = index_of(holder_node.node, holder).map_or(0, |index| sessions[index].process_id);
+            let waiter = &mut sessions[waiter];
+            waiter.blocked_by.push(blocker);
+            if waiter.awaited_lock().is_none() {
+                let target = LockTarget::Transaction(holder);
+                waiter.locks.push(LockInfo { target, is_exclusive: false, is_granted: false });
+            }
+        }
+        let advisory: Vec<_> = sessions.iter().map(|waiter| advisory_blockers(waiter, &sessions)).collect();
+        for (session, blockers) in sessions.iter_mut().zip(advisory) {
+            session.blocked_by.extend(blockers);
+        }
+        sessions
+    }
+
+    async fn find_sessions(&self, process_id: Option<i32>) -> Result<Vec<SessionInfo>> {
+        match self.gather_sessions(process_id).await {
+            (sessions, Some(error)) if process_id.is_none() || sessions.is_empty() => Err(error),
+            (sessions, _) => Ok(sessions),
+        }
+    }
+
+    async fn signal(&self, session: &SessionInfo, signal: Signal) -> Result<bool> {
+        let (process_id, started_at) = (session.process_id, session.started_at);
+        match self.node.role.term.as_ref().zip(session.node).filter(|_| session.node != self.me()) {
+            Some((term, node)) => {
+                term.call(node, &NodeRequest::Monitor(MonitorRequest::Signal { process_id, started_at, signal })).await
+            }
+            None => Ok(self.local().is_some_and(|local| local.signal(process_id, started_at, signal))),
+        }
+    }
+
+    async fn resources(&self) -> Vec<(Option<NodeId>, Resources)> {
+        let own = self.local().map(|local| local.resources());
+        self.gather(own, MonitorRequest::Resources).await.reports
+    }
+
+    async fn history(&self) -> Vec<(Option<NodeId>, Vec<HistoryPeriod>)> {
+        let own = self.local().map(|local| local.history());
+        self.gather(own, MonitorRequest::History).await.reports
+    }
+}
+
+/// Returns the sessions that hold the advisory lock for which `waiter` waits.
+fn advisory_blockers(waiter: &SessionInfo, sessions: &[SessionInfo]) -> Vec<i32> {
+    let Some(awaited @ LockInfo { target: LockTarget::Advisory(_), .. }) = waiter.awaited_lock() else { return vec![] };
+    let conflicts = |lock: &LockInfo| {
+        lock.is_granted && lock.target == awaited.target && (lock.is_exclusive || awaited.is_exclusive)
+    };
+    let holders = sessions.iter().filter(|session| session.locks.iter().any(conflicts));
+    holders.map(|holder| holder.process_id).filter(|holder| *holder != waiter.process_id).collect()
+}

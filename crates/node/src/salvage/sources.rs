@@ -1,0 +1,153 @@
+//! The sites that remain, and the replicas that they have.
+//!
+//! Invariant: the changes of a prepared branch are read only if its transaction is known to have committed. A branch
+//! that is left out, although it has or may have committed, is reported.
+
+use super::{Metadata, Source, Survivor, describe};
+use crate::groups::{FragmentImage, MemberImage};
+use atoll_model::leaderless::{ReplicaRole, TransferRequest};
+use atoll_model::{Error, ErrorKind, Fragment, Result, Site as Definition, SiteEngine, SiteId, Table};
+use atoll_ports::site::{PreparedName, Replica, Site};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub(super) struct Sources<'a> {
+    metadata: &'a Metadata,
+    sites: BTreeMap<SiteId, Arc<dyn Site>>,
+    /// The store of each embedded site.
+    hosts: BTreeMap<SiteId, &'a Survivor>,
+    /// The readable members of each replica group, the most advanced first.
+    groups: BTreeMap<SiteId, Vec<(SiteId, MemberImage)>>,
+}
+
+impl<'a> Sources<'a> {
+    pub(super) async fn open(survivors: &'a [Survivor], metadata: &'a Metadata, problems: &mut Vec<String>) -> Self {
+        let mut sources = Sources { metadata, sites: BTreeMap::new(), hosts: BTreeMap::new(), groups: BTreeMap::new() };
+        for definition in metadata.catalog.sites.values().filter(|site| site.engine != SiteEngine::Quorum) {
+            let is_embedded = definition.engine == SiteEngine::Embedded;
+            let Some(host) = survivors.iter().find(|host| !is_embedded || host.node == definition.node()) else {
+                continue;
+            };
+            let site = match (host.open_site)(definition) {
+                Ok(site) => site,
+                Err(error) => {
+                    problems.push(format!("Site \"{}\" cannot be opened: {}.", definition.name, error.message()));
+                    continue;
+                }
+            };
+            if let Err(error) = sources.resolve_prepared(&definition.name, &*site, problems).await {
+                let (name, cause) = (&definition.name, error.message());
+                problems.push(format!("The prepared transactions of site \"{name}\" are unknown: {cause}."));
+            }
+            sources.sites.insert(definition.id, site);
+            sources.hosts.extend(is_embedded.then_some((definition.id, host)));
+        }
+        for group in metadata.catalog.groups() {
+            let members = sources.read_members(group, problems).await;
+            sources.groups.insert(group.id, members);
+        }
+        sources
+    }
+
+    async fn resolve_prepared(&self, site_name: &str, site: &dyn Site, problems: &mut Vec<String>) -> Result<()> {
+        for name in site.in_doubt().await? {
+            let is_committed = self.metadata.is_committed(&name) == Some(true);
+            problems.extend(self.describe_undecided(site_name, &name));
+            if site.engine() == SiteEngine::Embedded {
+                site.finish(&name, is_committed).await?;
+            } else if is_committed {
+                problems.push(format!(
+                    "Transaction {name} has committed, but is still prepared at site \"{site_name}\". Commit it there \
+                     and salvage again."
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn describe_undecided(&self, site: &str, name: &PreparedName) -> Option<String> {
+        let is_undecided = self.metadata.is_committed(name).is_none();
+        is_undecided.then(|| format!("Transaction {name} is left out at site \"{site}\": its outcome is unknown."))
+    }
+
+    async fn read_members(&self, group: &Definition, problems: &mut Vec<String>) -> Vec<(SiteId, MemberImage)> {
+        let (Metadata { catalog, cluster, .. }, mut members) = (self.metadata, vec![]);
+        let (config, name) = (self.metadata.rosters.get(&group.id).map(|roster| &roster.quorum_config), &group.name);
+        // The two differ during a change of members.
+        let mut ids = config.map(|config| config.members.clone()).unwrap_or_default();
+        ids.extend(catalog.storage_sites(group.id));
+        let is_committed = |name: &PreparedName| self.metadata.is_committed(name) == Some(true);
+        for (member, site) in ids.iter().filter_map(|id| catalog.sites.get(id).zip(self.sites.get(id))) {
+            match MemberImage::read(*cluster, group, (&**member, site), &is_committed).await {
+                Ok(image) => members.push((member.id, image)),
+                Err(error) => problems.push(format!(
+                    "Member \"{}\" of replica group \"{name}\" is unreadable: {}.",
+                    member.name,
+                    error.message()
+                )),
+            }
+        }
+        members.sort_by_key(|(_, image)| Reverse(image.end));
+        if let Some((_, image)) = members.first() {
+            problems.extend(image.uncommitted.iter().filter_map(|prepared| self.describe_undecided(name, prepared)));
+            let voters = config.map_or(&ids, |config| &config.members);
+            let lost = voters.iter().filter(|id| members.iter().all(|(readable, _)| readable != *id)).count();
+            if lost > config.map_or(0, |config| config.failures) {
+                let all = voters.len();
+                problems.push(format!(
+                    "Replica group \"{name}\" may lack its last commits: {lost} of its {all} members are lost."
+                ));
+            }
+        }
+        members
+    }
+
+    /// Returns the remaining replicas of a fragment, the most trustworthy first.
+    pub(super) async fn of(&self, table: &Arc<Table>, fragment: &Fragment, problems: &mut Vec<String>) -> Vec<Source> {
+        let mut sources = vec![];
+        for id in fragment.all_replicas() {
+            let is_outdated = fragment.lost || !fragment.replicas.contains(&id);
+            let members = self.groups.get(&id).map_or(&[][..], Vec::as_slice);
+            for (member, found) in members {
+                let (site, image) = (self.sites[member].clone(), found.fragments.get(&fragment.id).cloned());
+                let ((epoch, index), roster) = (found.end, self.metadata.rosters.get(&id));
+                let is_behind = found.end < members[0].1.end || roster.is_some_and(|r| r.is_ahead_of(epoch, index));
+                let is_outdated = is_outdated || is_behind;
+                sources.extend(image.map(|image| Source { site, image, is_outdated }));
+            }
+            let Some(site) = self.sites.get(&id) else { continue };
+            let replica = Replica { site: id, fragment: fragment.id, table: table.clone() };
+            for other in self.hosts.keys().filter(|other| table.leaderless().is_some() && **other != id) {
+                if let Err(error) = self.merge(fragment, *other, &replica).await {
+                    let catalog = &self.metadata.catalog;
+                    let (subject, other) = (describe(catalog, table, fragment), catalog.site_name(*other));
+                    problems.push(format!("{subject} may lack the writes of site \"{other}\": {}.", error.message()));
+                }
+            }
+            let is_invalid = |host: &&Survivor| {
+                host.leaderless.progress(&replica).is_ok_and(|(progress, _)| progress.role == ReplicaRole::Invalid)
+            };
+            let is_outdated =
+                is_outdated || (table.leaderless().is_some() && self.hosts.get(&id).is_some_and(is_invalid));
+            sources.push(Source { site: site.clone(), image: FragmentImage::of(replica), is_outdated });
+        }
+        sources
+    }
+
+    /// Merges the writes that a site has for a leaderless fragment, as a replica or a stand-in, into `target`.
+    async fn merge(&self, fragment: &Fragment, site: SiteId, target: &Replica) -> Result<()> {
+        let (sender, receiver) = (&self.hosts[&site].leaderless, &self.hosts[&target.site].leaderless);
+        let source = Replica { site, ..target.clone() };
+        if !fragment.replicas.contains(&site) && sender.progress(&source)?.0.role != ReplicaRole::StandIn {
+            return Ok(());
+        }
+        let request = TransferRequest::Since(receiver.progress(target)?.0.clock);
+        let too_old = || Error::new(ErrorKind::NotInPrerequisiteState, "the replicas are too far apart to be merged");
+        let (header, chunks) = sender.send(&source, &request)?.ok_or_else(too_old)?;
+        for chunk in chunks {
+            receiver.merge(target, &request, &header, chunk?).await?;
+        }
+        Ok(())
+    }
+}

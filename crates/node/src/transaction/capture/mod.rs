@@ -1,0 +1,219 @@
+//! Captures a transaction's changes for the change log.
+//!
+//! Invariants: a change is recorded at every site with a serving replica of its row, so the log adds no participant to
+//! the commit. A transaction captures either all its rows or none, depending on whether the log is on at its first
+//! write. Turning the log on therefore needs no table locks.
+
+mod entries;
+mod schema;
+
+use super::branches::{BranchList, Branches};
+use super::write::PlacedChange;
+use crate::change_log::CommitTicket;
+use crate::change_log::records::{self, SchemaEffects};
+use crate::context::NodeContext;
+use crate::outbox::{self, CommitRecord, Outbox, PIECE_BYTES, Pieces};
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RelationId, Result, SiteId, Table};
+use atoll_ports::change_log::{LoggedAction, LoggedChange};
+use entries::Entry;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// The captured changes that have not been written. A clone serves as a savepoint.
+#[derive(Clone, Default)]
+pub(super) struct CaptureState {
+    /// The change log's ID at the transaction's first write.
+    log: Option<Option<RelationId>>,
+    last_number: u64,
+    streams: Vec<SiteStream>,
+    pub(super) effects: SchemaEffects,
+    /// The staging tables of rewrites, each with the table that it replaces.
+    staging: Vec<(RelationId, RelationId)>,
+}
+
+impl CaptureState {
+    pub(super) fn bypasses_log(&self, log: RelationId) -> bool {
+        self.log.is_some_and(|own| own != Some(log))
+    }
+
+    pub(super) fn has_rows(&self) -> bool {
+        !self.streams.is_empty()
+    }
+
+    fn add_schema_change(&mut self, table: RelationId, action: LoggedAction) {
+        self.last_number += 1;
+        self.effects.changes.push((self.last_number, LoggedChange { table, action }));
+    }
+}
+
+/// A transaction's entries for one outbox.
+#[derive(Clone)]
+struct SiteStream {
+    outbox: Outbox,
+    pieces: Pieces,
+    /// The bytes after the pieces. Savepoints share the buffer, so only the first `length` bytes are valid.
+    tail: Arc<Mutex<Vec<u8>>>,
+    length: usize,
+}
+
+/// A complete piece, with its outbox and the pieces before it.
+type Piece = (Outbox, Pieces, Vec<u8>);
+
+impl SiteStream {
+    fn append(&mut self, number: u64, entry: &[u8], complete: &mut Vec<Piece>) -> Result<()> {
+        let mut tail = self.tail.lock();
+        tail.truncate(self.length);
+        tail.reserve(entry.len() + 20);
+        *tail = outbox::encode(&(number, entry.len()), std::mem::take(&mut *tail))?;
+        tail.extend_from_slice(entry);
+        self.length = tail.len() % PIECE_BYTES;
+        if tail.len() >= PIECE_BYTES {
+            for piece in tail.chunks_exact(PIECE_BYTES) {
+                complete.push((self.outbox.clone(), self.pieces, piece.to_vec()));
+                self.pieces.count += 1;
+            }
+            // A rollback undoes the pieces, so savepoints keep the old buffer.
+            let rest = tail[tail.len() - self.length..].to_vec();
+            drop(tail);
+            self.tail = Arc::new(Mutex::new(rest));
+        }
+        Ok(())
+    }
+}
+
+/// Records row changes and the effects of DDL.
+pub(super) struct Capture<'a> {
+    pub(super) node: &'a Arc<NodeContext>,
+    pub(super) id: u64,
+    pub(super) state: &'a Mutex<CaptureState>,
+    pub(super) branches: Branches<'a>,
+}
+
+impl Capture<'_> {
+    /// Returns true if the transaction must capture its changes to a table.
+    pub(super) fn covers(&self, table: &Table) -> bool {
+        let log = *self.state.lock().log.get_or_insert_with(|| self.node.catalog.current.load().change_log_id());
+        log.is_some() && self.branches.catalog.definitions().is_logged(table)
+    }
+
+    /// Encodes changes before they are applied. Returns no entries if they need not be captured.
+    pub(super) fn encode(&self, table: &Table, placed: &[PlacedChange]) -> Result<Vec<Entry>> {
+        if !self.covers(table) {
+            return Ok(vec![]);
+        }
+        if self.node.role.minority.is_some() {
+            let message = format!("cannot write to table \"{}\" while this node reaches no majority", table.name);
+            return Err(Error::new(ErrorKind::CannotConnectNow, message)
+                .detail("The change log is on, and only the cluster's coordinator can order its commits."));
+        }
+        let replaced = self.state.lock().staging.iter().find(|(staging, _)| *staging == table.id).map(|(_, id)| *id);
+        if replaced.is_some_and(|id| !self.newest_catalog().tables.get(&id).is_some_and(|table| self.covers(table))) {
+            return Ok(vec![]);
+        }
+        entries::encode(table, replaced, placed)
+    }
+
+    /// Records the entries of changes that have been applied.
+    pub(super) async fn record(&self, table: &Table, entries: Vec<Entry>) -> Result<()> {
+        for (outbox, earlier, bytes) in self.append(table, entries)? {
+            let write = async {
+                let branch = self.branches.branch_at(outbox.site()).await?;
+                outbox.write_piece(&*branch, earlier, bytes).await
+            };
+            self.branches.detect_site_failure(outbox.site(), Box::pin(write).await)?;
+        }
+        Ok(())
+    }
+
+    fn append(&self, table: &Table, entries: Vec<Entry>) -> Result<Vec<Piece>> {
+        let (catalog, mut complete) = (self.newest_catalog(), vec![]);
+        let CaptureState { log, last_number, streams, .. } = &mut *self.state.lock();
+        if *log != Some(catalog.change_log_id()) {
+            return Ok(complete);
+        }
+        for Entry { fragment, bytes } in entries {
+            *last_number += 1;
+            for site in &table.fragments[fragment].replicas {
+                let position = streams.iter().position(|stream| stream.outbox.site() == *site).unwrap_or(streams.len());
+                if position == streams.len() {
+                    streams.push(self.new_stream(&catalog, *site)?);
+                }
+                streams[position].append(*last_number, &bytes, &mut complete)?;
+            }
+        }
+        Ok(complete)
+    }
+
+    fn new_stream(&self, catalog: &Catalog, site: SiteId) -> Result<SiteStream> {
+        let outbox = Outbox::at(catalog, site).ok_or_else(|| Error::internal(format!("site {site} has no outbox")))?;
+        let pieces = Pieces { incarnation: self.node.coordinator.me().number, transaction: self.id, count: 0 };
+        Ok(SiteStream { outbox, pieces, tail: Arc::default(), length: 0 })
+    }
+
+    fn newest_catalog(&self) -> Arc<Catalog> {
+        let view = &self.branches.catalog;
+        if view.holds_catalog_lock() { view.definitions().catalog.clone() } else { self.node.catalog.latest() }
+    }
+
+    /// Creates the outboxes that a command adds, and records its effects on rows.
+    pub(super) async fn record_command(
+        &self,
+        previous: &Catalog,
+        next: &Catalog,
+        command: &CatalogCommand,
+    ) -> Result<()> {
+        let Some(log) = next.change_log_id() else { return Ok(()) };
+        for outbox in Outbox::all(next) {
+            if !outbox.is_in(previous) {
+                self.branches.branch_at(outbox.site()).await?.define(&outbox.replica, None).await?;
+            }
+        }
+        let lost_site = match command {
+            CatalogCommand::DropSite { name } | CatalogCommand::MarkSiteDataLost { site: name } => previous.site(name),
+            _ => None,
+        };
+        if let Some(dropped) = lost_site.filter(|site| !next.sites.contains_key(&site.id)) {
+            records::await_archived(self.node, log, dropped.id).await?;
+        }
+        let mut state = self.state.lock();
+        state.effects.lost_sites.extend(lost_site.map(|site| site.id));
+        if let CatalogCommand::Object(ObjectCommand::BeginRebuild { table, staging, .. }) = command
+            && let Some((table, staging)) = next.table(table).zip(next.table(staging))
+        {
+            state.staging.push((staging.id, table.id));
+            if next.is_logged(table) {
+                state.add_schema_change(table.id, LoggedAction::Rewrite);
+            }
+            return Ok(());
+        }
+        for table in next.tables.values() {
+            if let Some(action) = schema::effect(previous, next, table, command) {
+                state.add_schema_change(table.id, action);
+            }
+        }
+        Ok(())
+    }
+
+    /// Obtains the commit's stamp and writes its commit records. `catalog` is in force after the commit.
+    pub(super) async fn begin_commit(&self, branches: &BranchList, catalog: &Catalog) -> Result<CommitTicket> {
+        let mut streams = std::mem::take(&mut self.state.lock().streams);
+        streams.retain(|stream| stream.outbox.is_in(catalog));
+        let mut ticket = CommitTicket::acquire(self.node).await?;
+        let writes = streams.iter().map(|stream| self.write_record(branches, stream, &ticket));
+        join_all(writes).await.into_iter().collect::<Result<()>>()?;
+        ticket.outboxes = streams.into_iter().map(|stream| stream.outbox).collect();
+        Ok(ticket)
+    }
+
+    async fn write_record(&self, branches: &BranchList, stream: &SiteStream, ticket: &CommitTicket) -> Result<()> {
+        let site = stream.outbox.site();
+        let participant = self.node.sites.participant(site)?;
+        let branch = branches.iter().find(|(other, _)| *other == participant);
+        let (_, branch) = branch.ok_or_else(|| Error::internal(format!("site {site} has changes but no branch")))?;
+        let mut tail = std::mem::take(&mut *stream.tail.lock());
+        tail.truncate(stream.length);
+        let record = CommitRecord { stamp: ticket.stamp, pieces: stream.pieces, tail };
+        self.branches.detect_site_failure(site, stream.outbox.write_record(&**branch, record).await)
+    }
+}

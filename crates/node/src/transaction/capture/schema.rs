@@ -1,0 +1,60 @@
+//! Determines what a catalog command does to the rows of a table.
+//!
+//! Invariant: a command that adds or removes stored rows is a gap, unless the log is known to describe its effect.
+
+use atoll_model::{Catalog, CatalogCommand, Column, Fragment, ObjectCommand, Table};
+use atoll_ports::change_log::{GapCause, LoggedAction};
+use std::sync::Arc;
+
+/// Returns the effect of `command` on `table`, which is one of the tables of `next`.
+pub(super) fn effect(
+    previous: &Catalog,
+    next: &Catalog,
+    table: &Arc<Table>,
+    command: &CatalogCommand,
+) -> Option<LoggedAction> {
+    let old = previous.tables.get(&table.id);
+    let is_truncated = match command {
+        CatalogCommand::Truncate { tables, .. } => tables.contains(&table.name),
+        CatalogCommand::Refresh { name, .. } => *name == table.name,
+        _ => false,
+    };
+    if is_truncated {
+        return next.is_logged(table).then_some(LoggedAction::Truncate);
+    }
+    if old.is_some_and(|old| Arc::ptr_eq(old, table)) {
+        return None;
+    }
+    let gap = |cause| Some(LoggedAction::Gap(cause));
+    if old.is_some_and(|old| previous.is_logged(old) != next.is_logged(table)) {
+        return gap(GapCause::Unlogged);
+    }
+    let is_rewrite = matches!(command, CatalogCommand::Object(ObjectCommand::FinishRebuild { .. }));
+    if table.leaderless().is_some() {
+        // Its rows are restored from the last backup, so they must fit the new definition.
+        let is_changed = |old: &Column| {
+            let new = table.columns.iter().find(|new| new.id == old.id);
+            new.is_some_and(|new| (&new.ty, new.declared) != (&old.ty, old.declared) || (new.not_null && !old.not_null))
+        };
+        let old = old?;
+        let is_stricter = is_rewrite
+            || old.columns.iter().any(is_changed)
+            || table.checks.iter().any(|check| !old.checks.contains(check));
+        return is_stricter.then_some(LoggedAction::Gap(GapCause::Unlogged));
+    }
+    if is_rewrite || matches!(command, CatalogCommand::Repartition { .. }) || !next.is_logged(table) {
+        return None;
+    }
+    let find = |table: &Table, fragment: &Fragment| table.fragment_position(fragment.id);
+    for fragment in &table.fragments {
+        match old.and_then(|old| old.fragments.get(find(old, fragment)?)) {
+            Some(earlier) if earlier.lost != fragment.lost => return gap(GapCause::DataLoss),
+            None if !fragment.adopted.is_empty() || previous.fragment_by_id(fragment.id).is_some() => {
+                return gap(GapCause::Unlogged);
+            }
+            _ => {}
+        }
+    }
+    let has_lost_fragment = old?.fragments.iter().any(|fragment| find(table, fragment).is_none());
+    has_lost_fragment.then_some(LoggedAction::Gap(GapCause::DroppedFragment))
+}

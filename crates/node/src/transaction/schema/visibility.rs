@@ -1,0 +1,122 @@
+//! Determines whether a snapshot above READ COMMITTED has the latest rows of a table. A validation or a copy that reads
+//! an outdated snapshot would miss rows.
+//!
+//! Invariant: the table is locked exclusively, so a result holds until the transaction ends.
+
+use crate::route;
+use crate::rows::{self, Chunks};
+use crate::transaction::branches::Branches;
+use atoll_model::{Error, ErrorKind, Result, Row, SiteEngine, Table};
+use atoll_ports::site::{Branch, BranchOptions, Isolation, LockMode, Replica};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+/// Maximum number of differing rows in a replica that are examined. With more, the snapshot counts as outdated.
+const MAX_OWN_WRITES: usize = 1_000_000;
+
+/// Checks that no other transaction has changed the rows of a table since the snapshot.
+pub(in crate::transaction) async fn check_sees_all_rows(branches: &Branches<'_>, table: &Table) -> Result<()> {
+    for replica in committed_replicas(branches, table)? {
+        if !is_current(branches, &replica).await? {
+            let message = "could not serialize access due to concurrent update";
+            return Err(Error::new(ErrorKind::SerializationFailure, message).table(&table.name));
+        }
+    }
+    Ok(())
+}
+
+/// Records the results that would be costly or impossible to get once the sites have the definition `next`.
+pub(super) async fn record_before_change(branches: &Branches<'_>, next: &Table) -> Result<()> {
+    let catalog = branches.node.catalog.latest();
+    for replica in committed_replicas(branches, next)? {
+        let mut sites = catalog.storage_sites(replica.site).into_iter().filter_map(|site| catalog.sites.get(&site));
+        // PostgreSQL lets no other connection read a table that the transaction has altered.
+        let excludes_readers = sites.any(|site| site.engine == SiteEngine::Postgres)
+            && (replica.table.columns != next.columns || replica.table.indexes != next.indexes);
+        if excludes_readers || own_branch(branches, &replica)?.is_none() {
+            is_current(branches, &replica).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the committed replicas for which the snapshot may be too old, with their committed definition.
+fn committed_replicas(branches: &Branches<'_>, table: &Table) -> Result<Vec<Replica>> {
+    let committed = branches.node.catalog.latest();
+    let old = committed.tables.get(&table.id).filter(|_| branches.options.isolation != Isolation::ReadCommitted);
+    let Some(old) = old else { return Ok(vec![]) };
+    let kept = old.fragments.iter().enumerate().filter(|(_, own)| table.fragment_position(own.id).is_some());
+    kept.flat_map(|(at, own)| own.replicas.iter().map(move |site| route::replica(old, at, *site))).collect()
+}
+
+fn own_branch(branches: &Branches<'_>, replica: &Replica) -> Result<Option<Arc<dyn Branch>>> {
+    branches.existing_branch(branches.node.sites.participant(replica.site)?)
+}
+
+async fn is_current(branches: &Branches<'_>, replica: &Replica) -> Result<bool> {
+    let (results, key) = (&branches.lock_set.current_replicas, (replica.site, replica.fragment));
+    let recorded = results.lock().get(&key).copied();
+    let is_current = match (recorded, own_branch(branches, replica)?) {
+        (Some(recorded), _) => recorded,
+        // The participant's snapshot will be taken under the lock.
+        (None, None) => true,
+        (None, Some(own)) => own.version(replica).await?.is_some() || equals_latest(branches, &*own, replica).await?,
+    };
+    results.lock().insert(key, is_current);
+    Ok(is_current)
+}
+
+/// Returns true if the rows that `own` sees differ from the latest committed ones only by its own writes.
+async fn equals_latest(branches: &Branches<'_>, own: &dyn Branch, replica: &Replica) -> Result<bool> {
+    let (table, site) = (&replica.table, branches.node.sites.get(replica.site)?.site);
+    branches.wait_for_acknowledged_commits(site.participant()).await?;
+    let options = BranchOptions { isolation: Isolation::ReadCommitted, read_only: true, ..*branches.options };
+    let (latest, positions) = (site.begin(options).await?, (0..table.columns.len()).collect::<Vec<_>>());
+    let mut own_rows = flatten(rows::scan_columns(own, replica, None, &positions)?);
+    let mut latest_rows = flatten(rows::scan_columns(&*latest, replica, None, &positions)?);
+    let (mut seen, mut newest) = (own_rows.try_next().await?, latest_rows.try_next().await?);
+    let mut differing = vec![];
+    while let Some(first) = seen.as_ref().or(newest.as_ref()) {
+        let order = match (&seen, &newest) {
+            (Some(a), Some(b)) => rows::compare_keys(&table.key_of(a), &table.key_of(b)),
+            (Some(_), None) => Ordering::Less,
+            _ => Ordering::Greater,
+        };
+        if !is_identical(seen.as_ref(), newest.as_ref()) {
+            if !own.has_writes() || differing.len() == MAX_OWN_WRITES {
+                return Ok(false);
+            }
+            differing.push(table.key_of(newest.as_ref().filter(|_| order.is_gt()).unwrap_or(first)));
+        }
+        if order.is_le() {
+            seen = own_rows.try_next().await?;
+        }
+        if order.is_ge() {
+            newest = latest_rows.try_next().await?;
+        }
+    }
+    // A site can abort its transaction when it finds a newer row.
+    let savepoint = own.savepoint();
+    let result = are_own_writes(own, replica, &differing).await;
+    own.rollback_to(savepoint);
+    result.or_else(|error| if error.kind() == ErrorKind::SerializationFailure { Ok(false) } else { Err(error) })
+}
+
+async fn are_own_writes(own: &dyn Branch, replica: &Replica, keys: &[rows::Key]) -> Result<bool> {
+    for key in keys {
+        let seen = own.get(replica, key).await?;
+        if !is_identical(seen.as_ref(), own.find_unique(replica, None, key, LockMode::Exclusive).await?.as_ref()) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn is_identical(a: Option<&Row>, b: Option<&Row>) -> bool {
+    a.zip(b).map_or(a.is_none() && b.is_none(), |(a, b)| rows::identical_rows(a, b))
+}
+
+fn flatten(chunks: Chunks) -> stream::BoxStream<'static, Result<Row>> {
+    chunks.map_ok(|rows| stream::iter(rows.into_iter().map(Ok))).try_flatten().boxed()
+}

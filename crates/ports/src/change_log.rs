@@ -1,0 +1,223 @@
+//! The change log: the committed changes of all logged tables, in one order.
+//!
+//! Invariants: a transaction's stamp is greater than that of every transaction that it has read or waited for, or that
+//! was acknowledged before it began to commit. Changes are stored with `postcard`, so variants may only be appended.
+
+use crate::site::RowChange;
+use atoll_macros::dyn_async;
+use atoll_model::{Catalog, Column, ColumnId, RelationId, Result, Row, Table, Value};
+use futures::stream::BoxStream;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// A unique point in the order of commits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Stamp {
+    /// The incarnation number of the coordinator that issued the stamp.
+    pub run: u32,
+    /// That coordinator's time, in microseconds since the Unix epoch.
+    pub time: i64,
+}
+
+impl Stamp {
+    /// Parses the text that [`fmt::Display`] produces.
+    pub fn parse(text: &str) -> Option<Stamp> {
+        let (run, time) = text.split_once('_')?;
+        let stamp = Stamp { run: run.parse().ok()?, time: time.parse().ok()? };
+        (stamp.to_string() == text).then_some(stamp)
+    }
+}
+
+/// Writes a text that sorts as the stamps do.
+impl fmt::Display for Stamp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:010}_{:016}", self.run, self.time)
+    }
+}
+
+/// The state after all transactions of a log up to a stamp.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogPosition {
+    /// The stamp at which the log was turned on, which identifies it.
+    pub log: Stamp,
+    /// The last stamp that is included.
+    pub stamp: Stamp,
+}
+
+/// An element of the log.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum LogEvent<C = LoggedChange> {
+    /// The start of a transaction.
+    Begin {
+        /// The transaction's stamp.
+        stamp: Stamp,
+        /// The stamp of the last transaction, up to and including this one, that changed the catalog.
+        catalog: Stamp,
+    },
+    /// A change by the transaction.
+    Change(C),
+    /// The end of the transaction.
+    Commit,
+}
+
+/// A change to one table.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LoggedChange {
+    /// The table.
+    pub table: RelationId,
+    /// The change.
+    pub action: LoggedAction,
+}
+
+/// The kinds of change to a table.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum LoggedAction {
+    /// Rows were inserted, updated or deleted.
+    Rows(LoggedRows),
+    /// All rows were removed.
+    Truncate,
+    /// The table got a new key or new column types. It starts empty, and its converted rows follow as inserts.
+    Rewrite,
+    /// The table changed in a way that the log does not describe.
+    Gap(GapCause),
+}
+
+/// The reason why a table's changes are missing from the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GapCause {
+    /// A partition was dropped with its rows.
+    DroppedFragment,
+    /// The table was adopted or restored, or it was altered while or until it was leaderless.
+    Unlogged,
+    /// A fragment has lost committed rows.
+    DataLoss,
+}
+
+impl fmt::Display for GapCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            GapCause::DroppedFragment => "a partition was dropped",
+            GapCause::Unlogged => "the table was adopted or restored, or altered as a leaderless table",
+            GapCause::DataLoss => "a fragment lost data",
+        })
+    }
+}
+
+/// Row changes, to be applied one by one. An update never changes the key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LoggedRows {
+    /// The columns of the rows.
+    pub columns: Vec<ColumnId>,
+    /// True if the rows are copied by a [rewrite](LoggedAction::Rewrite).
+    pub is_copy: bool,
+    /// The changes.
+    pub changes: Vec<RowChange>,
+}
+
+impl LoggedRows {
+    /// Returns the changes with the columns of a later definition of the table.
+    pub fn into_changes(self, table: &Table) -> Vec<RowChange> {
+        let LoggedRows { columns, changes, .. } = self;
+        if table.columns.iter().map(|column| &column.id).eq(&columns) {
+            return changes;
+        }
+        let sources: Vec<(&Column, Option<usize>)> =
+            table.columns.iter().map(|column| (column, columns.iter().position(|id| *id == column.id))).collect();
+        let convert = |mut row: Row| -> Row {
+            let value = |(column, source): &(&Column, Option<usize>)| match source.and_then(|i| row.get_mut(i)) {
+                Some(value) => std::mem::replace(value, Value::Null),
+                None => column.missing.clone(),
+            };
+            sources.iter().map(value).collect()
+        };
+        let converted = changes.into_iter().map(|change| match change {
+            RowChange::Insert(new) => RowChange::Insert(convert(new)),
+            RowChange::Update { old, new } => RowChange::Update { old: convert(old), new: convert(new) },
+            RowChange::Delete(old) => RowChange::Delete(convert(old)),
+        });
+        converted.collect()
+    }
+}
+
+/// The `last_value` and `is_called` of each sequence.
+pub type SequencePositions = BTreeMap<RelationId, (i64, bool)>;
+
+/// The range of stamps that one segment of the archive covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Span {
+    /// The end of the previous segment.
+    pub after: Stamp,
+    /// The last stamp that is included.
+    pub through: Stamp,
+    /// How much of the range the segment describes.
+    pub kind: SpanKind,
+}
+
+/// The completeness of a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum SpanKind {
+    /// The segment has all changes.
+    Complete,
+    /// The transaction with the span's last stamp has a [gap](LoggedAction::Gap) for some table.
+    TableGap,
+    /// The changes were lost or discarded.
+    Lost,
+}
+
+/// The archiver's durable state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogStatus {
+    /// The log's ID in the catalog.
+    pub id: RelationId,
+    /// The end of the archive.
+    pub archived: LogPosition,
+    /// The next segment, if it may already be in the repository.
+    pub pending: Option<Span>,
+    /// The end of the last gap, or else the start of the log. Later times need a backup that was taken after it.
+    pub last_gap: Stamp,
+    /// The error that keeps the archiver from continuing.
+    pub error: Option<String>,
+}
+
+/// The content of the next segment.
+pub struct CapturedSegment {
+    /// The range of stamps.
+    pub span: Span,
+    /// True if nothing has happened in that range.
+    pub is_idle: bool,
+    /// The stamps of the catalogs that the events refer to, in ascending order.
+    pub catalogs: Vec<Stamp>,
+    /// Positions that are not behind any row of the segment.
+    pub sequences: SequencePositions,
+    /// The transactions, with encoded [`LoggedChange`]s. They are complete only if the stream ends without an error.
+    pub events: BoxStream<'static, Result<LogEvent<Vec<u8>>>>,
+}
+
+/// The changes that sites have captured. Only the coordinator may call the methods that take a status.
+#[dyn_async]
+pub trait ChangeCapture: Send + Sync {
+    /// Returns the archiver's state, or `None` if the log is off.
+    async fn status(&self) -> Result<Option<LogStatus>>;
+
+    /// Returns a position after all commits that have been acknowledged, or `None` if the log is off.
+    async fn position(&self) -> Result<Option<LogPosition>>;
+
+    /// Durably replaces the archiver's state.
+    async fn store(&self, status: &LogStatus) -> Result<()>;
+
+    /// Reads the segment that follows the archive. It has the pending span, unless changes have been lost.
+    ///
+    /// # Errors
+    /// `SiteUnavailable` if a site that may have the only record of a change cannot be read.
+    async fn read(&self, status: &LogStatus) -> Result<CapturedSegment>;
+
+    /// Returns one of the [catalogs of a segment](CapturedSegment::catalogs), without secrets.
+    async fn catalog(&self, status: &LogStatus, stamp: Stamp) -> Result<Catalog>;
+
+    /// Returns the stamp up to which changes must be discarded, if a site holds more than `limit` bytes of them.
+    async fn overflow(&self, status: &LogStatus, limit: u64) -> Result<Option<Stamp>>;
+
+    /// Deletes the captured changes up to a stamp. A site that cannot be reached is left for a later call.
+    async fn trim(&self, status: &LogStatus, through: Stamp) -> Result<()>;
+}

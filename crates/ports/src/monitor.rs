@@ -1,0 +1,182 @@
+//! The sessions, resource usage and recent activity of all nodes.
+//!
+//! Invariant: nodes exchange these types in an encoding that is not self-describing, so their fields never change.
+
+use crate::advisory::AdvisoryKey;
+use atoll_macros::dyn_async;
+use atoll_model::{DatabaseId, NodeId, RelationId, Result};
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+use std::sync::Weak;
+
+/// Observes and signals all nodes. A node that does not respond is omitted. A standalone server has no node ID.
+#[dyn_async]
+pub trait Monitor: Send + Sync {
+    /// Registers the source of this node's reports, which also serves later terms.
+    fn attach(&self, local: Weak<dyn LocalMonitor>);
+
+    /// Returns all sessions, without [`SessionInfo::blocked_by`].
+    async fn sessions(&self) -> Vec<SessionInfo>;
+
+    /// Returns all sessions with their blockers. This also queries external databases.
+    async fn sessions_with_blockers(&self) -> Vec<SessionInfo>;
+
+    /// Returns the sessions that have this process ID, or all.
+    ///
+    /// # Errors
+    /// The error from a member of the term that does not respond, unless another node has the process ID.
+    async fn find_sessions(&self, process_id: Option<i32>) -> Result<Vec<SessionInfo>>;
+
+    /// Sends a signal. Returns false if the session has ended.
+    ///
+    /// # Errors
+    /// Any error from contacting the session's node.
+    async fn signal(&self, session: &SessionInfo, signal: Signal) -> Result<bool>;
+
+    /// Returns each node's current resource usage.
+    async fn resources(&self) -> Vec<(Option<NodeId>, Resources)>;
+
+    /// Returns each node's recent activity.
+    async fn history(&self) -> Vec<(Option<NodeId>, Vec<HistoryPeriod>)>;
+}
+
+/// The reports of one node's SQL engine.
+pub trait LocalMonitor: Send + Sync {
+    /// Returns one session or all, with their advisory locks.
+    fn sessions(&self, process_id: Option<i32>) -> Vec<SessionInfo>;
+
+    /// Signals a session. Its start time distinguishes it from a later session with the same process ID.
+    fn signal(&self, process_id: i32, started_at: i64, signal: Signal) -> bool;
+
+    /// Returns the current resource usage.
+    fn resources(&self) -> Resources;
+
+    /// Returns the activity of the last day, oldest first.
+    fn history(&self) -> Vec<HistoryPeriod>;
+}
+
+/// A request to another session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Signal {
+    /// Cancels the running statement.
+    Cancel,
+    /// Also rolls back the transaction and closes the connection.
+    Terminate,
+}
+
+/// The state of a session. Times are in microseconds since the Unix epoch.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SessionInfo {
+    /// The node that runs the session.
+    pub node: Option<NodeId>,
+    /// The process ID, which is negative for a background job.
+    pub process_id: i32,
+    /// The user that connected.
+    pub user: String,
+    /// The database.
+    pub database: DatabaseId,
+    /// The setting `application_name`.
+    pub application: String,
+    /// The address of a wire protocol client.
+    pub client: Option<SocketAddr>,
+    /// The state, as in `pg_stat_activity`.
+    pub state: String,
+    /// The start of the text of the current or most recent statement.
+    pub query: String,
+    /// The ID of the open transaction on the session's node.
+    pub transaction_id: Option<u64>,
+    /// The start of the session.
+    pub started_at: i64,
+    /// The start of the open transaction.
+    pub transaction_started_at: Option<i64>,
+    /// The start of the statement.
+    pub query_started_at: Option<i64>,
+    /// The last change of the state.
+    pub state_changed_at: i64,
+    /// The locks that the session holds or waits for.
+    pub locks: Vec<LockInfo>,
+    /// The process IDs of the sessions that this one waits for. Zero stands for a transaction without a session.
+    pub blocked_by: Vec<i32>,
+}
+
+impl SessionInfo {
+    /// The state of a session that is running a statement.
+    pub const ACTIVE: &'static str = "active";
+
+    /// Returns the lock that the session waits for.
+    pub fn awaited_lock(&self) -> Option<LockInfo> {
+        self.locks.iter().find(|lock| !lock.is_granted).copied()
+    }
+}
+
+/// A lock that is held or awaited.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub struct LockInfo {
+    /// The locked object.
+    pub target: LockTarget,
+    /// False if other sessions can hold the lock too.
+    pub is_exclusive: bool,
+    /// False while the session waits.
+    pub is_granted: bool,
+}
+
+/// The object of a lock.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub enum LockTarget {
+    /// A table.
+    Table(RelationId),
+    /// A transaction. It stands for that transaction's row locks and its catalog lock.
+    Transaction(u64),
+    /// An advisory key.
+    Advisory(AdvisoryKey),
+}
+
+/// The version and resource usage of a server. Values that the system does not provide are `None`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Resources {
+    /// The release and its commit.
+    pub version: String,
+    /// The start of the process, in microseconds since the Unix epoch.
+    pub started_at: Option<i64>,
+    /// The number of processors that the process may use.
+    pub cpus: Option<u64>,
+    /// The share of those processors that it used recently.
+    pub cpu_percent: Option<f64>,
+    /// The resident memory.
+    pub memory_bytes: Option<u64>,
+    /// The memory that is available to the process.
+    pub memory_total_bytes: Option<u64>,
+    /// The size of the embedded store.
+    pub data_bytes: Option<u64>,
+    /// The free space of the file system that has the data directory.
+    pub disk_free_bytes: Option<u64>,
+    /// The size of that file system.
+    pub disk_total_bytes: Option<u64>,
+    /// True if the store rejects writes, for example because the disk is full.
+    pub refuses_writes: bool,
+}
+
+/// A node's activity during a period.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct HistoryPeriod {
+    /// The start, in microseconds since the Unix epoch.
+    pub started_at: i64,
+    /// The length.
+    pub seconds: f64,
+    /// The number of statements that used a table or failed.
+    pub statements: u64,
+    /// The number of those that failed.
+    pub failed: u64,
+    /// The number of rows returned or changed.
+    pub rows: u64,
+    /// The total duration of the statements.
+    pub total_ms: f64,
+    /// The 95th percentile of their durations.
+    pub p95_ms: Option<f64>,
+    /// The longest time that an event waited for a consumer.
+    pub lag_seconds: Option<f64>,
+    /// See [`Resources::cpu_percent`].
+    pub cpu_percent: Option<f64>,
+    /// The resident memory.
+    pub memory_bytes: Option<u64>,
+}

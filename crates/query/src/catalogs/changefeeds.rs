@@ -1,0 +1,51 @@
+//! The view `atoll.changefeeds`.
+//!
+//! Invariant: only superusers see rows, because an error may quote a row or the location of a repository.
+
+use super::table::{Context, Declaration, async_table, optional_text, t, time};
+use crate::broker::feeds;
+use crate::{clock, rows};
+use atoll_model::{Changefeed, RelationId, Row, Value};
+use atoll_ports::changefeed::{FeedPhase, FeedProgress};
+use futures::FutureExt as _;
+
+pub(super) fn tables() -> Vec<Declaration> {
+    let columns = "name:text tables:text topic:text state:text events:int8 published_until:timestamptz \
+                   lag_seconds:float8 last_error:text";
+    vec![async_table("changefeeds", columns, |context| {
+        async move {
+            let (catalog, mut all) = (context.cluster.catalog(), vec![]);
+            if catalog.is_superuser(context.user) {
+                for feed in catalog.changefeeds.values() {
+                    all.push(row(&context, feed).await);
+                }
+            }
+            all
+        }
+        .boxed()
+    })]
+}
+
+async fn row(context: &Context<'_>, feed: &Changefeed) -> Row {
+    let (catalog, progress) = (context.cluster.catalog(), feeds::read(&**context.cluster, feed.id).await);
+    let name = |id: &RelationId| Some(catalog.display_name(catalog.relation_name(*id)?));
+    let tables: Vec<String> = feed.tables.iter().filter_map(name).collect();
+    let mut row = vec![t(&feed.name), t(tables.join(", ")), optional_text(name(&feed.topic))];
+    row.extend(match progress {
+        Ok(FeedProgress { position, is_paused, events, error, .. }) => {
+            let is_snapshot = matches!(position.phase, FeedPhase::Snapshot { .. });
+            // The error is stored only in the coordinator's memory while the progress table cannot be written.
+            let (until, error) = (position.after.stamp.time, error.or_else(|| context.session.job_error(feed.id)));
+            let state = match () {
+                () if is_paused => "paused",
+                () if error.is_some() => "failing",
+                () if is_snapshot => "snapshot",
+                () => "running",
+            };
+            let lag = Value::Float8(clock::seconds_since(until));
+            [t(state), rows::number(events), time((!is_snapshot).then_some(until)), lag, optional_text(error)]
+        }
+        Err(error) => [t("failing"), Value::Null, Value::Null, Value::Null, t(error.message())],
+    });
+    row
+}

@@ -1,0 +1,157 @@
+//! Views of the sessions of all nodes and of their locks.
+//!
+//! Invariant: a session's client, state and statement are shown only to roles that may monitor its user.
+
+use super::table::{Context, Declaration, async_table, b, o, optional_node, t, time};
+use crate::access::toggle_database;
+use crate::rows::number;
+use atoll_model::{Row, Value};
+use atoll_ports::advisory::AdvisoryKey;
+use atoll_ports::monitor::{LockInfo, LockTarget, SessionInfo};
+use futures::FutureExt as _;
+
+const ACTIVITY: &str = "datid:oid datname:name pid:int4 leader_pid:int4 usesysid:oid usename:name \
+    application_name:text client_addr:inet client_hostname:text client_port:int4 backend_start:timestamptz \
+    xact_start:timestamptz query_start:timestamptz state_change:timestamptz wait_event_type:text wait_event:text \
+    state:text backend_xid:int8 backend_xmin:int8 query_id:int8 query:text backend_type:text";
+
+/// The indexes of `wait_event_type` and `wait_event`, which need the wait-for graph.
+const WAIT_COLUMNS: [usize; 2] = [14, 15];
+
+const LOCKS: &str = "locktype:text database:oid relation:oid page:int4 tuple:int2 virtualxid:text transactionid:xid \
+    classid:oid objid:oid objsubid:int2 virtualtransaction:text pid:int4 mode:text granted:bool fastpath:bool \
+    waitstart:timestamptz";
+
+const SESSIONS: &str = "node:int8 pid:int4 user_name:text database:text application:text client:text state:text \
+    state_change:timestamptz transaction_id:int8 transaction_start:timestamptz blocked_by:int4[] query:text";
+
+/// Returns the views in `pg_catalog`.
+pub(super) fn tables() -> Vec<Declaration> {
+    vec![
+        async_table("pg_stat_activity", ACTIVITY, |cx| {
+            let needs_blockers = WAIT_COLUMNS.iter().any(|column| cx.read.contains(column));
+            rows(cx, needs_blockers, |cx, session| vec![activity_row(cx, session)]).boxed()
+        }),
+        async_table("pg_locks", LOCKS, |cx| {
+            rows(cx, true, |_, session| session.locks.iter().map(|lock| lock_row(session, *lock)).collect()).boxed()
+        }),
+    ]
+}
+
+/// Returns the views in the schema `atoll`.
+pub(super) fn atoll_views() -> Vec<Declaration> {
+    vec![async_table("sessions", SESSIONS, |cx| rows(cx, true, |cx, session| vec![session_row(cx, session)]).boxed())]
+}
+
+async fn rows(cx: Context<'_>, needs_blockers: bool, rows_of: fn(&Context<'_>, &SessionInfo) -> Vec<Row>) -> Vec<Row> {
+    let monitor = cx.cluster.monitor();
+    let sessions = if needs_blockers { monitor.sessions_with_blockers().await } else { monitor.sessions().await };
+    let sessions = sessions.iter().filter(|session| cx.catalog.databases.contains_key(&session.database));
+    sessions.flat_map(|session| rows_of(&cx, session)).collect()
+}
+
+/// Returns the session if the current role may see its details.
+fn details<'a>(cx: &Context<'_>, session: &'a SessionInfo) -> Option<&'a SessionInfo> {
+    cx.session.can_monitor(&session.user).then_some(session)
+}
+
+fn query_text(details: Option<&SessionInfo>) -> Value {
+    t(details.map_or("<insufficient privilege>", |session| session.query.as_str()))
+}
+
+fn activity_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
+    let details = details(cx, session);
+    let client = details.and_then(|session| session.client);
+    let wait = details.and_then(|session| match session.awaited_lock() {
+        Some(lock) => Some(("Lock", lock_type(lock.target))),
+        None => (session.state != SessionInfo::ACTIVE).then_some(("Client", "ClientRead")),
+    });
+    vec![
+        o(session.database.0),
+        t(cx.catalog.database_name(session.database)),
+        Value::Int4(session.process_id),
+        Value::Null,
+        o(cx.role(&session.user)),
+        t(&session.user),
+        t(&session.application),
+        client.map_or(Value::Null, |client| t(client.ip().to_canonical().to_string())),
+        Value::Null,
+        client.map_or(Value::Null, |client| Value::Int4(client.port().into())),
+        Value::TimestampTz(session.started_at),
+        time(session.transaction_started_at),
+        time(session.query_started_at),
+        Value::TimestampTz(session.state_changed_at),
+        wait.map_or(Value::Null, |(kind, _)| t(kind)),
+        wait.map_or(Value::Null, |(_, event)| t(event)),
+        details.map_or(Value::Null, |session| t(&session.state)),
+        session.transaction_id.map_or(Value::Null, number),
+        Value::Null,
+        Value::Null,
+        query_text(details),
+        t(if session.process_id < 0 { "background worker" } else { "client backend" }),
+    ]
+}
+
+fn session_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
+    let details = details(cx, session);
+    vec![
+        optional_node(session.node),
+        Value::Int4(session.process_id),
+        t(&session.user),
+        t(cx.catalog.database_name(session.database)),
+        t(&session.application),
+        details.and_then(|session| session.client).map_or(Value::Null, |client| t(client.to_string())),
+        details.map_or(Value::Null, |session| t(&session.state)),
+        Value::TimestampTz(session.state_changed_at),
+        session.transaction_id.map_or(Value::Null, number),
+        time(session.transaction_started_at),
+        Value::Array(session.blocked_by.iter().copied().map(Value::Int4).collect()),
+        query_text(details),
+    ]
+}
+
+fn lock_type(target: LockTarget) -> &'static str {
+    match target {
+        LockTarget::Table(_) => "relation",
+        LockTarget::Transaction(_) => "transactionid",
+        LockTarget::Advisory(_) => "advisory",
+    }
+}
+
+fn lock_row(session: &SessionInfo, LockInfo { target, is_exclusive, is_granted }: LockInfo) -> Row {
+    let (database, relation, transaction) = match target {
+        LockTarget::Table(table) => (o(session.database.0), o(table.0), Value::Null),
+        LockTarget::Transaction(id) => (Value::Null, Value::Null, o(id as u32)),
+        LockTarget::Advisory(_) => (o(session.database.0), Value::Null, Value::Null),
+    };
+    let [high, low, arguments] = match target {
+        LockTarget::Advisory(key) => match toggle_database(key, session.database) {
+            AdvisoryKey::One(key) => [o((key >> 32) as u32), o(key as u32), Value::Int2(1)],
+            AdvisoryKey::Two(high, low) => [o(high.cast_unsigned()), o(low.cast_unsigned()), Value::Int2(2)],
+        },
+        _ => [Value::Null, Value::Null, Value::Null],
+    };
+    let mode = match (target, is_exclusive) {
+        (_, true) => "ExclusiveLock",
+        (LockTarget::Table(_), false) => "RowExclusiveLock",
+        (_, false) => "ShareLock",
+    };
+    vec![
+        t(lock_type(target)),
+        database,
+        relation,
+        Value::Null,
+        Value::Null,
+        Value::Null,
+        transaction,
+        high,
+        low,
+        arguments,
+        t(format!("{}/{}", session.process_id, session.transaction_id.unwrap_or(0))),
+        Value::Int4(session.process_id),
+        t(mode),
+        b(is_granted),
+        b(false),
+        Value::Null,
+    ]
+}

@@ -1,0 +1,129 @@
+//! The records of running and recent backups, verifications and restores.
+//!
+//! Invariant: one task writes all versions of a record, so the outcome is written last. A job never fails because its
+//! record cannot be written.
+
+use super::{describe, save};
+use atoll_backup::{Progress, ProgressReport, now};
+use atoll_model::Result;
+use atoll_ports::cluster::Cluster;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+const KEY_PREFIX: &str = "backup/job/";
+const MAX_RECORDS: usize = 100;
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The maximum time that a statement waits for a record to be written.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A job that has not reported for this long has ended with its node.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct JobRecord {
+    pub(super) id: String,
+    pub(super) kind: String,
+    pub(super) repository: String,
+    /// The role, or `None` for a scheduled backup.
+    pub(super) started_by: Option<String>,
+    pub(super) started_at: i64,
+    pub(super) updated_at: i64,
+    pub(super) progress: ProgressReport,
+    pub(super) outcome: Option<Result<(), String>>,
+}
+
+/// A running job. If it is dropped, it is recorded as canceled.
+pub(crate) struct Job {
+    pub(crate) progress: Arc<Progress>,
+    outcome: oneshot::Sender<Result<(), String>>,
+    reporter: JoinHandle<()>,
+}
+
+impl Job {
+    pub(crate) async fn start(cluster: &Arc<dyn Cluster>, kind: &str, repository: &str, role: Option<&str>) -> Job {
+        let started_at = now();
+        let record = JobRecord {
+            id: format!("{started_at:014x}{:04x}", rand::random::<u16>()),
+            kind: kind.to_owned(),
+            repository: repository.to_owned(),
+            started_by: role.map(str::to_owned),
+            started_at,
+            updated_at: started_at,
+            progress: ProgressReport::default(),
+            outcome: None,
+        };
+        let progress = Arc::<Progress>::default();
+        let mut reporter = Reporter { cluster: cluster.clone(), progress: progress.clone(), record };
+        let ((outcome, finished), (announce, announced)) = (oneshot::channel(), oneshot::channel::<()>());
+        let reporter = tokio::spawn(async move {
+            reporter.report().await;
+            drop(announce);
+            reporter.run(finished).await;
+        });
+        let _ = timeout(WRITE_TIMEOUT, announced).await;
+        Job { progress, outcome, reporter }
+    }
+
+    /// Records the job's result and returns it.
+    pub(crate) async fn finish<T>(self, result: Result<T>) -> Result<T> {
+        if self.outcome.send(result.as_ref().map(drop).map_err(describe)).is_ok() {
+            let _ = timeout(WRITE_TIMEOUT, self.reporter).await;
+        }
+        result
+    }
+}
+
+struct Reporter {
+    cluster: Arc<dyn Cluster>,
+    progress: Arc<Progress>,
+    record: JobRecord,
+}
+
+impl Reporter {
+    async fn run(mut self, mut finished: oneshot::Receiver<Result<(), String>>) {
+        let outcome = loop {
+            match timeout(REPORT_INTERVAL, &mut finished).await {
+                Ok(outcome) => break outcome.unwrap_or_else(|_| Err("the statement was canceled".to_owned())),
+                Err(_) => self.report().await,
+            };
+        };
+        self.record.outcome = Some(outcome);
+        // A job that a change of coordinator has ended can only report that in the next term.
+        let finish = async {
+            while !self.report().await {
+                sleep(REPORT_INTERVAL).await;
+            }
+            self.remove_old_records().await
+        };
+        let _ = timeout(REPORT_TIMEOUT, finish).await;
+    }
+
+    /// Returns true if the record was written.
+    async fn report(&mut self) -> bool {
+        (self.record.progress, self.record.updated_at) = (self.progress.get(), now());
+        save(&*self.cluster.job_store(), &format!("{KEY_PREFIX}{}", self.record.id), &self.record).await.is_ok()
+    }
+
+    async fn remove_old_records(&self) -> Result<()> {
+        let store = self.cluster.job_store();
+        for (key, _) in store.list(KEY_PREFIX).await?.into_iter().rev().skip(MAX_RECORDS) {
+            store.put(&key, None).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the records of all nodes, oldest first.
+pub(super) async fn records(cluster: &dyn Cluster) -> Result<Vec<JobRecord>> {
+    let stored = cluster.job_store().list(KEY_PREFIX).await?;
+    let mut records: Vec<JobRecord> = stored.iter().filter_map(|(_, json)| serde_json::from_slice(json).ok()).collect();
+    for record in records.iter_mut().filter(|record| now() - record.updated_at > REPORT_TIMEOUT.as_micros() as i64) {
+        record.outcome.get_or_insert_with(|| Err("the node that ran the job has stopped".to_owned()));
+    }
+    Ok(records)
+}

@@ -1,0 +1,26 @@
+//! Runs backups, and keeps the records behind their views and metrics.
+//!
+//! Invariant: the records are in the job store, so every node shows the same and they survive restarts.
+
+mod job;
+mod run;
+mod state;
+pub(crate) mod views;
+
+pub(crate) use job::Job;
+pub(crate) use run::back_up;
+pub(crate) use state::{forget_dropped_repositories, repository_statuses};
+
+use atoll_model::{Error, Result};
+use atoll_ports::backup::JobStore;
+use serde::Serialize;
+
+async fn save(store: &dyn JobStore, key: &str, record: &(impl Serialize + Sync)) -> Result<()> {
+    let json = serde_json::to_vec(record).map_err(|e| Error::internal(format!("could not encode \"{key}\": {e}")))?;
+    store.put(key, Some(json)).await
+}
+
+/// Returns an error's message and detail as one text.
+fn describe(error: &Error) -> String {
+    error.detail_text().map_or_else(|| error.to_string(), |detail| format!("{error}. {detail}"))
+}

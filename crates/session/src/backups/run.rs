@@ -1,0 +1,116 @@
+//! Takes one backup and applies the repository's retention.
+//!
+//! Invariant: the ID of an attempt is durable before the attempt writes anything. A later ID under this cluster's name
+//! therefore shows that a copy of the cluster writes to the same repository.
+
+use super::state::RepositoryState;
+use crate::shared::EngineShared;
+use atoll_backup::{BackupOptions, BackupSummary, Progress, RepositoryStore};
+use atoll_model::{Error, ErrorKind, Repository, Result};
+use atoll_ports::backup::{BackupSource, JobStore};
+use atoll_ports::session::Notice;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The key of the greatest backup ID that this cluster has used.
+const LAST_ATTEMPT_KEY: &str = "backup/last_attempt";
+
+const MAX_ATTEMPTS: u32 = 4;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Takes a backup, after any that is running. A failure of retention only causes a warning.
+pub(crate) async fn back_up(
+    engine: &Arc<EngineShared>,
+    repository: &Repository,
+    full: bool,
+    progress: &Progress,
+    notices: &mut Vec<Notice>,
+) -> Result<BackupSummary> {
+    // Both belong to the current term, like the lock.
+    let (source, records) = (engine.cluster.backups(), engine.cluster.job_store());
+    progress.set_phase("waiting for another backup");
+    let _lock = with_retries(|| source.lock()).await?;
+    let state = RepositoryState::load(&*records, repository).await?;
+    let (store, is_established) = (engine.repository(repository)?, state.last_backup_at.is_some());
+    let run = BackupRun { engine, source, records: &*records, store: &store, is_established, full, progress };
+    let result = Box::pin(run.execute()).await;
+    let mut state = match &result {
+        Ok(backup) => {
+            tracing::info!(repository = repository.name, backup = backup.id, rows = backup.rows, "backup is complete");
+            RepositoryState::after_success(backup)
+        }
+        Err(error) => state.after_failure(error),
+    };
+    // The options may have changed while the backup ran.
+    let catalog = engine.cluster.catalog();
+    let Some(repository) = catalog.repositories.values().find(|other| other.id == repository.id) else { return result };
+    if let (Ok(backup), Some(keep)) = (&result, repository.keep()) {
+        progress.set_phase("removing expired backups");
+        if let Err(error) = Box::pin(atoll_backup::apply_retention(&store, backup, keep)).await {
+            let error = error.context("could not remove expired backups");
+            tracing::warn!(repository = repository.name, "{error}");
+            notices.push(Notice::new("WARNING", "01000", error.to_string()));
+            state = state.after_failure(&error);
+        }
+    }
+    if let Err(error) = state.save(&*records, repository).await {
+        tracing::warn!(repository = repository.name, %error, "could not record the outcome of a backup");
+    }
+    result
+}
+
+/// Repeats a step after conflicts, and while the cluster has yet to notice that a site or node is down.
+async fn with_retries<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> Result<T> {
+    use ErrorKind::{Deadlock, LockTimeout, SerializationFailure, SiteUnavailable};
+    let is_transient = |kind| matches!(kind, Deadlock | LockTimeout | SerializationFailure | SiteUnavailable);
+    let mut attempts = 1;
+    loop {
+        match step().await {
+            Err(error) if is_transient(error.kind()) && attempts < MAX_ATTEMPTS => {
+                tracing::info!(%error, "restarting a backup");
+            }
+            result => return result,
+        }
+        tokio::time::sleep(RETRY_DELAY * attempts).await;
+        attempts += 1;
+    }
+}
+
+struct BackupRun<'a> {
+    engine: &'a Arc<EngineShared>,
+    source: Arc<dyn BackupSource>,
+    records: &'a dyn JobStore,
+    store: &'a RepositoryStore,
+    /// True if a backup has succeeded since CREATE REPOSITORY.
+    is_established: bool,
+    full: bool,
+    progress: &'a Progress,
+}
+
+impl BackupRun<'_> {
+    async fn execute(&self) -> Result<BackupSummary> {
+        self.progress.set_phase("reading the repository");
+        self.store.objects().check().await?;
+        with_retries(|| self.attempt()).await
+    }
+
+    async fn attempt(&self) -> Result<BackupSummary> {
+        let options = BackupOptions { id: Some(self.reserve_id().await?), full: self.full, salvage: None };
+        self.progress.set_phase("waiting for transactions that change definitions");
+        let (snapshot, blobs) = (self.source.snapshot().await?, self.engine.blob_stores());
+        atoll_backup::create_backup(self.store, &*snapshot, &*blobs, options, self.progress).await
+    }
+
+    async fn reserve_id(&self) -> Result<String> {
+        let own = self.records.get(LAST_ATTEMPT_KEY).await?.and_then(|id| String::from_utf8(id).ok());
+        let stored = atoll_backup::last_attempt(self.store, self.source.cluster()).await?;
+        if self.is_established && stored > own {
+            let message = format!("a copy of this database has written to repository \"{}\"", self.store.name());
+            return Err(Error::new(ErrorKind::ObjectInUse, message)
+                .detail(format!("This database did not start backup {}.", stored.unwrap_or_default()))
+                .hint("Drop the repository in the copy. Then drop it here, and create it again."));
+        }
+        let id = atoll_backup::next_backup_id(self.store, stored.max(own)).await?;
+        self.records.put(LAST_ATTEMPT_KEY, Some(id.clone().into_bytes())).await.map(|()| id)
+    }
+}

@@ -1,0 +1,110 @@
+//! The outcome of the last backups in each repository, and the time at which the next one is due.
+//!
+//! Invariant: a repository's state is changed only under the backup lock.
+
+use super::{describe, save};
+use atoll_backup::{BackupSummary, now};
+use atoll_model::{Error, Repository, Result};
+use atoll_ports::backup::{JobStore, RepositoryStatus};
+use atoll_ports::change_log::LogPosition;
+use atoll_ports::cluster::Cluster;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+const KEY_PREFIX: &str = "backup/repository/";
+
+/// The delay after a failed backup doubles with each failure, up to this limit.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct RepositoryState {
+    /// The moment of the last successful backup.
+    pub(super) last_backup_at: Option<i64>,
+    /// That backup's position in the change log.
+    log: Option<LogPosition>,
+    /// The number of attempts that have failed since.
+    failures: u32,
+    failed_at: i64,
+    last_error: Option<String>,
+}
+
+impl RepositoryState {
+    pub(super) async fn load(store: &dyn JobStore, repository: &Repository) -> Result<Self> {
+        let stored = store.get(&key(repository)).await?;
+        Ok(stored.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default())
+    }
+
+    pub(super) async fn save(&self, store: &dyn JobStore, repository: &Repository) -> Result<()> {
+        save(store, &key(repository), self).await
+    }
+
+    pub(super) fn after_success(backup: &BackupSummary) -> Self {
+        RepositoryState { last_backup_at: Some(backup.taken_at), log: backup.log, ..Self::default() }
+    }
+
+    pub(super) fn after_failure(self, error: &Error) -> Self {
+        let failures = self.failures.saturating_add(1);
+        RepositoryState { failures, failed_at: now(), last_error: Some(describe(error)), ..self }
+    }
+
+    /// Returns the time of the next backup. `log_needs_backup` is true if no backup follows the log's last gap.
+    fn next_backup_at(&self, every: Option<Duration>, log_needs_backup: bool) -> Option<i64> {
+        let after = |time: i64, delay: Duration| time.saturating_add_unsigned(delay.as_micros() as u64);
+        let interval = if log_needs_backup { Duration::ZERO } else { every? };
+        let due = self.last_backup_at.map_or(0, |time| after(time, interval));
+        let delay = Duration::from_secs(2_u64.saturating_pow(self.failures));
+        Some(due.max(after(self.failed_at, delay.min(MAX_RETRY_DELAY).min(every.unwrap_or(delay)))))
+    }
+}
+
+fn key(repository: &Repository) -> String {
+    format!("{KEY_PREFIX}{}", repository.id)
+}
+
+/// Returns the status of each repository. An overdue backup is due now.
+pub(crate) async fn repository_statuses(cluster: &dyn Cluster) -> Result<Vec<RepositoryStatus>> {
+    let (catalog, mut statuses) = (cluster.catalog(), vec![]);
+    for repository in catalog.repositories.values() {
+        let state = RepositoryState::load(&*cluster.job_store(), repository).await?;
+        let log = if repository.is_logged() { cluster.change_log().status().await? } else { None };
+        let log_needs_backup = log.is_some_and(|status| {
+            state.log.is_none_or(|position| position.log != status.archived.log || position.stamp < status.last_gap)
+        });
+        statuses.push(RepositoryStatus {
+            repository: repository.clone(),
+            next_backup_at: state.next_backup_at(repository.every(), log_needs_backup).map(|due| due.max(now())),
+            last_backup_at: state.last_backup_at,
+            last_error: state.last_error,
+        });
+    }
+    Ok(statuses)
+}
+
+pub(crate) async fn forget_dropped_repositories(cluster: &dyn Cluster) -> Result<()> {
+    let store = cluster.job_store();
+    for (stored, _) in store.list(KEY_PREFIX).await? {
+        let exists = cluster.catalog().repositories.values().any(|repository| key(repository) == stored);
+        if !exists {
+            store.put(&stored, None).await?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn next_backup_follows_schedule_gaps_and_failures() {
+        let (second, hour) = (1_000_000, Some(Duration::from_secs(3600)));
+        let good = RepositoryState { last_backup_at: Some(100 * second), ..RepositoryState::default() };
+        assert_eq!(good.next_backup_at(None, false), None);
+        assert_eq!(good.next_backup_at(hour, false), Some(3700 * second));
+        assert_eq!(good.next_backup_at(hour, true), Some(100 * second));
+        let failing = RepositoryState { failures: 3, failed_at: 4000 * second, ..good };
+        assert_eq!(failing.next_backup_at(hour, false), Some(4008 * second));
+        assert_eq!(RepositoryState { failures: 99, ..failing }.next_backup_at(None, true), Some(4600 * second));
+    }
+}

@@ -1,0 +1,212 @@
+//! RESTORE: resolves its names and options, and does the parts of a restore that need the binder.
+//!
+//! Invariant: every stored text of a restored object can be bound in the target.
+
+use super::ClusterContext;
+use crate::ddl::{self, Binder, DdlStep};
+use atoll_backup::log::LogEnd;
+use atoll_backup::restore::{Restore, RestoreSource, RestoreTarget, SourceOptions};
+use atoll_backup::{Progress, RepositoryStore};
+use atoll_model::{
+    BOOTSTRAP_ROLE, Catalog, CatalogCommand, DatabaseId, Error, ErrorKind, NamedObject, ObjectId, RelationId,
+    RelationName, RestorePlan, RestoreScope, Result, Schema, SchemaId, SiteMapping, SqlType, Table, Value, text,
+};
+use atoll_ports::session::{Execution, Notice, ObjectStoreRef, ResultColumn};
+use atoll_query::access::Identity;
+use atoll_query::schema::Definitions;
+use atoll_query::{references, rows};
+use atoll_sql::syntax::tree::{self, QualifiedName};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+pub(super) fn columns() -> Vec<ResultColumn> {
+    let time = SqlType::TimestampTz(None);
+    [("backup", SqlType::Text), ("as_of", time), ("tables", SqlType::Int8), ("rows", SqlType::Int8)]
+        .map(|(name, ty)| ResultColumn::new(name, ty))
+        .into()
+}
+
+pub(super) async fn run(
+    cx: &ClusterContext<'_>,
+    store: &RepositoryStore,
+    statement: &tree::Restore,
+    progress: &Arc<Progress>,
+    notices: &mut Vec<Notice>,
+) -> Result<Execution> {
+    let ((options, sites), cluster) = (options(cx, statement)?, &cx.shared.cluster);
+    let mut source = Box::pin(RestoreSource::open(store, &**cluster, options, progress)).await?;
+    source.catalog = without_temporary_objects(source.catalog)?;
+    let scope = match &statement.table {
+        Some(table) => table_scope(cx, &source.catalog, table, statement.new_name.as_ref())?,
+        None => RestoreScope::Cluster,
+    };
+    let node = cluster.nodes().into_iter().find(|node| node.is_local).map(|node| node.node);
+    // Once this is dropped, a background job removes the staging tables that remain.
+    let schema = cx.shared.temporary_schemas.register(node);
+    let (backup, time, staging) = (source.backup.clone(), source.time, (schema.name.to_string(), schema.key));
+    let (definitions, restored_scope) = (definitions_of(&source.catalog), scope.clone());
+    let adapt_texts = |plan: &RestorePlan, before: &Catalog, after: &Catalog| -> Result<CatalogCommand> {
+        let RestoreScope::Table(id, name) = &restored_scope else { return Ok(CatalogCommand::ReplaceTexts(vec![])) };
+        let renamed = with_new_sequence_names(definitions.catalog(), plan, before, after);
+        let table = after.table(name).ok_or_else(|| ddl::undefined_table(name))?;
+        let command = translate_defaults(&definitions, &renamed, *id, table)?;
+        check_new_texts(before, Arc::new(after.apply(&command)?)).map(|()| command)
+    };
+    let restore = Restore { source, target: target(cx, progress), scope, sites, staging, adapt_texts: &adapt_texts };
+    let restored = Box::pin(restore.run()).await?;
+
+    let warnings = backup.salvage.into_iter().flatten().chain(restored.warnings);
+    notices.extend(warnings.map(|message| Notice::new("WARNING", "01000", message)));
+    if backup.log.is_some() && statement.as_of.is_none() {
+        let notice = Notice::new("NOTICE", "00000", "the change log was not applied");
+        notices.push(notice.hint("AS OF 'latest' also restores the commits that were archived after the backup."));
+    }
+    let (tables, count) = (rows::number(restored.tables), rows::number(restored.rows));
+    let row = vec![Value::Text(backup.id), Value::TimestampTz(time), tables, count];
+    Ok(Execution::Rows { columns: columns(), rows: vec![row], tag: "RESTORE" })
+}
+
+fn options(cx: &ClusterContext<'_>, statement: &tree::Restore) -> Result<(SourceOptions, SiteMapping)> {
+    let mut options = SourceOptions {
+        backup: None,
+        as_of: statement.as_of.as_deref().map(|time| log_end(cx, time)).transpose()?,
+        salvaged: false,
+        prefers_own: statement.table.is_some(),
+        spill_dir: cx.shared.read_engine.spill_dir(),
+    };
+    let (mut sites, mut seen) = (SiteMapping::default(), BTreeSet::new());
+    for (name, value) in &statement.options {
+        match name.as_str() {
+            name if !seen.insert(name) => {
+                return Err(Error::new(ErrorKind::Syntax, format!("option \"{name}\" provided more than once")));
+            }
+            "backup" => options.backup = Some(value.clone()),
+            "salvaged" => options.salvaged = text::parse_bool(value)?,
+            "sites" => sites = SiteMapping::parse(value)?,
+            _ => {
+                return Err(Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized option \"{name}\""))
+                    .detail("Valid options for RESTORE are: backup, salvaged, sites, wait."));
+            }
+        }
+    }
+    Ok((options, sites))
+}
+
+fn log_end(cx: &ClusterContext<'_>, time: &str) -> Result<LogEnd> {
+    if time.eq_ignore_ascii_case("latest") {
+        return Ok(LogEnd::Latest);
+    }
+    match text::parse_in(&SqlType::TimestampTz(None), time, &cx.identity.zone)? {
+        Value::TimestampTz(micros) => Ok(LogEnd::Time(micros)),
+        _ => Err(text::invalid_text("timestamp with time zone", time)),
+    }
+}
+
+fn target(cx: &ClusterContext<'_>, progress: &Arc<Progress>) -> RestoreTarget {
+    let catalog = cx.shared.cluster.catalog();
+    let site = catalog.object_store();
+    RestoreTarget {
+        cluster: cx.shared.cluster.clone(),
+        blobs: cx.shared.objects(ObjectStoreRef::Site(site)).map(|store| (store, site.map(|site| site.name.clone()))),
+        workers: cx.shared.workers.get().cloned().unwrap_or_else(Handle::current),
+        progress: progress.clone(),
+    }
+}
+
+fn definitions_of(catalog: &Catalog) -> Arc<Definitions> {
+    Arc::new(Definitions::new(Arc::new(catalog.clone())))
+}
+
+fn superuser_in(database: DatabaseId) -> Identity {
+    Identity { database, ..Identity::of(BOOTSTRAP_ROLE) }
+}
+
+/// Drops the temporary schemas of a backup and what depends on them, as the end of their sessions would.
+fn without_temporary_objects(mut catalog: Catalog) -> Result<Catalog> {
+    for schema in catalog.schemas.clone().into_values().filter(|schema| schema.temporary.is_some()) {
+        let (definitions, identity) = (definitions_of(&catalog), superuser_in(schema.database));
+        let binder = Binder::new(&definitions, &identity, "");
+        let bound = ddl::drop_silently(&binder, &[ObjectId::Schema(schema.id)], "RESTORE")?;
+        for command in bound.steps.iter().filter_map(DdlStep::command) {
+            catalog = catalog.apply(command)?;
+        }
+    }
+    Ok(catalog)
+}
+
+/// Resolves `name` in the backup, where it may name another database, and `new_name` in the current database.
+fn table_scope(
+    cx: &ClusterContext<'_>,
+    source: &Catalog,
+    name: &QualifiedName,
+    new_name: Option<&QualifiedName>,
+) -> Result<RestoreScope> {
+    let target = cx.shared.cluster.catalog();
+    let database = match name.qualifiers.as_slice() {
+        [database, _] => database.as_str(),
+        _ => target.database_name(cx.identity.database),
+    };
+    let missing = || {
+        Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist in the backup"))
+            .hint("Choose an earlier state with AS OF or WITH (backup = '…'), or write database.schema.table.")
+    };
+    let identity = superuser_in(source.database(database).ok_or_else(missing)?.id);
+    let user = atoll_sql::syntax::quote_identifier(&cx.identity.current_user).to_string();
+    let identity = Identity { search_path: cx.identity.search_path.replace("\"$user\"", &user).into(), ..identity };
+    let found = Binder::new(&definitions_of(source), &identity, "").find_relation(name)?;
+    let table = found.and_then(|found| source.table(found)).ok_or_else(missing)?;
+    let same_name = ddl::table_name(source, &table.name);
+    let definitions = cx.shared.definitions(&target);
+    let new_name = Binder::new(&definitions, cx.identity, "").new_name(new_name.unwrap_or(&same_name))?;
+    Ok(RestoreScope::Table(table.id, new_name))
+}
+
+/// Returns the backup's definitions, with the restored sequences under the names that they have in `after`.
+fn with_new_sequence_names(source: &Catalog, plan: &RestorePlan, before: &Catalog, after: &Catalog) -> Definitions {
+    let mut renamed = source.clone();
+    let created = after.sequences.values().filter(|new| !before.sequences.contains_key(&new.id));
+    for (old, new) in plan.sequences().into_iter().zip(created) {
+        let Some(sequence) = renamed.sequences.get_mut(&old).map(Arc::make_mut) else { continue };
+        let (database, name) = (source.database_of(sequence.name.schema()), after.schema_name(new.name.schema()));
+        let id = source.schema(database, name).map_or(SchemaId(source.next_id), |schema| schema.id);
+        renamed.schemas.insert(id, Arc::new(Schema { id, database, name: name.to_owned(), temporary: None }));
+        sequence.name = RelationName::new(id, &new.name);
+        renamed.names.insert(sequence.name.clone(), NamedObject::Sequence(old));
+    }
+    Definitions::new(Arc::new(renamed))
+}
+
+/// Returns the command that makes the defaults of `table`, which had the ID `old`, use its own sequences.
+fn translate_defaults(
+    source: &Definitions,
+    renamed: &Definitions,
+    old: RelationId,
+    table: &Table,
+) -> Result<CatalogCommand> {
+    let mut texts = vec![];
+    for column in &table.columns {
+        if let Some(text) = &column.default {
+            let new = references::translate(source, renamed, &ObjectId::Default(old, column.id), 0, text)?;
+            texts.push((ObjectId::Default(table.id, column.id), vec![new]));
+        }
+    }
+    Ok(CatalogCommand::ReplaceTexts(texts))
+}
+
+/// Checks the defaults, constraints and index expressions of the objects that `after` adds.
+fn check_new_texts(before: &Catalog, after: Arc<Catalog>) -> Result<()> {
+    let (old, definitions): (BTreeSet<_>, _) =
+        (before.stored_texts().into_iter().collect(), Definitions::new(after.clone()));
+    for (object, texts) in after.stored_texts().into_iter().filter(|stored| !old.contains(stored)) {
+        for (index, text) in texts.into_iter().enumerate() {
+            references::translate(&definitions, &definitions, &object, index, text).map_err(|error| {
+                error
+                    .without_position()
+                    .detail(format!("The restored table needs it for the expression {text}."))
+                    .hint("Create the missing object first.")
+            })?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! Builds an invalid index while writes continue. The external databases first build their B-trees. All rows then
+//! become pending, and are indexed a chunk at a time.
+//!
+//! Invariant: no write makes a row pending. The index is therefore complete once a snapshot has no pending row.
+
+use super::phase;
+use crate::commands::computed::start_build;
+use crate::statement::StatementContext;
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, FragmentId, Index, IndexId, RelationId, Result, Table, TableChange,
+};
+use atoll_ports::site::LockWait;
+use std::sync::Arc;
+
+/// An index. Each transaction looks up its current definition.
+#[derive(Clone, Copy)]
+pub(super) struct Target {
+    pub(super) table: RelationId,
+    pub(super) index: IndexId,
+}
+
+impl Target {
+    fn resolve(self, catalog: &Catalog) -> Result<(Arc<Table>, Index)> {
+        let found = catalog.tables.get(&self.table).and_then(|own| Some((own.clone(), own.index(self.index)?.clone())));
+        found.ok_or_else(|| {
+            Error::new(ErrorKind::UndefinedObject, "the index was dropped or rebuilt by another statement")
+                .hint("Check whether it exists.")
+        })
+    }
+
+    /// Runs the remaining phases of the build.
+    pub(super) async fn complete(self, cx: &StatementContext) -> Result<()> {
+        if !self.resolve(&cx.shared.cluster.catalog())?.1.is_ready() {
+            let build = |cx: StatementContext| async move {
+                let (table, index) = self.resolve(&cx.catalog())?;
+                if index.is_ready() { Ok(()) } else { cx.txn.build_external_index(&table, index.id).await }
+            };
+            phase::shared(cx, build).await?;
+            self.advance(cx, false).await?;
+        }
+        let has_pending_rows = |cx: StatementContext| async move {
+            let (table, index) = self.resolve(&cx.catalog())?;
+            start_build(&cx, &table, &index)?.has_pending_rows().await
+        };
+        // A pass misses a row that moves to a key or a fragment that it has already read.
+        while phase::shared(cx, has_pending_rows).await? {
+            self.update_rows(cx).await?;
+        }
+        self.advance(cx, true).await
+    }
+
+    /// Ends the phase in which the index `is_ready` or not, unless that phase is over.
+    async fn advance(self, cx: &StatementContext, is_ready: bool) -> Result<()> {
+        let advance = |cx: StatementContext| async move {
+            cx.txn.wait_for_writers(self.table).await?;
+            cx.txn.lock_definitions(&[]).await?;
+            let (table, index) = self.resolve(&cx.catalog())?;
+            if !index.invalid || index.is_ready() != is_ready {
+                return Ok(());
+            }
+            let change = TableChange::AdvanceIndex(index.id);
+            cx.txn.apply(CatalogCommand::AlterTable { table: table.name.clone(), change }).await
+        };
+        phase::exclusive(cx, advance).await
+    }
+
+    /// Makes one pass over the rows. It takes the fragments by their IDs, so it also covers those that splits create.
+    pub(super) async fn update_rows(self, cx: &StatementContext) -> Result<()> {
+        let mut last = None;
+        loop {
+            let (table, _) = self.resolve(&cx.shared.cluster.catalog())?;
+            last = table.fragments.iter().map(|fragment| fragment.id).filter(|id| Some(*id) > last).min();
+            let Some(fragment) = last else { return Ok(()) };
+            self.update_fragment(cx, fragment).await?;
+        }
+    }
+
+    async fn update_fragment(self, cx: &StatementContext, fragment: FragmentId) -> Result<()> {
+        let mut after = None;
+        loop {
+            let start = &after;
+            let update_chunk = |cx: StatementContext| async move {
+                let (table, index) = self.resolve(&cx.catalog())?;
+                let Some(position) = table.fragment_position(fragment) else { return Ok((None, vec![])) };
+                start_build(&cx, &table, &index)?.update_chunk(position, Option::clone(start)).await
+            };
+            let (last, skipped) = phase::shared(cx, update_chunk).await?;
+            // A transaction that waits for a row holds no other, so it causes no deadlock.
+            for key in &skipped {
+                let update_row = |cx: StatementContext| async move {
+                    let (table, index) = self.resolve(&cx.catalog())?;
+                    let Some(position) = table.fragment_position(fragment) else { return Ok(vec![]) };
+                    start_build(&cx, &table, &index)?.update_rows(position, vec![key.clone()], LockWait::Wait).await
+                };
+                phase::shared(cx, update_row).await?;
+            }
+            if last.is_none() {
+                return Ok(());
+            }
+            after = last;
+            tokio::task::yield_now().await;
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! CREATE INDEX CONCURRENTLY, REINDEX CONCURRENTLY and VALIDATE CONSTRAINT outside a transaction block. Each runs as a
+//! series of transactions.
+//!
+//! Invariant: a transaction that locks the catalog or excludes a table's writers reads no rows.
+
+mod build;
+mod phase;
+
+use super::{data_steps, done, steps};
+use crate::ddl::{self, Binder, BoundDdl, DdlStep};
+use crate::privileges;
+use crate::statement::StatementContext;
+use atoll_model::{Catalog, CatalogCommand, Error, INVALID_INDEX_FORMAT, RelationName, Result, SiteEngine, Table};
+use atoll_ports::session::{Execution, Notice};
+use atoll_sql::syntax::tree::{Reindex, Statement, TableAction};
+use build::Target;
+
+/// Returns true for a statement that should not block writers.
+pub(crate) fn is_requested(statement: &Statement) -> bool {
+    match statement {
+        Statement::CreateIndex(create) => create.concurrently,
+        Statement::Reindex(reindex) => {
+            let option = reindex.options.iter().rfind(|option| option.name == "concurrently");
+            option.is_some_and(|option| matches!(super::copy::boolean(option), Ok(true)))
+        }
+        Statement::AlterTable(alter) => {
+            alter.actions.iter().all(|own| matches!(own, TableAction::ValidateConstraint(_)))
+        }
+        _ => false,
+    }
+}
+
+/// Warns if a statement that runs in the client's transaction has asked for a concurrent build.
+pub(super) fn warn_in_block(cx: &StatementContext, statement: &Statement) {
+    if is_requested(statement) && !matches!(statement, Statement::AlterTable(_)) {
+        warn(cx, "inside a transaction block");
+    }
+}
+
+fn warn(cx: &StatementContext, circumstance: &str) {
+    let message = format!("CONCURRENTLY has no effect {circumstance}, so writes to the table wait for the commit");
+    cx.notice(Notice::new("WARNING", "01000", message));
+}
+
+/// Runs a statement for which [`is_requested`] is true. The transaction of `cx` stays unused.
+pub(crate) async fn run(cx: &StatementContext, statement: &Statement, text: &str) -> Result<Execution> {
+    cx.with_binder(|binder| privileges::check_before_binding(statement, &cx.authorization(), binder))?;
+    let bind =
+        |binder: &Binder<'_>| ddl::bind(statement, binder)?.ok_or_else(|| Error::internal("statement is not DDL"));
+    match statement {
+        Statement::Reindex(statement) => reindex(cx, statement).await.map(|()| done("REINDEX")),
+        Statement::CreateIndex(_) => create_index(cx, text, &bind).await.map(|()| done("CREATE INDEX")),
+        _ => validate(cx, text, &bind).await.map(|()| done("ALTER TABLE")),
+    }
+}
+
+type Bind<'a> = &'a (dyn Fn(&Binder<'_>) -> Result<BoundDdl> + Sync);
+
+/// Binds a statement under the catalog lock, and waits for the current writers of its table.
+async fn bind_after_writers(cx: &StatementContext, text: &str, bind: Bind<'_>) -> Result<BoundDdl> {
+    let (bound, catalog) = (steps::bind_with(cx, text, bind).await?, cx.catalog());
+    let command = bound.steps.iter().find_map(DdlStep::command);
+    if let Some(CatalogCommand::CreateIndex { table, .. } | CatalogCommand::AlterTable { table, .. }) = command
+        && let Some(table) = catalog.table(table)
+    {
+        cx.txn.wait_for_writers(table.id).await?;
+    }
+    Ok(bound)
+}
+
+async fn create_index(cx: &StatementContext, text: &str, bind: Bind<'_>) -> Result<()> {
+    let declare = |cx: StatementContext| async move {
+        let mut bound = bind_after_writers(&cx, text, bind).await?;
+        let mut indexed = None;
+        for step in &mut bound.steps {
+            if let DdlStep::Apply(CatalogCommand::CreateIndex { table, index }) = step {
+                index.concurrently = can_build_concurrently(&cx, table).await;
+                indexed = index.concurrently.then(|| table.clone());
+            }
+        }
+        Box::pin(steps::execute(&cx, bound)).await?;
+        let table = indexed.and_then(|name| cx.catalog().table(name).cloned());
+        Ok(table.and_then(|table| Some(Target { table: table.id, index: table.indexes.last()?.id })))
+    };
+    let Some(target) = phase::exclusive(cx, declare).await? else { return Ok(()) };
+    target.complete(cx).await.map_err(|error| match error.hint_text() {
+        Some(_) => error,
+        None => error.hint("The index is invalid. Drop it, or complete it with REINDEX INDEX CONCURRENTLY."),
+    })
+}
+
+/// Warns and returns false if a table's index can only be built at once.
+async fn can_build_concurrently(cx: &StatementContext, name: &RelationName) -> bool {
+    let catalog = cx.catalog();
+    let Some(table) = catalog.table(name).filter(|_| !catalog.is_temporary(name.schema())) else { return false };
+    let circumstance = if table.leaderless().is_some() || catalog.topics.contains_key(&table.id) {
+        "on a leaderless table or a topic"
+    } else if has_external_member(&catalog, table) {
+        "in a replica group of external databases"
+    } else if catalog.format < INVALID_INDEX_FORMAT
+        && !cx.shared.cluster.maintenance().supports_catalog_format(INVALID_INDEX_FORMAT).await
+    {
+        "while a node is down or runs an older release"
+    } else {
+        return true;
+    };
+    warn(cx, circumstance);
+    false
+}
+
+fn has_external_member(catalog: &Catalog, table: &Table) -> bool {
+    let sites = table.fragments.iter().flat_map(|fragment| fragment.all_replicas());
+    let mut members = sites.filter(|site| catalog.is_group(*site)).flat_map(|group| catalog.storage_sites(group));
+    members.any(|site| catalog.sites.get(&site).is_some_and(|site| site.engine != SiteEngine::Embedded))
+}
+
+async fn reindex(cx: &StatementContext, statement: &Reindex) -> Result<()> {
+    for (table, index) in cx.with_binder(|binder| ddl::reindex_targets(binder, statement))? {
+        let target = Target { table: table.id, index: index.id };
+        if index.invalid {
+            target.complete(cx).await?;
+        } else if !index.hidden.is_empty() {
+            target.update_rows(cx).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn validate(cx: &StatementContext, text: &str, bind: Bind<'_>) -> Result<()> {
+    let scan = |cx: StatementContext| async move {
+        let (catalog, bound) = (cx.catalog(), cx.with_binder(bind)?);
+        privileges::check_steps(&bound.steps, &catalog, cx.identity())?;
+        for position in data_steps::enforced_checks(&catalog, &catalog, &bound.steps) {
+            data_steps::check_enforced(&cx, &bound.steps[position]).await?;
+        }
+        Ok((catalog, bound.steps.iter().filter_map(DdlStep::command).cloned().collect::<Vec<_>>()))
+    };
+    let (scanned, commands) = &phase::shared(cx, scan).await?;
+    let mark = |cx: StatementContext| async move {
+        let mut bound = bind_after_writers(&cx, text, bind).await?;
+        // If DDL has intervened, the rows are checked again.
+        if bound.steps.iter().filter_map(DdlStep::command).eq(commands) {
+            for position in data_steps::enforced_checks(&cx.catalog(), scanned, &bound.steps).into_iter().rev() {
+                bound.steps.remove(position);
+            }
+        }
+        Box::pin(steps::execute(&cx, bound)).await
+    };
+    phase::exclusive(cx, mark).await
+}

@@ -1,0 +1,67 @@
+//! Takes the backups that a repository's schedule or the change log requires.
+//!
+//! Invariant: only the cluster coordinator starts them. The schedule follows from durable state, so a restart or a
+//! change of coordinator neither skips nor repeats a backup that has succeeded.
+
+use crate::backups::{Job, back_up, forget_dropped_repositories, repository_statuses};
+use crate::shared::EngineShared;
+use atoll_model::{Error, ErrorKind, Repository, Result, Table};
+use atoll_ports::backup::has_backed_up_rows;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::sleep;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Runs until the engine is dropped.
+pub(super) async fn run(engine: Weak<EngineShared>) {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let Some(engine) = engine.upgrade() else { return };
+        let is_needed = engine.cluster.is_cluster_coordinator() && !engine.cluster.catalog().repositories.is_empty();
+        if is_needed && let Err(error) = Box::pin(take_due_backups(&engine)).await {
+            tracing::debug!(%error, "could not check the schedule of backups");
+        }
+    }
+}
+
+async fn take_due_backups(engine: &Arc<EngineShared>) -> Result<()> {
+    forget_dropped_repositories(&*engine.cluster).await?;
+    for status in repository_statuses(&*engine.cluster).await? {
+        let repository = &*status.repository;
+        let is_due = status.next_backup_at.is_some_and(|due| due <= atoll_backup::now());
+        if !is_due || (status.last_backup_at.is_none() && awaits_restore(engine, repository).await) {
+            continue;
+        }
+        let (job, mut notices) = (Job::start(&engine.cluster, "backup", &repository.name, None).await, vec![]);
+        let result = tokio::select! {
+            biased;
+            error = unscheduled(engine, repository) => Err(error),
+            result = back_up(engine, repository, false, &job.progress, &mut notices) => result,
+        };
+        if let Err(error) = job.finish(result).await {
+            tracing::warn!(repository = repository.name, %error, "scheduled backup failed");
+        }
+    }
+    Ok(())
+}
+
+/// Returns true if the database is empty and the repository is not. A backup would then hide the one to be restored.
+async fn awaits_restore(engine: &EngineShared, repository: &Repository) -> bool {
+    let catalog = engine.cluster.catalog();
+    let is_user_table = |table: &Arc<Table>| table.name.system_name().is_none() && has_backed_up_rows(&catalog, table);
+    if catalog.tables.values().any(is_user_table) {
+        return false;
+    }
+    let newest = async { engine.repository(repository)?.find(None).await }.await;
+    !newest.is_err_and(|error| error.kind() == ErrorKind::UndefinedObject)
+}
+
+/// Resolves when the repository is dropped, or no longer calls for automatic backups.
+async fn unscheduled(engine: &EngineShared, repository: &Repository) -> Error {
+    let is_scheduled = |now: &Arc<Repository>| now.id == repository.id && (now.every().is_some() || now.is_logged());
+    while engine.cluster.catalog().repositories.values().any(is_scheduled) {
+        sleep(POLL_INTERVAL).await;
+    }
+    Error::new(ErrorKind::QueryCanceled, "the repository or its schedule was dropped")
+}

@@ -1,0 +1,79 @@
+//! Runs the archiver of the change log on the coordinator.
+//!
+//! Invariant: each round uses the node of one term, so a deposed coordinator cannot change the archiver's status.
+
+use crate::shared::EngineShared;
+use atoll_backup::blobs;
+use atoll_backup::log::{Archiver, CopyBlob};
+use atoll_model::{ErrorKind, Repository, Result, Row};
+use atoll_query::clock;
+use futures::FutureExt as _;
+use metrics::{counter, describe_counter, describe_gauge, gauge};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::MissedTickBehavior;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Archives until the engine is dropped.
+pub(super) async fn run(engine: Weak<EngineShared>) {
+    describe_gauge!("atoll_change_log_lag_seconds", "Time since the end of the archived change log");
+    describe_counter!("atoll_change_log_archived_bytes_total", "Compressed bytes of archived changes");
+    describe_counter!("atoll_change_log_gaps_total", "Times that unarchived changes were lost or discarded");
+    counter!("atoll_change_log_gaps_total").increment(0);
+    let (mut archiver, mut rounds) = (Archiver::default(), tokio::time::interval(INTERVAL));
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        rounds.tick().await;
+        let Some(engine) = engine.upgrade() else { return };
+        let catalog = engine.cluster.catalog();
+        let lag = match catalog.logged_repository().filter(|_| engine.cluster.is_cluster_coordinator()) {
+            Some(repository) => Box::pin(archive(&engine, repository, &mut archiver)).await,
+            None => Ok(0),
+        };
+        match lag {
+            Ok(micros) => gauge!("atoll_change_log_lag_seconds").set(micros as f64 / 1e6),
+            Err(error) => tracing::debug!(%error, "could not update the status of the change log"),
+        }
+    }
+}
+
+/// Runs one round, and returns the archive's lag in microseconds.
+async fn archive(engine: &Arc<EngineShared>, repository: &Repository, archiver: &mut Archiver) -> Result<i64> {
+    let (term, capture) = (engine.cluster.term(), engine.cluster.change_log());
+    let Some(mut status) = capture.status().await? else { return Ok(0) };
+    let log = engine.cluster.catalog().change_log.clone();
+    let is_current = log.is_some_and(|log| (log.id, log.repository) == (status.id, repository.id));
+    if !is_current || !engine.cluster.is_cluster_coordinator() || engine.cluster.term() != term {
+        return Ok(0);
+    }
+    let round = async {
+        let store = engine.external.services()?.repository(repository)?;
+        archiver.archive(&*capture, &mut status, store, blob_copier(engine, repository)?).await
+    };
+    if let Err(error) = round.await
+        && error.kind() != ErrorKind::CoordinatorChanged
+    {
+        Archiver::handle_failure(&*capture, &mut status, &error, repository.max_log()).await?;
+    }
+    Ok((clock::now() - status.archived.stamp.time).max(0))
+}
+
+fn blob_copier(engine: &Arc<EngineShared>, repository: &Repository) -> Result<CopyBlob> {
+    let shared = Arc::new((engine.repository(repository)?, engine.cluster.backups().cluster(), engine.blob_stores()));
+    Ok(Arc::new(move |row: Row| {
+        let shared = shared.clone();
+        let copied = async move {
+            let ((store, cluster, sources), blob) = (&*shared, blobs::from_row(&row)?);
+            match blobs::copy(store, *cluster, &blob, &**sources).await {
+                // One blob that no longer exists must not stop the log of all tables.
+                Err(error) if matches!(error.kind(), ErrorKind::NoRow | ErrorKind::DataCorrupted) => {
+                    tracing::error!(blob = blob.id, %error, "could not archive a blob");
+                    Ok(())
+                }
+                copied => copied.map(drop),
+            }
+        };
+        copied.boxed()
+    }))
+}

@@ -1,0 +1,134 @@
+//! The job that publishes a changefeed's events.
+//!
+//! Invariant: the job locks the stored progress and finds it unchanged before it publishes a batch. Events in a table
+//! commit together with the new progress, so each appears exactly once. Events for a broker are sent before that
+//! commit, so each appears at least once.
+
+mod envelope;
+mod publish;
+
+use crate::backups::{Job, back_up};
+use crate::shared::EngineShared;
+use atoll_backup::feed::FeedReader;
+use atoll_model::{Changefeed, Error, ErrorKind, RelationId, Result};
+use atoll_ports::changefeed::{FeedMetrics, FeedPhase, FeedPosition, FeedProgress};
+use atoll_query::broker::feeds;
+use atoll_query::clock;
+use publish::publish;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+/// Interval between checks for newly archived changes and for ALTER CHANGEFEED.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest delay before a failing changefeed is retried.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
+/// The state that a changefeed keeps between its batches.
+struct Worker {
+    reader: Option<FeedReader>,
+    /// The last known progress.
+    progress: Option<FeedProgress>,
+    backoff: Duration,
+    retry_at: Instant,
+}
+
+/// Runs one changefeed until it is dropped or this node stops being the coordinator.
+pub(super) async fn run(engine: Weak<EngineShared>, id: RelationId) {
+    let mut worker = Worker { reader: None, progress: None, backoff: POLL_INTERVAL, retry_at: Instant::now() };
+    loop {
+        let Some(engine) = engine.upgrade().filter(|engine| engine.cluster.is_cluster_coordinator()) else { return };
+        let Some(feed) = engine.cluster.catalog().changefeeds.get(&id).cloned() else { return };
+        let has_advanced = Box::pin(worker.step(&engine, &feed)).await;
+        match &has_advanced {
+            Err(error) if error.kind() == ErrorKind::AdminShutdown => return,
+            Err(error) if !is_transient(error) => {
+                if engine.jobs.record_failure(id, error) {
+                    tracing::warn!(changefeed = feed.name, %error, "could not access the progress of a changefeed");
+                }
+            }
+            _ => engine.jobs.record_success(id),
+        }
+        engine.jobs.changefeeds.lock().insert(id, worker.metrics(&feed, engine.jobs.last_error(id).is_some()));
+        drop(engine);
+        if !matches!(has_advanced, Ok(true)) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+fn is_transient(error: &Error) -> bool {
+    use ErrorKind::{AdminShutdown, CoordinatorChanged, Deadlock, SerializationFailure};
+    matches!(error.kind(), SerializationFailure | Deadlock | CoordinatorChanged | AdminShutdown)
+}
+
+impl Worker {
+    /// Publishes one batch, or stores the error that prevents it. Returns true if the position has advanced.
+    async fn step(&mut self, engine: &Arc<EngineShared>, feed: &Arc<Changefeed>) -> Result<bool> {
+        let old = self.progress.insert(feeds::read(&*engine.cluster, feed.id).await?).clone();
+        if old.error.is_none() {
+            (self.backoff, self.retry_at) = (POLL_INTERVAL, Instant::now());
+        }
+        if old.is_paused || Instant::now() < self.retry_at {
+            self.reader = None;
+            return Ok(false);
+        }
+        let error = match Box::pin(self.advance(engine, feed, &old)).await {
+            Err(error) if !is_transient(&error) => error,
+            result => return result,
+        };
+        (self.retry_at, self.backoff) = (Instant::now() + self.backoff, (self.backoff * 2).min(MAX_BACKOFF));
+        let sentences = [error.detail_text(), error.hint_text()].into_iter().flatten();
+        let text = sentences.fold(format!("{}.", error.message()), |text, sentence| format!("{text} {sentence}"));
+        if old.error.as_ref() != Some(&text) {
+            publish(engine, feed, &old, FeedProgress { error: Some(text), ..old.clone() }, vec![]).await?;
+            tracing::warn!(changefeed = feed.name, %error, "changefeed failed, retrying");
+        }
+        Ok(false)
+    }
+
+    async fn advance(
+        &mut self,
+        engine: &Arc<EngineShared>,
+        feed: &Arc<Changefeed>,
+        old: &FeedProgress,
+    ) -> Result<bool> {
+        let replaced = || {
+            Error::new(ErrorKind::NotInPrerequisiteState, "the change log was started anew")
+                .hint("Run ALTER CHANGEFEED ... RESTART.")
+        };
+        let repository = engine.cluster.catalog().logged_repository().cloned().ok_or_else(replaced)?;
+        let (position, events) = if let FeedPhase::Snapshot { backup: None, truncates } = old.position.phase {
+            let job = Job::start(&engine.cluster, "backup", &repository.name, None).await;
+            let result = Box::pin(back_up(engine, &repository, false, &job.progress, &mut vec![])).await;
+            let backup = job.finish(result).await?;
+            let (after, backup) = (backup.log.ok_or_else(replaced)?, Some(backup.id));
+            (FeedPosition { phase: FeedPhase::Snapshot { backup, truncates }, after, offset: 0 }, vec![])
+        } else {
+            let (log, status) = (old.position.after.log, engine.cluster.change_log().status().await?);
+            let archived = status.map(|status| status.archived).filter(|end| end.log == log).ok_or_else(replaced)?;
+            let mut reader = match self.reader.take().filter(|reader| *reader.position() == old.position) {
+                Some(reader) => reader,
+                None => FeedReader::new(feed.id, engine.repository(&repository)?, old.position.clone()),
+            };
+            let events = reader.next_batch(archived.stamp).await?;
+            (self.reader.insert(reader).position().clone(), events)
+        };
+        let new = FeedProgress { position, events: old.events + events.len() as u64, error: None, ..old.clone() };
+        if new == *old {
+            return Ok(false);
+        }
+        let source = feed.clone();
+        let envelopes = atoll_backup::blocking(move || envelope::encode(&source.name, events)).await?;
+        publish(engine, feed, old, new, envelopes).await.map(|()| true)
+    }
+
+    fn metrics(&self, feed: &Changefeed, is_inaccessible: bool) -> FeedMetrics {
+        let progress = self.progress.as_ref();
+        FeedMetrics {
+            name: feed.name.clone(),
+            events: progress.map_or(0, |progress| progress.events),
+            lag_seconds: progress.map_or(f64::NAN, |progress| clock::seconds_since(progress.position.after.stamp.time)),
+            is_failing: is_inaccessible || progress.is_some_and(|progress| progress.error.is_some()),
+        }
+    }
+}

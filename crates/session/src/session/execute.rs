@@ -1,0 +1,31 @@
+//! The statements that run a prepared one: EXECUTE, EXPLAIN EXECUTE and CREATE TABLE AS EXECUTE.
+//!
+//! Invariant: the name is resolved each time such a statement runs, so it has no plan of its own.
+
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_sql::syntax::tree::{Dml, Execute, Statement, TableQuery, TableSource};
+
+/// Returns the EXECUTE that a statement is or contains.
+pub(super) fn find(statement: &Statement) -> Option<&Execute> {
+    match statement {
+        Statement::Execute(execute) => Some(execute),
+        Statement::Explain { statement, .. } if matches!(**statement, Statement::Execute(_)) => find(statement),
+        Statement::CreateTable(create) => match &create.query {
+            Some(TableQuery { source: TableSource::Execute(execute), .. }) => Some(execute),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Returns EXPLAIN or CREATE TABLE with the `prepared` statement in place of its EXECUTE.
+pub(super) fn substitute(mut outer: Statement, prepared: &Statement) -> Result<Statement> {
+    match (&mut outer, prepared) {
+        (Statement::Explain { statement, .. }, _) => **statement = prepared.clone(),
+        (Statement::CreateTable(create), Statement::Dml(Dml::Query(query))) => {
+            create.query.iter_mut().for_each(|own| own.source = TableSource::Query(query.clone()));
+        }
+        _ => return Err(Error::new(ErrorKind::WrongObjectType, "prepared statement is not a SELECT")),
+    }
+    Ok(outer)
+}

@@ -1,0 +1,25 @@
+//! Reports this node's sessions, resource usage and history to the cluster.
+//!
+//! Invariant: reports are complete. The node that shows them checks the reader's privileges.
+
+use super::EngineShared;
+use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Resources, SessionInfo, Signal};
+use atoll_query::clock;
+
+impl LocalMonitor for EngineShared {
+    fn sessions(&self, process_id: Option<i32>) -> Vec<SessionInfo> {
+        self.sessions.list(process_id)
+    }
+
+    fn signal(&self, process_id: i32, started_at: i64, signal: Signal) -> bool {
+        self.sessions.signal(process_id, started_at, signal)
+    }
+
+    fn resources(&self) -> Resources {
+        (self.options.resources)()
+    }
+
+    fn history(&self) -> Vec<HistoryPeriod> {
+        self.statement_stats.history.summary(clock::now())
+    }
+}

@@ -1,0 +1,165 @@
+//! The collation of a value, and the keys through which an operation follows it.
+//!
+//! Invariant: an array has the collation of its elements, and a row value has one for each field.
+
+use super::wrap;
+use crate::algebra::Expr;
+use crate::catalog::TypeId;
+use crate::types::{Array, Collation, Datum};
+use atoll_model::{Error, ErrorKind, Result};
+use std::collections::BTreeMap;
+
+/// Maximum number of fields with a collation in a row value. A nested field counts once for each level.
+const MAX_FIELDS: usize = 4096;
+
+/// The indexes that lead to a field of a row value. The empty path stands for the value itself.
+type FieldPath = Vec<usize>;
+
+/// The collations of the strings in a value. Those with the default collation have no entry.
+#[derive(Clone, Default)]
+pub(super) struct Derived(BTreeMap<FieldPath, Derivation>);
+
+/// A collation, and where it comes from.
+#[derive(Clone)]
+enum Derivation {
+    /// From a column or a variable.
+    Implicit(Collation),
+    /// From columns with different collations.
+    Indeterminate,
+    /// From COLLATE.
+    Explicit(Collation),
+}
+
+/// What an operation needs a collation for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Equality,
+    Order,
+}
+
+impl Derivation {
+    fn combine(self, other: Derivation) -> Result<Derivation> {
+        use Derivation::{Explicit, Implicit, Indeterminate};
+        match (self, other) {
+            (Explicit(a), Explicit(b)) if a != b => {
+                let message =
+                    format!("collation mismatch between explicit collations \"{}\" and \"{}\"", a.name, b.name);
+                Err(Error::new(ErrorKind::CollationMismatch, message))
+            }
+            (Explicit(collation), _) | (_, Explicit(collation)) => Ok(Explicit(collation)),
+            (Implicit(a), Implicit(b)) if a == b => Ok(Implicit(a)),
+            _ => Ok(Indeterminate),
+        }
+    }
+
+    /// Returns the collation, unless a bytewise comparison serves the purpose.
+    fn needed_for(&self, purpose: Purpose) -> Result<Option<&Collation>> {
+        let (Derivation::Implicit(collation) | Derivation::Explicit(collation)) = self else {
+            let message = "could not determine which collation to use for string comparison";
+            return Err(Error::new(ErrorKind::IndeterminateCollation, message)
+                .hint("Use the COLLATE clause to set the collation explicitly."));
+        };
+        Ok(Some(collation).filter(|it| it.locale.is_some() && (purpose == Purpose::Order || !it.deterministic)))
+    }
+}
+
+impl Derived {
+    pub(super) fn implicit(collation: Option<&Collation>) -> Derived {
+        Derived(collation.map(|own| (FieldPath::new(), Derivation::Implicit(own.clone()))).into_iter().collect())
+    }
+
+    pub(super) fn explicit(collation: Collation) -> Derived {
+        Derived([(FieldPath::new(), Derivation::Explicit(collation))].into())
+    }
+
+    /// Returns the collations of a row value with these fields.
+    pub(super) fn row(fields: Vec<Derived>) -> Result<Derived> {
+        let mut all = BTreeMap::new();
+        for (index, field) in fields.into_iter().enumerate() {
+            all.extend(field.into_implicit().0.into_iter().map(|(path, own)| ([vec![index], path].concat(), own)));
+        }
+        if all.keys().map(Vec::len).sum::<usize>() > MAX_FIELDS {
+            let message = format!("a row value can have at most {MAX_FIELDS} fields with an ICU collation");
+            return Err(Error::new(ErrorKind::ProgramLimit, message));
+        }
+        Ok(Derived(all))
+    }
+
+    pub(super) fn field(&self, index: usize) -> Derived {
+        let own = self.0.iter().filter_map(|(path, own)| Some((path.strip_prefix(&[index])?.to_vec(), own.clone())));
+        Derived(own.collect())
+    }
+
+    pub(super) fn combine<'d>(operands: impl IntoIterator<Item = &'d Derived>) -> Result<Derived> {
+        let mut all = BTreeMap::<FieldPath, Derivation>::new();
+        for (path, next) in operands.into_iter().flat_map(|operand| &operand.0) {
+            let combined = all.remove(path).map_or(Ok(next.clone()), |so_far| so_far.combine(next.clone()))?;
+            all.insert(path.clone(), combined);
+        }
+        Ok(Derived(all))
+    }
+
+    /// Returns the collations that a column or a field gets from this value.
+    pub(super) fn into_implicit(self) -> Derived {
+        let weakened = self.0.into_iter().filter_map(|(path, own)| match own {
+            Derivation::Explicit(collation) if collation.locale.is_none() => None,
+            Derivation::Explicit(collation) => Some((path, Derivation::Implicit(collation))),
+            other => Some((path, other)),
+        });
+        Derived(weakened.collect())
+    }
+
+    /// Keeps the collations that a value of type `ty` can have.
+    pub(super) fn restricted_to(mut self, ty: TypeId) -> Derived {
+        let is_row = matches!(ty, TypeId::RECORD | TypeId::RECORD_ARRAY);
+        self.0.retain(|path, _| if path.is_empty() { ty.info().collatable } else { is_row });
+        self
+    }
+
+    /// Returns the ICU collation of a string or an array of strings.
+    pub(super) fn collation(&self) -> Result<Option<&Collation>> {
+        self.0.get(&FieldPath::new()).map_or(Ok(None), |own| own.needed_for(Purpose::Order))
+    }
+
+    /// Returns false if a bytewise comparison serves the purpose.
+    pub(super) fn matters_for(&self, purpose: Purpose) -> Result<bool> {
+        self.0.values().try_fold(false, |matters, own| Ok(own.needed_for(purpose)?.is_some() || matters))
+    }
+
+    pub(super) fn require_deterministic(&self, operation: &str) -> Result<()> {
+        if self.matters_for(Purpose::Equality)? {
+            return Err(Error::unsupported(format!("nondeterministic collations are not supported for {operation}")));
+        }
+        Ok(())
+    }
+
+    /// Replaces the strings in `expr` with their collation keys, as far as the purpose requires that.
+    pub(super) fn apply(&self, purpose: Purpose, expr: &mut Expr) -> Result<()> {
+        for (path, own) in &self.clone().restricted_to(expr.ty.id).0 {
+            own.needed_for(purpose)?.map_or(Ok(()), |collation| to_key(expr, path, collation))?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Derived::apply`], for keys from which [`from_key`] can recover the strings.
+    pub(super) fn apply_reversibly(&self, expr: &mut Expr) -> Result<()> {
+        let message = "the minimum or maximum of row values with an ICU collation is not supported";
+        let collation = self.collation()?.ok_or_else(|| Error::unsupported(message).hint("Use ORDER BY and LIMIT."))?;
+        to_key(expr, &[], &Collation { deterministic: true, ..collation.clone() })
+    }
+}
+
+fn to_key(expr: &mut Expr, path: &[usize], collation: &Collation) -> Result<()> {
+    let locale = Expr::constant(collation.locale.clone(), TypeId::TEXT);
+    let deterministic = Expr::constant(collation.deterministic, TypeId::BOOL);
+    if path.is_empty() {
+        // A key is longer than its string, so its type has no modifier.
+        return wrap(expr, "collation_key", vec![locale, deterministic]).map(|()| expr.ty = expr.ty.id.into());
+    }
+    let path = Array::from_elements(TypeId::INT4, path.iter().map(|index| Datum::Int4(*index as i32)).collect());
+    wrap(expr, "field_collation_key", vec![locale, deterministic, Expr::constant(path, TypeId::INT4_ARRAY)])
+}
+
+pub(super) fn from_key(expr: &mut Expr) -> Result<()> {
+    wrap(expr, "collated_value", Vec::new())
+}

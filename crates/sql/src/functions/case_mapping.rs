@@ -1,0 +1,75 @@
+//! `upper`, `lower` and `initcap` under an ICU collation.
+//!
+//! Invariant: they use Unicode's full case mapping, which can change the number of characters.
+
+use atoll_model::{Result, check_value_size};
+use unicode_normalization::char::is_combining_mark;
+
+/// Applies the function with the given name by the rules of a locale.
+pub(super) fn change_case(text: &str, locale: &str, function: &str) -> Result<String> {
+    let language = locale.split(['-', '_', '@']).next().unwrap_or_default();
+    let mapped = match function {
+        "upper" => upper(text, language),
+        "lower" => lower(text, language),
+        _ => words(text).map(|word| title(word, language)).collect(),
+    };
+    check_value_size(mapped.len()).map(|()| mapped)
+}
+
+fn has_dotless_i(language: &str) -> bool {
+    matches!(language, "tr" | "az")
+}
+
+fn upper(text: &str, language: &str) -> String {
+    if has_dotless_i(language) { text.replace('i', "İ").to_uppercase() } else { text.to_uppercase() }
+}
+
+fn lower(text: &str, language: &str) -> String {
+    if has_dotless_i(language) {
+        text.replace('I', "ı").replace('İ', "i").to_lowercase()
+    } else {
+        text.to_lowercase()
+    }
+}
+
+/// Capitalizes the first letter or digit of a word.
+fn title(word: &str, language: &str) -> String {
+    let Some((start, first)) = word.char_indices().find(|(_, c)| c.is_alphanumeric()) else { return word.to_owned() };
+    let (prefix, lowered) = (&word[..start], lower(&word[start..], language));
+    // The whole word is mapped, because the form of a sigma depends on its neighbors.
+    let rest = &lowered[lower(&first.to_string(), language).len()..];
+    let capital = match first {
+        'i' | 'I' if language == "nl" && rest.starts_with('j') => return format!("{prefix}IJ{}", &rest[1..]),
+        'Ǆ'..='ǆ' => "ǅ".to_owned(),
+        'Ǉ'..='ǉ' => "ǈ".to_owned(),
+        'Ǌ'..='ǌ' => "ǋ".to_owned(),
+        'Ǳ'..='ǳ' => "ǲ".to_owned(),
+        // Georgian has capital letters, but no title case.
+        'ა'..='ჿ' => first.to_string(),
+        _ => upper(&first.to_string(), language),
+    };
+    let (head, tail) = capital.split_at(capital.chars().next().map_or(0, char::len_utf8));
+    [prefix, head, &tail.to_lowercase(), rest].concat()
+}
+
+/// Splits a text at Unicode's word boundaries, as far as they concern scripts with case.
+fn words(mut text: &str) -> impl Iterator<Item = &str> {
+    let is_letter = |c: char| c.to_lowercase().ne(c.to_uppercase()) || c.is_lowercase() || is_combining_mark(c);
+    let is_part = move |c: char| is_letter(c) || c.is_ascii_digit() || c == '_';
+    std::iter::from_fn(move || {
+        let mut previous = text.chars().next()?;
+        let (mut end, is_word) = (previous.len_utf8(), is_part(previous));
+        while let Some(next) = text[end..].chars().next().filter(|_| is_word) {
+            let after = text[end + next.len_utf8()..].chars().next().unwrap_or_default();
+            let joins_letters = "'‘’.·".contains(next) && is_letter(previous) && is_letter(after);
+            let joins_digits = "'‘’.,;".contains(next) && previous.is_ascii_digit() && after.is_ascii_digit();
+            if !(is_part(next) || joins_letters || joins_digits) {
+                break;
+            }
+            (previous, end) = (next, end + next.len_utf8());
+        }
+        let (word, rest) = text.split_at(end);
+        text = rest;
+        Some(word)
+    })
+}
