@@ -67,6 +67,25 @@ fn opens_data_directory_of_every_release() {
     }
 }
 
+#[test]
+fn restores_repository_of_every_release() {
+    let releases = fs::read_dir(atoll_e2e::repository().join("tests/releases")).expect("releases");
+    let archives = releases.flatten().map(|release| release.path().join("repository.tar"));
+    let archives: Vec<_> = archives.filter(|archive| archive.exists()).collect();
+    assert!(!archives.is_empty(), "tests/releases has no repository");
+    for archive in archives {
+        let (atoll, directory) = (Atoll::start(), tempfile::tempdir().expect("should create a directory"));
+        let status = Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(directory.path()).status();
+        assert!(status.is_ok_and(|status| status.success()), "could not extract {}", archive.display());
+        let (client, url) = (&mut connect(&atoll), directory.path().display());
+        run(client, &format!("VERIFY BACKUP ALL IN '{url}'"));
+        run(client, &format!("RESTORE FROM '{url}' AS OF 'latest'"));
+        let expected = fs::read_to_string(archive.with_extension("txt")).expect("should read the expected output");
+        let actual = psql_output(&atoll, &archive.with_extension("sql"));
+        assert_eq!(normalize_output(&actual), normalize_output(&expected), "{}", archive.display());
+    }
+}
+
 /// The `numeric` and `jsonb` columns of this release are not exact, unlike those of new tables.
 #[test]
 fn exact_columns_work_beside_those_of_a_release() {
