@@ -115,6 +115,10 @@ pub(super) async fn wait_for_change(manager: &SplitManager, started: &Table) -> 
 pub(super) fn has_succeeded(started: &Table, current: &Table) -> bool {
     match &started.repartitioning.replica_change {
         Some(change) => change.is_complete(current),
+        // A rewrite of a leaderless table also starts a generation.
+        None if started.leaderless().is_some() && started.target_layout().is_some() => {
+            started.change_id().is_some_and(|id| current.fragment_position(id).is_some())
+        }
         None => current.repartitioning.generation > started.repartitioning.generation,
     }
 }
