@@ -60,7 +60,8 @@ impl Archiver {
             (self.sequences, self.last_change) = (captured.sequences.clone(), span.through.time);
         }
         let idle_interval = MAX_IDLE_MICROS.min((span.through.time - self.last_change) / 8);
-        if (0..idle_interval).contains(&(span.through.time - span.after.time)) && status.error.is_none() {
+        let is_retry = status.pending.is_some() || status.error.is_some();
+        if !is_retry && (0..idle_interval).contains(&(span.through.time - span.after.time)) {
             return Ok(());
         }
         if status.pending != Some(span) {

@@ -62,8 +62,9 @@ impl ChangeCapture for Database {
             let begin = LogEvent::Begin { stamp: stamp(time), catalog: stamp(0) };
             events.extend([begin, LogEvent::Change(change.expect("a change")), LogEvent::Commit].map(Ok));
         }
-        let (sequences, events) = ([(RelationId(1), (state.now, true))].into(), stream::iter(events).boxed());
-        Ok(CapturedSegment { span, is_idle: false, catalogs: vec![stamp(0)], sequences, events })
+        let (is_idle, events) = (events.is_empty(), stream::iter(events).boxed());
+        let sequences = (!is_idle).then_some((RelationId(1), (state.now, true))).into_iter().collect();
+        Ok(CapturedSegment { span, is_idle, catalogs: vec![stamp(0)], sequences, events })
     }
 
     async fn catalog(&self, _status: &LogStatus, _stamp: Stamp) -> Result<Catalog> {
@@ -191,5 +192,16 @@ async fn a_copy_of_the_data_directory_does_not_continue_the_log() -> Result<()> 
     let copy = Database(Mutex::new(database.0.lock().clone()));
     database.round(&archive).await?;
     assert_eq!(copy.round(&archive).await.map_err(|error| error.kind()), Err(ErrorKind::NotInPrerequisiteState));
+    Ok(())
+}
+
+#[tokio::test]
+async fn completes_an_empty_segment_after_a_crash() -> Result<()> {
+    let (database, _, archive) = Database::open(1);
+    database.round(&archive).await?;
+    let through = Stamp { time: stamp(3).time + 1, ..stamp(3) };
+    database.0.lock().status.pending = Some(Span { after: stamp(3), through, kind: SpanKind::Complete });
+    database.round(&archive).await?;
+    assert_eq!(database.0.lock().status.archived.stamp, through);
     Ok(())
 }
