@@ -455,7 +455,8 @@ impl Branch for PostgresBranch {
     }
 
     fn lock_owner(&self) -> u64 {
-        self.0.state.lock().write_connection().map_or(0, |conn| conn.backend_pid())
+        // A transaction that only reads holds table locks too, which block DDL.
+        self.0.state.lock().connection.as_ref().map_or(0, |conn| conn.backend_pid())
     }
 
     fn blocked_by(&self) -> Vec<u64> {
