@@ -4,8 +4,8 @@
 
 use super::dependencies::Forget;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{NullEquality, Result};
-use datafusion::logical_expr::{Expr, LogicalPlan, Operator, binary_expr};
+use datafusion::common::{NullEquality, Result, ScalarValue};
+use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, binary_expr, lit};
 use datafusion::optimizer::push_down_filter::PushDownFilter;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use std::sync::Arc;
@@ -83,7 +83,50 @@ impl OptimizerRule for SafePushDownFilter {
             LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Join(_) if is_volatile => {
                 Ok(Transformed::no(plan))
             }
-            _ => PushDownFilter::new().rewrite(plan, config),
+            _ => PushDownFilter::new().rewrite(with_normal_bounds(plan), config),
         }
+    }
+}
+
+/// Normalizes the conditions of a filter and of those directly below it, if there are several.
+fn with_normal_bounds(mut plan: LogicalPlan) -> LogicalPlan {
+    let (mut next, mut is_stacked) = (&mut plan, false);
+    while let LogicalPlan::Filter(filter) = next {
+        let has_next = matches!(*filter.input, LogicalPlan::Filter(_));
+        is_stacked |= has_next;
+        if is_stacked || matches!(filter.predicate, Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. })) {
+            normalize_bounds(&mut filter.predicate);
+        }
+        if !has_next {
+            break;
+        }
+        next = Arc::make_mut(&mut filter.input);
+    }
+    plan
+}
+
+/// Pushdown merges the comparisons of a column with literals. DataFusion 55 does that correctly only if each literal is
+/// on the right, and is neither NULL nor -0.
+fn normalize_bounds(condition: &mut Expr) {
+    use Operator::{And, Eq, Gt, GtEq, Lt, LtEq};
+    let (mut pending, mut has_null) = (vec![&mut *condition], false);
+    while let Some(conjunct) = pending.pop() {
+        let Expr::BinaryExpr(BinaryExpr { left, op, right }) = conjunct else { continue };
+        if *op == And {
+            pending.extend([&mut **left, &mut **right]);
+        } else if matches!(*op, Eq | Lt | LtEq | Gt | GtEq) {
+            if left.as_literal().is_some() && right.as_literal().is_none() {
+                std::mem::swap(left, right);
+                *op = Operator::swap(op).unwrap_or(*op);
+            }
+            match &mut **right {
+                Expr::Literal(ScalarValue::Float32(Some(value)), _) if *value == 0.0 => *value = 0.0,
+                Expr::Literal(ScalarValue::Float64(Some(value)), _) if *value == 0.0 => *value = 0.0,
+                other => has_null |= other.as_literal().is_some_and(ScalarValue::is_null),
+            }
+        }
+    }
+    if has_null {
+        *condition = lit(false);
     }
 }
