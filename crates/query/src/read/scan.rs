@@ -12,9 +12,9 @@ use atoll_model::{IndexId, SiteId, SqlType};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{Branch, FragmentStatistics, KeyRange, Replica, ScanRequest};
-use datafusion::arrow::array::{AsArray, RecordBatch, RecordBatchOptions};
+use datafusion::arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
 use datafusion::arrow::compute::{SortOptions, filter_record_batch};
-use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::datatypes::{Float32Type, Float64Type, SchemaRef};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -409,10 +409,26 @@ impl ExecutionPlan for FragmentScanExec {
     }
 }
 
+/// Gives every NaN of a column the same bits. Arrow compares them by their bits, and sorts a negative one first.
+pub(super) fn with_canonical_nan(column: &ArrayRef) -> ArrayRef {
+    if let Some(floats) = column.as_primitive_opt::<Float64Type>()
+        && floats.values().iter().any(|value| value.is_nan())
+    {
+        return Arc::new(floats.unary::<_, Float64Type>(|value| if value.is_nan() { f64::NAN } else { value }));
+    }
+    if let Some(floats) = column.as_primitive_opt::<Float32Type>()
+        && floats.values().iter().any(|value| value.is_nan())
+    {
+        return Arc::new(floats.unary::<_, Float32Type>(|value| if value.is_nan() { f32::NAN } else { value }));
+    }
+    column.clone()
+}
+
 /// Applies the plan's schema and the dynamic filters to a batch.
 fn apply_filters(batch: &RecordBatch, schema: &SchemaRef, filters: &[Arc<dyn PhysicalExpr>]) -> Result<RecordBatch> {
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-    let mut batch = RecordBatch::try_new_with_options(schema.clone(), batch.columns().to_vec(), &options)
+    let columns = batch.columns().iter().map(with_canonical_nan).collect();
+    let mut batch = RecordBatch::try_new_with_options(schema.clone(), columns, &options)
         .map_err(|e| DataFusionError::ArrowError(Box::new(e), None))?;
     for filter in filters {
         if batch.num_rows() == 0 {

@@ -56,7 +56,10 @@ pub(crate) fn key(number: Expr) -> Expr {
     match &number {
         Expr::Literal(ScalarValue::Utf8(None), _) => Expr::Literal(ScalarValue::Binary(None), None),
         Expr::Literal(ScalarValue::Utf8(Some(text)), _) if let Ok(key) = key_bytes(text) => {
-            let metadata = FieldMetadata::new(BTreeMap::from([(NUMBER.to_owned(), text.clone())]));
+            // The optimizer takes constants with different metadata to be unequal, so the scale is left out.
+            let text =
+                if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text.as_str() };
+            let metadata = FieldMetadata::new(BTreeMap::from([(NUMBER.to_owned(), text.to_owned())]));
             Expr::Literal(ScalarValue::Binary(Some(key)), Some(metadata))
         }
         _ => KEY.call(vec![number]),

@@ -6,6 +6,7 @@ use super::block::QueryBlock;
 use super::expr::Reason;
 use super::semijoin::{accepts_semijoin, with_semijoin_conditions};
 use crate::read::error::external;
+use crate::read::scan::with_canonical_nan;
 use async_trait::async_trait;
 use atoll_model::SiteId;
 use atoll_ports::cluster::{Cluster, Transaction};
@@ -340,7 +341,7 @@ pub(in crate::read) fn format_filters(filters: &[Arc<dyn PhysicalExpr>]) -> Stri
 fn cast_to_schema(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     let columns = batch.columns().iter().zip(schema.fields()).map(|(column, field)| {
         if column.data_type() == field.data_type() || matches!(field.data_type(), DataType::List(_)) {
-            return Ok(column.clone());
+            return Ok(with_canonical_nan(column));
         }
         cast_with_options(column, field.data_type(), &CastOptions { safe: false, ..CastOptions::default() })
     });
