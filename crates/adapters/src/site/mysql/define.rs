@@ -45,6 +45,8 @@ const DROP_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct PendingIndexDrops {
     after_commit: Vec<DropCandidate>,
     after_rollback: Vec<DropCandidate>,
+    /// The columns that the transaction has removed from definitions. A rollback needs them and their indexes.
+    removed_columns: Vec<(FragmentId, String)>,
 }
 
 /// An index that is dropped if it turns out not to be registered.
@@ -236,16 +238,12 @@ async fn alter(inner: &BranchInner, conn: &SiteConnection, layout: &Layout, befo
     ddl_checks::check_key_unchanged(before, table)?;
     let added: Vec<usize> =
         (0..table.columns.len()).filter(|position| before.position(table.columns[*position].id).is_none()).collect();
+    let removed = before.columns.iter().filter(|column| table.position(column.id).is_none());
+    let removed: Vec<_> = removed.map(|column| (layout.fragment, layout.site_column_name(column))).collect();
+    inner.pending_index_drops.lock().removed_columns.extend(removed);
     if !added.is_empty() {
-        let site_columns = adopt::columns(conn, layout).await?;
-        let mut actions = vec![];
-        // Drop leftover columns, which are not in the old definition. One of them may have the id of a new column.
-        let is_defined = |name: &str| before.columns.iter().any(|c| layout.site_column_name(c) == name);
-        let leftover_columns = site_columns.keys().filter(|name| !is_defined(name));
-        actions.extend(leftover_columns.map(|name| format!("DROP COLUMN {}", quote(name))));
-        for position in added {
-            actions.push(add_column(layout, position, conn)?);
-        }
+        drop_leftover_columns(inner, conn, layout, before).await?;
+        let actions = added.iter().map(|position| add_column(layout, *position, conn)).collect::<Result<Vec<_>>>()?;
         execute_ddl(inner, layout, &format!("ALTER TABLE {} {}", layout.relation, actions.join(", "))).await?;
     }
     let dropped: Vec<&Index> = before.indexes.iter().filter(|i| table.index(i.id).is_none()).collect();
@@ -253,6 +251,42 @@ async fn alter(inner: &BranchInner, conn: &SiteConnection, layout: &Layout, befo
         unregister_index(inner, conn, layout, index.id).await?;
     }
     Ok(())
+}
+
+/// Drops the columns that earlier changes and rollbacks have left. One of them may have the ID of a new column.
+async fn drop_leftover_columns(
+    inner: &BranchInner,
+    conn: &SiteConnection,
+    layout: &Layout,
+    before: &Table,
+) -> Result<()> {
+    let is_in = |table: &Table, name: &str| table.columns.iter().any(|column| layout.site_column_name(column) == name);
+    let is_removed =
+        |name: &str| inner.pending_index_drops.lock().removed_columns.contains(&(layout.fragment, name.to_owned()));
+    let mut leftovers: Vec<String> = adopt::columns(conn, layout).await?.into_keys().collect();
+    leftovers.retain(|name| !is_in(before, name) && (is_in(&layout.table, name) || !is_removed(name)));
+    if leftovers.is_empty() {
+        return Ok(());
+    }
+    // The server would keep such an index on its other columns, or refuse to drop the column.
+    let indexes = format!(
+        "SELECT DISTINCT INDEX_NAME FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} \
+         AND COLUMN_NAME IN ({})",
+        literal(&layout.schema),
+        literal(&layout.name),
+        leftovers.iter().map(|name| literal(name)).collect::<Vec<_>>().join(", ")
+    );
+    for row in &conn.query_text(&indexes).await? {
+        let name = column_string(row, 0);
+        let result = execute_ddl(inner, layout, &format!("DROP INDEX {} ON {}", quote(&name), layout.relation)).await;
+        // The cleanup after a rollback may have dropped it first.
+        if result.is_err() && conn.query_text(&indexes).await?.iter().any(|row| column_string(row, 0) == name) {
+            return result;
+        }
+        inner.pending_index_drops.lock().after_rollback.retain(|candidate| candidate.name != name);
+    }
+    let actions: Vec<String> = leftovers.iter().map(|name| format!("DROP COLUMN {}", quote(name))).collect();
+    execute_ddl(inner, layout, &format!("ALTER TABLE {} {}", layout.relation, actions.join(", "))).await
 }
 
 fn add_column(layout: &Layout, position: usize, conn: &SiteConnection) -> Result<String> {
