@@ -95,7 +95,9 @@ fn check_panels_and_alerts(atoll: &dyn Server, targets: &[SocketAddr]) -> TestRe
     let monitoring = atoll_e2e::repository().join("monitoring");
     let directory = tempfile::Builder::new().prefix("atoll-prometheus-").tempdir()?;
     let temp_path = |name: &str| directory.path().join(name);
-    run(&mut client, &format!("CREATE REPOSITORY r OPTIONS (url '{}', every '1 day')", temp_path("r").display()));
+    let url = temp_path("repository");
+    run(&mut client, &format!("CREATE REPOSITORY r OPTIONS (url '{}', every '1 day', log 'on')", url.display()));
+    run(&mut client, "CREATE CHANGEFEED feed FOR posts INTO changes");
     let config = fs::read_to_string(monitoring.join("prometheus.yml"))?;
     let addresses: Vec<String> = targets.iter().map(|target| format!("'{target}'")).collect();
     let config = config.replace("'127.0.0.1:8080'", &addresses.join(", ")).replace("15s", "1s");

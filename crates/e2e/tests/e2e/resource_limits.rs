@@ -64,7 +64,7 @@ fn exponential_statements_run_on_the_row_executor_or_are_rejected() {
     let wide_rows = doubling_cte_query(40).replacen("SELECT n FROM t", "SELECT repeat('x', 1000000) AS n", 1);
     assert_eq!(expect_sql_error(&mut client, &wide_rows).0, "53200");
     // A parser that backtracks would take exponential time to reject this.
-    let malformed = format!("SELECT {} AS v FROM t", nested(30, "position(", "s", ", 'a')"));
+    let malformed = format!("SELECT {} AS v FROM t", nested(30, "position(", "s", ", 'a',)"));
     assert_eq!(expect_sql_error(&mut client, &malformed).0, "42601");
 }
 
