@@ -198,7 +198,6 @@ impl Committer {
         // version always reads that version.
         for (timestamp, request) in &round.accepted {
             shared.sizes.apply(request.writes.deltas(), *timestamp);
-            shared.values.record(*timestamp, &request.writes);
         }
         shared.published.store(Arc::new(Published { timestamp: self.clock, snapshot: shared.db.snapshot() }));
         self.update_prepared_list(shared, &round);

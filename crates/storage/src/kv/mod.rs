@@ -22,7 +22,6 @@ mod stamped;
 mod stats;
 mod store;
 mod txn;
-mod value_cache;
 mod writes;
 
 pub use fjall::Slice;

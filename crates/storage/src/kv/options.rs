@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The options for opening a [`super::Store`].
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// The total size of the block cache and the value cache, in bytes. All sites share them, and reads fill them.
+    /// The size of the block cache shared by all sites, in bytes. It fills as blocks are read.
     pub cache_bytes: u64,
     /// The size in bytes at which a site's memtable is flushed to an SSTable.
     pub memtable_bytes: u64,

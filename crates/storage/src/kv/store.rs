@@ -23,7 +23,6 @@ use super::record;
 use super::request::{Queue, Task};
 use super::stats::{FragmentSize, Sizes};
 use super::txn::{Txn, TxnOptions};
-use super::value_cache::ValueCache;
 use super::writes::MAX_KEY;
 use arc_swap::ArcSwap;
 use atoll_model::{Error, ErrorKind, Result};
@@ -53,15 +52,12 @@ pub(crate) const EPOCH_KEY: &[u8] = b"epoch";
 
 /// The number of keys that a purge deletes per commit.
 const PURGE_CHUNK: usize = 2_000;
-/// The value cache gets this fraction (1/4) of [`StoreOptions::cache_bytes`], and the block cache gets the rest.
-const VALUE_CACHE_DIVISOR: u64 = 4;
 
 /// One embedded site's key space.
 pub struct Space {
     pub(crate) index: u32,
     pub(crate) name: String,
     pub(crate) keyspace: Keyspace,
-    values: Arc<ValueCache>,
 }
 
 impl Space {
@@ -94,7 +90,6 @@ pub(crate) struct Shared {
     pub(crate) published: ArcSwap<Published>,
     pub(crate) locks: Arc<LockTable>,
     pub(crate) sizes: Sizes,
-    pub(super) values: Arc<ValueCache>,
     pub(crate) queue: Mutex<Queue>,
     pub(crate) wake: Condvar,
     /// The error with which writes are rejected, once the store has stopped accepting them.
@@ -125,8 +120,7 @@ impl Shared {
                 KeyspaceCreateOptions::default().max_memtable_size(options.memtable_bytes)
             })
             .map_err(|e| lsm_error("opening site in", &self.dir, &e))?;
-        let values = self.values.clone();
-        let space = Arc::new(Space { index: spaces.len() as u32, name: name.to_string(), keyspace, values });
+        let space = Arc::new(Space { index: spaces.len() as u32, name: name.to_string(), keyspace });
         self.load_sizes(&space)?;
         spaces.push(space.clone());
         Ok(space)
@@ -192,7 +186,6 @@ impl Store {
             metadata,
             records,
             dir,
-            values: Arc::new(ValueCache::new(options.cache_bytes / VALUE_CACHE_DIVISOR)),
             options,
             locks: LockTable::new(epoch),
             sizes: Sizes::default(),
@@ -479,7 +472,7 @@ fn read_u64(metadata: &Keyspace, key: &[u8], lsm: &Path) -> Result<u64> {
 fn open_lsm(lsm: &Path, options: &StoreOptions) -> Result<(Database, Keyspace, Keyspace)> {
     let open_error = |e| lsm_error("opening", lsm, &e);
     let db = Database::builder(lsm)
-        .cache_size(options.cache_bytes - options.cache_bytes / VALUE_CACHE_DIVISOR)
+        .cache_size(options.cache_bytes)
         .worker_threads(options.workers.max(1))
         .max_journaling_size(options.journal_bytes.max(64 << 20))
         .manual_journal_persist(true)
@@ -500,8 +493,6 @@ impl Published {
         if key.len() > MAX_KEY {
             return Ok(None);
         }
-        let read = || self.snapshot.get(&space.keyspace, key);
-        let value = space.values.get_or_read(space.index, key, self.timestamp, read);
-        value.map_err(|e| lsm_error("reading", space.keyspace.path(), &e))
+        self.snapshot.get(&space.keyspace, key).map_err(|e| lsm_error("reading", space.keyspace.path(), &e))
     }
 }
