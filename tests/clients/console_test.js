@@ -41,7 +41,7 @@ async function confirm() {
 }
 
 async function run(statement) {
-  await page.getByLabel('Statement').fill(statement);
+  await page.getByRole('textbox', { name: 'Statement', exact: true }).fill(statement);
   await page.keyboard.press('Control+Enter');
 }
 
@@ -101,7 +101,7 @@ async function query(sites) {
   await page.goto(`${base}/console`);
   await waitForText('Findings');
   for (const key of ['Tab', 'Tab', 'Tab', 'Enter']) await page.keyboard.press(key);
-  await page.getByLabel('Statement').waitFor();
+  await page.getByRole('textbox', { name: 'Statement', exact: true }).waitFor();
   for (const key of ['Tab', 'Control+a']) await page.keyboard.press(key);
   await page.keyboard.type('SELECT region, count(*) AS people FROM users GROUP BY 1 ORDER BY 1;');
   await page.keyboard.press('Control+Enter');
@@ -220,7 +220,7 @@ async function api(sql) {
 
 async function editor() {
   await open('Query');
-  const statement = page.getByLabel('Statement');
+  const statement = page.getByRole('textbox', { name: 'Statement', exact: true });
   await statement.fill('SELECT id\nFROM users\nWHERE ');
   await page.keyboard.type('regi');
   await page.getByRole('option', { name: 'region', selected: true }).waitFor();
