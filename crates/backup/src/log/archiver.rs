@@ -4,7 +4,7 @@
 //! After a crash, the next archiver therefore writes the same segment. A segment that lies beyond the durable span must
 //! come from a copy of the data directory.
 
-use super::{LogArchive, segment};
+use super::{LogArchive, Segment, segment};
 use atoll_model::{BLOBS_TABLE, Catalog, Error, ErrorKind, RelationId, Result, Row};
 use atoll_ports::change_log::{
     CapturedSegment, ChangeCapture, LogEvent, LogStatus, LoggedAction, LoggedChange, SequencePositions, Span, SpanKind,
@@ -149,19 +149,37 @@ async fn recover(archive: &LogArchive, status: &mut LogStatus) -> Result<bool> {
     if let Some(span) = status.pending.take_if(|_| is_written) {
         status.archived.stamp = span.through;
     }
-    let end = status.archived.stamp;
-    let mut segments = archive.segments(Some(end)).await?;
+    let mut segments = archive.segments(Some(status.archived.stamp)).await?;
     if segments.is_empty() {
         segments = archive.segments(None).await?;
     }
+    check_own_segments(&segments, status).map(|()| is_written)
+}
+
+/// Checks that only this database has written the log in `store`. A backup of a diverged copy would otherwise be
+/// restored together with the original's later commits.
+///
+/// # Errors
+/// `NotInPrerequisiteState` if the repository has a later log, or any error from the store.
+pub async fn check_own_log(capture: &dyn ChangeCapture, store: Arc<dyn ObjectStore>, log: Stamp) -> Result<()> {
+    // The status is read second, so that it covers the segments that the archiver writes meanwhile.
+    let segments = LogArchive::new(store, log).segments(None).await?;
+    let status = capture.status().await?.filter(|status| status.archived.log == log);
+    status.map_or(Ok(()), |status| check_own_segments(&segments, &status))
+}
+
+fn check_own_segments(segments: &[Segment], status: &LogStatus) -> Result<()> {
+    let end = status.archived.stamp;
     // An attempt that seemed to fail may have written the segment that a lost span has replaced.
-    let is_replaced = |span: Span| status.pending.is_some_and(|lost| lost.kind == SpanKind::Lost && span.after == end);
-    if segments.iter().any(|segment| segment.span.through > end && !is_replaced(segment.span)) {
+    let is_pending = |span: Span| {
+        status.pending.is_some_and(|pending| pending == span || (pending.kind == SpanKind::Lost && span.after == end))
+    };
+    if segments.iter().any(|segment| segment.span.through > end && !is_pending(segment.span)) {
         let message = "the repository has a later change log, so this data directory is a copy or was restored";
         return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
             .hint("To start a new log, turn the repository's log off and on again."));
     }
-    Ok(is_written)
+    Ok(())
 }
 
 fn blob_table(catalog: &Catalog) -> Option<RelationId> {

@@ -16,7 +16,7 @@ mod segment;
 #[cfg(test)]
 mod tests;
 
-pub use archiver::{Archiver, CopyBlob};
+pub use archiver::{Archiver, CopyBlob, check_own_log};
 pub use atoll_ports::change_log::LogEvent;
 pub use reader::{LogEnd, LogReader};
 

@@ -5,6 +5,7 @@
 
 use super::state::RepositoryState;
 use crate::shared::EngineShared;
+use atoll_backup::log::check_own_log;
 use atoll_backup::{BackupOptions, BackupSummary, Progress, RepositoryStore};
 use atoll_model::{Error, ErrorKind, Repository, Result};
 use atoll_ports::backup::{BackupSource, JobStore};
@@ -98,6 +99,9 @@ impl BackupRun<'_> {
         let options = BackupOptions { id: Some(self.reserve_id().await?), full: self.full, salvage: None };
         self.progress.set_phase("waiting for transactions that change definitions");
         let (snapshot, blobs) = (self.source.snapshot().await?, self.engine.blob_stores());
+        if let Some(position) = snapshot.moment().log {
+            check_own_log(&*self.engine.cluster.change_log(), self.store.objects().clone(), position.log).await?;
+        }
         atoll_backup::create_backup(self.store, &*snapshot, &*blobs, options, self.progress).await
     }
 

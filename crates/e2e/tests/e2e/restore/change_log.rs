@@ -7,6 +7,7 @@ use atoll_e2e::server::Atoll;
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
 use std::fs;
+use std::process::Command;
 
 fn restore(time: &str) -> String {
     format!("RESTORE TABLE t AS old FROM vault AS OF '{time}'")
@@ -48,6 +49,29 @@ fn discards_changes_beyond_max_log_and_recovers_with_a_backup() {
     assert_eq!(restored_ids(client, &after), ["2", "3"]);
     assert_eq!(restored_ids(client, &before), ["1", "2"]);
     assert_eq!(rows(client, "INSERT INTO old DEFAULT VALUES RETURNING id"), ["3"]);
+}
+
+#[test]
+fn rejects_backups_of_a_directory_that_is_behind_its_log() {
+    let (mut atoll, vault) = (Atoll::start(), Vault::new());
+    vault.start_log(&mut connect(&atoll));
+    run(&mut connect(&atoll), "BACKUP TO vault");
+    atoll.kill();
+    let copy = atoll.data().with_extension("copy");
+    assert!(Command::new("cp").arg("-R").arg(atoll.data()).arg(&copy).status().expect("cp should run").success());
+    atoll.restart().expect("server should start");
+    run(&mut connect(&atoll), "CREATE TABLE t (id int PRIMARY KEY)");
+    await_archive(&mut connect(&atoll));
+    atoll.kill();
+    fs::remove_dir_all(atoll.data()).and_then(|()| fs::rename(&copy, atoll.data())).expect("should put the copy back");
+    atoll.restart().expect("server should start");
+
+    let client = &mut connect(&atoll);
+    let (state, message) = expect_sql_error(client, "BACKUP TO vault");
+    assert!(state == "55000" && message.contains("later change log"), "{message}");
+    run(client, "ALTER REPOSITORY vault OPTIONS (SET log 'off')");
+    run(client, "ALTER REPOSITORY vault OPTIONS (SET log 'on')");
+    run(client, "BACKUP TO vault");
 }
 
 #[test]
