@@ -15,6 +15,8 @@ use std::sync::Arc;
 const MAX_OPERATORS: usize = 20_000;
 /// Maximum number of operators in one part. DataFusion's planning time grows faster than the plan.
 const MAX_PART_OPERATORS: usize = 1_000;
+/// Maximum number of subquery values in one part. Each adds a join that carries the columns of all earlier ones.
+const MAX_PART_SUBQUERIES: usize = 64;
 /// Maximum nesting of the operators in one part. DataFusion's operators call each other recursively.
 const MAX_DEPTH: usize = 96;
 
@@ -44,6 +46,7 @@ pub(super) struct Context<'a> {
     next_column: u32,
     operators: usize,
     part_operators: usize,
+    part_subqueries: usize,
     depth: usize,
 }
 
@@ -68,13 +71,20 @@ impl<'a> Context<'a> {
             next_column: plan.column_types.len() as u32,
             operators: 0,
             part_operators: 0,
+            part_subqueries: 0,
             depth: 0,
         }
     }
 
     pub fn begin_part(&mut self) {
         self.table_names.clear();
-        (self.generated_names, self.part_operators) = (0, 0);
+        (self.generated_names, self.part_operators, self.part_subqueries) = (0, 0, 0);
+    }
+
+    /// Counts a subquery value. Returns false if the part has too many.
+    pub fn admit_subquery(&mut self) -> bool {
+        self.part_subqueries += 1;
+        self.part_subqueries <= MAX_PART_SUBQUERIES
     }
 
     pub fn has_budget(&self) -> bool {

@@ -130,7 +130,7 @@ pub(super) fn replace_all(
         return Some(());
     }
     if let ExprKind::Subquery(subquery) = &expr.kind {
-        let value = (!expr.is_volatile()).then(|| lower(cx, node, subquery, is_condition))??;
+        let value = (!expr.is_volatile() && cx.admit_subquery()).then(|| lower(cx, node, subquery, is_condition))??;
         let column = cx.new_column();
         *expr = algebra::Expr::column(column, expr.ty.clone());
         return node.define(cx, vec![(column, value)]);
