@@ -269,18 +269,12 @@ async fn drop_leftover_columns(
         return Ok(());
     }
     // The server would keep such an index on its other columns, or refuse to drop the column.
-    let indexes = format!(
-        "SELECT DISTINCT INDEX_NAME FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} \
-         AND COLUMN_NAME IN ({})",
-        literal(&layout.schema),
-        literal(&layout.name),
-        leftovers.iter().map(|name| literal(name)).collect::<Vec<_>>().join(", ")
-    );
-    for row in &conn.query_text(&indexes).await? {
-        let name = column_string(row, 0);
+    let names: Vec<String> = leftovers.iter().map(|name| literal(name)).collect();
+    let uses_leftover = format!("COLUMN_NAME IN ({})", names.join(", "));
+    for name in index_names(conn, layout, &uses_leftover).await? {
         let result = execute_ddl(inner, layout, &format!("DROP INDEX {} ON {}", quote(&name), layout.relation)).await;
         // The cleanup after a rollback may have dropped it first.
-        if result.is_err() && conn.query_text(&indexes).await?.iter().any(|row| column_string(row, 0) == name) {
+        if result.is_err() && index_names(conn, layout, &uses_leftover).await?.contains(&name) {
             return result;
         }
         inner.pending_index_drops.lock().after_rollback.retain(|candidate| candidate.name != name);
@@ -419,25 +413,30 @@ async fn unregister_index(inner: &BranchInner, conn: &SiteConnection, layout: &L
 
 /// Drops the indexes of a leftover table, except those that this transaction created.
 async fn drop_leftover_indexes(inner: &BranchInner, layout: &Layout) -> Result<()> {
-    let sql = format!(
-        "SELECT DISTINCT INDEX_NAME FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} \
-         AND INDEX_NAME <> 'PRIMARY'",
-        literal(&layout.schema),
-        literal(&layout.name)
-    );
-    let rows = inner.site.control("").await?.query_text(&sql).await?;
+    let names = index_names(&inner.site.control("").await?, layout, "INDEX_NAME <> 'PRIMARY'").await?;
     let created_names: Vec<String> = inner
         .pending_index_drops
         .lock()
         .created_indexes(&layout.relation)
         .map(|candidate| candidate.name.clone())
         .collect();
-    let leftover_names = rows.iter().map(|row| column_string(row, 0)).filter(|name| !created_names.contains(name));
+    let leftover_names = names.into_iter().filter(|name| !created_names.contains(name));
     let actions: Vec<String> = leftover_names.map(|name| format!("DROP INDEX {}", quote(&name))).collect();
     if actions.is_empty() {
         return Ok(());
     }
     execute_ddl(inner, layout, &format!("ALTER TABLE {} {}", layout.relation, actions.join(", "))).await
+}
+
+/// Lists the table's indexes that have a column which satisfies `condition`.
+async fn index_names(conn: &SiteConnection, layout: &Layout, condition: &str) -> Result<Vec<String>> {
+    let sql = format!(
+        "SELECT DISTINCT INDEX_NAME FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = {} AND TABLE_NAME = {} \
+         AND {condition}",
+        literal(&layout.schema),
+        literal(&layout.name)
+    );
+    Ok(conn.query_text(&sql).await?.iter().map(|row| column_string(row, 0)).collect())
 }
 
 /// Returns true if the site's columns are exactly those that Atoll would create.
