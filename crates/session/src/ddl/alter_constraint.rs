@@ -32,6 +32,7 @@ pub(super) fn add(
     column: Option<&str>,
     bound: &mut BoundDdl,
 ) -> Result<()> {
+    index_constraint::warn_of_immediate_primary_key(syntax, bound);
     let mut preview = CatalogPreview::new(binder, bound);
     let resolved = if let ConstraintKind::PrimaryKey(key) | ConstraintKind::Unique(key) = &syntax.kind
         && let Some(existing) = &key.existing_index

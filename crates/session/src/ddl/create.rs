@@ -6,14 +6,14 @@
 use super::options::{self, TableOptions};
 use super::steps::CatalogPreview;
 use super::{
-    Binder, BoundDdl, alter_constraint, column, constraint, fragment, index, like, own_name, placement, topic, types,
-    validation, view,
+    Binder, BoundDdl, alter_constraint, column, constraint, fragment, index, index_constraint, like, own_name,
+    placement, topic, types, validation, view,
 };
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, EVENT_AT, EVENT_ID, Error, ErrorKind, NewColumn, NewFragmentation, NewTable,
     ObjectCommand, RelationName, Result, SiteEngine, SqlType, TableChange,
 };
-use atoll_sql::syntax::tree::{CreateTable, LikeOption, ObjectKind, TableElement};
+use atoll_sql::syntax::tree::{Constraint, CreateTable, LikeOption, ObjectKind, TableElement};
 
 /// Binds the statement. If it has a query, `columns` holds the query's result columns.
 pub(crate) fn create_table(
@@ -25,6 +25,9 @@ pub(crate) fn create_table(
     let mut bound = define(binder, create, columns)?;
     if let Some(method) = create.access_method.as_deref().filter(|method| *method != "heap") {
         bound.warning("01000", format!("table access method \"{method}\" has no effect"));
+    }
+    for (constraint, _) in constraints(&create.elements).filter(|_| create.partition_of.is_none()) {
+        index_constraint::warn_of_immediate_primary_key(constraint, &mut bound);
     }
     let mut keys = create.partition_by.iter().flat_map(|partition_by| &partition_by.keys);
     if keys.any(|key| key.collation.as_ref().is_some_and(|c| !matches!(c.name.as_str(), "C" | "POSIX" | "default"))) {
@@ -196,17 +199,22 @@ fn add_event_columns(table: &mut NewTable) -> Result<()> {
     constraint::set_primary_key(table, None, vec![EVENT_ID.to_owned()])
 }
 
-fn add_constraints(binder: &Binder<'_>, table: &mut NewTable, elements: &[TableElement]) -> Result<()> {
-    for element in elements {
+/// Returns each constraint, with the column in whose definition it was written.
+fn constraints(elements: &[TableElement]) -> impl Iterator<Item = (&Constraint, Option<&str>)> {
+    elements.iter().flat_map(|element| {
         let (constraints, column) = match element {
             TableElement::Column(column) => (column.constraints.as_slice(), Some(column.name.name.as_str())),
             TableElement::Constraint(constraint) => (std::slice::from_ref(&**constraint), None),
-            TableElement::Like { .. } => continue,
+            TableElement::Like { .. } => ([].as_slice(), None),
         };
-        for constraint in constraints {
-            if let Some(constraint) = constraint::resolve(binder, &table.name, constraint, column)? {
-                constraint::add(binder, table, constraint)?;
-            }
+        constraints.iter().map(move |constraint| (constraint, column))
+    })
+}
+
+fn add_constraints(binder: &Binder<'_>, table: &mut NewTable, elements: &[TableElement]) -> Result<()> {
+    for (constraint, column) in constraints(elements) {
+        if let Some(constraint) = constraint::resolve(binder, &table.name, constraint, column)? {
+            constraint::add(binder, table, constraint)?;
         }
     }
     Ok(())

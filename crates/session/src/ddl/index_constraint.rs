@@ -1,15 +1,15 @@
 //! Translates UNIQUE and EXCLUDE constraints to indexes, which [`index::bind`] then binds, and resolves the names in
 //! SET CONSTRAINTS.
 //!
-//! Invariant: rows are stored under their primary key only if it is not deferrable. Otherwise it is an index too.
+//! Invariant: rows are stored under their primary key unless it is INITIALLY DEFERRED, which makes it an index.
 
-use super::constraint::TableConstraint;
+use super::constraint::{self, TableConstraint};
 use super::names::strings;
 use super::{Binder, BoundDdl, index};
 use atoll_model::{
     CatalogCommand, Deferral, Error, ErrorKind, IndexDefinition, IndexKey, NewIndex, RelationName, Result, Table,
 };
-use atoll_sql::syntax::tree::{Exclusion, IndexParameters, QualifiedName, UniqueKey};
+use atoll_sql::syntax::tree::{Constraint, ConstraintKind, Exclusion, IndexParameters, QualifiedName, UniqueKey};
 
 /// Returns the index of a unique constraint on `columns`.
 pub(super) fn unique(
@@ -41,11 +41,22 @@ pub(super) fn exclusion(name: Option<String>, exclusion: &Exclusion, deferral: D
 
 /// Turns a unique constraint into a primary key. If the rows are stored under it, its other clauses have no effect.
 pub(super) fn primary_key(mut index: NewIndex) -> TableConstraint<'static> {
-    let Some(definition) = index.definition.as_mut().filter(|own| !own.deferral.is_never()) else {
+    let Some(definition) = index.definition.as_mut().filter(|own| own.deferral == Deferral::Deferred) else {
         return TableConstraint::PrimaryKey { name: index.name, columns: index.columns };
     };
     definition.primary = true;
     TableConstraint::Unique(index)
+}
+
+/// Warns that a primary key which is only DEFERRABLE cannot be deferred. Rows stay stored under such a key, because
+/// sharding, co-location and leaderless replication depend on that.
+pub(super) fn warn_of_immediate_primary_key(syntax: &Constraint, bound: &mut BoundDdl) {
+    if matches!(syntax.kind, ConstraintKind::PrimaryKey(_))
+        && constraint::deferral(syntax.attributes) == Deferral::Immediate
+    {
+        let message = "a primary key is checked at the end of each statement unless it is INITIALLY DEFERRED";
+        bound.warning("01000", message.into());
+    }
 }
 
 fn with_parameters(

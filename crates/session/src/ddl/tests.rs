@@ -56,6 +56,19 @@ fn binds_fragmented_schema() {
 }
 
 #[test]
+fn stores_rows_under_an_initially_immediate_primary_key() {
+    let mut catalog = Catalog::initial();
+    let sql = "CREATE TABLE parent (id int PRIMARY KEY DEFERRABLE) PARTITION BY HASH (id) WITH (fragments = 2)";
+    let statement = parse(sql).expect("valid syntax").remove(0).statement;
+    let bound = with_binder(&catalog, sql, |binder| bind(&statement, binder)).expect("binds").expect("is DDL");
+    assert_eq!(bound.notices.len(), 1);
+    run(&mut catalog, sql).expect("the parent is valid");
+    assert_eq!(catalog.table("parent").expect("parent").primary_key.as_deref(), Some("parent_pkey"));
+    run(&mut catalog, "CREATE TABLE child (id int) WITH (colocate_with = 'parent', colocate_on = 'id')")
+        .expect("the key supports co-location");
+}
+
+#[test]
 fn rejects_invalid_ddl() {
     let mut catalog = Catalog::initial();
     run(&mut catalog, "CREATE TABLE t (a int, b text)").expect("CREATE TABLE succeeds");
