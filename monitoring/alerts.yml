@@ -37,6 +37,12 @@ groups:
         annotations:
           summary: "fragments of table {{ $labels.table }} have no up-to-date replica"
           description: "A site restarted empty or with older data. SELECT * FROM atoll.replicas WHERE state = 'lost' lists the fragments. Restore the original data if you have it, then run ACCEPT DATA LOSS FOR TABLE {{ $labels.table }}."
+      - alert: AtollUnderReplicated
+        expr: max by (table) (atoll_table_under_replicated_fragments) > 0
+        for: 15m
+        annotations:
+          summary: "fragments of table {{ $labels.table }} have too few available replicas"
+          description: "SELECT * FROM atoll.under_replicated lists the fragments and the unavailable sites. Restart their nodes, or add a node on which the replicas can be rebuilt (see docs/healing.md)."
       - alert: AtollGroupAtRisk
         expr: max by (group) (atoll_group_spare_members) == 0
         for: 5m

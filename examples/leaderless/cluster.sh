@@ -70,6 +70,7 @@ start_nodes() {
     wait_for relay is_taken "${port[relay$1]}"
     for ((node = 1; node <= $1; node++)); do
         start_process "node$node" "$atoll" serve --node-id "$node" --data "$work/node$node" --log-level warn "${join[@]}" \
+            --default-replication none \
             --sql-addr "127.0.0.1:${port[sql$node]}" --http-addr "127.0.0.1:${port[http$node]}" \
             --cluster-addr "127.0.0.1:${port[peers$node]}" --cluster-advertise "127.0.0.1:${port[relay$node]}"
         wait_for "node$node" value "$node" 'SELECT 1'

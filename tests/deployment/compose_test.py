@@ -28,6 +28,7 @@ def check_rows(compose):
     for node in NODES:
         wait_for(f"replicas that {node} sees out of service", lambda: sql(compose, node, pending), "0")
         wait_for(f"the rows through {node}", lambda: sql(compose, node, "SELECT sum(id) FROM t"), "5050")
+        wait_for(f"the default table through {node}", lambda: sql(compose, node, "SELECT sum(id) FROM d"), "5050")
 
 
 def check_file(compose):
@@ -58,6 +59,7 @@ with enter() as sandbox:
     options = "fragments = 3, replicas = 3, replication = 'all', on_replica_down = 'catch_up'"
     sql(compose, "node1", f"CREATE TABLE t (id int PRIMARY KEY) PARTITION BY HASH (id) WITH ({options})")
     sql(compose, "node2", "INSERT INTO t SELECT generate_series(1, 100)")
+    sql(compose, "node3", "CREATE TABLE d AS TABLE t")
     check_rows(compose)
 
     print("All containers return with other addresses")

@@ -93,10 +93,11 @@ async fn announce(server: &mut RunningServer, config: &ServeConfig) -> StartErro
 
 /// Shuts down `server`. Returns false if the grace period expired or `force` completed first.
 pub async fn stop<T>(server: RunningServer, config: &ServeConfig, force: impl Future<Output = T>) -> bool {
+    // After the grace period, the server cancels the remaining statements. A node then also leaves its cluster.
+    let margin = Duration::from_secs(if config.node_id.is_some() { 10 } else { 1 });
     tokio::select! {
         () = server.shutdown() => true,
-        // The server cancels the remaining statements after the grace period. The extra second gives it time to do so.
-        () = tokio::time::sleep(config.shutdown_grace.0 + Duration::from_secs(1)) => false,
+        () = tokio::time::sleep(config.shutdown_grace.0 + margin) => false,
         _ = force => false,
     }
 }

@@ -43,6 +43,12 @@ pub struct ServeArgs {
     /// Wait to be added to a cluster with ADD NODE, instead of starting a new one
     #[arg(long, env = "ATOLL_SPARE", value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     spare: Option<bool>,
+    /// This node's failure domain, such as a rack; replicas and voters are spread over the zones
+    #[arg(long, env = "ATOLL_ZONE", value_name = "NAME")]
+    zone: Option<String>,
+    /// When founding a cluster, the replication of tables without options: quorum or none [default: quorum]
+    #[arg(long, env = "ATOLL_DEFAULT_REPLICATION", value_name = "MODE")]
+    default_replication: Option<atoll_model::DefaultReplication>,
     /// Listen for other nodes here [default: 127.0.0.1:7433]
     #[arg(long, visible_alias = "listen", env = "ATOLL_CLUSTER_ADDR", value_name = "HOST:PORT")]
     pub cluster_addr: Option<HostPort>,
@@ -162,6 +168,8 @@ impl ServeArgs {
         set(&mut c.join, self.join);
         c.join = split_join_list(c.join);
         set(&mut c.spare, self.spare);
+        set(&mut c.zone, self.zone.map(Some));
+        set(&mut c.default_replication, self.default_replication);
         if self.cluster_addr.is_some() && c.node_id.is_none() {
             return Err(ConfigError::Invalid(
                 "--cluster-addr (--listen) is the address for other nodes and requires --node-id; use --sql-addr for \

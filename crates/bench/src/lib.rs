@@ -19,6 +19,7 @@ mod nodes;
 mod pgbench;
 mod quorum;
 mod report;
+mod scale;
 mod servers;
 mod sites;
 mod tpcb;
@@ -111,6 +112,8 @@ enum Benchmark {
     Sites,
     /// Point reads through the nodes of a cluster, compared with a standalone server
     Nodes,
+    /// Clusters of 3, 6 and 12 nodes: the share of the busiest node, and the requests for each transaction
+    Scale,
     /// Replica groups: writes compared with etcd, failover time, and Cabinet compared with majority quorums
     Quorum,
     /// Leaderless tables: writes compared with ordinary tables and Garage, YCSB, and catch-up after an outage
@@ -213,6 +216,7 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
             Benchmark::Watching => monitoring::run(&pgbench).await.map(|table| vec![table]),
             Benchmark::Sites => sites::run(&pgbench, args.copy_scale).await,
             Benchmark::Nodes => nodes::run(&atoll, &pgbench).await.map(Vec::from),
+            Benchmark::Scale => scale::run(&pgbench).await.map(|table| vec![table]),
             Benchmark::Quorum => quorum::run(&pgbench, &args.etcd).await,
             Benchmark::Leaderless => leaderless::run(&pgbench, &args.garage, args.outage_seconds).await,
             _ => tpch::run(server_pair, args.tpch_scale, args.rounds).await.map(|table| vec![table]),

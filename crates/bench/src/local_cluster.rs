@@ -41,18 +41,41 @@ pub async fn check_count(server: &Server, sql: &str, expected: usize) -> Result<
     }
 }
 
-/// Starts a cluster of three nodes, which share `memory` bytes.
+/// Starts a cluster of three nodes, which share `memory` bytes. A table without options has one replica.
 pub async fn start_cluster(memory: u64) -> Result<Vec<Server>, BenchError> {
+    let nodes = start_nodes(memory, "none").await?;
+    for node in &nodes {
+        retry_until_ok(async || check_count(node, "SELECT count(*) FROM atoll.sites", NODE_SITES.len()).await).await?;
+    }
+    Ok(nodes)
+}
+
+/// Like [`start_cluster`], with the default of three replicas.
+pub async fn start_replicated_cluster(memory: u64) -> Result<Vec<Server>, BenchError> {
+    let nodes = start_nodes(memory, "quorum").await?;
+    wait_for_default_groups(&nodes).await.map(|()| nodes)
+}
+
+/// Waits until each node leads a default group, and all members have caught up.
+pub async fn wait_for_default_groups(nodes: &[Server]) -> Result<(), BenchError> {
+    let members = "SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower') AND lag = 0";
+    let leaders = "SELECT count(DISTINCT leader) FROM atoll.groups WHERE seal_quorum = 2";
+    for node in nodes {
+        retry_until_ok(async || check_count(node, members, 3 * nodes.len()).await).await?;
+        retry_until_ok(async || check_count(node, leaders, nodes.len()).await).await?;
+    }
+    Ok(())
+}
+
+async fn start_nodes(memory: u64, replication: &str) -> Result<Vec<Server>, BenchError> {
     let (mut nodes, first) = (vec![], format!("127.0.0.1:{}", free_port()?));
     let share = (memory / NODE_SITES.len() as u64).to_string();
     for id in 1..=NODE_SITES.len() {
         let (number, own_address) = (id.to_string(), format!("127.0.0.1:{}", free_port()?));
         let address_flags: &[&str] = if id == 1 { &[&first] } else { &[&own_address, "--join", &first] };
         let flags: &[&str] = &["--limits-total-memory", &share, "--node-id", &number, "--cluster-addr"];
-        nodes.push(Server::atoll_with(&[flags, address_flags].concat()).await?);
-    }
-    for node in &nodes {
-        retry_until_ok(async || check_count(node, "SELECT count(*) FROM atoll.sites", NODE_SITES.len()).await).await?;
+        nodes
+            .push(Server::atoll_with(&[flags, address_flags, &["--default-replication", replication]].concat()).await?);
     }
     Ok(nodes)
 }

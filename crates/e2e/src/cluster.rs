@@ -144,6 +144,32 @@ impl Cluster {
         Self::start_with(count, &|_| vec![])
     }
 
+    /// Like [`Cluster::start`], but tables are replicated by default. Waits until the default groups are built.
+    ///
+    /// # Panics
+    /// See [`Cluster::start`].
+    pub fn start_replicated(count: usize) -> Self {
+        let cluster = Self::start_with(count, &|_| vec![("ATOLL_DEFAULT_REPLICATION", "quorum".to_owned())]);
+        cluster.wait_for_default_groups().unwrap_or_else(|e| panic!("{e}"));
+        cluster.next_node.store(0, Ordering::Relaxed);
+        cluster
+    }
+
+    /// Waits until each node leads a default group, whose members all count toward its quorum.
+    ///
+    /// # Errors
+    /// See [`Cluster::eventually`].
+    pub fn wait_for_default_groups(&self) -> io::Result<()> {
+        let members = self.size().min(3);
+        let leaders = format!(
+            "SELECT DISTINCT leader FROM atoll.groups g JOIN atoll.group_members m ON group_name = name
+             WHERE name LIKE 'default%' AND g.problem IS NULL AND commit_quorum + seal_quorum = {members} + 1
+               AND m.role IN ('leader', 'follower')
+             GROUP BY name, leader HAVING count(*) = {members}"
+        );
+        self.eventually("the default groups are built", |client| Ok(client.query(&leaders)?.rows.len() == self.size()))
+    }
+
     /// Like [`Cluster::start`], with settings for each node that persist across restarts.
     ///
     /// # Panics

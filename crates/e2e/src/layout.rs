@@ -37,11 +37,13 @@ pub enum Layout {
     Engines,
     /// Like `Colocated`, on three replica groups with embedded members.
     Groups,
+    /// Tables without placement options, on three nodes that replicate them by default.
+    Default,
 }
 
 impl Layout {
     /// All layouts.
-    pub const ALL: [Layout; 13] = [
+    pub const ALL: [Layout; 14] = [
         Layout::PostgreSql,
         Layout::OneSite,
         Layout::Hash,
@@ -55,6 +57,7 @@ impl Layout {
         Layout::MariaDbSites,
         Layout::Engines,
         Layout::Groups,
+        Layout::Default,
     ];
 
     /// Returns the layout's name in scripts and reports.
@@ -73,6 +76,7 @@ impl Layout {
             Layout::MariaDbSites => "mariadb-sites",
             Layout::Engines => "engines",
             Layout::Groups => "groups",
+            Layout::Default => "default",
         }
     }
 
@@ -95,7 +99,7 @@ impl Layout {
     /// Returns the statements that create the layout's sites. The first sites use the external databases at `urls`, and
     /// the rest are embedded.
     pub fn setup_statements(self, urls: &[String]) -> Vec<String> {
-        if matches!(self, Layout::PostgreSql | Layout::OneSite) {
+        if matches!(self, Layout::PostgreSql | Layout::OneSite | Layout::Default) {
             return vec![];
         }
         let site = |n: usize| match urls.get(n - 1) {
@@ -114,7 +118,7 @@ impl Layout {
     /// Rewrites one statement of a script into the statements to run for this layout.
     pub fn rewrite(self, sql: &str) -> Vec<String> {
         let unchanged = || vec![sql.to_string()];
-        if matches!(self, Layout::PostgreSql | Layout::OneSite) {
+        if matches!(self, Layout::PostgreSql | Layout::OneSite | Layout::Default) {
             return unchanged();
         }
         let directive = Directive::find(sql);

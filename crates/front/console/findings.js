@@ -78,6 +78,20 @@ function* siteFindings({ nodes, sites, replicas, members }) {
   }
 }
 
+/** @param {Views} views */
+function* replicaFindings({ nodes, underReplicated }) {
+  // On a standalone server, the finding about the failed site says all there is to do.
+  if (!nodes.length || !underReplicated.length) return;
+  const count = underReplicated.reduce((sum, table) => sum + table.fragments, 0);
+  yield {
+    level: 'warn',
+    title: `${formatCount(count, 'fragment is', 'fragments are')} under-replicated`,
+    message: `This affects ${formatList(distinct(underReplicated, 'table_name'))}.
+      Each replica needs a running node of its own. The view atoll.under_replicated lists the unavailable sites.`,
+    link: ['map', 'View replicas'],
+  };
+}
+
 function* jobFindings({ moves, consumers, views, feeds, backups }) {
   for (const move of moves.filter((move) => move.state === 'failed')) {
     yield {
@@ -170,6 +184,7 @@ export function findings(views) {
   // A node without a majority cannot tell which of the others have failed.
   const minority = minorityFinding(views.nodes, views.sites);
   if (minority) return [minority, ...diskFindings(views)];
-  const all = [siteFindings, diskFindings, jobFindings, transactionFindings].flatMap((find) => [...find(views)]);
+  const checks = [siteFindings, replicaFindings, diskFindings, jobFindings, transactionFindings];
+  const all = checks.flatMap((find) => [...find(views)]);
   return all.sort((a, b) => a.level.localeCompare(b.level));
 }

@@ -94,11 +94,6 @@ impl DatabaseAccess {
         self.availability().map(drop).map_err(Error::from)
     }
 
-    /// Waits until shutdown starts.
-    pub(crate) async fn wait_for_shutdown(&self) {
-        self.shutdown.cancelled().await;
-    }
-
     /// Returns true if the database is available and a role has a password.
     pub(crate) fn has_password(&self) -> bool {
         self.database.borrow().as_ref().is_ok_and(|database| database.has_password())

@@ -44,6 +44,9 @@ const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 pub struct FrontHandle {
     sql_addr: SocketAddr,
     http_addrs: Vec<SocketAddr>,
+    /// A child of `shutdown` that stops only the wire protocol.
+    draining: CancellationToken,
+    sql_task: TaskTracker,
     shutdown: CancellationToken,
     tasks: TaskTracker,
     database: watch::Receiver<Availability>,
@@ -70,9 +73,17 @@ impl FrontHandle {
         &self.http_addrs
     }
 
+    /// Fails `/ready`, shuts the wire protocol down, and waits until its connections are closed. HTTP is served until
+    /// [`FrontHandle::shutdown`], or for at most [`Limits::shutdown_grace`].
+    pub async fn drain(&self) {
+        self.draining.cancel();
+        self.sql_task.wait().await;
+    }
+
     /// Shuts the listeners down and waits until all connections are closed.
     ///
-    /// Idle clients get error 57P01. Running statements are cancelled after [`Limits::shutdown_grace`].
+    /// Idle clients get error 57P01. Running statements are cancelled after [`Limits::shutdown_grace`]. On a node of a
+    /// cluster, open transactions can also continue until then.
     pub async fn shutdown(&self) {
         self.shutdown.cancel();
         self.tasks.wait().await;
@@ -105,11 +116,12 @@ pub async fn serve(
         None => scram::random().map_err(|e| Error::internal(e.to_string()))?,
     };
     let shutdown = CancellationToken::new();
+    let draining = shutdown.child_token();
     let access = DatabaseAccess::new(
         database.clone(),
         config.password_pending.clone(),
         config.limits.access_timeout,
-        shutdown.clone(),
+        draining.clone(),
     );
     let sql_listener = ClientListener::open(config.sql_addr, "SQL", access.clone(), config.has_password)?;
     if config.http_addrs.is_empty() {
@@ -132,13 +144,15 @@ pub async fn serve(
         });
     }
     let thread_error = |e| Error::new(ErrorKind::Io, format!("could not start connection threads: {e}"));
-    let sql = wire::Server::new(&config, secret, access.clone(), shutdown.clone()).map_err(thread_error)?;
+    let sql = wire::Server::new(&config, secret, access.clone(), draining.clone()).map_err(thread_error)?;
     let sql = Arc::new(sql);
     let http = Arc::new(http::Server::new(&config, secret, access, process, metrics, shutdown.clone()));
-    tasks.spawn(wire::serve(sql_listener, sql));
+    let sql_task = TaskTracker::new();
+    tasks.spawn(sql_task.track_future(wire::serve(sql_listener, sql)));
+    sql_task.close();
     for listener in http_listeners {
-        tasks.spawn(http::serve(listener, http.clone()));
+        tasks.spawn(http::serve(listener, http.clone(), draining.clone()));
     }
     tasks.close();
-    Ok(FrontHandle { sql_addr, http_addrs, shutdown, tasks, database })
+    Ok(FrontHandle { sql_addr, http_addrs, draining, sql_task, shutdown, tasks, database })
 }

@@ -9,6 +9,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio_util::sync::CancellationToken;
 
 /// Maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 1024;
@@ -67,7 +68,11 @@ impl ClientListener {
     }
 
     /// Accepts connections and passes each to the callback, until shutdown.
-    pub(crate) async fn accept_until_shutdown(mut self, mut on_accept: impl FnMut(TcpStream, SocketAddr)) {
+    pub(crate) async fn accept_until_shutdown(
+        mut self,
+        shutdown: &CancellationToken,
+        mut on_accept: impl FnMut(TcpStream, SocketAddr),
+    ) {
         let mut has_failed = false;
         loop {
             let rebind_due = async {
@@ -79,7 +84,7 @@ impl ClientListener {
             };
             tokio::select! {
                 biased;
-                () = self.access.wait_for_shutdown() => return,
+                () = shutdown.cancelled() => return,
                 () = rebind_due => {}
                 () = accept(self.listener.as_ref(), &mut on_accept) => {}
             }

@@ -187,7 +187,7 @@ impl BackupSnapshot for Snapshot {
     }
 
     async fn scan(&self, table: &Arc<Table>, fragment: FragmentId) -> Result<BatchStream> {
-        self.txn.node().role.check_term()?;
+        self.txn.node().role.confirm_term().await?;
         let mut state = self.state.lock();
         state.end_last_scan();
         let unknown = || Error::internal(format!("fragment {fragment} is not in the snapshot"));
@@ -226,7 +226,7 @@ impl BackupSnapshot for Snapshot {
                 }
             }
         }
-        node.role.check_term()
+        node.role.confirm_term().await
     }
 }
 

@@ -60,14 +60,15 @@ impl CommitOrder {
     /// Returns a stamp that is greater than all that were issued before the call.
     pub(crate) async fn stamp(&self) -> Result<Stamp> {
         self.role.check_majority()?;
-        if let Some(term) = self.role.follower_term() {
-            return Box::pin(term.call_coordinator(&NodeRequest::Stamp)).await;
-        }
-        self.role.check_term()?;
+        self.role.at_coordinator(&NodeRequest::Stamp, |_| std::future::ready(Ok(self.next_stamp()))).await
+    }
+
+    fn next_stamp(&self) -> Stamp {
+        let run = self.role.term.as_ref().map_or(self.incarnation, |term| term.role.run());
         let now = wall_clock();
         let mut state = self.state.lock();
         state.last_time = now.max(state.last_time + 1);
-        Ok(Stamp { run: self.incarnation, time: state.last_time })
+        Stamp { run, time: state.last_time }
     }
 
     /// Registers a logged commit, and returns its ticket.

@@ -7,13 +7,14 @@ use crate::admission::Admission;
 use crate::catalog::CatalogManager;
 use crate::commit_order::CommitOrder;
 use crate::coordinator::Coordinator;
-use crate::deadlocks::DeadlockDetector;
+use crate::deadlocks::{DeadlockDetector, WaiterDirectory};
 use crate::fragment_versions::FragmentVersions;
 use crate::home::Home;
 use crate::leaderless::Replicator;
 use crate::meter::Meters;
 use crate::notifications::NotificationHub;
 use crate::role::ClusterRole;
+use crate::sequence_ranges::SequenceRanges;
 use crate::sequences::Sequences;
 use crate::serving::ServingReplicas;
 use crate::sites::Sites;
@@ -38,6 +39,8 @@ pub(crate) struct NodeContext {
     pub(crate) active: ActiveTransactions,
     pub(crate) admission: Admission,
     pub(crate) sequences: Sequences,
+    pub(crate) sequence_ranges: SequenceRanges,
+    pub(crate) waiters: WaiterDirectory,
     pub(crate) fragment_versions: FragmentVersions,
     pub(crate) serving: ServingReplicas,
     pub(crate) commits: CommitOrder,
@@ -54,6 +57,7 @@ impl NodeContext {
             coordinator: &self.coordinator,
             table_locks: &self.table_locks,
             active: &self.active,
+            waiters: &self.waiters,
             term: self.role.term.as_deref(),
         }
     }
@@ -65,6 +69,6 @@ impl NodeContext {
 
 impl Drop for NodeContext {
     fn drop(&mut self) {
-        self.sites.stop_groups();
+        self.sites.hosts.stop();
     }
 }

@@ -25,23 +25,22 @@ impl Home {
         self.site.begin(BranchOptions::default()).await
     }
 
-    /// Durably allocates the incarnation number for a node that is entering the term. Numbers are allocated
-    /// sequentially.
-    ///
-    /// # Errors
-    /// Any error from writing the metadata.
-    pub(crate) async fn next_incarnation(&self) -> Result<u32> {
-        let branch = self.branch().await?;
-        let incarnation = allocate_incarnation(&*branch)?;
-        branch.commit().await?;
-        Ok(incarnation)
+    /// Like [`Home::branch`], for the coordinator of `epoch`. Reads and the commit fail once it has been replaced.
+    pub(crate) async fn coordinator_branch(&self, epoch: u64) -> Result<Arc<dyn Branch>> {
+        let Some(term) = &self.term else { return self.branch().await };
+        term.links().wait_until_caught_up().await?;
+        term.links().coordinator_home(epoch).begin(BranchOptions::default()).await
     }
 }
 
 #[dyn_async]
 impl SequenceStore for Home {
-    async fn open(&self) -> Result<Arc<dyn Branch>> {
-        self.branch().await
+    fn epoch(&self) -> Result<u64> {
+        self.term.as_ref().map_or(Some(0), |term| term.role.epoch()).ok_or_else(crate::term::term_ended)
+    }
+
+    async fn open(&self, epoch: u64) -> Result<Arc<dyn Branch>> {
+        self.coordinator_branch(epoch).await
     }
 }
 

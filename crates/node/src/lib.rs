@@ -5,12 +5,12 @@
 //! | layer | modules |
 //! |---|---|
 //! | entry point | `node`: opens all components and implements [`atoll_ports::cluster`] |
-//! | background work | `replicas`, `splits`, `purge`, `verify`, `cluster_coordinator` |
+//! | background work | `allocator`, `replicas`, `splits`, `purge`, `verify`, `cluster_coordinator` |
 //! | transactions | `transaction` |
 //! | change log | `change_log`, with `commit_order` and `outbox` below the shared components |
 //! | shared components | `context`, `publish`, `catalog`, `home`, `role`, `table_locks`, `deadlocks`, `sequences` |
 //! | atomic commit | `coordinator` |
-//! | sites and replication | `sites`, `groups`, `leaderless`, `ownership` |
+//! | sites and replication | `sites`, `hosts`, `groups`, `leaderless`, `ownership` |
 //! | cluster protocol | `term`, [`minority`] |
 //!
 //! Invariants: sites are accessed only through [`atoll_ports::site`]. The commit point of a transaction is a single
@@ -20,8 +20,10 @@
 mod active_transactions;
 mod admission;
 mod advisory;
+mod allocator;
 mod backup;
 mod catalog;
+mod catalog_delta;
 mod change_log;
 mod cluster_coordinator;
 mod commit_order;
@@ -31,6 +33,7 @@ mod deadlocks;
 mod fragment_versions;
 mod groups;
 mod home;
+mod hosts;
 mod indexed_catalog;
 mod job_store;
 mod leaderless;
@@ -51,6 +54,7 @@ mod role;
 mod route;
 mod rows;
 pub mod salvage;
+mod sequence_ranges;
 mod sequences;
 mod serving;
 mod sites;
@@ -67,4 +71,4 @@ pub use coordinator::TransactionOptions;
 pub use leaderless::{Peers, Replicator};
 pub use node::Node;
 pub use sites::Environment;
-pub use term::Links;
+pub use term::{ElectedCoordinator, Links};

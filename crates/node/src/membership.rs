@@ -8,11 +8,13 @@
 //! [`crate::Node::open`] does not serve a marked directory as a standalone server, because its local catalog dates from
 //! the creation of the cluster.
 
+use crate::groups::Roster;
 use crate::persist::{self, CATALOG, CLUSTER, MEMBER};
 use atoll_model::{
-    CATALOG_FORMAT, Catalog, ClusterId, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine,
+    Catalog, ClusterId, DefaultReplication, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine,
 };
 use atoll_ports::site::{Branch, BranchOptions, Site};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const FORMAT: u32 = 1;
@@ -32,10 +34,14 @@ pub struct BootstrapState {
 ///
 /// # Errors
 /// Any error from reading the metadata.
-pub async fn bootstrap_state(home: &dyn Site, node: NodeId) -> Result<BootstrapState> {
+pub async fn bootstrap_state(home: &dyn Site, node: NodeId, default: DefaultReplication) -> Result<BootstrapState> {
     let branch = home.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
     let cluster = persist::read(&*branch, "cluster ID", CLUSTER, 1)?.unwrap_or_else(|| ClusterId(rand::random()));
     let catalog = assign_sites_to_node(persist::catalog(&*branch)?.unwrap_or_else(Catalog::initial), node);
+    let catalog = match default {
+        DefaultReplication::Quorum => catalog.replicated_by_default(node)?,
+        DefaultReplication::None => catalog,
+    };
     let mut values = persist::all(&*branch)?;
     values.retain(|(key, _)| ![CATALOG, CLUSTER, MEMBER].contains(&key.as_slice()));
     values.push((CATALOG.to_vec(), persist::encode(catalog.written_format(), &catalog)?));
@@ -47,8 +53,20 @@ pub async fn bootstrap_state(home: &dyn Site, node: NodeId) -> Result<BootstrapS
 ///
 /// # Errors
 /// `DataCorrupted` or `NotSupported`: the catalog cannot be decoded.
-pub fn catalog(value: impl FnOnce(&[u8]) -> Option<Vec<u8>>) -> Result<Option<Catalog>> {
-    value(CATALOG).map(|stored| persist::decode("catalog", CATALOG_FORMAT, &stored)).transpose()
+pub fn catalog(value: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Result<Option<Catalog>> {
+    persist::assemble_catalog(&|key| Ok(value(key)))
+}
+
+/// Returns true if every node that needs a default group has one, and all its members count toward its quorum.
+/// `value` looks up the replicated values by key.
+pub fn default_groups_are_built(catalog: &Catalog, value: impl Fn(&[u8]) -> Option<Vec<u8>>) -> bool {
+    let nodes: BTreeSet<NodeId> = catalog.sites.values().filter_map(|site| site.node()).collect();
+    let is_built = |group: &Definition| {
+        let roster = value(&persist::roster_key(group.id)).and_then(|stored| Roster::decode(&stored).ok());
+        roster
+            .is_some_and(|roster| roster.quorum_config.members == BTreeSet::from_iter(catalog.storage_sites(group.id)))
+    };
+    catalog.default_groups_are_complete(&Vec::from_iter(nodes)) && catalog.default_groups().all(is_built)
 }
 
 /// Checks that a data directory has no database that joining a cluster would hide.

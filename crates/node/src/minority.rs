@@ -52,7 +52,7 @@ impl MinorityState {
     }
 
     /// Returns the time from which other nodes may have continued the term without this node. Returns `None` if this
-    /// node was the coordinator, in which case the term cannot have continued.
+    /// node was the coordinator of a term that was not upgraded, which cannot have continued.
     pub fn lease_expiry(&self) -> Option<Instant> {
         self.lease_expiry
     }

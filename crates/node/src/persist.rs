@@ -4,7 +4,8 @@
 //! Each value consists of a magic number, a format version, a CRC-32 of the payload, and a JSON payload. A value with a
 //! newer version is rejected.
 
-use atoll_model::{CATALOG_FORMAT, Catalog, Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
+use crate::catalog_delta::CatalogDelta;
+use atoll_model::{CATALOG_FORMAT, Catalog, CatalogVersion, Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
 use atoll_ports::site::{Branch, Meta};
 use atoll_protocol::TransactionId;
 use serde::Serialize;
@@ -25,6 +26,13 @@ pub(crate) const CHECKPOINTS: &[u8] = b"copy/";
 
 /// Key prefix of the transaction history.
 pub(crate) const HISTORY: &[u8] = b"history/";
+
+/// Key prefix of the changes since the catalog was last stored whole.
+const CATALOG_DELTAS: &[u8] = b"catalog/";
+/// The number of deltas after which the catalog is stored whole again.
+const MAX_CATALOG_DELTAS: usize = 64;
+/// The oldest catalog format whose readers apply deltas.
+const CATALOG_DELTA_FORMAT: u32 = 10;
 
 const MAGIC: &[u8; 4] = b"ATOL";
 const HEADER_BYTES: usize = 12;
@@ -101,7 +109,51 @@ pub(crate) fn read<T: DeserializeOwned>(
 
 /// Reads the catalog, if one is stored.
 pub(crate) fn catalog(branch: &dyn Branch) -> Result<Option<Catalog>> {
-    read(branch, "catalog", CATALOG, CATALOG_FORMAT)
+    assemble_catalog(&|key| meta(branch)?.get(key))
+}
+
+/// Looks up a stored value by its key.
+type Lookup<'a> = &'a dyn Fn(&[u8]) -> Result<Option<Vec<u8>>>;
+
+/// Reads the whole catalog and applies its deltas. The lookups need not come from one snapshot.
+pub(crate) fn assemble_catalog(get: Lookup<'_>) -> Result<Option<Catalog>> {
+    let mismatch = || Error::new(ErrorKind::DataCorrupted, "a stored catalog change does not match the catalog");
+    while let Some(whole) = get(CATALOG)? {
+        let mut catalog: Catalog = decode("catalog", CATALOG_FORMAT, &whole)?;
+        while let Some(delta) = get(&catalog_delta_key(catalog.version))? {
+            catalog = decode_catalog_delta(&delta)?.apply(catalog).ok_or_else(mismatch)?;
+        }
+        // If the catalog was stored whole in the meantime, the remaining deltas were deleted before they were read.
+        if get(CATALOG)? == Some(whole) {
+            return Ok(Some(catalog));
+        }
+    }
+    Ok(None)
+}
+
+/// Stores the successor of `base`, which must be the latest stored catalog. All nodes must be able to read deltas.
+pub(crate) fn write_catalog_change(branch: &dyn Branch, base: &Catalog, next: &Catalog) -> Result<()> {
+    let deltas = keys(branch, CATALOG_DELTAS)?;
+    // An older release must reject the whole catalog, because it would ignore the deltas.
+    let format = meta(branch)?.get(CATALOG)?.and_then(|whole| whole.get(MAGIC.len()..)?.first_chunk().copied());
+    if deltas.len() < MAX_CATALOG_DELTAS && format.map(u32::from_le_bytes) >= Some(CATALOG_DELTA_FORMAT) {
+        meta(branch)?.put(&catalog_delta_key(base.version), Some(encode_catalog_delta(base, next)?));
+        return Ok(());
+    }
+    deltas.iter().try_for_each(|key| remove(branch, key))?;
+    write(branch, CATALOG, next.written_format().max(CATALOG_DELTA_FORMAT), next)
+}
+
+fn catalog_delta_key(base: CatalogVersion) -> Vec<u8> {
+    [CATALOG_DELTAS, base.0.to_string().as_bytes()].concat()
+}
+
+pub(crate) fn encode_catalog_delta(base: &Catalog, next: &Catalog) -> Result<Vec<u8>> {
+    encode(next.written_format().max(CATALOG_DELTA_FORMAT), &CatalogDelta::between(base, next))
+}
+
+pub(crate) fn decode_catalog_delta(bytes: &[u8]) -> Result<CatalogDelta> {
+    decode("catalog change", CATALOG_FORMAT, bytes)
 }
 
 /// The format version of the list of replicas to purge.
@@ -179,6 +231,25 @@ mod tests {
             assert_eq!(column.ty, read);
             let reencoded: serde_json::Value = decode("catalog", CATALOG_FORMAT, &encode(CATALOG_FORMAT, &column)?)?;
             assert_eq!(reencoded, decode::<serde_json::Value>("catalog", CATALOG_FORMAT, &old)?);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn catalog_is_current_although_its_deltas_are_deleted_during_the_read() -> Result<()> {
+        let version = |number| Catalog { version: CatalogVersion(number), ..Catalog::initial() };
+        let mut before = vec![(CATALOG.to_vec(), encode(CATALOG_FORMAT, &version(0))?)];
+        for (base, next) in [(version(0), version(2)), (version(2), version(3))] {
+            before.push((catalog_delta_key(base.version), encode_catalog_delta(&base, &next)?));
+        }
+        let after = vec![(CATALOG.to_vec(), encode(CATALOG_FORMAT, &version(4))?)];
+        for (lookups_before, expected) in [(1, 4), (2, 4), (100, 3)] {
+            let lookups = std::cell::Cell::new(0);
+            let catalog = assemble_catalog(&|key| {
+                let values = if lookups.replace(lookups.get() + 1) < lookups_before { &before } else { &after };
+                Ok(values.iter().find(|entry| entry.0 == key).map(|entry| entry.1.clone()))
+            })?;
+            assert_eq!(catalog, Some(version(expected)));
         }
         Ok(())
     }

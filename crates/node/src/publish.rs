@@ -5,15 +5,18 @@
 use crate::catalog::PendingPurge;
 use crate::context::NodeContext;
 use crate::groups::{DriverContext, MemberSites};
+use crate::hosts::{HostContext, HostSites};
 use crate::indexed_catalog::IndexedCatalog;
-use crate::persist::Purge;
-use atoll_model::{Catalog, SiteId};
+use crate::persist::{self, Purge};
+use atoll_model::{Catalog, Result, SiteId};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 /// Applies the catalog that the node opened with.
 pub(crate) fn apply_initial(node: &NodeContext) {
+    start_hosting(node);
     let definitions = node.catalog.current.load_full();
+    node.coordinator.apply_catalog(&definitions);
     node.sites.ownership.apply_catalog(&definitions.catalog);
     update_group_drivers(node, &definitions.catalog);
     update_replicator(node, &definitions.catalog);
@@ -23,7 +26,8 @@ pub(crate) fn apply_initial(node: &NodeContext) {
 /// Makes a committed catalog the current one.
 pub(crate) fn apply_committed(node: &NodeContext, definitions: Arc<IndexedCatalog>, dropped: Vec<Purge>) {
     update_replicator(node, &definitions.catalog);
-    node.catalog.current.store(definitions.clone());
+    let previous = node.catalog.current.swap(definitions.clone());
+    node.sequence_ranges.discard_altered(&previous, &definitions);
     for site in definitions.sites.values() {
         if let Err(error) = node.sites.reopen_if_altered(site) {
             tracing::error!(site = site.name, %error, "could not open an altered site; keeping its previous connection options");
@@ -32,8 +36,7 @@ pub(crate) fn apply_committed(node: &NodeContext, definitions: Arc<IndexedCatalo
     node.sites.ownership.apply_catalog(&definitions.catalog);
     update_group_drivers(node, &definitions.catalog);
     resize_admission(node, &definitions);
-    let sites = definitions.sites.values();
-    node.coordinator.catalog_changed(sites.filter_map(|site| node.sites.participant(site.id).ok()));
+    node.coordinator.apply_catalog(&definitions);
     node.table_locks.retain(|id| definitions.tables.contains_key(&id));
     if !dropped.is_empty() {
         let (boundary, version) = (node.active.boundary(), definitions.version);
@@ -60,6 +63,25 @@ pub(crate) fn apply_received(node: &NodeContext, catalog: Catalog, dropped: Vec<
     apply_committed(node, IndexedCatalog::updated_from(&previous, catalog), dropped);
 }
 
+/// Like [`apply_received`], for a delta. A node that has missed an earlier change reads the stored catalog instead.
+///
+/// # Errors
+/// Any error from decoding the delta or reading the metadata.
+pub(crate) async fn apply_received_delta(node: &NodeContext, delta: &[u8], dropped: Vec<Purge>) -> Result<()> {
+    let (delta, latest) = (persist::decode_catalog_delta(delta)?, node.catalog.latest());
+    if delta.version() <= latest.version {
+        return Ok(());
+    }
+    let mut next = delta.apply(Catalog::clone(&latest));
+    if next.is_none() {
+        next = persist::catalog(&*node.home.branch().await?)?;
+    }
+    if let Some(next) = next {
+        apply_received(node, next, dropped);
+    }
+    Ok(())
+}
+
 pub(crate) fn notify_observers(node: &NodeContext) {
     for observer in node.observers.get().into_iter().flatten().filter_map(Weak::upgrade) {
         observer.catalog_changed();
@@ -82,14 +104,21 @@ fn resize_admission(node: &NodeContext, definitions: &IndexedCatalog) {
 
 /// Starts or updates the group drivers to match a committed catalog.
 fn update_group_drivers(node: &NodeContext, catalog: &Arc<Catalog>) {
-    let context = DriverContext {
+    if !node.coordinator.has_ended() {
+        node.sites.hosts.apply_catalog(catalog);
+    }
+}
+
+fn start_hosting(node: &NodeContext) {
+    let driver = DriverContext {
         sites: Arc::downgrade(&node.sites) as Weak<dyn MemberSites>,
         home: node.home.site.clone(),
         term: node.role.term.clone(),
         cluster: node.coordinator.cluster(),
         me: node.coordinator.me(),
+        writer_pause: node.sites.hosts.writer_pause.clone(),
+        runtime: node.sites.statement_runtime(),
     };
-    if !node.coordinator.has_ended() {
-        node.sites.groups().values().for_each(|group| group.apply_catalog(&context, catalog));
-    }
+    let sites = Arc::downgrade(&node.sites) as Weak<dyn HostSites>;
+    node.sites.hosts.start(HostContext { driver, role: node.role.clone(), sites });
 }

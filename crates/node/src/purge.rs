@@ -3,14 +3,14 @@
 //! Invariant: a replica stays in the durable purge list from the commit that drops it until its rows are deleted, so a
 //! crash leaks nothing. IDs are never reused, so purging twice is harmless.
 
-use crate::catalog::PendingPurge;
+use crate::catalog::{CatalogLockGuard, PendingPurge};
 use crate::context::NodeContext;
-use crate::persist::{self, PURGES};
+use crate::persist::{self, PURGES, Purge};
 use crate::term::NodeRequest;
 use atoll_model::ErrorKind::{AdminShutdown, CannotConnectNow, CoordinatorChanged, SiteUnavailable};
-use atoll_model::{CatalogVersion, Result};
+use atoll_model::{CatalogVersion, Error, Result};
 use futures::future::try_join_all;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Interval between checks for whether older transactions have ended.
@@ -36,7 +36,7 @@ pub(crate) async fn run(node: Weak<NodeContext>) {
 }
 
 /// Purges the replicas that no transaction can read any more.
-pub(crate) async fn purge_ready(node: &NodeContext) -> Result<()> {
+async fn purge_ready(node: &Arc<NodeContext>) -> Result<()> {
     let oldest = node.active.oldest().unwrap_or(u64::MAX);
     let mut ready: Vec<PendingPurge> =
         node.catalog.purges.lock().iter().filter(|p| p.boundary <= oldest).copied().collect();
@@ -64,7 +64,14 @@ pub(crate) async fn purge_ready(node: &NodeContext) -> Result<()> {
         return outcome;
     }
     // The catalog lock serializes writers of the list.
-    let _catalog_lock = node.catalog.lock().await?;
+    let catalog_lock = node.catalog.lock().await?;
+    // Use a separate task, so that all nodes are notified even if this node steps down as the coordinator.
+    let recorded = tokio::spawn(record_purged(node.clone(), purged_replicas, catalog_lock)).await;
+    recorded.map_err(|panic| Error::internal(panic.to_string()))?.and(outcome)
+}
+
+/// Removes replicas from the purge list, durably and on all nodes.
+async fn record_purged(node: Arc<NodeContext>, purged_replicas: Vec<Purge>, _lock: CatalogLockGuard) -> Result<()> {
     let branch = node.home.branch().await?;
     let mut remaining = persist::purges(&*branch)?;
     remaining.retain(|p| !purged_replicas.contains(p));
@@ -75,5 +82,5 @@ pub(crate) async fn purge_ready(node: &NodeContext) -> Result<()> {
         term.broadcast_purged(&purged_replicas).await;
     }
     tracing::debug!(fragments = purged_replicas.len(), "purged dropped fragments");
-    outcome
+    Ok(())
 }

@@ -1,11 +1,13 @@
 //! The role of a node: standalone server, cluster coordinator, follower, or a node in minority mode, which cannot reach
 //! a majority of the cluster and serves only local data.
 //!
-//! Invariant: the role never changes. A new term starts a new [`Node`](crate::Node).
+//! Invariant: a node can become the coordinator and step down during its term. Any other change of role starts a new
+//! [`Node`](crate::Node).
 
 use crate::minority::{MinorityState, no_majority_error};
-use crate::term::{NodeRequest, Term};
-use atoll_model::Result;
+use crate::term::{NodeRequest, Term, term_ended};
+use atoll_model::{ErrorKind, Result};
+use futures::FutureExt as _;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
@@ -24,7 +26,71 @@ impl ClusterRole {
         self.follower_term().is_none()
     }
 
-    /// Returns the term if another node is its coordinator.
+    /// Returns this node's epoch while it is the coordinator, or 0 on a standalone server.
+    pub(crate) fn coordinator_epoch(&self) -> Option<u64> {
+        self.term.as_ref().map_or(Some(0), |term| term.role.epoch())
+    }
+
+    /// See [`Term::is_upgraded`]. True on a standalone server.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.term.as_ref().is_none_or(|term| term.is_upgraded())
+    }
+
+    /// Starts `task` with the coordinator's epoch each time that this node becomes the coordinator, and cancels it when
+    /// the node steps down. It never runs in minority mode.
+    pub(crate) fn spawn_while_coordinator<F>(&self, task: impl Fn(u64) -> F + Send + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        match &self.term {
+            None => drop(tokio::spawn(task(0).boxed())),
+            Some(_) if self.minority.is_some() => {}
+            Some(term) => term.role.spawn_in_every_epoch(Box::new(move |epoch| task(epoch).boxed())),
+        }
+    }
+
+    /// Starts a task if this node is the coordinator, and cancels it when the node steps down.
+    pub(crate) fn spawn_as_coordinator(&self, task: impl Future<Output = ()> + Send + 'static) {
+        match (&self.term, self.coordinator_epoch()) {
+            (None, _) => drop(tokio::spawn(task.boxed())),
+            (Some(term), Some(epoch)) => term.role.spawn(epoch, task.boxed()),
+            (Some(_), None) => {}
+        }
+    }
+
+    /// Checks that no coordinator has been active since the one of `epoch`, which is this node.
+    ///
+    /// # Errors
+    /// `CoordinatorChanged`.
+    pub(crate) async fn confirm_coordinator(&self, epoch: u64) -> Result<()> {
+        self.confirm_term().await?;
+        if self.coordinator_epoch() == Some(epoch) { Ok(()) } else { Err(term_ended()) }
+    }
+
+    /// Runs `local` with the coordinator's epoch if this node is the coordinator. If it is not, or has been replaced by
+    /// the time that `local` returns, sends `request` to the coordinator.
+    ///
+    /// # Errors
+    /// Any error from `local` or [`Term::call_coordinator`].
+    pub(crate) async fn at_coordinator<T: DeserializeOwned, F: Future<Output = Result<T>>>(
+        &self,
+        request: &NodeRequest,
+        local: impl FnOnce(u64) -> F,
+    ) -> Result<T> {
+        let Some(term) = &self.term else { return local(0).await };
+        if let Some(epoch) = term.role.epoch() {
+            let result = local(epoch).await;
+            term.confirm_lease().await?;
+            let is_rejected = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::CoordinatorChanged);
+            let is_replaced = is_rejected && term.links().coordinator().epoch > epoch;
+            if term.role.epoch() == Some(epoch) && !is_replaced {
+                return result;
+            }
+        }
+        term.call_coordinator(request).await
+    }
+
+    /// Returns the term unless this node is its active coordinator.
     pub(crate) fn follower_term(&self) -> Option<&Arc<Term>> {
         self.term.as_ref().filter(|term| !term.is_coordinator())
     }
@@ -42,13 +108,12 @@ impl ClusterRole {
         self.is_coordinator() && self.minority.is_none()
     }
 
-    /// Checks that this node's lease is still valid. Call it after a read: if the lease has expired, the result may be
-    /// stale.
-    ///
-    /// # Errors
-    /// `CoordinatorChanged` if the lease has expired.
-    pub(crate) fn check_term(&self) -> Result<()> {
-        self.term.as_ref().map_or(Ok(()), |term| term.check_lease())
+    /// See [`Term::confirm_lease`].
+    pub(crate) async fn confirm_term(&self) -> Result<()> {
+        match &self.term {
+            Some(term) => term.confirm_lease().await,
+            None => Ok(()),
+        }
     }
 
     /// Checks that cluster-wide state can be changed.

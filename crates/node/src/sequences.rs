@@ -3,6 +3,9 @@
 //! Invariant: a value is returned only after a later position is on disk, so no value is returned twice, even after a
 //! crash. As in PostgreSQL, a crash leaves a gap of at most one lease.
 //!
+//! A counter belongs to the coordinator epoch in which it was loaded. A node that becomes the coordinator again loads a
+//! new one, because other nodes may have advanced the sequence in between.
+//!
 //! A sequence whose CREATE is not committed yet needs no lease, because a crash discards the sequence together with its
 //! values. Its position is written when the CREATE commits.
 
@@ -14,7 +17,7 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 const FORMAT: u32 = 1;
 /// Number of values in the first lease. The size doubles with each lease, up to `MAX_LEASE`.
@@ -35,10 +38,16 @@ struct Counter {
     /// Number of values, starting at `position.next`, that can be returned without a write.
     leased: u64,
     next_lease_size: u64,
-    /// True once the sequence's CREATE is committed.
-    is_committed: bool,
+    /// The coordinator epoch in which the position was loaded, or `None` until the sequence's CREATE is committed.
+    epoch: Option<u64>,
     /// The furthest value before a `setval`, and the time of the last such call.
     peak: Option<(i64, i64)>,
+}
+
+impl Counter {
+    fn new(position: Position, epoch: Option<u64>) -> Counter {
+        Counter { position, leased: 0, next_lease_size: INITIAL_LEASE, epoch, peak: None }
+    }
 }
 
 /// A sequence and its counter, which is locked while values are allocated.
@@ -53,14 +62,18 @@ pub(crate) struct Sequences {
 /// Storage for sequence positions. Each write uses a new branch on the node's home site.
 #[atoll_macros::dyn_async]
 pub(crate) trait SequenceStore: Send + Sync {
-    async fn open(&self) -> Result<Arc<dyn Branch>>;
+    /// Returns the epoch in which this node is the coordinator, or fails with `CoordinatorChanged`.
+    fn epoch(&self) -> Result<u64>;
+
+    /// Begins a branch that fails once `epoch` has ended.
+    async fn open(&self, epoch: u64) -> Result<Arc<dyn Branch>>;
 }
 
 impl Sequences {
     /// Registers a sequence that a transaction has created but not yet committed.
     pub(crate) fn register_created(&self, sequence: &Arc<Sequence>) {
         let position = Position { next: Some(sequence.start), last: None };
-        let counter = Counter { position, leased: 0, next_lease_size: INITIAL_LEASE, is_committed: false, peak: None };
+        let counter = Counter::new(position, None);
         self.counters.write().insert(sequence.id, (sequence.clone(), Arc::new(Mutex::new(counter))));
     }
 
@@ -85,12 +98,12 @@ impl Sequences {
         persist::write(branch, &persist::sequence_key(sequence.id), FORMAT, &position)
     }
 
-    /// Records that the creation of a sequence has committed.
+    /// Records that the creation of a sequence has committed on a standalone server.
     pub(crate) async fn mark_committed(&self, sequence: RelationId) {
         // From now on, values beyond the first lease require a durable write.
         let existing = self.counters.read().get(&sequence).map(|(_, c)| c.clone());
         if let Some(counter) = existing {
-            counter.lock().await.is_committed = true;
+            counter.lock().await.epoch = Some(0);
         }
     }
 
@@ -99,10 +112,11 @@ impl Sequences {
         self.counters.write().remove(&sequence);
     }
 
-    /// Returns true if this process has a counter for the sequence. A node other than the coordinator has one only
-    /// while the sequence's creation is uncommitted.
-    pub(crate) fn has_counter(&self, sequence: RelationId) -> bool {
-        self.counters.read().contains_key(&sequence)
+    /// Returns true if a transaction on this node has created the sequence and not yet committed.
+    pub(crate) async fn is_uncommitted(&self, sequence: RelationId) -> bool {
+        let existing = self.counters.read().get(&sequence).map(|(_, c)| c.clone());
+        let Some(counter) = existing else { return false };
+        counter.lock().await.epoch.is_none()
     }
 
     /// Returns the definition of a sequence that has a counter, including one whose creation is not committed yet.
@@ -110,24 +124,26 @@ impl Sequences {
         self.counters.read().get(&sequence).map(|(s, _)| s.clone())
     }
 
-    async fn counter(&self, sequence: &Arc<Sequence>, store: &dyn SequenceStore) -> Result<Arc<Mutex<Counter>>> {
-        if let Some((_, counter)) = self.counters.read().get(&sequence.id) {
-            return Ok(counter.clone());
+    /// Locks a sequence's counter, and loads it if it is missing or belongs to an earlier epoch.
+    async fn counter(&self, sequence: &Arc<Sequence>, store: &dyn SequenceStore) -> Result<OwnedMutexGuard<Counter>> {
+        let existing = self.counters.read().get(&sequence.id).map(|(_, c)| c.clone());
+        let counter = match existing {
+            Some(counter) => counter,
+            None => {
+                let entry = (sequence.clone(), Arc::new(Mutex::new(load(sequence, store).await?)));
+                self.counters.write().entry(sequence.id).or_insert(entry).1.clone()
+            }
+        };
+        let mut counter = counter.lock_owned().await;
+        if counter.epoch.is_some() && counter.epoch != Some(store.epoch()?) {
+            *counter = load(sequence, store).await?;
         }
-        let branch = store.open().await?;
-        let stored: Option<Position> =
-            persist::read(&*branch, "sequence", &persist::sequence_key(sequence.id), FORMAT)?;
-        branch.rollback();
-        let position = stored.unwrap_or(Position { next: Some(sequence.start), last: None });
-        let counter = Counter { position, leased: 0, next_lease_size: INITIAL_LEASE, is_committed: true, peak: None };
-        let mut counters = self.counters.write();
-        Ok(counters.entry(sequence.id).or_insert_with(|| (sequence.clone(), Arc::new(Mutex::new(counter)))).1.clone())
+        Ok(counter)
     }
 
     /// Allocates `count` consecutive values and returns the first.
     pub(crate) async fn next(&self, sequence: &Arc<Sequence>, count: u32, store: &dyn SequenceStore) -> Result<i64> {
-        let counter = self.counter(sequence, store).await?;
-        let mut counter = counter.lock().await;
+        let mut counter = self.counter(sequence, store).await?;
         let count = u64::from(count.max(1));
         let exhausted = || {
             let (limit, value) =
@@ -154,13 +170,13 @@ impl Sequences {
             counter.position.next = Some(first);
             counter.leased = 0;
         }
-        if counter.is_committed && counter.leased < count {
+        if let Some(epoch) = counter.epoch.filter(|_| counter.leased < count) {
             let lease = count.max(counter.next_lease_size);
             let lease_end = Position {
                 next: value_after(sequence, Some(first), lease),
                 last: Some(last_of(sequence, first, lease)),
             };
-            write(sequence.id, &lease_end, store).await?;
+            write(sequence.id, &lease_end, store, epoch).await?;
             counter.leased = lease;
             counter.next_lease_size = (counter.next_lease_size * 2).min(MAX_LEASE);
         }
@@ -187,15 +203,14 @@ impl Sequences {
                 ),
             ));
         }
-        let counter = self.counter(sequence, store).await?;
-        let mut counter = counter.lock().await;
+        let mut counter = self.counter(sequence, store).await?;
         let position = if called {
             Position { next: value_after(sequence, Some(value), 1), last: Some(value) }
         } else {
             Position { next: Some(value), last: None }
         };
-        if counter.is_committed {
-            write(sequence.id, &position, store).await?;
+        if let Some(epoch) = counter.epoch {
+            write(sequence.id, &position, store, epoch).await?;
         }
         let values = counter.position.last.into_iter().chain(counter.peak.map(|(peak, _)| peak));
         counter.peak = furthest(sequence, values).map(|peak| (peak, wall_clock()));
@@ -207,8 +222,7 @@ impl Sequences {
     /// Returns `(value, true)` with the last value allocated. If there is none, returns `(value, false)` with the first
     /// value to be allocated.
     pub(crate) async fn position(&self, sequence: &Arc<Sequence>, store: &dyn SequenceStore) -> Result<(i64, bool)> {
-        let counter = self.counter(sequence, store).await?;
-        let position = counter.lock().await.position;
+        let position = self.counter(sequence, store).await?.position;
         Ok(match position.last {
             Some(last) => (last, true),
             None => (position.next.unwrap_or(sequence.start), false),
@@ -223,8 +237,7 @@ impl Sequences {
         store: &dyn SequenceStore,
     ) -> Result<(i64, bool)> {
         let position = self.position(sequence, store).await?;
-        let counter = self.counter(sequence, store).await?;
-        let mut counter = counter.lock().await;
+        let mut counter = self.counter(sequence, store).await?;
         counter.peak = counter.peak.filter(|(_, set_at)| *set_at > time);
         let peak =
             counter.peak.map(|(peak, _)| peak).filter(|peak| furthest(sequence, [*peak, position.0]) == Some(*peak));
@@ -234,10 +247,11 @@ impl Sequences {
     /// Writes the exact positions, so that a clean shutdown leaves no gaps.
     pub(crate) async fn release_leases(&self, store: &dyn SequenceStore) -> Result<()> {
         let counters: Vec<_> = self.counters.read().values().cloned().collect();
-        let branch = store.open().await?;
+        let epoch = store.epoch()?;
+        let branch = store.open(epoch).await?;
         for (sequence, counter) in counters {
             let mut counter = counter.lock().await;
-            if counter.is_committed && counter.leased > 0 {
+            if counter.epoch == Some(epoch) && counter.leased > 0 {
                 persist::write(&*branch, &persist::sequence_key(sequence.id), FORMAT, &counter.position)?;
                 counter.leased = 0;
             }
@@ -253,8 +267,16 @@ pub(crate) fn position_after_crash(sequence: &Sequence, stored: Option<&[u8]>) -
     Ok(persist::decode::<Position>("sequence", FORMAT, stored)?.next.map_or((limit, true), |next| (next, false)))
 }
 
-async fn write(id: RelationId, position: &Position, store: &dyn SequenceStore) -> Result<()> {
-    let branch = store.open().await?;
+async fn load(sequence: &Sequence, store: &dyn SequenceStore) -> Result<Counter> {
+    let epoch = store.epoch()?;
+    let branch = store.open(epoch).await?;
+    let stored: Option<Position> = persist::read(&*branch, "sequence", &persist::sequence_key(sequence.id), FORMAT)?;
+    branch.rollback();
+    Ok(Counter::new(stored.unwrap_or(Position { next: Some(sequence.start), last: None }), Some(epoch)))
+}
+
+async fn write(id: RelationId, position: &Position, store: &dyn SequenceStore, epoch: u64) -> Result<()> {
+    let branch = store.open(epoch).await?;
     persist::write(&*branch, &persist::sequence_key(id), FORMAT, position)?;
     branch.commit().await.map(|_| ())
 }

@@ -1,6 +1,7 @@
 //! The node's open sites, and the environment that opens them.
 
-use crate::groups::{GroupSite, MemberSites};
+use crate::groups::MemberSites;
+use crate::hosts::{GroupHosts, HostSites};
 use crate::minority::MinorityState;
 use crate::ownership::Ownership;
 use crate::term::Links;
@@ -12,7 +13,8 @@ use atoll_model::{
 };
 use atoll_ports::cluster::{NodeInfo, SiteInfo};
 use atoll_ports::query::SiteQuery;
-use atoll_ports::site::{Capacity, FenceTarget, FragmentStatistics, ParticipantId, Site, SiteTable};
+use atoll_ports::session::BatchStream;
+use atoll_ports::site::{Branch, Capacity, FenceTarget, FragmentStatistics, ParticipantId, Site, SiteTable};
 use futures::future::join_all;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -25,13 +27,33 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node's dependencies on its host process. Only the implementation of this trait refers to concrete engines.
 pub trait Environment: Send + Sync {
-    /// Opens a site. An embedded site is created on first use. For a replica group, this returns a connection to the
-    /// cluster coordinator, so the coordinator itself does not call this method for groups. `incarnation` is this
-    /// node's incarnation number, which is sent to sites on other nodes.
+    /// Opens a site. An embedded site is created on first use. Replica groups are opened here only in minority mode.
+    /// `incarnation` is this node's incarnation number, which is sent to sites on other nodes.
     ///
     /// # Errors
     /// `SiteUnavailable`, `Io`, or any error that the engine reports.
     fn open(&self, site: &Definition, incarnation: u32) -> Result<Arc<dyn Site>>;
+
+    /// Returns a client for a replica group that another node hosts.
+    ///
+    /// # Errors
+    /// `NotSupported` outside a cluster.
+    fn open_remote_group(&self, _group: SiteId, _host: NodeId, _incarnation: u32) -> Result<Arc<dyn Site>> {
+        Err(Error::unsupported("replica groups on other nodes are not supported outside a cluster"))
+    }
+
+    /// Runs a query that was planned for another node's site in this process, over the scans of `branch`.
+    ///
+    /// # Errors
+    /// `NotSupported` outside a cluster.
+    fn execute_query(&self, _branch: Arc<dyn Branch>, _query: SiteQuery) -> Result<BatchStream> {
+        Err(Error::unsupported("query pushdown is not supported by this site"))
+    }
+
+    /// Returns the runtime for statements and other CPU-heavy work, if it is not the one that opens the node.
+    fn statement_runtime(&self) -> Option<tokio::runtime::Handle> {
+        None
+    }
 
     /// Validates a site definition before it is accepted.
     ///
@@ -92,8 +114,7 @@ pub(crate) struct Sites {
     /// This node's incarnation number, once it is known.
     incarnation: AtomicU32,
     open: RwLock<HashMap<SiteId, OpenSite>>,
-    /// The open sites that are replica groups driven by this node.
-    groups: RwLock<BTreeMap<SiteId, Arc<GroupSite>>>,
+    pub(crate) hosts: Arc<GroupHosts>,
     pub(crate) ownership: Ownership,
     /// Round-robin counter for choosing a replica to read.
     round_robin_counter: AtomicUsize,
@@ -105,7 +126,7 @@ impl Sites {
             environment,
             incarnation: AtomicU32::new(0),
             open: RwLock::default(),
-            groups: RwLock::default(),
+            hosts: Arc::default(),
             ownership: Ownership::default(),
             round_robin_counter: AtomicUsize::new(0),
         }
@@ -116,13 +137,10 @@ impl Sites {
         self.incarnation.store(incarnation, Ordering::Relaxed);
     }
 
-    /// Opens a site with its own connections. A replica group that this node drives has only one shared instance.
+    /// Opens a site with its own connections. The instances of a replica group share theirs.
     pub(crate) fn open_dedicated(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
-        let drives_groups = || {
-            self.links().is_none_or(|links| links.coordinator_node() == links.me()) && self.minority_state().is_none()
-        };
-        if definition.engine == SiteEngine::Quorum && drives_groups() {
-            return Ok(self.groups.write().entry(definition.id).or_insert_with(|| GroupSite::new(definition)).clone());
+        if definition.engine == SiteEngine::Quorum && self.minority_state().is_none() {
+            return Ok(self.hosts.open(definition, self.links().is_some()));
         }
         Ok(self.ownership.guarded(definition, self.open_unguarded(definition)?))
     }
@@ -143,14 +161,8 @@ impl Sites {
         self.environment.home().map_or_else(|| self.ensure_open(default_site), Ok)
     }
 
-    /// Returns the replica groups that this node drives, has driven, or is about to drive.
-    pub(crate) fn groups(&self) -> BTreeMap<SiteId, Arc<GroupSite>> {
-        self.groups.read().clone()
-    }
-
-    /// Returns one of the replica groups that this node drives.
-    pub(crate) fn group(&self, id: SiteId) -> Option<Arc<GroupSite>> {
-        self.groups.read().get(&id).cloned()
+    pub(crate) fn statement_runtime(&self) -> Option<tokio::runtime::Handle> {
+        self.environment.statement_runtime()
     }
 
     pub(crate) fn links(&self) -> Option<Arc<dyn Links>> {
@@ -162,17 +174,18 @@ impl Sites {
     }
 
     /// Makes the external databases reject further work from ended incarnations.
-    pub(crate) async fn fence_databases(&self, target: FenceTarget) {
+    /// Returns those at which it failed.
+    pub(crate) async fn fence_databases(&self, target: FenceTarget) -> Vec<SiteId> {
         let open: Vec<OpenSite> = self.open.read().values().cloned().collect();
         let databases =
             open.into_iter().filter(|open| matches!(open.definition.engine, SiteEngine::Postgres | SiteEngine::Mysql));
-        join_all(databases.map(async |OpenSite { site, definition, .. }| {
-            if let Err(error) = fence_site(&*site, target).await {
-                let site = &definition.name;
-                tracing::warn!(site, %error, "could not fence a failed node on a site; it may still commit its open transactions there");
-            }
-        }))
-        .await;
+        let failed = join_all(databases.map(async |OpenSite { site, definition, .. }| {
+            let error = fence_site(&*site, target).await.err()?;
+            let site = &definition.name;
+            tracing::warn!(site, %error, "could not fence a failed node on a site; it may still commit its open transactions there");
+            Some(definition.id)
+        }));
+        failed.await.into_iter().flatten().collect()
     }
 
     /// Notifies all nodes that have sites, except `failed_node`, of the incarnations that have ended, so that they
@@ -242,7 +255,7 @@ impl Sites {
             | NewFragmentation::Replicated
             | NewFragmentation::Derived { .. } => false,
         };
-        if !has_fragments || !table.sites.is_empty() {
+        if !has_fragments || !table.sites.is_empty() || catalog.places_on_default_groups(table) {
             return;
         }
         let nodes = self.nodes();
@@ -353,18 +366,6 @@ impl Sites {
         }
     }
 
-    /// Stops the replica groups cleanly, after storing each member's watermark: the last committed log position that it
-    /// acknowledged.
-    pub(crate) async fn close_groups(&self) {
-        let groups = self.groups();
-        join_all(groups.values().map(|group| group.record_watermarks())).await;
-        self.stop_groups();
-    }
-
-    pub(crate) fn stop_groups(&self) {
-        self.groups().values().for_each(|group| group.stop());
-    }
-
     /// Returns the participants of all open sites.
     pub(crate) fn participants(&self) -> BTreeSet<ParticipantId> {
         self.open.read().values().map(|s| s.site.participant()).collect()
@@ -406,6 +407,20 @@ impl Sites {
 async fn fence_site(site: &dyn Site, target: FenceTarget) -> Result<()> {
     let timed_out = |_| Err(Error::new(ErrorKind::SiteUnavailable, "the site did not respond"));
     tokio::time::timeout(FENCE_TIMEOUT, site.fence_incarnations(target)).await.unwrap_or_else(timed_out)
+}
+
+impl HostSites for Sites {
+    fn open_remote_group(&self, group: SiteId, host: NodeId) -> Result<Arc<dyn Site>> {
+        self.environment.open_remote_group(group, host, self.incarnation.load(Ordering::Relaxed))
+    }
+
+    fn open_site(&self, site: SiteId) -> Result<Arc<dyn Site>> {
+        Ok(self.get(site)?.site)
+    }
+
+    fn execute_query(&self, branch: Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {
+        self.environment.execute_query(branch, query)
+    }
 }
 
 impl MemberSites for Sites {

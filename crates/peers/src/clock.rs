@@ -18,17 +18,29 @@ const CLOCK: ClockId = ClockId::CLOCK_BOOTTIME;
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 const CLOCK: ClockId = ClockId::CLOCK_MONOTONIC;
 
-/// A clock that measures the time since its creation.
+/// A clock that measures the time since its creation. It adds the time for which the host was suspended to the timers'
+/// clock, so it also follows the virtual time of a simulation.
 #[derive(Clone, Copy, Debug)]
-struct Clock(Duration);
+struct Clock {
+    timer_start: tokio::time::Instant,
+    running_start: std::time::Instant,
+    total_start: Duration,
+}
 
 impl Clock {
+    fn new() -> Clock {
+        let (timer_start, running_start) = (tokio::time::Instant::now(), std::time::Instant::now());
+        Clock { timer_start, running_start, total_start: Clock::read() }
+    }
+
     fn read() -> Duration {
         clock_gettime(CLOCK).expect("this clock exists on every supported platform").into()
     }
 
     fn now(self) -> Time {
-        Time::default() + Clock::read().saturating_sub(self.0)
+        // The order of the readings ensures that a delay between them never counts as a suspension.
+        let suspended = Clock::read().saturating_sub(self.total_start + self.running_start.elapsed());
+        Time::default() + (self.timer_start.elapsed() + suspended)
     }
 
     async fn until(self, time: Option<Time>) {
@@ -61,7 +73,7 @@ pub(crate) struct Alarm {
 impl Alarm {
     /// Creates a timer that is not running yet.
     pub(crate) fn new() -> Alarm {
-        Alarm { clock: Clock(Clock::read()), changed: Arc::default() }
+        Alarm { clock: Clock::new(), changed: Arc::default() }
     }
 
     /// Returns the current time for the state machine.

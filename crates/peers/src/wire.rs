@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The newest and the oldest supported format version.
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 const MIN_VERSION: u8 = 1;
 
 /// Encodes a value that every version can decode.

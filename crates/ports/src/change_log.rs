@@ -14,7 +14,7 @@ use std::fmt;
 /// A unique point in the order of commits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp {
-    /// The incarnation number of the coordinator that issued the stamp.
+    /// The incarnation number that the issuing node allocated when it became the coordinator.
     pub run: u32,
     /// That coordinator's time, in microseconds since the Unix epoch.
     pub time: i64,

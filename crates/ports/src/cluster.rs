@@ -102,6 +102,10 @@ pub struct NodeInfo {
     pub coordinator_epoch: Option<u64>,
     /// True if the node is the Raft leader of the replicated catalog.
     pub is_raft_leader: bool,
+    /// True if the node counts toward the cluster's majority.
+    pub is_voter: bool,
+    /// The node's failure domain, if it has one.
+    pub zone: Option<String>,
     /// The number of catalog log entries that the node has yet to receive, as last reported by the leader. `None` if it
     /// cannot reach the leader.
     pub lag: Option<u64>,

@@ -23,6 +23,7 @@ pub mod monitor;
 pub mod objects;
 pub mod query;
 pub mod repair;
+pub mod replica_health;
 pub mod rows;
 pub mod scram;
 pub mod services;

@@ -23,12 +23,16 @@
 //! * An unreachable site fails immediately with `SiteUnavailable`, and resumes working automatically when it is
 //!   reachable again.
 
+mod activity;
 mod branch;
+mod guarded;
 
+pub use activity::{ActivityGuard, ActivityTracker, CommitActivity};
 pub use atoll_model::ParticipantId;
 pub use branch::{
     Branch, Drift, KeyRange, LockMode, LockWait, LockedRow, Meta, Misplaced, PlacementCheck, RowChange, ScanRequest,
 };
+pub use guarded::GuardedInsert;
 
 use crate::query::SiteQuery;
 use atoll_macros::dyn_async;
@@ -139,6 +143,15 @@ pub trait Site: Send + Sync + fmt::Debug {
         self.begin(options).await?.get(replica, key).await
     }
 
+    /// Durably inserts rows in a transaction of its own. Returns false, and changes nothing, if a condition of the
+    /// insert does not hold.
+    ///
+    /// # Errors
+    /// After any error the outcome is unknown, and the request may still be executed later.
+    async fn insert_guarded(&self, replica: &Replica, insert: GuardedInsert) -> Result<bool> {
+        insert.execute(self, replica).await
+    }
+
     /// Returns the approximate round-trip time to the site, if measured.
     fn round_trip(&self) -> Option<Duration> {
         None
@@ -209,6 +222,15 @@ pub trait Site: Send + Sync + fmt::Debug {
         Ok(names.into_iter().map(|name| PreparedBranch { name, prepared_at: None }).collect())
     }
 
+    /// Reports the transaction coordinators that have a prepared branch at this site's participant, or have committed
+    /// one within `max_age`.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`.
+    async fn commit_activity(&self, _max_age: Duration) -> Result<CommitActivity> {
+        Ok(CommitActivity::default())
+    }
+
     /// Durably commits or rolls back a prepared branch. All later snapshots include its committed writes.
     ///
     /// # Errors
@@ -221,6 +243,15 @@ pub trait Site: Send + Sync + fmt::Debug {
     /// # Errors
     /// `NotInPrerequisiteState`, with the problem and the statements that fix it, or `SiteUnavailable`.
     async fn check_member(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Checks that a site in this process can store `bytes` more, and then still has room for replica groups to
+    /// maintain their logs. Other sites always pass.
+    ///
+    /// # Errors
+    /// `DiskFull`.
+    fn check_free_space(&self, _bytes: u64) -> Result<()> {
         Ok(())
     }
 

@@ -13,6 +13,7 @@
 //! * [`timestamp`]: unique timestamps in real-time order, issued by servers without a leader.
 //! * [`membership`]: tracks the nodes and their liveness with heartbeats, a phi-accrual failure detector and gossip.
 //! * [`view`]: agreement on the set of nodes that run transactions together.
+//! * [`lease`]: the leases of those nodes, which a majority of the [`voters`] grants.
 //! * [`locks`]: exclusive and shared locks among those nodes.
 //! * [`election`]: nominates a node for a singleton role by one of three policies, and protects the role with an epoch,
 //!   a lease and a fence. The node that has the role is its *holder*.
@@ -95,7 +96,9 @@ mod decision;
 pub mod election;
 mod gid;
 pub mod group;
+pub mod hosts;
 pub mod leaderless;
+pub mod lease;
 pub mod locks;
 pub mod marks;
 pub mod membership;
@@ -105,6 +108,7 @@ pub mod snapshot;
 mod time;
 pub mod timestamp;
 pub mod view;
+pub mod voters;
 
 pub use decision::Decision;
 pub use gid::{ForeignName, Gid, Incarnation, TransactionId};

@@ -9,6 +9,9 @@
 //! arrive in order. After a node disconnects, call [`LockServer::remove_node`] once the node can no longer act on its
 //! locks.
 //!
+//! A node that loses its connection keeps its locks. It reports them on its next connection, possibly to another lock
+//! server, and repeats its requests. A new lock server grants nothing until all nodes have reported or stopped.
+//!
 //! Each lock carries a *lock value*: the greatest number that any holder passed when releasing it (like the value block
 //! of the VMS lock manager).
 //!
@@ -41,9 +44,12 @@ pub enum LockNotification<R> {
 #[derive(Debug)]
 pub struct LockServer<R> {
     locks: BTreeMap<R, Lock>,
-    /// True while nodes may still hold locks granted by a previous lock server.
-    in_grace_period: bool,
+    /// The strongest mode that is granted. It is limited while nodes may hold locks of a previous lock server.
+    limit: Option<Mode>,
 }
+
+/// A node's locks, each with the mode in which it is held and its lock value.
+pub type LockReport<R> = Vec<(R, Option<Mode>, u64)>;
 
 #[derive(Debug, Default)]
 struct Lock {
@@ -61,22 +67,44 @@ struct Holder {
 
 impl<R> Default for LockServer<R> {
     fn default() -> Self {
-        LockServer { locks: BTreeMap::new(), in_grace_period: false }
+        LockServer { locks: BTreeMap::new(), limit: Some(Mode::Exclusive) }
     }
 }
 
 impl<R: Copy + Ord> LockServer<R> {
-    /// Creates a lock server while nodes may still act on locks granted by a previous one. No exclusive lock is granted
-    /// until [`LockServer::end_grace_period`] is called.
-    pub fn with_grace_period() -> LockServer<R> {
-        LockServer { in_grace_period: true, ..LockServer::default() }
+    /// Creates a lock server while nodes may still act on locks granted by a previous one. It grants no mode above
+    /// `limit` until [`LockServer::allow`] is called.
+    pub fn with_limit(limit: Option<Mode>) -> LockServer<R> {
+        LockServer { limit, ..LockServer::default() }
     }
 
-    /// Records that no node acts on locks of a previous lock server any more. Returns the messages to send.
-    pub fn end_grace_period(&mut self) -> Vec<(Incarnation, LockNotification<R>)> {
-        if !std::mem::take(&mut self.in_grace_period) {
-            return vec![];
+    /// Starts to grant locks up to `mode`. Returns the messages to send.
+    pub fn allow(&mut self, mode: Mode) -> Vec<(Incarnation, LockNotification<R>)> {
+        self.limit = self.limit.max(Some(mode));
+        self.grant_all_waiters()
+    }
+
+    /// Replaces the locks of a node that has reconnected, and cancels its requests. Returns the messages to send.
+    pub fn restore(&mut self, node: Incarnation, report: LockReport<R>) -> Vec<(Incarnation, LockNotification<R>)> {
+        for lock in self.locks.values_mut() {
+            lock.holders.remove(&node);
+            lock.waiters.retain(|(waiting, _)| *waiting != node);
         }
+        for (resource, held, value) in report {
+            let lock = self.locks.entry(resource).or_default();
+            lock.value = lock.value.max(value);
+            lock.holders.extend(held.map(|mode| (node, Holder { mode, recalled: None })));
+        }
+        self.grant_all_waiters()
+    }
+
+    /// Returns the nodes that hold a lock, with their modes.
+    pub fn holders(&self, resource: R) -> Vec<(Incarnation, Mode)> {
+        let holders = self.locks.get(&resource).into_iter().flat_map(|lock| &lock.holders);
+        holders.map(|(node, holder)| (*node, holder.mode)).collect()
+    }
+
+    fn grant_all_waiters(&mut self) -> Vec<(Incarnation, LockNotification<R>)> {
         let resources: Vec<R> = self.locks.keys().copied().collect();
         resources.into_iter().flat_map(|resource| self.grant_waiters(resource)).collect()
     }
@@ -110,19 +138,7 @@ impl<R: Copy + Ord> LockServer<R> {
 
     /// Releases all locks of a node and cancels its requests. Returns the messages to send.
     pub fn remove_node(&mut self, node: Incarnation) -> Vec<(Incarnation, LockNotification<R>)> {
-        let involves_node =
-            |lock: &Lock| lock.holders.contains_key(&node) || lock.waiters.iter().any(|(n, _)| *n == node);
-        let resources: Vec<R> =
-            self.locks.iter().filter(|(_, lock)| involves_node(lock)).map(|(resource, _)| *resource).collect();
-        let mut messages = vec![];
-        for resource in resources {
-            if let Some(lock) = self.locks.get_mut(&resource) {
-                lock.holders.remove(&node);
-                lock.waiters.retain(|(waiting, _)| *waiting != node);
-            }
-            messages.extend(self.grant_waiters(resource));
-        }
-        messages
+        self.restore(node, vec![])
     }
 
     /// Grants waiting requests in FIFO order, and recalls the locks that block the first one that cannot be granted.
@@ -134,7 +150,7 @@ impl<R: Copy + Ord> LockServer<R> {
                 Mode::Shared => Some(Mode::Shared),
                 Mode::Exclusive => None,
             };
-            let mut is_grantable = mode == Mode::Shared || !self.in_grace_period;
+            let mut is_grantable = Some(mode) <= self.limit;
             for (other, holder) in &mut lock.holders {
                 // The requester's response to an earlier recall may still be in flight. Wait for it, or it would be
                 // mistaken for a release of the new grant.
@@ -296,6 +312,14 @@ impl<R: Copy + Eq + Hash> LockCache<R> {
         Some((resource, self.try_complete_recall(resource)?))
     }
 
+    /// Forgets the requests and recalls of the previous connection, and returns the report for
+    /// [`LockServer::restore`]. All waiters must then try again.
+    pub fn reconnect(&mut self) -> LockReport<R> {
+        self.locks.values_mut().for_each(|entry| (entry.requested, entry.recalled) = (None, None));
+        let reported = self.locks.iter().filter(|(_, entry)| entry.held.is_some() || entry.value > 0);
+        reported.map(|(resource, entry)| (*resource, entry.held, entry.value)).collect()
+    }
+
     /// Returns the mode in which this node holds the lock, whether or not it is in use.
     pub fn held_mode(&self, resource: R) -> Option<Mode> {
         self.locks.get(&resource).and_then(|entry| entry.held)
@@ -340,11 +364,11 @@ mod tests {
 
     #[test]
     fn grants_no_exclusive_lock_during_grace_period() {
-        let mut server = LockServer::with_grace_period();
+        let mut server = LockServer::with_limit(Some(Mode::Shared));
         assert_eq!(server.request(A, 't', Mode::Shared), [(A, LockNotification::Granted('t', Mode::Shared, 0))]);
         assert_eq!(server.request(B, 't', Mode::Exclusive), [(A, LockNotification::Recalled('t', None))]);
         assert_eq!(server.downgrade(A, 't', None, 0), []);
-        assert_eq!(server.end_grace_period(), [(B, LockNotification::Granted('t', Mode::Exclusive, 0))]);
+        assert_eq!(server.allow(Mode::Exclusive), [(B, LockNotification::Granted('t', Mode::Exclusive, 0))]);
         assert_eq!(server.request(A, 'u', Mode::Exclusive), [(A, LockNotification::Granted('u', Mode::Exclusive, 0))]);
     }
 
@@ -402,6 +426,8 @@ mod tests {
         to_nodes: Vec<VecDeque<LockNotification<u8>>>,
         to_server: Vec<VecDeque<Message>>,
         acquisitions: usize,
+        /// The nodes that have not connected to the current lock server.
+        absent: Vec<usize>,
     }
 
     /// A node's lock cache, with the transactions that hold locks and those that wait.
@@ -438,6 +464,25 @@ mod tests {
                 to_nodes,
                 to_server,
                 acquisitions: 0,
+                absent: vec![],
+            }
+        }
+
+        fn replace_server(&mut self) {
+            (self.server, self.absent) = (LockServer::with_limit(None), (0..self.nodes.len()).collect());
+        }
+
+        /// Gives a node a new connection. The messages on the old one are lost.
+        fn reconnect(&mut self, index: usize) {
+            self.to_nodes[index].clear();
+            self.to_server[index].clear();
+            let mut messages = self.server.restore(incarnation(index as u16), self.nodes[index].cache.reconnect());
+            self.absent.retain(|absent| *absent != index);
+            if self.absent.is_empty() {
+                messages.extend(self.server.allow(Mode::Exclusive));
+            }
+            for (recipient, message) in messages {
+                self.to_nodes[usize::from(recipient.node.0)].push_back(message);
             }
         }
 
@@ -479,6 +524,7 @@ mod tests {
                         .and_then(|messages| node.cache.handle_notification(messages));
                     self.to_server[node_index].extend(downgrade.map(|(lock, downgrade)| (lock, Err(downgrade))));
                 }
+                _ if self.absent.contains(&node_index) => self.reconnect(node_index),
                 _ => {
                     let messages = match self.to_server[node_index].pop_front() {
                         Some((lock, Ok(mode))) => self.server.request(incarnation(node_index as u16), lock, mode),
@@ -517,6 +563,14 @@ mod tests {
                 simulation.check(seed);
             }
             assert!(simulation.acquisitions > 20, "seed {seed}: {}", simulation.acquisitions);
+            for _ in 0..1000 {
+                match simulation.rng.below(60) {
+                    0 => simulation.replace_server(),
+                    1 => simulation.reconnect(0),
+                    _ => simulation.step(true),
+                }
+                simulation.check(seed);
+            }
             for _ in 0..10_000 {
                 simulation.step(false);
                 simulation.check(seed);

@@ -116,6 +116,15 @@ pub enum Input {
         /// All decisions in the node's log.
         log: Vec<Decision>,
     },
+    /// This node takes over recovery from another. All incarnations up to a number are dead, except the live ones.
+    Inherit {
+        /// The highest number of an incarnation that has started.
+        up_to: u32,
+        /// The incarnations that may still record decisions.
+        live: BTreeSet<Incarnation>,
+        /// The logged decisions of all nodes.
+        log: Vec<Decision>,
+    },
     /// Time has passed.
     Tick,
 }
@@ -164,6 +173,8 @@ pub struct Recovery {
     pending_decisions: BTreeMap<TransactionId, PendingDecision>,
     last_dead_incarnations: BTreeMap<NodeId, u32>,
     unreachable_incarnations: BTreeSet<Incarnation>,
+    /// The `up_to` and `live` of the last [`Input::Inherit`].
+    inherited: (u32, BTreeSet<Incarnation>),
 }
 
 #[derive(Debug)]
@@ -220,6 +231,7 @@ impl Recovery {
             pending_decisions: BTreeMap::new(),
             last_dead_incarnations: BTreeMap::new(),
             unreachable_incarnations: BTreeSet::new(),
+            inherited: Default::default(),
         };
         let mut out = vec![];
         recovery.sites.extend(participants.into_iter().map(|p| (p, Site::new(now))));
@@ -271,14 +283,14 @@ impl Recovery {
                     .retain(|incarnation| incarnation.node != node || incarnation.number > through);
                 let dead = self.last_dead_incarnations.entry(node).or_insert(through);
                 *dead = through.max(*dead);
-                for decision in log {
-                    self.adopt_decision(now, decision, &mut out);
-                }
-                for site in self.sites.values_mut() {
-                    site.resolved = false;
-                    site.outdated = true;
-                    site.expedite(now);
-                }
+                self.rescan(now, log, &mut out);
+            }
+            Input::Inherit { up_to, live, mut log } => {
+                let is_dead = |incarnation: &Incarnation| incarnation.number <= up_to && !live.contains(incarnation);
+                self.unreachable_incarnations.retain(|incarnation| !is_dead(incarnation));
+                log.retain(|decision| is_dead(&decision.transaction.coordinator));
+                self.inherited = (up_to, live);
+                self.rescan(now, log, &mut out);
             }
             Input::Tick => {}
         }
@@ -307,6 +319,11 @@ impl Recovery {
         self.sites.get(&participant).is_none_or(|site| site.resolved)
     }
 
+    /// Returns the number of consecutive rounds that have failed at the participant.
+    pub fn failures(&self, participant: ParticipantId) -> u32 {
+        self.sites.get(&participant).map_or(0, |site| site.failures)
+    }
+
     /// Returns the verdict for a branch of this cluster. `active` returns true for transactions that are active in this
     /// process.
     pub fn verdict(&self, gid: &Gid, active: impl Fn(TransactionId) -> bool) -> Verdict {
@@ -332,7 +349,20 @@ impl Recovery {
         } else {
             node == me.node && incarnation < me.number
                 || incarnation < self.options.first_live_incarnation
+                || (1..=self.inherited.0).contains(&incarnation) && !self.inherited.1.contains(&transaction.coordinator)
                 || self.last_dead_incarnations.get(&node).is_some_and(|through| incarnation <= *through)
+        }
+    }
+
+    /// Takes over the decisions of coordinators that have died, and searches every participant for their branches.
+    fn rescan(&mut self, now: Time, log: Vec<Decision>, out: &mut Vec<Effect>) {
+        for decision in log {
+            self.adopt_decision(now, decision, out);
+        }
+        for site in self.sites.values_mut() {
+            site.resolved = false;
+            site.outdated = true;
+            site.expedite(now);
         }
     }
 
@@ -555,6 +585,24 @@ impl fmt::Display for Effect {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn inherits_only_the_branches_of_dead_incarnations() {
+        let (now, cluster, p) = (Time(0), ClusterId(1), ParticipantId(4));
+        let run = |number: u16| Incarnation { node: NodeId(number), number: number.into() };
+        let id = |number| TransactionId { cluster, coordinator: run(number), sequence: 1 };
+        let decision = |number| Decision { transaction: id(number), prepared: vec![p], ledger: None, timestamp: None };
+        let (mut recovery, _) = Recovery::begin(now, Options::new(cluster, run(1)), [p], vec![]);
+        let (live, log) = ([run(1), run(3)].into(), vec![decision(2), decision(3), decision(5)]);
+        recovery.step(now, Input::Inherit { up_to: 4, live, log });
+
+        let verdicts = [2, 3, 4, 5].map(|number| recovery.verdict(&id(number).branch(p, None), |_| false));
+        assert_eq!(verdicts, [Verdict::Commit, Verdict::Leave, Verdict::Abort, Verdict::Leave]);
+        assert_eq!(recovery.decisions().cloned().collect::<Vec<_>>(), [decision(2)]);
+        let (in_doubt, recorded, active) = Default::default();
+        let effects = recovery.step(now, Input::Listed { participant: p, round: 1, in_doubt, recorded, active });
+        assert_eq!(effects, [Effect::List { participant: p, round: 2 }], "the first round began too early");
+    }
 
     #[test]
     fn resolves_many_branches_in_batches() {

@@ -1,8 +1,11 @@
 //! The membership view of a term (Birman, Joseph, 1987): the set of nodes that run transactions in it.
 //!
 //! One node manages the view. A joining node may start once all current members have acknowledged a view that includes
-//! it. A node that sends no heartbeats is considered lost once its lease must have expired. It is then fenced, and all
-//! members are notified so that they stop accepting its messages. Only after that are its resources released.
+//! it. A node that sends no heartbeats is considered lost. It stays in the view until it is fenced and its lease has
+//! ended. All members then stop accepting its messages, and only after that are its resources released.
+//!
+//! Another member can take the view over. It replaces the previous manager once every node has acknowledged its first
+//! view or has been fenced.
 //!
 //! Invariants: every active node is in the view of all other active nodes, so that each can be queried for its work in
 //! progress. A lost node's resources are not reassigned until no member accepts its messages.
@@ -15,7 +18,7 @@ use std::time::Duration;
 /// Lease timing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// The time for which a node may act after sending a heartbeat that was acknowledged.
+    /// The time for which a node may be silent. A lease that the manager grants for a heartbeat must not be longer.
     pub lease: Duration,
     /// Extra time that the manager waits, to allow for differing clock rates.
     pub margin: Duration,
@@ -36,7 +39,7 @@ pub enum Input {
     Heartbeat(Incarnation),
     /// The node acknowledged this version of the view.
     Acknowledged(Incarnation, u64),
-    /// The node finished all its work and leaves.
+    /// The node leaves, has stopped, or must be removed.
     Left(Incarnation),
     /// The [`Effect::Fence`] of this node is complete.
     Fenced(Incarnation),
@@ -52,10 +55,12 @@ pub enum Effect {
     /// Send the view to the joining node, which may then start. No other node joins or is removed until this node
     /// acknowledges the view, because until then it may still accept messages from departed nodes.
     Admit(Incarnation),
-    /// Durably ensure that no more commit decisions are recorded on behalf of the node.
+    /// Durably ensure that no more commit decisions are recorded on behalf of the node, and end its lease.
     Fence(Incarnation),
     /// Clean up after the node. All members have acknowledged its removal.
     Removed(Incarnation),
+    /// No node follows a previous manager any more.
+    TookOver,
 }
 
 /// The state machine that manages the view.
@@ -67,6 +72,7 @@ pub struct ViewManager {
     version: u64,
     /// The latest view version that the managing node itself has acknowledged. Its own reads use this version.
     own_acked_version: u64,
+    is_taking_over: bool,
     nodes: BTreeMap<Incarnation, Node>,
 }
 
@@ -89,12 +95,19 @@ enum State {
 impl ViewManager {
     /// Creates a view that contains only the managing node.
     pub fn new(options: Options, me: Incarnation) -> ViewManager {
-        ViewManager { options, me, version: 1, own_acked_version: 1, nodes: BTreeMap::new() }
+        ViewManager { options, me, version: 1, own_acked_version: 1, is_taking_over: false, nodes: BTreeMap::new() }
     }
 
-    /// Returns the view's version and its current and joining members, starting with the managing node.
+    /// Takes over the view of another manager. Each other member comes with the time from which its silence counts.
+    pub fn take_over(options: Options, me: Incarnation, others: impl Iterator<Item = (Incarnation, Time)>) -> Self {
+        let member = |last_heartbeat| Node { state: State::Member, last_heartbeat, acked_version: 0 };
+        let nodes = others.map(|(incarnation, since)| (incarnation, member(since))).collect();
+        ViewManager { options, me, version: 1, own_acked_version: 0, is_taking_over: true, nodes }
+    }
+
+    /// Returns the view's version and the nodes that are not fenced, starting with the managing node.
     pub fn view(&self) -> (u64, Vec<Incarnation>) {
-        let others = self.nodes.iter().filter(|(_, node)| matches!(node.state, State::Joining(_) | State::Member));
+        let others = self.nodes.iter().filter(|(_, node)| !matches!(node.state, State::Removing(_)));
         (self.version, std::iter::once(self.me).chain(others.map(|(incarnation, _)| *incarnation)).collect())
     }
 
@@ -153,7 +166,7 @@ impl ViewManager {
         self.nodes.values().filter(is_in_view).map(|node| node.lost_at(self.options)).min()
     }
 
-    /// Returns true if the node is in the view.
+    /// Returns true if the node is in the view and is not lost.
     pub fn includes(&self, incarnation: Incarnation) -> bool {
         let includes = |node: &Node| matches!(node.state, State::Joining(_) | State::Member);
         incarnation == self.me || self.nodes.get(&incarnation).is_some_and(includes)
@@ -171,14 +184,17 @@ impl ViewManager {
     /// Completes each join and removal that all members have acknowledged.
     fn complete_acknowledged_changes(&mut self, out: &mut Vec<Effect>) {
         loop {
-            // Lost nodes no longer act, so their acknowledgements are not needed.
-            let is_member = |node: &&Node| node.state == State::Member;
+            // A lost node may act until it is fenced.
+            let is_member = |node: &&Node| matches!(node.state, State::Member | State::Lost);
             let min_acked_version = self
                 .nodes
                 .values()
                 .filter(is_member)
                 .map(|node| node.acked_version)
                 .fold(self.own_acked_version, u64::min);
+            if min_acked_version > 0 && std::mem::take(&mut self.is_taking_over) {
+                out.push(Effect::TookOver);
+            }
             // Process a node's incarnations in order. A later one is cleaned up only when no earlier one can still
             // record decisions.
             let is_next = |incarnation: &Incarnation| {
@@ -244,7 +260,7 @@ mod tests {
         assert_eq!(view.step(Time(900), Input::Heartbeat(C)), []);
         assert_eq!(view.wake_at(), Some(Time(1050)));
         assert_eq!(view.step(Time(1050), Input::Tick), [Effect::Fence(B)]);
-        assert_eq!(view.view(), (3, vec![A, C]));
+        assert_eq!(view.view(), (3, vec![A, B, C]), "B may still have a lease");
         assert_eq!(view.step(Time(1060), Input::Fenced(B)), [Effect::Broadcast]);
         assert_eq!(view.step(Time(1060), Input::Acknowledged(A, 4)), []);
         assert_eq!(view.step(Time(1070), Input::Acknowledged(C, 4)), [Effect::Removed(B)]);
@@ -269,6 +285,7 @@ mod tests {
         let restarted = incarnation(3, 4);
         assert_eq!(view.step(Time(10), Input::Join(restarted)), [Effect::Fence(C), Effect::Broadcast]);
         assert_eq!(view.step(Time(20), Input::Fenced(C)), [Effect::Broadcast]);
+        assert_eq!(view.step(Time(30), Input::Acknowledged(B, 5)), []);
         assert_eq!(view.step(Time(30), Input::Left(B)), [Effect::Fence(B)]);
         assert_eq!(view.step(Time(40), Input::Acknowledged(A, 5)), [Effect::Removed(C), Effect::Admit(restarted)]);
         assert_eq!(view.step(Time(50), Input::Fenced(B)), [Effect::Broadcast]);
@@ -277,13 +294,27 @@ mod tests {
     }
 
     #[test]
-    fn nodes_lost_together_do_not_wait_for_each_other() {
+    fn nodes_lost_together_are_removed_once_both_are_fenced() {
         let mut view = three_node_view(Time(0));
         assert_eq!(view.step(Time(1050), Input::Tick), [Effect::Fence(B), Effect::Fence(C)]);
         assert_eq!(view.step(Time(1060), Input::Fenced(B)), [Effect::Broadcast]);
-        assert_eq!(view.step(Time(1060), Input::Acknowledged(A, 4)), [Effect::Removed(B)]);
-        assert_eq!(view.step(Time(1070), Input::Fenced(C)), [Effect::Broadcast]);
+        assert_eq!(view.step(Time(1060), Input::Acknowledged(A, 4)), []);
+        assert_eq!(view.step(Time(1070), Input::Fenced(C)), [Effect::Broadcast, Effect::Removed(B)]);
         assert_eq!(view.step(Time(1070), Input::Acknowledged(A, 5)), [Effect::Removed(C)]);
+    }
+
+    #[test]
+    fn takeover_waits_until_every_node_follows_or_is_fenced() {
+        let inputs = [Input::Acknowledged(B, 1), Input::Acknowledged(C, 1), Input::Fenced(A)];
+        for last in inputs {
+            let mut view = ViewManager::take_over(Options::default(), B, [(A, Time(0)), (C, Time(500))].into_iter());
+            assert_eq!(view.step(Time(1050), Input::Tick), [Effect::Fence(A)]);
+            for input in inputs.into_iter().filter(|input| *input != last) {
+                assert!(!view.step(Time(1060), input).contains(&Effect::TookOver), "{last:?} is missing");
+            }
+            assert!(view.step(Time(1070), last).contains(&Effect::TookOver));
+            assert_eq!((view.step(Time(1080), Input::Tick), view.view()), (vec![], (2, vec![B, C])));
+        }
     }
 
     #[test]

@@ -9,8 +9,9 @@
 
 mod cluster;
 
-use atoll_model::NodeId;
-use atoll_protocol::membership::{Options, State};
+use atoll_model::{ClusterId, NodeId};
+use atoll_protocol::membership::{Address, Effect, Input, MAX_MEMBERS, Membership, Options, State};
+use atoll_protocol::{Incarnation, Time};
 use atoll_sim::{Campaign, ExplorationResult, Rng, Run, Trace, explore};
 use cluster::{Cluster, Counts, Faults, Size};
 use std::time::Duration;
@@ -136,6 +137,48 @@ fn twenty_nodes_agree_in_time() -> TestResult {
     println!("{:?}", cluster.counts);
     assert!(cluster.counts.left > 0, "{:?}", cluster.counts);
     Ok(())
+}
+
+#[test]
+fn monitors_detect_failures_with_linearly_many_messages() -> TestResult {
+    let size = Size { nodes: 20, options: fast_options()?, seconds: 0 };
+    let mut cluster = Cluster::new(1, size, Faults::default(), false);
+    cluster.set_monitors(0..2);
+    cluster.advance(8000);
+    let before = cluster.counts.messages;
+    cluster.advance(5000);
+    // In each round, both nodes of a monitored pair send a ping and an ack.
+    assert!(cluster.counts.messages - before <= 5 * 4 * 2 * 20, "{before}, {:?}", cluster.counts);
+    cluster.set_monitors(2..4);
+    cluster.crash(19);
+    cluster.advance(8000);
+    assert_eq!(cluster.observed_states(NodeId(20)), [Some((1, State::Down))].into());
+    assert_eq!(cluster.observed_states(NodeId(19)), [Some((1, State::Alive))].into());
+    assert_eq!(cluster.counts.wrongly_suspected, 0);
+    Ok(())
+}
+
+#[test]
+fn departed_nodes_do_not_count_toward_the_limit() {
+    let address = |node: u16| Address(format!("n{node}:1"));
+    let start = |node: u16| {
+        let me = Incarnation { node: NodeId(node), number: 1 };
+        Membership::begin(Time(0), Options::default(), ClusterId(1), me, address(node), 0)
+    };
+    let joins = |seed: &mut Membership, node: u16| {
+        for effect in start(node).step(Time(0), Input::Join(vec![address(0)])) {
+            if let Effect::Send(_, message) = effect {
+                seed.step(Time(0), Input::Received(message));
+            }
+        }
+        seed.claim(NodeId(node)).is_some()
+    };
+    let (mut seed, limit) = (start(0), MAX_MEMBERS as u16);
+    assert!((1..=limit).all(|node| joins(&mut seed, node)));
+    assert!(!joins(&mut seed, limit + 1));
+    seed.step(Time(0), Input::Remove(NodeId(7)));
+    assert!(joins(&mut seed, limit + 1));
+    assert!(!joins(&mut seed, limit + 2));
 }
 
 impl std::ops::AddAssign for Counts {

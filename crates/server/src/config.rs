@@ -8,6 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use atoll_front::CorsOrigin;
+use atoll_model::DefaultReplication;
 use serde::{Deserialize, Serialize};
 
 use crate::memory::MemorySizes;
@@ -39,6 +40,10 @@ pub struct ServeConfig {
     pub join: Vec<String>,
     /// If true, a node without a cluster waits to be added to one, instead of founding one.
     pub spare: bool,
+    /// This node's failure domain, such as a rack or an availability zone.
+    pub zone: Option<String>,
+    /// The replication of tables without placement options, in a cluster that this node founds.
+    pub default_replication: DefaultReplication,
     /// Settings for communication between nodes.
     pub cluster: ClusterConfig,
     /// How long a statement waits for a row lock before it fails with 55P03.
@@ -184,6 +189,8 @@ impl Default for ServeConfig {
             node_id: None,
             join: vec![],
             spare: false,
+            zone: None,
+            default_replication: DefaultReplication::Quorum,
             cluster: ClusterConfig::default(),
             lock_timeout: Span::seconds(30),
             synchronous_commit: true,
@@ -295,6 +302,15 @@ impl ServeConfig {
         if self.node_id.is_none() && (self.spare || !self.join.is_empty()) {
             return invalid("join and spare require node_id, an ID for this node that is unique in the cluster");
         }
+        if let Some(zone) = &self.zone {
+            if self.node_id.is_none() {
+                return invalid("zone requires node_id, because a standalone server has no other nodes");
+            }
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+            if !(1..=63).contains(&zone.len()) || !zone.chars().all(is_allowed) {
+                return invalid("zone must consist of 1 to 63 letters, digits, hyphens, underscores and periods");
+            }
+        }
         if self.spare && !self.join.is_empty() {
             return invalid("join and spare cannot be used together");
         }
@@ -348,6 +364,7 @@ mod tests {
         let mut all = ServeConfig { tls, ..ServeConfig::default() }.with_memory_sizes();
         all.limits.spill_dir = Some("s".into());
         all.node_id = Some(1);
+        all.zone = Some("z".into());
         all.password_file = Some("p".into());
         all.cluster.advertise = Some("a".into());
         all.cluster.ca = Some("a".into());

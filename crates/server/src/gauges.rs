@@ -7,6 +7,8 @@ use crate::resources;
 use atoll_front::TableMetrics;
 use atoll_model::Table;
 use atoll_ports::cluster::Cluster;
+use atoll_ports::group::GroupInfo;
+use atoll_ports::replica_health::ReplicaHealth;
 use atoll_storage::Store;
 use metrics::{Unit, describe_gauge, gauge};
 use std::path::{Path, PathBuf};
@@ -57,12 +59,14 @@ fn sample(store: &Store, directory: &Path) {
 
 /// Returns the estimated table sizes. Uses the last known estimates, and does not wait for other nodes or external
 /// databases.
-pub fn tables(cluster: &dyn Cluster) -> Vec<TableMetrics> {
+pub fn tables(cluster: &dyn Cluster, groups: &[GroupInfo]) -> Vec<TableMetrics> {
     let catalog = cluster.catalog();
+    let health = ReplicaHealth::new(cluster, &catalog, groups);
+    let under_replicated_count = |table: &Table| table.fragments.iter().filter_map(|f| health.shortfall(f)).count();
     let lost_count = |table: &Table| table.fragments.iter().filter(|fragment| fragment.lost).count();
     let mut tables: Vec<_> = catalog.tables.values().collect();
-    // List tables with lost fragments first, so that `MAX_TABLES` cannot hide them from the alert for lost fragments.
-    tables.sort_by_key(|table| lost_count(table) == 0);
+    // List tables with missing replicas first, so that `MAX_TABLES` cannot hide them from the alerts.
+    tables.sort_by_cached_key(|table| (lost_count(table) == 0, under_replicated_count(table) == 0));
     let tables = tables.into_iter().take(MAX_TABLES).map(|table| {
         let sizes = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id));
         let (rows, bytes) = sizes.fold((0, 0), |(rows, bytes), size| (rows + size.rows, bytes + size.bytes));
@@ -72,6 +76,7 @@ pub fn tables(cluster: &dyn Cluster) -> Vec<TableMetrics> {
             bytes,
             fragments: table.fragments.len(),
             lost_fragments: lost_count(table),
+            under_replicated_fragments: under_replicated_count(table),
         }
     });
     tables.collect()

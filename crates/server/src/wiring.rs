@@ -109,7 +109,7 @@ impl RunningServer {
     /// Stops accepting connections, lets running statements finish, and closes the storage.
     pub async fn shutdown(self) {
         if let Backend::Clustered(member) = &self.backend {
-            member.resign().await;
+            member.drain(&self.front).await;
         }
         self.front.shutdown().await;
         // The handle keeps the SQL engine alive, which must not outlive the node.
@@ -185,8 +185,8 @@ impl Process for StandaloneProcess {
         })
     }
 
-    fn tables(&self) -> Vec<TableMetrics> {
-        gauges::tables(&*self.node)
+    fn tables(&self, groups: &[GroupInfo]) -> Vec<TableMetrics> {
+        gauges::tables(&*self.node, groups)
     }
 
     async fn groups(&self) -> Vec<GroupInfo> {

@@ -17,8 +17,8 @@ use atoll_model::{
 use atoll_ports::group::RESTORE_COUNT;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, FinishOutcome, FragmentStatistics, Isolation, LockMode, LockWait, LockedRow, Meta,
-    ParticipantId, PreparedBranch, PreparedName, Replica, RowChange, ScanRequest, Site,
+    ActivityTracker, Branch, BranchOptions, CommitActivity, FinishOutcome, FragmentStatistics, Isolation, LockMode,
+    LockWait, LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Replica, RowChange, ScanRequest, Site,
 };
 use atoll_storage::kv;
 use atoll_storage::rows::{Change, ColumnCache, RowLockResult, ScanPlan, TableCodec, WriteContext};
@@ -51,6 +51,7 @@ pub struct EmbeddedEngine {
     /// The timestamp at which all leaderless replicas were last marked stale, or 0 if they never were. See
     /// [`EmbeddedEngine::mark_leaderless_replicas_stale`].
     stale_mark: AtomicU64,
+    activity: ActivityTracker,
 }
 
 impl EmbeddedEngine {
@@ -69,6 +70,7 @@ impl EmbeddedEngine {
             spaces: RwLock::default(),
             codecs: RwLock::default(),
             is_offline: AtomicBool::new(false),
+            activity: ActivityTracker::default(),
             stale_mark,
         }))
     }
@@ -217,6 +219,10 @@ impl Site for EmbeddedSite {
         FragmentStatistics { rows: size.rows, bytes: size.bytes, change_version: size.last_commit }
     }
 
+    fn check_free_space(&self, bytes: u64) -> Result<()> {
+        self.engine.store.check_free_space(bytes)
+    }
+
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
         let space = self.engine.space(self.id)?;
         self.engine.store.purge(&space, &fragment.0.to_be_bytes(), self.epoch).await?;
@@ -238,7 +244,13 @@ impl Site for EmbeddedSite {
             .collect()
     }
 
+    async fn commit_activity(&self, max_age: Duration) -> Result<CommitActivity> {
+        let prepared = self.in_doubt().await?;
+        Ok(self.engine.activity.report(prepared, max_age))
+    }
+
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
+        let _activity = commit.then(|| self.engine.activity.commit(name));
         let was_prepared = self.engine.store.finish(name.as_str(), commit, self.epoch).await?;
         Ok(if was_prepared { FinishOutcome::Resolved } else { FinishOutcome::Missing })
     }
@@ -482,6 +494,10 @@ impl Branch for EmbeddedBranch {
     fn has_locks(&self) -> bool {
         // Count only granted locks, not requested ones. A branch that holds nothing cannot be prepared.
         self.txn.has_locks() || self.has_writes()
+    }
+
+    fn protect_commit(&self) {
+        self.txn.protect_commit();
     }
 
     async fn commit(&self) -> Result<Timestamp> {

@@ -117,18 +117,18 @@ impl<C: Connector> Pool<C> {
     /// Creates an empty pool of at most `size` connections.
     pub(super) fn new(connector: C, limits: Limits, site: SiteName, size: usize) -> Arc<Self> {
         let connector = Arc::new(connector);
-        let inner =
-            managed::Pool::builder(Manager { connector: connector.clone(), limits, round_trip: AtomicU64::new(0) })
-                .max_size(size)
-                // The most recently used connection has the warmest caches on the server, and surplus connections age
-                // out.
-                .queue_mode(QueueMode::Lifo)
-                .wait_timeout(Some(limits.pool_timeout))
-                .create_timeout(Some(limits.connect_timeout))
-                .recycle_timeout(Some(HEALTH_CHECK_TIMEOUT))
-                .runtime(Runtime::Tokio1)
-                .build()
-                .expect("the runtime that pool timeouts require is set");
+        let (round_trip, last_loss) = Default::default();
+        let inner = managed::Pool::builder(Manager { connector: connector.clone(), limits, round_trip, last_loss })
+            .max_size(size)
+            // The most recently used connection has the warmest caches on the server, and surplus connections age
+            // out.
+            .queue_mode(QueueMode::Lifo)
+            .wait_timeout(Some(limits.pool_timeout))
+            .create_timeout(Some(limits.connect_timeout))
+            .recycle_timeout(Some(HEALTH_CHECK_TIMEOUT))
+            .runtime(Runtime::Tokio1)
+            .build()
+            .expect("the runtime that pool timeouts require is set");
         let (down_error, last_probe) = (Mutex::default(), tokio::sync::Mutex::default());
         Arc::new_cyclic(|this| Pool { inner, connector, limits, site, down_error, last_probe, this: this.clone() })
     }
@@ -311,6 +311,8 @@ pub(super) struct Manager<C> {
     limits: Limits,
     /// The estimated round-trip time in microseconds, or 0 if it is unknown.
     round_trip: AtomicU64,
+    /// The time at which a connection was last found closed. The server may have closed the idle ones too.
+    last_loss: Mutex<Option<Instant>>,
 }
 
 /// The approximate number of round trips needed to open a connection.
@@ -343,10 +345,18 @@ impl<C: Connector> managed::Manager for Manager<C> {
         if connection.should_migrate_to(current_event_loop()) {
             return Err(RecycleError::message("mostly used on another event loop"));
         }
-        if metrics.last_used() > self.limits.idle_check && !Box::pin(self.connector.check_health(connection)).await {
+        let since_loss = self.last_loss.lock().map_or(Duration::MAX, |time| time.elapsed());
+        let needs_check = metrics.last_used() > self.limits.idle_check.min(since_loss);
+        if needs_check && !Box::pin(self.connector.check_health(connection)).await {
             return Err(RecycleError::message("broken"));
         }
         Ok(())
+    }
+
+    fn detach(&self, connection: &mut PooledConnection<C::Connection>) {
+        if self.connector.is_closed(connection) {
+            *self.last_loss.lock() = Some(Instant::now());
+        }
     }
 }
 

@@ -325,9 +325,14 @@ impl Router {
 
     /// Establishes a detour, if the node needs one and a relay is available.
     async fn establish_detour(&self, address: &str) -> Option<String> {
+        let started_at = Instant::now();
         // A node that is merely slow needs no detour.
         let (is_direct, candidate) = tokio::join!(self.is_directly_reachable(address), self.find_relay(address));
         let relay = candidate.filter(|_| !is_direct)?;
+        // If the direct probe was refused, the node may have started between the two probes.
+        if started_at.elapsed() < 2 * PROBE_TIMEOUT && self.is_directly_reachable(address).await {
+            return None;
+        }
         // Check again, because the node may have stopped between the two probes.
         if !self.can_relay(&relay, address).await {
             return None;

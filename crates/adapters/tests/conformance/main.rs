@@ -81,7 +81,8 @@ mod conforms {
             own_writes, dropping_rolls_back, rollback_during_a_call, read_only, lost_updates, write_skew, serializable_locks_reads, deadlocks,
             savepoints, failed_calls, statistics;
         exact: values_keep_their_text, numeric_keys_ignore_the_scale;
-        writes: uniqueness, changed_in_place, exchanged_values, many_rows, deletes_apply_before_inserts, delete_and_reinsert;
+        writes: uniqueness, changed_in_place, exchanged_values, many_rows, deletes_apply_before_inserts, delete_and_reinsert,
+            guarded_insert;
         locks: exclusive_and_shared, changed_rows, skipped_rows, locks_end_with_their_transaction, missing_rows, many_keys,
             unique_values, values_without_rows, values_over_fragments, stricter_levels_see_new_values;
         queries: unsupported_queries, texts, patterns, groups, orders, numbers, values_of_every_kind, joins, no_rows,

@@ -116,7 +116,11 @@ impl NodePair {
     }
 
     fn site_with_incarnations(&self, incarnations: watch::Receiver<Incarnations>, caller: Caller) -> Arc<dyn Site> {
-        let timing = ProbeTiming { probe_interval: Duration::from_millis(50), outcome_timeout: Duration::from_secs(2) };
+        let timing = ProbeTiming {
+            probe_interval: Duration::from_millis(50),
+            max_skipped_probes: 0,
+            outcome_timeout: Duration::from_secs(2),
+        };
         let address = || Some(REMOTE_ADDRESS.to_owned());
         RemoteNode::new(self.transport.clone(), address, || false, ParticipantId(1), caller, timing, incarnations)
             .site(SiteId(1))
@@ -291,7 +295,8 @@ async fn resolves_outcome_of_lost_commit() -> TestResult {
 async fn reconnects_after_restart_between_requests() -> TestResult {
     let nodes = NodePair::new()?;
     let (transport, address) = (nodes.network.transport(NodeId(1), LOCAL_ADDRESS), || Some(REMOTE_ADDRESS.to_owned()));
-    let timing = ProbeTiming { probe_interval: Duration::from_secs(3600), outcome_timeout: TEST_TIMEOUT };
+    let timing =
+        ProbeTiming { probe_interval: Duration::from_secs(3600), max_skipped_probes: 0, outcome_timeout: TEST_TIMEOUT };
     let site = RemoteNode::new(
         transport,
         address,

@@ -3,8 +3,19 @@
 use crate::fixture::{Fixture, TestResult, account, column, error_kind_of, insert, key, lock, table, text, update};
 use atoll_model::{ErrorKind, SqlType, Value};
 use atoll_ports::query::{Arithmetic, SiteExpr};
-use atoll_ports::site::{Isolation, LockMode, LockWait, RowChange};
+use atoll_ports::site::{GuardedInsert, Isolation, LockMode, LockWait, RowChange};
 use std::sync::Arc;
+
+pub async fn guarded_insert(fixture: &Fixture) -> TestResult {
+    let replica = fixture.accounts(2).await?;
+    for (balance, predecessor, expected) in [(99, 2, false), (100, 7, false), (100, 2, true)] {
+        let (guard, predecessor) = (account(1, "1@x", balance), Some(key(predecessor)));
+        let insert = GuardedInsert { guard, predecessor, rows: vec![account(8, "8@x", 0), account(9, "9@x", 0)] };
+        assert_eq!(fixture.first_site().insert_guarded(&replica, insert).await?, expected);
+        assert_eq!(fixture.rows(&replica).await?.len(), if expected { 4 } else { 2 });
+    }
+    Ok(())
+}
 
 pub async fn uniqueness(fixture: &Fixture) -> TestResult {
     let replica = fixture.accounts(3).await?;

@@ -12,7 +12,7 @@ use atoll_cli::free_port::free_port;
 use atoll_cli::term;
 use tempfile::TempDir;
 
-use super::{NODE_SITES, WAIT_TIMEOUT, check_count, create_group, query_values, retry_until_ok, start_cluster};
+use super::{WAIT_TIMEOUT, check_count, create_group, query_values, retry_until_ok};
 use crate::pgbench::Options;
 use crate::report::{Table, median};
 use crate::servers::{Process, Server, postgres_user};
@@ -42,10 +42,6 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     }
     row("three PostgreSQL servers", measure_external_downtimes("postgres", members, kills).await?);
 
-    let mut nodes = start_cluster(options.memory).await?;
-    let mut processes: Vec<Process> = nodes.iter_mut().filter_map(|node| node.process.take()).collect();
-    let survivors = [&nodes[1], &nodes[2], &nodes[0]];
-    row("three nodes", measure_downtimes(NODE_SITES, &mut processes, survivors, kills).await?);
     table.note(format!(
         "{kills} kills each, with default settings. Downtime is the longest gap between two acknowledged \
 updates of one client, measured until another member is the leader."
@@ -68,39 +64,30 @@ async fn measure_external_downtimes(
         let create = format!("CREATE SITE {name} ENGINE {engine} OPTIONS (url '{url}')");
         retry_until_ok(async || query_values(&atoll, &create).await).await?;
     }
-    measure_downtimes(SERVER_SITES, &mut processes, [&atoll; 3], kills).await
+    measure_downtimes(&atoll, &mut processes, kills).await
 }
 
-/// Kills the current leader `kills` times and returns each downtime in milliseconds. `survivors[i]` is the server to
-/// query while `sites[i]` is down.
-async fn measure_downtimes(
-    sites: [&str; 3],
-    processes: &mut [Process],
-    survivors: [&Server; 3],
-    kills: u32,
-) -> Result<Vec<f64>, BenchError> {
+/// Kills the current leader `kills` times and returns each downtime in milliseconds.
+async fn measure_downtimes(atoll: &Server, processes: &mut [Process], kills: u32) -> Result<Vec<f64>, BenchError> {
     let count_healthy = "SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower') AND lag = 0";
-    create_group(survivors[0], "kept", &sites.join(", "), "").await?;
+    create_group(atoll, "kept", &SERVER_SITES.join(", "), "").await?;
     let mut downtimes = vec![];
     for kill in 1..=kills {
         term::eprint_line(format_args!("quorum, failover: kill {kill} of {kills}"));
-        for survivor in survivors {
-            retry_until_ok(async || {
-                // Retry the restart, because PostgreSQL does not start while child processes of the killed server
-                // exist.
-                processes.iter_mut().try_for_each(Process::restart_if_exited)?;
-                check_count(survivor, count_healthy, sites.len()).await
-            })
-            .await?;
-        }
+        retry_until_ok(async || {
+            // Retry the restart, because PostgreSQL does not start while child processes of the killed server exist.
+            processes.iter_mut().try_for_each(Process::restart_if_exited)?;
+            check_count(atoll, count_healthy, SERVER_SITES.len()).await
+        })
+        .await?;
         // Randomize the time of the kill relative to the heartbeats.
         tokio::time::sleep(Duration::from_millis(rand::random_range(300..800))).await;
-        let leader = query_values(survivors[0], LEADER_QUERY).await?.concat();
-        let leader_index =
-            sites.iter().position(|site| *site == leader).ok_or_else(|| unexpected("the group has no leader"))?;
-        downtimes.push(
-            measure_downtime(survivors[leader_index], &leader, &mut processes[leader_index]).await?.as_secs_f64() * 1e3,
-        );
+        let leader = query_values(atoll, LEADER_QUERY).await?.concat();
+        let leader_index = SERVER_SITES
+            .iter()
+            .position(|site| *site == leader)
+            .ok_or_else(|| unexpected("the group has no leader"))?;
+        downtimes.push(measure_downtime(atoll, &leader, &mut processes[leader_index]).await?.as_secs_f64() * 1e3);
     }
     Ok(downtimes)
 }

@@ -4,6 +4,7 @@
 //! Invariant: all processes run on this machine, and every member flushes its commits to the same disk.
 
 mod cabinet;
+mod default_tables;
 mod etcd;
 mod failover;
 mod writes;
@@ -21,7 +22,13 @@ const ROWS: i32 = 10_000;
 
 /// Runs the replica group benchmarks. `etcd` is the path of the etcd binary.
 pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Vec<Table>, BenchError> {
-    Ok(vec![writes::run(options, etcd).await?, failover::run(options).await?, cabinet::run(options).await?])
+    Ok(vec![
+        writes::run(options, etcd).await?,
+        default_tables::pgbench(options).await?,
+        default_tables::pauses(options).await?,
+        failover::run(options).await?,
+        cabinet::run(options).await?,
+    ])
 }
 
 /// Creates and fills a key-value table. The last argument is the suffix of its CREATE TABLE statement.

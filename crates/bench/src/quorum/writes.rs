@@ -11,7 +11,7 @@ use futures::future::try_join_all;
 use tokio_postgres::{NoTls, Statement};
 
 use super::etcd::{self, Etcd};
-use super::{NODE_SITES, ROWS, create_group, create_table, query_values, start_cluster};
+use super::{NODE_SITES, ROWS, create_group, create_table, start_cluster};
 use crate::pgbench::Options;
 use crate::report::{Table, median, ratio};
 use crate::servers::{Server, process_cpu_seconds};
@@ -94,8 +94,8 @@ pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError
     let (etcd, nodes, sites) = (Etcd::start(etcd)?, start_cluster(options.memory).await?, NODE_SITES.join(", "));
     create_group(&nodes[0], "grouped", &sites, "").await?;
     create_table(&nodes[0], "copied", &format!("WITH (sites = '{sites}', replication = 'all')")).await?;
-    let coordinator = query_values(&nodes[0], "SELECT node FROM atoll.nodes WHERE is_coordinator").await?.concat();
-    let leader = &nodes[coordinator.parse::<usize>().map_err(unexpected)? - 1];
+    // The group's first member leads it.
+    let leader = &nodes[0];
     let mut stores = vec![
         ("replication = 'quorum'".to_owned(), Store::Table(leader, "grouped")),
         ("replication = 'all'".to_owned(), Store::Table(leader, "copied")),

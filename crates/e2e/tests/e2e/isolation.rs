@@ -381,6 +381,27 @@ fn run_with_three_sites(server: &Atoll, test: impl Fn(&Fixture)) {
     test(&fixture);
 }
 
+/// Runs the tests on tables without placement options. Those that take seconds run only in a thorough run.
+pub(crate) fn check_default_tables(server: &dyn Server) {
+    let fixture = &Fixture { server, spread: "" };
+    let check = |test: fn(&Fixture)| {
+        test(fixture);
+        run(&mut fixture.connect(), "DROP SCHEMA public CASCADE; CREATE SCHEMA public");
+    };
+    check(repeatable_read_prevents_lost_update);
+    check(read_repeatability_matches_isolation_level);
+    check(serializable_prevents_write_skew);
+    check(predicates_are_protected_when_serializable);
+    check(deadlock_aborts_one_transaction);
+    if atoll_e2e::is_thorough() {
+        check(locks_wait_and_time_out);
+        check(concurrent_inserts_respect_unique_constraint);
+        check(increments_are_not_lost);
+        check(no_pair_is_overdrawn_when_serializable);
+        check(every_snapshot_has_the_same_total);
+    }
+}
+
 macro_rules! on_both {
     ($($name:ident),* $(,)?) => {
         mod postgres {

@@ -74,6 +74,7 @@ fn notifications_reach_other_nodes_or_the_listener_is_disconnected() -> std::io:
     let mut listener = connect(cluster.node(first));
     run(&mut listener, "LISTEN jobs");
     cluster.kill(coordinator);
+    cluster.kill(second);
     assert_eq!(listener.await_notification().expect_err("session should end").sqlstate(), Some("57P01"));
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Tests that the data directories of earlier releases in `tests/releases` open intact and return the same results.
 
+use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use std::fs::{self, File};
@@ -16,7 +17,7 @@ fn replace_data_directory(atoll: &mut Atoll, archive: &Path) {
 }
 
 /// Runs a script with psql and returns its output, with errors interleaved.
-fn psql_output(atoll: &Atoll, script: &Path) -> String {
+fn psql_output(atoll: &dyn Server, script: &Path) -> String {
     let address = atoll.address();
     let output = Command::new("sh")
         .args(["-c", "exec psql -XqAt -h \"$0\" -p \"$1\" -U atoll atoll 2>&1"])
@@ -65,6 +66,26 @@ fn opens_data_directory_of_every_release() {
     for release in ["0175601", "bc3b3e3"] {
         assert!(opened.iter().any(|name| name == release), "tests/releases has no data directory for {release}");
     }
+}
+
+#[test]
+fn opens_cluster_directory_of_every_release() -> std::io::Result<()> {
+    let releases = fs::read_dir(atoll_e2e::repository().join("tests/releases"))?;
+    let archives = releases.flatten().map(|release| release.path().join("cluster.tgz"));
+    let archives: Vec<_> = archives.filter(|archive| archive.exists()).collect();
+    assert!(!archives.is_empty(), "tests/releases has no directory of a cluster");
+    for archive in archives {
+        let mut cluster = Cluster::unstarted(1)?;
+        let data = cluster.node(1).data();
+        fs::create_dir(&data)?;
+        assert!(Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(&data).status()?.success());
+        cluster.restart(1)?;
+        cluster.wait_for_default_groups()?;
+        let expected = fs::read_to_string(archive.with_extension("txt"))?;
+        let actual = psql_output(&cluster, &archive.with_extension("sql"));
+        assert_eq!(normalize_output(&actual), normalize_output(&expected), "{}", archive.display());
+    }
+    Ok(())
 }
 
 #[test]

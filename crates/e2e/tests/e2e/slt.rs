@@ -67,8 +67,12 @@ fn scripts_for(layout: Layout, protocol: Protocol) -> Vec<PathBuf> {
     let offset = layout as usize + protocol as usize;
     let is_selected = |(position, path): &(usize, PathBuf)| {
         let script = Script::read(path);
-        // A script that targets particular layouts always runs under them.
-        let is_sampled = (position + offset).is_multiple_of(3) || !script.is_for(Layout::OneSite);
+        let is_sampled = match layout {
+            // Every write involves three processes, which makes this layout the slowest.
+            Layout::Default => path.ends_with("ddl_transactions.slt"),
+            // A script that targets particular layouts always runs under them.
+            _ => (position + offset).is_multiple_of(3) || !script.is_for(Layout::OneSite),
+        };
         script.is_for(layout) && (runs_all || is_sampled)
     };
     scripts().into_iter().enumerate().filter(is_selected).map(|(_, path)| path).collect()
@@ -173,6 +177,11 @@ fn three_replica_groups() {
 #[test]
 fn three_nodes() {
     on_fresh_servers(Layout::Nodes, Protocol::Simple, || Cluster::start(3), Vec::new);
+}
+
+#[test]
+fn three_nodes_with_default_tables() {
+    on_fresh_servers(Layout::Default, Protocol::Simple, || Cluster::start_replicated(3), Vec::new);
 }
 
 #[test]

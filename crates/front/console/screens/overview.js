@@ -12,6 +12,7 @@ const REMOTE = {
   resources: 'SELECT * FROM atoll.node_resources',
   members: MEMBERS,
   moves: MOVES,
+  underReplicated: 'SELECT table_name, count(*)::int AS fragments FROM atoll.under_replicated GROUP BY 1 ORDER BY 1',
   consumers: 'SELECT name, waiting, lag_seconds, rejected, last_error FROM atoll.consumers',
   views: 'SELECT name, last_error FROM atoll.materialized_views WHERE last_error IS NOT NULL',
   feeds: 'SELECT name, last_error FROM atoll.changefeeds WHERE last_error IS NOT NULL',

@@ -203,8 +203,9 @@ async fn ready(State(access): State<DatabaseAccess>) -> Result<Json<serde_json::
 async fn metrics_text(State(state): State<MonitoringState>) -> impl IntoResponse {
     let mut text = state.metrics.as_ref().map(PrometheusHandle::render).unwrap_or_default();
     cluster::write_gauges(&state.process.nodes(), &mut text);
-    tables::write_metrics(&state.process.tables(), &mut text);
-    groups::write_metrics(&state.process.groups().await, &mut text);
+    let groups = state.process.groups().await;
+    tables::write_metrics(&state.process.tables(&groups), &mut text);
+    groups::write_metrics(&groups, &mut text);
     if let Some(database) = state.access.current() {
         consumers::write_metrics(&database.consumer_metrics(), &mut text);
         backups::write_metrics(database.as_ref(), &mut text).await;
@@ -432,16 +433,28 @@ impl Server {
     }
 }
 
-/// Serves HTTP until shutdown.
-pub(crate) async fn serve(listener: ClientListener, server: Arc<Server>) {
+/// Serves HTTP until shutdown. The grace period starts when `draining` is cancelled.
+pub(crate) async fn serve(listener: ClientListener, server: Arc<Server>, draining: CancellationToken) {
     let on_accept = |socket, address| {
         let shared = server.clone();
         // A connection over the limit is closed immediately.
         let _ = server.spawn_connection(async move { shared.handle_connection(socket, address).await });
     };
-    listener.accept_until_shutdown(on_accept).await;
+    let finished = async {
+        listener.accept_until_shutdown(&server.shutdown, on_accept).await;
+        server.tasks.close();
+        server.tasks.wait().await;
+    };
+    let expired = async {
+        draining.cancelled().await;
+        tokio::time::sleep(server.grace).await;
+    };
+    tokio::select! {
+        () = finished => {}
+        () = expired => {}
+    }
     server.tasks.close();
-    if tokio::time::timeout(server.grace, server.tasks.wait()).await.is_err() {
+    if !server.tasks.is_empty() {
         tracing::warn!("aborting HTTP requests that are still running after the shutdown grace period");
         server.abort.cancel();
         server.tasks.wait().await;

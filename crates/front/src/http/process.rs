@@ -21,8 +21,8 @@ pub trait Process: Send + Sync {
         vec![]
     }
 
-    /// Returns the estimated table sizes, without waiting for any site.
-    fn tables(&self) -> Vec<TableMetrics> {
+    /// Returns the estimated table sizes and the state of their replicas, without waiting for any site.
+    fn tables(&self, _groups: &[GroupInfo]) -> Vec<TableMetrics> {
         vec![]
     }
 

@@ -18,9 +18,11 @@ pub struct TableMetrics {
     pub fragments: usize,
     /// The number of fragments without an up-to-date replica.
     pub lost_fragments: usize,
+    /// The number of fragments with fewer available replicas than they should have.
+    pub under_replicated_fragments: usize,
 }
 
-const METRICS: [Metric<TableMetrics>; 4] = [
+const METRICS: [Metric<TableMetrics>; 5] = [
     ("atoll_table_rows", "Estimated number of rows in a table, counting each fragment once", |table| {
         Some(table.rows as f64)
     }),
@@ -29,6 +31,9 @@ const METRICS: [Metric<TableMetrics>; 4] = [
     }),
     ("atoll_table_fragments", "Fragments of a table", |table| Some(table.fragments as f64)),
     ("atoll_table_lost_fragments", "Fragments without an up-to-date replica", |t| Some(t.lost_fragments as f64)),
+    ("atoll_table_under_replicated_fragments", "Fragments with too few available replicas", |table| {
+        Some(table.under_replicated_fragments as f64)
+    }),
 ];
 
 /// Appends the series in Prometheus' text format.

@@ -55,12 +55,20 @@ pub(super) struct Channel {
     /// Resolves on shutdown. Created once per connection from a child token, because starting a wait takes a lock that
     /// all connections would otherwise contend for.
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// Like `shutdown`, for a session that has an open transaction.
+    abort: Pin<Box<WaitForCancellationFutureOwned>>,
     received: Counter,
     sent: Counter,
 }
 
 impl Channel {
-    pub(super) fn new(io: ClientStream, input: BytesMut, limit: usize, shutdown: &CancellationToken) -> Self {
+    pub(super) fn new(
+        io: ClientStream,
+        input: BytesMut,
+        limit: usize,
+        shutdown: &CancellationToken,
+        abort: &CancellationToken,
+    ) -> Self {
         Channel {
             io,
             input,
@@ -72,6 +80,7 @@ impl Channel {
             mailbox: Arc::default(),
             is_writing: false,
             shutdown: Box::pin(shutdown.child_token().cancelled_owned()),
+            abort: Box::pin(abort.child_token().cancelled_owned()),
             received: metrics::counter!("atoll_sql_bytes_received_total"),
             sent: metrics::counter!("atoll_sql_bytes_sent_total"),
         }
@@ -99,11 +108,16 @@ impl Channel {
     /// # Errors
     /// End of stream, an I/O or framing error, or shutdown while waiting.
     pub(super) async fn next_frame(&mut self) -> Result<Frame, Stop> {
-        self.next_frame_unless(std::future::pending()).await?.ok_or(Stop::Disconnected)
+        self.next_frame_unless(true, std::future::pending()).await?.ok_or(Stop::Disconnected)
     }
 
     /// Like [`Channel::next_frame`], but returns `None` if `event` occurs during the wait.
-    pub(super) async fn next_frame_unless(&mut self, event: impl Future<Output = ()>) -> Result<Option<Frame>, Stop> {
+    /// `is_idle` is false inside a transaction.
+    pub(super) async fn next_frame_unless(
+        &mut self,
+        is_idle: bool,
+        event: impl Future<Output = ()>,
+    ) -> Result<Option<Frame>, Stop> {
         let mut event = pin!(event);
         loop {
             if let Some(frame) = frontend::frame(&mut self.input, self.limit).map_err(Stop::Fatal)? {
@@ -114,10 +128,11 @@ impl Channel {
             if self.input.is_empty() {
                 self.shrink_buffers();
             }
-            let Channel { shutdown, io, input, limit, received, .. } = self;
+            let Channel { shutdown, abort, io, input, limit, received, .. } = self;
+            let stop = if is_idle { shutdown } else { abort };
             tokio::select! {
                 biased;
-                () = shutdown.as_mut() => return Err(Stop::Fatal(shutdown_error())),
+                () = stop.as_mut() => return Err(Stop::Fatal(shutdown_error())),
                 read = fill(io, input, *limit, received) => read?,
                 () = &mut event => return Ok(None),
             }
@@ -131,12 +146,12 @@ impl Channel {
                 self.migrate_if_requested().await;
                 return Ok(frame);
             }
-            let Channel { shutdown, io, input, limit, received, .. } = self;
+            let Channel { abort, io, input, limit, received, .. } = self;
             tokio::select! {
                 biased;
                 read = fill(io, input, *limit, received) => read?,
                 () = canceller.cancelled() => return Err(query_canceled_error().into()),
-                () = shutdown.as_mut() => return Err(Stop::Fatal(shutdown_error())),
+                () = abort.as_mut() => return Err(Stop::Fatal(shutdown_error())),
             }
         }
     }
@@ -301,7 +316,7 @@ mod tests {
         let (client, accepted) = tokio::join!(TcpStream::connect(listener.local_addr()?), listener.accept());
         let (_client, (stream, _)) = (client?, accepted?);
         let stop = CancellationToken::new();
-        let mut channel = Channel::new(ClientStream::Plain(stream), BytesMut::new(), 1024, &stop);
+        let mut channel = Channel::new(ClientStream::Plain(stream), BytesMut::new(), 1024, &stop, &stop);
         // More than the socket buffers can hold.
         channel.out = vec![0; 64 << 20];
         channel.mark_all_due();

@@ -72,7 +72,7 @@ impl Connection {
 
     async fn process_next_message(&mut self) -> Result<(), Stop> {
         let is_idle = !self.needs_sync && self.session.status() == TransactionStatus::Idle;
-        let next = self.channel.next_frame_unless(self.mailbox.wait(is_idle));
+        let next = self.channel.next_frame_unless(is_idle, self.mailbox.wait(is_idle));
         let frame = match self.idle_deadline {
             None => next.await?,
             Some(deadline) => {

@@ -44,6 +44,8 @@ pub(crate) struct Server {
     pub(super) requires_tls: bool,
     pub(super) mock_secret: [u8; 32],
     pub(super) shutdown: CancellationToken,
+    /// Ends the sessions that have an open transaction. On a standalone server, it is the same as `shutdown`.
+    pub(super) abort: CancellationToken,
     /// The runtime for long-running statements.
     pub(super) workers: Workers,
     /// Limits the number of sessions. Each holds one permit.
@@ -77,6 +79,7 @@ impl Server {
             tls: config.tls.clone(),
             requires_tls: config.requires_tls,
             mock_secret,
+            abort: if config.node_id.is_some() { CancellationToken::new() } else { shutdown.clone() },
             shutdown,
             workers: Workers::current(),
             access,
@@ -157,9 +160,10 @@ pub(crate) async fn serve(listener: ClientListener, server: Arc<Server>) {
         // A connection over the limit is closed immediately.
         let _ = server.spawn_connection(make_task);
     };
-    listener.accept_until_shutdown(on_accept).await;
+    listener.accept_until_shutdown(&server.shutdown, on_accept).await;
     server.tasks.close();
     if timeout(server.limits.shutdown_grace, server.tasks.wait()).await.is_err() {
+        server.abort.cancel();
         server.cancel_all();
         if timeout(CLOSE_TIMEOUT, server.tasks.wait()).await.is_err() {
             server.threads.shut_down();

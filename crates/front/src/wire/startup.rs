@@ -60,7 +60,7 @@ pub(super) async fn start(
     server: &Server,
 ) -> Result<StartupOutcome, (Stop, Box<Channel>)> {
     let PendingConnection { stream, client, packet, input } = pending;
-    let mut channel = Box::new(Channel::new(stream, input, MAX_SASL_BYTES, &server.shutdown));
+    let mut channel = Box::new(Channel::new(stream, input, MAX_SASL_BYTES, &server.shutdown, &server.abort));
     match negotiate(&mut channel, client, database, server, &packet).await {
         Ok(Some((session, process_id, permit))) => {
             channel.limit = server.limits.max_message_bytes;

@@ -45,6 +45,8 @@ impl Process for ClusterProcess {
             state,
             coordinator_epoch: (node == 1).then_some(4),
             is_raft_leader: node == 1,
+            is_voter: true,
+            zone: None,
             lag: None,
             round_trip,
             uptime: Duration::from_secs(7),

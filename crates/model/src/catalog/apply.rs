@@ -95,6 +95,10 @@ impl Catalog {
 
     fn apply_in_place(&mut self, command: &CatalogCommand) -> Result<()> {
         match command {
+            CatalogCommand::SetClusterSettings(settings) => {
+                self.cluster_settings = settings.clone();
+                Ok(())
+            }
             CatalogCommand::CreateSite { name, engine, options } => self.create_site(name, *engine, options),
             CatalogCommand::AlterSite { name, changes } => self.alter_site(name, changes),
             CatalogCommand::DropSite { name } => self.drop_site(name),

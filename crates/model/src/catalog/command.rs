@@ -32,6 +32,8 @@ pub enum CatalogCommand {
     Rule(RelationName, super::RuleChange),
     /// Creates, alters or drops a repository.
     Repository(super::RepositoryChange),
+    /// ALTER CLUSTER. The caller must have read the previous settings under the catalog lock.
+    SetClusterSettings(super::ClusterSettings),
     /// CREATE SITE
     CreateSite {
         /// The site's name.

@@ -3,7 +3,7 @@
 //! Invariant: [`GroupOptions::parse`] can parse the options of every group in a catalog.
 
 use super::{Catalog, Site, SiteEngine};
-use crate::{Error, ErrorKind, Result, SiteId};
+use crate::{Error, ErrorKind, NodeId, Result, SiteId};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The parsed `OPTIONS (…)` of a replica group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupOptions {
-    /// The names of the member sites. The first is the initial leader.
+    /// The names of the member sites. The first is the preferred leader.
     pub members: Vec<String>,
     /// The commit quorum.
     pub quorum: Quorum,
@@ -21,6 +21,8 @@ pub struct GroupOptions {
     pub failure_timeout: Duration,
     /// The maximum size of the log retained for a lagging member, in bytes.
     pub max_log: u64,
+    /// The node whose default group this is.
+    pub default_for: Option<NodeId>,
 }
 
 /// The number of members that must acknowledge a commit.
@@ -57,9 +59,12 @@ impl Quorum {
 impl GroupOptions {
     /// The option that lists the members.
     pub const MEMBERS: &str = "members";
-    /// The allowed number of members in a group.
+    /// The option that makes a group the default group of a node.
+    pub const DEFAULT_FOR: &str = "default_for";
+    /// The allowed number of members in a group. A default group may have fewer, for lack of nodes.
     pub const SIZES: RangeInclusive<usize> = 3..=15;
-    const NAMES: [&str; 6] = [Self::MEMBERS, "quorum", "failures", "election", "patience", "max_log"];
+    const NAMES: [&str; 7] =
+        [Self::MEMBERS, "quorum", "failures", "election", "patience", "max_log", Self::DEFAULT_FOR];
 
     /// Parses and validates the options of a group.
     ///
@@ -71,7 +76,14 @@ impl GroupOptions {
                 .detail(format!("Valid options for engine quorum are: {}.", Self::NAMES.join(", "))));
         }
         let word = |option: &str| options.get(option).map(|value| value.trim().to_lowercase());
-        let members = members(options.get(Self::MEMBERS))?;
+        let node = |value: &String| value.parse().map(NodeId).map_err(|_| invalid_value(Self::DEFAULT_FOR, value));
+        let default_for = options.get(Self::DEFAULT_FOR).map(node).transpose()?;
+        let members = members(options.get(Self::MEMBERS), default_for.is_some())?;
+        let quorum = quorum(word("quorum"), word("failures"), members.len())?;
+        if default_for.is_some() && quorum != Quorum::Majority {
+            return Err(invalid("a default replica group must have a majority quorum")
+                .detail("The number of its members changes automatically."));
+        }
         let election = word("election").unwrap_or_else(|| "seer".to_owned());
         if !["seer", "raft", "bully"].contains(&election.as_str()) {
             return Err(invalid_value("election", &election).detail("Valid values: seer, raft, bully."));
@@ -81,7 +93,8 @@ impl GroupOptions {
         let max_log =
             parse_quantity("max_log", word("max_log"), &[("mb", 1), ("gb", 1024)], 1..=1 << 20, "1MB to 1024GB")?;
         Ok(GroupOptions {
-            quorum: quorum(word("quorum"), word("failures"), members.len())?,
+            quorum,
+            default_for,
             members,
             election,
             failure_timeout: Duration::from_millis(timeout_ms.unwrap_or(600)),
@@ -107,7 +120,7 @@ pub fn name_in_option(name: &str) -> String {
     }
 }
 
-fn members(list: Option<&String>) -> Result<Vec<String>> {
+fn members(list: Option<&String>, is_default: bool) -> Result<Vec<String>> {
     let example = "Specify OPTIONS (members 'm1, m2, m3').";
     let list = list.ok_or_else(|| invalid("option \"members\" is required for engine quorum").hint(example))?;
     let names: Vec<String> = list.split(',').map(name_in_option).collect();
@@ -117,8 +130,8 @@ fn members(list: Option<&String>) -> Result<Vec<String>> {
     if let Some((_, duplicate)) = names.iter().enumerate().find(|(position, name)| names[..*position].contains(name)) {
         return Err(invalid(format!("site \"{duplicate}\" is named more than once")));
     }
-    if !GroupOptions::SIZES.contains(&names.len()) {
-        let (min, max) = GroupOptions::SIZES.into_inner();
+    let (min, max) = GroupOptions::SIZES.into_inner();
+    if names.len() > max || (names.len() < min && !is_default) {
         return Err(invalid(format!("a replica group must have {min} to {max} members, not {}", names.len())).hint(
             "Three members are needed to keep a quorum when one fails. For two replicas, use replication = 'all'.",
         ));
@@ -178,6 +191,19 @@ impl Catalog {
     /// Returns true if `site` is a replica group.
     pub fn is_group(&self, site: SiteId) -> bool {
         self.sites.get(&site).is_some_and(|site| site.engine == SiteEngine::Quorum)
+    }
+
+    /// Returns true if `site` is an embedded site, or a group of embedded sites.
+    pub fn is_stored_embedded(&self, site: SiteId) -> bool {
+        self.sites.get(&site).is_some_and(|site| {
+            site.default_for().is_some() || self.first_member(site).unwrap_or(site).engine == SiteEngine::Embedded
+        })
+    }
+
+    /// Returns the preferred leader of a group, or `None` for any other site.
+    pub(super) fn first_member(&self, group: &Site) -> Option<&Site> {
+        let members = group.options.get(GroupOptions::MEMBERS).filter(|_| group.engine == SiteEngine::Quorum)?;
+        self.site(&name_in_option(members.split(',').next()?)).map(|member| &**member)
     }
 
     /// Returns all replica groups.

@@ -29,6 +29,9 @@ pub struct LayoutRequest {
     pub sites: Vec<String>,
     /// The replication protocol.
     pub replication: Option<Replication>,
+    /// True if the table becomes a default table (`replication = 'default'`).
+    #[serde(default)]
+    pub on_default_groups: bool,
     /// Options for the table's replica groups.
     pub group: BTreeMap<String, String>,
     /// The behavior of writes while a replica's site is down.
@@ -198,12 +201,13 @@ impl Catalog {
         };
         let stored: Vec<_> = table.fragments.iter().map(|fragment| self.storage_sites_of(fragment)).collect();
         let sites: BTreeSet<String> = stored.iter().flatten().map(|site| self.site_name(*site)).collect();
+        let is_on_groups = table.fragments.iter().flat_map(Fragment::all_replicas).all(|site| self.is_group(site));
         let count = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
         format!(
             "{}{scheme}, {} ({}), on {}",
             count(stored.len(), "fragment"),
             count(stored.iter().map(Vec::len).min().unwrap_or(0), "replica"),
-            table.replication.name(),
+            if is_on_groups { Replication::Quorum.name() } else { table.replication.name() },
             Vec::from_iter(sites).join(", ")
         )
     }

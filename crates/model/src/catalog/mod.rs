@@ -13,7 +13,9 @@ mod blob;
 mod change_log;
 mod changefeed;
 mod clauses;
+mod cluster_settings;
 mod command;
+mod default_groups;
 mod endpoint;
 mod exclusion;
 mod extension;
@@ -46,6 +48,7 @@ pub use blob::*;
 pub use change_log::ChangeLog;
 pub use changefeed::*;
 pub use clauses::*;
+pub use cluster_settings::{ClusterSetting, ClusterSettings, DefaultReplication};
 pub use command::*;
 pub use endpoint::*;
 pub use exclusion::*;
@@ -88,9 +91,13 @@ use std::sync::Arc;
 /// - 7 adds columns of [exact types](crate::ExactType).
 /// - 8 adds databases, schemas, user-defined types, routines, triggers, policies and special indexes.
 /// - 9 adds repositories, the change log, changefeeds, and online changes of layouts and indexes.
+/// - 10 adds cluster settings and default groups.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
-pub const CATALOG_FORMAT: u32 = 9;
+pub const CATALOG_FORMAT: u32 = 10;
+
+/// The oldest [format](CATALOG_FORMAT) that has cluster settings.
+pub const CLUSTER_SETTINGS_FORMAT: u32 = 10;
 
 /// The oldest [format](CATALOG_FORMAT) that has columns of exact types.
 pub const EXACT_TYPES_FORMAT: u32 = 7;
@@ -111,6 +118,9 @@ pub struct Catalog {
     /// The functions, procedures and aggregates.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub routines: BTreeMap<RelationId, Arc<Routine>>,
+    /// The settings of the cluster.
+    #[serde(default, skip_serializing_if = "ClusterSettings::are_unset")]
+    pub cluster_settings: ClusterSettings,
     /// Sites by id.
     pub sites: BTreeMap<SiteId, Arc<Site>>,
     /// Non-relational sites (object stores, message brokers and cache servers), by name.
@@ -217,10 +227,23 @@ pub enum NamedObject {
 /// The default placement for fragments that do not specify their own sites.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Allocation {
-    /// The sites, assigned round-robin. Empty means all embedded sites.
+    /// The sites, assigned round-robin. Empty means all embedded sites, or the default groups.
     pub sites: Vec<SiteId>,
     /// The number of replicas of each fragment.
     pub replicas: u32,
+    /// True for a default table, whose fragments go to the default groups that exist at the time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub on_default_groups: bool,
+}
+
+impl Allocation {
+    /// The allocation of a default table.
+    pub const DEFAULT_GROUPS: Allocation = Allocation { sites: Vec::new(), replicas: 1, on_default_groups: true };
+
+    /// Creates an allocation to the given sites, or to all embedded sites if there are none.
+    pub fn new(sites: Vec<SiteId>, replicas: u32) -> Self {
+        Allocation { sites, replicas, on_default_groups: false }
+    }
 }
 
 /// A view.
@@ -274,6 +297,7 @@ impl Catalog {
             version: CatalogVersion(0),
             next_id: 16384,
             routines: BTreeMap::new(),
+            cluster_settings: ClusterSettings::default(),
             sites: [(main.id, Arc::new(main))].into(),
             services: BTreeMap::new(),
             repositories: BTreeMap::new(),
@@ -310,6 +334,9 @@ impl Catalog {
     /// Returns the oldest [format](CATALOG_FORMAT) that can represent this catalog. Older releases can therefore open a
     /// catalog that uses no newer features.
     pub fn written_format(&self) -> u32 {
+        if self.needs_format_10() {
+            return CLUSTER_SETTINGS_FORMAT;
+        }
         if self.needs_format_9() {
             return 9;
         }
@@ -335,6 +362,13 @@ impl Catalog {
             && self.services.is_empty()
             && self.table(BLOBS_TABLE).is_none();
         if fits_format_2 { 2 } else { 3 }
+    }
+
+    fn needs_format_10(&self) -> bool {
+        !self.cluster_settings.are_unset()
+            || self.default_groups().next().is_some()
+            || self.tables.values().any(|table| table.is_moving_by_repartition())
+            || self.allocations.values().any(|allocation| allocation.on_default_groups)
     }
 
     fn needs_format_9(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Repartitioning, which replaces *source* fragments with *target* fragments. Splitting, merging, salting a key
-//! (spreading its rows over several fragments) and unsalting a key are each one repartition.
+//! (spreading its rows over several fragments) and unsalting a key are each one repartition. So is a move between
+//! replica groups that share members, because a site cannot store two replicas with the same fragment ID.
 //!
 //! Invariants:
 //! - The targets cover exactly the same rows as the sources.
@@ -75,6 +76,13 @@ pub enum RepartitionOp {
     },
     /// UNSALT KEY
     Unsalt(Vec<Value>),
+    /// MOVE FRAGMENT, for a fragment with one replica. The fragment gets a new ID.
+    Move {
+        /// The fragment.
+        fragment: String,
+        /// The name of the target site.
+        to: String,
+    },
 }
 
 /// A step of a repartition, applied as a catalog change.
@@ -117,9 +125,19 @@ impl Table {
         self.repartitioning.in_progress.as_ref().map_or(&[], |repartition| &repartition.targets)
     }
 
+    /// Returns true if the repartition in progress is a [`RepartitionOp::Move`].
+    pub fn is_moving_by_repartition(&self) -> bool {
+        self.repartitioning.in_progress.as_ref().is_some_and(|repartition| {
+            repartition.layout.is_none() && repartition.sources.len() == 1 && repartition.targets.len() == 1
+        })
+    }
+
     /// Returns the index of the target fragment for a row of a source fragment, or `None` if it depends on the parent
     /// row or no target accepts it.
     pub fn target_of(&self, row: &[Value]) -> Option<usize> {
+        if self.is_moving_by_repartition() {
+            return Some(0);
+        }
         let values = |positions: Vec<usize>| positions.into_iter().map(|position| &row[position]).collect::<Vec<_>>();
         let targets = &self.repartitioning.in_progress.as_ref()?.targets;
         let scheme = self.target_layout().map_or(&self.fragmentation, |layout| &layout.fragmentation);
@@ -131,7 +149,8 @@ impl Table {
     pub fn fills_targets_under_lock(&self) -> bool {
         // In an indirectly derived table, a row's target depends on a parent row that the writer has not locked. In a
         // leaderless table, replicas receive rows from each other rather than from writers.
-        matches!(self.fragmentation, Fragmentation::Derived { direct: false, .. }) || self.leaderless().is_some()
+        let is_indirect = matches!(self.fragmentation, Fragmentation::Derived { direct: false, .. });
+        (is_indirect && !self.is_moving_by_repartition()) || self.leaderless().is_some()
     }
 }
 

@@ -182,7 +182,7 @@ fn invalid(message: String) -> Error {
     Error::new(ErrorKind::InvalidParameterValue, message)
 }
 
-fn parse_duration(value: &str) -> Option<Duration> {
+pub(super) fn parse_duration(value: &str) -> Option<Duration> {
     let micros = i64::try_from(text::parse_interval(value).ok()?.length()).ok()?;
     (micros >= 1_000_000).then(|| Duration::from_micros(micros.unsigned_abs()))
 }

@@ -52,7 +52,7 @@ pub(crate) async fn drain_local(node: &NodeContext) -> Result<(u32, Vec<SiteId>)
     if node.coordinator.has_ended() {
         return Err(term_ended());
     }
-    node.role.check_term().map(|()| (node.coordinator.me().number, sites))
+    node.role.confirm_term().await.map(|()| (node.coordinator.me().number, sites))
 }
 
 /// Waits for the logged commits that are in progress on any node. Returns the sites with unknown outcomes.
@@ -131,7 +131,7 @@ pub(crate) async fn pause_commits<T>(
             position = Some(LogPosition { stamp: node.commits.stamp().await?, ..status.archived });
         }
         let opened = open.await?;
-        node.role.check_term()?;
+        node.role.confirm_term().await?;
         Ok((opened, position))
     };
     timeout(PAUSE_TIMEOUT, paused).await.map_err(|_| busy())?

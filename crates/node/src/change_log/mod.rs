@@ -21,5 +21,5 @@ mod service;
 mod ticket;
 
 pub(crate) use barrier::{await_writers, drain_local, has_uncaptured_writers, pause_commits};
-pub(crate) use service::CaptureService;
+pub(crate) use service::ChangeLog;
 pub(crate) use ticket::CommitTicket;

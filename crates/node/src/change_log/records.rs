@@ -111,7 +111,7 @@ pub(super) async fn trim(node: &NodeContext, log: RelationId, through: Stamp) ->
 }
 
 async fn sequence_position(node: &NodeContext, sequence: &Arc<Sequence>) -> Result<(i64, bool)> {
-    match node.role.follower_term() {
+    match &node.role.term {
         Some(term) => term.call_coordinator(&NodeRequest::SequencePosition(sequence.id)).await,
         None => node.sequences.position(sequence, &node.home).await,
     }

@@ -9,6 +9,8 @@ use super::plan::{self, Coverage};
 use super::records::{self, CatalogRecord};
 use crate::context::NodeContext;
 use crate::outbox::{CommitRecord, Outbox};
+use crate::term::record::TermRecord;
+use crate::term::term_ended;
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Result, SiteId};
 use atoll_ports::change_log::{
@@ -32,9 +34,28 @@ const FAILURE_DELAY: Duration = Duration::from_secs(1);
 /// Maximum size of the catalogs that wait on the home site, which every node of a cluster holds in memory.
 const MAX_CATALOG_BYTES: u64 = 256 << 20;
 
+/// Provides a new [`CaptureService`] each time that this node becomes the coordinator or steps down.
+pub(crate) struct ChangeLog(Mutex<Arc<CaptureService>>);
+
+impl ChangeLog {
+    pub(crate) fn new(node: Arc<NodeContext>) -> ChangeLog {
+        ChangeLog(Mutex::new(CaptureService::new(node)))
+    }
+
+    pub(crate) fn current(&self) -> Arc<CaptureService> {
+        let mut service = self.0.lock();
+        if service.epoch != service.node.role.coordinator_epoch() {
+            *service = CaptureService::new(service.node.clone());
+        }
+        service.clone()
+    }
+}
+
 /// Implements [`ChangeCapture`].
 pub(crate) struct CaptureService {
     node: Arc<NodeContext>,
+    /// This node's epoch as the coordinator. Segments are read and the status is stored only in that epoch.
+    epoch: Option<u64>,
     started_at: Instant,
     /// Held while a segment is planned, and while lost data is accepted.
     planning: tokio::sync::Mutex<()>,
@@ -46,9 +67,14 @@ pub(crate) struct CaptureService {
 }
 
 impl CaptureService {
-    pub(crate) fn new(node: Arc<NodeContext>) -> Arc<Self> {
+    fn new(node: Arc<NodeContext>) -> Arc<Self> {
         let (planning, trimmed, backlog) = Default::default();
-        Arc::new(CaptureService { node, started_at: Instant::now(), planning, trimmed, backlog })
+        let epoch = node.role.coordinator_epoch();
+        Arc::new(CaptureService { node, epoch, started_at: Instant::now(), planning, trimmed, backlog })
+    }
+
+    fn epoch(&self) -> Result<u64> {
+        self.epoch.ok_or_else(term_ended)
     }
 
     /// Runs a repair that may discard committed transactions. The gap is recorded first, in case of a crash, and is
@@ -77,7 +103,11 @@ impl CaptureService {
         sleep(grace + FAILURE_DELAY.saturating_sub(self.started_at.elapsed())).await;
         let recently = Instant::now().checked_sub(FAILURE_DELAY).unwrap_or(self.started_at);
         let stamp = self.node.commits.stamp().await?;
-        let unknown = barrier::drain(&self.node).await?;
+        let mut unknown = barrier::drain(&self.node).await?;
+        if term.is_some() {
+            let branch = self.node.home.coordinator_branch(self.epoch()?).await?;
+            unknown.extend(TermRecord::read(&*branch)?.unfenced.into_iter().map(|(_, site)| site));
+        }
         if term.is_some_and(|term| term.has_member_left_since(recently)) {
             sleep(FAILURE_DELAY).await;
         }
@@ -150,7 +180,7 @@ impl CaptureService {
             let site = self.node.sites.get(outbox.site())?.site;
             cursors.push(OutboxCursor::new(outbox, site, span));
         }
-        let state = Box::new((self.node.clone(), Merge::new(cursors, catalog, records)));
+        let state = Box::new((self.node.clone(), self.epoch()?, Merge::new(cursors, catalog, records)));
         Ok(CapturedSegment {
             span,
             is_idle,
@@ -161,19 +191,19 @@ impl CaptureService {
     }
 }
 
-type MergeState = Box<(Arc<NodeContext>, Merge)>;
+type MergeState = Box<(Arc<NodeContext>, u64, Merge)>;
 
 async fn next_event(mut state: MergeState) -> Result<Option<(LogEvent<Vec<u8>>, MergeState)>> {
-    let (node, merge) = &mut *state;
+    let (node, epoch, merge) = &mut *state;
     if let Some(event) = merge.next().await? {
         return Ok(Some((event, state)));
     }
-    check_not_emptied(node, merge.cursors.iter().map(|cursor| &cursor.outbox)).map(|()| None)
+    node.role.confirm_coordinator(*epoch).await?;
+    check_not_purged(node, merge.cursors.iter().map(|cursor| &cursor.outbox)).map(|()| None)
 }
 
-/// Checks, after outboxes were read, that neither a later coordinator nor the purge can have emptied them.
-fn check_not_emptied<'a>(node: &NodeContext, mut outboxes: impl Iterator<Item = &'a Outbox>) -> Result<()> {
-    node.role.check_term()?;
+/// Checks, after outboxes were read, that the purge cannot have emptied them.
+fn check_not_purged<'a>(node: &NodeContext, mut outboxes: impl Iterator<Item = &'a Outbox>) -> Result<()> {
     let catalog = node.catalog.latest();
     if outboxes.all(|outbox| outbox.is_in(&catalog)) { Ok(()) } else { Err(outbox_removed_error()) }
 }
@@ -200,7 +230,7 @@ impl ChangeCapture for CaptureService {
     }
 
     async fn store(&self, status: &LogStatus) -> Result<()> {
-        let branch = self.node.home.branch().await?;
+        let branch = self.node.home.coordinator_branch(self.epoch()?).await?;
         records::write_status(&*branch, status)?;
         branch.commit().await.map(drop)
     }
@@ -217,7 +247,9 @@ impl ChangeCapture for CaptureService {
         outboxes.retain(|outbox| !unknown.contains(&outbox.site()));
         let opened = join_all(outboxes.iter().map(|outbox| self.open(outbox, after, limit))).await;
         let opened: BTreeMap<SiteId, Result<Option<Stamp>>> = outboxes.iter().map(Outbox::site).zip(opened).collect();
-        check_not_emptied(node, outboxes.iter())?;
+        // A later coordinator may have emptied the outboxes.
+        node.role.confirm_coordinator(self.epoch()?).await?;
+        check_not_purged(node, outboxes.iter())?;
         // A sequence that is dropped from now on has its position in a record.
         let mut sequences = SequencePositions::new();
         for (id, sequence) in &catalog.sequences {

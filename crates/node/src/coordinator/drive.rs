@@ -5,10 +5,13 @@
 //! within the task, one per participant.
 //!
 //! Invariants: an inconclusive response from a site is reported to the state machine as a lost response. A branch is
-//! not rolled back while its `prepare` is in flight, because there would be nothing to roll back yet.
+//! not rolled back while its `prepare` is in flight, because there would be nothing to roll back yet. If a replica
+//! group is the last agent, no branch is prepared before the group's branch holds the decision.
 
+use super::abandon::{self, DecisionWrite, unknown_outcome_error};
 use super::recover::prepared_name;
 use super::{Coordinator, TransactionOptions, log};
+use crate::groups::decisions;
 use crate::term::NodeRequest;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Outcome, ParticipantId, Result, Timestamp};
@@ -40,7 +43,8 @@ pub(crate) trait OutcomeHook: Send {
     async fn on_outcome(self: Box<Self>, committed: bool);
 }
 
-/// Commits a transaction that spans several participants.
+/// Commits a transaction that spans several participants. `agent` is the replica group that stores the decision, if
+/// the home site does not.
 ///
 /// # Errors
 /// See [`atoll_ports::cluster::Transaction::commit`].
@@ -48,14 +52,19 @@ pub(crate) async fn commit(
     coordinator: &Arc<Coordinator>,
     number: u64,
     branches: BTreeMap<ParticipantId, CommitBranch>,
+    agent: Option<ParticipantId>,
     outcome_hook: Box<dyn OutcomeHook>,
 ) -> Result<Timestamp> {
     let participants: Vec<Participant> = branches
         .iter()
         .map(|(id, commit_branch)| {
-            let home = coordinator.is_home(*id);
-            let decision_storage = if home { DecisionStorage::Log } else { DecisionStorage::Unsupported };
-            Participant { id: *id, access: commit_branch.access, can_prepare: !home, decision_storage }
+            let decision_storage = match *id {
+                id if coordinator.is_home(id) => DecisionStorage::Log,
+                id if agent == Some(id) => DecisionStorage::Ledger,
+                _ => DecisionStorage::Unsupported,
+            };
+            let can_prepare = decision_storage == DecisionStorage::Unsupported;
+            Participant { id: *id, access: commit_branch.access, can_prepare, decision_storage }
         })
         .collect();
     let id = coordinator.register_commit(number, branches.keys().copied().collect());
@@ -76,6 +85,7 @@ pub(crate) async fn commit(
         coordinator: coordinator.clone(),
         id,
         machine,
+        staged_decision: agent.and_then(|agent| stage_decision(id, agent, &branches)),
         branches,
         votes: BTreeMap::new(),
         timestamp: None,
@@ -98,15 +108,24 @@ pub(crate) async fn commit(
     })
 }
 
+/// Returns the request that adds the decision to the agent's branch.
+fn stage_decision(
+    id: TransactionId,
+    agent: ParticipantId,
+    branches: &BTreeMap<ParticipantId, CommitBranch>,
+) -> Option<Shared<BoxFuture<'static, Result<()>>>> {
+    let (group, branch) = branches.get(&agent).map(|agent| (agent.site.id(), agent.branch.clone()))?;
+    let voters = branches.iter().filter(|(p, voter)| **p != agent && voter.access == BranchAccess::Wrote);
+    let prepared = voters.map(|(p, _)| *p).collect();
+    let decision = Decision { transaction: id, prepared, ledger: Some(agent), timestamp: None };
+    Some(async move { decisions::insert(&*branch, group, &decision).await }.boxed().shared())
+}
+
 /// Maximum time that a commit waits for its timestamp.
 const TIMESTAMP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Maximum wait for an in-flight decision log write after the term has ended.
-const DECISION_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Time after which every node has detected that a term has ended or that this node has left it. The delay is the
-/// duration of one lease plus the time that external databases need to fence the node.
-const FENCING_DELAY: Duration = Duration::from_millis(2500);
+/// The same limit if a replica group is the last agent. Reads across the commit's participants wait meanwhile.
+const AGENT_TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The result of a prepare request.
 #[derive(Clone, Debug)]
@@ -121,13 +140,14 @@ struct CommitDriver {
     id: TransactionId,
     machine: Commit,
     branches: BTreeMap<ParticipantId, CommitBranch>,
+    /// The insertion of the decision into the agent's branch, if a replica group is the last agent.
+    staged_decision: Option<Shared<BoxFuture<'static, Result<()>>>>,
     /// Prepare requests, in flight or finished.
     votes: BTreeMap<ParticipantId, Shared<BoxFuture<'static, Vote>>>,
     /// The cluster-wide commit timestamp. It is requested during the prepare phase, so that all locks are already held
     /// and the request adds no latency.
     timestamp: Option<Shared<BoxFuture<'static, Option<Timestamp>>>>,
-    /// The write that records the commit decision. Resolves to the timestamp of that write.
-    decision_write: Option<Shared<BoxFuture<'static, Result<Timestamp>>>>,
+    decision_write: Option<DecisionWrite>,
     in_flight: FuturesUnordered<BoxFuture<'static, Input>>,
     admission_sender: UnboundedSender<()>,
     admission_receiver: UnboundedReceiver<()>,
@@ -168,21 +188,11 @@ impl CommitDriver {
         }
     }
 
-    /// Abandons the commit after a coordinator change. The new coordinator resolves the prepared branches from the
-    /// decision log.
+    /// Abandons the commit after this node has left its term. The cluster's coordinator resolves the prepared branches.
     async fn abandon(mut self) {
         self.run_outcome_hook().await;
         if let Some(client) = self.client.take() {
-            let outcome = outcome_after_abandon(self.decision_write.take()).await;
-            if outcome.is_ok() {
-                // Until their leases expire, other nodes may be unaware of the unapplied commit, and their reads would
-                // miss it.
-                tokio::select! {
-                    () = self.coordinator.wait_until_superseded() => {}
-                    () = tokio::time::sleep(FENCING_DELAY) => {}
-                }
-            }
-            let _ = client.send(outcome);
+            let _ = client.send(abandon::result(&self.coordinator, self.decision_write.take()).await);
         }
     }
 
@@ -204,9 +214,7 @@ impl CommitDriver {
                 Effect::Enter(participants) => {
                     self.coordinator.request_admission(self.id, participants, self.admission_sender.clone())
                 }
-                Effect::Log { decision, last_agent: home_participant } => {
-                    self.log_decision(&decision, home_participant)
-                }
+                Effect::Log { decision, last_agent } => self.log_decision(&decision, last_agent),
                 Effect::QueryLog(_) => self.check_decision_logged(),
                 Effect::Commit(p) => {
                     self.coordinator.record_decision_sent(self.id, p, true);
@@ -230,9 +238,9 @@ impl CommitDriver {
                 }
                 Effect::Sweep(p) => self.coordinator.recover(recovery::Input::Sweep(p)),
                 Effect::DeleteDecision(decision) => {
-                    self.coordinator.record_outcome(self.id, true, None);
+                    self.coordinator.record_outcome(self.id, true, None, decision.ledger.is_some());
                     self.in_history = true;
-                    self.coordinator.log_cleaner.queue_delete(decision);
+                    self.coordinator.delete_decision(decision);
                 }
                 Effect::Done => self.complete().await,
             }
@@ -259,7 +267,14 @@ impl CommitDriver {
         let Some(branch) = self.branch(p) else { return };
         self.coordinator.sites.ownership.require_marker(p);
         let name = prepared_name(self.machine.gid(p));
+        let staged_decision = self.staged_decision.clone();
         let vote = async move {
+            if let Some(staged_decision) = staged_decision
+                && let Err(error) = staged_decision.await
+            {
+                branch.rollback();
+                return Vote::No(error);
+            }
             let name = match name {
                 Ok(name) => name,
                 Err(error) => return Vote::No(error),
@@ -288,8 +303,9 @@ impl CommitDriver {
     fn request_timestamp(&mut self) {
         let Some(term) = self.coordinator.term.clone().filter(|_| self.timestamp.is_none()) else { return };
         let coordinator = self.coordinator.clone();
+        let limit = if self.staged_decision.is_some() { AGENT_TIMESTAMP_TIMEOUT } else { TIMESTAMP_TIMEOUT };
         let request = tokio::spawn(async move {
-            let result = tokio::time::timeout(TIMESTAMP_TIMEOUT, term.links().timestamp()).await;
+            let result = tokio::time::timeout(limit, term.links().timestamp()).await;
             let timestamp = result.ok().and_then(Result::ok);
             coordinator.has_timestamps.store(timestamp.is_some(), Ordering::Relaxed);
             timestamp
@@ -308,9 +324,9 @@ impl CommitDriver {
         }));
     }
 
-    /// Writes the decision record, atomically with the transaction's branch at the home site if there is one.
-    fn log_decision(&mut self, decision: &Decision, home_participant: Option<ParticipantId>) {
-        let (branch, home) = (home_participant.and_then(|p| self.branch(p)), self.coordinator.home.clone());
+    /// Writes the decision record, atomically with the last agent's branch if there is one.
+    fn log_decision(&mut self, decision: &Decision, last_agent: Option<ParticipantId>) {
+        let (branch, home) = (last_agent.and_then(|p| self.branch(p)), self.coordinator.home.clone());
         let (mut decision, timestamp_request, id) = (decision.clone(), self.timestamp.clone(), self.id);
         let coordinator = self.coordinator.clone();
         let decision_write = async move {
@@ -326,6 +342,9 @@ impl CommitDriver {
                 Some(branch) => branch,
                 None => home.begin(BranchOptions::default()).await?,
             };
+            if let Some((agents, agent)) = coordinator.agents.as_ref().zip(decision.ledger) {
+                return agents.commit(&*branch, agent, id).await;
+            }
             log::write(&*branch, &decision)?;
             branch.commit().await
         };
@@ -342,7 +361,8 @@ impl CommitDriver {
     /// of that write is final. After an indeterminate result the journal rejects all writes, and the outcome is
     /// determined when the node restarts.
     fn check_decision_logged(&mut self) {
-        let Some(decision_write) = self.decision_write.clone() else { return };
+        // A write in progress reports its own result.
+        let Some(decision_write) = self.decision_write.clone().filter(|write| write.peek().is_some()) else { return };
         self.start_request(decision_write.map(|outcome| match outcome {
             Ok(_) => Input::LogQueried(true),
             Err(error) if error.outcome() == Outcome::Indeterminate => Input::LogLost,
@@ -409,6 +429,7 @@ impl CommitDriver {
     async fn reply_to_client(&mut self, result: Result<Committed>) {
         let result = match result {
             Ok(committed) => {
+                let mut is_visible = true;
                 if !committed.pending.is_empty() {
                     tracing::warn!(
                         transaction = %self.id, pending = ?committed.pending,
@@ -419,9 +440,14 @@ impl CommitDriver {
                         // Notify all nodes before the client, so that the client's next read sees the commit on any
                         // node.
                         term.broadcast(&NodeRequest::UnappliedCommits(committed.pending)).await;
+                        is_visible = !(term.is_upgraded() && term.has_ended());
                     }
                 }
-                Ok(self.commit_timestamp().unwrap_or(Timestamp(0)))
+                if is_visible {
+                    Ok(self.commit_timestamp().unwrap_or(Timestamp(0)))
+                } else {
+                    Err(unknown_outcome_error())
+                }
             }
             Err(error) => {
                 self.rollback_reason = Some(format!("{}: {}", error.kind().sqlstate(), error.message()));
@@ -449,38 +475,11 @@ impl CommitDriver {
     async fn complete(&mut self) {
         self.run_outcome_hook().await;
         if !self.in_history {
-            self.coordinator.record_outcome(self.id, self.commit_timestamp().is_some(), self.rollback_reason.take());
+            let (committed, reason) = (self.commit_timestamp().is_some(), self.rollback_reason.take());
+            self.coordinator.record_outcome(self.id, committed, reason, self.staged_decision.is_some());
         }
         self.coordinator.active.lock().remove(&self.id);
         self.finished = true;
-    }
-}
-
-/// Determines the transaction's outcome after this node has been fenced and can no longer record decisions. An
-/// unrecorded decision will never be recorded, and recovery rolls back the prepared branches.
-async fn outcome_after_abandon(
-    decision_write: Option<Shared<BoxFuture<'static, Result<Timestamp>>>>,
-) -> Result<Timestamp> {
-    let recorded = match decision_write {
-        None => Some(None),
-        // The result of the log write is final.
-        Some(decision_write) => match tokio::time::timeout(DECISION_LOOKUP_TIMEOUT, decision_write).await {
-            Ok(Ok(timestamp)) => Some(Some(timestamp)),
-            Ok(Err(error)) if error.outcome() == Outcome::Determinate => Some(None),
-            _ => None,
-        },
-    };
-    match recorded {
-        Some(Some(timestamp)) => Ok(timestamp),
-        Some(None) => {
-            let message = "the transaction was rolled back because the coordinator changed";
-            Err(Error::new(ErrorKind::CoordinatorChanged, message).hint("Retry the transaction."))
-        }
-        None => {
-            let message = "the outcome of the commit is unknown because the coordinator changed";
-            let error = Error::new(ErrorKind::StatementCompletionUnknown, message);
-            Err(error.hint("Check whether the transaction took effect before retrying it.").indeterminate())
-        }
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! A commit's entry is stored in the same write that deletes its decision record, so a crash cannot lose both. A
 //! rollback's entry is stored shortly after the rollback and may be lost in a crash, because presumed abort logs
-//! nothing.
+//! nothing. The entry of a commit whose last agent is a replica group is kept only in memory, so that such a commit
+//! writes nothing to the home site.
 //!
 //! Invariant: memory and the store each hold at most [`MAX_ENTRIES`] entries.
 
@@ -35,6 +36,9 @@ pub(crate) struct Entry {
     pub(crate) reason: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timestamp: Option<Timestamp>,
+    /// True if the entry is never stored.
+    #[serde(skip)]
+    pub(crate) is_transient: bool,
 }
 
 impl Entry {
@@ -79,7 +83,7 @@ impl History {
         {
             if self.stored_count > 0 {
                 self.stored_count -= 1;
-                self.evicted_keys.push(oldest.key());
+                self.evicted_keys.extend((!oldest.is_transient).then(|| oldest.key()));
             }
         }
     }
@@ -106,14 +110,15 @@ impl History {
 
 impl HistoryChanges {
     pub(super) fn is_empty(&self) -> bool {
-        self.new_entries.is_empty() && self.evicted_keys.is_empty()
+        self.new_entries.iter().all(|entry| entry.is_transient) && self.evicted_keys.is_empty()
     }
 
     pub(super) fn write(&self, branch: &dyn Branch) -> Result<()> {
         for key in &self.evicted_keys {
             persist::remove(branch, key)?;
         }
-        self.new_entries.iter().try_for_each(|entry| persist::write(branch, &entry.key(), FORMAT, entry))
+        let mut durable = self.new_entries.iter().filter(|entry| !entry.is_transient);
+        durable.try_for_each(|entry| persist::write(branch, &entry.key(), FORMAT, entry))
     }
 }
 
@@ -127,7 +132,16 @@ mod tests {
         let coordinator = Incarnation { node: NodeId(1), number: 1 };
         let transaction = TransactionId { cluster: ClusterId(1), coordinator, sequence };
         let (participants, ended_at) = (vec![], sequence as i64);
-        Entry { transaction, committed: true, participants, started_at: None, ended_at, reason: None, timestamp: None }
+        Entry {
+            transaction,
+            committed: true,
+            participants,
+            started_at: None,
+            ended_at,
+            reason: None,
+            timestamp: None,
+            is_transient: false,
+        }
     }
 
     #[test]

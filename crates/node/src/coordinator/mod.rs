@@ -4,11 +4,14 @@
 //! | module | purpose |
 //! |---|---|
 //! | `drive` | runs one commit in its own task, which outlives the client's session |
+//! | `abandon` | the result of a commit that the end of the term interrupts |
 //! | `running` | commits in progress, and the data for the transaction views |
 //! | `history` | outcomes of recent transactions |
 //! | `log` | the decision log, stored in the node's metadata at the embedded participant |
+//! | `agents` | the decisions that replica groups store |
 //! | `recover` | resolves prepared branches left by earlier incarnations or lost requests |
 //! | `reads` | opens consistent snapshots across participants |
+//! | `consult` | chooses the nodes that a read must consult |
 //! | `ledger` | when commits last spanned each pair of participants, for reads that add a participant later |
 //!
 //! Invariants:
@@ -18,6 +21,9 @@
 //! - An incarnation number is durable before its coordinator is created.
 //! - No background task keeps the node alive, so dropping the node also drops its coordinator.
 
+mod abandon;
+mod agents;
+mod consult;
 mod drive;
 mod history;
 mod ledger;
@@ -34,7 +40,8 @@ pub(crate) use reads::torn_read_error;
 
 use crate::sites::Sites;
 use crate::term::Term;
-use atoll_model::{ClusterId, ParticipantId, Result};
+use agents::Agents;
+use atoll_model::{Catalog, ClusterId, ParticipantId, Result};
 use atoll_ports::site::{BranchOptions, ReadConsistency, Site};
 use atoll_protocol::recovery::{self, Recovery};
 use atoll_protocol::{Backoff, Decision, Incarnation, ParticipantNames, Time, TransactionId, snapshot};
@@ -42,10 +49,16 @@ use parking_lot::Mutex;
 use running::RunningCommit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+
+/// The number of failed recovery rounds in a row after which a participant counts as unreachable.
+const MAX_RECOVERY_FAILURES: u32 = 6;
+
+/// Time that a shutdown waits for replica groups to delete decisions.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Options for transactions that span several participants.
 #[derive(Clone, Copy, Debug)]
@@ -96,6 +109,10 @@ pub(crate) struct Coordinator {
     home: Arc<dyn Site>,
     /// The current term, if other nodes also run transactions.
     term: Option<Arc<Term>>,
+    /// Set in an upgraded cluster.
+    pub(crate) agents: Option<Arc<Agents>>,
+    /// The lowest ID that the current catalog has not assigned.
+    next_catalog_id: AtomicU32,
     sequence: AtomicU64,
     active: Mutex<BTreeMap<TransactionId, RunningCommit>>,
     reads: Mutex<reads::SnapshotDriver>,
@@ -108,7 +125,7 @@ pub(crate) struct Coordinator {
     contended_until: AtomicU64,
     /// True if the most recent request for a commit timestamp succeeded.
     has_timestamps: AtomicBool,
-    /// Set when another node has become the cluster coordinator.
+    /// Set when this node has left its term.
     abandoned: watch::Sender<bool>,
     log_cleaner: log::LogCleaner,
 }
@@ -146,7 +163,9 @@ impl Coordinator {
         let names = participant_names(sites.clone(), home.participant());
         let snapshot_options =
             snapshot::Options { timeout: options.timeout, names: names.clone(), ..snapshot::Options::default() };
+        let upgraded_term = term.clone().filter(|term| term.is_upgraded());
         let coordinator = Arc::new(Coordinator {
+            agents: upgraded_term.map(|term| Agents::start(recovered.cluster, sites.clone(), home.clone(), term)),
             options,
             participant_names: names,
             cluster: recovered.cluster,
@@ -154,6 +173,7 @@ impl Coordinator {
             resolves_in_doubt: recovered.resolves_in_doubt,
             started_at,
             log_cleaner: log::LogCleaner::start(home.clone(), recovered.history),
+            next_catalog_id: AtomicU32::new(0),
             sequence: AtomicU64::new(1),
             active: Mutex::default(),
             reads: Mutex::new(reads::SnapshotDriver::new(snapshot_options, others.iter().copied())),
@@ -196,8 +216,13 @@ impl Coordinator {
         self.home.participant() == participant
     }
 
-    /// Registers the participants of the current catalog with recovery.
-    pub(crate) fn catalog_changed(self: &Arc<Self>, participants: impl Iterator<Item = ParticipantId>) {
+    /// Registers the participants of the current catalog.
+    pub(crate) fn apply_catalog(self: &Arc<Self>, catalog: &Catalog) {
+        self.next_catalog_id.store(catalog.next_id, Ordering::Release);
+        if let Some(agents) = &self.agents {
+            agents.apply_catalog(catalog);
+        }
+        let participants = catalog.sites.keys().filter_map(|site| self.sites.participant(*site).ok());
         let others: BTreeSet<ParticipantId> = participants.filter(|p| !self.is_home(*p)).collect();
         if others.is_empty() {
             return;
@@ -208,6 +233,28 @@ impl Coordinator {
             // ends.
             self.recover(recovery::Input::Add(p));
         }
+    }
+
+    /// Records the failure of another coordinator, which may have left partially applied commits at any participant.
+    /// The caller must call [`Coordinator::take_over`] afterwards.
+    pub(crate) fn mark_coordinator_lost(self: &Arc<Self>, peer: Incarnation) {
+        self.suspend_reads_and_recover(recovery::Input::Lost(peer));
+    }
+
+    /// Recovers the transactions of all incarnations numbered up to `up_to`, except those in `live`. They must be
+    /// unable to record further decisions, and `log` must contain all decisions of the home site.
+    pub(crate) fn inherit_recovery(self: &Arc<Self>, up_to: u32, live: &[Incarnation], log: Vec<Decision>) {
+        let log = self.without_dropped_participants(log);
+        self.suspend_reads_and_recover(recovery::Input::Inherit { up_to, live: live.iter().copied().collect(), log });
+    }
+
+    /// Removes the participants that were dropped before this node started, which recovery never lists.
+    fn without_dropped_participants(&self, mut log: Vec<Decision>) -> Vec<Decision> {
+        // A higher ID may belong to a site of a catalog that this node has yet to receive.
+        let next_id = self.next_catalog_id.load(Ordering::Acquire);
+        let known = self.sites.participants();
+        log.iter_mut().for_each(|decision| decision.prepared.retain(|p| p.0 >= next_id || known.contains(p)));
+        log
     }
 
     /// Recovers the transactions of another node's failed incarnation. That incarnation must be unable to record
@@ -221,13 +268,14 @@ impl Coordinator {
         self.recover(recovery::Input::Died { node: failed.node, through: failed.number, log });
     }
 
-    /// Returns true if no reachable participant has unresolved branches of failed coordinators.
+    /// Returns true if no reachable participant has unresolved branches of failed coordinators. A participant whose
+    /// branches wait for an unavailable agent is treated like one that is down: it cannot be used until it is resolved.
     pub(crate) fn is_recovery_complete(&self) -> bool {
         let is_up = |p: &ParticipantId| self.site(*p).is_some_and(|site| !site.is_down());
         let reachable: Vec<ParticipantId> =
             self.sites.participants().into_iter().filter(|p| !self.is_home(*p)).filter(is_up).collect();
         let recovery = self.recovery.lock();
-        reachable.into_iter().all(|p| recovery.is_resolved(p))
+        reachable.into_iter().all(|p| recovery.is_resolved(p) || recovery.failures(p) >= MAX_RECOVERY_FAILURES)
     }
 
     /// Stops recovery and all commits in progress.
@@ -247,14 +295,25 @@ impl Coordinator {
         }
     }
 
-    /// Resolves when another node has become the cluster coordinator.
+    /// Resolves when this node has left its term.
     async fn wait_until_abandoned(&self) {
         // This cannot fail, because `self` owns the sender.
         let _ = self.abandoned.subscribe().wait_for(|abandoned| *abandoned).await;
     }
 
+    /// Queues a decision for deletion from its group or from the home site.
+    fn delete_decision(&self, decision: Decision) {
+        if !self.agents.as_ref().is_some_and(|agents| agents.queue_delete(&decision)) {
+            self.log_cleaner.queue_delete(decision);
+        }
+    }
+
     /// Flushes pending changes to the decision log and the history.
     pub(crate) async fn close(&self) -> Result<()> {
+        if let Some(agents) = &self.agents {
+            // Recovery deletes the decisions that remain.
+            let _ = tokio::time::timeout(FLUSH_TIMEOUT, agents.flush()).await;
+        }
         self.log_cleaner.flush(&self.home).await
     }
 

@@ -4,19 +4,20 @@
 //! channel. A commit receives its admission over its own channel.
 //!
 //! Each node tracks only its own commits. Its *ledger* records their *windows*, the periods in which they may be
-//! partially applied. In a cluster, a read registers a reader on every node and takes the snapshots once all nodes
-//! allow it. The snapshots are valid if no node had a partially applied commit in the meantime.
+//! partially applied. In a cluster, a read also registers a reader on the nodes that `consult` chooses, and takes the
+//! snapshots once they all allow it. The snapshots are valid if no node had a partially applied commit in the meantime.
 //!
 //! Invariant: a reader is always unregistered when it ends, for whatever reason, so it cannot block a commit.
 
 use super::Coordinator;
+use super::consult::{Peers, RETRY_DELAY, WatchedNodes};
 use super::ledger::{CommitLedger, LedgerTime};
 use crate::term::{NodeRequest, ReadInstruction, RemoteReader, RemoteWatch};
 use atoll_model::{Error, ErrorKind, ParticipantId, Result};
 use atoll_protocol::snapshot::{Effect, Input, Options, ReaderId, SnapshotCoordinator};
-use atoll_protocol::{Incarnation, TransactionId, recovery};
-use futures::future::{join_all, select_all, try_join_all};
-use std::collections::HashMap;
+use atoll_protocol::{Incarnation, TransactionId};
+use futures::future::{select_all, try_join_all};
+use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -36,9 +37,6 @@ pub(super) struct SnapshotDriver {
 
 /// Time for which optimistic snapshots are disabled after a conflict, in microseconds.
 const CONTENTION_BACKOFF_MICROS: u64 = 100_000;
-
-/// Delay before retrying after a node failed to respond.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl SnapshotDriver {
     pub(super) fn new(options: Options, unresolved: impl IntoIterator<Item = ParticipantId>) -> Self {
@@ -134,16 +132,6 @@ impl Coordinator {
             && self.reads.lock().snapshots.can_read_immediately(participant)
     }
 
-    /// Records the failure of another coordinator, which may have left partially applied commits at any participant.
-    /// The caller must call [`Coordinator::take_over`] afterwards.
-    pub(crate) fn mark_coordinator_lost(self: &Arc<Self>, peer: Incarnation) {
-        // Notify recovery first, so that the result of an earlier scan cannot mark a participant as resolved again.
-        self.recover(recovery::Input::Lost(peer));
-        for participant in self.sites.participants().into_iter().filter(|p| !self.is_home(*p)) {
-            self.step_snapshots(Input::Unresolved(participant));
-        }
-    }
-
     /// Returns the current time, for use with [`Coordinator::is_consistent`].
     pub(crate) fn ledger_time(&self) -> LedgerTime {
         self.reads.lock().ledger.now()
@@ -153,34 +141,30 @@ impl Coordinator {
     /// after `since`.
     pub(crate) async fn is_consistent(&self, others: &[ParticipantId], new: ParticipantId, since: LedgerTime) -> bool {
         let request = |max_age| NodeRequest::CheckConsistency { others: others.to_vec(), new, max_age };
+        let all: Vec<ParticipantId> = others.iter().copied().filter(|p| *p != new).chain([new]).collect();
         self.reads.lock().ledger.is_consistent(others, &[new], since)
-            && self.is_consistent_on_peers(since, request).await
+            && match self.peers().filter(|_| all.len() > 1) {
+                // The caller cannot retry, so an uninvolved node must not be able to fail the check.
+                Some(peers) => Box::pin(peers.confirm(&all, since.instant, request)).await,
+                None => true,
+            }
     }
 
     /// Returns true if the snapshots of `participants`, all taken after `since`, are mutually consistent.
     async fn are_mutually_consistent(&self, participants: &[ParticipantId], since: LedgerTime) -> bool {
         let request = |max_age| NodeRequest::CheckMutualConsistency { participants: participants.to_vec(), max_age };
         self.reads.lock().ledger.is_consistent(participants, participants, since)
-            && self.is_consistent_on_peers(since, request).await
+            && match self.peers() {
+                Some(peers) if peers.is_cheaper_to_ask_all(participants) => {
+                    Box::pin(peers.confirm_on_all(since.instant, request)).await
+                }
+                Some(peers) => Box::pin(peers.confirm(participants, since.instant, request)).await,
+                None => true,
+            }
     }
 
-    async fn is_consistent_on_peers(&self, since: LedgerTime, request: impl Fn(Duration) -> NodeRequest) -> bool {
-        let Some(term) = &self.term else { return true };
-        let checks = term.other_members().into_iter().map(async |peer| {
-            // The other node measures the age from when it handles the request, so add a margin for the delay.
-            let mut margin = Duration::from_millis(5);
-            loop {
-                let sent_at = Instant::now();
-                let max_age = since.instant.elapsed() + margin;
-                match term.call::<bool>(peer.node, &request(max_age)).await {
-                    Ok(true) if since.instant.elapsed() > max_age => margin = 2 * sent_at.elapsed(),
-                    Ok(consistent) => return consistent,
-                    Err(_) => return false,
-                }
-            }
-        });
-        // Commits that recovery applied for a failed node are not in any ledger.
-        join_all(checks).await.into_iter().all(|consistent| consistent) && !term.has_member_left_since(since.instant)
+    fn peers(&self) -> Option<Peers<'_>> {
+        Some(Peers { term: self.term.as_deref()?, sites: &self.sites, cluster: self.cluster })
     }
 
     /// Like [`Coordinator::is_consistent`], but checks only this node's commits, on behalf of another node.
@@ -231,39 +215,49 @@ impl Coordinator {
     where
         F: Future<Output = Result<()>>,
     {
-        let deadline = Instant::now() + self.options.timeout;
-        let mut attempt = 0;
+        let (deadline, peers) = (Instant::now() + self.options.timeout, self.peers());
+        let (mut attempt, mut watched) = (0, WatchedNodes::default());
         loop {
-            let view = self.term.as_ref().map(|term| term.other_members()).unwrap_or_default();
-            match self.open_once(&participants, &mut attempt, &take).await {
-                // Retry if the membership changed, because a node that joined in the meantime was not consulted.
-                Ok(()) if self.term.as_ref().is_none_or(|term| term.other_members() == view) => return Ok(()),
-                Ok(()) => {}
+            if let Some(peers) = &peers {
+                Box::pin(watched.extend(peers, &participants)).await;
+            }
+            match self.open_once(&participants, &watched.nodes, &mut attempt, &take).await {
+                Ok(since) => {
+                    let Some(peers) = &peers else { return Ok(()) };
+                    if Box::pin(watched.suffice(peers, &participants, since)).await {
+                        return Ok(());
+                    }
+                }
                 Err(SnapshotError::Fatal(error)) => return Err(error),
                 // The node will soon either respond again or be removed from the term.
                 Err(SnapshotError::NoResponse(error)) if Instant::now() > deadline => return Err(error),
-                Err(SnapshotError::NoResponse(_)) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(SnapshotError::NoResponse(_)) => {
+                    watched.nodes.clear();
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
             }
             if let Some(term) = &self.term {
-                term.check_lease()?;
+                term.confirm_lease().await?;
             }
         }
     }
 
+    /// Takes snapshots that this node and `others` accept. Returns the time at which the accepted attempt began.
     async fn open_once<F>(
         self: &Arc<Self>,
         participants: &[ParticipantId],
+        others: &BTreeSet<Incarnation>,
         attempt: &mut u32,
         take: impl Fn(u32) -> F,
-    ) -> Result<(), SnapshotError>
+    ) -> Result<Instant, SnapshotError>
     where
         F: Future<Output = Result<()>>,
     {
-        let others = self.term.as_ref().map(|term| term.other_members()).unwrap_or_default();
-        let all = std::iter::once(None).chain(others.into_iter().map(Some));
+        let all = std::iter::once(None).chain(others.clone().into_iter().map(Some));
         let mut watches = try_join_all(all.map(|peer| self.start_watch(peer, participants))).await?;
         loop {
             *attempt += 1;
+            let since = Instant::now();
             {
                 let mut snapshots = pin!(take(*attempt));
                 // The only message expected while the snapshots are being taken is a failure.
@@ -278,7 +272,7 @@ impl Coordinator {
             }
             let accepted = try_join_all(watches.iter_mut().map(|watch| watch.report_opened(self))).await?;
             if accepted.iter().all(|accepted| *accepted) {
-                return Ok(());
+                return Ok(since);
             }
             // A node that accepted the snapshots has unregistered its reader, so register again for the next attempt.
             // The other nodes keep their readers, so that after repeated conflicts they delay new commits.

@@ -4,6 +4,7 @@
 //! active has therefore ended.
 
 use super::Coordinator;
+use super::agents::Lookup;
 use atoll_ports::site::{FinishOutcome, PreparedName, Site};
 use atoll_protocol::recovery::{Effect, Input};
 use atoll_protocol::{Gid, snapshot};
@@ -46,6 +47,21 @@ impl Coordinator {
         self.wake.notify_one();
     }
 
+    /// Like [`Coordinator::recover`], but reads first have to wait until their participants are resolved again.
+    pub(super) fn suspend_reads_and_recover(self: &Arc<Self>, input: Input) {
+        let participants = self.sites.participants();
+        let effects = {
+            // Hold the lock, so that no participant is marked as resolved in between.
+            let mut machine = self.recovery.lock();
+            for participant in participants.into_iter().filter(|p| !self.is_home(*p)) {
+                self.step_snapshots(snapshot::Input::Unresolved(participant));
+            }
+            machine.step(self.now(), input)
+        };
+        self.apply_recovery_effects(effects);
+        self.wake.notify_one();
+    }
+
     pub(super) fn apply_recovery_effects(self: &Arc<Self>, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
@@ -55,9 +71,7 @@ impl Coordinator {
                 },
                 Effect::Commit(gid) => self.finish(gid, true),
                 Effect::Abort(gid) => self.finish(gid, false),
-                // Only the home site records commit decisions, so this release cannot have created a branch whose
-                // decision is stored at another participant.
-                Effect::QueryLedger(gid) => self.recover(Input::Failed(gid)),
+                Effect::QueryLedger(gid) => drop(tokio::spawn(query_agent(Arc::downgrade(self), gid))),
                 Effect::Resolved(participant) => {
                     // Check again, because a coordinator may have failed since the effect was produced. Holding the
                     // lock prevents a new failure from being recorded.
@@ -68,7 +82,7 @@ impl Coordinator {
                 }
                 Effect::DeleteDecision(decision) => {
                     self.record_recovered(&decision);
-                    self.log_cleaner.queue_delete(decision);
+                    self.delete_decision(decision);
                 }
             }
         }
@@ -85,6 +99,12 @@ impl Coordinator {
 async fn list_prepared(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, round: u64) {
     let participant = site.participant();
     let result = site.in_doubt().await;
+    let agents = coordinator.upgrade().and_then(|this| this.agents.clone());
+    let leftovers = match agents.filter(|_| result.is_ok()) {
+        // The list only serves to delete decisions, so after an error it can wait for the next round.
+        Some(agents) => agents.leftovers(participant).await.unwrap_or_default(),
+        None => vec![],
+    };
     let Some(this) = coordinator.upgrade() else { return };
     let names = match result {
         Ok(names) if this.resolves_in_doubt => names,
@@ -100,7 +120,31 @@ async fn list_prepared(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, roun
         let active = this.active.lock();
         in_doubt.iter().map(|gid| gid.transaction).filter(|id| active.contains_key(id)).collect()
     };
-    this.recover(Input::Listed { participant, round, in_doubt, recorded: vec![], active });
+    let recorded = this.without_dropped_participants(leftovers);
+    this.recover(Input::Listed { participant, round, in_doubt, recorded, active });
+}
+
+async fn query_agent(coordinator: Weak<Coordinator>, gid: Gid) {
+    let agents = coordinator.upgrade().and_then(|this| this.agents.clone());
+    let result = match agents.zip(gid.ledger) {
+        Some((agents, agent)) => agents.find(agent, gid.transaction).await,
+        None => Ok(Lookup::Lost),
+    };
+    let Some(this) = coordinator.upgrade() else { return };
+    this.recover(match result {
+        Ok(Lookup::Committed(decision)) => {
+            Input::LedgerResult { gid, decision: this.without_dropped_participants(vec![decision]).pop() }
+        }
+        Ok(Lookup::Aborted) => Input::LedgerResult { gid, decision: None },
+        Ok(Lookup::Lost) => {
+            tracing::warn!(%gid, "the decision of a prepared transaction is lost; use atoll.resolve_transaction");
+            Input::Failed(gid)
+        }
+        Err(error) => {
+            tracing::debug!(%gid, %error, "could not look up the decision of a prepared transaction");
+            Input::Failed(gid)
+        }
+    });
 }
 
 async fn finish(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, gid: Gid, commit: bool) {

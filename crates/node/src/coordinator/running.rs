@@ -4,6 +4,7 @@
 //! available on this node.
 
 use super::Coordinator;
+use super::agents::Lookup;
 use super::history::Entry;
 use crate::time::wall_clock;
 use atoll_model::{Error, ErrorKind, ParticipantId, Result, SiteEngine, Timestamp};
@@ -69,7 +70,13 @@ impl Coordinator {
     }
 
     /// Adds the outcome of an active transaction to the history.
-    pub(super) fn record_outcome(&self, id: TransactionId, committed: bool, reason: Option<String>) {
+    pub(super) fn record_outcome(
+        &self,
+        id: TransactionId,
+        committed: bool,
+        reason: Option<String>,
+        is_transient: bool,
+    ) {
         let (participants, started_at, timestamp) = match self.active.lock().get(&id) {
             Some(running) => (running.participants.clone(), Some(running.started_at), running.timestamp),
             None => return,
@@ -83,6 +90,7 @@ impl Coordinator {
             ended_at,
             reason,
             timestamp,
+            is_transient,
         });
     }
 
@@ -96,6 +104,7 @@ impl Coordinator {
             ended_at: wall_clock(),
             reason: Some("finished after a restart".into()),
             timestamp: decision.timestamp,
+            is_transient: decision.ledger.is_some(),
         });
     }
 
@@ -115,6 +124,7 @@ impl Coordinator {
             ended_at: wall_clock(),
             reason: Some(reason.to_owned()),
             timestamp: None,
+            is_transient: false,
         });
     }
 
@@ -286,7 +296,7 @@ impl Coordinator {
             ));
         }
         for (_, gid, _) in &prepared_branches {
-            self.check_resolution(*gid, commit)?;
+            self.check_resolution(*gid, commit).await?;
         }
         let mut resolved_count = 0;
         let outcome = async {
@@ -305,15 +315,24 @@ impl Coordinator {
     }
 
     /// Returns an error if the requested resolution contradicts the commit decision.
-    fn check_resolution(&self, gid: Gid, commit: bool) -> Result<()> {
+    async fn check_resolution(&self, gid: Gid, commit: bool) -> Result<()> {
         let is_committed = match self.verdict(gid) {
             Some(Verdict::Commit) => true,
             Some(Verdict::Abort) => false,
             Some(Verdict::QueryLedger) => {
-                return Err(Error::new(
-                    ErrorKind::NotInPrerequisiteState,
-                    format!("the commit decision for transaction {} is recorded at one of its sites", gid.transaction),
-                ));
+                let Some((agents, agent)) = self.agents.as_ref().zip(gid.ledger) else { return Ok(()) };
+                let unavailable = |error: Error| {
+                    let (id, group) = (gid.transaction, self.name_of(agent));
+                    let message = format!("the decision for transaction {id} is stored in replica group \"{group}\"");
+                    Error::new(ErrorKind::NotInPrerequisiteState, message)
+                        .detail(error.message())
+                        .hint("Start the group's members. If they are lost, use REOPEN SITE.")
+                };
+                match Box::pin(agents.find(agent, gid.transaction)).await.map_err(unavailable)? {
+                    Lookup::Committed(_) => true,
+                    Lookup::Aborted => false,
+                    Lookup::Lost => return Ok(()),
+                }
             }
             Some(Verdict::Leave) | None => return Ok(()),
         };

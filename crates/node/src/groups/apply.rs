@@ -22,6 +22,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Time for which batches accumulate while no caller waits for them. Each apply transaction costs the member one flush.
 const ACCUMULATE_DELAY: Duration = Duration::from_millis(40);
+/// The same time for a member on a node, whose flushes delay the appends of all groups on that node.
+const NODE_ACCUMULATE_DELAY: Duration = Duration::from_millis(100);
 /// Delay before retrying after an error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Interval between checkpoint reports to the state machine. Each report triggers a log trim.
@@ -47,11 +49,14 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
 }
 
 /// Records why a member cannot apply batches. If its rows conflict with the log and another member has applied those
-/// batches, the member is rebuilt.
+/// batches, the member is rebuilt. So is an embedded member whose memory limit is too low for a transaction.
 fn record_apply_error(driver: &Driver, state: &mut DriverState, member: &Member, error: Error) {
     let has_diverged =
-        matches!(error.kind(), ErrorKind::DataCorrupted | ErrorKind::UndefinedTable | ErrorKind::UndefinedColumn);
-    if state.member_mut(member.id()).problem.replace(error.clone()).is_none() {
+        matches!(error.kind(), ErrorKind::DataCorrupted | ErrorKind::UndefinedTable | ErrorKind::UndefinedColumn)
+            || (error.kind() == ErrorKind::OutOfMemory && member.is_embedded());
+    // The replication task reports a node that is down.
+    let is_node_down = driver.is_on_nodes && error.kind() == ErrorKind::SiteUnavailable;
+    if state.member_mut(member.id()).problem.replace(error.clone()).is_none() && !is_node_down {
         tracing::warn!(group = driver.name(), member = member.name, %error, "could not apply the log on a member");
     }
     let applied = state.members[&member.id()].applied;
@@ -83,14 +88,15 @@ async fn apply_loop(driver: &Driver, member: &Member) -> Result<std::convert::In
                 Some(batches) => batches,
                 None => member.store.batches(index + 1, last).await?,
             };
-            applier.apply(&batches).await?;
+            Box::pin(applier.apply(driver, &batches)).await?;
         }
         driver.update_state(|state| {
             let member_state = state.member_mut(id);
             (member_state.applied, member_state.problem) = (applier.applied.index, None);
         });
         if last.is_ok_and(|last| last == applier.applied.index) {
-            let _ = timeout(ACCUMULATE_DELAY, member.apply_requested.notified()).await;
+            let delay = if driver.is_on_nodes { NODE_ACCUMULATE_DELAY } else { ACCUMULATE_DELAY };
+            let _ = timeout(delay, member.apply_requested.notified()).await;
         }
     }
 }
@@ -133,7 +139,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Applies a non-empty prefix of `batches` in one transaction.
-    async fn apply(&mut self, batches: &[Batch]) -> Result<()> {
+    async fn apply(&mut self, driver: &Driver, batches: &[Batch]) -> Result<()> {
         let (mut entries, mut new_applied, mut has_ddl) = (vec![], self.applied, false);
         for batch in batches {
             let header = batch.header()?;
@@ -147,12 +153,12 @@ impl<'a> Applier<'a> {
         let (member, branch) = (self.member, self.member.store.begin().await?);
         member.store.advance_applied(&*branch, self.applied, new_applied).await?;
         let already_applied = self.take_applied_markers(&*branch, &entries).await?;
-        let mut replay = Replay::new(member, &*branch, &mut self.replicas);
+        let mut replay = Replay::new(driver, member, &*branch, &mut self.replicas);
         for entry in &entries {
             if let Entry::Commit { marker, ops, .. } = entry
                 && !already_applied.contains(marker)
             {
-                replay.replay_ops(ops).await?;
+                replay.replay_commit(ops).await?;
             }
         }
         replay.flush().await?;

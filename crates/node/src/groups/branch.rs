@@ -3,17 +3,18 @@
 //! Invariants: a transaction can commit only if the record matches what the branch wrote. A member's response is
 //! returned only if that member still had its role (leader or follower) when the response arrived.
 //!
-//! A group takes only shared and exclusive locks. A new leader must be able to hold the locks of all prepared
-//! transactions at once, and it may be a MySQL server or an older release, which have no other modes.
+//! Only a resident leader has all four lock modes. Any other takes shared and exclusive locks: a new leader must be able
+//! to hold the locks of all prepared transactions at once, and a MySQL server or an older release has no other modes.
 
 use super::check::{self, MemberSnapshots};
-use super::entry::{Image, Lock, Op, TransactionWork};
+use super::entry::{Image, Lock, Op};
 use super::footprint::Footprint;
 use super::leader::{BranchGuard, Leader, MemberHandle};
 use super::member::encode_table;
-use super::row_limit;
+use super::record::{Record, RecordLength};
+use super::{decisions, row_limit};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value};
+use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value, hash_values};
 use atoll_ports::digest::Digest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
@@ -26,9 +27,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::OnceCell;
 
-/// Maximum number of bytes that a transaction can write to a group. Its log entry is held in memory, and each member
-/// stores it in one transaction.
-const MAX_WRITE_BYTES: usize = 256 << 20;
+/// The usual number of groups with a member on one node. A large load writes about as much to each of them.
+const GROUPS_PER_NODE: u64 = 3;
 
 /// A branch at a replica group.
 pub(super) struct GroupBranch {
@@ -47,10 +47,7 @@ pub(super) struct GroupBranch {
 struct BranchRecord {
     /// `None` once the branch has ended.
     guard: Option<BranchGuard>,
-    ops: Vec<Op>,
-    locks: Vec<Lock>,
-    footprint: Footprint,
-    bytes: usize,
+    work: Record,
     /// Number of write calls that have started but not succeeded.
     unfinished_writes: usize,
     savepoints: Vec<Savepoint>,
@@ -60,10 +57,7 @@ struct BranchRecord {
 #[derive(Clone, Copy)]
 struct Savepoint {
     member_savepoint: u64,
-    ops: usize,
-    locks: usize,
-    footprint: usize,
-    bytes: usize,
+    length: RecordLength,
 }
 
 impl GroupBranch {
@@ -107,23 +101,39 @@ impl GroupBranch {
         })
     }
 
+    fn supported_mode(&self, mode: LockMode) -> LockMode {
+        if self.handle.is_resident { mode } else { mode.to_shared_or_exclusive() }
+    }
+
+    /// Rejects a write before the disk is full, because members that cannot append would also stop serving reads.
+    fn check_free_space(&self, replica: &Replica) -> Result<()> {
+        // Recovery must be able to write decisions.
+        if !self.handle.is_resident || replica.fragment == decisions::replica(replica.site).fragment {
+            return Ok(());
+        }
+        let size = self.record.lock().work.size();
+        self.handle.member.site.check_free_space(GROUPS_PER_NODE * size)
+    }
+
+    /// Logs the end of the record as a part, if it has become large.
+    async fn spill(&self) -> Result<()> {
+        let previous_part = self.record.lock().work.spill(&self.handle)?;
+        match previous_part {
+            Some(part) => part.await.map(drop),
+            None => Ok(()),
+        }
+    }
+
     /// Records a write operation and then performs it.
-    async fn write(&self, op: Op, bytes: usize, call: impl Future<Output = Result<()>>) -> Result<()> {
+    async fn write(&self, op: Op, call: impl Future<Output = Result<()>>) -> Result<()> {
         self.leader()?;
         {
             let mut record = self.record.lock();
-            record.ops.push(op);
+            record.work.add_op(op);
             record.unfinished_writes += 1;
-            record.bytes += bytes;
-            if record.bytes > MAX_WRITE_BYTES {
-                let (limit_mib, group) = (MAX_WRITE_BYTES >> 20, self.handle.driver.name());
-                let message =
-                    format!("a transaction cannot write more than {limit_mib} MiB to replica group \"{group}\"");
-                return Err(Error::new(ErrorKind::ProgramLimit, message)
-                    .hint("Split the work into several transactions, as atoll load does."));
-            }
         }
         self.handle.call(call).await?;
+        self.spill().await?;
         let mut record = self.record.lock();
         record.unfinished_writes = record.unfinished_writes.saturating_sub(1);
         Ok(())
@@ -140,8 +150,8 @@ impl GroupBranch {
         let mut footprint = Footprint::default();
         footprint.add_fragment(fragment, LockMode::Exclusive);
         drop(self.leader()?.wait_for_conflicts(footprint, self.options).await?);
-        self.record.lock().footprint.add_fragment(fragment, LockMode::Exclusive);
-        self.write(op, 0, call).await
+        self.record.lock().work.claim_fragment(fragment);
+        self.write(op, call).await
     }
 
     /// Wraps a member's result stream so that it fails when the member loses its role.
@@ -154,9 +164,8 @@ impl GroupBranch {
     }
 
     /// Ends the branch and returns its recorded work.
-    fn end(&self) -> Result<(BranchGuard, TransactionWork)> {
-        let BranchRecord { guard, ops, locks, footprint, unfinished_writes, .. } =
-            std::mem::take(&mut *self.record.lock());
+    fn end(&self) -> Result<(BranchGuard, Record)> {
+        let BranchRecord { guard, work, unfinished_writes, .. } = std::mem::take(&mut *self.record.lock());
         let guard = guard.ok_or_else(|| Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"))?;
         self.handle.check(Ok(()))?;
         if unfinished_writes > 0 {
@@ -165,7 +174,7 @@ impl GroupBranch {
                 "the transaction was rolled back because one of its writes failed",
             ));
         }
-        Ok((guard, TransactionWork { ops: Arc::new(ops), locks, footprint }))
+        Ok((guard, work))
     }
 }
 
@@ -205,16 +214,18 @@ impl Branch for GroupBranch {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
         self.leader()?;
-        let mode = mode.to_shared_or_exclusive();
+        let mode = self.supported_mode(mode);
         let rows = self.handle.call(self.branch.lock(&self.member_replica(replica), keys, mode, wait)).await?;
         let locked_keys = keys.iter().zip(&rows).filter(|(_, row)| row.locked && row.row.is_some());
         let locked_keys: Vec<Vec<Value>> = locked_keys.map(|(key, _)| key.clone()).collect();
-        let mut record = self.record.lock();
-        locked_keys.iter().for_each(|key| record.footprint.add(&replica.table, None, key, mode));
         if !locked_keys.is_empty() {
-            record.footprint.add_fragment(replica.fragment, LockMode::Shared);
-            record.locks.push(Lock::Rows(replica.fragment, locked_keys, mode));
+            let work = &mut self.record.lock().work;
+            if let Some(footprint) = work.claim_rows(&self.handle, replica.fragment) {
+                locked_keys.iter().for_each(|key| footprint.add(&replica.table, None, key, mode));
+            }
+            work.add_lock(Lock::Rows(replica.fragment, locked_keys, mode));
         }
+        self.spill().await?;
         Ok(rows)
     }
 
@@ -226,15 +237,17 @@ impl Branch for GroupBranch {
         mode: LockMode,
     ) -> Result<Option<Row>> {
         self.leader()?;
-        let mode = mode.to_shared_or_exclusive();
+        let mode = self.supported_mode(mode);
         let row = self.handle.call(self.branch.find_unique(&self.member_replica(replica), index, values, mode)).await?;
         if !values.iter().any(Value::is_null) {
-            let mut record = self.record.lock();
-            record.footprint.add_fragment(replica.fragment, LockMode::Shared);
-            record.footprint.add(&replica.table, index, values, mode);
-            row.iter().for_each(|row| record.footprint.add(&replica.table, None, &replica.table.key_of(row), mode));
-            record.locks.push(Lock::Value(replica.fragment, index, values.to_vec(), mode));
+            let work = &mut self.record.lock().work;
+            if let Some(footprint) = work.claim_rows(&self.handle, replica.fragment) {
+                footprint.add(&replica.table, index, values, mode);
+                row.iter().for_each(|row| footprint.add(&replica.table, None, &replica.table.key_of(row), mode));
+            }
+            work.add_lock(Lock::Value(replica.fragment, index, values.to_vec(), mode));
         }
+        self.spill().await?;
         Ok(row)
     }
 
@@ -243,19 +256,12 @@ impl Branch for GroupBranch {
             return Ok(());
         }
         row_limit::check(&self.handle, &replica.table, &changes).await?;
-        {
-            let footprint = &mut self.record.lock().footprint;
-            footprint.add_fragment(replica.fragment, LockMode::Shared);
+        self.check_free_space(replica)?;
+        if let Some(footprint) = self.record.lock().work.claim_rows(&self.handle, replica.fragment) {
             footprint.add_changes(&replica.table, &changes);
         }
-        let images = Image::from_changes(&replica.table, &changes);
-        let bytes = images.iter().map(Image::size).sum();
-        self.write(
-            Op::Write(replica.fragment, images),
-            bytes,
-            self.branch.apply(&self.member_replica(replica), changes),
-        )
-        .await
+        let op = Op::Write(replica.fragment, Image::from_changes(&replica.table, &changes));
+        self.write(op, self.branch.apply(&self.member_replica(replica), changes)).await
     }
 
     async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
@@ -292,6 +298,13 @@ impl Branch for GroupBranch {
         self.handle.call(self.branch.native_digest(&self.member_replica(replica), range)).await
     }
 
+    /// Combines the member's version with its ID, because each member counts versions separately.
+    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
+        let version = self.handle.call(self.branch.version(&self.member_replica(replica))).await?;
+        let member = hash_values(&[&Value::Int8(self.handle.member.id().0.into())]);
+        Ok(version.map(|version| version ^ member))
+    }
+
     /// Returns the leader's schema drift (the differences between its table and the catalog's definition), plus that of
     /// the other members and any differences between the members' rows.
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
@@ -325,35 +338,26 @@ impl Branch for GroupBranch {
     }
 
     fn savepoint(&self) -> u64 {
-        let BranchRecord { ops, locks, footprint, bytes, savepoints, .. } = &mut *self.record.lock();
-        let member_savepoint = self.branch.savepoint();
-        savepoints.push(Savepoint {
-            member_savepoint,
-            ops: ops.len(),
-            locks: locks.len(),
-            footprint: footprint.len(),
-            bytes: *bytes,
-        });
+        let BranchRecord { work, savepoints, .. } = &mut *self.record.lock();
+        savepoints.push(Savepoint { member_savepoint: self.branch.savepoint(), length: work.length() });
         savepoints.len() as u64 - 1
     }
 
     fn rollback_to(&self, savepoint: u64) {
         let (mut record, position) = (self.record.lock(), savepoint as usize);
-        let Some(Savepoint { member_savepoint, ops, locks, footprint, bytes }) =
-            record.savepoints.get(position).copied()
-        else {
-            return;
-        };
+        let Some(Savepoint { member_savepoint, length }) = record.savepoints.get(position).copied() else { return };
         self.branch.rollback_to(member_savepoint);
         record.savepoints.truncate(position + 1);
-        record.ops.truncate(ops);
-        record.locks.truncate(locks);
-        record.footprint.truncate(footprint);
-        (record.bytes, record.unfinished_writes) = (bytes, 0);
+        record.work.truncate(length);
+        record.unfinished_writes = 0;
+    }
+
+    fn release(&self, savepoint: u64) {
+        self.record.lock().savepoints.truncate(savepoint as usize);
     }
 
     fn has_writes(&self) -> bool {
-        !self.record.lock().ops.is_empty()
+        self.record.lock().work.has_ops()
     }
 
     fn has_locks(&self) -> bool {
@@ -361,8 +365,7 @@ impl Branch for GroupBranch {
         // change, the transaction's commit fails.
         let protects_reads = self.options.isolation == Isolation::Serializable && self.branch.has_locks();
         // Use the record, because the member's branch may have been rolled back by a leader change.
-        let record = self.record.lock();
-        protects_reads || !record.ops.is_empty() || !record.locks.is_empty()
+        protects_reads || !self.record.lock().work.is_empty()
     }
 
     async fn commit(&self) -> Result<Timestamp> {
@@ -372,10 +375,10 @@ impl Branch for GroupBranch {
             return Ok(self.snapshot());
         }
         let (guard, work) = self.end()?;
-        if work.ops.is_empty() {
+        if !work.has_ops() {
             return self.handle.call(guard.commit()).await;
         }
-        self.leader()?.clone().commit(guard, work, self.options).await
+        self.leader()?.clone().commit(guard, work.finish().await?, self.options).await
     }
 
     async fn prepare(&self, name: &PreparedName) -> Result<()> {

@@ -13,13 +13,16 @@
 //! - A logged entry is processed to completion, even if no caller waits for it.
 
 use super::driver::{DriverState, run_to_completion};
-use super::entry::{CommitMarker, Entry, TransactionWork};
+use super::entry::{CommitMarker, Entry, Part, TransactionWork};
 use super::footprint::InFlightGuard;
 use super::leader::{BranchGuard, Leader, MemberHandle, PreparedSlot};
+use super::record::Record;
+use super::replay::{MemberReplicas, Replay};
 use crate::time::wall_clock;
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
 use atoll_ports::site::{BranchOptions, FinishOutcome, Isolation, PreparedName};
-use atoll_protocol::group::Progress;
+use atoll_protocol::group::{Index, Progress};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -54,9 +57,10 @@ impl Leader {
         options: BranchOptions,
     ) -> Result<Timestamp> {
         let mut staged = self.stage(branch, Arc::new(work), options).await?;
-        let result =
-            timeout(QUORUM_TIMEOUT + COMMIT_TIMEOUT, run_to_completion(async move { staged.commit(None).await })).await;
-        result.unwrap_or_else(|_| Err(self.handle.driver.unknown_outcome("too few members responded")))
+        let is_large = staged.work.first_part().is_some();
+        let commit = run_to_completion(async move { staged.commit(None).await });
+        let result = self.handle.unless_stalled(is_large, commit).await;
+        result.unwrap_or_else(|| Err(self.handle.driver.unknown_outcome("too few members responded")))
     }
 
     /// Runs the first phase of a two-phase commit.
@@ -64,7 +68,7 @@ impl Leader {
         self: Arc<Self>,
         name: PreparedName,
         branch: BranchGuard,
-        work: TransactionWork,
+        record: Record,
         options: BranchOptions,
     ) -> Result<()> {
         let slot = PreparedSlot::default();
@@ -73,7 +77,7 @@ impl Leader {
         self.prepared.lock().insert(name.clone(), slot);
         run_to_completion(async move {
             let prepared = async {
-                let staged = self.stage(branch, Arc::new(work), options).await?;
+                let staged = self.stage(branch, Arc::new(record.finish().await?), options).await?;
                 self.handle.log(Entry::Prepare(name.clone(), staged.work.clone())).await?;
                 *slot_guard = Some(staged);
                 Ok(())
@@ -99,6 +103,7 @@ impl Leader {
             run_to_completion(async move {
                 let Some(staged) = slot_guard.as_mut() else { return self.handle.check(Ok(FinishOutcome::Missing)) };
                 if commit {
+                    let _activity = self.activity.commit(&name);
                     staged.commit(Some(name.clone())).await?;
                 } else {
                     self.handle.log(Entry::Abort(name.clone())).await?;
@@ -106,7 +111,9 @@ impl Leader {
                 *slot_guard = None;
                 self.prepared.lock().remove(&name);
                 // Wake serializable transactions that may be waiting for this one.
-                self.handle.driver.update_state(|_| ());
+                if self.inherited.contains(&name) {
+                    self.handle.driver.update_state(|_| ());
+                }
                 Ok(FinishOutcome::Resolved)
             })
             .await
@@ -116,15 +123,41 @@ impl Leader {
             .unwrap_or_else(|_| Err(driver.unavailable("too few members responded")))
     }
 
+    /// Recreates a transaction that an earlier leader prepared.
+    pub(super) async fn inherit(&self, name: PreparedName, work: Arc<TransactionWork>) -> Result<()> {
+        let (MemberHandle { driver, member, is_resident, .. }, options) = (&self.handle, BranchOptions::default());
+        let branch = self.handle.begin(options).await?;
+        let replayed = async {
+            let mut replicas = MemberReplicas::read(member, &*member.store.begin_read_only().await?).await?;
+            Replay::new(driver, member, &*branch, &mut replicas).recreate(&work).await
+        };
+        self.handle.call(Box::pin(replayed)).await?;
+        let in_flight = self.in_flight.register_inherited(work.footprint.on_leader(*is_resident));
+        let staged = self.stage_registered(branch, work, options, in_flight).await?;
+        self.prepared.lock().insert(name, Arc::new(Some(staged).into()));
+        Ok(())
+    }
+
     /// Runs every step that the leader can reject, so that the transaction is certain to be committable.
-    pub(super) async fn stage(
+    async fn stage(
         &self,
         branch: BranchGuard,
         work: Arc<TransactionWork>,
         options: BranchOptions,
     ) -> Result<StagedCommit> {
+        let in_flight = self.wait_for_conflicts(work.footprint.on_leader(self.handle.is_resident), options).await?;
+        self.stage_registered(branch, work, options, in_flight).await
+    }
+
+    async fn stage_registered(
+        &self,
+        branch: BranchGuard,
+        work: Arc<TransactionWork>,
+        options: BranchOptions,
+        in_flight: InFlightGuard,
+    ) -> Result<StagedCommit> {
         let (handle, marker) = (self.handle.clone(), self.handle.driver.next_marker());
-        let in_flight = self.wait_for_conflicts(work.footprint.clone(), options).await?;
+        branch.protect_commit();
         handle.call(handle.member.store.insert_markers(&*branch, &[marker])).await?;
         let mut staged = StagedCommit { handle, branch, work, marker, prepared_name: None, _in_flight: in_flight };
         if options.isolation == Isolation::Serializable {
@@ -154,6 +187,28 @@ impl Leader {
 }
 
 impl MemberHandle {
+    /// Logs a part of a running transaction, and returns the index of its batch.
+    pub(super) async fn log_part(self, part: Part) -> Result<Index> {
+        self.admit().await?;
+        let MemberHandle { driver, ended, .. } = self.clone();
+        let logging = run_to_completion(async move { driver.log_part(&ended, part).await });
+        let result = self.unless_stalled(true, logging).await;
+        // A part has no effect by itself, so the transaction can be retried even if the part's outcome is unknown.
+        self.check(result.ok_or_else(|| self.driver.unavailable("too few members responded"))?)
+    }
+
+    /// Awaits `logging`, or returns `None` after the commit timeout. If the delay may be due to a large transaction,
+    /// the wait continues while the group has a quorum. In an embedded store, such a transaction delays all others.
+    async fn unless_stalled<T>(&self, is_large: bool, logging: impl Future<Output = T>) -> Option<T> {
+        let mut logging = pin!(logging);
+        loop {
+            match timeout(QUORUM_TIMEOUT + COMMIT_TIMEOUT, &mut logging).await {
+                Err(_) if (is_large || self.is_resident) && self.driver.with_state(|state| state.log.has_quorum()) => {}
+                result => return result.ok(),
+            }
+        }
+    }
+
     /// Logs an entry that does not change any rows.
     async fn log(&self, entry: Entry) -> Result<()> {
         self.admit().await?;

@@ -15,6 +15,7 @@ use super::member::encode_table;
 use super::roster;
 use super::supervise::SupervisedGroup;
 use crate::outbox::Outbox;
+use crate::persist;
 use atoll_model::{Catalog, ErrorKind, FragmentId, Result, SiteId, Table};
 use atoll_ports::site::{BranchOptions, Replica};
 use std::collections::BTreeMap;
@@ -37,8 +38,10 @@ pub(super) async fn wait_until_consistent(group: &SupervisedGroup, leader: &Arc<
         };
         let error = match result {
             Ok(()) => break,
-            // The member has probably failed, and another one will become leader.
-            Err(error) if error.kind() == ErrorKind::SerializationFailure => None,
+            // The member or this host has probably failed, and another one will take over.
+            Err(error) if matches!(error.kind(), ErrorKind::SerializationFailure | ErrorKind::CoordinatorChanged) => {
+                None
+            }
             Err(error) if error.kind() == ErrorKind::SiteUnavailable => Some(error),
             Err(error) => Some(unavailable(name, format!("its tables do not match the catalog: {}", error.message()))),
         };
@@ -53,23 +56,33 @@ pub(super) async fn wait_until_consistent(group: &SupervisedGroup, leader: &Arc<
 /// Fails if the members have definitions that are newer than the catalog.
 async fn check_not_newer_than_catalog(group: &SupervisedGroup, handle: &MemberHandle) -> Result<()> {
     let stored = read_definitions(handle).await?;
-    let (catalog, definition) = (group.catalog(), &handle.driver.setup.group);
-    let allocated = allocated_replicas(&catalog, definition.id);
-    for (fragment, table) in &stored {
+    let setup = &handle.driver.setup;
+    if newer_table(&stored, &group.catalog(), setup.group.id)?.is_none() {
+        return Ok(());
+    }
+    // The latest catalog may be committed although it has not been announced to this node yet.
+    let committed = persist::catalog(&*setup.begin_home_branch().await?)?.map_or_else(|| group.catalog(), Arc::new);
+    let Some(table) = newer_table(&stored, &committed, setup.group.id)? else { return Ok(()) };
+    let cause = format!(
+        "its members have a newer definition of table \"{}\" than the catalog, which was restored from an older backup",
+        table.name
+    );
+    let remedy = "Restore a newer backup of the data directory, or drop the newer tables and columns";
+    Err(group.loss_error(&setup.group, &cause, remedy))
+}
+
+/// Returns one of the members' definitions that is newer than `catalog`.
+fn newer_table(stored: &BTreeMap<FragmentId, String>, catalog: &Catalog, group: SiteId) -> Result<Option<Table>> {
+    let allocated = allocated_replicas(catalog, group);
+    for (fragment, table) in stored {
         let table = parse_table(table)?;
         if fragment.0 >= catalog.next_id
             || allocated.get(fragment).is_some_and(|replica| is_newer(&table, &replica.table))
         {
-            let cause = format!(
-                "its members have a newer definition of table \"{}\" than the catalog, which was restored from an \
-                 older backup",
-                table.name
-            );
-            let remedy = "Restore a newer backup of the data directory, or drop the newer tables and columns";
-            return Err(group.loss_error(definition, &cause, remedy));
+            return Ok(Some(table));
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Returns true if a column or an index was added to or dropped from `stored` after the version `in_catalog`.

@@ -2,46 +2,30 @@
 //! members. A driver runs for one epoch. The state consists of the protocol state machine, the batches and the status
 //! of the members.
 //!
-//! Entries are queued until a voter (a member that counts toward the quorum) is idle, and are then logged together as
-//! one batch.
-//!
-//! Invariants:
-//!
-//! - Entries are logged in queue order.
-//! - Batches stay in memory until they are committed.
-//! - A member applies a batch only after the leader has locally committed it and all earlier batches, so a follower is
-//!   never ahead of the leader.
+//! Invariant: every change that a task may wait for wakes all waiters.
 
-use super::entry::{self, Batch, CommitMarker, Entry, Header, TransactionWork};
+pub(super) use super::driver_state::{DriverState, LeaderState, MemberState};
+
+use super::entry::{self, CommitMarker, Entry, LogPin, Part};
 use super::epochs::Epochs;
 use super::member::Member;
 use super::rollback::{RollbackDetector, Watermarks};
-use super::store::MAX_TRANSFER_BYTES;
 use super::supervise::DriverSetup;
 use atoll_model::{Error, ErrorKind, Result, SiteId};
-use atoll_ports::site::PreparedName;
-use atoll_protocol::group::{self, Epoch, Index, MemberRole, Progress};
+use atoll_protocol::group::{self, Epoch, Index};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-/// Size in bytes at which a batch is full.
-const MAX_BATCH_BYTES: usize = 1 << 20;
-/// Maximum number of bytes of committed batches kept in memory for lagging members.
-const MAX_CACHED_BYTES: u64 = 64 << 20;
-/// Number of batches that a member can apply in negligible time.
-const NEGLIGIBLE_LAG: Index = 512;
-/// Fixed cost of a batch in bytes, added to its size.
-const BATCH_OVERHEAD_BYTES: u64 = 64;
 
 /// The driver of a replica group for one epoch.
 pub(super) struct Driver {
+    /// The configuration with which the driver started. Only its members can change afterwards.
     pub(super) setup: Arc<DriverSetup>,
+    latest_setup: Mutex<Arc<DriverSetup>>,
+    /// True if the members are embedded sites of the nodes of an upgraded cluster.
+    pub(super) is_on_nodes: bool,
     pub(super) epoch: Epoch,
     /// Cancelled when the driver stops.
     pub(super) stopped: CancellationToken,
@@ -50,65 +34,6 @@ pub(super) struct Driver {
     state: Mutex<DriverState>,
     changed: Notify,
     marker_counter: AtomicU64,
-}
-
-/// The driver's mutable state.
-pub(super) struct DriverState {
-    pub(super) log: group::Driver,
-    pub(super) members: BTreeMap<SiteId, MemberState>,
-    /// The current or incoming leader.
-    pub(super) leader_state: Option<LeaderState>,
-    /// Unresolved prepared transactions in the log, with the index of their batch.
-    pub(super) in_doubt: BTreeMap<PreparedName, (Index, Arc<TransactionWork>)>,
-    /// Number of callers that have paused the creation of batches.
-    pub(super) pauses: usize,
-    /// A member that has committed transactions that are missing from the log.
-    pub(super) conflict: Option<SiteId>,
-    /// The name of the member that has promised a later epoch to another driver, which fences this driver.
-    pub(super) fenced_by: Option<String>,
-    queue: VecDeque<Proposal>,
-    /// Recent batches, each with the byte offset at which it starts.
-    recent_batches: VecDeque<(u64, Batch)>,
-    /// Total bytes of this epoch's batches.
-    written_bytes: u64,
-    /// A sample of batch indexes, each with the byte offset at which it ends. Used to bound the log size.
-    size_samples: VecDeque<(u64, Index)>,
-    commit_waiters: VecDeque<(Index, oneshot::Sender<Index>)>,
-    /// For each batch, the number of entries that the leader has not finished committing locally.
-    pending_on_leader: BTreeMap<Index, usize>,
-}
-
-/// The driver's state for one member, apart from its log position.
-pub(super) struct MemberState {
-    pub(super) member: Arc<Member>,
-    /// Cancelled when the member stops following the log.
-    pub(super) session: CancellationToken,
-    /// Index of the last batch applied to the member's rows.
-    pub(super) applied: Index,
-    /// The error that prevents the member from replicating or applying the log.
-    pub(super) problem: Option<Error>,
-    /// Time at which the last successful probe was sent.
-    pub(super) last_probe_sent: Option<Instant>,
-    pub(super) latency: Option<Duration>,
-    pub(super) up_since: Option<Instant>,
-    pub(super) crashes: u32,
-    /// The member's last known statement size limit.
-    pub(super) statement_limit: Option<usize>,
-}
-
-/// One member's period as leader.
-#[derive(Clone)]
-pub(super) struct LeaderState {
-    pub(super) member: SiteId,
-    pub(super) ended: CancellationToken,
-}
-
-/// An entry waiting for its batch, or a request for a batch without an entry.
-pub(super) struct Proposal {
-    entry: Option<Entry>,
-    bytes: Vec<u8>,
-    has_ddl: bool,
-    commit_sender: oneshot::Sender<Index>,
 }
 
 /// A committed entry. Members do not apply its batch until this is dropped.
@@ -126,34 +51,13 @@ impl Driver {
         epochs: Arc<Epochs>,
         rollbacks: RollbackDetector,
     ) -> Arc<Self> {
-        let member_state = |member: Arc<Member>| MemberState {
-            member,
-            session: stopped.child_token(),
-            applied: 0,
-            problem: None,
-            last_probe_sent: None,
-            latency: None,
-            up_since: None,
-            crashes: 0,
-            statement_limit: None,
-        };
+        let is_on_nodes =
+            setup.is_in_cluster() && setup.is_upgraded() && members.iter().all(|member| member.is_embedded());
         let epoch = log.epoch();
-        let state = Mutex::new(DriverState {
-            log,
-            members: members.into_iter().map(|member| (member.id(), member_state(member))).collect(),
-            leader_state: None,
-            in_doubt: BTreeMap::new(),
-            pauses: 0,
-            conflict: None,
-            fenced_by: None,
-            queue: VecDeque::new(),
-            recent_batches: VecDeque::new(),
-            written_bytes: 0,
-            size_samples: VecDeque::new(),
-            commit_waiters: VecDeque::new(),
-            pending_on_leader: BTreeMap::new(),
-        });
+        let state = Mutex::new(DriverState::new(log, members, &stopped));
         Arc::new(Driver {
+            latest_setup: Mutex::new(setup.clone()),
+            is_on_nodes,
             setup,
             epoch,
             stopped,
@@ -168,6 +72,30 @@ impl Driver {
     /// Returns the group's name.
     pub(super) fn name(&self) -> &str {
         &self.setup.group.name
+    }
+
+    /// Returns the configuration that has the current members.
+    pub(super) fn latest_setup(&self) -> Arc<DriverSetup> {
+        self.latest_setup.lock().clone()
+    }
+
+    pub(super) fn set_latest_setup(&self, setup: Arc<DriverSetup>) {
+        *self.latest_setup.lock() = setup;
+    }
+
+    /// See [`MemberHandle::is_resident`](super::leader::MemberHandle::is_resident).
+    pub(super) fn is_resident(&self, member: SiteId) -> bool {
+        self.is_on_nodes && self.latest_setup().is_local(member)
+    }
+
+    /// Adds the state of a joining member.
+    pub(super) fn add_member(&self, state: &mut DriverState, member: Arc<Member>) {
+        state.members.insert(member.id(), MemberState::new(member, &self.stopped));
+    }
+
+    /// Keeps all future batches in the members' logs until the result is dropped.
+    pub(super) fn pin_log(&self) -> LogPin {
+        self.state.lock().pin_log()
     }
 
     /// Calls a function with read access to the state.
@@ -237,13 +165,28 @@ impl Driver {
     /// stops.
     pub(super) async fn log(&self, leadership: &CancellationToken, entry: Option<Entry>) -> Result<LoggedEntry<'_>> {
         let bytes = entry.as_ref().map(|entry| entry::encode_into(entry, vec![])).transpose()?.unwrap_or_default();
-        let ((commit_sender, index), has_ddl) = (oneshot::channel(), entry.as_ref().is_some_and(Entry::has_ddl));
+        self.propose(leadership, entry, bytes).await
+    }
+
+    /// Like [`Driver::log`], for a part of a transaction that has pinned the log. Returns the index of its batch.
+    pub(super) async fn log_part(&self, leadership: &CancellationToken, part: Part) -> Result<Index> {
+        let bytes = off_runtime(move || entry::encode_into(&part, vec![])).await?;
+        Ok(self.propose(leadership, None, bytes).await?.index)
+    }
+
+    async fn propose(
+        &self,
+        leadership: &CancellationToken,
+        entry: Option<Entry>,
+        bytes: Vec<u8>,
+    ) -> Result<LoggedEntry<'_>> {
+        let (commit_sender, index) = oneshot::channel();
         self.update_state(|state| {
             // Check under the lock, so that the next leader's first batch is ordered after this entry.
             if leadership.is_cancelled() {
                 return Err(self.leader_lost());
             }
-            state.queue.push_back(Proposal { entry, bytes, has_ddl, commit_sender });
+            state.enqueue(entry, bytes, commit_sender);
             Ok(())
         })?;
         match self.stopped.run_until_cancelled(index).await {
@@ -274,15 +217,26 @@ impl Driver {
 
     /// Returns the error for an unknown commit outcome (40003).
     pub(super) fn unknown_outcome(&self, reason: &str) -> Error {
-        let message = format!("the outcome of a commit in replica group \"{}\" is unknown: {reason}", self.name());
-        Error::new(ErrorKind::StatementCompletionUnknown, message)
-            .hint("Check whether the transaction took effect before retrying it.")
-            .indeterminate()
+        unknown_outcome(self.name(), reason)
     }
 }
 
+/// Returns the error for an unknown commit outcome (40003).
+pub(crate) fn unknown_outcome(group: &str, reason: &str) -> Error {
+    let message = format!("the outcome of a commit in replica group \"{group}\" is unknown: {reason}");
+    Error::new(ErrorKind::StatementCompletionUnknown, message)
+        .hint("Check whether the transaction took effect before retrying it.")
+        .indeterminate()
+}
+
+/// Returns true for the errors of [`unavailable`] and [`Member::annotate_error`], which a working host reports. Only the
+/// message distinguishes them from a lost connection, because the encoding of errors is fixed across releases.
+pub(crate) fn is_group_outage(error: &Error) -> bool {
+    ["replica group \"", "member \""].iter().any(|prefix| error.message().starts_with(prefix))
+}
+
 /// Returns the error for an unavailable group (08006).
-pub(super) fn unavailable(group: &str, reason: impl std::fmt::Display) -> Error {
+pub(crate) fn unavailable(group: &str, reason: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::SiteUnavailable, format!("replica group \"{group}\" is unavailable: {reason}"))
         .hint("Run SELECT * FROM atoll.group_members to see the state of each member.")
 }
@@ -294,178 +248,15 @@ pub(super) async fn run_to_completion<T: Send + 'static>(
     tokio::spawn(work).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
 }
 
+/// Runs CPU-heavy work on a blocking thread.
+pub(super) async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))
+}
+
 impl Drop for LoggedEntry<'_> {
     fn drop(&mut self) {
-        let mut state = self.driver.state.lock();
-        let remaining = state.pending_on_leader.entry(self.index).or_insert(1);
-        *remaining -= 1;
-        if *remaining == 0 {
-            state.pending_on_leader.remove(&self.index);
-            drop(state);
+        if self.driver.state.lock().finish_on_leader(self.index) {
             self.driver.changed.notify_waiters();
         }
-    }
-}
-
-impl DriverState {
-    /// Returns the state of one of the driver's members.
-    pub(super) fn member_mut(&mut self, member: SiteId) -> &mut MemberState {
-        self.members.get_mut(&member).expect("a driver's members are fixed, and tasks run only for those members")
-    }
-
-    /// Returns the members whose protocol state satisfies `predicate`.
-    pub(super) fn members_where(&self, predicate: fn(&Progress) -> bool) -> impl Iterator<Item = &MemberState> {
-        self.members
-            .values()
-            .filter(move |member_state| self.log.progress(member_state.member.id()).is_some_and(predicate))
-    }
-
-    /// Returns true if the member responds, but its data is lost or stale and its rebuild has not started.
-    pub(super) fn lacks_data(&self, member: SiteId) -> bool {
-        self.log.progress(member).is_some_and(Progress::lacks_data)
-    }
-
-    /// Returns the current or incoming leader.
-    pub(super) fn leader(&self) -> Option<SiteId> {
-        self.leader_state
-            .as_ref()
-            .filter(|leadership| !leadership.ended.is_cancelled())
-            .map(|leadership| leadership.member)
-    }
-
-    /// Returns the index of the last batch that members may apply.
-    pub(super) fn apply_limit(&self) -> Index {
-        self.pending_on_leader.keys().next().map_or(Index::MAX, |index| index - 1).min(self.log.committed())
-    }
-
-    /// Returns true if an idle member should start a new batch.
-    pub(super) fn is_batch_due(&self, member: SiteId) -> bool {
-        !self.queue.is_empty() && self.pauses == 0 && self.log.progress(member).is_some_and(Progress::votes)
-    }
-
-    /// Creates a batch from the queued proposals.
-    pub(super) fn create_batch(&mut self, max_log_bytes: u64) -> Result<()> {
-        let (mut count, mut bytes) = (0, 0);
-        for (position, proposal) in self.queue.iter().enumerate() {
-            if position > 0 && (bytes >= MAX_BATCH_BYTES || proposal.has_ddl || self.queue[0].has_ddl) {
-                break;
-            }
-            (count, bytes) = (position + 1, bytes + proposal.bytes.len());
-        }
-        let Some(index) = (count > 0).then(|| self.log.propose()).flatten() else { return Ok(()) };
-        let proposals: Vec<Proposal> = self.queue.drain(..count).collect();
-        proposals
-            .iter()
-            .filter_map(|proposal| proposal.entry.as_ref())
-            .for_each(|entry| self.track_in_doubt(index, entry));
-        let header = Header {
-            epoch: self.log.epoch(),
-            leader: self.leader_state.as_ref().map(|leadership| leadership.member),
-            checkpoint: self.in_doubt.values().map(|(prepared, _)| prepared - 1).min().unwrap_or(index),
-            has_ddl: proposals[0].has_ddl,
-        };
-        let batch = Batch::new(index, &header, proposals.iter().map(|proposal| proposal.bytes.as_slice()))?;
-        self.pending_on_leader.insert(index, count);
-        self.commit_waiters.extend(proposals.into_iter().map(|proposal| (index, proposal.commit_sender)));
-        let start_offset = self.written_bytes;
-        self.written_bytes += batch.body.len() as u64 + BATCH_OVERHEAD_BYTES;
-        self.recent_batches.push_back((start_offset, batch));
-        self.limit_log_size(index, max_log_bytes);
-        Ok(())
-    }
-
-    /// Updates the set of in-doubt transactions for a log entry.
-    pub(super) fn track_in_doubt(&mut self, index: Index, entry: &Entry) {
-        match entry {
-            Entry::Prepare(name, work) => drop(self.in_doubt.insert(name.clone(), (index, work.clone()))),
-            Entry::Commit { resolves: Some(name), .. } | Entry::Abort(name) => drop(self.in_doubt.remove(name)),
-            Entry::Commit { resolves: None, .. } => {}
-        }
-    }
-
-    fn limit_log_size(&mut self, last: Index, max_log_bytes: u64) {
-        if self.size_samples.back().is_none_or(|(bytes, _)| self.written_bytes - bytes > max_log_bytes / 16) {
-            self.size_samples.push_back((self.written_bytes, last));
-        }
-        // Do not expire the log while a member is being rebuilt. Otherwise that member would fall behind the retained
-        // log and need another rebuild.
-        let is_being_rebuilt = |p: &Progress| p.is_rebuilding() || p.follows() && p.role == MemberRole::Learner;
-        let has_rebuilding_member = self.members_where(is_being_rebuilt).next().is_some();
-        while let Some((_, index)) =
-            self.size_samples.pop_front_if(|(bytes, _)| self.written_bytes - *bytes > max_log_bytes)
-        {
-            if !has_rebuilding_member {
-                self.log.expire(index);
-            }
-        }
-    }
-
-    /// Returns the batches from `first` to `last`, limited to about [`MAX_TRANSFER_BYTES`] bytes. Returns `None` if
-    /// `first` is not in memory.
-    pub(super) fn recent_batches(&self, first: Index, last: Index) -> Option<Vec<Batch>> {
-        let mut bytes = 0;
-        let fits = |batch: &&Batch| {
-            let previous_bytes = bytes;
-            bytes += batch.body.len();
-            batch.index <= last && previous_bytes < MAX_TRANSFER_BYTES
-        };
-        Some(
-            self.recent_batches
-                .range(self.cache_position(first)?..)
-                .map(|(_, batch)| batch)
-                .take_while(fits)
-                .cloned()
-                .collect(),
-        )
-    }
-
-    fn cache_position(&self, index: Index) -> Option<usize> {
-        let position = usize::try_from(index.checked_sub(self.recent_batches.front()?.1.index)?).ok()?;
-        (position < self.recent_batches.len()).then_some(position)
-    }
-
-    /// Returns the number of batches by which a member lags behind the most advanced voter, or 0 if the lag is
-    /// negligible.
-    pub(super) fn lag(&self, member_state: &MemberState) -> Index {
-        let voters = self.members_where(Progress::votes).filter(|other| other.problem.is_none());
-        let Some(most_advanced) = voters.max_by_key(|other| other.applied) else { return 0 };
-        let (batches, bytes) = (
-            most_advanced.applied.saturating_sub(member_state.applied),
-            self.backlog(member_state).saturating_sub(self.backlog(most_advanced)),
-        );
-        if batches <= NEGLIGIBLE_LAG && bytes <= MAX_BATCH_BYTES as u64 { 0 } else { batches }
-    }
-
-    /// Returns the number of bytes in memory that a member has not applied yet.
-    pub(super) fn backlog(&self, member_state: &MemberState) -> u64 {
-        let first = self.recent_batches.front().map_or(0, |(_, batch)| batch.index);
-        let next = self.cache_position(first.max(member_state.applied + 1));
-        next.map_or(0, |position| self.written_bytes - self.recent_batches[position].0)
-    }
-
-    /// Notifies the proposers of committed batches, and evicts batches that are no longer needed in memory.
-    fn complete_committed(&mut self) {
-        let committed = self.log.committed();
-        while let Some((index, waiter)) = self.commit_waiters.pop_front_if(|(index, _)| *index <= committed) {
-            // The proposer waits for as long as the driver runs, so a failed send can be ignored.
-            let _ = waiter.send(index);
-        }
-        let applied = self.members_where(Progress::follows).map(|member_state| member_state.applied).min().unwrap_or(0);
-        let written = self.written_bytes;
-        let is_evictable = |(start_offset, batch): &mut (u64, Batch)| {
-            batch.index <= committed
-                && (batch.index <= applied || written - *start_offset > MAX_CACHED_BYTES + batch.body.len() as u64)
-        };
-        while self.recent_batches.pop_front_if(is_evictable).is_some() {}
-    }
-}
-
-impl MemberState {
-    /// Returns true if the member has recently responded to a probe and has no known problem.
-    pub(super) fn is_healthy(&self, probe_timeout: Duration) -> bool {
-        let has_responded = self
-            .last_probe_sent
-            .is_some_and(|sent| sent.elapsed() < probe_timeout + 2 * self.latency.unwrap_or_default());
-        has_responded && self.problem.is_none() && !self.member.site.is_down()
     }
 }

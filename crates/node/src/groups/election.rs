@@ -11,28 +11,23 @@ use super::apply::abort_leftover_prepared;
 use super::definitions;
 use super::driver::{Driver, DriverState, LeaderState, MemberState};
 use super::leader::{Leader, MemberHandle};
-use super::replay::{MemberReplicas, Replay};
 use super::supervise::SupervisedGroup;
 use crate::time::wall_clock;
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_ports::group::GroupElection;
-use atoll_ports::site::BranchOptions;
 use atoll_protocol::election::nomination::{Candidate, Nomination, NominationRequest, Policy, Position};
 use atoll_protocol::group::Progress;
 use atoll_protocol::membership::State as Liveness;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 /// Delay before trying the next nominee after one has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Delay after choosing a nominee whose session or driver is ending. Without it, the loop would never yield to the task
 /// that records the failure.
 const YIELD_DELAY: Duration = Duration::from_millis(1);
-/// Time that open transactions have to finish during a leadership transfer.
-const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Percentage by which another member must be faster for the `seer` policy to replace the leader.
 const SEER_MARGIN_PERCENT: u32 = 20;
 
@@ -41,8 +36,11 @@ const SEER_MARGIN_PERCENT: u32 = 20;
 pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconcile: bool) -> Result<()> {
     let setup = &driver.setup;
     let previous = recover_in_doubt(&driver).await?;
-    let local = setup.members.iter().copied().find(|member| setup.is_local(*member) && setup.is_in_cluster());
-    let mut preferred = local.or(previous).or(setup.members.first().copied());
+    // A member that is still joining cannot lead, and one that is leaving should not.
+    let mut members = setup.members.clone();
+    driver.with_state(|state| members.retain(|member| state.log.config().members.contains(member)));
+    let local = members.iter().copied().find(|member| setup.is_local(*member) && setup.is_in_cluster());
+    let mut preferred = local.or(previous.filter(|member| members.contains(member))).or(members.first().copied());
     // A new driver contacts all members concurrently, so the preferred member may not have responded yet. Wait briefly
     // for it.
     let has_responded = |state: &DriverState| {
@@ -54,8 +52,9 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
         })
     };
     let _ = timeout(setup.options.failure_timeout, driver.wait_until(|state| has_responded(state).then_some(()))).await;
-    let (mut failed, mut requested, mut is_consistent) = (BTreeSet::new(), group.requested_leader.subscribe(), false);
+    let (mut failed, mut is_consistent) = (BTreeSet::new(), false);
     loop {
+        preferred = group.requested_leader.lock().take().or(preferred);
         let nominee = driver.wait_until(|state| choose_nominee(&driver, state, preferred, &failed)).await;
         let ended = driver.stopped.child_token();
         let member = driver.update_state(|state| {
@@ -85,10 +84,6 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
                 tokio::select! {
                     () = guard.0.ended.cancelled() => {}
                     () = guard.0.abort_orphans() => {}
-                    Ok(()) = requested.changed() => {
-                        preferred = *requested.borrow_and_update();
-                        drain(&guard.0).await;
-                    }
                 }
             }
             Err(error) => {
@@ -113,15 +108,6 @@ impl Drop for LeadershipGuard {
     }
 }
 
-/// Stops new transactions on a leader and waits briefly for the open ones to finish.
-pub(super) async fn drain(handle: &MemberHandle) {
-    handle.driver.setup.leader_slot.vacate(handle);
-    let started_at = Instant::now();
-    while handle.open_branch_count() > 0 && started_at.elapsed() < DRAIN_TIMEOUT && !handle.ended.is_cancelled() {
-        sleep(Duration::from_millis(2)).await;
-    }
-}
-
 /// Reads the in-doubt transactions from the log that the driver adopted at startup, and returns the last leader.
 async fn recover_in_doubt(driver: &Driver) -> Result<Option<SiteId>> {
     let adopted = |state: &DriverState| {
@@ -133,7 +119,7 @@ async fn recover_in_doubt(driver: &Driver) -> Result<Option<SiteId>> {
         return Ok(None);
     }
     let header = member.store.batches(last, last).await?[0].header()?;
-    let mut next = header.checkpoint + 1;
+    let mut next = header.resolved_through() + 1;
     while next <= last {
         for batch in member.store.batches(next, last).await? {
             let entries = batch.entries()?;
@@ -161,8 +147,9 @@ fn choose_nominee(
         })
     };
     let by_policy = |failed: &BTreeSet<SiteId>| nominate(driver, state, driver.setup.policy, None, failed).0;
-    let preferred = preferred
-        .filter(|member| is_eligible(member) && !failed.contains(member) && driver.setup.members.contains(member));
+    let preferred = preferred.filter(|member| {
+        is_eligible(member) && !failed.contains(member) && driver.latest_setup().members.contains(member)
+    });
     preferred.or_else(|| by_policy(failed)).or_else(|| by_policy(&BTreeSet::new()))
 }
 
@@ -174,7 +161,7 @@ fn nominate(
     incumbent: Option<SiteId>,
     failed: &BTreeSet<SiteId>,
 ) -> (Option<SiteId>, Vec<(String, String)>) {
-    let members = driver.setup.ordered_members(state);
+    let members = driver.latest_setup().ordered_members(state);
     // Policies identify candidates by number, so use their positions in the list.
     let number = |member: &SiteId| {
         members
@@ -231,31 +218,17 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
         in_flight: Arc::default(),
         prepared: Default::default(),
         inherited,
+        activity: Default::default(),
     };
     for (name, (_, work)) in in_doubt {
-        let options = BranchOptions::default();
-        let branch = handle.begin(options).await?;
-        let replayed = async {
-            let mut replicas = MemberReplicas::read(member, &*member.store.begin_read_only().await?).await?;
-            let mut replay = Replay::new(member, &*branch, &mut replicas);
-            replay.replay_ops(&work.ops).await?;
-            replay.flush().await?;
-            replay.reacquire_locks(&work.locks).await
-        };
-        handle.call(replayed).await?;
-        let staged = leader.stage(branch, work, options).await?;
-        leader.prepared.lock().insert(name, Arc::new(Some(staged).into()));
+        leader.inherit(name, work).await?;
     }
     Ok(leader)
 }
 
-/// Runs an election and transfers leadership to the winner. The policy `member:NAME` excludes all other members.
-pub(super) async fn elect(
-    leader: &Leader,
-    policy: Option<&str>,
-    requested: &watch::Sender<Option<SiteId>>,
-) -> Result<GroupElection> {
-    let MemberHandle { driver, member, ended, .. } = &leader.handle;
+/// Evaluates a requested election. The policy `member:NAME` excludes all other members.
+pub(super) fn evaluate(leader: &Leader, policy: Option<&str>) -> Result<(SiteId, GroupElection)> {
+    let MemberHandle { driver, member, .. } = &leader.handle;
     let chosen = policy.and_then(|policy| policy.strip_prefix("member:"));
     let policy = policy.filter(|_| chosen.is_none());
     let excluded = chosen.map(|name| other_members(driver, name)).transpose()?.unwrap_or_default();
@@ -272,19 +245,10 @@ pub(super) async fn elect(
     let nominee = nominee
         .filter(|_| has_quorum)
         .ok_or_else(|| driver.unavailable(driver.with_state(super::status::describe_missing_quorum)))?;
-    if nominee != member.id() {
-        requested.send_replace(Some(nominee));
-        ended.cancelled().await;
-    }
-    let new_leader =
-        driver.setup.leader_slot.leader().await.ok_or_else(|| driver.unavailable("no leader was elected"))?;
-    let (previous, leader) = (Some(member.name.clone()), new_leader.handle.member.name.clone());
-    if let Some(name) = chosen.filter(|name| **name != leader) {
-        return Err(cannot_lead(name));
-    }
+    let leader = driver.with_state(|state| state.members[&nominee].member.name.clone());
     let (policy, candidates) =
         chosen.map_or((policy.to_string(), candidates), |name| (format!("member:{name}"), vec![]));
-    Ok(GroupElection { policy, previous_leader: previous, leader, candidates })
+    Ok((nominee, GroupElection { policy, previous_leader: Some(member.name.clone()), leader, candidates }))
 }
 
 /// Returns the members except the one with this name, which must exist.
@@ -300,7 +264,7 @@ fn other_members(driver: &Driver, name: &str) -> Result<BTreeSet<SiteId>> {
     })
 }
 
-fn cannot_lead(member: &str) -> Error {
+pub(crate) fn cannot_lead(member: &str) -> Error {
     Error::new(ErrorKind::NotInPrerequisiteState, format!("member \"{member}\" cannot become the leader"))
         .detail("It is down or has not caught up.")
 }

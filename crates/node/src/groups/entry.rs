@@ -3,8 +3,10 @@
 //! A batch consists of a format byte, a [`Header`] and entries, encoded with `postcard`. The order of enum variants is
 //! therefore part of the format.
 //!
-//! Invariant: an [`Entry::Commit`] contains all of its operations, even if it was prepared earlier, so applying it
-//! needs no other batch.
+//! A large transaction logs its operations in [`Part`]s while it runs. Each part is a batch without entries.
+//!
+//! Invariant: an [`Entry::Commit`] lists all of its operations and parts, even if it was prepared earlier, so applying
+//! it needs no other entry.
 
 use super::footprint::Footprint;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteId, Table, Value};
@@ -17,6 +19,8 @@ use std::sync::Arc;
 
 /// Format version of everything that members store.
 const FORMAT: u8 = 1;
+/// Format version of a batch whose header is followed by a [`HeaderExtension`].
+const EXTENDED_FORMAT: u8 = 2;
 
 /// The header of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -25,11 +29,62 @@ pub(super) struct Header {
     pub(super) epoch: Epoch,
     /// The current or incoming leader at that time.
     pub(super) leader: Option<SiteId>,
-    /// An index that precedes the prepare entry of every transaction that is still in doubt after this batch.
+    /// An index that precedes the prepare entry and the parts of every transaction that can commit after this batch.
     pub(super) checkpoint: Index,
-    /// True if the batch's only entry contains DDL, which some servers run outside transactions.
+    /// True if the batch's only entry may contain DDL, which some servers run outside transactions.
     pub(super) has_ddl: bool,
+    /// Present while the log retains parts.
+    #[serde(skip)]
+    pub(super) extension: Option<HeaderExtension>,
 }
+
+/// The header fields that only a log with parts needs.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct HeaderExtension {
+    /// See [`Header::resolved_through`].
+    pub(super) resolved_through: Index,
+    /// True if the batch holds a [`Part`].
+    pub(super) is_part: bool,
+}
+
+impl Header {
+    /// Returns an index that precedes the prepare entry of every transaction that is still in doubt after this batch.
+    pub(super) fn resolved_through(&self) -> Index {
+        self.extension.map_or(self.checkpoint, |extension| extension.resolved_through)
+    }
+
+    fn is_part(&self) -> bool {
+        self.extension.is_some_and(|extension| extension.is_part)
+    }
+}
+
+/// Consecutive operations and locks of a transaction. They have no effect until an entry refers to them.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Part {
+    pub(super) ops: Vec<Op>,
+    pub(super) locks: Vec<Lock>,
+}
+
+/// A number of operations and locks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Extent {
+    pub(super) ops: usize,
+    pub(super) locks: usize,
+}
+
+impl Part {
+    pub(super) fn extent(&self) -> Extent {
+        Extent { ops: self.ops.len(), locks: self.locks.len() }
+    }
+
+    pub(super) fn truncate(&mut self, extent: Extent) {
+        self.ops.truncate(extent.ops);
+        self.locks.truncate(extent.locks);
+    }
+}
+
+/// Keeps the batches after an index in the log until it is dropped.
+pub(super) type LogPin = Arc<Index>;
 
 /// A commit marker: a row that a transaction writes on the leader before it is logged. The row exists if and only if
 /// the transaction has committed there.
@@ -56,6 +111,15 @@ pub(super) struct TransactionWork {
     pub(super) ops: Arc<Vec<Op>>,
     pub(super) locks: Vec<Lock>,
     pub(super) footprint: Footprint,
+    #[serde(skip)]
+    pub(super) _pin: Option<LogPin>,
+}
+
+impl TransactionWork {
+    /// Returns the lowest index of a batch that holds one of the transaction's parts.
+    pub(super) fn first_part(&self) -> Option<Index> {
+        self.ops.iter().map_while(|op| if let Op::Part(index, _) = op { Some(*index) } else { None }).min()
+    }
 }
 
 /// A change to a replica.
@@ -72,6 +136,8 @@ pub(super) enum Op {
     BuildIndex(FragmentId, IndexId),
     Clear(FragmentId),
     Purge(FragmentId),
+    /// The start of the part in an earlier batch. The rest was rolled back. Parts precede an entry's other operations.
+    Part(Index, Extent),
 }
 
 /// The change to one key.
@@ -93,7 +159,7 @@ pub(super) enum Lock {
 }
 
 impl Entry {
-    /// Returns true if applying the entry runs DDL.
+    /// Returns true if applying the entry may run DDL.
     pub(super) fn has_ddl(&self) -> bool {
         matches!(self, Entry::Commit { ops, .. } if ops.iter().any(|op| !matches!(op, Op::Write(..))))
     }
@@ -142,19 +208,41 @@ pub(super) struct Batch {
 impl Batch {
     /// Builds a batch from entries that were already encoded with [`encode_into`].
     pub(super) fn new<'a>(index: Index, header: &Header, entries: impl Iterator<Item = &'a [u8]>) -> Result<Batch> {
-        let mut body = encode(header)?;
+        let mut body = match &header.extension {
+            Some(extension) => encode_into(&(header, extension), vec![EXTENDED_FORMAT])?,
+            None => encode(header)?,
+        };
         entries.for_each(|entry| body.extend_from_slice(entry));
         Ok(Batch { index, body: body.into() })
     }
 
     pub(super) fn header(&self) -> Result<Header> {
-        Ok(decode_prefix(strip_version(&self.body)?)?.0)
+        Ok(self.split()?.0)
+    }
+
+    fn split(&self) -> Result<(Header, &[u8])> {
+        let Some((&EXTENDED_FORMAT, rest)) = self.body.split_first() else {
+            return decode_prefix(strip_version(&self.body)?);
+        };
+        let ((header, extension), rest) = decode_prefix::<(Header, HeaderExtension)>(rest)?;
+        Ok((Header { extension: Some(extension), ..header }, rest))
+    }
+
+    /// Returns the start of the part that the batch holds.
+    pub(super) fn part(&self, extent: Extent) -> Result<Part> {
+        let (header, rest) = self.split()?;
+        if !header.is_part() {
+            return Err(corruption_error(format!("batch {} holds no part of a transaction", self.index)));
+        }
+        let (mut part, _) = decode_prefix::<Part>(rest)?;
+        part.truncate(extent);
+        Ok(part)
     }
 
     pub(super) fn entries(&self) -> Result<Vec<Entry>> {
-        let (_, mut rest) = decode_prefix::<Header>(strip_version(&self.body)?)?;
+        let (header, mut rest) = self.split()?;
         let mut entries = vec![];
-        while !rest.is_empty() {
+        while !rest.is_empty() && !header.is_part() {
             let (entry, remainder) = decode_prefix(rest)?;
             entries.push(entry);
             rest = remainder;
@@ -182,7 +270,7 @@ fn strip_version(bytes: &[u8]) -> Result<&[u8]> {
     match bytes.split_first() {
         Some((&FORMAT, rest)) => Ok(rest),
         Some((format, _)) => Err(Error::unsupported(format!(
-            "the log of a replica group has format {format}, but this version of Atoll supports only format {FORMAT}"
+            "the log of a replica group has format {format}, which this version of Atoll does not support"
         ))
         .hint("Start the version of Atoll that wrote it, or a newer one.")),
         None => Err(corruption_error("a record is empty")),
@@ -201,6 +289,21 @@ pub(super) fn corruption_error(reason: impl std::fmt::Display) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn part_encoding_is_stable() -> Result<()> {
+        let extension = Some(HeaderExtension { resolved_through: 4, is_part: true });
+        let header = Header { epoch: 5, leader: None, checkpoint: 3, has_ddl: false, extension };
+        let part = Part { ops: vec![Op::Clear(FragmentId(7)), Op::Clear(FragmentId(8))], locks: vec![] };
+        let batch = Batch::new(4, &header, [encode_into(&part, vec![])?.as_slice()].into_iter())?;
+        assert_eq!(batch.body[..], [2_u8, 5, 0, 3, 0, 4, 1, 2, 3, 7, 3, 8, 0]);
+        assert_eq!((batch.header()?, batch.entries()?.len()), (header, 0));
+
+        let extent = Extent { ops: 1, locks: 0 };
+        assert!(matches!(batch.part(extent)?.ops[..], [Op::Clear(FragmentId(7))]));
+        assert_eq!(encode_into(&Op::Part(4, extent), vec![])?, [5, 4, 1, 0]);
+        Ok(())
+    }
 
     /// Members store these bytes. New variants must be appended, and existing ones must not change.
     #[test]
@@ -229,7 +332,7 @@ mod tests {
             Entry::Abort(name),
         ];
         let encoded = entries.iter().map(|entry| encode_into(entry, vec![])).collect::<Result<Vec<_>>>()?;
-        let header = Header { epoch: 5, leader: Some(SiteId(9)), checkpoint: 3, has_ddl: true };
+        let header = Header { epoch: 5, leader: Some(SiteId(9)), checkpoint: 3, has_ddl: true, extension: None };
         let batch = Batch::new(4, &header, encoded.iter().map(Vec::as_slice))?;
         let hex: String = batch.body.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, include_str!("entry.hex").trim_end());
@@ -238,7 +341,7 @@ mod tests {
 
         let truncated = Batch { index: 4, body: batch.body.slice(..batch.body.len() - 1) };
         assert_eq!(truncated.entries().map(drop).map_err(|error| error.kind()), Err(ErrorKind::DataCorrupted));
-        let newer_format = Batch { index: 4, body: vec![FORMAT + 1].into() };
+        let newer_format = Batch { index: 4, body: vec![EXTENDED_FORMAT + 1].into() };
         assert_eq!(newer_format.header().map_err(|error| error.kind()), Err(ErrorKind::NotSupported));
         Ok(())
     }

@@ -1,31 +1,31 @@
 //! Assigns epochs to the successive drivers of a replica group. A driver orders the group's log. It first *seals* each
 //! member, which makes the member promise to reject older epochs.
 //!
-//! The upper 32 bits of an epoch are the node's incarnation number. A restored data directory repeats incarnation
-//! numbers, so the lower 32 bits start at a random value, and a starting process skips past the epochs that it finds on
-//! members.
+//! The upper 32 bits of an epoch are the *generation*: that of the host's assignment, or else the node's incarnation
+//! number. A restored data directory repeats generations, so the lower 32 bits start at a random value, and a new host
+//! skips past the epochs that it finds on members.
 //!
-//! Invariants: epochs increase. If another driver fences this process on a member that this process had already sealed,
-//! this process does not skip past that driver's epoch. Otherwise the two would keep fencing each other.
+//! Invariants: epochs increase. If another driver fences this host on a member that this host had already sealed,
+//! this host does not skip past that driver's epoch. Otherwise the two would keep fencing each other.
 
 use atoll_model::SiteId;
 use atoll_protocol::group::Epoch;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
-/// The epochs of one group in this process.
+/// The epochs of one group on this host.
 #[derive(Default)]
 pub(super) struct Epochs {
     last: Mutex<Epoch>,
-    /// The members that a driver of this process has sealed.
+    /// The members that a driver of this host has sealed.
     sealed: Mutex<BTreeSet<SiteId>>,
 }
 
 impl Epochs {
     /// Returns the epoch of the next driver.
-    pub(super) fn next(&self, incarnation: u32) -> Epoch {
-        let (mut last, incarnation) = (self.last.lock(), u64::from(incarnation));
-        *last = if *last >> 32 < incarnation { random_first_epoch(incarnation) } else { *last + 1 };
+    pub(super) fn next(&self, generation: u32) -> Epoch {
+        let (mut last, generation) = (self.last.lock(), u64::from(generation));
+        *last = if *last >> 32 < generation { random_first_epoch(generation) } else { *last + 1 };
         *last
     }
 
@@ -33,7 +33,7 @@ impl Epochs {
         self.sealed.lock().insert(member);
     }
 
-    /// Makes the next epoch greater than the one that `member` promised, unless this process had already sealed that
+    /// Makes the next epoch greater than the one that `member` promised, unless this host had already sealed that
     /// member.
     pub(super) fn advance_past(&self, member: SiteId, promised: Epoch) {
         let was_sealed = self.sealed.lock().contains(&member);
@@ -44,10 +44,10 @@ impl Epochs {
     }
 }
 
-/// Returns a random first epoch for an incarnation, leaving room for three billion later epochs in the same
-/// incarnation.
-fn random_first_epoch(incarnation: u64) -> Epoch {
-    (incarnation << 32) | u64::from(rand::random::<u32>() >> 2)
+/// Returns a random first epoch for a generation, leaving room for three billion later epochs in the same
+/// generation.
+fn random_first_epoch(generation: u64) -> Epoch {
+    (generation << 32) | u64::from(rand::random::<u32>() >> 2)
 }
 
 #[cfg(test)]

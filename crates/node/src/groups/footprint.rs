@@ -7,6 +7,10 @@
 //! transaction writes its *commit marker*, a row that records the commit on the leader. That write fails if the
 //! connection, and therefore the locks, were lost.
 //!
+//! A [resident](super::leader::MemberHandle::is_resident) leader cannot lose locks, so its footprints list only
+//! fragments. So does the footprint of a very large transaction. On any other leader, such a footprint conflicts with
+//! every commit to those fragments.
+//!
 //! Invariant: if the footprints of two commits conflict, the second writes its marker after the first has unregistered.
 //! With intact locks, the only added wait is for a response that is already in transit. A hash collision causes a wait,
 //! never a failure.
@@ -19,6 +23,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
+/// The mode of a fragment whose locked rows are not listed.
+const UNLISTED: LockMode = LockMode::NoKeyExclusive;
+
 /// The hashes and modes of a transaction's locks.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Footprint(Vec<(u64, LockMode)>);
@@ -26,7 +33,21 @@ pub(super) struct Footprint(Vec<(u64, LockMode)>);
 impl Footprint {
     /// Adds a lock on a whole fragment: shared for row writes, exclusive for DDL.
     pub(super) fn add_fragment(&mut self, fragment: FragmentId, mode: LockMode) {
-        self.0.push((hash_values(&[&Value::Int8(fragment.0.into())]), mode));
+        self.0.push((fragment_hash(fragment), mode));
+    }
+
+    /// Adds locks on unspecified rows of a fragment.
+    pub(super) fn add_unlisted(&mut self, fragment: FragmentId) {
+        let lock = (fragment_hash(fragment), UNLISTED);
+        if !self.0.iter().rev().take_while(|(_, mode)| *mode == UNLISTED).any(|other| *other == lock) {
+            self.0.push(lock);
+        }
+    }
+
+    /// Returns the footprint to register on a leader, which has only shared and exclusive locks.
+    pub(super) fn on_leader(&self, is_resident: bool) -> Footprint {
+        let unlisted = if is_resident { LockMode::Shared } else { LockMode::Exclusive };
+        Footprint(self.0.iter().map(|&(hash, mode)| (hash, if mode == UNLISTED { unlisted } else { mode })).collect())
     }
 
     /// Adds a lock on a value of the primary key or a unique index, independent of the fragment.
@@ -81,6 +102,10 @@ impl Footprint {
     }
 }
 
+fn fragment_hash(fragment: FragmentId) -> u64 {
+    hash_values(&[&Value::Int8(fragment.0.into())])
+}
+
 /// The footprints of the commits in flight on a leader.
 #[derive(Default)]
 pub(super) struct InFlightCommits {
@@ -104,6 +129,13 @@ impl InFlightCommits {
         }
     }
 
+    /// Registers a transaction that an earlier leader prepared. Such transactions do not conflict with each other, even
+    /// if their footprints do.
+    pub(super) fn register_inherited(self: &Arc<Self>, footprint: Footprint) -> InFlightGuard {
+        add_holder(&mut self.holders.lock(), &footprint);
+        InFlightGuard(self.clone(), footprint)
+    }
+
     fn try_register(&self, footprint: &Footprint) -> bool {
         let mut holders = self.holders.lock();
         let conflicts = |(hash, mode): &(u64, LockMode)| {
@@ -112,10 +144,14 @@ impl InFlightCommits {
         if footprint.0.iter().any(conflicts) {
             return false;
         }
-        for (hash, mode) in &footprint.0 {
-            holders.entry(*hash).or_default()[usize::from(*mode == LockMode::Exclusive)] += 1;
-        }
+        add_holder(&mut holders, footprint);
         true
+    }
+}
+
+fn add_holder(holders: &mut HashMap<u64, [u32; 2]>, footprint: &Footprint) {
+    for (hash, mode) in &footprint.0 {
+        holders.entry(*hash).or_default()[usize::from(*mode == LockMode::Exclusive)] += 1;
     }
 }
 
@@ -138,6 +174,19 @@ impl Drop for InFlightGuard {
 mod tests {
     use super::*;
     use futures::FutureExt as _;
+
+    #[test]
+    fn unlisted_rows_conflict_only_where_locks_can_be_lost() {
+        let (mut unlisted, mut listed) = (Footprint::default(), Footprint::default());
+        [1, 2, 1].into_iter().for_each(|fragment| unlisted.add_unlisted(FragmentId(fragment)));
+        listed.add_fragment(FragmentId(2), LockMode::Shared);
+        assert_eq!(unlisted.len(), 2);
+        for is_resident in [false, true] {
+            let in_flight = Arc::new(InFlightCommits::default());
+            let _inherited = in_flight.register_inherited(unlisted.on_leader(is_resident));
+            assert_eq!(in_flight.register(listed.clone()).now_or_never().is_some(), is_resident);
+        }
+    }
 
     #[test]
     fn conflicting_commit_waits_for_earlier_one() {

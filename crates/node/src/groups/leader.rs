@@ -8,7 +8,7 @@ use super::driver::Driver;
 use super::footprint::InFlightCommits;
 use super::member::Member;
 use atoll_model::{Error, ErrorKind, Result, SiteId};
-use atoll_ports::site::{Branch, BranchOptions, PreparedName};
+use atoll_ports::site::{ActivityTracker, Branch, BranchOptions, PreparedName};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::ops::Deref;
@@ -41,6 +41,7 @@ pub(super) struct Leader {
     pub(super) prepared: Mutex<HashMap<PreparedName, PreparedSlot>>,
     /// The prepared transactions that were inherited from an earlier leader.
     pub(super) inherited: Vec<PreparedName>,
+    pub(super) activity: ActivityTracker,
 }
 
 /// A handle for running branches on a member, valid until the member loses its role.
@@ -49,6 +50,9 @@ pub(super) struct MemberHandle {
     pub(super) driver: Arc<Driver>,
     pub(super) member: Arc<Member>,
     pub(super) ended: CancellationToken,
+    /// True if the member is an embedded site of this node in an upgraded cluster. Its branches cannot lose their locks
+    /// while other branches still acquire them.
+    pub(super) is_resident: bool,
     open_branches: Arc<OpenBranches>,
 }
 
@@ -69,7 +73,8 @@ pub(super) struct BranchGuard {
 
 impl MemberHandle {
     pub(super) fn new(driver: Arc<Driver>, member: Arc<Member>, ended: CancellationToken) -> MemberHandle {
-        MemberHandle { driver, member, ended, open_branches: Arc::default() }
+        let is_resident = driver.is_resident(member.id());
+        MemberHandle { driver, member, ended, is_resident, open_branches: Arc::default() }
     }
 
     /// Begins a branch.
@@ -77,7 +82,7 @@ impl MemberHandle {
         // A local member may commit asynchronously, because the log restores a commit that a crash undoes. A remote
         // server must still commit synchronously: it could restart and lose the commit, and the driver might not detect
         // that before the next read.
-        let synchronous_commit = !self.driver.setup.is_local(self.member.id());
+        let synchronous_commit = !self.is_resident && !self.driver.latest_setup().is_local(self.member.id());
         let branch = self.call(self.member.site.begin(BranchOptions { synchronous_commit, ..options })).await?;
         let number = self.open_branches.next_number.fetch_add(1, Ordering::Relaxed);
         self.open_branches.by_number.lock().insert(number, branch.clone());
@@ -85,9 +90,11 @@ impl MemberHandle {
         self.check(Ok(guard))
     }
 
-    /// Awaits a call to the member. Fails if the member loses its role before the call returns.
+    /// Awaits a call to the member. Fails if the member loses its role, or this node its lease, before the call returns.
     pub(super) async fn call<T>(&self, result: impl Future<Output = Result<T>>) -> Result<T> {
-        self.check(self.ended.run_until_cancelled(result).await.unwrap_or_else(|| Err(self.driver.leader_lost())))
+        let result = self.ended.run_until_cancelled(result).await.unwrap_or_else(|| Err(self.driver.leader_lost()));
+        self.driver.setup.confirm_lease().await?;
+        self.check(result)
     }
 
     /// Returns `result`, unless the member has lost its role. An unavailable member is reported as a leader change,
@@ -133,6 +140,11 @@ impl MemberHandle {
     /// Returns the number of open branches.
     pub(super) fn open_branch_count(&self) -> usize {
         self.open_branches.by_number.lock().len()
+    }
+
+    /// Returns the numbers of the open branches. A later branch has a higher number.
+    pub(super) fn open_branch_numbers(&self) -> Vec<u64> {
+        self.open_branches.by_number.lock().keys().copied().collect()
     }
 
     /// Ends the leadership because of `error`.

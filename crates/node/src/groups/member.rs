@@ -61,6 +61,14 @@ impl Member {
         self.owner.member
     }
 
+    pub(super) fn group(&self) -> SiteId {
+        self.owner.group
+    }
+
+    pub(super) fn is_embedded(&self) -> bool {
+        self.site.engine() == SiteEngine::Embedded
+    }
+
     /// Translates a replica of the group to the member's replica.
     pub(super) fn replica(&self, replica: &Replica) -> Replica {
         Replica { site: self.id(), fragment: replica.fragment, table: self.table(&replica.table) }

@@ -7,14 +7,15 @@
 //! 2. The transaction's own branch commits on the leader, which applies the entry there.
 //! 3. The other members apply the entry later.
 //!
-//! The *driver* orders the log and elects the leader. It runs on the cluster coordinator and outlives any one leader.
-//! When a leader fails, the log therefore continues, and the driver still has its contents.
+//! The *driver* orders the log and elects the leader. It runs on the group's *host* and outlives any one leader. When a
+//! leader fails but the host does not, the log therefore continues, and the driver still has its contents.
 //!
 //! The modules are:
 //!
 //! - `site`, `branch`: the `Site` and `Branch` implementations for a group.
 //! - `supervise`: starts a driver, and restarts it if the group's definition changes or the driver fails.
-//! - `roster`: the list of members.
+//! - `roster`, `reconfigure`: the list of members, and changes to it.
+//! - `record`: what a transaction has done, which is logged in parts if it is large.
 //! - `driver`: state shared by the driver's tasks, namely [`atoll_protocol::group`], batches and member status.
 //! - `replicate`, `probe`, `apply`, `rebuild`: per-member tasks for log replication, health checks, applying entries,
 //!   and rebuilding the member.
@@ -25,6 +26,8 @@
 //! - `epochs`, `rollback`, `definitions`: detect that a member or the catalog was restored from a backup.
 //! - `repair`: manual repair, by accepting data loss or rebuilding a member.
 //! - `reopen`, `salvage`: continue from a single member, or read its rows offline, after the quorum was lost.
+//! - `decisions`: the table of commit decisions.
+//! - `drain`, `handover`: planned changes of the leader or the host, which let open transactions finish.
 //! - `row_limit`: rejects rows that a member could not store.
 //! - `validate`, `check`, `status`: checks on DDL, comparison of members, and data for the system views.
 //!
@@ -39,19 +42,23 @@ mod apply;
 mod branch;
 mod check;
 mod commit;
+pub(crate) mod decisions;
 mod definitions;
+mod drain;
 mod driver;
+mod driver_state;
 mod election;
 mod entry;
 mod epochs;
-
 mod footprint;
+mod handover;
 mod leader;
+mod log_table;
 mod member;
-mod validate;
-
 mod probe;
 mod rebuild;
+mod reconfigure;
+mod record;
 mod reopen;
 mod repair;
 mod replay;
@@ -64,14 +71,19 @@ mod site;
 mod status;
 mod store;
 mod supervise;
+mod validate;
 
 pub(crate) use check::is_uncompared;
+pub(crate) use drain::WriterPause;
+pub(crate) use driver::{is_group_outage, unavailable, unknown_outcome};
+pub(crate) use election::cannot_lead;
+pub(crate) use handover::{Handover, Leadership, Urgency};
 pub(crate) use member::MemberSites;
 pub(crate) use reopen::reopen;
 pub(crate) use repair::{accept_loss, rebuild_member};
 pub(crate) use roster::Roster;
 pub(crate) use salvage::{FragmentImage, MemberImage};
-pub(crate) use site::GroupSite;
+pub(crate) use site::{GroupSite, not_hosted};
 pub(crate) use status::unavailable_info as unavailable_group;
 pub(crate) use store::log_fragment;
 pub(crate) use supervise::DriverContext;

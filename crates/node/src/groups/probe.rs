@@ -1,12 +1,15 @@
 //! Detects failed members of a replica group. Each probe is a small durable write, because a member that responds but
 //! cannot flush is useless.
 //!
+//! A member on a node is probed with reads instead, so that an idle cluster does not write, and a store that commits a
+//! large load does not appear to have failed. If such a member cannot flush, its next append times out.
+//!
 //! Invariant: the leader is deposed for not responding only if another member has responded to a later probe. A pause
 //! of this process, or of a disk that all members share, therefore does not depose it.
 
 use super::driver::{Driver, DriverState};
 use super::member::Member;
-use atoll_model::{Error, ErrorKind};
+use atoll_model::{Error, ErrorKind, Result};
 use atoll_protocol::group::Progress;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +17,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Number of probes per failure timeout of the group.
 const PROBES_PER_TIMEOUT: u32 = 4;
+/// Added time between probes while the leader is resident. No transaction then waits for a failure to be detected.
+const RESIDENT_PROBE_DELAY: Duration = Duration::from_millis(850);
 /// Maximum time for which any member may be unresponsive, as a multiple of the group's failure timeout. It is long
 /// because an unresponsive follower does not block transactions.
 const MAX_UNRESPONSIVE_FACTOR: u32 = 10;
@@ -26,21 +31,32 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     loop {
         let sent = Instant::now();
         let result = tokio::select! {
-            result = member.store.probe(driver.epoch, count) => result,
+            result = probe(&driver, &member, count) => result,
             () = probe_deadline(&driver, &member, sent) => Err(no_response_error(sent.elapsed())),
         };
         count = match result {
             Ok(count) => count,
             Err(error) => return error,
         };
+        let has_resident_leader = driver.with_state(DriverState::leader).is_some_and(|id| driver.is_resident(id));
+        let delay = if has_resident_leader { RESIDENT_PROBE_DELAY } else { Duration::ZERO };
         driver.update_state(|state| {
             let (member_state, elapsed) = (state.member_mut(member.id()), sent.elapsed());
-            member_state.last_probe_sent = Some(sent);
+            (member_state.last_probe_sent, member_state.probe_delay) = (Some(sent), delay);
             member_state.latency = Some(member_state.latency.map_or(elapsed, |previous| (previous * 7 + elapsed) / 8));
         });
-        let _ =
-            timeout(driver.setup.options.failure_timeout / PROBES_PER_TIMEOUT, member.probe_requested.notified()).await;
+        let interval = driver.setup.options.failure_timeout / PROBES_PER_TIMEOUT + delay;
+        let _ = timeout(interval, member.probe_requested.notified()).await;
     }
+}
+
+/// Probes a member once, and returns its new probe count.
+async fn probe(driver: &Driver, member: &Member, count: i64) -> Result<i64> {
+    if !driver.is_on_nodes {
+        return member.store.probe(driver.epoch, count).await;
+    }
+    let matched = driver.with_state(|state| state.log.progress(member.id()).map_or(0, |progress| progress.matched));
+    member.store.check_log(driver.epoch, matched).await.map(|()| count)
 }
 
 /// Resolves when the probe sent at `sent` has timed out.

@@ -9,6 +9,7 @@
 //! - The copied rows, commit markers (rows that record which transactions the donor committed as leader) and applied
 //!   log index come from a single snapshot.
 
+use super::decisions;
 use super::driver::{Driver, DriverState, MemberState};
 use super::member::Member;
 use super::replay::MemberReplicas;
@@ -82,12 +83,13 @@ pub(super) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()
         .await?;
     super::apply::abort_leftover_prepared(driver, member).await?;
     let definitions = store.definitions(&*store.begin_read_only().await?).await?;
-    for (fragment, _) in definitions {
+    let implicit = decisions::member_replica(member).map(|replica| replica.fragment);
+    for fragment in definitions.into_iter().map(|(fragment, _)| fragment).chain(implicit).collect::<Vec<_>>() {
         // A member's promise to reject older epochs does not apply to purges, so check this node's lease instead.
-        driver.setup.check_lease()?;
+        driver.setup.confirm_lease().await?;
         member.site.purge(fragment).await?;
     }
-    driver.setup.check_lease()?;
+    driver.setup.confirm_lease().await?;
     store.purge().await
 }
 
@@ -111,9 +113,12 @@ async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, histo
         store.update_promise_and_commit(&*branch, epoch, |_| ()).await?;
         copy_rows(driver, (&*snapshot, &donor_replicas.0[fragment]), (member, replica)).await?;
     }
+    if let Some((from, to)) = decisions::member_replica(donor).zip(decisions::member_replica(member)) {
+        copy_rows(driver, (&*snapshot, &from), (member, &to)).await?;
+    }
     drop(snapshot);
     // On an external database, a snapshot does not prevent concurrent DDL.
-    if donor.store.definitions(&*donor.store.begin_read_only().await?).await? != definitions {
+    if !donor.is_embedded() && donor.store.definitions(&*donor.store.begin_read_only().await?).await? != definitions {
         return Err(Error::new(ErrorKind::SerializationFailure, "table definitions changed during the rebuild"));
     }
     let branch = store.begin().await?;

@@ -18,7 +18,7 @@ use atoll_protocol::group::{Index, MemberRole};
 /// The maximum number of tables that the description of the loss names.
 const MAX_LISTED_TABLES: usize = 20;
 
-/// Reopens a group from `survivor`, and returns the notices for the operator. Must be called on the coordinator.
+/// Reopens a group from `survivor`, and returns the notices for the operator.
 ///
 /// # Errors
 /// `NotInPrerequisiteState` if the invariant forbids it. Without `accepts_loss`, the detail says what may be lost.

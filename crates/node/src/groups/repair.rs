@@ -1,5 +1,5 @@
 //! Repairs of a replica group that an operator requests: continuing after data loss, and rebuilding one member. The
-//! group's *driver*, which orders its log on the coordinator, carries them out.
+//! group's *driver*, which orders its log on its host, carries them out.
 //!
 //! Invariant: data loss is accepted only for a group that cannot otherwise start serving. The acceptance is recorded in
 //! the roster (the group's stored membership state) before any member is changed. After a crash between these two
@@ -12,11 +12,11 @@ use super::site::GroupSite;
 use super::store::Inspection;
 use super::supervise::{DriverSetup, SupervisedGroup};
 use super::{Roster, rebuild};
-use atoll_model::{Catalog, Error, ErrorKind, Result, SiteId};
+use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_ports::site::Site as _;
 use atoll_protocol::group::{MemberRole, Progress};
 use futures::future::join_all;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -38,7 +38,7 @@ pub(super) enum Resumption {
 }
 
 /// Recovers a group that is unavailable because it lost data. The group continues from its most advanced member and
-/// rebuilds the others. Must be called on the coordinator.
+/// rebuilds the others.
 ///
 /// Returns false, and changes nothing, if the group can recover by itself or too few members respond to commit
 /// anything.
@@ -136,24 +136,20 @@ pub(super) async fn promote(driver: &Driver, survivor: SiteId) -> Result<()> {
     promotion.await.map_err(|error| member.annotate_error(&error))
 }
 
-/// Rebuilds a member from another one, and waits until it is a voter again. Must be called on the coordinator.
+/// Rebuilds a member from another one, and waits until it is a voter again.
 ///
 /// # Errors
 /// - `UndefinedObject` if the site is not a member.
 /// - `NotInPrerequisiteState` if the member is down, or the group has no quorum without it.
 /// - `SiteUnavailable` if the rebuild was interrupted.
-pub(crate) async fn rebuild_member(
-    site: Option<Arc<GroupSite>>,
-    catalog: &Catalog,
-    group: SiteId,
-    member: SiteId,
-) -> Result<()> {
+pub(crate) async fn rebuild_member(site: &GroupSite, member: SiteId) -> Result<()> {
+    let (catalog, group) = (site.supervised().catalog(), site.id());
     let (group_name, name) = (catalog.site_name(group), catalog.site_name(member));
-    let Some(site) = site.filter(|_| catalog.storage_sites(group).contains(&member)) else {
+    if !catalog.storage_sites(group).contains(&member) {
         let message = format!("site \"{name}\" is not a member of replica group \"{group_name}\"");
         return Err(Error::new(ErrorKind::UndefinedObject, message));
-    };
-    let driver = site.leader().await?.handle.driver.clone();
+    }
+    let driver = site.leader_after_drain().await?.handle.driver.clone();
     let has_started = driver.update_state(|state| {
         let has_started = state.log.rebuild(member);
         if has_started {

@@ -1,15 +1,19 @@
 //! Replays a replica group's log entries into a member's rows and table definitions.
 //!
-//! Row images are merged by key, so any number of entries costs one lock call and one write call per fragment.
+//! Row images are merged by key, so any number of entries costs one lock call and one write call per fragment. A
+//! large transaction is replayed one part at a time.
 //!
 //! Invariant: the member has a row for a key if and only if the log implies that it should. Otherwise the replica has
 //! diverged, and the replay fails instead of overwriting it.
 
-use super::entry::{Image, Lock, Op, corruption_error};
+use super::driver::{Driver, off_runtime};
+use super::entry::{Extent, Image, Lock, Op, Part, TransactionWork, corruption_error};
 use super::member::Member;
+use super::{decisions, replicate};
 use crate::rows;
 use atoll_model::{Error, ErrorKind, FragmentId, Result, Row, Value, hash_values};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
+use atoll_protocol::group::Index;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
 
@@ -35,6 +39,7 @@ impl MemberReplicas {
             by_definition.insert(table, replica.clone());
             replicas.0.insert(*fragment, replica);
         }
+        replicas.0.extend(decisions::member_replica(member).map(|replica| (replica.fragment, replica)));
         Ok(replicas)
     }
 
@@ -45,6 +50,7 @@ impl MemberReplicas {
 
 /// Replays entries into one branch.
 pub(super) struct Replay<'a> {
+    driver: &'a Driver,
     member: &'a Member,
     branch: &'a dyn Branch,
     replicas: &'a mut MemberReplicas,
@@ -66,12 +72,48 @@ struct NetChange {
 
 impl<'a> Replay<'a> {
     /// Starts a replay. `replicas` is updated as DDL is replayed, whether or not the branch commits.
-    pub(super) fn new(member: &'a Member, branch: &'a dyn Branch, replicas: &'a mut MemberReplicas) -> Self {
-        Replay { member, branch, replicas, unwritten: BTreeMap::new() }
+    pub(super) fn new(
+        driver: &'a Driver,
+        member: &'a Member,
+        branch: &'a dyn Branch,
+        replicas: &'a mut MemberReplicas,
+    ) -> Self {
+        Replay { driver, member, branch, replicas, unwritten: BTreeMap::new() }
     }
 
     /// Replays a transaction's operations. Row changes are buffered until [`Replay::flush`].
-    pub(super) async fn replay_ops(&mut self, ops: &[Op]) -> Result<()> {
+    pub(super) async fn replay_commit(&mut self, ops: &[Op]) -> Result<()> {
+        for op in ops {
+            if let Op::Part(index, extent) = op {
+                self.replay_part(*index, *extent).await?;
+            }
+        }
+        self.replay_ops(ops).await
+    }
+
+    /// Replays a prepared transaction, and reacquires its locks.
+    pub(super) async fn recreate(&mut self, work: &TransactionWork) -> Result<()> {
+        for op in work.ops.iter() {
+            if let Op::Part(index, extent) = op {
+                let locks = self.replay_part(*index, *extent).await?;
+                self.reacquire_locks(&locks).await?;
+            }
+        }
+        self.replay_ops(&work.ops).await?;
+        self.flush().await?;
+        self.reacquire_locks(&work.locks).await
+    }
+
+    /// Writes the changes of a part, and returns its locks.
+    async fn replay_part(&mut self, index: Index, extent: Extent) -> Result<Vec<Lock>> {
+        let batches = replicate::read_batches(self.driver, index, index).await?;
+        let Part { ops, locks } = off_runtime(move || batches[0].part(extent)).await?;
+        self.replay_ops(&ops).await?;
+        self.flush().await.map(|()| locks)
+    }
+
+    /// Replays the operations that are not in parts.
+    async fn replay_ops(&mut self, ops: &[Op]) -> Result<()> {
         for op in ops {
             if !matches!(op, Op::Write(..)) {
                 self.flush().await?;
@@ -90,6 +132,7 @@ impl<'a> Replay<'a> {
                     let replica = self.replicas.get(*fragment)?;
                     branch.build_index(replica, *index).await.map_err(|error| map_unique_violation(replica, error))?;
                 }
+                Op::Part(..) => {}
                 Op::Clear(fragment) => branch.clear(self.replicas.get(*fragment)?).await?,
                 Op::Purge(fragment) => {
                     self.member.site.purge(*fragment).await?;
@@ -101,8 +144,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Reacquires a transaction's locks.
-    pub(super) async fn reacquire_locks(&self, locks: &[Lock]) -> Result<()> {
+    async fn reacquire_locks(&self, locks: &[Lock]) -> Result<()> {
         for lock in locks {
             match lock {
                 Lock::Rows(fragment, keys, mode) => {
@@ -143,6 +185,8 @@ impl<'a> Replay<'a> {
 
     /// Writes the buffered row changes.
     pub(super) async fn flush(&mut self) -> Result<()> {
+        // An update must not conflict with the key-share lock of another prepared transaction.
+        let mode = if self.member.is_embedded() { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
         for (fragment, NetChanges { changes: net_changes, .. }) in std::mem::take(&mut self.unwritten) {
             let replica = self.replicas.get(fragment)?;
             let missing_row = || corruption_error(format!("a row of table \"{}\" is missing", replica.table.name));
@@ -150,7 +194,7 @@ impl<'a> Replay<'a> {
                 net_changes.iter().filter(|change| change.had_row).map(|change| change.key.clone()).collect();
             let locked = match keys.is_empty() {
                 true => vec![],
-                false => self.branch.lock(replica, &keys, LockMode::Exclusive, LockWait::Wait).await?,
+                false => self.branch.lock(replica, &keys, mode, LockWait::Wait).await?,
             };
             let (mut current_rows, mut changes) = (locked.into_iter().map(|locked| locked.row), vec![]);
             for NetChange { had_row, row, .. } in net_changes {

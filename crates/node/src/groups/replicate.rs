@@ -1,6 +1,6 @@
 //! The replication task for one member of a replica group. It performs the requests of the log protocol on the member,
 //! and runs the member's background tasks while the member follows the log. The task is part of the group's *driver*,
-//! which orders the log on the coordinator.
+//! which orders the log.
 //!
 //! Invariants:
 //!
@@ -15,7 +15,7 @@ use super::member::Member;
 use super::{apply, probe, rebuild, rollback, row_limit};
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_protocol::Backoff;
-use atoll_protocol::group::{Index, MemberResponse, MemberRole, Request};
+use atoll_protocol::group::{Index, MemberResponse, MemberRole, Progress, Request};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -50,7 +50,7 @@ pub(super) async fn run(driver: Arc<Driver>, id: SiteId) {
         sleep(RETRY_BACKOFF.after(failures)).await;
         // Reconnect. Idle connections may be dead, and their cached state is invalid if the server has lost its data.
         if (has_followed || error.kind() != ErrorKind::SiteUnavailable)
-            && let Ok(reopened) = driver.setup.open_member(id)
+            && let Ok(reopened) = driver.latest_setup().open_member(id)
         {
             driver.update_state(|state| state.member_mut(id).member = reopened);
         }
@@ -169,9 +169,12 @@ async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<
 }
 
 /// Returns at least one batch starting at `first`, from memory or from a member that has it.
-async fn read_batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<Batch>> {
+pub(super) async fn read_batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<Batch>> {
     let source = |state: &DriverState| {
-        let source = state.log.source(first)?;
+        let has_batch =
+            |progress: &Progress| progress.follows() && progress.trimmed < first && first <= progress.matched;
+        let is_near = |id: &SiteId| driver.is_resident(*id) && state.log.progress(*id).is_some_and(has_batch);
+        let source = state.members.keys().copied().find(is_near).or_else(|| state.log.source(first))?;
         Some((
             state.members[&source].member.clone(),
             state.members[&source].session.clone(),
@@ -216,7 +219,13 @@ fn report_failure(driver: &Driver, member: &Member, request: &Request, error: &E
         state.log.handle_response(member.id(), request, response);
         state.members[&member.id()].problem.as_ref().is_none_or(|previous| previous.kind() != error.kind())
     });
-    if is_new_error && !driver.stopped.is_cancelled() {
+    if !is_new_error || driver.stopped.is_cancelled() {
+        return;
+    }
+    // The connection to a node reports its failure, unless the node has left cleanly.
+    if driver.is_on_nodes && error.kind() == ErrorKind::SiteUnavailable {
+        tracing::info!(group = driver.name(), member = member.name, %error, "a member is unavailable");
+    } else {
         tracing::warn!(group = driver.name(), member = member.name, %error, "could not replicate the log to a member");
     }
 }
@@ -241,6 +250,10 @@ async fn collect_garbage(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     let mut collected = 0;
     loop {
         sleep(GC_INTERVAL).await;
+        if driver.with_state(DriverState::has_obsolete_parts) {
+            // This fails only if the driver has stopped.
+            let _ = driver.barrier().await;
+        }
         let trimmed = driver.with_state(|state| state.log.progress(member.id()).map_or(0, |progress| progress.trimmed));
         while collected < trimmed {
             match member.store.collect_garbage(collected).await {

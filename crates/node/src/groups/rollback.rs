@@ -83,9 +83,9 @@ pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
     let log = match store.seal(driver.epoch).await {
         Err(error) if error.kind() == ErrorKind::CoordinatorChanged => {
             let promised = store.inspect().await?.epoch;
-            // While the coordinator's lease is valid, no later coordinator exists, so the member's higher epoch must
+            // While this host serves the group and has a lease, no later host exists, so the member's higher epoch must
             // date from before a restore.
-            if driver.setup.check_lease().is_ok() {
+            if driver.setup.confirm_lease().await.is_ok() {
                 driver.epochs.advance_past(id, promised);
             }
             return Err(error);

@@ -9,9 +9,10 @@
 //! therefore lost it.
 //!
 //! Invariants: a driver accesses only the sites in the roster and in the group's definition. A new driver reads the
-//! roster only after the previous driver has finished storing it.
+//! roster only after the previous driver has finished storing it, or its host is fenced.
 
-use super::driver::{Driver, DriverState, run_to_completion};
+use super::driver::{Driver, DriverState, run_to_completion, unavailable};
+use super::handover::{Handover, Urgency};
 use super::member::Member;
 use super::rebuild;
 use super::rollback::Watermarks;
@@ -32,6 +33,8 @@ const FORMAT: u32 = 1;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How often the watermarks (each member's last acknowledged commit position) are stored while the group commits.
 const WATERMARK_INTERVAL: Duration = Duration::from_secs(2);
+/// Time that a shutdown or a handover waits for the watermarks to be stored.
+const FINAL_WATERMARK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The persistent membership state of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -145,11 +148,13 @@ pub(super) async fn persist_watermarks(
     }
 }
 
-/// Makes one attempt to store the watermarks during a clean shutdown.
-pub(super) async fn persist_watermarks_once(group: &SupervisedGroup, driver: &Driver) -> Result<()> {
-    let _guard = group.roster_lock.lock().await;
+/// Stores the watermarks before the group stops on this node. Returns false if that takes too long, in which case the
+/// previous ones may remain.
+pub(super) async fn persist_final_watermarks(group: &SupervisedGroup) -> bool {
+    let Ok(driver) = group.current_driver() else { return true };
     let watermarks = driver.update_watermarks();
-    store_once(&driver.setup, &|roster: &mut Roster| roster.watermarks.clone_from(&watermarks)).await.map(drop)
+    let stored = store(group, &driver.setup, move |roster| roster.watermarks.clone_from(&watermarks));
+    timeout(FINAL_WATERMARK_TIMEOUT, stored).await.is_ok()
 }
 
 /// Completes a pending change of the quorum configuration.
@@ -164,12 +169,18 @@ pub(super) async fn change_quorum_config(group: Arc<SupervisedGroup>, driver: Ar
             None => driver.barrier().await?,
         };
     };
+    let remaining = quorum_config.members.clone();
     let change = move |roster: &mut Roster| {
         let members: Vec<SiteId> = quorum_config.members.iter().copied().collect();
         roster.former_members = roster.sites_to_retire(&members);
         roster.quorum_config = quorum_config.clone();
     };
     store(&group, &driver.setup, change).await?;
+    if let Some(state) = Handover(&group).leadership().filter(|state| !remaining.contains(&state.leader))
+        && let Some((successor, _)) = state.candidates.first()
+    {
+        Handover(&group).transfer(*successor, Urgency::Forced).await;
+    }
     driver.update_state(|state| state.log.mark_config_stored());
     tracing::info!(group = driver.name(), "the members and quorum of a replica group now match its definition");
     Ok(())
@@ -178,7 +189,7 @@ pub(super) async fn change_quorum_config(group: Arc<SupervisedGroup>, driver: Ar
 /// Removes the tables of a former member if it is reachable, and deletes it from the roster.
 pub(super) async fn retire_member(group: Arc<SupervisedGroup>, driver: Arc<Driver>, id: SiteId) -> Result<()> {
     // The former member's site may have been dropped.
-    if let Ok(member) = driver.setup.open_member(id) {
+    if let Ok(member) = driver.latest_setup().open_member(id) {
         rebuild::retire(&driver, &member).await;
     }
     store(&group, &driver.setup, move |roster| roster.former_members.retain(|site| *site != id)).await.map(drop)
@@ -194,12 +205,14 @@ pub(super) async fn store(
     let (guard, stopped, setup) = (group.roster_lock.clone().lock_owned().await, group.stopped.clone(), setup.clone());
     run_to_completion(async move {
         let _guard = guard;
-        loop {
+        // Once the group has stopped here, the roster may belong to the next host.
+        while !stopped.is_cancelled() {
             match store_once(&setup, &change).await {
-                Err(_) if !stopped.is_cancelled() => tokio::time::sleep(RETRY_DELAY).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
                 stored => return stored,
             }
         }
+        Err(unavailable(&setup.group.name, "it has stopped on this node"))
     })
     .await
 }

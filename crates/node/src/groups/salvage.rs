@@ -74,7 +74,7 @@ impl MemberImage {
                                 prepared.remove(&name);
                             }
                             if batch.index > inspection.applied.index && !markers.contains(&marker) {
-                                image.replay(&member, &ops)?;
+                                image.replay_transaction(&member, &ops).await?;
                             }
                         }
                     }
@@ -83,9 +83,23 @@ impl MemberImage {
             }
         }
         for (name, work) in prepared {
-            if is_committed(&name) { image.replay(&member, &work.ops)? } else { image.uncommitted.push(name) }
+            if is_committed(&name) {
+                image.replay_transaction(&member, &work.ops).await?;
+            } else {
+                image.uncommitted.push(name);
+            }
         }
         Ok(image)
+    }
+
+    async fn replay_transaction(&mut self, member: &Member, ops: &[Op]) -> Result<()> {
+        for op in ops {
+            if let Op::Part(index, extent) = op {
+                let batches = member.store.batches(*index, *index).await?;
+                self.replay(member, &batches[0].part(*extent)?.ops)?;
+            }
+        }
+        self.replay(member, ops)
     }
 
     fn replay(&mut self, member: &Member, ops: &[Op]) -> Result<()> {
@@ -105,7 +119,7 @@ impl MemberImage {
                 }
                 Op::Clear(fragment) => self.fragment(*fragment)?.clear(),
                 Op::Purge(fragment) => drop(self.fragments.remove(fragment)),
-                Op::BuildIndex(..) => {}
+                Op::BuildIndex(..) | Op::Part(..) => {}
             }
         }
         Ok(())

@@ -1,8 +1,8 @@
-//! Implements the `Site` port for a replica group, on the node that runs the group's *driver* (the task that orders its
-//! log). Each group is a separate participant.
+//! Implements the `Site` port for a replica group on its *host*, the node that runs the group's *driver* (the task that
+//! orders its log). Each group is a separate participant.
 //!
-//! Invariant: a group serves only through a leader, from the commit of its definition until it is dropped or the node
-//! stops.
+//! Invariant: a group serves only through a leader, and only while its host's lease is valid. It serves from the commit
+//! of its definition until it is dropped or released, or the node stops.
 
 use super::branch::GroupBranch;
 use super::driver::{DriverState, unavailable};
@@ -15,8 +15,8 @@ use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Result, Row, Site as De
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, Capacity, FinishOutcome, FragmentStatistics, Isolation, ParticipantId, PreparedName,
-    ReadConsistency, Replica, Site, SiteTable,
+    Branch, BranchOptions, Capacity, CommitActivity, FinishOutcome, FragmentStatistics, Isolation, ParticipantId,
+    PreparedName, ReadConsistency, Replica, Site, SiteTable,
 };
 use atoll_protocol::group::Progress;
 use futures::future::try_join_all;
@@ -26,12 +26,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Time that a follower has to catch up before a read or after a purge.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time that a clean shutdown waits for the watermarks (each member's last acknowledged commit position) to be stored.
-const WATERMARK_STORE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time after a host's start during which a status query waits for the first leader.
+const OPENING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A replica group, used as a site.
 pub(crate) struct GroupSite {
@@ -41,6 +41,7 @@ pub(crate) struct GroupSite {
     supervised: Arc<SupervisedGroup>,
     /// The smallest capacity among the members.
     capacity: Mutex<Option<Capacity>>,
+    created_at: Instant,
     is_dropped: AtomicBool,
     /// Round-robin counter for follower reads.
     next_follower: AtomicUsize,
@@ -52,7 +53,8 @@ impl GroupSite {
         let supervised = Arc::new(SupervisedGroup {
             setup: watch::Sender::new(None),
             driver: Mutex::new(Err(unavailable(&definition.name, "it has not started"))),
-            requested_leader: watch::Sender::new(None),
+            requested_leader: Mutex::default(),
+            gate: Default::default(),
             stopped: Default::default(),
             roster_lock: Arc::default(),
             epochs: Arc::default(),
@@ -66,13 +68,15 @@ impl GroupSite {
             leader_slot: Arc::new(LeaderSlot::new()),
             supervised,
             capacity: Mutex::default(),
+            created_at: Instant::now(),
             is_dropped: AtomicBool::new(false),
             next_follower: AtomicUsize::new(0),
         })
     }
 
-    /// Starts, reconfigures or stops the group to match a committed catalog.
-    pub(crate) fn apply_catalog(&self, node: &DriverContext, catalog: &Arc<Catalog>) {
+    /// Starts, reconfigures or stops the group to match a committed catalog. `generation` orders the epochs of this
+    /// host's drivers after those of earlier hosts.
+    pub(crate) fn apply_catalog(&self, node: &DriverContext, generation: u32, catalog: &Arc<Catalog>) {
         *self.supervised.latest_catalog.lock() = catalog.clone();
         let has_started = self.supervised.setup.borrow().is_some();
         let Some(setup) = DriverSetup::new(node.clone(), catalog.clone(), self.id, self.leader_slot.clone()) else {
@@ -90,7 +94,8 @@ impl GroupSite {
         self.supervised.setup.send_replace(Some(Arc::new(setup)));
         if !has_started {
             self.leader_slot.expect_leader();
-            tokio::spawn(supervise::run(self.supervised.clone(), self.leader_slot.clone()));
+            let runtime = node.runtime.clone().unwrap_or_else(tokio::runtime::Handle::current);
+            runtime.spawn(supervise::run(self.supervised.clone(), self.leader_slot.clone(), generation));
         }
     }
 
@@ -100,9 +105,7 @@ impl GroupSite {
 
     /// Stores the members' watermarks before a clean shutdown. If this fails, the previously stored watermarks remain.
     pub(crate) async fn record_watermarks(&self) {
-        if let Ok(driver) = self.supervised.current_driver() {
-            let _ = timeout(WATERMARK_STORE_TIMEOUT, roster::persist_watermarks_once(&self.supervised, &driver)).await;
-        }
+        roster::persist_final_watermarks(&self.supervised).await;
     }
 
     /// Stops the group's driver permanently.
@@ -111,8 +114,36 @@ impl GroupSite {
         self.leader_slot.clear();
     }
 
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.supervised.stopped.is_cancelled()
+    }
+
+    /// Resolves when the group has stopped on this node.
+    pub(crate) async fn stopped(&self) {
+        self.supervised.stopped.cancelled().await;
+    }
+
+    fn is_in_cluster(&self) -> bool {
+        self.supervised.current_setup().is_some_and(|setup| setup.is_in_cluster())
+    }
+
+    /// Fails with [`not_hosted`] if the group has stopped here and will continue on another node.
+    pub(crate) fn check_hosted(&self) -> Result<()> {
+        let has_moved = self.is_stopped() && self.is_in_cluster() && !self.is_dropped.load(Ordering::Relaxed);
+        if has_moved { Err(not_hosted()) } else { Ok(()) }
+    }
+
+    /// Like [`GroupSite::info`], but waits briefly while a new host opens the group, as a statement would.
+    pub(crate) async fn settled_info(&self) -> Result<Option<GroupInfo>> {
+        if self.is_in_cluster() {
+            let _ = timeout_at(self.created_at + OPENING_TIMEOUT, self.leader()).await;
+        }
+        let info = self.info();
+        self.check_hosted().map(|()| info)
+    }
+
     /// Returns the group's status, or `None` if it is not in the current catalog.
-    pub(crate) fn info(&self) -> Option<GroupInfo> {
+    fn info(&self) -> Option<GroupInfo> {
         let setup = self.supervised.setup.borrow().clone().filter(|_| !self.is_dropped.load(Ordering::Relaxed))?;
         let driver = self.supervised.driver.lock().clone();
         let info = status::group_info(&setup, driver.as_deref(), &self.leader_slot.status())?;
@@ -122,9 +153,21 @@ impl GroupSite {
         })
     }
 
-    /// Implements [`atoll_ports::cluster::Maintenance::elect`].
-    pub(crate) async fn elect(&self, policy: Option<&str>) -> Result<GroupElection> {
-        election::elect(&*self.leader().await?, policy, &self.supervised.requested_leader).await
+    /// Evaluates an election policy. Returns the winner, and the result to report once it leads.
+    pub(crate) async fn nominate(&self, policy: Option<&str>) -> Result<(SiteId, GroupElection)> {
+        let leader = self.leader_after_drain().await?;
+        election::evaluate(&leader, policy)
+    }
+
+    /// Waits for a leader, and returns its name.
+    pub(crate) async fn leader_name(&self) -> Result<String> {
+        Ok(self.leader().await?.handle.member.name.clone())
+    }
+
+    /// Like [`GroupSite::leader`], but first waits while the gate is closed.
+    pub(super) async fn leader_after_drain(&self) -> Result<Arc<Leader>> {
+        drop(self.supervised.gate.read().await);
+        self.leader().await
     }
 
     pub(super) async fn leader(&self) -> Result<Arc<Leader>> {
@@ -139,7 +182,7 @@ impl GroupSite {
 
     /// Returns an error that explains why the group has no leader.
     fn outage_error(&self) -> Error {
-        if let Some(error) = self.supervised.blocking_error() {
+        if let Some(error) = self.check_hosted().err().or_else(|| self.supervised.blocking_error()) {
             return error;
         }
         if let Ok(driver) = self.supervised.current_driver()
@@ -183,6 +226,12 @@ impl GroupSite {
     }
 }
 
+/// Returns the error for a request to a node that is not the group's host. The request had no effect.
+pub(crate) fn not_hosted() -> Error {
+    Error::new(ErrorKind::CoordinatorChanged, "the replica group is not hosted on the requested node")
+        .hint("Retry the transaction.")
+}
+
 impl Drop for GroupSite {
     fn drop(&mut self) {
         self.stop();
@@ -222,6 +271,7 @@ impl Site for GroupSite {
     }
 
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
+        let _gate = self.supervised.gate.read().await;
         let leader = self.leader().await?;
         if options.read_consistency == ReadConsistency::Follower
             && let Some(follower) = self.follower(&leader).await
@@ -307,6 +357,7 @@ impl Site for GroupSite {
         while !self.is_dropped.load(Ordering::Relaxed) {
             let leader = self.leader().await?;
             let mut names: Vec<PreparedName> = leader.prepared.lock().keys().cloned().collect();
+            leader.handle.driver.setup.confirm_lease().await?;
             if !leader.handle.ended.is_cancelled() {
                 names.sort();
                 return Ok(names);
@@ -315,9 +366,26 @@ impl Site for GroupSite {
         Ok(vec![])
     }
 
+    async fn commit_activity(&self, max_age: Duration) -> Result<CommitActivity> {
+        loop {
+            let leader = self.leader().await?;
+            let prepared = leader.prepared.lock().keys().cloned().collect();
+            let activity = leader.activity.report(prepared, max_age);
+            leader.handle.driver.setup.confirm_lease().await?;
+            if !leader.handle.ended.is_cancelled() {
+                return Ok(activity);
+            }
+        }
+    }
+
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
         while !self.is_dropped.load(Ordering::Relaxed) {
-            match self.leader().await?.finish(name.clone(), commit).await {
+            let leader = self.leader().await?;
+            match leader.clone().finish(name.clone(), commit).await {
+                Ok(FinishOutcome::Missing) => {
+                    // The transaction may have been prepared at a later host.
+                    return leader.handle.driver.setup.confirm_lease().await.map(|()| FinishOutcome::Missing);
+                }
                 Err(error) if error.kind() == ErrorKind::SerializationFailure => {}
                 result => return result,
             }

@@ -1,36 +1,32 @@
 //! The persistent state of a replica group's member, stored in one table. It is accessed through the `Site` port, so it
 //! works the same on every engine.
 //!
-//! The table has these kinds of rows:
-//!
-//! - Promise: a [`Promise`] with the owner, promised epoch, role, history and trim point.
-//! - Applied: the [`AppliedPosition`].
-//! - Probe: a counter that each health probe increments.
-//! - Commit marker, keyed by epoch and number: an empty row that proves that a transaction committed on this member.
-//! - Definition, keyed by fragment: the table definition of the replica.
-//! - Batch, keyed by index and piece: a piece of a batch of log entries.
-//! - Restore count: the store's [`RESTORE_COUNT`] when the member was built, or [`ROLLED_BACK`]. No row means zero.
-//!
 //! To *seal* a member is to make it promise to reject older epochs.
 //!
 //! Invariant: a transaction that changes the log has locked the promise row and found its own epoch there. A write from
-//! an older epoch therefore either completes before a seal or has no effect.
+//! an older epoch therefore either completes before a seal or has no effect. The same holds for an abandoned append of the
+//! current epoch, because each write gives the promise row a random suffix, and an append compares the whole row.
 
 use super::entry::{self, Batch, CommitMarker, corruption_error};
+use super::log_table::{
+    CHUNK_ROWS, RowKind, batches, body, integer_column, key, kind_range, log_table, marker_from_key, row,
+    scan_full_rows, scan_keys,
+};
 use crate::rows;
 use atoll_model::{
-    ClusterId, Column, ColumnId, Error, ErrorKind, FragmentId, OnReplicaDown, RelationId, RelationName, Result, Row,
-    SiteEngine, SiteId, SqlType, Table, Value,
+    ClusterId, Error, ErrorKind, FragmentId, RelationId, Result, Row, SiteEngine, SiteId, SqlType, Value,
 };
 use atoll_ports::group::RESTORE_COUNT;
-use atoll_ports::site::{Branch, BranchOptions, KeyRange, LockMode, LockWait, Replica, RowChange, ScanRequest, Site};
+use atoll_ports::site::{
+    Branch, BranchOptions, GuardedInsert, LockMode, LockWait, Replica, RowChange, ScanRequest, Site,
+};
 use atoll_protocol::group::{Epoch, History, Index, MemberLog, MemberRole};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
-use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,24 +34,10 @@ use std::time::Duration;
 const MAX_PIECE_BYTES: usize = 256 << 10;
 /// Number of bytes of batches read or stored at a time, unless a single batch is larger.
 pub(super) const MAX_TRANSFER_BYTES: usize = 4 << 20;
-/// Number of rows read or deleted at a time.
-const CHUNK_ROWS: usize = 128;
 /// Lock timeout for a member's internal transactions, which are retried.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A sentinel restore count that never occurs in a store. It marks a member whose rollback was detected by a probe.
 const ROLLED_BACK: u64 = u64::MAX;
-
-/// The kind of a row, stored in the first column of the key.
-#[derive(Clone, Copy)]
-enum RowKind {
-    Promise,
-    Applied,
-    Probe,
-    CommitMarker,
-    Definition,
-    Batch,
-    RestoreCount,
-}
 
 /// The cluster, group and member to which a log table belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,6 +109,8 @@ pub(super) struct MemberStore {
     site: Arc<dyn Site>,
     replica: Replica,
     owner: LogOwner,
+    /// The promise row as this store last wrote it, and the trim point in it.
+    written_promise: Mutex<Option<(Row, Index)>>,
 }
 
 impl MemberStore {
@@ -134,7 +118,8 @@ impl MemberStore {
         // Only embedded sites need a declared primary key to reject duplicates. On external databases it would cost an
         // extra value lock.
         let table = log_table(id, group, site.engine() == SiteEngine::Embedded);
-        MemberStore { replica: Replica { site: owner.member, fragment: log_fragment(owner.group), table }, site, owner }
+        let replica = Replica { site: owner.member, fragment: log_fragment(owner.group), table };
+        MemberStore { site, replica, owner, written_promise: Mutex::default() }
     }
 
     /// Begins an internal transaction on the member.
@@ -202,11 +187,10 @@ impl MemberStore {
         if promise.epoch > epoch {
             return Err(fenced_error());
         }
-        self.replace(&*branch, old, &Promise { epoch, ..promise.clone() }).await?;
         // The lock excludes appends, so a new snapshot sees the end of the log.
         branch.begin_statement();
-        let log = self.read_log_state(&*branch, promise).await?;
-        branch.commit().await?;
+        let log = self.read_log_state(&*branch, promise.clone()).await?;
+        self.commit_promise(&*branch, old, &Promise { epoch, ..promise }).await?;
         Ok(log)
     }
 
@@ -294,8 +278,16 @@ impl MemberStore {
     ) -> Result<()> {
         let (old, mut promise) = self.lock_promise(branch, epoch).await?;
         change(&mut promise);
-        self.replace(branch, old, &promise).await?;
-        branch.commit().await.map(drop)
+        self.commit_promise(branch, old, &promise).await
+    }
+
+    /// Replaces the locked promise row, and commits the branch.
+    async fn commit_promise(&self, branch: &dyn Branch, old: Row, promise: &Promise) -> Result<()> {
+        let new = row(RowKind::Promise, 0, 0, entry::encode(&(promise, rand::random::<u64>()))?);
+        branch.apply(&self.replica, vec![RowChange::Update { old, new: new.clone() }]).await?;
+        branch.commit().await?;
+        *self.written_promise.lock() = Some((new, promise.trimmed));
+        Ok(())
     }
 
     /// Deletes the batches after index `keep`, and stores the history of those that will follow.
@@ -308,17 +300,40 @@ impl MemberStore {
         self.update_promise_and_commit(&*branch, epoch, |promise| promise.history = history).await
     }
 
-    /// Appends batches to the log.
+    /// Appends batches to the log, which this store must have aligned in `epoch`.
     pub(super) async fn append(&self, epoch: Epoch, batches: &[Batch]) -> Result<()> {
-        let pieces = batches.iter().flat_map(|batch| {
+        let pieces = |batch: &Batch| -> Vec<Row> {
             let piece = |(bytes, piece): (&[u8], u64)| row(RowKind::Batch, batch.index, piece, bytes.to_vec());
-            batch.body.chunks(MAX_PIECE_BYTES).zip(0..).map(piece).map(RowChange::Insert)
-        });
-        let pieces = pieces.collect();
-        let branch = self.begin().await?;
-        self.lock_promise(&*branch, epoch).await?;
-        branch.apply(&self.replica, pieces).await?;
-        branch.commit().await.map(drop)
+            batch.body.chunks(MAX_PIECE_BYTES).zip(0..).map(piece).collect()
+        };
+        let (guard, trimmed) = self.written_promise.lock().clone().ok_or_else(missing_table_error)?;
+        // On an external database this check would cost a round trip, and the probe count detects a rollback instead.
+        let predecessor = batches
+            .first()
+            .filter(|first| first.index - 1 > trimmed && self.site.engine() == SiteEngine::Embedded)
+            .map(|first| key(RowKind::Batch, first.index - 1, 0));
+        let insert = GuardedInsert { guard, predecessor, rows: batches.iter().flat_map(pieces).collect() };
+        if self.site.insert_guarded(&self.replica, insert).await? {
+            return Ok(());
+        }
+        self.read_promise().await?.check(epoch)?;
+        Err(rolled_back_error())
+    }
+
+    /// Checks, without writing, that the member is still in `epoch` and has not lost the batch `acknowledged`.
+    pub(super) async fn check_log(&self, epoch: Epoch, acknowledged: Index) -> Result<()> {
+        let is_trimmed = self.written_promise.lock().as_ref().is_some_and(|(_, trimmed)| acknowledged <= *trimmed);
+        let first_piece = key(RowKind::Batch, acknowledged, 0);
+        let has_batch = !is_trimmed && self.site.read(&self.replica, &first_piece, &[0]).await?.is_some();
+        // Read the promise last, because the batch may be trimmed meanwhile.
+        let promise = self.read_promise().await?;
+        promise.check(epoch)?;
+        if has_batch || acknowledged <= promise.trimmed { Ok(()) } else { Err(rolled_back_error()) }
+    }
+
+    async fn read_promise(&self) -> Result<Promise> {
+        let stored = self.site.read(&self.replica, &key(RowKind::Promise, 0, 0), &[0, 1, 2, 3]).await?;
+        entry::decode(body(&stored.ok_or_else(missing_table_error)?))
     }
 
     /// Returns the batches from `first` to `last`: at least one, and at most about [`MAX_TRANSFER_BYTES`] bytes.
@@ -351,7 +366,14 @@ impl MemberStore {
             ScanRequest { limit: Some(8 * CHUNK_ROWS), ..scan_keys(batches(from + 1, trimmed.max(from + 1))) };
         let mut garbage = self.scan(&*branch, request)?.try_collect::<Vec<_>>().await?;
         garbage.retain(|key| integer_column(key, 1) <= trimmed);
-        self.delete(&*branch, &garbage).await?;
+        if self.site.engine() == SiteEngine::Embedded {
+            // This engine locks and deletes a row without indexes by its key, so the pieces need not be transferred.
+            let delete = |key: &Row| RowChange::Delete(key.iter().cloned().chain([Value::Bytea(vec![])]).collect());
+            let changes = garbage.iter().map(delete).collect();
+            branch.apply(&self.replica, changes).await?;
+        } else {
+            self.delete(&*branch, &garbage).await?;
+        }
         branch.commit().await?;
         Ok(garbage.get(8 * CHUNK_ROWS - 1).map_or(trimmed, |key| integer_column(key, 1) - 1))
     }
@@ -369,7 +391,7 @@ impl MemberStore {
         if count < previous {
             self.record_restore_count(&*branch, ROLLED_BACK).await?;
             branch.commit().await?;
-            return Err(corruption_error("the member was rolled back to an older state"));
+            return Err(rolled_back_error());
         }
         self.replace(&*branch, old, &(count + 1)).await?;
         branch.commit().await.map(|_| count + 1)
@@ -498,67 +520,12 @@ impl MemberStore {
     }
 }
 
-fn log_table(id: RelationId, group: &str, declares_key: bool) -> Arc<Table> {
-    let columns = [("kind", SqlType::Int8), ("a", SqlType::Int8), ("b", SqlType::Int8), ("body", SqlType::Bytea)];
-    let column =
-        |((name, ty), id): ((&str, SqlType), u16)| Column { not_null: true, ..Column::new(ColumnId(id), name, ty) };
-    Arc::new(Table {
-        next_column: 5,
-        key: [1, 2, 3].map(ColumnId).into(),
-        primary_key: declares_key.then(|| "log_pkey".to_owned()),
-        on_replica_down: OnReplicaDown::Refuse,
-        ..Table::new(
-            id,
-            RelationName::public(&format!("log of replica group {group}")),
-            columns.into_iter().zip(1..).map(column).collect(),
-        )
-    })
-}
-
-fn key(kind: RowKind, a: u64, b: u64) -> Vec<Value> {
-    [kind as u64, a, b].map(|part| Value::Int8(part.cast_signed())).into()
-}
-
-fn row(kind: RowKind, a: u64, b: u64, body: Vec<u8>) -> Row {
-    let mut row = key(kind, a, b);
-    row.push(Value::Bytea(body));
-    row
-}
-
-fn integer_column(row: &[Value], position: usize) -> u64 {
-    row[position].as_i64().unwrap_or_default().cast_unsigned()
-}
-
-fn marker_from_key(key: &[Value]) -> CommitMarker {
-    CommitMarker { epoch: integer_column(key, 1), number: integer_column(key, 2) }
-}
-
-fn body(row: &Row) -> &[u8] {
-    match row.last() {
-        Some(Value::Bytea(body)) => body,
-        _ => &[],
-    }
-}
-
-fn kind_range(kind: RowKind) -> KeyRange {
-    KeyRange::prefix(key(kind, 0, 0)[..1].to_vec())
-}
-
-fn batches(first: Index, last: Index) -> KeyRange {
-    let [lower, upper] = [first, last].map(|index| Bound::Included(key(RowKind::Batch, index, 0)[..2].to_vec()));
-    KeyRange { lower, upper }
-}
-
-fn scan_keys(range: KeyRange) -> ScanRequest {
-    ScanRequest { columns: vec![0, 1, 2], ..scan_full_rows(range) }
-}
-
-fn scan_full_rows(range: KeyRange) -> ScanRequest {
-    ScanRequest { columns: vec![0, 1, 2, 3], index: None, range, reverse: false, limit: None, batch_size: CHUNK_ROWS }
-}
-
 fn fenced_error() -> Error {
     Error::new(ErrorKind::CoordinatorChanged, "a driver with a later epoch has sealed the member")
+}
+
+fn rolled_back_error() -> Error {
+    corruption_error("the member was rolled back to an older state")
 }
 
 fn missing_table_error() -> Error {

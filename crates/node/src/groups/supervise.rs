@@ -1,18 +1,19 @@
 //! Supervises a replica group's driver, which orders the group's log and elects its leader. Starts the driver, and
-//! restarts it when it fails or the group's definition changes.
+//! restarts it when it fails or the group's options change.
 //!
 //! The *roster* is the stored record of the group's members and quorum configuration. A member's *watermark* is the
 //! last committed log position that it acknowledged.
 //!
 //! Invariant: no two drivers have the same epoch ([`super::epochs`]).
 
+use super::drain::{self, WriterPause};
 use super::driver::{Driver, DriverState, MemberState, unavailable};
 use super::epochs::Epochs;
 use super::leader::LeaderSlot;
 use super::member::Member;
 use super::repair::{self, LossRecovery, Resumption};
 use super::rollback::{RollbackDetector, Watermarks};
-use super::{MemberSites, Roster, election, replicate, roster};
+use super::{MemberSites, Roster, election, reconfigure, roster};
 use crate::term::Term;
 use atoll_model::{Catalog, ClusterId, Error, GroupOptions, Result, Site as Definition, SiteEngine, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Site};
@@ -39,6 +40,9 @@ pub(crate) struct DriverContext {
     pub(crate) term: Option<Arc<Term>>,
     pub(crate) cluster: ClusterId,
     pub(crate) me: Incarnation,
+    pub(crate) writer_pause: Arc<WriterPause>,
+    /// The runtime for the driver's tasks, if it is not the caller's.
+    pub(crate) runtime: Option<tokio::runtime::Handle>,
 }
 
 /// The immutable configuration of a driver.
@@ -50,7 +54,7 @@ pub(super) struct DriverSetup {
     pub(super) members: Vec<SiteId>,
     pub(super) leader_slot: Arc<LeaderSlot>,
     catalog: Arc<Catalog>,
-    node: DriverContext,
+    pub(super) node: DriverContext,
 }
 
 impl DriverSetup {
@@ -80,6 +84,20 @@ impl DriverSetup {
             && self.members.iter().all(|id| self.catalog.sites.get(id) == other.catalog.sites.get(id))
     }
 
+    /// Returns true if a running driver can change to `next`, because at most the members and the quorum differ.
+    pub(super) fn can_change_to(&self, next: &DriverSetup) -> bool {
+        let fixed = |setup: &DriverSetup| GroupOptions {
+            members: vec![],
+            default_for: None,
+            quorum: next.options.quorum,
+            ..setup.options.clone()
+        };
+        let mut kept = self.members.iter().filter(|id| next.members.contains(id));
+        self.group.name == next.group.name
+            && fixed(self) == fixed(next)
+            && kept.all(|id| self.catalog.sites.get(id) == next.catalog.sites.get(id))
+    }
+
     /// Opens dedicated connections to a member.
     pub(super) fn open_member(&self, member: SiteId) -> Result<Arc<Member>> {
         let missing_site = || unavailable(&self.group.name, format!("its member {member} is no longer a site"));
@@ -100,9 +118,17 @@ impl DriverSetup {
         self.node.term.is_some()
     }
 
-    /// Checks that this node's lease is valid, so that no other node can be driving the group.
-    pub(super) fn check_lease(&self) -> Result<()> {
-        self.node.term.as_ref().map_or(Ok(()), |term| term.check_lease())
+    /// Checks that this node has a lease, so that the group has not failed over. Waits briefly for a renewal.
+    pub(super) async fn confirm_lease(&self) -> Result<()> {
+        match &self.node.term {
+            Some(term) if term.check_lease().is_err() => Box::pin(term.confirm_lease()).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns true unless a node of an earlier release may drive the group later.
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.node.term.as_ref().is_none_or(|term| term.is_upgraded())
     }
 
     /// Returns the driver's members in the order of the definition, followed by those that are leaving.
@@ -136,7 +162,9 @@ pub(super) struct SupervisedGroup {
     /// The driver, or the reason why there is none.
     pub(super) driver: Mutex<Result<Arc<Driver>>>,
     /// The member requested as the next leader.
-    pub(super) requested_leader: watch::Sender<Option<SiteId>>,
+    pub(super) requested_leader: Mutex<Option<SiteId>>,
+    /// Shared while a branch begins, and held exclusively by a [`drain`].
+    pub(super) gate: tokio::sync::RwLock<()>,
     pub(super) stopped: CancellationToken,
     /// Held while the roster is read or stored.
     pub(super) roster_lock: Arc<tokio::sync::Mutex<()>>,
@@ -206,19 +234,18 @@ Then continue"
 }
 
 /// Runs drivers until the group is stopped.
-pub(super) async fn run(group: Arc<SupervisedGroup>, leader_slot: Arc<LeaderSlot>) {
+pub(super) async fn run(group: Arc<SupervisedGroup>, leader_slot: Arc<LeaderSlot>, generation: u32) {
     let mut setups = group.setup.subscribe();
     let drivers = async {
         let (mut watermarks, mut failures, mut last_cause) = (Watermarks::new(), 0_u32, String::new());
         loop {
             let Some(setup) = setups.borrow_and_update().clone() else { return };
-            let (epoch, stop_token) = (group.epochs.next(setup.node.me.number), group.stopped.child_token());
+            let (epoch, stop_token) = (group.epochs.next(generation), group.stopped.child_token());
             let _cancel_guard = stop_token.clone().drop_guard();
             let changed = async {
-                let _ = setups.changed().await;
-                if let Some(leader) = leader_slot.status().serving() {
-                    election::drain(&leader.handle).await;
-                }
+                wait_for_restart(&group, &setup, &mut setups).await;
+                let _gate = drain::force(&group).await;
+                stop_token.cancel();
             };
             let failure = tokio::select! {
                 error = drive(&group, setup.clone(), epoch, stop_token.clone(), watermarks.clone()) => Some(error),
@@ -232,7 +259,10 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, leader_slot: Arc<LeaderSlot
                 }
             }
             let Some(error) = failure else { continue };
-            if last_cause != error.message() && !group.stopped.is_cancelled() {
+            // Failures are expected while all nodes shut down together.
+            let is_leaving = |term: &Arc<Term>| term.watch_view().borrow().leaving.contains(&term.me());
+            let is_stopping = group.stopped.is_cancelled() || setup.node.term.as_ref().is_some_and(is_leaving);
+            if last_cause != error.message() && !is_stopping {
                 tracing::warn!(group = setup.group.name, %error, "restarting the driver of a replica group");
                 last_cause = error.message().to_owned();
             }
@@ -245,6 +275,22 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, leader_slot: Arc<LeaderSlot
     *group.driver.lock() = Err(Error::new(atoll_model::ErrorKind::SiteUnavailable, "the replica group is stopped"));
     // A leader may have been installed just before the group was stopped.
     leader_slot.clear();
+}
+
+/// Waits for a change that the driver which started with `initial` cannot make while it runs.
+async fn wait_for_restart(
+    group: &SupervisedGroup,
+    initial: &Arc<DriverSetup>,
+    setups: &mut watch::Receiver<Option<Arc<DriverSetup>>>,
+) {
+    let mut current = initial.clone();
+    while setups.changed().await.is_ok() {
+        let next = setups.borrow_and_update().clone();
+        let Some(next) = next.filter(|next| current.can_change_to(next) && group.recovery.lock().is_none()) else {
+            return;
+        };
+        current = next;
+    }
 }
 
 /// Runs one driver, and returns why it ended. `watermarks` are those of the previous driver.
@@ -357,21 +403,10 @@ fn end_cause(driver: &Driver) -> Error {
 /// Runs a driver's tasks until it stops or one of them fails.
 async fn run_tasks(group: &Arc<SupervisedGroup>, driver: &Arc<Driver>, roster: Roster) -> Result<()> {
     let Roster { former_members, watermarks, reconcile, .. } = roster;
-    let ids: Vec<SiteId> = driver.with_state(|state| state.members.keys().copied().collect());
     let mut tasks = JoinSet::new();
-    for id in former_members.into_iter().filter(|id| !ids.contains(id)) {
-        tasks.spawn(roster::retire_member(group.clone(), driver.clone(), id));
-    }
-    for id in ids {
-        let (group, driver) = (group.clone(), driver.clone());
-        tasks.spawn(async move {
-            replicate::run(driver.clone(), id).await;
-            roster::retire_member(group, driver, id).await
-        });
-    }
+    tasks.spawn(reconfigure::run(group.clone(), driver.clone(), former_members));
     tasks.spawn(election::run(group.clone(), driver.clone(), reconcile));
     tasks.spawn(roster::persist_watermarks(group.clone(), driver.clone(), watermarks));
-    tasks.spawn(roster::change_quorum_config(group.clone(), driver.clone()));
     let first_failure = async {
         while let Some(result) = tasks.join_next().await {
             result.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))?;

@@ -1,6 +1,7 @@
 //! Administrative commands. Those that need the cluster's coordinator are forwarded to it.
 
-use crate::change_log::CaptureService;
+use crate::allocator::{self, Allocator};
+use crate::change_log::ChangeLog;
 use crate::context::NodeContext;
 use crate::replicas::{self, ReplicaManager};
 use crate::term::NodeRequest;
@@ -18,13 +19,14 @@ use std::sync::Arc;
 pub(super) struct Admin {
     pub(super) node: Arc<NodeContext>,
     pub(super) replicas: Arc<ReplicaManager>,
-    pub(super) change_log: Arc<CaptureService>,
+    pub(super) allocator: Arc<Allocator>,
+    pub(super) change_log: ChangeLog,
 }
 
 #[dyn_async]
 impl Maintenance for Admin {
     async fn move_fragment(&self, request: MoveRequest) -> Result<()> {
-        replicas::move_fragment(&self.replicas, request).await
+        allocator::move_fragment(&self.allocator, request).await
     }
 
     async fn supports_catalog_format(&self, format: u32) -> bool {
@@ -47,16 +49,16 @@ impl Maintenance for Admin {
     async fn repair(&self, repair: Repair) -> Result<Vec<String>> {
         let accepts_loss = matches!(repair, Repair::AcceptLoss(_) | Repair::Reopen { accepts_loss: true, .. });
         let repaired = Box::pin(replicas::repair(&self.replicas, repair));
-        if accepts_loss { self.change_log.accept_loss(repaired).await } else { repaired.await }
+        if accepts_loss { self.change_log.current().accept_loss(repaired).await } else { repaired.await }
     }
 
     async fn add_node(&self, address: &str) -> Result<()> {
-        let term = self.node.role.term.as_ref().ok_or_else(replicas::not_clustered_error)?;
+        let term = self.node.role.term.as_ref().ok_or_else(allocator::not_clustered_error)?;
         term.links().add_node(address).await
     }
 
     async fn rebalance(&self, request: RebalanceRequest) -> Result<()> {
-        replicas::rebalance(&self.replicas, request).await
+        allocator::rebalance(&self.allocator, request).await
     }
 
     async fn wait_until_marked_stale(&self, site: SiteId) -> Result<()> {
@@ -85,11 +87,8 @@ impl Maintenance for Admin {
 
     async fn elect(&self, group: &str, policy: Option<&str>) -> Result<GroupElection> {
         self.node.role.check_majority()?;
-        if let Some(term) = self.node.role.follower_term() {
-            return term.call_coordinator(&NodeRequest::Elect(group.to_owned(), policy.map(str::to_owned))).await;
-        }
         let missing = || Error::new(ErrorKind::UndefinedObject, format!("replica group \"{group}\" does not exist"));
-        let id = self.node.catalog.current.load().site(group).map(|site| site.id);
-        id.and_then(|id| self.node.sites.group(id)).ok_or_else(missing)?.elect(policy).await
+        let id = self.node.catalog.latest().groups().find(|site| site.name == group).map(|site| site.id);
+        self.node.sites.hosts.elect(id.ok_or_else(missing)?, policy).await
     }
 }

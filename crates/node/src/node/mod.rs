@@ -11,10 +11,11 @@ mod views;
 use crate::active_transactions::ActiveTransactions;
 use crate::admission::Admission;
 use crate::advisory::AdvisoryService;
+use crate::allocator::Allocator;
 use crate::backup::BackupService;
 use crate::catalog::CatalogManager;
-use crate::change_log::CaptureService;
-use crate::cluster_coordinator::ClusterCoordinator;
+use crate::change_log::ChangeLog;
+use crate::cluster_coordinator::{CoordinatorService, end_previous_term};
 use crate::commit_order::CommitOrder;
 use crate::context::{CatalogObserver, NodeContext};
 use crate::coordinator::{Coordinator, TransactionOptions};
@@ -34,11 +35,11 @@ use crate::sites::{Environment, Sites};
 use crate::splits::SplitManager;
 use crate::start::StartupState;
 use crate::table_locks::TableLockManager;
-use crate::term::{Resource, Term};
+use crate::term::{NodeRequest, Resource, member};
 use crate::transaction::Txn;
 use admin::Admin;
 use atoll_model::leaderless::Clock;
-use atoll_model::{Catalog, Error, ErrorKind, FragmentId, NodeId, Result, SiteId};
+use atoll_model::{Catalog, Error, FragmentId, NodeId, Result, SiteId};
 use atoll_ports::backup::{BackupSource, JobStore};
 use atoll_ports::change_log::ChangeCapture;
 use atoll_ports::cluster::{
@@ -46,9 +47,11 @@ use atoll_ports::cluster::{
     Transaction,
 };
 use atoll_ports::monitor::Monitor;
-use atoll_ports::site::{BranchOptions, FenceTarget, Site};
+use atoll_ports::site::{BranchOptions, Site};
 use atoll_ports::splits::Splitter;
+use atoll_ports::transport::{RpcHandler, RpcStream};
 use atoll_protocol::locks::Mode;
+use futures::future::BoxFuture;
 use monitor::ClusterMonitor;
 use sequences::SequenceService;
 use std::collections::BTreeSet;
@@ -64,8 +67,7 @@ const STANDALONE_NODE_ID: NodeId = NodeId(1);
 /// The runtime of one server: a standalone server or a node of a cluster.
 pub struct Node {
     context: Arc<NodeContext>,
-    /// Set if this node is the cluster's coordinator.
-    cluster_coordinator: Option<Arc<ClusterCoordinator>>,
+    cluster_coordinator: CoordinatorService,
     replicas: Arc<ReplicaManager>,
     splits: Arc<SplitManager>,
     sequences: Arc<SequenceService>,
@@ -74,24 +76,6 @@ pub struct Node {
     admin: Arc<Admin>,
     views: Arc<Views>,
     monitor: Arc<ClusterMonitor>,
-}
-
-/// Drop guard that leaves the term if `Node::open` fails or is cancelled, so that peers do not wait for a node that
-/// never started.
-struct TermEntryGuard(Option<Arc<Term>>);
-
-impl TermEntryGuard {
-    fn disarm(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for TermEntryGuard {
-    fn drop(&mut self) {
-        if let Some(term) = self.0.take() {
-            term.end();
-        }
-    }
 }
 
 impl Node {
@@ -116,11 +100,10 @@ impl Node {
             initial_catalog.sites.values().next().ok_or_else(|| Error::internal("the initial catalog has no site"))?;
         let home = sites.home(first_site)?;
         let links = sites.links();
-        let follower_term = match &links {
-            Some(links) if links.coordinator_node() != links.me() => Some(Term::join(links.clone()).await?),
+        let joined = match &links {
+            Some(links) if !links.begins_term() => Some(member::join(links.clone()).await?),
             _ => None,
         };
-        let guard = TermEntryGuard(follower_term.clone());
         if let Some(links) = &links {
             links.wait_until_caught_up().await?;
         }
@@ -129,26 +112,20 @@ impl Node {
             Some(minority) => StartupState::in_minority(minority),
             None => {
                 let me = links.as_ref().map_or(STANDALONE_NODE_ID, |links| links.me());
-                StartupState::read(&*home, me, follower_term.as_deref()).await?
+                StartupState::read(&*home, me, joined.as_ref().map(|entry| &*entry.term)).await?
             }
         };
         let me = recovered.me;
         sites.set_incarnation(me.number);
         let is_relocated = sites.start_ownership(recovered.cluster, &home).await?;
-        let (cluster_coordinator, term) = match (links, follower_term) {
-            (Some(links), None) => {
-                let (cluster_coordinator, term) = ClusterCoordinator::begin(links, me);
-                (Some(cluster_coordinator), Some(term))
-            }
-            (_, follower_term) => (None, follower_term),
-        };
-
+        let (begun, own_stream) = links.filter(|_| joined.is_none()).map(|links| member::begin(links, me)).unzip();
+        let entry = joined.or(begun);
+        let term = entry.as_ref().map(|entry| entry.term.clone());
         for site in catalog.sites.values() {
             sites.ensure_open(site)?;
         }
-        if cluster_coordinator.is_some() && state.is_none() {
-            // Fence all other nodes. None of them has entered this term yet.
-            sites.fence_databases(FenceTarget::AllOthers).await;
+        if let Some(term) = term.as_ref().filter(|_| own_stream.is_some() && state.is_none()) {
+            end_previous_term(term, &sites).await?;
         }
         let coordinator = Coordinator::start(options, recovered, sites.clone(), home.clone(), term.clone());
         let role = Arc::new(ClusterRole { term: term.clone(), minority: state });
@@ -164,39 +141,34 @@ impl Node {
             active: ActiveTransactions::new(),
             admission: Admission::default(),
             sequences: Sequences::default(),
+            sequence_ranges: Default::default(),
+            waiters: Default::default(),
             fragment_versions: FragmentVersions::default(),
             meters: Meters::default(),
             notifications: NotificationHub::default(),
             replicator,
             observers: OnceLock::new(),
         });
-        let node = Node::start(context, cluster_coordinator, next_row_id);
-        if node.context.role.term.is_none() {
-            node.context.sites.ownership.await_takeover(is_relocated).await;
+        let node = Node::start(context, own_stream, next_row_id);
+        match entry {
+            Some(entry) => entry.complete(Arc::downgrade(&node) as Weak<dyn RpcHandler>),
+            None => node.context.sites.ownership.await_takeover(is_relocated).await,
         }
-        guard.disarm();
         Ok(node)
     }
 
     /// Creates the services and starts their background tasks.
-    fn start(
-        context: Arc<NodeContext>,
-        cluster_coordinator: Option<Arc<ClusterCoordinator>>,
-        next_row_id: i64,
-    ) -> Arc<Node> {
-        let replicas = ReplicaManager::new(context.clone(), cluster_coordinator.clone());
+    fn start(context: Arc<NodeContext>, own_stream: Option<RpcStream>, next_row_id: i64) -> Arc<Node> {
+        let replicas = ReplicaManager::new(context.clone());
         let splits = SplitManager::new(context.clone(), replicas.clone());
         context
             .observers
             .get_or_init(|| vec![Arc::downgrade(&replicas) as Weak<dyn CatalogObserver>, Arc::downgrade(&splits) as _]);
         publish::apply_initial(&context);
-        if let Some(cluster_coordinator) = &cluster_coordinator {
-            cluster_coordinator.set_node(Arc::downgrade(&context));
-        }
-        if context.role.runs_maintenance() {
-            tokio::spawn(purge::run(Arc::downgrade(&context)));
-            tokio::spawn(replicas::run(Arc::downgrade(&replicas)));
-        }
+        let cluster_coordinator = CoordinatorService::start(&context, own_stream);
+        let (weak_context, weak_replicas) = (Arc::downgrade(&context), Arc::downgrade(&replicas));
+        context.role.spawn_while_coordinator(move |_| purge::run(weak_context.clone()));
+        context.role.spawn_while_coordinator(move |_| replicas::run(weak_replicas.clone()));
         publish::notify_observers(&context);
         splits.start();
         tokio::spawn(hold_catalog_lock(Arc::downgrade(&context)));
@@ -207,8 +179,9 @@ impl Node {
             advisory: Arc::new(AdvisoryService::new(context.role.clone(), context.coordinator.me())),
             monitor: Arc::new(ClusterMonitor::new(context.clone())),
             admin: Arc::new(Admin {
+                allocator: Allocator::start(context.clone(), replicas.clone(), splits.clone()),
                 node: context.clone(),
-                change_log: CaptureService::new(context.clone()),
+                change_log: ChangeLog::new(context.clone()),
                 replicas: replicas.clone(),
             }),
             views: Arc::new(Views { node: context.clone(), replicas: replicas.clone(), splits: splits.clone() }),
@@ -225,16 +198,33 @@ impl Node {
     /// # Errors
     /// Any error from writing the metadata.
     pub async fn close(&self) -> Result<()> {
-        self.context.sites.close_groups().await;
+        self.context.sites.hosts.close().await;
         self.context.sites.ownership.release().await;
         self.context.coordinator.close().await?;
         if self.context.role.is_coordinator() {
             self.context.sequences.release_leases(&self.context.home).await?;
         }
-        if let Some(term) = self.context.role.follower_term() {
+        if let Some(term) = self.context.role.follower_term().filter(|term| term.coordinator_node() != term.me().node) {
             term.leave().await;
         }
         Ok(())
+    }
+
+    /// Starts `task` each time that this node becomes the coordinator, and cancels it when the node steps down.
+    pub fn spawn_while_coordinator(&self, task: impl Fn() -> BoxFuture<'static, ()> + Send + 'static) {
+        self.context.role.spawn_while_coordinator(move |_| task());
+    }
+
+    /// Returns true if all nodes of the cluster are members of this term and support upgraded terms.
+    pub async fn can_upgrade(&self) -> bool {
+        let Some(term) = &self.context.role.term else { return false };
+        for peer in self.context.sites.nodes() {
+            let is_member = term.other_members().iter().any(|member| member.node == peer.node);
+            if !peer.is_local && (!is_member || term.call::<()>(peer.node, &NodeRequest::Ping).await.is_err()) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Resolves when this node is no longer a member of its term. The caller must then call [`Node::abandon`].
@@ -247,7 +237,7 @@ impl Node {
     pub fn abandon(&self) {
         self.context.coordinator.abandon();
         self.context.notifications.close();
-        self.context.sites.stop_groups();
+        self.context.sites.hosts.stop();
         if let Some(term) = &self.context.role.term {
             term.end();
         }
@@ -268,7 +258,7 @@ impl Node {
             epoch: term.links().epoch(),
             catalog: self.catalog(),
             next_row_id,
-            lease_expiry: term.follower_lease_expiry(),
+            lease_expiry: term.lease_expiry(),
             in_doubt: BTreeSet::new(),
         })
     }
@@ -297,15 +287,18 @@ impl Node {
         self.context.active.count()
     }
 
-    /// Returns a replica group that this node drives, for use by other nodes.
+    /// Hands this node's replica groups to other nodes before a shutdown. The transactions that are open in them have
+    /// `limit` to finish.
+    pub async fn hand_over_groups(&self, limit: Duration) {
+        self.context.sites.hosts.hand_over(limit).await;
+    }
+
+    /// Returns a replica group that this node hosts, for use by other nodes.
     ///
     /// # Errors
-    /// `SiteUnavailable` if this node is not driving the group.
+    /// `CoordinatorChanged` if this node is not the group's host.
     pub fn group(&self, id: SiteId) -> Result<Arc<dyn Site>> {
-        let missing = || {
-            Error::new(ErrorKind::SiteUnavailable, format!("replica group {id} is not running on the requested node"))
-        };
-        Ok(self.context.sites.group(id).ok_or_else(missing)?)
+        Ok(self.context.sites.hosts.local(id).ok_or_else(crate::groups::not_hosted)?)
     }
 }
 
@@ -377,7 +370,7 @@ impl Cluster for Node {
     }
 
     fn change_log(&self) -> Arc<dyn ChangeCapture> {
-        self.admin.change_log.clone()
+        self.admin.change_log.current()
     }
 
     fn views(&self) -> Arc<dyn ClusterViews> {

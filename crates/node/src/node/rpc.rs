@@ -2,14 +2,15 @@
 
 use super::Node;
 use crate::change_log;
+use crate::cluster_coordinator::reload_catalog;
 use crate::persist;
 use crate::publish;
 use crate::replicas;
 use crate::term::wire::{self, StreamRequest};
-use crate::term::{NodeRequest, RemoteReader, term_ended};
+use crate::term::{NodeRequest, RemoteReader, routing, term_ended};
 use atoll_macros::dyn_async;
 use atoll_model::{CATALOG_FORMAT, Catalog, NodeId, Result};
-use atoll_ports::cluster::{ClusterViews as _, Maintenance as _, RebalanceRequest, SequenceAllocator as _};
+use atoll_ports::cluster::{ClusterViews as _, Maintenance as _, RebalanceRequest};
 use atoll_ports::transport::{RpcHandler, RpcStream};
 use bytes::Bytes;
 
@@ -25,6 +26,14 @@ impl RpcHandler for Node {
                 publish::apply_received(node, catalog, dropped);
                 wire::encode(epoch, &())
             }
+            NodeRequest::CatalogDelta(delta, dropped) => {
+                wire::encode(epoch, &publish::apply_received_delta(node, &delta, dropped).await?)
+            }
+            NodeRequest::DiscardSequenceRange(sequence) => {
+                node.sequence_ranges.discard(sequence);
+                wire::encode(epoch, &())
+            }
+            NodeRequest::Waiters(request) => wire::encode(epoch, &node.waiters.respond(from, request)),
             NodeRequest::Purged(purged) => {
                 node.catalog.remove_completed_purges(&purged);
                 wire::encode(epoch, &())
@@ -64,6 +73,7 @@ impl RpcHandler for Node {
             NodeRequest::Stamp => wire::encode(epoch, &node.commits.stamp().await?),
             NodeRequest::DrainCommits => wire::encode(epoch, &change_log::drain_local(node).await?),
             NodeRequest::UncapturedWriters(log) => wire::encode(epoch, &change_log::has_uncaptured_writers(node, log)),
+            NodeRequest::Hosts(request) => Box::pin(crate::hosts::respond(&node.sites.hosts, epoch, request)).await,
             NodeRequest::Moves => wire::encode(epoch, &self.views.local_moves()),
             NodeRequest::Rebalance { leaving: drained_node, remove, wait } => {
                 wire::encode(epoch, &self.admin.rebalance(RebalanceRequest { drained_node, remove, wait }).await?)
@@ -75,18 +85,21 @@ impl RpcHandler for Node {
             NodeRequest::CommitTimestamps => wire::encode(epoch, &node.coordinator.commit_timestamps()),
             NodeRequest::Resolve(name, commit) => wire::encode(epoch, &self.admin.resolve(&name, commit).await?),
             NodeRequest::NextValues(sequence, count) => {
-                wire::encode(epoch, &self.sequences.next_values(sequence, count).await?)
+                wire::encode(epoch, &self.sequences.serve_next(sequence, count).await?)
             }
             NodeRequest::SetSequence(sequence, value, called) => {
-                wire::encode(epoch, &self.sequences.set_sequence(sequence, value, called).await?)
+                wire::encode(epoch, &self.sequences.serve_set(sequence, value, called).await?)
             }
             NodeRequest::AcquireAdvisory(incarnation, lock) => {
-                wire::encode(epoch, &self.advisory.try_acquire_advisory_for(incarnation, lock)?)
+                wire::encode(epoch, &self.advisory.try_acquire_for(incarnation, lock).await?)
             }
             NodeRequest::ReleaseAdvisory(incarnation, locks) => {
-                self.advisory.table.release(incarnation, &locks);
-                wire::encode(epoch, &())
+                wire::encode(epoch, &self.advisory.release_for(incarnation, &locks).await?)
             }
+            NodeRequest::AdvisoryLocks(incarnation) => wire::encode(epoch, &self.advisory.locks_of(incarnation)),
+            NodeRequest::Ping => wire::encode(epoch, &()),
+            NodeRequest::ForCoordinator(request) => routing::respond(term, from, request).await,
+            NodeRequest::ReloadCatalog => reload_catalog(node).await.and_then(|_| wire::encode(epoch, &())),
             NodeRequest::Loads(tables) => wire::encode(epoch, &node.meters.read(tables.as_deref())),
             NodeRequest::ResetLoads => {
                 node.meters.reset();
@@ -97,7 +110,7 @@ impl RpcHandler for Node {
                 wire::encode(epoch, &self.admin.elect(&group, policy.as_deref()).await?)
             }
             NodeRequest::SequencePosition(sequence) => {
-                wire::encode(epoch, &self.sequences.sequence_position(sequence).await?)
+                wire::encode(epoch, &self.sequences.serve_position(sequence).await?)
             }
         }
         .inspect_err(|error| tracing::debug!(node = %from, %error, "could not handle a request from another node"))
@@ -108,10 +121,10 @@ impl RpcHandler for Node {
         let term = node.role.term.as_ref().ok_or_else(term_ended)?;
         let handler = async {
             match wire::decode(term.links().epoch(), &request)? {
-                StreamRequest::Enter { writer } => match &self.cluster_coordinator {
-                    Some(cluster_coordinator) => cluster_coordinator.admit(node, from, writer, stream).await,
-                    None => Err(term_ended()),
-                },
+                StreamRequest::Enter { writer } => Box::pin(self.cluster_coordinator.admit(from, writer, stream)).await,
+                StreamRequest::Resume(resumption) => {
+                    Box::pin(self.cluster_coordinator.resume(resumption, stream)).await
+                }
                 StreamRequest::Read(participants) => {
                     node.coordinator
                         .serve_remote_reader(participants, RemoteReader::new(term.links().epoch(), stream))

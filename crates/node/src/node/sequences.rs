@@ -1,9 +1,11 @@
 //! Sequence values and hidden row IDs.
 //!
-//! Invariant: only the cluster coordinator allocates values of a committed sequence.
+//! Invariant: only the cluster coordinator allocates values of a committed sequence, and it confirms afterwards that it
+//! still was the coordinator. When `setval` returns, no node has a range of earlier values.
 
 use crate::context::NodeContext;
-use crate::term::{NodeRequest, Term};
+use crate::sequence_ranges::range_size;
+use crate::term::{NodeRequest, Term, term_ended};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Sequence};
 use atoll_ports::cluster::SequenceAllocator;
@@ -18,9 +20,56 @@ pub(super) struct SequenceService {
 }
 
 impl SequenceService {
-    /// Returns the term if the sequence's values must be requested from the coordinator.
-    fn remote_sequence_owner(&self, sequence: RelationId) -> Option<&Arc<Term>> {
-        self.node.role.follower_term().filter(|_| !self.node.sequences.has_counter(sequence))
+    /// Handles [`NodeRequest::NextValues`].
+    pub(super) async fn serve_next(&self, id: RelationId, count: u32) -> Result<i64> {
+        self.run_as_coordinator(self.node.sequences.next(&self.sequence(id)?, count, &self.node.home)).await
+    }
+
+    /// Handles [`NodeRequest::SetSequence`].
+    pub(super) async fn serve_set(&self, id: RelationId, value: i64, called: bool) -> Result<()> {
+        self.node.sequences.set(&self.sequence(id)?, value, called, &self.node.home).await
+    }
+
+    /// Handles [`NodeRequest::SequencePosition`].
+    pub(super) async fn serve_position(&self, id: RelationId) -> Result<(i64, bool)> {
+        self.run_as_coordinator(self.node.sequences.position(&self.sequence(id)?, &self.node.home)).await
+    }
+
+    async fn run_as_coordinator<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let epoch = self.node.role.coordinator_epoch().ok_or_else(term_ended)?;
+        let output = work.await?;
+        self.node.role.confirm_coordinator(epoch).await.map(|()| output)
+    }
+
+    /// Returns the term if the sequence's counter is at the coordinator, which may be this node.
+    async fn coordinating_term(&self, id: RelationId) -> Option<&Arc<Term>> {
+        let term = self.node.role.term.as_ref().filter(|_| self.node.role.minority.is_none())?;
+        let is_committed = self.node.catalog.current.load().sequences.contains_key(&id);
+        (is_committed || !self.node.sequences.is_uncommitted(id).await).then_some(term)
+    }
+
+    /// Returns the sequence if nodes take ranges of its values.
+    fn sequence_with_ranges(&self, id: RelationId) -> Option<Arc<Sequence>> {
+        let catalog = self.node.catalog.current.load();
+        catalog.sequences.get(&id).filter(|sequence| range_size(sequence) > 1 && self.node.role.is_upgraded()).cloned()
+    }
+
+    async fn next_in_cluster(&self, term: &Term, id: RelationId, count: u32) -> Result<i64> {
+        let allocate = |count: u32| self.allocate(term, id, count);
+        let Some(sequence) = self.sequence_with_ranges(id) else { return allocate(count).await };
+        let first = self.node.sequence_ranges.next(&sequence, count, allocate).await?;
+        // A node that has left the term is no longer told to discard its ranges.
+        term.confirm_lease().await.map(|()| first)
+    }
+
+    async fn allocate(&self, term: &Term, id: RelationId, count: u32) -> Result<i64> {
+        if self.node.role.is_coordinator() {
+            match self.serve_next(id, count).await {
+                Err(error) if error.kind() == ErrorKind::CoordinatorChanged => {}
+                result => return result,
+            }
+        }
+        term.call_coordinator(&NodeRequest::NextValues(id, count)).await
     }
 
     fn sequence(&self, id: RelationId) -> Result<Arc<Sequence>> {
@@ -42,21 +91,27 @@ impl SequenceService {
 #[dyn_async]
 impl SequenceAllocator for SequenceService {
     async fn next_values(&self, sequence: RelationId, count: u32) -> Result<i64> {
-        if let Some(term) = self.remote_sequence_owner(sequence) {
-            return term.call_coordinator(&NodeRequest::NextValues(sequence, count)).await;
+        if let Some(term) = self.coordinating_term(sequence).await {
+            return Box::pin(self.next_in_cluster(term, sequence, count)).await;
         }
         self.node.sequences.next(&self.sequence(sequence)?, count, &self.node.home).await
     }
 
     async fn set_sequence(&self, sequence: RelationId, value: i64, called: bool) -> Result<()> {
-        if let Some(term) = self.remote_sequence_owner(sequence) {
-            return term.call_coordinator(&NodeRequest::SetSequence(sequence, value, called)).await;
+        let Some(term) = self.coordinating_term(sequence).await else {
+            return self.serve_set(sequence, value, called).await;
+        };
+        term.call_coordinator::<()>(&NodeRequest::SetSequence(sequence, value, called)).await?;
+        if self.sequence_with_ranges(sequence).is_some() {
+            self.node.sequence_ranges.discard(sequence);
+            term.broadcast(&NodeRequest::DiscardSequenceRange(sequence)).await;
+            term.confirm_lease().await?;
         }
-        self.node.sequences.set(&self.sequence(sequence)?, value, called, &self.node.home).await
+        Ok(())
     }
 
     async fn sequence_position(&self, sequence: RelationId) -> Result<(i64, bool)> {
-        if let Some(term) = self.remote_sequence_owner(sequence) {
+        if let Some(term) = self.coordinating_term(sequence).await {
             return term.call_coordinator(&NodeRequest::SequencePosition(sequence)).await;
         }
         self.node.sequences.position(&self.sequence(sequence)?, &self.node.home).await

@@ -1,7 +1,6 @@
 //! The data behind the system views. Nodes that do not respond are omitted.
 
 use crate::context::NodeContext;
-use crate::groups;
 use crate::replicas::{self, ReplicaManager};
 use crate::splits::SplitManager;
 use crate::term::NodeRequest;
@@ -97,17 +96,6 @@ impl ClusterViews for Views {
     }
 
     async fn groups(&self) -> Vec<GroupInfo> {
-        let catalog = self.node.catalog.latest();
-        let result = match self.node.role.follower_term().filter(|_| catalog.groups().next().is_some()) {
-            Some(term) => term.call(term.links().coordinator_node(), &NodeRequest::Groups).await,
-            None => self
-                .node
-                .role
-                .check_majority()
-                .map(|()| self.node.sites.groups().values().filter_map(|g| g.info()).collect()),
-        };
-        result.unwrap_or_else(|error| {
-            catalog.groups().filter_map(|group| groups::unavailable_group(group, &error)).collect()
-        })
+        self.node.sites.hosts.infos().await
     }
 }

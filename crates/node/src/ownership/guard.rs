@@ -85,7 +85,9 @@ struct Observation {
 struct CheckState {
     /// Start time of the last finished check.
     last_check_started_at: Option<Instant>,
-    /// True once this incarnation has written a marker.
+    /// The value of [`GuardContext::writer_epoch`] when the check started.
+    writer_epoch: Option<u64>,
+    /// True once this node has written a marker in that epoch.
     is_owner: bool,
     observation: Option<Observation>,
     denied_at: Option<Instant>,
@@ -197,6 +199,10 @@ impl OwnershipGuard {
         if is_fresh || is_retired || matches!(previous, GuardStatus::OwnedByOther) {
             return previous;
         }
+        let writer_epoch = self.context.writer_epoch();
+        if state.writer_epoch != writer_epoch {
+            *state = CheckState { writer_epoch, ..CheckState::default() };
+        }
         let started_at = Instant::now();
         let needs_marker = self.needs_marker.load(Ordering::Relaxed);
         let outcome = tokio::time::timeout(CHECK_TIMEOUT, self.read_and_handle_marker(&mut state, site, purpose)).await;
@@ -263,17 +269,17 @@ impl OwnershipGuard {
         purpose: CheckPurpose,
         stored: Option<&str>,
     ) -> Result<Option<GuardStatus>> {
-        let GuardContext { holder, directory, writes_markers, is_replicated, .. } = *self.context;
+        let GuardContext { holder, directory, is_replicated, .. } = *self.context;
         let name = &self.definition.name;
         // A corrupt marker is treated as missing.
         let site_marker: Option<OwnershipMarker> = stored.and_then(|text| serde_json::from_str(text).ok());
-        let record = self.context.load(self.definition.id).await?;
+        let record = self.context.load(state.writer_epoch, self.definition.id).await?;
         let is_own = site_marker.is_some_and(|marker| marker.holder == holder);
         let comparison = match record.compare(site_marker) {
             Comparison::Ahead if is_own => Comparison::Current,
             other => other,
         };
-        if !writes_markers {
+        if state.writer_epoch.is_none() {
             return Ok((comparison == Comparison::Current).then_some(GuardStatus::Usable));
         }
         if state.is_owner && comparison == Comparison::Ahead {
@@ -316,7 +322,7 @@ impl OwnershipGuard {
             }
         }
         let next = record.next(site_marker, holder, directory, purpose == CheckPurpose::Release);
-        match self.write(site, &record, (stored, site_marker), next).await {
+        match self.write(state.writer_epoch, site, &record, (stored, site_marker), next).await {
             Ok(true) => state.is_owner = true,
             Ok(false) => return Ok(None),
             // The site is usable without a marker.
@@ -333,6 +339,7 @@ impl OwnershipGuard {
     /// Replaces the site's marker. Returns false if the site no longer holds `stored`.
     async fn write(
         &self,
+        writer_epoch: Option<u64>,
         site: &dyn Site,
         record: &MarkerRecord,
         (stored, site_marker): (Option<&str>, Option<OwnershipMarker>),
@@ -341,13 +348,13 @@ impl OwnershipGuard {
         let id = self.definition.id;
         let text = serde_json::to_string(&next)
             .map_err(|e| Error::internal(format!("could not encode ownership marker: {e}")))?;
-        self.context.store(id, &record.with_pending(site_marker, next)).await?;
+        self.context.store(writer_epoch, id, &record.with_pending(site_marker, next)).await?;
         if !site.swap_ownership_marker(&self.context.marker_name(id), stored, &text).await? {
             return Ok(false);
         }
         // A regular renewal is recorded as confirmed during the next renewal. Confirm any other write now.
         if site_marker.is_none_or(|marker| next.count - marker.count > 1) {
-            self.context.store(id, &MarkerRecord::with_confirmed(next)).await?;
+            self.context.store(writer_epoch, id, &MarkerRecord::with_confirmed(next)).await?;
         }
         Ok(true)
     }

@@ -57,8 +57,6 @@ struct GuardContext {
     holder: u64,
     /// The identity of the data directory.
     directory: u64,
-    /// True if this node writes the markers.
-    writes_markers: bool,
     /// True in a cluster of several nodes.
     is_replicated: bool,
     home: Arc<dyn Site>,
@@ -72,22 +70,32 @@ impl GuardContext {
         format!("{}/{site}", self.cluster)
     }
 
-    async fn branch(&self) -> Result<Arc<dyn Branch>> {
-        if let Some(links) = &self.links {
-            links.wait_until_caught_up().await?;
-        }
-        self.home.begin(BranchOptions::default()).await
+    /// Returns this node's epoch as the coordinator if it writes the markers, or 0 on a standalone server.
+    fn writer_epoch(&self) -> Option<u64> {
+        let Some(links) = &self.links else { return Some(0) };
+        let coordinator = links.coordinator();
+        (coordinator.node == links.me() && !links.is_fenced()).then_some(coordinator.epoch)
     }
 
-    async fn load(&self, site: SiteId) -> Result<MarkerRecord> {
-        let branch = self.branch().await?;
+    /// Begins a branch, which fails if the coordinator of `writer_epoch` has been replaced.
+    async fn branch(&self, writer_epoch: Option<u64>) -> Result<Arc<dyn Branch>> {
+        let mut home = self.home.clone();
+        if let Some(links) = &self.links {
+            links.wait_until_caught_up().await?;
+            home = writer_epoch.map_or(home, |epoch| links.coordinator_home(epoch));
+        }
+        home.begin(BranchOptions::default()).await
+    }
+
+    async fn load(&self, writer_epoch: Option<u64>, site: SiteId) -> Result<MarkerRecord> {
+        let branch = self.branch(writer_epoch).await?;
         let record = persist::read::<MarkerRecord>(&*branch, "ownership marker", &record_key(site), FORMAT)?;
         branch.rollback();
         Ok(record.unwrap_or_default())
     }
 
-    async fn store(&self, site: SiteId, record: &MarkerRecord) -> Result<()> {
-        let branch = self.branch().await?;
+    async fn store(&self, writer_epoch: Option<u64>, site: SiteId, record: &MarkerRecord) -> Result<()> {
+        let branch = self.branch(writer_epoch).await?;
         persist::write(&*branch, &record_key(site), FORMAT, record)?;
         persist::require_durable(&*branch)?;
         branch.commit().await.map(|_| ())
@@ -135,16 +143,8 @@ impl Ownership {
             }
             branch.commit().await?;
         }
-        let writes_markers = links.as_ref().is_none_or(|links| links.coordinator_node() == links.me());
-        let context = GuardContext {
-            cluster,
-            holder: rand::random(),
-            directory,
-            writes_markers,
-            is_replicated: nodes > 1,
-            home,
-            links,
-        };
+        let context =
+            GuardContext { cluster, holder: rand::random(), directory, is_replicated: nodes > 1, home, links };
         self.context.get_or_init(|| Arc::new(context));
         self.directory.get_or_init(|| current);
         Ok(is_relocated)

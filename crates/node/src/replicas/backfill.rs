@@ -10,6 +10,7 @@ use crate::context::NodeContext;
 use crate::indexed_catalog::IndexedCatalog;
 use crate::persist;
 use crate::serving::maintenance_options;
+use crate::term::term_ended;
 use crate::time::wall_clock;
 use crate::transaction::Txn;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, PendingReplica, Result, Table};
@@ -108,6 +109,9 @@ pub(crate) fn is_transient(error: &Error) -> bool {
             | ErrorKind::TooManyConnections
             | ErrorKind::DiskFull
             | ErrorKind::OutOfMemory
+            | ErrorKind::AdminShutdown
+            | ErrorKind::CannotConnectNow
+            | ErrorKind::CoordinatorChanged
     )
 }
 
@@ -227,10 +231,7 @@ async fn promote(node: &Arc<NodeContext>, members: &[BackfillMember]) -> Result<
     if !is_same_attempt(&node.catalog.current.load(), members) {
         return Ok(());
     }
-    {
-        let _serving = node.serving.lock_serving_exclusive().await?;
-        txn.commit().await?;
-    }
+    super::commit_replica_change(node, txn).await?;
     let is_move = members.iter().any(|m| m.pending.replaces.is_some());
     tracing::info!(fragment, site, moved = is_move, "new replica is now serving");
     Ok(())
@@ -345,8 +346,13 @@ async fn save_checkpoint(
     checkpoint: BackfillCheckpoint,
 ) -> Result<()> {
     let replica = (target.fragment, target.site);
-    let branch =
-        manager.node.home.site.begin(BranchOptions { synchronous_commit: false, ..BranchOptions::default() }).await?;
+    let (home, role) = (&manager.node.home, &manager.node.role);
+    let branch = if role.term.is_some() {
+        // The next coordinator may restart the backfill, so this write must not arrive after it has taken over.
+        home.coordinator_branch(role.coordinator_epoch().ok_or_else(term_ended)?).await?
+    } else {
+        home.site.begin(BranchOptions { synchronous_commit: false, ..BranchOptions::default() }).await?
+    };
     persist::write(&*branch, &persist::checkpoint_key(replica.1, replica.0), checkpoint::FORMAT, &checkpoint)?;
     branch.commit().await?;
     if let Some(status) = manager.backfill_status.lock().get_mut(&replica) {

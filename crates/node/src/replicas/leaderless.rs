@@ -38,7 +38,7 @@ pub(super) async fn rebuild_replica(
     replicator.invalidate((fragment.id, site)).await?;
     txn.rollback();
     while wait && replicator.fetch_progress((fragment.id, site)).await.is_err() {
-        node.role.check_term()?;
+        node.role.confirm_term().await?;
         if node.catalog.current.load().fragment_by_id(fragment.id).is_none() {
             break;
         }

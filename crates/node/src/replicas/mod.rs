@@ -14,12 +14,9 @@
 //! - At most one task backfills a replica at a time.
 
 mod backfill;
-mod balance;
 mod checkpoint;
 mod chunk;
 mod compare;
-mod drain;
-mod evacuate;
 mod leaderless;
 mod moves;
 mod recreate;
@@ -27,15 +24,13 @@ mod repair;
 mod stale;
 
 pub(crate) use backfill::is_transient;
-pub(crate) use balance::{not_clustered_error, rebalance};
-pub(crate) use stale::mark_replicas_stale;
+pub(crate) use stale::{apply_replica_change, commit_replica_change, mark_replicas_stale};
 
 pub(crate) use checkpoint::BatchSizer;
-pub(crate) use moves::{backfill_error, cancel_move, list_moves, move_fragment};
+pub(crate) use moves::{backfill_error, cancel_move, is_blocked, list_moves, move_fragment};
 
 pub(crate) use repair::{repair, report_lost_site};
 
-use crate::cluster_coordinator::ClusterCoordinator;
 use crate::context::{CatalogObserver, NodeContext};
 use crate::ownership::DataLossHandler;
 use atoll_macros::dyn_async;
@@ -60,8 +55,6 @@ pub(crate) type ReplicaKey = (FragmentId, SiteId);
 /// Runs the backfill tasks and tracks their progress.
 pub(crate) struct ReplicaManager {
     node: Arc<NodeContext>,
-    /// Set if this node is the cluster's coordinator.
-    cluster_coordinator: Option<Arc<ClusterCoordinator>>,
     /// The replicas that have a task. Replicas that move together are represented by the first one.
     tasks: Mutex<BTreeSet<ReplicaKey>>,
     /// The progress of each backfill.
@@ -80,10 +73,9 @@ struct BackfillStatus {
 }
 
 impl ReplicaManager {
-    pub(crate) fn new(node: Arc<NodeContext>, cluster_coordinator: Option<Arc<ClusterCoordinator>>) -> Arc<Self> {
+    pub(crate) fn new(node: Arc<NodeContext>) -> Arc<Self> {
         Arc::new(ReplicaManager {
             node,
-            cluster_coordinator,
             tasks: Mutex::default(),
             backfill_status: Mutex::default(),
             finished_moves: Mutex::default(),
@@ -124,12 +116,15 @@ impl DataLossHandler for ReplicaManager {
     }
 }
 
-/// Handles site failures and starts a task for every pending backfill, until the node is dropped.
+/// Handles site failures and starts a task for every pending backfill, while this node is the coordinator.
 pub(crate) async fn run(manager: Weak<ReplicaManager>) {
-    if let Some(manager) = manager.upgrade()
-        && let Err(error) = backfill::remove_obsolete_checkpoints(&manager.node).await
-    {
-        tracing::warn!(%error, "could not remove obsolete backfill checkpoints");
+    if let Some(manager) = manager.upgrade() {
+        if let Err(error) = backfill::remove_obsolete_checkpoints(&manager.node).await {
+            tracing::warn!(%error, "could not remove obsolete backfill checkpoints");
+        }
+        // If this node was the coordinator before, its tasks have ended and its cached checkpoints are outdated.
+        manager.tasks.lock().clear();
+        manager.backfill_status.lock().clear();
     }
     let mut warned = BTreeSet::new();
     loop {
@@ -146,7 +141,7 @@ pub(crate) async fn run(manager: Weak<ReplicaManager>) {
 fn start_tasks(manager: &Arc<ReplicaManager>) {
     for (replica, _) in backfill::pending_backfills(&manager.node.catalog.current.load()) {
         if manager.tasks.lock().insert(replica) {
-            tokio::spawn(backfill::run(Arc::downgrade(manager), replica));
+            manager.node.role.spawn_as_coordinator(backfill::run(Arc::downgrade(manager), replica));
         }
     }
 }

@@ -1,10 +1,10 @@
-//! MOVE FRAGMENT, CANCEL MOVE and the rows of `atoll.moves`.
+//! Moves that backfill a new replica, CANCEL MOVE, and the rows of `atoll.moves`.
 
 use super::checkpoint::Pass;
 use super::{ReplicaKey, ReplicaManager};
 use crate::context::NodeContext;
 use crate::serving::maintenance_options;
-use crate::term::NodeRequest;
+use crate::term::{NodeRequest, term_ended};
 use crate::transaction::Txn;
 use atoll_model::{CatalogCommand, Error, ErrorKind, RelationName, Result, SiteId, Table};
 use atoll_ports::cluster::{MoveInfo, MoveRequest, SiteInfo, Transaction as _};
@@ -76,13 +76,22 @@ pub(super) async fn wait_for_backfill(manager: &ReplicaManager, replica: Replica
             return Err(error);
         }
         // Poll as well, in case the state changes without a notification.
-        let _ = tokio::time::timeout(super::POLL_INTERVAL, state_changed).await;
+        tokio::select! {
+            _ = tokio::time::timeout(super::POLL_INTERVAL, state_changed) => {}
+            () = manager.node.role.term_ended() => return Err(term_ended()),
+        }
     }
 }
 
 /// Returns the error that stopped a backfill, if any. Must be called on the node that runs the backfill.
 pub(crate) fn backfill_error(manager: &ReplicaManager, replica: ReplicaKey) -> Option<Error> {
     manager.backfill_status(replica).filter(|status| status.failed)?.error
+}
+
+/// Returns true if a backfill has stopped, or was last delayed by a site that is down.
+pub(crate) fn is_blocked(manager: &ReplicaManager, replica: ReplicaKey) -> bool {
+    let is_outage = |error: Error| error.kind() == ErrorKind::SiteUnavailable;
+    manager.backfill_status(replica).is_some_and(|status| status.failed || status.error.is_some_and(is_outage))
 }
 
 /// Cancels a move.

@@ -5,7 +5,6 @@
 use super::leaderless;
 use super::{ReplicaManager, moves, stale};
 use crate::context::NodeContext;
-use crate::groups;
 use crate::rows::scan_columns;
 use crate::serving::maintenance_options;
 use crate::term::NodeRequest;
@@ -59,9 +58,7 @@ pub(crate) async fn rebuild_embedded_replicas(manager: &ReplicaManager, newer: S
 /// Runs a repair, or forwards it to the coordinator.
 pub(crate) async fn repair(manager: &ReplicaManager, repair: Repair) -> Result<Vec<String>> {
     if let Some(term) = manager.node.role.follower_term() {
-        return term
-            .call_with_timeout(term.links().coordinator_node(), &NodeRequest::Repair(repair), REPAIR_TIMEOUT)
-            .await;
+        return term.call_coordinator_with_timeout(&NodeRequest::Repair(repair), REPAIR_TIMEOUT).await;
     }
     manager.node.role.check_majority()?;
     let catalog = manager.node.catalog.latest();
@@ -74,10 +71,10 @@ pub(crate) async fn repair(manager: &ReplicaManager, repair: Repair) -> Result<V
             Ok(vec![])
         }
         Repair::Reopen { group, member, accepts_loss } => {
-            let site = manager.node.sites.group(site_named(&catalog, &group)?).ok_or_else(|| {
+            let site = Some(site_named(&catalog, &group)?).filter(|id| catalog.is_group(*id)).ok_or_else(|| {
                 Error::new(ErrorKind::WrongObjectType, format!("site \"{group}\" is not a replica group"))
             })?;
-            groups::reopen(&site, site_named(&catalog, &member)?, accepts_loss).await
+            manager.node.sites.hosts.reopen(site, site_named(&catalog, &member)?, accepts_loss).await
         }
         Repair::AcceptLoss(scope) => accept_losses(&manager.node, &catalog, &scope).await,
     }
@@ -99,7 +96,7 @@ async fn rebuild(
         catalog.is_group(**replica_site) && catalog.storage_sites(**replica_site).contains(&site)
     };
     if let Some(group) = fragment.replicas.iter().find(has_member) {
-        return groups::rebuild_member(manager.node.sites.group(*group), &catalog, *group, site).await;
+        return manager.node.sites.hosts.rebuild_member(*group, site).await;
     }
     if catalog.is_group(site) {
         let message = format!("site \"{}\" is a replica group", catalog.site_name(site));
@@ -140,9 +137,7 @@ async fn accept_losses(node: &Arc<NodeContext>, catalog: &Catalog, scope: &LossS
     let mut outcomes = vec![];
     let replica_sites = fragments.iter().flat_map(|(table, position)| table.fragments[*position].all_replicas());
     for group in replica_sites.filter(|site| catalog.is_group(*site)).collect::<BTreeSet<_>>() {
-        if let Some(site) = node.sites.group(group)
-            && groups::accept_loss(&site, group).await?
-        {
+        if node.sites.hosts.accept_loss(group).await? {
             let name = catalog.site_name(group);
             tracing::warn!(group = name, "accepted the loss of data in a replica group");
             outcomes.push(format!("replica group \"{name}\" resumes from its most advanced member"));

@@ -77,11 +77,22 @@ fn has_left(node: &Arc<NodeContext>, node_id: Option<NodeId>) -> bool {
     node.sites.nodes().iter().any(|info| Some(info.node) == node_id && info.state == NodeInfo::LEFT)
 }
 
-pub(super) async fn apply_replica_change(node: &Arc<NodeContext>, command: CatalogCommand) -> Result<()> {
+/// Applies a command that changes the set of serving replicas.
+pub(crate) async fn apply_replica_change(node: &Arc<NodeContext>, command: CatalogCommand) -> Result<()> {
     let txn = Txn::begin(node, maintenance_options());
     txn.apply(command).await?;
-    let _serving = node.serving.lock_serving_exclusive().await?;
-    txn.commit().await.map(|_| ())
+    commit_replica_change(node, txn).await
+}
+
+/// Commits a transaction that changes the set of serving replicas. The lock on that set lasts until the outcome is
+/// known, even if the caller is cancelled.
+pub(crate) async fn commit_replica_change(node: &Arc<NodeContext>, txn: Arc<Txn>) -> Result<()> {
+    let node = node.clone();
+    let task = tokio::spawn(async move {
+        let _serving = node.serving.lock_serving_exclusive().await?;
+        txn.commit().await.map(drop)
+    });
+    task.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
 }
 
 /// Waits until the replicas on `site` are marked stale or the site is available again.

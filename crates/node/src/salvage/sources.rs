@@ -4,12 +4,13 @@
 //! that is left out, although it has or may have committed, is reported.
 
 use super::{Metadata, Source, Survivor, describe};
-use crate::groups::{FragmentImage, MemberImage};
+use crate::groups::{FragmentImage, MemberImage, decisions};
 use atoll_model::leaderless::{ReplicaRole, TransferRequest};
 use atoll_model::{Error, ErrorKind, Fragment, Result, Site as Definition, SiteEngine, SiteId, Table};
 use atoll_ports::site::{PreparedName, Replica, Site};
+use atoll_protocol::{Gid, TransactionId};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(super) struct Sources<'a> {
@@ -19,11 +20,14 @@ pub(super) struct Sources<'a> {
     hosts: BTreeMap<SiteId, &'a Survivor>,
     /// The readable members of each replica group, the most advanced first.
     groups: BTreeMap<SiteId, Vec<(SiteId, MemberImage)>>,
+    /// The transactions whose commit decisions are stored in replica groups.
+    decided: BTreeSet<TransactionId>,
 }
 
 impl<'a> Sources<'a> {
     pub(super) async fn open(survivors: &'a [Survivor], metadata: &'a Metadata, problems: &mut Vec<String>) -> Self {
-        let mut sources = Sources { metadata, sites: BTreeMap::new(), hosts: BTreeMap::new(), groups: BTreeMap::new() };
+        let (sites, hosts, groups, decided) = Default::default();
+        let mut sources = Sources { metadata, sites, hosts, groups, decided };
         for definition in metadata.catalog.sites.values().filter(|site| site.engine != SiteEngine::Quorum) {
             let is_embedded = definition.engine == SiteEngine::Embedded;
             let Some(host) = survivors.iter().find(|host| !is_embedded || host.node == definition.node()) else {
@@ -36,12 +40,20 @@ impl<'a> Sources<'a> {
                     continue;
                 }
             };
-            if let Err(error) = sources.resolve_prepared(&definition.name, &*site, problems).await {
-                let (name, cause) = (&definition.name, error.message());
-                problems.push(format!("The prepared transactions of site \"{name}\" are unknown: {cause}."));
-            }
             sources.sites.insert(definition.id, site);
             sources.hosts.extend(is_embedded.then_some((definition.id, host)));
+        }
+        for group in metadata.catalog.default_groups() {
+            // The transactions whose decisions are unreadable are reported as undecided.
+            let decided = sources.read_decisions(group).await.unwrap_or_default();
+            sources.decided.extend(decided);
+        }
+        for (id, site) in &sources.sites {
+            let name = metadata.catalog.site_name(*id);
+            if let Err(error) = sources.resolve_prepared(&name, &**site, problems).await {
+                problems
+                    .push(format!("The prepared transactions of site \"{name}\" are unknown: {}.", error.message()));
+            }
         }
         for group in metadata.catalog.groups() {
             let members = sources.read_members(group, problems).await;
@@ -50,9 +62,26 @@ impl<'a> Sources<'a> {
         sources
     }
 
+    /// Reads the commit decisions of a group's most advanced member.
+    async fn read_decisions(&self, group: &Definition) -> Result<Vec<TransactionId>> {
+        let Replica { fragment, table, .. } = decisions::replica(group.id);
+        let members = self.read_members(group, &mut vec![]).await;
+        let found = members.first().and_then(|(member, image)| Some((member, image.fragments.get(&fragment)?)));
+        let Some((member, image)) = found else { return Ok(vec![]) };
+        let source = Source { site: self.sites[member].clone(), image: image.clone(), is_outdated: false };
+        let chunks = source.scan(&table).await?;
+        Ok(decisions::collect(chunks).await?.into_iter().map(|decision| decision.transaction).collect())
+    }
+
+    /// Like [`Metadata::is_committed`], including the decisions in replica groups.
+    fn is_committed(&self, name: &PreparedName) -> Option<bool> {
+        let is_decided = name.as_str().parse::<Gid>().is_ok_and(|gid| self.decided.contains(&gid.transaction));
+        if is_decided { Some(true) } else { self.metadata.is_committed(name) }
+    }
+
     async fn resolve_prepared(&self, site_name: &str, site: &dyn Site, problems: &mut Vec<String>) -> Result<()> {
         for name in site.in_doubt().await? {
-            let is_committed = self.metadata.is_committed(&name) == Some(true);
+            let is_committed = self.is_committed(&name) == Some(true);
             problems.extend(self.describe_undecided(site_name, &name));
             if site.engine() == SiteEngine::Embedded {
                 site.finish(&name, is_committed).await?;
@@ -67,7 +96,7 @@ impl<'a> Sources<'a> {
     }
 
     fn describe_undecided(&self, site: &str, name: &PreparedName) -> Option<String> {
-        let is_undecided = self.metadata.is_committed(name).is_none();
+        let is_undecided = self.is_committed(name).is_none();
         is_undecided.then(|| format!("Transaction {name} is left out at site \"{site}\": its outcome is unknown."))
     }
 
@@ -77,7 +106,7 @@ impl<'a> Sources<'a> {
         // The two differ during a change of members.
         let mut ids = config.map(|config| config.members.clone()).unwrap_or_default();
         ids.extend(catalog.storage_sites(group.id));
-        let is_committed = |name: &PreparedName| self.metadata.is_committed(name) == Some(true);
+        let is_committed = |name: &PreparedName| self.is_committed(name) == Some(true);
         for (member, site) in ids.iter().filter_map(|id| catalog.sites.get(id).zip(self.sites.get(id))) {
             match MemberImage::read(*cluster, group, (&**member, site), &is_committed).await {
                 Ok(image) => members.push((member.id, image)),

@@ -48,12 +48,20 @@ pub(super) fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
         .collect();
     let sites: BTreeSet<String> =
         root.target_fragments().iter().flat_map(|f| &f.replicas).map(|s| catalog.site_name(*s)).collect();
+    let moved = root.source_positions().pop().filter(|_| root.is_moving_by_repartition());
+    let state = match moved {
+        Some(_) => "copying",
+        None if root.target_fragments().len() > sources.len() => "splitting",
+        None => "merging",
+    };
     MoveInfo {
         table: catalog.display_name(&root.name),
         fragment: sources.join(", "),
-        source: None,
+        source: moved
+            .and_then(|position| root.fragments[position].replicas.first())
+            .map(|site| catalog.site_name(*site)),
         target: Vec::from_iter(sites).join(", "),
-        state: if root.target_fragments().len() > sources.len() { "splitting" } else { "merging" }.into(),
+        state: state.into(),
         rows: 0,
         rows_estimated: 0,
         rows_written: 0,
@@ -185,9 +193,9 @@ impl RepartitionTask {
         false
     }
 
-    /// Shows the phase of a layout change. A split or merge has only one state.
+    /// Shows the phase of a move or layout change. A split or merge has only one state.
     fn set_phase(&self, manager: &SplitManager, state: &'static str) {
-        if self.root.target_layout().is_some() {
+        if self.root.target_layout().is_some() || self.root.is_moving_by_repartition() {
             manager.update_progress(self.id, |info| info.state = state.into());
         }
     }

@@ -100,8 +100,7 @@ async fn apply(node: &Arc<NodeContext>, table: &Table, step: LayoutStep) -> Resu
         return Err(ended_error());
     }
     txn.apply(CatalogCommand::Layout { table: table.name.clone(), step }).await?;
-    let _serving = node.serving.lock_serving_exclusive().await?;
-    txn.commit().await?;
+    replicas::commit_replica_change(node, txn).await?;
     node.serving.wake.notify_one();
     node.serving.step_finished.notify_waiters();
     Ok(())

@@ -6,6 +6,7 @@
 
 use super::{RepartitionId, SplitManager, load};
 use crate::context::NodeContext;
+use crate::replicas::commit_replica_change;
 use crate::rows::Key;
 use crate::serving::maintenance_options;
 use crate::term::NodeRequest;
@@ -34,10 +35,6 @@ pub(super) struct StartedRepartition {
     table: Arc<Table>,
     /// The names of the target fragments.
     pub(super) targets: Vec<String>,
-}
-
-pub(super) async fn repartition(manager: &SplitManager, table: &RelationName, operation: RepartitionOp) -> Result<()> {
-    wait_for(manager, &begin(&manager.node, table, operation, false).await?).await
 }
 
 /// Starts a repartition. A repartition that runs entirely under table locks has already finished when this returns.
@@ -77,10 +74,9 @@ pub(super) fn step_command(table: &RelationName, step: RepartitionStep) -> Catal
 }
 
 /// Switches to the target fragments and commits.
-pub(super) async fn switch(node: &Arc<NodeContext>, txn: &Txn, table: &RelationName) -> Result<()> {
+pub(super) async fn switch(node: &Arc<NodeContext>, txn: &Arc<Txn>, table: &RelationName) -> Result<()> {
     txn.apply(step_command(table, RepartitionStep::Switch)).await?;
-    let _serving = node.serving.lock_serving_exclusive().await?;
-    txn.commit().await.map(drop)
+    commit_replica_change(node, txn.clone()).await
 }
 
 /// Waits until the target fragments serve.
@@ -93,6 +89,7 @@ pub(super) async fn wait_for_change(manager: &SplitManager, started: &Table) -> 
     let Some(id) = started.change_id() else { return Ok(()) };
     let (change, view) = match started.target_layout() {
         Some(_) => ("layout change", "atoll.layout_changes"),
+        None if started.is_moving_by_repartition() => ("move", "atoll.moves"),
         None => ("fragment split or merge", "atoll.moves"),
     };
     loop {

@@ -31,7 +31,7 @@ mod policy;
 
 use crate::context::{CatalogObserver, NodeContext};
 use crate::meter;
-use crate::replicas::{self, ReplicaManager};
+use crate::replicas::{ReplicaManager, is_transient};
 use crate::term::NodeRequest;
 use atoll_macros::dyn_async;
 use atoll_model::{
@@ -58,6 +58,8 @@ pub(crate) struct SplitManager {
     replicas: Arc<ReplicaManager>,
     /// The layout change that was last asked to release its table locks.
     interrupted: watch::Sender<Option<RepartitionId>>,
+    /// The coordinator's epoch in which the tasks of `in_progress` were started.
+    task_epoch: Mutex<u64>,
     /// Repartitions that have a task on this node.
     in_progress: Mutex<BTreeMap<RepartitionId, MoveInfo>>,
     /// The most recently finished repartitions, each with its error if it failed.
@@ -72,6 +74,7 @@ impl SplitManager {
             node,
             replicas,
             interrupted: watch::Sender::new(None),
+            task_epoch: Mutex::default(),
             in_progress: Mutex::default(),
             finished: Mutex::default(),
             changed: Arc::default(),
@@ -81,9 +84,15 @@ impl SplitManager {
     /// Starts the background tasks. They end when the manager is dropped.
     pub(crate) fn start(self: &Arc<Self>) {
         tokio::spawn(rotate_meters(Arc::downgrade(self)));
-        if self.node.role.runs_maintenance() {
-            tokio::spawn(hot::run(Arc::downgrade(self)));
-        }
+        let (resumed, measured) = (Arc::downgrade(self), Arc::downgrade(self));
+        self.node.role.spawn_while_coordinator(move |_| resume_tasks(resumed.clone()));
+        self.node.role.spawn_while_coordinator(move |_| hot::run(measured.clone()));
+    }
+
+    /// Starts a repartition, and waits for it to finish if requested.
+    pub(crate) async fn run(&self, table: &RelationName, operation: RepartitionOp, wait: bool) -> Result<()> {
+        let started = execute::begin(&self.node, table, operation, false).await?;
+        if wait { execute::wait_for(self, &started).await } else { Ok(()) }
     }
 
     /// Returns the rows of `atoll.moves`.
@@ -103,17 +112,24 @@ impl SplitManager {
         self.interrupted.send_replace(Some(change));
     }
 
-    /// Starts a task for every repartition and replica change that has none.
+    /// Starts a task for every repartition and replica change that has none, if this node is the coordinator.
     fn start_tasks(self: &Arc<Self>, catalog: &Catalog) {
+        let (role, mut task_epoch) = (&self.node.role, self.task_epoch.lock());
+        let Some(epoch) = role.coordinator_epoch().filter(|_| role.runs_maintenance()) else { return };
+        if std::mem::replace(&mut *task_epoch, epoch) != epoch {
+            self.in_progress.lock().clear();
+        }
         for (head, id) in catalog.tables.values().filter_map(|table| Some((table, table.change_id()?))) {
             if catalog.changing_tables(head.id).first().is_some_and(|first| first.id == head.id)
                 && let Entry::Vacant(entry) = self.in_progress.lock().entry(id)
             {
                 entry.insert(backfill::initial_move_info(catalog, head));
                 if head.target_fragments().is_empty() {
-                    tokio::spawn(converge::run(Arc::downgrade(self), head.clone(), id));
+                    role.spawn_as_coordinator(converge::run(Arc::downgrade(self), head.clone(), id));
                 } else {
-                    tokio::spawn(backfill::RepartitionTask::new(catalog, head, id).run(Arc::downgrade(self)));
+                    role.spawn_as_coordinator(
+                        backfill::RepartitionTask::new(catalog, head, id).run(Arc::downgrade(self)),
+                    );
                 }
             }
         }
@@ -161,10 +177,11 @@ impl SplitManager {
     }
 }
 
-/// Returns true if a task should retry after `error`.
-fn is_transient(error: &Error) -> bool {
-    use ErrorKind::{AdminShutdown, CannotConnectNow, CoordinatorChanged};
-    replicas::is_transient(error) || matches!(error.kind(), AdminShutdown | CannotConnectNow | CoordinatorChanged)
+/// Continues the changes that the previous coordinator has left unfinished.
+async fn resume_tasks(manager: Weak<SplitManager>) {
+    if let Some(manager) = manager.upgrade() {
+        manager.start_tasks(&manager.node.catalog.latest());
+    }
 }
 
 /// Returns the transient error of a step whose change has been aborted or interrupted.
@@ -185,9 +202,7 @@ impl CatalogObserver for SplitManager {
     fn catalog_changed(self: Arc<Self>) {
         let definitions = self.node.catalog.current.load();
         self.node.meters.apply_catalog(&definitions);
-        if self.node.role.runs_maintenance() {
-            self.start_tasks(&definitions);
-        }
+        self.start_tasks(&definitions);
         self.changed.notify_waiters();
     }
 }
@@ -195,7 +210,7 @@ impl CatalogObserver for SplitManager {
 #[dyn_async]
 impl Splitter for SplitManager {
     async fn repartition(&self, table: &RelationName, operation: RepartitionOp) -> Result<()> {
-        execute::repartition(self, table, operation).await
+        self.run(table, operation, true).await
     }
 
     async fn begin_layout_change(&self, table: &Table, request: LayoutRequest) -> Result<Table> {

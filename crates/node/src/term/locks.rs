@@ -5,7 +5,7 @@
 use super::wire::{MemberMessage, Resource};
 use super::{Term, term_ended};
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_protocol::locks::{AcquireResult, LockCache, LockDowngrade, LockNotification, Mode};
+use atoll_protocol::locks::{AcquireResult, LockCache, LockDowngrade, LockNotification, LockReport, Mode};
 use parking_lot::Mutex;
 use std::fmt;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::sync::mpsc::UnboundedSender;
 pub(super) struct ClusterLocks {
     cache: Mutex<LockCache<Resource>>,
     /// Messages to the lock manager: a few for each lock.
-    sender: UnboundedSender<MemberMessage>,
+    sender: Mutex<UnboundedSender<MemberMessage>>,
     granted: Notify,
 }
 
@@ -32,12 +32,12 @@ pub(crate) struct ClusterLockGuard {
 
 impl ClusterLocks {
     pub(super) fn new(sender: UnboundedSender<MemberMessage>) -> ClusterLocks {
-        ClusterLocks { cache: Mutex::default(), sender, granted: Notify::new() }
+        ClusterLocks { cache: Mutex::default(), sender: Mutex::new(sender), granted: Notify::new() }
     }
 
-    /// Sends a message to the lock manager. A closed channel means that this node has left the term and lost its locks.
-    fn send(&self, message: MemberMessage) {
-        let _ = self.sender.send(message);
+    /// Sends a message to the coordinator. It is lost if there is no connection, and the next report replaces it.
+    pub(super) fn send(&self, message: MemberMessage) {
+        let _ = self.sender.lock().send(message);
     }
 
     fn send_release(&self, resource: Resource, downgrade: Option<LockDowngrade>) {
@@ -50,9 +50,12 @@ impl ClusterLocks {
         self.cache.lock().held_mode(resource)
     }
 
-    /// Notifies the coordinator that this node is leaving.
-    pub(super) fn send_leave(&self) {
-        self.send(MemberMessage::Leave);
+    /// Switches to a new connection, and returns the locks to report on it. Waiters then repeat their requests.
+    pub(super) fn reconnect(&self, sender: UnboundedSender<MemberMessage>) -> LockReport<Resource> {
+        let mut cache = self.cache.lock();
+        *self.sender.lock() = sender;
+        self.granted.notify_waiters();
+        cache.reconnect()
     }
 
     pub(super) fn handle_notice(&self, notification: LockNotification<Resource>) {

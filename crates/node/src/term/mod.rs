@@ -1,5 +1,5 @@
-//! A term: the period during which one node is the cluster coordinator, and a set of nodes runs transactions on the
-//! same sites.
+//! A term: a period during which a set of nodes runs transactions on the same sites. One of them at a time is the
+//! cluster coordinator.
 //!
 //! Every node coordinates its own transactions. State that a standalone server keeps in memory must be shared among the
 //! nodes of a term, with as few messages as possible:
@@ -17,134 +17,74 @@
 //!   requests.
 //!
 //! A failed node is fenced at the sites and in the replicated metadata, and the coordinator recovers its unfinished
-//! transactions. If the coordinator fails, a new term starts, much like a restart.
+//! transactions. If the coordinator fails, another member takes over and the term continues. A new term, which is much
+//! like a restart, begins if the new coordinator is not a member or the term is not [upgraded](Term::is_upgraded).
 //!
-//! Invariant: a node serves requests only while its lease is valid ([`Term::check_lease`]), and its locks are not
+//! Invariant: a node serves requests only while its lease is valid ([`Term::confirm_lease`]), and its locks are not
 //! reassigned before the lease has expired.
 
+mod coordinator_role;
+mod lease;
+mod links;
 mod locks;
-mod member;
+pub(crate) mod member;
 mod reads;
+pub(crate) mod record;
+pub(crate) mod routing;
+mod view;
 pub(crate) mod wire;
 
+pub use links::{ElectedCoordinator, Links};
 pub(crate) use locks::{ClusterLock, ClusterLockGuard};
 pub(crate) use reads::{RemoteReader, RemoteWatch};
+pub(crate) use view::View;
 pub(crate) use wire::{NodeRequest, ReadInstruction, Resource};
 
 use crate::persist::Purge;
-use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, NodeId, ParticipantId, Result, Timestamp};
-use atoll_ports::transport::RpcStream;
+use atoll_model::{Error, ErrorKind, NodeId, ParticipantId, Result};
+use atoll_ports::transport::RpcHandler;
 use atoll_protocol::Incarnation;
 use atoll_protocol::locks::Mode;
-use bytes::Bytes;
+use coordinator_role::CoordinatorRole;
 use futures::future::join_all;
+use lease::Lease;
 use locks::ClusterLocks;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use wire::MemberMessage;
 
 /// Timeout for a request that only reads in-memory state.
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time within which a node is certain to detect the failure of the coordinator.
-const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Default timeout for a request to the coordinator.
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Maximum time that a leaving node waits for the other members to acknowledge its departure.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time within which the other members normally remove a node that has dropped out of the term.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Delay before retrying a request to an unresponsive node.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-
-/// Communication between the nodes of a term, and fencing of failed nodes. The server implements it when it wires up a
-/// node.
-#[dyn_async]
-pub trait Links: Send + Sync {
-    /// Returns this node's ID.
-    fn me(&self) -> NodeId;
-
-    /// Returns the coordinator of the term.
-    fn coordinator_node(&self) -> NodeId;
-
-    /// Returns the term's number, which increases from term to term.
-    fn epoch(&self) -> u64;
-
-    /// Sends a request to the [`crate::Node`] on another node and returns its response.
-    ///
-    /// # Errors
-    /// The remote error, or a transport error.
-    async fn call(&self, node: NodeId, request: Bytes, timeout: Duration) -> Result<Bytes>;
-
-    /// Opens a stream to the [`crate::Node`] on another node.
-    ///
-    /// # Errors
-    /// A transport error.
-    async fn open_stream(&self, node: NodeId, request: Bytes) -> Result<RpcStream>;
-
-    /// Returns the remaining time during which no other node can become the coordinator. Meaningful only on the
-    /// coordinator.
-    fn remaining_lease(&self) -> Duration;
-
-    /// Returns the remaining time during which nodes may still be active in earlier terms. Meaningful only on the
-    /// coordinator.
-    fn remaining_grace(&self) -> Duration;
-
-    /// Resolves when a later term has started and no node is active in this term any more.
-    async fn wait_until_superseded(&self);
-
-    /// Waits until this node has applied all earlier commits to the replicated metadata.
-    ///
-    /// # Errors
-    /// `SiteUnavailable` if it cannot catch up.
-    async fn wait_until_caught_up(&self) -> Result<()>;
-
-    /// Returns the writer ID under which this node commits to the replicated metadata.
-    fn writer_id(&self) -> u64;
-
-    /// Returns a timestamp that is unique in the cluster and greater than every timestamp generated before this call.
-    ///
-    /// # Errors
-    /// `SiteUnavailable` if no timestamp is available now.
-    async fn timestamp(&self) -> Result<Timestamp>;
-
-    /// Makes the replicated metadata reject further commits from `writer`.
-    ///
-    /// # Errors
-    /// `SiteUnavailable`, after which the call can be retried.
-    async fn fence(&self, writer: u64) -> Result<()>;
-
-    /// Makes this node's sites reject all incarnations numbered up to `up_to`, except those in `incarnations`.
-    ///
-    /// # Errors
-    /// `CoordinatorChanged` if the term has ended.
-    async fn admit_only(&self, incarnations: &[Incarnation], up_to: u32) -> Result<()>;
-
-    /// Adds the spare node at `address` (`host:port`) to the cluster, and waits until it has a site.
-    ///
-    /// # Errors
-    /// - `DuplicateObject` if a node with its ID already exists.
-    /// - `NotInPrerequisiteState` if the node is not waiting to join.
-    /// - `SiteUnavailable` if it is unreachable or takes too long.
-    async fn add_node(&self, address: &str) -> Result<()>;
-
-    /// Permanently removes a drained node from the cluster.
-    ///
-    /// # Errors
-    /// `ObjectInUse` if it is the last node, or `SiteUnavailable`, after which the call can be retried.
-    async fn remove_node(&self, node: NodeId) -> Result<()>;
-}
 
 /// A node's membership in a term.
 pub(crate) struct Term {
     links: Arc<dyn Links>,
     me: Incarnation,
-    started_at: Instant,
-    /// Expiry of this node's lease, in microseconds since `started_at`.
-    lease_expiry: AtomicU64,
-    view: Mutex<Vec<Incarnation>>,
+    lease: Lease,
+    view: watch::Sender<View>,
+    is_leaving: AtomicBool,
+    pub(crate) role: CoordinatorRole,
+    /// The handler of the requests that this node sends to itself as the coordinator.
+    local_handler: OnceLock<Weak<dyn RpcHandler>>,
     locks: ClusterLocks,
     unapplied: Mutex<UnappliedCommitTracker>,
     term_ended: watch::Sender<bool>,
@@ -172,13 +112,15 @@ impl UnappliedCommitTracker {
 }
 
 impl Term {
-    fn new(links: Arc<dyn Links>, me: Incarnation, locks: ClusterLocks) -> Term {
+    fn new(links: Arc<dyn Links>, me: Incarnation, coordinator_epoch: u64, locks: ClusterLocks) -> Term {
         Term {
+            lease: Lease::new(links.clone()),
             links,
             me,
-            started_at: Instant::now(),
-            lease_expiry: AtomicU64::new(0),
-            view: Mutex::new(vec![me]),
+            view: watch::Sender::new(View { members: vec![me], leaving: vec![], last_number: 0 }),
+            is_leaving: AtomicBool::new(false),
+            role: CoordinatorRole::new(coordinator_epoch),
+            local_handler: OnceLock::new(),
             locks,
             unapplied: Mutex::default(),
             term_ended: watch::Sender::new(false),
@@ -190,8 +132,24 @@ impl Term {
         self.me
     }
 
+    /// Returns true if all nodes of the cluster support this release's messages and records. The result is the same
+    /// on all nodes for the whole term.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.links.is_upgraded()
+    }
+
+    /// Returns true while this node is the active coordinator.
     pub(crate) fn is_coordinator(&self) -> bool {
-        self.links.coordinator_node() == self.me.node
+        self.role.epoch().is_some()
+    }
+
+    /// Returns the latest known coordinator, which may not be active yet.
+    pub(crate) fn coordinator_node(&self) -> NodeId {
+        self.links.coordinator_node()
+    }
+
+    fn local_handler(&self) -> Result<Arc<dyn RpcHandler>> {
+        self.local_handler.get().and_then(Weak::upgrade).ok_or_else(term_ended)
     }
 
     pub(crate) fn links(&self) -> &dyn Links {
@@ -200,10 +158,35 @@ impl Term {
 
     /// Ends this node's membership in the term.
     pub(crate) fn end(&self) {
+        self.lease.surrender();
         self.term_ended.send_replace(true);
+        self.role.end();
     }
 
-    fn has_ended(&self) -> bool {
+    /// Announces that this node is about to shut down, so that it is given no new work.
+    pub(crate) fn mark_leaving(&self) {
+        if !self.is_leaving.swap(true, Ordering::SeqCst) {
+            self.view.send_modify(|view| view.leaving.push(self.me));
+            if self.is_upgraded() {
+                self.locks.send(MemberMessage::Leaving);
+            }
+        }
+    }
+
+    /// Leaves the term cleanly. Call it when this node has no work in progress.
+    pub(crate) async fn leave(&self) {
+        self.lease.surrender();
+        self.locks.send(MemberMessage::Leave);
+        // The coordinator closes the stream once all members have acknowledged the departure.
+        let _ = tokio::time::timeout(LEAVE_TIMEOUT, self.ended()).await;
+    }
+
+    /// Removes a node from the term because this node, as the coordinator, has removed it from the cluster.
+    pub(crate) fn expel(&self, node: NodeId) {
+        self.locks.send(MemberMessage::Expel(node));
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
         *self.term_ended.borrow()
     }
 
@@ -213,33 +196,21 @@ impl Term {
         let _ = self.term_ended.subscribe().wait_for(|has_ended| *has_ended).await;
     }
 
-    fn now(&self) -> u64 {
-        u64::try_from(self.started_at.elapsed().as_micros()).unwrap_or(u64::MAX)
-    }
-
-    /// Extends this node's lease to `lease` after the time `since`.
-    fn extend_lease(&self, since: u64, lease: Duration) {
-        let lease = u64::try_from(lease.as_micros()).unwrap_or(u64::MAX);
-        self.lease_expiry.fetch_max(since.saturating_add(lease), Ordering::Relaxed);
-    }
-
-    /// Checks that this node's lease is still valid. Call it after a read: if the lease has expired, the result may be
-    /// stale.
+    /// Checks that this node's lease is valid now.
     ///
     /// # Errors
     /// `CoordinatorChanged` if the lease has expired or the term has ended.
     pub(crate) fn check_lease(&self) -> Result<()> {
-        if self.has_ended() {
-            return Err(term_ended());
-        }
-        let now = self.now();
-        if now < self.lease_expiry.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        if self.is_coordinator() {
-            self.extend_lease(now, self.links.remaining_lease());
-        }
-        if now < self.lease_expiry.load(Ordering::Relaxed) { Ok(()) } else { Err(term_ended()) }
+        if self.lease.is_valid() { Ok(()) } else { Err(term_ended()) }
+    }
+
+    /// Checks that this node has been a member until now, and waits for a renewal if its lease has expired. Call it
+    /// after a read, whose result may otherwise be stale.
+    ///
+    /// # Errors
+    /// `CoordinatorChanged` if the node is no longer a member.
+    pub(crate) async fn confirm_lease(&self) -> Result<()> {
+        if self.lease.is_valid() || Box::pin(self.lease.wait_for_renewal()).await { Ok(()) } else { Err(term_ended()) }
     }
 
     /// Returns the mode in which this node holds a cluster-wide lock, whether in use or only cached.
@@ -247,15 +218,24 @@ impl Term {
         self.locks.held_mode(resource)
     }
 
-    /// Returns the expiry of this node's lease, or `None` if it is the coordinator.
-    pub(crate) fn follower_lease_expiry(&self) -> Option<Instant> {
-        (!self.is_coordinator())
-            .then(|| self.started_at + Duration::from_micros(self.lease_expiry.load(Ordering::Relaxed)))
+    /// Returns the expiry of this node's lease, or `None` if the term cannot continue without this node.
+    pub(crate) fn lease_expiry(&self) -> Option<Instant> {
+        (self.is_upgraded() || !self.links.begins_term()).then(|| self.lease.expiry())
+    }
+
+    pub(crate) fn watch_view(&self) -> watch::Receiver<View> {
+        self.view.subscribe()
+    }
+
+    /// Resolves when the view satisfies `condition`.
+    pub(crate) async fn wait_for_view(&self, condition: impl FnMut(&View) -> bool) {
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.watch_view().wait_for(condition).await;
     }
 
     /// Returns the other current members of the term.
     pub(crate) fn other_members(&self) -> Vec<Incarnation> {
-        self.view.lock().iter().copied().filter(|member| *member != self.me).collect()
+        self.view.borrow().members.iter().copied().filter(|member| *member != self.me).collect()
     }
 
     /// Returns true if a node has left the term since `instant`. That node can no longer be asked whether its commits
@@ -265,7 +245,7 @@ impl Term {
     }
 
     pub(crate) fn includes(&self, member: Incarnation) -> bool {
-        self.view.lock().contains(&member)
+        self.view.borrow().members.contains(&member)
     }
 
     /// Sends a request to a node and returns its response.
@@ -288,19 +268,22 @@ impl Term {
         wire::decode(epoch, &response)
     }
 
-    /// Sends a request to the coordinator and returns its response.
+    /// Sends a request to the active coordinator, which may be this node, and returns its response.
     ///
     /// # Errors
-    /// As for [`Term::call`], or `CoordinatorChanged` if the coordinator has failed and the term has ended.
+    /// As for [`Term::call`]. `CoordinatorChanged` if the term has ended, or if the coordinator failed during a
+    /// request that cannot be repeated.
     pub(crate) async fn call_coordinator<T: DeserializeOwned>(&self, request: &NodeRequest) -> Result<T> {
-        match self.call_with_timeout(self.links.coordinator_node(), request, Duration::from_secs(30)).await {
-            Err(error) if matches!(error.kind(), ErrorKind::SiteUnavailable | ErrorKind::CannotConnectNow) => {
-                // The error may be about a site rather than the coordinator, so wait to see whether the term ends.
-                let ended = tokio::time::timeout(LEASE_TIMEOUT, self.ended()).await;
-                Err(if ended.is_ok() { term_ended() } else { error })
-            }
-            response => response,
-        }
+        self.call_coordinator_with_timeout(request, COORDINATOR_TIMEOUT).await
+    }
+
+    /// Like [`Term::call_coordinator`], with the given timeout.
+    pub(crate) async fn call_coordinator_with_timeout<T: DeserializeOwned>(
+        &self,
+        request: &NodeRequest,
+        timeout: Duration,
+    ) -> Result<T> {
+        wire::decode(self.links.epoch(), &routing::call_coordinator(self, request, timeout).await?)
     }
 
     /// Sends a request to all other members, and waits until each has acknowledged it or left the term.
@@ -323,6 +306,10 @@ impl Term {
             }
         };
         join_all(self.other_members().into_iter().map(notify)).await;
+        if self.has_ended() && self.is_upgraded() {
+            // The members that missed the request make up for it when they remove this node.
+            let _ = tokio::time::timeout(REMOVAL_TIMEOUT, self.links.wait_until_superseded()).await;
+        }
     }
 
     /// Records that commits may be unapplied at the given participants, or at all of them if `None`. Reads at those

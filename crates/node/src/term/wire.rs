@@ -17,7 +17,7 @@ use atoll_ports::mailbox::Notification;
 use atoll_ports::monitor::Signal;
 use atoll_ports::repair::Repair;
 use atoll_protocol::Incarnation;
-use atoll_protocol::locks::{LockNotification, Mode};
+use atoll_protocol::locks::{LockNotification, LockReport, Mode};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The newest version of this format.
-const VERSION: u8 = 10;
+const VERSION: u8 = 11;
 const FIRST_VERSION: u8 = 1;
 
 /// The object of a cluster-wide lock.
@@ -56,6 +56,18 @@ pub(crate) enum StreamRequest {
     /// Registers a read on these participants. The reader receives [`ReadInstruction`]s, and responds to each
     /// [`ReadInstruction::Open`] with `()` once it has taken its snapshots.
     Read(Vec<ParticipantId>),
+    /// Like [`StreamRequest::Enter`], for a member of an upgraded term that has lost its stream.
+    Resume(Resumption),
+}
+
+/// The state with which a member reconnects to a coordinator.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Resumption {
+    pub(crate) member: Incarnation,
+    pub(crate) coordinator_epoch: u64,
+    /// Increases with each stream of the member, so that a delayed request cannot replace a newer one.
+    pub(crate) attempt: u64,
+    pub(crate) locks: LockReport<Resource>,
 }
 
 /// A message from a member to the coordinator.
@@ -71,6 +83,10 @@ pub(crate) enum MemberMessage {
     AckView(u64),
     /// The member has finished all its work and is leaving.
     Leave,
+    /// The member is about to shut down. Sent only in an upgraded term.
+    Leaving,
+    /// This node was removed from the cluster. Sent only by a node that has been the coordinator.
+    Expel(NodeId),
 }
 
 /// A message from the coordinator to a member.
@@ -84,6 +100,8 @@ pub(crate) enum CoordinatorMessage {
     Lock(LockNotification<Resource>),
     /// Grants a lease of this duration, starting at the timestamp of a [`MemberMessage::Heartbeat`].
     Lease(u64, Duration),
+    /// The members that have sent [`MemberMessage::Leaving`].
+    Leaving(Vec<Incarnation>),
 }
 
 /// An instruction that a node sends to a reader whose read spans several participants.
@@ -175,6 +193,31 @@ pub(crate) enum NodeRequest {
     DrainCommits,
     /// Checks whether a transaction writes without capturing its changes for this change log. Response: `bool`.
     UncapturedWriters(Option<RelationId>),
+    /// Assigns, hands over or operates a replica group.
+    Hosts(atoll_protocol::hosts::HostRequest),
+    /// Checks that the node supports upgraded terms. Response: `()`.
+    Ping,
+    /// Runs an encoded request if the node is the active coordinator. Response: `Option<Result<Vec<u8>>>`.
+    ForCoordinator(#[serde(with = "whole_bytes")] Vec<u8>),
+    /// Applies the stored catalog and purge list, after the failure of a node that was changing them. Response: `()`.
+    ReloadCatalog,
+    /// Lists the advisory locks of this incarnation's sessions. Response: `Vec<AdvisoryLock>`.
+    AdvisoryLocks(Incarnation),
+    /// Like [`NodeRequest::Catalog`], with only the changes since the previous catalog.
+    CatalogDelta(#[serde(with = "whole_bytes")] Vec<u8>, Vec<Purge>),
+    /// Discards the node's unused values of a sequence. Response: `()`.
+    DiscardSequenceRange(RelationId),
+    /// Uses the node's directory of waiting transactions. Response: `Vec<NodeId>`.
+    Waiters(DirectoryRequest),
+}
+
+/// A request to the directory of waiting transactions, about the IDs of lock owners at participants.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum DirectoryRequest {
+    /// Records that these owners belong to a waiting transaction on the sender.
+    Register(Vec<(ParticipantId, u64)>),
+    /// Returns the nodes that have registered any of these owners.
+    Find(Vec<(ParticipantId, u64)>),
 }
 
 /// A request for a node's [`LocalMonitor`](atoll_ports::monitor::LocalMonitor).
@@ -215,10 +258,20 @@ impl NodeRequest {
             NodeRequest::Repair(_) => 7,
             NodeRequest::CatalogFormat => 8,
             NodeRequest::Notify(..) => 9,
+            NodeRequest::CatalogDelta(..) | NodeRequest::DiscardSequenceRange(_) | NodeRequest::Waiters(_) => 11,
             NodeRequest::InterruptLayoutChange(_) | NodeRequest::Monitor(_) => 10,
             NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,
+            NodeRequest::Ping | NodeRequest::ForCoordinator(_) => 11,
+            NodeRequest::ReloadCatalog | NodeRequest::AdvisoryLocks(_) => 11,
+            NodeRequest::Hosts(_) => 11,
             _ => FIRST_VERSION,
         }
+    }
+
+    /// Returns true if the request may be sent again although a coordinator may have executed it.
+    pub(super) fn is_repeatable(&self) -> bool {
+        use NodeRequest::{Elect, Rebalance, Repair, Resolve, SetSequence};
+        !matches!(self, SetSequence(..) | Resolve(..) | Repair(_) | Elect(..) | Rebalance { .. })
     }
 }
 

@@ -190,7 +190,12 @@ impl Branches<'_> {
     }
 
     /// Acquires an admission permit before locking a table that is stored in an external database.
+    /// A transaction that holds nothing yet also waits while a replica group drains.
     pub(super) async fn admit_for(&self, table: RelationId) -> Result<()> {
+        let pause = &self.node.sites.hosts.writer_pause;
+        if pause.is_active() && self.lock_set.is_empty() && self.branch_set.is_empty() {
+            Box::pin(pause.wait()).await;
+        }
         if !self.node.admission.is_needed() {
             return Ok(());
         }

@@ -134,8 +134,13 @@ impl CatalogView<'_> {
     }
 
     /// Checks, after a snapshot is taken, that the replica was serving the fragment at that time.
+    pub(super) async fn confirm_serves(&self, table: &Arc<Table>, fragment_index: usize, site: SiteId) -> Result<()> {
+        self.node.role.confirm_term().await?;
+        self.check_serves(table, fragment_index, site)
+    }
+
+    /// Like [`CatalogView::confirm_serves`], for a caller that has just checked the node's lease.
     pub(super) fn check_serves(&self, table: &Arc<Table>, fragment_index: usize, site: SiteId) -> Result<()> {
-        self.node.role.check_term()?;
         self.check_replica_complete(table, fragment_index, site)?;
         if self.is_newest_definition(table) {
             return Ok(());

@@ -104,7 +104,17 @@ impl Committer<'_> {
                 return Err(error);
             }
         };
-        coordinator::commit(&self.node.coordinator, self.id, commit_branches, finalizer).await
+        let agent = self.choose_agent(&commit_branches);
+        coordinator::commit(&self.node.coordinator, self.id, commit_branches, agent, finalizer).await
+    }
+
+    /// Returns the replica group that stores the decision, or `None` if the home site does.
+    fn choose_agent(&self, branches: &BTreeMap<ParticipantId, CommitBranch>) -> Option<ParticipantId> {
+        let home = self.node.home.site.participant();
+        let agents = self.node.coordinator.agents.as_ref().filter(|_| !branches.contains_key(&home))?;
+        let writers = branches.iter().filter(|(_, b)| b.access == BranchAccess::Wrote && b.branch.has_writes());
+        let writers: Vec<ParticipantId> = writers.map(|(p, _)| *p).collect();
+        agents.choose(&self.node.catalog.current.load(), &writers, self.id)
     }
 
     /// Waits until a transaction that has written may commit. If it is logged, also writes its commit records.
@@ -123,7 +133,7 @@ impl Committer<'_> {
             drop(self.node.commits.lock_shared().await?);
             None
         };
-        self.node.role.check_term()?;
+        self.node.role.confirm_term().await?;
         Ok((serving, ticket))
     }
 
@@ -157,6 +167,9 @@ impl Committer<'_> {
                 branch
             }
         };
+        if let Some(agents) = &self.node.coordinator.agents {
+            Box::pin(agents.preserve(&self.node.catalog.latest(), &ddl.current, &*branch)).await?;
+        }
         let effects = std::mem::take(&mut self.capture.state.lock().effects);
         let stamp = ticket.map(|ticket| ticket.stamp);
         Box::pin(records::write_change(self.node, &*branch, &ddl.current, stamp, effects)).await?;

@@ -6,7 +6,7 @@
 use super::temporary_ddl::TemporaryDdl;
 use crate::catalog::CatalogLockGuard;
 use crate::context::NodeContext;
-use crate::groups::log_fragment;
+use crate::groups::{decisions, log_fragment};
 use crate::indexed_catalog::IndexedCatalog;
 use crate::persist::{self, CATALOG, PURGES, Purge};
 use crate::publish;
@@ -97,7 +97,11 @@ impl CatalogOverlay {
     /// Writes the new catalog, the replicas to purge and the positions of new sequences to the committing branch.
     pub(super) async fn write(&self, node: &NodeContext, branch: &dyn Branch) -> Result<Vec<Purge>> {
         let catalog = &self.current.catalog;
-        persist::write(branch, CATALOG, catalog.written_format(), &**catalog)?;
+        if node.catalog.uses_deltas() {
+            persist::write_catalog_change(branch, &self.base, catalog)?;
+        } else {
+            persist::write(branch, CATALOG, catalog.written_format(), &**catalog)?;
+        }
         let replicas: BTreeSet<Purge> = purgeable_replicas(&self.current).collect();
         let mut dropped: Vec<Purge> =
             purgeable_replicas(&self.base).filter(|replica| !replicas.contains(replica)).collect();
@@ -119,8 +123,8 @@ impl CatalogOverlay {
         }
         for (id, sequence) in &self.current.sequences {
             if !self.base.sequences.contains_key(id) {
-                // Only the coordinator reserves blocks of sequence values.
-                let serves_locally = node.role.is_coordinator();
+                // In a cluster, the coordinator loads the position when it is first needed.
+                let serves_locally = node.role.term.is_none();
                 node.sequences.write_created(sequence, branch, serves_locally).await?;
             }
         }
@@ -134,15 +138,15 @@ impl CatalogOverlay {
     pub(super) async fn publish(&self, node: &NodeContext, dropped: Vec<Purge>) {
         for id in self.current.sequences.keys().filter(|id| !self.base.sequences.contains_key(id)) {
             match &node.role.term {
-                Some(term) if !term.is_coordinator() => node.sequences.remove_counter(*id),
-                _ => node.sequences.mark_committed(*id).await,
+                Some(_) => node.sequences.remove_counter(*id),
+                None => node.sequences.mark_committed(*id).await,
             }
         }
         for id in self.base.sequences.keys().filter(|id| !self.current.sequences.contains_key(id)) {
             node.sequences.remove_counter(*id);
         }
         publish::apply_committed(node, self.current.clone(), dropped.clone());
-        node.catalog.broadcast(&self.current, dropped).await;
+        node.catalog.broadcast_change(&self.base, &self.current, dropped).await;
     }
 
     /// Unregisters the sequences whose creation is rolled back.
@@ -181,7 +185,8 @@ fn purges_at_members(node: &NodeContext, before: &Catalog, next: &Catalog, dropp
     for group in before.groups().filter(|group| !next.is_group(group.id)) {
         let fragments =
             earlier.iter().chain(dropped).filter(|(site, _)| *site == group.id).map(|(_, fragment)| *fragment);
-        for fragment in fragments.chain([log_fragment(group.id)]) {
+        let decision_fragment = group.default_for().map(|_| decisions::replica(group.id).fragment);
+        for fragment in fragments.chain(decision_fragment).chain([log_fragment(group.id)]) {
             purges.extend(before.storage_sites(group.id).into_iter().map(|member| (member, fragment)));
         }
     }

@@ -45,7 +45,7 @@ impl Reader<'_> {
         self.node.meters.count_key(&fragment.table, fragment.position, key);
         let replica = self.replica_for_read(fragment)?;
         let branch = self.snapshots.branch_for_read(replica.site).await?;
-        self.catalog.check_serves(&fragment.table, fragment.position, replica.site)?;
+        self.catalog.confirm_serves(&fragment.table, fragment.position, replica.site).await?;
         self.branches.detect_site_failure(replica.site, branch.get(&replica, key).await)
     }
 
@@ -65,7 +65,7 @@ impl Reader<'_> {
             let row = self
                 .branches
                 .detect_site_failure(replica.site, self.read_committed(&*site, &replica, key, columns).await)?;
-            self.catalog.check_serves(&fragment.table, fragment.position, replica.site)?;
+            self.catalog.confirm_serves(&fragment.table, fragment.position, replica.site).await?;
             return Ok(row);
         }
         self.get(fragment, key).await
@@ -165,13 +165,16 @@ impl Reader<'_> {
         read: impl FnOnce(&dyn Branch) -> Result<BatchStream> + Send + 'static,
     ) -> Result<BatchStream> {
         let may_read = self.leaderless_state.lock().may_read();
-        if let Some(branch) = self.snapshots.ready_branch(open.site.participant())?.filter(|_| may_read) {
+        if let Some(branch) = self.snapshots.ready_branch(open.site.participant())?.filter(|_| may_read)
+            && self.node.role.term.as_ref().is_none_or(|term| term.check_lease().is_ok())
+        {
             check_serves(&self.catalog)?;
             return read(&*branch);
         }
         let (this, site) = (self.txn.upgrade().ok_or_else(transaction_ended_error)?, open.site.id());
         let opened = async move {
             let branch = this.snapshots().branch_for_read(site).await?;
+            this.node.role.confirm_term().await?;
             check_serves(&this.catalog_view())?;
             read(&*branch)
         };
@@ -231,9 +234,9 @@ impl Reader<'_> {
     async fn version_of(&self, fragment: &FragmentRef) -> Result<Option<FragmentVersion>> {
         let replica = self.replica_for_read(fragment)?;
         let site = replica.site;
-        let number = if self.node.sites.get(site)?.site.engine() == SiteEngine::Embedded {
+        let number = if self.catalog.definitions().is_stored_embedded(site) {
             let branch = self.snapshots.branch_for_read(site).await?;
-            self.catalog.check_serves(&fragment.table, fragment.position, site)?;
+            self.catalog.confirm_serves(&fragment.table, fragment.position, site).await?;
             self.branches.detect_site_failure(site, branch.version(&replica).await)?
         } else if self.node.role.term.is_none() {
             self.usage.external_version(replica.fragment)

@@ -109,6 +109,40 @@ fn survives_crash_at_any_step_with_mariadb_members() -> TestResult {
     crash_at_every_step(MemberEngine::External(Engine::Maria))
 }
 
+/// The transaction is logged in parts and prepared in the group, so the next leader may have to recreate it from them.
+#[test]
+fn large_transaction_is_atomic_after_crash_at_any_step() -> TestResult {
+    let mut rig = rig_with_group(MemberEngine::Embedded)?;
+    let table = NewTable { sites: vec!["g".into()], ..fixture::table("wide", "id int key, body text") };
+    rig.ddl(CatalogCommand::CreateTable(Box::new(table)))?;
+    for step in 0_u16.. {
+        let (before, incarnation) = (rig.balances()?, rig.incarnation());
+        let acknowledged = incarnation.block_on(async {
+            let txn = incarnation.node.begin(long_lock_timeout());
+            transfer(&*txn, &[(0, -2), (1, 1)]).await?;
+            let savepoint = txn.savepoint();
+            transfer(&*txn, &[(1, 100)]).await?;
+            let row = vec![Value::Int4(step.into()), Value::Text("x".repeat(2 << 20))];
+            fixture::insert(&*txn, "wide", vec![row]).await?;
+            txn.rollback_to(savepoint);
+            transfer(&*txn, &[(4, 1)]).await?;
+            incarnation.faults.crash_at(2 * usize::from(step));
+            tokio::select! {
+                outcome = txn.commit() => outcome.map(|_| true),
+                () = incarnation.faults.reached() => Ok(false),
+            }
+        })?;
+        rig.restart_node()?;
+        let deltas: Vec<i32> = rig.balances()?.iter().zip(&before).map(|(a, b)| a - b).collect();
+        assert!(deltas == [-2, 1, 1] || (!acknowledged && deltas == [0; 3]), "{deltas:?} at step {step}");
+        assert_members_agree(rig.incarnation())?;
+        if acknowledged {
+            break;
+        }
+    }
+    rig.wait_until_resolved()
+}
+
 /// The first transaction loses its connection to the leader while its log entry is in flight. The second transaction
 /// then acquires the row lock and reads the old row.
 #[test]
@@ -201,6 +235,29 @@ fn group_stays_closed_when_all_members_are_marked_stale() -> TestResult {
 fn set_members(rig: &Rig, members: &str) -> TestResult {
     let changes = vec![OptionChange::Set("members".into(), members.into())];
     rig.ddl(CatalogCommand::AlterSite { name: "g".into(), changes })
+}
+
+#[test]
+fn open_transaction_survives_changes_of_members() -> TestResult {
+    let rig = rig_with_group(MemberEngine::Embedded)?;
+    ["m4", "m5", "m6"].into_iter().try_for_each(|name| rig.ddl(create_site(name, None)))?;
+    let (incarnation, txn) = (rig.incarnation(), rig.node().begin(long_lock_timeout()));
+    for members in ["m1, m2, m4", "m1, m5, m6"] {
+        incarnation.block_on(transfer(&*txn, &[(1, -1), (4, 1)]))?;
+        set_members(&rig, members)?;
+        let deadline = Instant::now() + Duration::from_secs(60);
+        loop {
+            let groups = incarnation.block_on(rig.node().views().groups());
+            if groups[0].members.iter().map(|member| member.name.as_str()).eq(members.split(", ")) {
+                break;
+            }
+            assert!(Instant::now() < deadline, "{groups:?}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+    incarnation.block_on(txn.commit())?;
+    assert_eq!(rig.balances()?, [INITIAL_BALANCE, INITIAL_BALANCE - 2, INITIAL_BALANCE + 2]);
+    assert_members_agree(incarnation)
 }
 
 fn is_in_use(outcome: TestResult) -> bool {

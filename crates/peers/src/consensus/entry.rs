@@ -4,7 +4,7 @@
 //! waiting at the same time therefore share an entry.
 
 use super::record::Value;
-use atoll_model::ClusterId;
+use atoll_model::{ClusterId, NodeId};
 use atoll_protocol::election::holder::Proposal;
 use serde::{Deserialize, Serialize};
 use std::io::Cursor;
@@ -41,6 +41,12 @@ pub(super) enum Command {
     Propose(Proposal),
     /// Rejects all further commits of `incarnation_id`. Applies only in `epoch`.
     Fence { epoch: u64, incarnation_id: u64 },
+    /// Records that all members support terms that outlive their coordinator, from the next term on.
+    Upgrade,
+    /// Begins a term, if the register has this epoch.
+    BeginTerm(u64),
+    /// Records a node's failure domain.
+    SetZone { node: NodeId, zone: Option<String> },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,9 +58,10 @@ pub(super) struct InitialState {
 /// The ID of a commit, which stays the same when it is resubmitted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) struct CommitId {
-    /// The coordinator epoch.
+    /// The term's epoch.
     pub(super) epoch: u64,
-    /// A random ID of the node's incarnation, generated each time that the node starts to run transactions.
+    /// A random ID of the node's incarnation, generated each time that the node starts to run transactions. A
+    /// coordinator's own commits carry its epoch instead, so that the next change of coordinator fences them.
     pub(super) incarnation_id: u64,
     /// The sequence number of the commit within the incarnation.
     pub(super) number: u64,
@@ -79,7 +86,8 @@ impl Command {
                     initial_state.values.iter().map(|(key, value)| key.len() + value.len()).sum()
                 }
                 Command::Commit(commit) => size(&commit.changes),
-                Command::Propose(_) | Command::Fence { .. } => 0,
+                Command::SetZone { zone, .. } => zone.as_ref().map_or(0, String::len),
+                Command::Propose(_) | Command::Fence { .. } | Command::Upgrade | Command::BeginTerm(_) => 0,
             }
     }
 }

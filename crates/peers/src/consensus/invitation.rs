@@ -46,7 +46,7 @@ impl Consensus {
             .hint("Check the node's log. To add a node, start it with --spare and an empty data directory."))
     }
 
-    /// Invites the spare node at `address` into the cluster, and returns when it is a voter.
+    /// Invites the spare node at `address` into the cluster, and returns when it is a member.
     ///
     /// # Errors
     /// Returns `DuplicateObject` if the cluster already has a node with its ID, and `NotInPrerequisiteState` if the
@@ -56,8 +56,9 @@ impl Consensus {
         let number: u64 = self.call_node(address, wire::encode(&ConsensusRequest::Identify)?).await?;
         let node = NodeId(u16::try_from(number).map_err(|_| Error::internal("node ID is greater than 65535"))?);
         let members = self.members();
-        // Allow a non-voter to be invited again, because it may have been stopped while joining.
-        if let Some(existing) = members.iter().find(|member| member.node == node && member.voter) {
+        let has_joined = |member: &Member| member.node == node && (member.voter || self.peer.has_enough_voters());
+        // Allow a node that was stopped while joining to be invited again.
+        if let Some(existing) = members.iter().find(|member| has_joined(member)) {
             let message = format!("node {node} already exists in the cluster, at {}", existing.address);
             return Err(Error::new(ErrorKind::DuplicateObject, message)
                 .hint("Start the new node with a different --node-id, or remove the old one first with REMOVE NODE."));
@@ -67,9 +68,8 @@ impl Consensus {
         // Match on the address too, because another node may be joining with the same ID.
         let advertised_address: String = self.call_node(address, invitation).await?;
         let mut changes = self.watch_members();
-        let is_invited_voter =
-            |member: &Member| member.node == node && member.address == advertised_address && member.voter;
-        let joined = changes.wait_for(|all| all.iter().any(is_invited_voter));
+        let is_invited = |member: &Member| has_joined(member) && member.address == advertised_address;
+        let joined = changes.wait_for(|all| all.iter().any(is_invited));
         match timeout(CLUSTER_REQUEST_TIMEOUT, joined).await {
             Ok(Ok(_)) => Ok(node),
             _ => Err(Error::new(ErrorKind::SiteUnavailable, format!("node {node} has not joined the cluster yet"))

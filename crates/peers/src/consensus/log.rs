@@ -20,7 +20,7 @@ use openraft::{
     AnyError, Entry, EntryPayload, ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageIOError, Vote,
 };
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
@@ -41,6 +41,8 @@ pub(super) struct Log {
     disk: Disk,
     space: Arc<Space>,
     bounds: Arc<Mutex<LogBounds>>,
+    /// The indexes of the membership changes that this process has appended and not yet removed.
+    membership_changes: Arc<Mutex<BTreeSet<u64>>>,
     /// Arrival times of entries, shared with the replica that applies them.
     pub(super) arrivals: ArrivalTimes,
     /// The index up to which the replica has written its state.
@@ -144,6 +146,7 @@ impl Log {
             disk,
             space,
             bounds: Arc::default(),
+            membership_changes: Arc::default(),
             arrivals: ArrivalTimes::default(),
             stored: StoredIndex::default(),
         };
@@ -159,6 +162,12 @@ impl Log {
     /// Returns the ID of the last entry, whether or not it is committed.
     pub(super) fn last(&self) -> Option<LogId> {
         self.bounds.lock().last
+    }
+
+    /// Returns the index of the last membership change that this process has appended, or 0 if none remains. Unlike
+    /// Raft's metrics, this is updated before the entry is acknowledged.
+    pub(super) fn membership_index(&self) -> u64 {
+        self.membership_changes.lock().last().copied().unwrap_or(0)
     }
 
     /// Returns the approximate number of bytes that a purge could free.
@@ -209,6 +218,8 @@ impl Log {
         let stored = stored.collect::<Result<Vec<_>>>()?;
         let put = |txn: &Txn| stored.iter().try_for_each(|(key, entry)| txn.put(&self.space, key, entry));
         self.disk.commit(true, put).await?;
+        let changes = entries.iter().filter(|entry| matches!(entry.payload, EntryPayload::Membership(_)));
+        self.membership_changes.lock().extend(changes.map(|entry| entry.log_id.index));
         let bytes: usize = stored.iter().map(|(_, entry)| entry.len()).sum();
         let mut bounds = self.bounds.lock();
         bounds.last = Some(last);
@@ -226,6 +237,7 @@ impl Log {
         let removed = |txn: &Txn| (index..bounds.next()).try_for_each(|index| txn.delete(&self.space, &key(index)));
         self.disk.commit(true, removed).await?;
         self.bounds.lock().last = last;
+        self.membership_changes.lock().retain(|change| *change < index);
         Ok(())
     }
 
@@ -239,6 +251,7 @@ impl Log {
             txn.put(&self.space, PURGED, &purged)
         };
         self.disk.commit(false, put).await?;
+        self.membership_changes.lock().retain(|change| *change > last_purged.index);
         *self.bounds.lock() =
             LogBounds { purged: Some(last_purged), last: bounds.last.max(Some(last_purged)), bytes: 0 };
         Ok(())

@@ -1,7 +1,7 @@
 //! Cluster membership in Raft: joining, removal and member status.
 //!
 //! A node joins as a learner and becomes a voter once it has caught up, so that it never delays a majority that it
-//! cannot contribute to yet.
+//! cannot contribute to yet. If the cluster has enough voters, the node remains a learner (see `topology`).
 //!
 //! A member that lost its disk has also lost the votes and entries that it acknowledged, and would violate Raft's
 //! safety if it participated as before. A replica without a log therefore rejects all Raft requests until the leader
@@ -11,11 +11,12 @@
 //! Invariant: an ID identifies one node. A node that is alive at another address is never replaced.
 
 use super::entry::{Membership, Types};
-use super::message::{Candidate, ConsensusRequest, INVITE_VERSION, Lags, LeaderReply, LeaderRequest};
+use super::message::{Candidate, ConsensusRequest, INVITE_VERSION, LEASE_VERSION, Lags, LeaderReply, LeaderRequest};
 use super::peer::{Peer, unavailable, write_failure};
 use crate::{bootstrap, wire};
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_ports::transport::{RpcError, Service, Transport};
+use atoll_protocol::voters::MAX_VOTERS;
 use futures::future::join_all;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::raft::ClientWriteResponse;
@@ -72,7 +73,7 @@ pub struct Member {
     pub node: NodeId,
     /// The node's address.
     pub address: String,
-    /// True if the node is a voter. A new member must catch up first.
+    /// True if the node is a voter. A new member must catch up first, and the number of voters is limited.
     pub voter: bool,
     /// True if the node is the Raft leader, which handles all writes.
     pub is_leader: bool,
@@ -139,7 +140,12 @@ impl Peer {
         all
     }
 
-    /// Makes this node a voter in the cluster of any of the `seeds`.
+    /// Returns true if further members remain learners.
+    pub(super) fn has_enough_voters(&self) -> bool {
+        self.is_upgraded() && self.members().iter().filter(|member| member.voter).count() >= MAX_VOTERS
+    }
+
+    /// Makes this node a member of the cluster of any of the `seeds`.
     pub(super) async fn join(&self, seeds: &[String]) -> Result<ClusterId> {
         let mut failures = FailureLog::new();
         loop {
@@ -209,6 +215,10 @@ impl Peer {
                 error.hint("To join this cluster, start the node with an empty data directory."),
             ));
         }
+        if self.is_upgraded() && self.runs_older_release(&candidate.address).await? {
+            let message = format!("node {} runs an older version of Atoll than this cluster requires", candidate.node);
+            return Ok(LeaderReply::Rejected(Error::unsupported(message).hint("Upgrade the node.")));
+        }
         let metrics = self.raft.metrics().borrow().clone();
         let membership = metrics.membership_config.membership();
         let recorded_address = membership.get_node(&candidate.node).map(|node| node.addr.clone());
@@ -240,7 +250,13 @@ impl Peer {
         }
     }
 
-    /// Promotes a member to voter once it has nearly caught up.
+    async fn runs_older_release(&self, address: &str) -> Result<bool> {
+        let request = wire::encode_since(LEASE_VERSION, &ConsensusRequest::Identify)?;
+        let response = self.transport.call(address, Service::Consensus, request, LIVENESS_TIMEOUT).await;
+        Ok(matches!(response, Err(RpcError::Remote(error)) if error.kind() == ErrorKind::NotSupported))
+    }
+
+    /// Completes a join once the member has nearly caught up, and promotes it to voter if one is needed.
     async fn promote(&self, candidate: Candidate, cluster: ClusterId) -> Result<LeaderReply> {
         let node = candidate.node;
         let is_caught_up = |metrics: &RaftMetrics<u64, BasicNode>| {
@@ -250,6 +266,10 @@ impl Peer {
         if self.raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_caught_up, "learner has caught up").await.is_err() {
             return Ok(LeaderReply::Wait);
         }
+        let _changing = self.changing_voters.lock().await;
+        if self.has_enough_voters() {
+            return Ok(LeaderReply::Joined(cluster));
+        }
         match self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([node])), true).await {
             Ok(_) => Ok(LeaderReply::Joined(cluster)),
             Err(error) => write_failure(error),
@@ -258,6 +278,7 @@ impl Peer {
 
     /// Handles a removal request on the leader.
     pub(super) async fn remove_member(&self, node: u64) -> Result<LeaderReply> {
+        let _changing = self.changing_voters.lock().await;
         let membership = self.raft.metrics().borrow().membership_config.membership().clone();
         if membership.get_node(&node).is_none() {
             return Ok(LeaderReply::Done);

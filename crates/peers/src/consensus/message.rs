@@ -1,7 +1,7 @@
 //! The messages between replicas. See `wire` for the rules on changing them.
 
 use super::entry::{Batch, Types};
-use atoll_model::{ClusterId, Error};
+use atoll_model::{ClusterId, Error, NodeId};
 use openraft::error::SnapshotMismatch;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
@@ -12,6 +12,9 @@ use std::collections::BTreeMap;
 
 /// The protocol version that introduced [`ConsensusRequest::Invite`] and [`ConsensusRequest::Cluster`].
 pub(super) const INVITE_VERSION: u8 = 2;
+
+/// The protocol version that introduced [`ConsensusRequest::Lease`].
+pub(super) const LEASE_VERSION: u8 = 3;
 
 /// A request from one replica to another.
 #[derive(Serialize, Deserialize)]
@@ -31,6 +34,18 @@ pub(super) enum ConsensusRequest {
     Invite(Vec<String>),
     /// Requests the ID of the node's cluster, if it has one yet.
     Cluster,
+    /// A request about leases to the given voter. The response is the time since that voter's last grant, or `None` if
+    /// it rejects the request.
+    Lease { voter: u64, request: LeaseRequest },
+}
+
+/// A request of [`atoll_protocol::lease`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum LeaseRequest {
+    /// Renews the lease of the sender, which has applied the log up to this index.
+    Renew { applied: u64 },
+    /// Rejects further renewals below `index`, by one node or by all.
+    Revoke { node: Option<NodeId>, index: u64 },
 }
 
 pub(super) type AppendResponse = AppendEntriesResponse<u64>;
@@ -73,7 +88,7 @@ pub(super) enum LeaderReply {
     Done,
     /// The read index.
     Index(u64),
-    /// The node is a voter of this cluster.
+    /// The node is a member of this cluster, and has caught up.
     Joined(ClusterId),
     /// The node is not a member. It may participate in Raft from now on, and must repeat its request.
     Cleared,
@@ -93,7 +108,6 @@ mod tests {
     use super::super::state::State;
     use super::*;
     use crate::wire;
-    use atoll_model::NodeId;
     use atoll_protocol::Incarnation;
     use atoll_protocol::election::holder::{Proposal, Register};
     use openraft::{

@@ -10,7 +10,6 @@
 
 use super::Consensus;
 use super::commit::superseded;
-use super::peer::unavailable;
 use super::record::Value;
 use atoll_macros::dyn_async;
 use atoll_model::{
@@ -27,11 +26,6 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
-use tokio::time::timeout;
-
-/// Maximum time that a branch waits for this node to apply the start of its epoch.
-const EPOCH_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates the site for the transactions of `incarnation_id` in `epoch`.
 pub(super) fn site(consensus: Arc<Consensus>, epoch: u64, incarnation_id: u64) -> Arc<dyn Site> {
@@ -62,13 +56,9 @@ impl Site for MetadataSite {
     }
 
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
-        let mut register = self.consensus.peer.replica.register();
-        let epoch_started = register.wait_for(|register| register.is_some_and(|register| register.epoch >= self.epoch));
-        let register = match timeout(EPOCH_START_TIMEOUT, epoch_started).await {
-            Ok(Ok(register)) => *register,
-            _ => return Err(unavailable(format!("this node has not received the start of epoch {}", self.epoch))),
-        };
-        if register.is_none_or(|register| register.epoch != self.epoch) {
+        let replica = &self.consensus.peer.replica;
+        self.consensus.wait_until(|| replica.read(|state| state.head.epoch() >= self.epoch)).await?;
+        if !replica.read(|state| state.head.is_current(self.epoch, self.incarnation_id)) {
             return Err(superseded(self.epoch));
         }
         Ok(Arc::new(MetadataBranch {
@@ -123,8 +113,11 @@ struct BranchState {
 impl MetadataBranch {
     /// Reads the replica's values. Fails if the epoch has ended.
     fn read<T>(&self, reader: impl FnOnce(&BTreeMap<Vec<u8>, Value>) -> T) -> Result<T> {
-        let result =
-            self.consensus.peer.replica.read(|state| (state.head.epoch() == self.epoch).then(|| reader(&state.values)));
+        let result = self
+            .consensus
+            .peer
+            .replica
+            .read(|state| state.head.is_current(self.epoch, self.incarnation_id).then(|| reader(&state.values)));
         result.ok_or_else(|| superseded(self.epoch))
     }
 

@@ -13,9 +13,14 @@
 //! | `stored` | reads or erases them before Raft starts |
 //! | `network`, `message` | the messages between replicas |
 //! | `peer` | sends requests to the leader, or handles them as the leader |
+//! | `terms` | the current term, and the record of the upgrade |
 //! | `writes` | batches commands into log entries |
 //! | `commit` | retries a transaction's writes until their outcome is known |
 //! | `members`, `invitation` | add and remove nodes |
+//! | `topology` | the zones of the nodes, and the choice of voters |
+//! | `leases` | the leases that the voters grant to nodes |
+//! | `failover` | replaces a leader whose process has exited |
+//! | `registry` | exposes the coordinator's register |
 //! | `maintenance` | background maintenance |
 //! | `metadata_site` | exposes the cluster metadata as a [`Site`] |
 //!
@@ -24,40 +29,49 @@
 mod commit;
 mod disk;
 mod entry;
+mod failover;
 mod invitation;
+mod leases;
 mod log;
 mod maintenance;
 mod members;
 mod message;
 mod metadata_site;
 mod network;
+mod options;
 mod peer;
 mod record;
+mod registry;
 mod replica;
 mod state;
 mod stored;
 #[cfg(test)]
 mod suite;
+mod terms;
+mod topology;
 mod writes;
 
 pub use members::{Member, check_cluster};
+pub use options::Options;
+pub use registry::Registry;
 pub use stored::{NewestValues, StoredState};
+pub use terms::TermState;
+pub use topology::{maintain_voters, record_zone};
 
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_ports::site::Site;
 use atoll_ports::transport::{RpcHandler, Transport};
-use atoll_protocol::election::holder::{Proposal, Register};
-use atoll_protocol::election::nomination::Position;
 use atoll_storage::Store;
 use bytes::Bytes;
 use disk::Disk;
 use entry::{Command, InitialState, Raft};
+use leases::Leases;
 use log::Log;
 use message::{ConsensusRequest, LeaderReply, LeaderRequest};
 use network::Network;
-use openraft::{BasicNode, Config, SnapshotPolicy};
+use openraft::BasicNode;
 use parking_lot::Mutex;
 use peer::{Peer, stopped, unavailable};
 use replica::Replica;
@@ -67,57 +81,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use writes::WriteQueue;
 
 /// Default timeout for a request to the cluster.
 const CLUSTER_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Settings of a Raft replica.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// This node's ID.
-    pub me: NodeId,
-    /// The address at which peers reach this node.
-    pub address: String,
-    /// The interval between the leader's heartbeats.
-    pub heartbeat: Duration,
-    /// The range from which a node picks its random election timeout. The timeout starts when the last leader's lease
-    /// ends. The lease lasts for the upper bound of this range after the leader's last message.
-    pub election: (Duration, Duration),
-    /// The number of log entries after which the log is compacted into a snapshot.
-    pub snapshot_every: u64,
-}
-
-impl Options {
-    /// Creates the default settings, which suit a local network.
-    pub fn new(me: NodeId, address: impl Into<String>) -> Options {
-        Options {
-            me,
-            address: address.into(),
-            heartbeat: Duration::from_millis(100),
-            election: (Duration::from_millis(200), Duration::from_millis(400)),
-            snapshot_every: 5000,
-        }
-    }
-
-    fn config(&self) -> Result<Arc<Config>> {
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let config = Config {
-            cluster_name: "atoll".to_owned(),
-            heartbeat_interval: millis(self.heartbeat),
-            election_timeout_min: millis(self.election.0),
-            election_timeout_max: millis(self.election.1),
-            install_snapshot_timeout: millis(Duration::from_secs(10)),
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
-            replication_lag_threshold: self.snapshot_every,
-            max_in_snapshot_log_to_keep: self.snapshot_every / 5,
-            ..Config::default()
-        };
-        let valid = config.validate().map_err(|e| Error::new(ErrorKind::InvalidParameterValue, e.to_string()))?;
-        Ok(Arc::new(valid))
-    }
-}
 
 /// This node's Raft replica of the cluster state.
 pub struct Consensus {
@@ -125,6 +93,7 @@ pub struct Consensus {
     log: Log,
     disk: Disk,
     writes: WriteQueue,
+    leases: Arc<Leases>,
     members: watch::Receiver<Vec<Member>>,
     /// The channel for an invitation from a cluster, while this node is waiting for one.
     invitation: Mutex<Option<oneshot::Sender<Vec<String>>>>,
@@ -149,11 +118,23 @@ impl Consensus {
         let is_initialized = raft.is_initialized().await.map_err(|e| stopped(&e))?;
         let is_participating = Arc::new(AtomicBool::new(is_initialized));
         let members = maintenance::watch_member_roles(&raft);
-        let (address, lags, is_removed) = (options.address.into(), Arc::default(), Arc::default());
-        let peer = Peer { node_id, address, raft, replica, transport, is_participating, lags, is_removed };
+        let peer = Peer {
+            node_id,
+            address: options.address.into(),
+            raft,
+            replica,
+            transport,
+            is_participating,
+            lags: Arc::default(),
+            is_removed: Arc::default(),
+            leader_heard_at: Arc::new(Mutex::new(Instant::now())),
+            changing_voters: Arc::default(),
+        };
+        peer.spawn_while_running(failover::run(peer.clone(), options.election.1));
+        let leases = Leases::start(options.me, peer.clone(), log.clone());
         tokio::spawn(maintenance::run(peer.clone(), log.clone()));
         let writes = WriteQueue::start(peer.clone());
-        Ok(Arc::new(Consensus { peer, log, disk, writes, members, invitation: Mutex::default() }))
+        Ok(Arc::new(Consensus { peer, log, disk, writes, leases, members, invitation: Mutex::default() }))
     }
 
     /// Returns the cluster that this node belongs to, if any.
@@ -190,7 +171,7 @@ impl Consensus {
         self.wait_until(|| self.cluster().is_some()).await
     }
 
-    /// Joins the cluster of any of the `seeds`, and waits without a timeout until this node is a voter. A member whose
+    /// Joins the cluster of any of the `seeds`, and waits without a timeout until this node is admitted. A member whose
     /// address has changed must call this again.
     ///
     /// # Errors
@@ -233,10 +214,37 @@ impl Consensus {
 
     /// Returns the address of a member.
     pub fn address(&self, node: NodeId) -> Option<String> {
-        // This is called for every request to the member, so it must be cheap.
-        let metrics = self.peer.raft.metrics();
-        let metrics = metrics.borrow();
-        metrics.membership_config.membership().get_node(&u64::from(node.0)).map(|raft_node| raft_node.addr.clone())
+        self.peer.address_of(u64::from(node.0))
+    }
+
+    /// Returns the zone that a member has recorded, if any.
+    pub fn zone(&self, node: NodeId) -> Option<String> {
+        String::from_utf8(self.value(&topology::zone_key(node))?).ok()
+    }
+
+    /// Returns the remaining time of this node's lease. For that long, the applied state that the caller reads *after*
+    /// this call lacks no entry for which [`Consensus::revoke_leases`] has returned. Only an upgraded cluster grants
+    /// leases.
+    pub fn remaining_lease(&self) -> Duration {
+        self.leases.remaining()
+    }
+
+    /// Waits until this node has a lease.
+    pub async fn wait_for_lease(&self) {
+        self.leases.wait_until_valid().await;
+    }
+
+    /// Waits until `node`, or every node, has no lease that it obtained without an entry that this node has applied.
+    ///
+    /// # Errors
+    /// Returns `SiteUnavailable` if too few voters respond, after which the call can be retried.
+    pub async fn revoke_leases(&self, node: Option<NodeId>) -> Result<()> {
+        self.leases.revoke(node).await
+    }
+
+    /// Polls a node until its process has very probably exited. Safety must not depend on the result.
+    pub async fn wait_until_stopped(&self, node: NodeId) {
+        self.leases.wait_until_stopped(node).await;
     }
 
     /// Returns a watch of the members and their roles, without replication lag.
@@ -268,7 +276,8 @@ impl Consensus {
     /// Generates a random ID that distinguishes the commits of one incarnation from those of all others, including
     /// earlier ones of this node.
     pub fn generate_incarnation_id() -> u64 {
-        rand::random()
+        // Low IDs are the epochs of coordinators.
+        rand::random::<u64>() | (1 << 63)
     }
 
     /// Prevents all further commits of `incarnation_id` in `epoch`. The fence is in effect when this returns, unless
@@ -336,7 +345,10 @@ impl RpcHandler for Consensus {
             return Err(unavailable("the disk of this node is full"));
         }
         match request {
-            ConsensusRequest::Append(rpc) => wire::encode(&raft.append_entries(rpc).await.map_err(peer::fatal_error)?),
+            ConsensusRequest::Append(rpc) => {
+                *self.peer.leader_heard_at.lock() = Instant::now();
+                wire::encode(&raft.append_entries(rpc).await.map_err(peer::fatal_error)?)
+            }
             ConsensusRequest::Vote(rpc) => wire::encode(&raft.vote(rpc).await.map_err(peer::fatal_error)?),
             ConsensusRequest::Install(rpc) => {
                 let installed: message::InstallResponse = match raft.install_snapshot(rpc).await {
@@ -352,56 +364,7 @@ impl RpcHandler for Consensus {
             ConsensusRequest::Identify => wire::encode(node_id),
             ConsensusRequest::Invite(members) => wire::encode(&self.accept_invitation(members)?),
             ConsensusRequest::Cluster => wire::encode(&self.cluster()),
+            ConsensusRequest::Lease { voter, request } => wire::encode(&self.leases.handle(from, voter, request)),
         }
     }
-}
-
-#[dyn_async]
-impl Registry for Consensus {
-    async fn propose(&self, proposal: Proposal) -> Result<()> {
-        self.writes.write(Command::Propose(proposal)).await
-    }
-
-    fn register(&self) -> watch::Receiver<Option<Register>> {
-        self.peer.replica.register()
-    }
-
-    fn register_age(&self) -> Duration {
-        self.peer.replica.register_age()
-    }
-
-    fn position(&self) -> Position {
-        let last = self.log.last();
-        last.map_or_else(Position::default, |last| Position { epoch: last.leader_id.term, index: last.index })
-    }
-
-    fn voters(&self) -> Vec<NodeId> {
-        self.members().into_iter().filter(|member| member.voter).map(|member| member.node).collect()
-    }
-}
-
-/// Access to the coordinator's register, for the driver of the election.
-#[dyn_async]
-pub trait Registry: Send + Sync {
-    /// Proposes a compare-and-set of the register. Success means only that the proposal was submitted. Its effect is
-    /// visible in [`Registry::register`].
-    ///
-    /// # Errors
-    /// Returns `SiteUnavailable` if no majority was reached in time. The proposal may still take effect.
-    async fn propose(&self, proposal: Proposal) -> Result<()>;
-
-    /// Returns a watch of the register as applied on this node. It may skip intermediate values, but never the latest.
-    fn register(&self) -> watch::Receiver<Option<Register>>;
-
-    /// Returns a lower bound on the time since the last register change reached this node, whether or not it was
-    /// committed then.
-    fn register_age(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    /// Returns the position of the last entry in this node's log.
-    fn position(&self) -> Position;
-
-    /// Returns the voting members.
-    fn voters(&self) -> Vec<NodeId>;
 }

@@ -8,7 +8,7 @@ use super::message::{ConsensusRequest, Lags, LeaderReply, LeaderRequest};
 use super::replica::Replica;
 use crate::wire;
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_ports::transport::{Service, Transport};
+use atoll_ports::transport::{RpcError, Service, Transport};
 use openraft::error::{ClientWriteError, Fatal, ForwardToLeader, InstallSnapshotError, RaftError, SnapshotMismatch};
 use openraft::metrics::RaftServerMetrics;
 use openraft::{BasicNode, ServerState};
@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Timeout for a request to one leader, which may be partitioned from the other nodes.
@@ -24,6 +25,9 @@ pub(super) const LEADER_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay before an undelivered request is retried, unless the Raft state changes sooner.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Timeout for finding out whether a node refuses connections.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[derive(Clone)]
 pub(super) struct Peer {
@@ -38,6 +42,10 @@ pub(super) struct Peer {
     pub(super) lags: Arc<Mutex<Lags>>,
     /// Set when peers report that this node has been removed.
     pub(super) is_removed: Arc<watch::Sender<bool>>,
+    /// The time of the last append request from a leader.
+    pub(super) leader_heard_at: Arc<Mutex<Instant>>,
+    /// Held while the leader decides on a change of voters and makes it.
+    pub(super) changing_voters: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Builds the error for a replica that has stopped, by shutdown or because its store failed.
@@ -75,6 +83,49 @@ impl Peer {
     /// Returns an error if this replica has stopped.
     pub(super) fn check_running(&self) -> Result<()> {
         self.raft.metrics().borrow().running_state.as_ref().map_err(stopped).copied()
+    }
+
+    /// Spawns a task that is cancelled when this replica stops.
+    pub(super) fn spawn_while_running(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        let mut metrics = self.raft.server_metrics();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = task => {}
+                () = async { while metrics.changed().await.is_ok() {} } => {}
+            }
+        })
+    }
+
+    /// Returns true if the cluster has recorded that none of its members runs an older release.
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.replica.read(super::state::State::is_upgraded)
+    }
+
+    pub(super) async fn wait_until_upgraded(&self) {
+        let mut index = self.replica.index();
+        while !self.is_upgraded() && index.changed().await.is_ok() {}
+    }
+
+    /// Returns the index of the last membership change that Raft has reported or the replica has applied.
+    pub(super) fn membership_index(&self) -> u64 {
+        let reported = self.raft.server_metrics().borrow().membership_config.log_id().map_or(0, |id| id.index);
+        reported.max(self.replica.membership_index())
+    }
+
+    /// Returns the address of a member. This is called for every request to the member, so it must be cheap.
+    pub(super) fn address_of(&self, node: u64) -> Option<String> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        metrics.membership_config.membership().get_node(&node).map(|raft_node| raft_node.addr.clone())
+    }
+
+    /// Returns true if no process listens at a member's address.
+    pub(super) async fn refuses_connections(&self, node: u64) -> bool {
+        let (Some(address), Ok(request)) = (self.address_of(node), wire::encode(&ConsensusRequest::Identify)) else {
+            return false;
+        };
+        let response = self.transport.call(&address, Service::Consensus, request, REFUSAL_TIMEOUT).await;
+        matches!(response, Err(RpcError::ConnectionRefused(_)))
     }
 
     /// Returns true if this replica has no log and has not been admitted to a cluster.

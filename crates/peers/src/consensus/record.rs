@@ -3,6 +3,7 @@
 //!
 //! Invariant: corruption is detected on read, and a record of a newer version is rejected.
 
+use super::message::LEASE_VERSION;
 use crate::wire;
 use atoll_model::{Error, ErrorKind, Result};
 use serde::de::{DeserializeOwned, Visitor};
@@ -14,8 +15,16 @@ use std::sync::Arc;
 const CHECKSUM_LEN: usize = 4;
 
 pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
-    let body = wire::encode(value)?;
-    Ok([&crc32fast::hash(&body).to_le_bytes(), &body[..]].concat())
+    Ok(with_checksum(&wire::encode(value)?))
+}
+
+/// Encodes a part of the state. Older releases would misread an upgraded state, so its version makes them reject it.
+pub(super) fn encode_state(value: &impl Serialize, is_upgraded: bool) -> Result<Vec<u8>> {
+    if is_upgraded { Ok(with_checksum(&wire::encode_since(LEASE_VERSION, value)?)) } else { encode(value) }
+}
+
+fn with_checksum(body: &[u8]) -> Vec<u8> {
+    [&crc32fast::hash(body).to_le_bytes(), body].concat()
 }
 
 /// Decodes a record. `description` names it in error messages.

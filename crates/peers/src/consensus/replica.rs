@@ -116,6 +116,17 @@ impl Replica {
         reader(&self.0.applied.read().state)
     }
 
+    /// Returns the index of the last applied entry, and the membership as of that entry.
+    pub(super) fn applied_membership(&self) -> (u64, Membership) {
+        let applied = self.0.applied.read();
+        (applied.position.index(), applied.position.membership.clone())
+    }
+
+    /// Returns the index of the last applied membership change.
+    pub(super) fn membership_index(&self) -> u64 {
+        self.0.applied.read().position.membership.log_id().map_or(0, |log_id| log_id.index)
+    }
+
     /// Returns a watch of the index of the last applied entry.
     pub(super) fn index(&self) -> watch::Receiver<u64> {
         self.0.index.subscribe()
@@ -157,7 +168,7 @@ impl Replica {
     async fn store(&self, changes: Changes, durable: bool) -> Result<()> {
         let Shared { disk, space, stored, .. } = &*self.0;
         let index = changes.position.index();
-        let head = record::encode(&(changes.position, changes.head))?;
+        let head = record::encode_state(&(changes.position, changes.head), self.read(State::is_upgraded))?;
         let put = |txn: &Txn| {
             for (value_key, value) in &changes.values {
                 match value {
@@ -266,7 +277,8 @@ impl StateImage {
         let Position { last, membership } = self.position.clone();
         let snapshot_id = last.map(|last| last.to_string()).unwrap_or_default();
         let meta = SnapshotMeta { last_log_id: last, last_membership: membership, snapshot_id };
-        Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(record::encode(&self.state)?)) })
+        let state = record::encode_state(&self.state, self.state.is_upgraded())?;
+        Ok(Snapshot { meta, snapshot: Box::new(Cursor::new(state)) })
     }
 }
 

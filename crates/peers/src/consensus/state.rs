@@ -2,6 +2,9 @@
 //!
 //! The state includes the *register*, which names the current coordinator and its epoch.
 //!
+//! Commits belong to a *term*, which has the epoch of the coordinator that began it. Until the cluster is upgraded,
+//! every coordinator begins one. Afterwards only [`Command::BeginTerm`] does.
+//!
 //! # Commits
 //!
 //! Responses can be lost, so a commit is resubmitted under the same [`CommitId`] until its outcome is known. The state
@@ -9,8 +12,8 @@
 //! number below which all commits of its incarnation have completed (as in Lee et al., *Implementing Linearizability at
 //! Large Scale and Low Latency*, SOSP 2015).
 //!
-//! Invariant: a commit takes effect at most once, and never after its epoch has ended or its incarnation has been
-//! fenced. Once the register shows a later epoch, the outcome of every commit of an earlier one is therefore final.
+//! Invariant: a commit takes effect at most once, and never after its term has ended or its incarnation has been
+//! fenced. Once a later term has begun, the outcome of every commit of an earlier one is therefore final.
 
 use super::entry::{Command, Commit, CommitId, InitialState};
 use super::record::Value;
@@ -23,6 +26,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// determine the outcome of its last commits.
 const RETAINED_EPOCHS: usize = 32;
 
+/// The key that exists once the cluster is upgraded. Its value is the last epoch before that, in little-endian order.
+pub(super) const UPGRADE_KEY: &[u8] = b"upgraded-after";
+
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct State {
     pub(super) head: Head,
@@ -34,7 +40,7 @@ pub(super) struct State {
 pub(super) struct Head {
     pub(super) cluster: Option<ClusterId>,
     pub(super) register: Option<Register>,
-    /// The commit records of the recent epochs. Each epoch has an entry from its start.
+    /// The commit records of the recent terms. Each term has an entry from its start.
     epochs: BTreeMap<u64, Epoch>,
 }
 
@@ -63,6 +69,17 @@ pub(super) enum CommitOutcome {
 }
 
 impl State {
+    /// Returns true if the upgrade is recorded.
+    pub(super) fn is_upgraded(&self) -> bool {
+        self.values.contains_key(UPGRADE_KEY)
+    }
+
+    /// Returns true if the current term began after the upgrade.
+    pub(super) fn is_term_upgraded(&self) -> bool {
+        let last_before = self.values.get(UPGRADE_KEY).and_then(|value| <[u8; 8]>::try_from(value.to_vec()).ok());
+        last_before.is_some_and(|epoch| u64::from_le_bytes(epoch) < self.head.epoch())
+    }
+
     /// Applies a command, and calls `touched` for each key that it sets or removes.
     pub(super) fn apply(&mut self, command: &Command, mut touched: impl FnMut(&[u8])) {
         match command {
@@ -87,6 +104,14 @@ impl State {
                 }
             }
             Command::Commit(_) => {}
+            Command::SetZone { node, zone } => {
+                let key = super::topology::zone_key(*node);
+                touched(&key);
+                match zone {
+                    Some(zone) => self.values.insert(key, zone.clone().into_bytes().into()),
+                    None => self.values.remove(&key),
+                };
+            }
             Command::Fence { epoch, incarnation_id } => {
                 if *epoch == self.head.epoch()
                     && let Some(incarnations) = self.head.epochs.get_mut(epoch)
@@ -95,32 +120,57 @@ impl State {
                 }
             }
             Command::Propose(proposal) => {
-                if Register::compare_and_set(&mut self.head.register, proposal) {
-                    self.head.epochs.entry(proposal.value.epoch).or_default();
-                    while self.head.epochs.len() > RETAINED_EPOCHS {
-                        self.head.epochs.pop_first();
-                    }
+                if Register::compare_and_set(&mut self.head.register, proposal) && !self.is_upgraded() {
+                    self.head.begin_term(proposal.value.epoch);
                 }
             }
+            Command::Upgrade if !self.is_upgraded() => {
+                self.values.insert(UPGRADE_KEY.to_vec(), self.head.epoch().to_le_bytes().to_vec().into());
+                touched(UPGRADE_KEY);
+            }
+            Command::BeginTerm(epoch) if *epoch == self.head.coordinator_epoch() => self.head.begin_term(*epoch),
+            Command::Upgrade | Command::BeginTerm(_) => {}
         }
     }
 }
 
 impl Head {
-    /// Returns the epoch in the register, or 0 if there has been no coordinator yet.
+    /// Returns the epoch of the current term, or 0 if there has been none yet.
     pub(super) fn epoch(&self) -> u64 {
+        self.epochs.last_key_value().map_or(0, |(epoch, _)| *epoch)
+    }
+
+    fn coordinator_epoch(&self) -> u64 {
         self.register.map_or(0, |register| register.epoch)
+    }
+
+    fn begin_term(&mut self, epoch: u64) {
+        self.epochs.entry(epoch).or_default();
+        while self.epochs.len() > RETAINED_EPOCHS {
+            self.epochs.pop_first();
+        }
+    }
+
+    /// Returns true if `epoch` is the current term, and `incarnation_id` is not that of a replaced coordinator.
+    pub(super) fn is_current(&self, epoch: u64, incarnation_id: u64) -> bool {
+        epoch == self.epoch() && incarnation_id >= self.coordinator_epoch()
+    }
+
+    /// Returns true if the incarnation's commits in the term `epoch` are rejected.
+    pub(super) fn is_fenced(&self, epoch: u64, incarnation_id: u64) -> bool {
+        let applied = self.epochs.get(&epoch).and_then(|incarnations| incarnations.get(&incarnation_id));
+        !self.is_current(epoch, incarnation_id) || applied.is_some_and(|applied| applied.fenced)
     }
 
     /// Returns true if the commit may be applied now, and if so records it.
     fn admit_commit(&mut self, commit: &Commit) -> bool {
         let id = commit.id;
-        if id.epoch != self.epoch() {
+        if self.is_fenced(id.epoch, id.incarnation_id) {
             return false;
         }
         let Some(incarnations) = self.epochs.get_mut(&id.epoch) else { return false };
         let applied = incarnations.entry(id.incarnation_id).or_default();
-        if applied.fenced || id.number < applied.completed_below || !applied.numbers.insert(id.number) {
+        if id.number < applied.completed_below || !applied.numbers.insert(id.number) {
             return false;
         }
         if commit.completed_below > applied.completed_below {
@@ -142,7 +192,7 @@ impl Head {
         if applied.is_some_and(|applied| applied.numbers.contains(&id.number)) {
             return Some(CommitOutcome::Applied);
         }
-        (has_ended || applied.is_some_and(|applied| applied.fenced)).then_some(CommitOutcome::Rejected)
+        self.is_fenced(id.epoch, id.incarnation_id).then_some(CommitOutcome::Rejected)
     }
 }
 
@@ -163,7 +213,7 @@ mod tests {
         let holder = Incarnation { node: NodeId(1), number: 1 };
         let value = Register { epoch, holder, renewal: 0, proposed_by: holder };
         state.apply(&Command::Propose(Proposal { expected: state.head.register, value }), |_| {});
-        assert_eq!(state.head.epoch(), epoch);
+        assert_eq!(state.head.coordinator_epoch(), epoch);
     }
 
     /// Applies a command and returns true if it changed a value.
@@ -213,6 +263,27 @@ mod tests {
         assert_eq!(state.head.epochs.len(), RETAINED_EPOCHS);
         assert_eq!(outcome(&state, 1, 7, 100), Some(CommitOutcome::Unknown));
         assert_eq!(outcome(&state, 98, 7, 1), Some(CommitOutcome::Rejected));
+    }
+
+    #[test]
+    fn upgraded_term_outlives_its_coordinator() {
+        let mut state = State::default();
+        begin(&mut state, 1);
+        assert!(apply(&mut state, &Command::Upgrade));
+        begin(&mut state, 2);
+        assert!(state.is_upgraded() && !state.is_term_upgraded());
+        apply(&mut state, &Command::BeginTerm(2));
+        assert!(!apply(&mut state, &Command::Upgrade) && state.is_term_upgraded());
+        assert!(!apply(&mut state, &commit(1, 70, 1, 1)));
+        assert!(apply(&mut state, &commit(2, 2, 1, 1)));
+
+        (3..=4).for_each(|epoch| begin(&mut state, epoch));
+        apply(&mut state, &Command::BeginTerm(3));
+        assert_eq!(state.head.epoch(), 2, "a replaced coordinator cannot begin a term");
+        assert!(apply(&mut state, &commit(2, 70, 2, 1)) && apply(&mut state, &commit(2, 4, 1, 1)));
+        assert!(!apply(&mut state, &commit(2, 2, 2, 1)), "a replaced coordinator cannot commit");
+        assert_eq!(outcome(&state, 2, 2, 1), Some(CommitOutcome::Applied));
+        assert_eq!(outcome(&state, 2, 2, 2), Some(CommitOutcome::Rejected));
     }
 
     #[test]

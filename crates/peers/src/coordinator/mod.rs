@@ -6,13 +6,15 @@
 //! periodically checks whether the policy prefers another node, and if so hands over gracefully.
 //!
 //! After a coordinator fails, a new one starts once the lease has expired, a nomination is made and the register is
-//! updated.
+//! updated. If its process has exited, the successor may skip the wait for the lease (`takeover.rs`).
 //!
-//! Invariant: [`Coordination::held_epoch`] returns an epoch on at most one node at a time, provided that clock rates
-//! are within the configured bound. It reads the clock, so it is correct even in a process that was paused and whose
+//! Invariant: each epoch has one coordinator. Unless [`Registry::allows_early_takeover`] is true,
+//! [`Coordination::held_epoch`] also returns an epoch on at most one node at a time, provided that clock rates are
+//! within the configured bound. It reads the clock, so it is correct even in a process that was paused and whose
 //! [`Coordination::role`] is outdated.
 
 mod electorate;
+mod takeover;
 
 pub use atoll_protocol::election::nomination::{Nomination, Policy};
 
@@ -153,11 +155,9 @@ impl Coordination {
         });
         coordination.electorate.members.set_election_handler(coordination.weak_self.clone());
         Alarm::spawn(&coordination);
-        tokio::spawn(watch_register(
-            coordination.weak_self.clone(),
-            coordination.electorate.registry.clone(),
-            register,
-        ));
+        let registry = &coordination.electorate.registry;
+        tokio::spawn(watch_register(coordination.weak_self.clone(), registry.clone(), register));
+        tokio::spawn(takeover::run(coordination.weak_self.clone(), registry.clone(), options, incarnation.node));
         // The `raft` policy never replaces a running coordinator.
         if options.policy != Policy::Raft {
             tokio::spawn(review(coordination.weak_self.clone(), options));
@@ -166,7 +166,7 @@ impl Coordination {
     }
 
     /// Returns a watch of this node's role. It may skip intermediate values, but never the latest. A coordinator that
-    /// loses its role can regain it only in a new epoch.
+    /// loses its role can regain it only in a new epoch, except with [`Coordination::keep_epoch`].
     pub fn role(&self) -> watch::Receiver<Role> {
         self.role.subscribe()
     }
@@ -193,6 +193,12 @@ impl Coordination {
     /// restarts in a new one, which fences the remaining work of the old one.
     pub fn report_interruption(&self, epoch: u64) {
         self.step(Input::Interrupted(epoch));
+    }
+
+    /// Sets whether this node resumes its epoch after a late renewal, so that a slow log does not interrupt work that
+    /// is independent of the register's lease. Switch it off before [`Coordination::report_interruption`].
+    pub fn keep_epoch(&self, keeps_epoch: bool) {
+        self.step(Input::KeepEpoch(keeps_epoch));
     }
 
     /// Makes a nomination now and returns the scores of all candidates. If the nominee is not the coordinator, a

@@ -280,7 +280,8 @@ impl HighWaterMarks {
 
     fn is_admitted(&self, peer: NodeId) -> Result<bool> {
         let is_member_with_marks = {
-            let state = self.state.lock();
+            let mut state = self.state.lock();
+            state.requested_at.insert(peer, Instant::now());
             state.conflict.clone().map_or(Ok(()), Err)?;
             state.roster.addresses.contains_key(&peer) && state.record.table.histories().contains_key(&peer)
         };
@@ -346,7 +347,7 @@ impl HighWaterMarks {
     /// Calls the peers that have not been in contact after `since`.
     async fn compare_since(&self, since: Instant, flush: bool, time_limit: Duration) {
         let targets: Vec<(Option<NodeId>, String)> = self.with_state(|state| {
-            let mut peers: Vec<_> = state.peers().into_iter().collect();
+            let mut peers: Vec<_> = state.peers().into_iter().filter(|(peer, _)| state.is_monitored(*peer)).collect();
             let needs_seeds = !state.is_running;
             let seeds =
                 self.seeds.iter().filter(|seed| needs_seeds && peers.iter().all(|(_, address)| address != *seed));

@@ -5,7 +5,7 @@
 //!
 //! Invariant: reports from other clusters never change the mark table.
 
-use super::errors;
+use super::{COMPARISON_TTL, errors};
 use crate::consensus::{Member, StoredState};
 use atoll_model::{ClusterId, Error, NodeId, Result};
 use atoll_protocol::marks::{Conflict, Histories, MarkTable, Phase, StoreStatus};
@@ -77,6 +77,8 @@ pub(super) struct State {
     witnesses: BTreeSet<NodeId>,
     /// When marks were last compared with each peer.
     pub(super) compared_at: BTreeMap<NodeId, Instant>,
+    /// When each member last sent a request that required a recent comparison.
+    pub(super) requested_at: BTreeMap<NodeId, Instant>,
     /// The verdict, which is final once it is set.
     pub(super) verdict: Option<StoreStatus>,
     /// True once this process has started its incarnation, so that its mark advances.
@@ -103,6 +105,7 @@ impl State {
             is_dirty: false,
             witnesses: BTreeSet::new(),
             compared_at: BTreeMap::new(),
+            requested_at: BTreeMap::new(),
             verdict: None,
             is_running: false,
             conflict: None,
@@ -121,6 +124,14 @@ impl State {
         }
         peers.remove(&self.me());
         peers
+    }
+
+    /// Returns true if marks are compared with the peer periodically. The voters record and relay all marks, so two
+    /// other nodes compare theirs only while they use each other.
+    pub(super) fn is_monitored(&self, peer: NodeId) -> bool {
+        !self.is_running
+            || [self.me(), peer].iter().any(|node| self.roster.voters.contains(node))
+            || self.requested_at.get(&peer).is_some_and(|time| time.elapsed() < COMPARISON_TTL)
     }
 
     pub(super) fn report(&self, to: Option<NodeId>, flush: bool) -> Report {

@@ -30,6 +30,7 @@ use bytes::Bytes;
 use clocks::ClockMonitor;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -145,7 +146,12 @@ impl Members {
     }
 
     fn has_state(&self, node: NodeId, state: State) -> bool {
-        self.views().iter().any(|view| view.node == node && view.state == state)
+        self.machine.lock().claim(node).is_some_and(|claim| claim.state() == state)
+    }
+
+    /// Limits heartbeats to the pairs of nodes that include one of the `monitors`.
+    pub(crate) fn set_monitors(&self, monitors: BTreeSet<NodeId>) {
+        self.step(Input::SetMonitors(monitors));
     }
 
     /// Returns the address of another node.

@@ -2,7 +2,7 @@
 //! the cluster metadata.
 //!
 //! The first choice is made as soon as there are [`MIN_FAULT_TOLERANT_SERVERS`] voters, or earlier if a client requests
-//! a timestamp. It is replaced by the next *generation* when one of its servers has lost its store or left the cluster,
+//! a timestamp. It is replaced by the next *generation* when one of its servers has lost its store or its vote,
 //! or when the cluster has grown to that many voters. The coordinator first *seals* a majority of the old servers: each
 //! durably stops replying and reports its *limit*, the stored upper bound of its clock. The new generation starts above
 //! those limits, at its *floor*.
@@ -74,9 +74,11 @@ impl ServerChoice {
     /// Returns true if the cluster's membership requires a different set of servers.
     pub(super) fn is_outdated(&self, consensus: &Consensus) -> bool {
         let server_list = &self.servers.server_list.0;
-        let has_grown =
-            server_list.len() < MIN_FAULT_TOLERANT_SERVERS && consensus.voters().len() >= MIN_FAULT_TOLERANT_SERVERS;
-        has_grown || server_list.iter().any(|node| consensus.address(*node).is_none())
+        let voters = consensus.voters();
+        let has_enough_voters = voters.len() >= MIN_FAULT_TOLERANT_SERVERS;
+        let can_improve =
+            server_list.len() < MIN_FAULT_TOLERANT_SERVERS || server_list.iter().any(|node| !voters.contains(node));
+        (has_enough_voters && can_improve) || server_list.iter().any(|node| consensus.address(*node).is_none())
     }
 }
 
@@ -99,14 +101,11 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
             let message = "timestamp servers have not been chosen yet, and this node is not the coordinator";
             Error::new(ErrorKind::SiteUnavailable, message).hint("Try again in a moment.")
         })?;
-        let branch = consensus
-            .metadata_site(epoch, Consensus::generate_incarnation_id())
-            .begin(BranchOptions::default())
-            .await?;
+        let branch = consensus.coordinator_site(epoch).begin(BranchOptions::default()).await?;
         let values =
             || branch.meta().ok_or_else(|| Error::internal("cluster metadata is not available in this branch"));
         let choice = match ServerChoice::read(|key| values()?.get(key))? {
-            None => ServerChoice::first(self.candidates().await?),
+            None => ServerChoice::first(self.candidates(&[]).await?),
             Some(old) if replace == Some(old.generation.number) => self.successor(&old).await?,
             Some(current) => return Ok(current),
         };
@@ -118,26 +117,31 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
         Ok(choice)
     }
 
-    /// Chooses servers from the voters that respond.
-    async fn candidates(&self) -> Result<ServerSet> {
+    /// Chooses servers from the voters that respond. The result also has the stores of the `old_servers` that respond.
+    async fn candidates(&self, old_servers: &[NodeId]) -> Result<ServerSet> {
         let voters = self.context.consensus.voters();
+        let mut nodes = old_servers.to_vec();
+        nodes.retain(|node| !voters.contains(node) && self.context.consensus.address(*node).is_some());
+        nodes.extend(&voters);
         let store_of =
             async |node: &NodeId| Some((*node, self.nodes.call_node(*node, TimestampRequest::Store).await.ok()?));
-        let stores: BTreeMap<NodeId, u64> = join_all(voters.iter().map(store_of)).await.into_iter().flatten().collect();
+        let stores: BTreeMap<NodeId, u64> = join_all(nodes.iter().map(store_of)).await.into_iter().flatten().collect();
+        let responded = || stores.keys().copied().filter(|node| voters.contains(node));
         let needed = voters.len().min(MIN_FAULT_TOLERANT_SERVERS);
-        if stores.len() < needed {
+        if responded().count() < needed {
             let message = format!(
                 "only {} of {} nodes responded, but {needed} are required as timestamp servers",
-                stores.len(),
+                responded().count(),
                 voters.len()
             );
             return Err(Error::new(ErrorKind::SiteUnavailable, message).hint("Start the nodes that are down."));
         }
-        Ok(ServerSet { server_list: ServerList::choose_from(stores.keys().copied())?, stores })
+        let server_list = ServerList::choose_from(responded())?;
+        Ok(ServerSet { server_list, stores })
     }
 
     async fn successor(&self, old: &ServerChoice) -> Result<ServerChoice> {
-        let servers = self.candidates().await?;
+        let servers = self.candidates(&old.servers.server_list.0).await?;
         // During a rolling upgrade, a node with an older release would be unable to get timestamps from a new
         // generation.
         try_join_all(

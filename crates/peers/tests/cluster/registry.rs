@@ -87,4 +87,12 @@ impl Registry for Replica {
     fn voters(&self) -> Vec<NodeId> {
         self.voters.clone()
     }
+
+    fn allows_early_takeover(&self) -> bool {
+        false
+    }
+
+    async fn has_stopped(&self, _: NodeId) -> bool {
+        false
+    }
 }

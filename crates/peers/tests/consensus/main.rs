@@ -2,6 +2,7 @@
 
 mod cluster;
 mod interrupted_snapshot;
+mod leases;
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId};

@@ -376,6 +376,11 @@ pub trait Branch: Send + Sync {
     /// The read set of a serializable branch counts as a lock if [`Branch::prepare`] validates and protects it.
     fn has_locks(&self) -> bool;
 
+    /// Declares that a replicated log decides the commit before the site sees it. A site in this process then keeps the
+    /// locks after a failed commit, until [`Branch::rollback`]. Unless the branch is serializable, the site also
+    /// accepts its writes to rows that prepared transactions have read. Other sites ignore this call.
+    fn protect_commit(&self) {}
+
     /// Commits in one phase, for use when this is the only participant with writes.
     ///
     /// # Errors

@@ -122,7 +122,7 @@ pub enum Effect {
     ///
     /// The result must be final: after a negative result, a write that is still in flight must never succeed. The
     /// node's own log orders the query after the write. A ledger (a table of decisions at a participant) is queried by
-    /// writing an abort record under the same key, which waits for the write in flight or makes it fail.
+    /// writing the record's key, which waits for the write in flight or makes it fail.
     QueryLog(Decision),
     /// Commit the prepared branch. Responses: `Committed`, `Missing` or `Lost`.
     Commit(ParticipantId),

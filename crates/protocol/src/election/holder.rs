@@ -21,7 +21,7 @@
 //!   renewal.
 //! * A holder whose lease has expired restarts in a new epoch, even if no other node took over. This fences work that
 //!   it authorized in the old epoch and that may still be in flight. The same applies if the work that it leads is
-//!   interrupted.
+//!   interrupted. Work that does not depend on the lease can opt out with [`Input::KeepEpoch`].
 //! * A holder is an *incarnation*, so a restarted node is no longer the holder. The new incarnation need not wait for
 //!   the lease of the old one, which is known to have stopped.
 //!
@@ -31,8 +31,8 @@
 //! After [`Effect::Begin`], a holder must therefore get its epoch durably admitted at every resource that it will read
 //! or change. After that, no former holder can change what it reads there.
 //!
-//! Invariants: leases never overlap in real time, provided that clock rates are within the bound. Each epoch has one
-//! holder, regardless of clocks.
+//! Invariants: leases never overlap in real time, provided that clock rates are within the bound and the driver does
+//! not send [`Input::HolderStopped`]. Each epoch has one holder, regardless of clocks.
 
 use super::nomination::Nomination;
 use crate::gid::Incarnation;
@@ -181,6 +181,12 @@ pub enum Input {
     /// The holder's work in the given epoch was interrupted and must restart in a new epoch. Ignored if this node does
     /// not hold that epoch.
     Interrupted(u64),
+    /// The holder appears to have exited, so a takeover need not wait for its lease. Ignored if the register no longer
+    /// has the given value. If the holder is running after all, the two leases overlap.
+    HolderStopped(Register),
+    /// Sets whether this node resumes its epoch after its lease has expired, provided that no other node has taken
+    /// over. An epoch whose lease is expired when this is switched off is not resumed.
+    KeepEpoch(bool),
 }
 
 impl Input {
@@ -228,6 +234,8 @@ pub struct Holder {
     register: Option<Register>,
     /// The latest time at which the current register value can have reached this node.
     applied_at: Time,
+    /// The register value whose holder was reported to have exited.
+    stopped: Option<Register>,
     /// The expiry of this node's lease.
     lease: Option<Time>,
     /// The end of the grace period, during which nodes authorized by earlier holders may still act.
@@ -235,6 +243,7 @@ pub struct Holder {
     /// The epoch in which this node's lease expired or its work was interrupted. The node never resumes that epoch,
     /// because work authorized in it may still be in flight.
     abandoned_epoch: Option<u64>,
+    keeps_epoch: bool,
     renew_at: Time,
     pending: Option<PendingProposal>,
     handover: HandoverState,
@@ -281,9 +290,11 @@ impl Holder {
             me,
             register,
             applied_at: now,
+            stopped: None,
             lease: None,
             grace_until: if register.is_some() { now + options.takeover_wait() } else { now },
             abandoned_epoch: None,
+            keeps_epoch: false,
             renew_at: now,
             pending: None,
             handover: HandoverState::None,
@@ -310,6 +321,13 @@ impl Holder {
                 }
             }
             Input::CaughtUp(successor) => self.on_caught_up(now, successor, &mut out),
+            Input::HolderStopped(register) => self.stopped = Some(register),
+            Input::KeepEpoch(keeps_epoch) => {
+                if self.keeps_epoch && !keeps_epoch && self.lease.is_none() {
+                    self.abandon_epoch(&mut out);
+                }
+                self.keeps_epoch = keeps_epoch;
+            }
             Input::Interrupted(epoch) => {
                 if self.held_epoch(now) == Some(epoch) {
                     self.abandon_epoch(&mut out);
@@ -367,6 +385,7 @@ impl Holder {
     /// arrives.
     pub fn vacant_at(&self) -> Time {
         match &self.register {
+            register if *register == self.stopped => self.applied_at,
             Some(Register { holder, .. }) if holder.node != self.me.node || holder.number >= self.me.number => {
                 self.applied_at + self.options.takeover_wait()
             }
@@ -449,8 +468,10 @@ impl Holder {
 
     /// Stops acting as the holder if the lease has expired. Runs before any input is processed.
     fn stop_if_lease_expired(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if self.lease.is_some_and(|expiry| expiry <= now) {
-            self.abandon_epoch(out);
+        match self.lease.filter(|expiry| *expiry <= now) {
+            Some(_) if self.keeps_epoch => self.stop(self.register, out),
+            Some(_) => self.abandon_epoch(out),
+            None => {}
         }
     }
 
@@ -513,6 +534,38 @@ mod tests {
             let (wait, lease) = (options.takeover_wait().as_secs_f64(), options.lease.as_secs_f64());
             let skew = f64::from(ppm) / 1e6;
             assert!(wait / (1.0 + skew) > lease / (1.0 - skew), "{ppm}");
+        }
+    }
+
+    #[test]
+    fn stopped_holder_is_replaced_early_unless_it_renews() {
+        let [holder, me] = [1, 2].map(|node| Incarnation { node: NodeId(node), number: 1 });
+        let register = Register { epoch: 1, holder, renewal: 0, proposed_by: holder };
+        let mut machine = Holder::begin(Time(0), Options::default(), me, Some(register));
+        assert_eq!(machine.step(Time(10), Input::Tick), []);
+        assert!(matches!(machine.step(Time(20), Input::HolderStopped(register))[..], [Effect::Nominate { .. }]));
+        assert_eq!(machine.step(Time(30), Input::Applied(Register { renewal: 1, ..register })), []);
+        assert_eq!(machine.step(Time(40), Input::HolderStopped(register)), []);
+    }
+
+    #[test]
+    fn expired_epoch_is_resumed_only_while_it_is_kept() {
+        let apply_proposals = |machine: &mut Holder, now| {
+            machine.step(now, Input::Tick);
+            while let Some(pending) = machine.pending {
+                machine.step(now, Input::Applied(pending.proposal.value));
+            }
+            machine.held_epoch(now)
+        };
+        for (before_expiry, after_expiry, epoch) in [(true, true, 1), (true, false, 2), (false, true, 2)] {
+            let me = Incarnation { node: NodeId(1), number: 1 };
+            let register = Register { epoch: 1, holder: me, renewal: 0, proposed_by: me };
+            let mut machine = Holder::begin(Time(0), Options::default(), me, Some(register));
+            assert_eq!(apply_proposals(&mut machine, Time(0)), Some(1));
+            machine.step(Time(0), Input::KeepEpoch(before_expiry));
+            machine.step(Time(9000), Input::Tick);
+            machine.step(Time(9000), Input::KeepEpoch(after_expiry));
+            assert_eq!(apply_proposals(&mut machine, Time(9000)), Some(epoch));
         }
     }
 

@@ -203,6 +203,29 @@ impl Driver {
         self.recovery_source = Some(survivor);
     }
 
+    /// Starts a change to `target`, in place of a pending one. Returns false, and changes nothing, if the pending change
+    /// has reached its joint phase, or adds a member that `target` lacks.
+    pub fn change_to(&mut self, target: QuorumConfig) -> bool {
+        let is_kept = |member: &SiteId| self.config.members.contains(member) || target.members.contains(member);
+        match &self.change {
+            Some(change) if change.next == target => return true,
+            // The caller may already be storing the configuration of a joint phase.
+            Some(change) if change.joint_from.is_some() || !change.next.members.iter().all(is_kept) => return false,
+            _ => {}
+        }
+        for member in &target.members {
+            self.members.entry(*member).or_default();
+        }
+        self.change = (target != self.config).then_some(ConfigChange { next: target, joint_from: None });
+        self.advance();
+        true
+    }
+
+    /// Returns true if batches need a quorum of two configurations.
+    pub fn is_joint(&self) -> bool {
+        self.active_configs().count() > 1
+    }
+
     /// Returns the driver's epoch.
     pub fn epoch(&self) -> Epoch {
         self.epoch

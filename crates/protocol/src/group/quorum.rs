@@ -20,7 +20,7 @@ pub struct QuorumConfig {
     /// The members.
     pub members: BTreeSet<SiteId>,
     /// The number of members, t, that can be lost without losing a committed batch. Less than the number of members,
-    /// and 0 only for a group that was reopened from a single member.
+    /// and 0 only for a single member.
     pub failures: usize,
 }
 

@@ -24,6 +24,8 @@ pub(super) struct Member {
     /// The time of the last message from the peer itself.
     pub(super) last_direct_message: Option<Time>,
     pub(super) detection: DetectionState,
+    /// True if this node exchanges heartbeats with the peer. Otherwise only gossip changes the peer's state.
+    pub(super) is_monitored: bool,
     /// The time of the last probe outside the regular rounds.
     pub(super) last_probe: Time,
     /// The smoothed round-trip time to the peer, in microseconds.
@@ -58,6 +60,7 @@ impl Member {
             last_seen: now,
             last_direct_message: None,
             detection,
+            is_monitored: true,
             last_probe: now,
             round_trip: None,
             round_trips: BTreeMap::new(),
@@ -83,6 +86,14 @@ impl Member {
         }
     }
 
+    /// Restarts failure detection after a period in which this node could not expect the peer's heartbeats.
+    pub(super) fn reset_timers(&mut self, now: Time) {
+        self.last_seen = now;
+        self.last_probe = now;
+        self.arrivals.interrupt();
+        self.detection = DetectionState::of(self.state(), now);
+    }
+
     /// Returns true if this node recently received a message from the peer itself, and can therefore ignore suspicions
     /// from other nodes.
     pub(super) fn is_directly_reachable(&self, now: Time, options: &Options) -> bool {
@@ -93,6 +104,7 @@ impl Member {
     /// Returns the time of the next state transition if the peer stays silent.
     pub(super) fn next_transition_at(&self, options: &Options) -> Option<Time> {
         match (self.state(), self.detection) {
+            _ if !self.is_monitored => None,
             (State::Alive, DetectionState::Probing { since, .. }) => Some(since + options.probe_timeout()),
             (State::Alive, _) => Some(self.last_seen + options.silence_threshold(&self.arrivals)),
             (State::Suspect, DetectionState::Suspected { since }) => {
@@ -104,7 +116,8 @@ impl Member {
 
     /// Returns the time of the next probe, if the peer is being probed.
     pub(super) fn next_probe_at(&self, options: &Options) -> Option<Time> {
-        (self.detection != DetectionState::Normal).then(|| self.last_probe + options.probe_timeout())
+        let is_probed = self.is_monitored && self.detection != DetectionState::Normal;
+        is_probed.then(|| self.last_probe + options.probe_timeout())
     }
 
     /// Adds a round-trip sample, smoothed as in RFC 6298.

@@ -1,4 +1,4 @@
-//! Cluster membership and failure detection, based on all-to-all heartbeats and gossip.
+//! Cluster membership and failure detection, based on heartbeats and gossip.
 //!
 //! * When a node's heartbeats are overdue (the phi-accrual failure detector in `arrivals.rs`), it is probed directly
 //!   and through other nodes. A broken or one-way link between two nodes therefore does not mark either as down (SWIM:
@@ -14,10 +14,11 @@
 //! * A node that was itself paused ([`Effect::Paused`]) ignores the heartbeats that it missed, and restarts all its
 //!   timers.
 //! * Heartbeats are still sent to nodes that are down, so that the cluster reunites after a partition.
+//! * A few nodes, the *monitors*, exchange heartbeats with all nodes. The others learn about each other by gossip, so
+//!   the number of messages is linear in the number of nodes. Until the driver names the monitors, every node is one.
 //!
-//! The number of messages grows quadratically with the number of nodes. The design targets hundreds of nodes, and the
-//! limit is [`MAX_MEMBERS`]. Safety never depends on this module: liveness affects only which node is contacted first,
-//! and epochs protect everything else ([`crate::election`]).
+//! Safety never depends on this module: liveness affects only which node is contacted first, and epochs protect
+//! everything else ([`crate::election`]).
 //!
 //! Invariant: the claim stored for a node only increases. Only the node itself increments its refutation counter and
 //! incarnation number.
@@ -45,7 +46,7 @@ use member::{DetectionState, Member};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Maximum number of tracked nodes, including those that have left.
+/// Maximum number of tracked nodes. Nodes that have left or are down are forgotten to make room for running ones.
 pub const MAX_MEMBERS: usize = 1000;
 
 /// Maximum number of seed addresses, and of recorded rejections.
@@ -74,6 +75,8 @@ pub enum Input {
     RoundTrip(NodeId, Duration),
     /// New load statistics of this node, to be sent with its heartbeats.
     SetStats(NodeStats),
+    /// From now on, two nodes exchange heartbeats only if one of them is in this set.
+    SetMonitors(BTreeSet<NodeId>),
 }
 
 /// An action that the driver must execute.
@@ -105,6 +108,8 @@ pub struct Membership {
     now: Time,
     phase: Phase,
     members: BTreeMap<NodeId, Member>,
+    /// The nodes that exchange heartbeats with all others. Empty if all nodes do.
+    monitors: BTreeSet<NodeId>,
     seeds: BTreeSet<Address>,
     last_round: Time,
     next_round: Time,
@@ -150,6 +155,7 @@ impl Membership {
             now,
             phase: Phase::Up,
             members: BTreeMap::new(),
+            monitors: BTreeSet::new(),
             seeds: BTreeSet::new(),
             last_round: now,
             next_round: now + options.interval(),
@@ -183,6 +189,7 @@ impl Membership {
                 }
             }
             Input::SetStats(stats) => self.stats = stats,
+            Input::SetMonitors(monitors) => self.set_monitors(now, monitors),
         }
         self.tick(now, &mut out);
         out
@@ -357,7 +364,8 @@ impl Membership {
             return Some(RejectReason::SameId { node, address: self.me.address.clone() });
         }
         let Some(stored) = self.members.get(&node).map(|member| &member.record) else {
-            return (self.members.len() >= MAX_MEMBERS).then_some(RejectReason::Full { max_nodes: MAX_MEMBERS });
+            let is_full = self.members.len() >= MAX_MEMBERS && self.departed_member().is_none();
+            return is_full.then_some(RejectReason::Full { max_nodes: MAX_MEMBERS });
         };
         if incarnation < stored.claim.incarnation {
             Some(RejectReason::Superseded { node, incarnation: stored.claim.incarnation })
@@ -449,6 +457,12 @@ impl Membership {
             return;
         }
         let Some(member) = self.members.get_mut(&node) else {
+            if self.members.len() >= MAX_MEMBERS
+                && claim.state() == State::Alive
+                && let Some(departed) = self.departed_member()
+            {
+                self.members.remove(&departed);
+            }
             if self.members.len() < MAX_MEMBERS {
                 self.add_incarnation(now, record, out);
             }
@@ -471,9 +485,16 @@ impl Membership {
         }
     }
 
+    /// Returns the node that has been silent for longest, among those that have left or are down.
+    fn departed_member(&self) -> Option<NodeId> {
+        let departed = self.members.values().filter(|member| matches!(member.state(), State::Left | State::Down));
+        departed.min_by_key(|member| member.last_seen).map(|member| member.record.node)
+    }
+
     /// Adds a new incarnation, discarding all state of any earlier one.
     fn add_incarnation(&mut self, now: Time, record: Record, out: &mut Vec<Effect>) {
         let mut member = Member::new(now, record, &self.options);
+        member.is_monitored = timers::is_monitored(&self.monitors, self.me.node, member.record.node);
         member.retransmits_left = gossip::retransmit_count(self.members.len() + 1);
         out.push(Effect::Changed(member.incarnation(), member.state()));
         self.members.insert(member.record.node, member);

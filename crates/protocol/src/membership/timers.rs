@@ -8,7 +8,22 @@ use atoll_model::NodeId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// Returns true if the two nodes exchange heartbeats.
+pub(super) fn is_monitored(monitors: &BTreeSet<NodeId>, me: NodeId, peer: NodeId) -> bool {
+    monitors.is_empty() || monitors.contains(&me) || monitors.contains(&peer)
+}
+
 impl Membership {
+    pub(super) fn set_monitors(&mut self, now: Time, monitors: BTreeSet<NodeId>) {
+        for (node, member) in &mut self.members {
+            if member.is_monitored != is_monitored(&monitors, self.me.node, *node) {
+                member.is_monitored = !member.is_monitored;
+                member.reset_timers(now);
+            }
+        }
+        self.monitors = monitors;
+    }
+
     /// Returns the time at which the driver must send [`super::Input::Tick`]. If the tick is late by more than a fifth
     /// of the heartbeat interval, this node considers itself to have been paused.
     pub fn wake_at(&self) -> Option<Time> {
@@ -34,12 +49,7 @@ impl Membership {
         let delay = self.wake_at().map_or(Duration::ZERO, |due| now.since(due));
         if delay > self.options.probe_timeout() {
             out.push(Effect::Paused(delay));
-            for member in self.members.values_mut() {
-                member.last_seen = now;
-                member.last_probe = now;
-                member.arrivals.interrupt();
-                member.detection = DetectionState::of(member.state(), now);
-            }
+            self.members.values_mut().for_each(|member| member.reset_timers(now));
         }
         now
     }
@@ -75,9 +85,9 @@ impl Membership {
         }
     }
 
-    /// Sends a heartbeat to every member and to every seed that is not a member.
+    /// Sends a heartbeat to every monitored member and to every seed that is not a member.
     pub(super) fn send_heartbeats(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let nodes: Vec<NodeId> = self.members.keys().copied().collect();
+        let nodes: Vec<NodeId> = self.members.values().filter(|m| m.is_monitored).map(|m| m.record.node).collect();
         for node in nodes {
             self.ping(now, node, None, out);
         }
@@ -141,7 +151,7 @@ impl Membership {
     pub(super) fn handle_connection_refused(&mut self, now: Time, node: NodeId, out: &mut Vec<Effect>) {
         let Some(member) = self.members.get_mut(&node) else { return };
         match member.detection {
-            _ if matches!(member.state(), State::Down | State::Left) => {}
+            _ if !member.is_monitored || matches!(member.state(), State::Down | State::Left) => {}
             DetectionState::Normal => self.start_probing(now, node, true, out),
             DetectionState::Probing { since, .. } => {
                 member.detection = DetectionState::Probing { since, connection_refused: true }

@@ -229,6 +229,12 @@ impl Cluster {
         self.trace(format_args!("PAUSE {} until {until}", id(node_index)));
     }
 
+    /// Makes the given nodes the monitors of all running nodes.
+    pub(crate) fn set_monitors(&mut self, monitors: std::ops::Range<usize>) {
+        let monitors: BTreeSet<NodeId> = monitors.map(id).collect();
+        (0..self.nodes.len()).for_each(|node_index| self.step(node_index, Input::SetMonitors(monitors.clone())));
+    }
+
     pub(crate) fn crash(&mut self, node_index: usize) {
         self.trace(format_args!("CRASH {}", id(node_index)));
         self.nodes[node_index].machine = None;

@@ -83,6 +83,10 @@ impl Subject {
                 return Ok((!has_started).then(|| "refused".into()));
             }
             ["stored"] => driver.mark_config_stored(),
+            ["change", "to", members, "t", failures] => {
+                self.members.extend(sites(members)?);
+                return Ok((!driver.change_to(parse_config(members, failures)?)).then(|| "refused".into()));
+            }
             [members, event @ ..] => {
                 for member in sites(members)? {
                     match event {

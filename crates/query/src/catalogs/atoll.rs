@@ -4,7 +4,9 @@ use super::relations::table_size;
 use super::table::{Declaration, b, o, optional_float, optional_text, t, table};
 use crate::rows::number;
 use crate::system::definitions as def;
-use atoll_model::{Endpoint, ErrorKind, Fragmentation, KeySource, OnReplicaDown, Returns, Value};
+use atoll_model::{
+    ClusterSetting, ClusterSettings, Endpoint, ErrorKind, Fragmentation, KeySource, OnReplicaDown, Returns, Value,
+};
 use std::collections::BTreeSet;
 
 pub(super) fn tables() -> Vec<Declaration> {
@@ -154,6 +156,14 @@ pub(super) fn tables() -> Vec<Declaration> {
                 s.catalog.endpoints.values().map(|endpoint| row(endpoint)).collect()
             },
         ),
+        table("cluster_settings", "name:text value:text default_value:text description:text", |s| {
+            let row = |setting: ClusterSetting| {
+                let (value, default) =
+                    (setting.get(&s.catalog.cluster_settings), setting.get(&ClusterSettings::NEW_CLUSTER));
+                vec![t(setting.name), t(value), t(default), t(setting.description)]
+            };
+            ClusterSetting::ALL.into_iter().map(row).collect()
+        }),
         table("error_codes", "code:text sqlstate:text", |_| {
             ErrorKind::ALL.iter().map(|k| vec![t(k.code()), t(k.sqlstate())]).collect()
         }),
@@ -165,5 +175,6 @@ pub(super) fn tables() -> Vec<Declaration> {
     tables.push(super::moves::table());
     tables.push(super::moves::layout_changes());
     tables.push(super::nodes::table());
+    tables.push(super::under_replicated::table());
     tables
 }

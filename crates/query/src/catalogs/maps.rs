@@ -2,7 +2,7 @@
 //!
 //! Invariant: a map is the table's catalog entry, so a driver locates rows with the same code as the nodes. A map is
 //! visible only to roles with a privilege on the table. If any fragment bounds are hidden from the role, the map names
-//! no sites, so the driver sends statements to any node.
+//! no sites, so the driver sends statements to any node. A default group appears as the site of its preferred leader.
 
 use super::bounds;
 use super::table::{Context, Declaration, t, table as define};
@@ -27,6 +27,9 @@ fn row(source: &Context<'_>, table: &Table) -> Option<Row> {
             fragment.bounds = FragmentBounds::All;
             fragment.replicas.clear();
         }
+    }
+    for site in stripped.fragments.iter_mut().flat_map(|fragment| &mut fragment.replicas) {
+        *site = source.catalog.preferred_site(*site);
     }
     let map = with_base_types(&stripped).unwrap_or(stripped);
     Some(vec![t(source.catalog.display_name(&table.name)), t(serde_json::to_string(&map).ok()?)])

@@ -36,6 +36,7 @@ mod text;
 mod topics;
 mod transactions;
 mod types;
+mod under_replicated;
 mod unsupported;
 mod views;
 

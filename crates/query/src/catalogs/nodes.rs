@@ -10,7 +10,7 @@ pub(super) fn table() -> Declaration {
     define(
         "nodes",
         "node:int8 address:text state:text is_coordinator:bool epoch:int8 is_leader:bool lag:int8 round_trip_us:int8 \
-         uptime_s:int8 crashes:int8 is_this:bool",
+         uptime_s:int8 crashes:int8 is_this:bool zone:text is_voter:bool",
         |s| {
             let micros = |time: Duration| number(time.as_micros().try_into().unwrap_or(u64::MAX));
             let row = |x: NodeInfo| {
@@ -26,6 +26,8 @@ pub(super) fn table() -> Declaration {
                     number(x.uptime.as_secs()),
                     Value::Int8(x.crashes.into()),
                     b(x.is_local),
+                    x.zone.map_or(Value::Null, t),
+                    b(x.is_voter),
                 ]
             };
             s.cluster.nodes().into_iter().map(row).collect()

@@ -6,7 +6,7 @@
 use super::per_fragment_aggregate::PerFragmentAggregate;
 use super::{Engine, Interrupt, map_error};
 use crate::access::Identity;
-use atoll_model::{Result, SiteEngine, Table};
+use atoll_model::{Result, SiteId, Table};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion, Transaction};
 use atoll_ports::site::Isolation;
 use datafusion::arrow::array::RecordBatch;
@@ -59,7 +59,7 @@ impl PartialAggregateCache {
         }
         cx.txn.start_recording_reads();
         let catalog = cx.txn.catalog();
-        let is_embedded = |site| catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);
+        let is_embedded = |site: &SiteId| catalog.is_stored_embedded(*site);
         for aggregate in &PerFragmentAggregate::find_all(&plan).map_err(map_error)? {
             if aggregate.table.table.fragments.iter().all(|fragment| fragment.replicas.iter().all(is_embedded))
                 && let Some(partials) = self.get_or_compute(cx, aggregate).await?

@@ -2,9 +2,7 @@
 //!
 //! Invariant: bounds refer to a hidden column by its position in the stored row, plus the number of visible columns.
 
-use atoll_model::{
-    Catalog, ColumnId, Deferral, HiddenValue, Index, IndexKey, KeyEncoding, KeySource, Result, SiteEngine, Table,
-};
+use atoll_model::{Catalog, ColumnId, Deferral, HiddenValue, Index, IndexKey, KeyEncoding, KeySource, Result, Table};
 use atoll_sql::algebra::{self, ColumnDefault, Computed, ComputedIndex, ComputedKey, KeySearch};
 use atoll_sql::bind::{Context, RowUsage, row_expression};
 use atoll_sql::syntax::tree::{Expr, ExprKind};
@@ -13,9 +11,7 @@ use std::sync::Arc;
 
 /// Returns true if no external database stores rows of the table. Only embedded sites build inverted indexes.
 pub fn is_embedded(catalog: &Catalog, table: &Table) -> bool {
-    let sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas);
-    let mut sites = sites.flat_map(|site| catalog.storage_sites(*site));
-    sites.all(|site| catalog.sites.get(&site).is_some_and(|site| site.engine == SiteEngine::Embedded))
+    table.fragments.iter().flat_map(|fragment| &fragment.replicas).all(|site| catalog.is_stored_embedded(*site))
 }
 
 /// A table whose expressions are being bound.

@@ -1,20 +1,23 @@
 //! The `Environment` of a cluster node: embedded sites on this and other nodes, external databases, and the other
 //! nodes.
 //!
-//! Invariant: every site is opened with the epoch (the term number) of the current coordinator.
+//! Invariant: every site is opened with the epoch (the number) of the current term.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use atoll_adapters::site::Owner;
-use atoll_adapters::site::remote::{Caller, ProbeTiming, RemoteNode, Target};
-use atoll_model::{NodeId, Result, Site as Definition, SiteEngine};
+use atoll_adapters::site::remote::{Caller, ProbeTiming, RemoteNode, SiteHost as _, Target};
+use atoll_model::{NodeId, Result, Site as Definition, SiteEngine, SiteId};
 use atoll_node::{Environment, Links, Replicator};
 use atoll_peers::consensus::Registry;
 use atoll_peers::membership::State;
 use atoll_ports::cluster::NodeInfo;
-use atoll_ports::site::Site;
+use atoll_ports::query::SiteQuery;
+use atoll_ports::session::BatchStream;
+use atoll_ports::site::{Branch, Site};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 
 use super::links::TermLinks;
@@ -58,7 +61,7 @@ impl ClusterEnvironment {
             has_left,
             target,
             caller,
-            ProbeTiming::default(),
+            ProbeTiming::for_cluster_size(manager.consensus.members().len()),
             manager.sites.incarnations(),
         )
     }
@@ -66,18 +69,28 @@ impl ClusterEnvironment {
 
 impl Environment for ClusterEnvironment {
     fn open(&self, site: &Definition, incarnation: u32) -> Result<Arc<dyn Site>> {
-        let TermLinks { terms, epoch, coordinator, .. } = &*self.links;
+        let TermLinks { terms, epoch, .. } = &*self.links;
         match (site.engine, site.node()) {
             (SiteEngine::Embedded, Some(node)) if node != terms.me => Ok(self.remote(node, incarnation).site(site.id)),
             (SiteEngine::Embedded, _) => terms.engine.site_for_epoch(site.id, *epoch),
-            (SiteEngine::Quorum, _) => {
-                Ok(self.connect_remote(*coordinator, Target::Group(site.id), incarnation).site(site.id))
-            }
             _ => {
                 let owner = terms.consensus.cluster().map(|cluster| Owner::new(cluster, incarnation));
                 atoll_adapters::site::open_database(site, owner)
             }
         }
+    }
+
+    fn open_remote_group(&self, group: SiteId, host: NodeId, incarnation: u32) -> Result<Arc<dyn Site>> {
+        Ok(self.connect_remote(host, Target::Group(group), incarnation).site(group))
+    }
+
+    fn execute_query(&self, branch: Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {
+        let groups = self.links.terms.groups.clone();
+        Ok(stream::once(async move { groups.query(&branch, query).await }).try_flatten().boxed())
+    }
+
+    fn statement_runtime(&self) -> Option<tokio::runtime::Handle> {
+        Some(self.links.terms.statements.clone())
     }
 
     fn validate_site(&self, site: &Definition) -> Result<()> {
@@ -121,6 +134,8 @@ impl TermManager {
                     .filter(|record| record.holder.node == member.node)
                     .map(|record| record.epoch),
                 is_raft_leader: member.is_leader,
+                is_voter: member.voter,
+                zone: self.consensus.zone(member.node),
                 lag: member.lag,
                 round_trip: view.and_then(|view| view.round_trip),
                 uptime: view.map(|view| view.uptime).unwrap_or_default(),

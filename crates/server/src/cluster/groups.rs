@@ -1,6 +1,6 @@
-//! Serves replica groups to other nodes. The coordinator runs all replica groups.
+//! Serves the replica groups that this node hosts to other nodes.
 //!
-//! Invariant: a group is served only for the epoch (the term number) in which this node is the coordinator.
+//! Invariant: a group is served only to the nodes of this node's current term.
 
 use std::sync::{Arc, Weak};
 
@@ -34,7 +34,7 @@ impl GroupHost {
 
 #[dyn_async]
 impl SiteHost for GroupHost {
-    /// Does nothing, because a group stops when its coordinator's term ends, and fencing happens at the group's
+    /// Does nothing, because a group stops when its host leaves the term, and fencing happens at the group's
     /// members.
     async fn admit(&self, _: u64) -> Result<()> {
         Ok(())
@@ -48,6 +48,11 @@ impl SiteHost for GroupHost {
 
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {
         let epoch = self.term.read().0;
+        // Let an external leader run the query if it can, so that its rows need not be transferred to this node.
+        let group = query.sources.first().and_then(|source| self.site(source.replica.site, epoch).ok());
+        if group.is_some_and(|group| group.supports_query_pushdown() && group.statement(&query).is_ok()) {
+            return branch.query(query);
+        }
         let replica_statistics = |replica: &Replica| {
             self.site(replica.site, epoch).map(|site| site.statistics(replica.fragment)).unwrap_or_default()
         };

@@ -53,9 +53,7 @@ impl ClusterJoiner<'_> {
         let Some(former) = former else { return Ok(()) };
         // The store may be a backup of the founding node's database from before the cluster existed. Any other store
         // must be empty, because joining would hide its data.
-        if self.marks.rejoining_cluster().is_none()
-            && membership::bootstrap_state(&*self.local_site, self.me).await?.cluster != former.id
-        {
+        if self.marks.rejoining_cluster().is_none() && self.bootstrap_state().await?.cluster != former.id {
             membership::check_fresh(&*self.local_site).await?;
         }
         tracing::warn!(cluster = %former.id, "this node is a member of a cluster but has lost its data; rejoining");
@@ -63,7 +61,7 @@ impl ClusterJoiner<'_> {
         self.marks.begin_rejoining(Some(former)).await
     }
 
-    /// Founds, joins or rejoins a cluster as necessary. Returns once the node is a voting member.
+    /// Founds, joins or rejoins a cluster as necessary. Returns once the node is a member.
     pub(super) async fn become_member(&self, consensus: &Consensus) -> Result<ClusterId> {
         let members = consensus.members();
         let member_addresses =
@@ -111,12 +109,17 @@ impl ClusterJoiner<'_> {
         self.with_wait_reason(admission_wait_reason, self.join(consensus, &seeds)).await
     }
 
+    async fn bootstrap_state(&self) -> Result<membership::BootstrapState> {
+        membership::bootstrap_state(&*self.local_site, self.me, self.config.default_replication).await
+    }
+
     /// Founds a cluster, or completes a founding that a crash has interrupted.
     async fn found_cluster(&self, consensus: &Consensus) -> Result<ClusterId> {
-        let founding = membership::bootstrap_state(&*self.local_site, self.me).await?;
+        let founding = self.bootstrap_state().await?;
         membership::mark_as_member(&*self.local_site, true).await?;
         self.marks.begin_cluster_creation(founding.cluster).await?;
-        let founded = consensus.create_cluster(founding.cluster, founding.values).await;
+        let values = founding.values.into_iter().chain([Consensus::initial_upgrade_record()]).collect();
+        let founded = consensus.create_cluster(founding.cluster, values).await;
         // The log may hold the command of an interrupted attempt, which has a different cluster ID and takes effect
         // first.
         let cluster = match consensus.cluster() {

@@ -13,7 +13,7 @@ use atoll_front::Availability;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, NodeId, Result, Site as Definition, SiteEngine, Timestamp};
 use atoll_node::minority::{self, MinorityState};
-use atoll_node::{Environment, Links, Node, Replicator};
+use atoll_node::{ElectedCoordinator, Environment, Links, Node, Replicator};
 use atoll_peers::coordinator::Role;
 use atoll_ports::cluster::NodeInfo;
 use atoll_ports::session::Database;
@@ -221,8 +221,24 @@ impl Links for SingleNodeLinks {
         self.terms.me
     }
 
-    fn coordinator_node(&self) -> NodeId {
-        self.terms.me
+    fn is_upgraded(&self) -> bool {
+        false
+    }
+
+    fn begins_term(&self) -> bool {
+        true
+    }
+
+    fn coordinator(&self) -> ElectedCoordinator {
+        ElectedCoordinator { node: self.terms.me, epoch: self.epoch, is_failover: false }
+    }
+
+    async fn wait_until_replaced(&self, _: u64) {
+        std::future::pending().await
+    }
+
+    fn coordinator_home(&self, _: u64) -> Arc<dyn Site> {
+        minority::unreachable_home()
     }
 
     fn epoch(&self) -> u64 {
@@ -239,6 +255,20 @@ impl Links for SingleNodeLinks {
 
     fn remaining_lease(&self) -> Duration {
         if self.has_ended.load(Ordering::Relaxed) { Duration::ZERO } else { LEASE_DURATION }
+    }
+
+    async fn wait_for_lease(&self) {}
+
+    async fn revoke_lease(&self, _: NodeId) -> Result<()> {
+        Err(no_majority_error())
+    }
+
+    fn is_fenced(&self) -> bool {
+        false
+    }
+
+    async fn wait_until_stopped(&self, _: NodeId) {
+        std::future::pending().await
     }
 
     fn remaining_grace(&self) -> Duration {

@@ -132,7 +132,7 @@ fn check_advertised(config: &ServeConfig, is_member: bool) -> Result<()> {
 }
 
 /// Returns true if a role has a password in the catalog that `value` reads from the consensus state.
-fn has_password(value: impl FnOnce(&[u8]) -> Option<Vec<u8>>) -> bool {
+fn has_password(value: impl Fn(&[u8]) -> Option<Vec<u8>>) -> bool {
     membership::catalog(value).is_ok_and(|catalog| catalog.is_some_and(|catalog| catalog.has_password()))
 }
 
@@ -240,13 +240,20 @@ impl RunningNode {
         outcome.map_err(|_| Error::internal("node startup task panicked"))?
     }
 
-    /// Transfers the coordinator role to another node if this node holds it, to minimize the effect of a shutdown on
-    /// clients.
-    pub async fn resign(&self) {
-        if let Some(terms) = self.process.terms.get() {
-            terms.is_shutting_down.store(true, Ordering::Relaxed);
-            terms.coordination.resign().await;
-        }
+    /// Lets the open transactions finish, and hands this node's replica groups and the coordinator role to other
+    /// nodes.
+    pub async fn drain(&self, front: &FrontHandle) {
+        let Some(terms) = self.process.terms.get() else { return };
+        terms.is_shutting_down.store(true, Ordering::Relaxed);
+        let node = terms.sessions.lock().as_ref().map(|(current, _)| current.node());
+        let groups = async {
+            if let Some(node) = node {
+                node.hand_over_groups(terms.config.shutdown_grace.0).await;
+            }
+        };
+        tokio::join!(front.drain(), groups);
+        // This comes last, because groups cannot move while the coordinator changes.
+        terms.coordination.resign().await;
     }
 
     /// Leaves the cluster gracefully and stops the node.

@@ -36,10 +36,13 @@ impl ThisNode {
         self.terms.get()?.sessions.lock().as_ref().map(|(current, _)| current.clone())
     }
 
-    /// Returns true once this node's embedded site exists and, if `needs_password` is true, a role has a password.
+    /// Returns true once this node's embedded site and the default groups exist and, if `needs_password` is true, a
+    /// role has a password.
     pub(super) fn is_set_up(&self, needs_password: bool) -> bool {
         let Some(catalog) = self.current().map(|current| current.catalog()) else { return false };
-        catalog.sites.values().any(|site| site.node() == Some(self.me)) && (!needs_password || catalog.has_password())
+        catalog.sites.values().any(|site| site.node() == Some(self.me))
+            && (!needs_password || catalog.has_password())
+            && atoll_node::membership::default_groups_are_built(&catalog, |key| self.terms.get()?.consensus.value(key))
     }
 
     /// Returns the members of the cluster. Until the failure detector runs, a member counts as alive if this node
@@ -48,6 +51,7 @@ impl ThisNode {
         if let Some(terms) = self.terms.get() {
             return terms.nodes();
         }
+        let voters = self.marks.roster().voters;
         let info = |(node, address)| NodeInfo {
             node,
             is_local: node == self.me,
@@ -55,6 +59,8 @@ impl ThisNode {
             state: if node == self.me || self.marks.is_in_contact(node) { NodeInfo::ALIVE } else { "unknown" },
             coordinator_epoch: None,
             is_raft_leader: false,
+            is_voter: voters.contains(&node),
+            zone: None,
             lag: None,
             round_trip: None,
             uptime: Duration::ZERO,
@@ -85,6 +91,8 @@ impl Process for ThisNode {
                 "state": info.state,
                 "coordinates": info.coordinator_epoch.is_some(),
                 "leads": info.is_raft_leader,
+                "votes": info.is_voter,
+                "zone": info.zone,
                 "lag": info.lag,
                 "round_trip_us": info.round_trip.map(|time| time.as_micros() as u64),
                 "uptime_s": info.uptime.as_secs(),
@@ -114,8 +122,8 @@ impl Process for ThisNode {
         self.members().into_iter().map(metrics).collect()
     }
 
-    fn tables(&self) -> Vec<TableMetrics> {
-        self.current().map(|current| gauges::tables(&*current)).unwrap_or_default()
+    fn tables(&self, groups: &[GroupInfo]) -> Vec<TableMetrics> {
+        self.current().map(|current| gauges::tables(&*current, groups)).unwrap_or_default()
     }
 
     async fn elect(&self, policy: Option<&str>) -> Result<Election> {

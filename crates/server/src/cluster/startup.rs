@@ -115,6 +115,7 @@ impl Startup {
         let cluster = joiner.become_member(&consensus).await?;
         (self.set_cluster)(cluster);
 
+        consensus::record_zone(&consensus, self.me, self.config.zone.clone()).await;
         let terms = self.start_components(cluster, consensus).await?;
         self.process.terms.get_or_init(|| terms.clone());
         report_started(started);
@@ -169,6 +170,7 @@ impl Startup {
         let membership_options = membership::Options::new(config.cluster.heartbeat.0, config.cluster.timeout.0)
             .map_err(|error| Error::new(ErrorKind::InvalidParameterValue, error.to_string()))?;
         let members = Members::begin(membership_options, transport.clone(), identity, seeds);
+        consensus::maintain_voters(&consensus, members.clone());
         services.membership.set(members.clone());
         members.start_measuring(store)?;
         let options = coordinator::Options { policy: policy(config.cluster.election), ..Default::default() };
@@ -199,6 +201,7 @@ impl Startup {
             sites,
             groups,
             group_sites,
+            joined_as: watch::Sender::new(0),
             timestamps,
             sessions: parking_lot::Mutex::default(),
             services: services.clone(),

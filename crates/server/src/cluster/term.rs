@@ -6,8 +6,8 @@
 //! the node can no longer confirm that the term is current. Sessions lose their open transactions and wait for the next
 //! term.
 //!
-//! The coordinator joins each term only once. Its earlier operations may still commit until the next term begins, and
-//! restarting within the same term would undo them.
+//! In an upgraded cluster, a node that is elected while it is a member continues the term. Any other coordinator begins
+//! a new one. It does so only once in each epoch, because its earlier operations may commit until they are fenced.
 //!
 //! Invariant: a node accepts no statement in a term before it has applied everything that was decided in earlier terms.
 
@@ -20,7 +20,7 @@ use atoll_adapters::site::remote::SiteServer;
 use atoll_front::{Availability, Unavailable};
 use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine};
 use atoll_node::Node;
-use atoll_peers::consensus::Consensus;
+use atoll_peers::consensus::{Consensus, TermState};
 use atoll_peers::coordinator::{Coordination, Role};
 use atoll_peers::marks::HighWaterMarks;
 use atoll_peers::membership::{IncarnationRecord, Members};
@@ -45,6 +45,9 @@ use crate::wiring;
 
 /// The delay before retrying to begin a term.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// The interval between checks whether all nodes have been upgraded.
+const UPGRADE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The timeout for the creation of a newly added node's embedded site.
 const SITE_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -73,12 +76,14 @@ pub struct TermManager {
     pub(super) timestamps: Arc<ClusterTimestamps>,
     /// The server for this node's embedded sites.
     pub(super) sites: Arc<SiteServer>,
-    /// The replica groups that this node runs as coordinator, and their server.
+    /// The replica groups that this node hosts, and their server.
     pub(super) groups: Arc<super::groups::GroupHost>,
     pub(super) group_sites: Arc<SiteServer>,
     /// The database for sessions. Set from the first term on.
     pub(super) sessions: Mutex<Option<Sessions>>,
     pub(super) services: Services,
+    /// The writer ID with which this node last joined a term.
+    pub(super) joined_as: watch::Sender<u64>,
     /// The time at which this node started receiving heartbeats.
     pub(super) heartbeats_started_at: Instant,
     /// True if the process is shutting down.
@@ -106,12 +111,17 @@ pub fn removed() -> Unavailable {
 impl TermManager {
     /// Joins successive terms and serves clients in them, until the task is aborted.
     pub async fn run(self: Arc<Self>, availability: &watch::Sender<Availability>) {
-        let mut role = self.coordination.role();
+        let (mut role, mut begun_in) = (self.coordination.role(), None);
         loop {
             let current_role = *role.borrow_and_update();
             availability.send_modify(|published| *published = Err(no_coordinator()));
             match current_role {
-                Role::Coordinator { epoch } => self.participate(epoch, self.me, &mut role, availability).await,
+                // This changes the role at once, and the node is elected again in a later epoch.
+                Role::Coordinator { epoch } if begun_in == Some(epoch) => self.coordination.report_interruption(epoch),
+                Role::Coordinator { epoch } => {
+                    begun_in = Some(epoch);
+                    self.participate(epoch, self.me, &mut role, availability).await;
+                }
                 Role::Follower { node, epoch } => self.participate(epoch, node, &mut role, availability).await,
                 Role::Vacant => self.wait_for_coordinator(&mut role, availability).await,
             }
@@ -121,7 +131,8 @@ impl TermManager {
         }
     }
 
-    /// Takes part in a term until it ends, either on this node or in the whole cluster.
+    /// Takes part in a term until it ends, either on this node or in the whole cluster. `epoch` is that of
+    /// `coordinator`.
     async fn participate(
         self: &Arc<Self>,
         epoch: u64,
@@ -143,25 +154,48 @@ impl TermManager {
             () = wait_until_no_coordinator(watched) => return,
             () = self.report_missing_nodes(availability), if self.has_never_joined() => return,
         };
+        let TermState { epoch, is_upgraded } = active.term;
+        self.coordination.keep_epoch(is_upgraded);
+        let upgrades = !is_upgraded && coordinator == me;
         let serve = async {
+            // Do not accept clients in a term that is about to end.
+            if upgrades && self.try_upgrade(&active.node).await {
+                return;
+            }
             recovery::finish(self, &active.node).await;
             tracing::info!(epoch, lead = %coordinator, "joined the term; this node now runs transactions");
             availability.send_modify(|published| *published = Ok(active.database.clone()));
-            std::future::pending().await
+            if !upgrades {
+                return std::future::pending().await;
+            }
+            while !self.try_upgrade(&active.node).await {
+                tokio::time::sleep(UPGRADE_CHECK_INTERVAL).await;
+            }
         };
         tokio::select! {
             () = serve => {}
             // An error means that the process is shutting down.
-            _ = role.wait_for(is_over) => {}
-            () = active.node.wait_for_term_end() => if coordinator == me { self.coordination.report_interruption(epoch) },
+            _ = role.wait_for(is_over), if !is_upgraded => {}
+            () = active.node.wait_for_term_end() => {}
         }
         tracing::info!(epoch, "left the term");
         availability.send_modify(|published| *published = Err(no_coordinator()));
         self.services.transactions.clear();
         active.node.abandon();
-        if let Some(maintenance) = active.maintenance {
-            maintenance.abort();
+        self.coordination.keep_epoch(false);
+    }
+
+    /// Records the upgrade if all nodes support it. Returns true if it is recorded, so that a new term must begin.
+    async fn try_upgrade(&self, node: &Node) -> bool {
+        if node.can_upgrade().await {
+            match self.consensus.upgrade().await {
+                Ok(()) => {
+                    tracing::info!("all nodes are upgraded; older releases can no longer be used in this cluster")
+                }
+                Err(error) => tracing::debug!(%error, "could not record the upgrade of the cluster"),
+            }
         }
+        self.consensus.is_upgraded()
     }
 
     /// Returns true if this process has not joined any term yet. In that case it cannot enter minority mode, in which a
@@ -173,8 +207,9 @@ impl TermManager {
     /// Begins a term, retrying until it succeeds.
     async fn begin(self: &Arc<Self>, epoch: u64, coordinator: NodeId) -> ActiveTerm {
         let mut logged_kind = None;
+        let previous = self.consensus.term();
         loop {
-            match self.open(epoch, coordinator).await {
+            match Box::pin(self.open(epoch, coordinator, previous)).await {
                 Ok(active) => return active,
                 Err(error) if logged_kind.as_ref() == Some(&error.kind()) => {}
                 Err(error) => {
@@ -186,17 +221,39 @@ impl TermManager {
         }
     }
 
-    async fn open(self: &Arc<Self>, epoch: u64, coordinator: NodeId) -> Result<ActiveTerm> {
+    /// Begins an upgraded term, and waits until no node has a lease in an earlier one.
+    async fn supersede(&self, previous: TermState, epoch: u64) -> Result<()> {
+        self.consensus.begin_term(epoch).await?;
+        if previous.epoch > 0 {
+            self.consensus.revoke_leases(None).await?;
+            if !previous.is_upgraded {
+                tokio::time::sleep(self.coordination.remaining_grace()).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn open(self: &Arc<Self>, elected_in: u64, coordinator: NodeId, previous: TermState) -> Result<ActiveTerm> {
         self.consensus.wait_until_caught_up().await?;
+        let begins_term = coordinator == self.me;
+        if begins_term && self.consensus.is_upgraded() {
+            self.supersede(previous, elected_in).await?;
+        }
+        let term @ TermState { epoch, is_upgraded } = self.consensus.term();
+        if epoch != elected_in && (begins_term || !is_upgraded) {
+            return Err(Error::new(ErrorKind::CoordinatorChanged, "the coordinator has not begun the current term"));
+        }
         self.engine.admit(epoch).await?;
-        let links = TermLinks { terms: self.clone(), coordinator, epoch, writer: Consensus::generate_incarnation_id() };
+        let writer = Consensus::generate_incarnation_id();
+        let links = TermLinks { terms: self.clone(), coordinator, is_upgraded, epoch, writer };
         let node = Node::open(Box::new(ClusterEnvironment::new(links))).await?;
         self.groups.set_term(epoch, &node);
         self.services.transactions.set(node.clone());
         let database = self.database(&node);
-        let maintenance =
-            (coordinator == self.me).then(|| tokio::spawn(maintain_member_sites(self.clone(), node.clone())));
-        Ok(ActiveTerm { node, database, maintenance })
+        self.joined_as.send_replace(writer);
+        let (terms, this_node) = (self.clone(), node.clone());
+        node.spawn_while_coordinator(move || Box::pin(maintain_member_sites(terms.clone(), this_node.clone())));
+        Ok(ActiveTerm { node, database, term })
     }
 }
 
@@ -238,8 +295,7 @@ impl TermManager {
 struct ActiveTerm {
     node: Arc<Node>,
     database: Arc<dyn Database>,
-    /// The maintenance task, on the coordinator only.
-    maintenance: Option<tokio::task::JoinHandle<()>>,
+    term: TermState,
 }
 
 /// The coordinator's maintenance task, which ensures that every member has an embedded site. A new member gets its site
@@ -248,9 +304,9 @@ async fn maintain_member_sites(terms: Arc<TermManager>, node: Arc<Node>) {
     let (mut changes, mut views) = (terms.consensus.watch_members(), terms.members.changes());
     loop {
         views.mark_unchanged();
-        let voters: Vec<NodeId> = changes.borrow_and_update().iter().filter(|m| m.voter).map(|m| m.node).collect();
+        let members: Vec<NodeId> = changes.borrow_and_update().iter().map(|m| m.node).collect();
         let mut all_created = true;
-        for member in voters.into_iter().filter(|member| terms.members.is_alive(*member)) {
+        for member in members.into_iter().filter(|member| terms.members.is_alive(*member)) {
             if let Err(error) = ensure_site(&node, member).await {
                 tracing::warn!(node = %member, %error, "could not create a site for a cluster member");
                 all_created = false;

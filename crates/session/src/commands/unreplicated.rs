@@ -30,8 +30,12 @@ pub(super) fn notify(cx: &StatementContext, command: &CatalogCommand) {
         Some(fragment) => format!("fragment \"{fragment}\" of table \"{name}\" is not replicated"),
         None => format!("table \"{name}\" is not replicated"),
     };
-    let hint = "Its rows are lost if a node loses its disk. To replicate a table, use ALTER TABLE … \
-                SET (replicas = 3, replication = 'quorum') or SET (replicas = 2, replication = 'all').";
+    let options = match catalog.default_groups().next() {
+        Some(_) => "SET (replication = 'default')",
+        None => "SET (replicas = 3, replication = 'quorum') or SET (replicas = 2, replication = 'all')",
+    };
+    let hint =
+        format!("Its rows are lost if a node loses its disk. To replicate a table, use ALTER TABLE … {options}.");
     cx.notice(Notice::new("NOTICE", "00000", message).hint(hint));
 }
 

@@ -80,6 +80,7 @@ fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -
             Err(invalid("fragment stored on a replica group must use quorum replication")
                 .hint("Omit the \"replication\" option."))
         }
+        (Some(Replication::Quorum), false) if options.sites.is_empty() && catalog.is_default_table(table) => Ok(()),
         (Some(Replication::Quorum), false) => Err(invalid(format!(
             "cannot create a replica group for a fragment of table \"{}\", which has replication = 'all'",
             table.name

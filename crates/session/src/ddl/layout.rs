@@ -32,6 +32,10 @@ const OPTIONS: [&str; 10] = [
 
 /// Resolves a table whose layout the current role may change.
 pub(crate) fn owned_table(binder: &Binder<'_>, kind: ObjectKind, name: &QualifiedName) -> Result<Arc<Table>> {
+    let is_named = |table: &&Arc<Table>| is_internal(table) && *name == super::names::public_name(&table.name);
+    if let Some(table) = binder.catalog.tables.values().find(is_named).filter(|_| kind == ObjectKind::Table) {
+        return object::check_owner(binder, &ObjectId::Relation(table.id)).map(|()| table.clone());
+    }
     let resolved = user_relation_name(binder, name)?;
     let table = binder.catalog.table(&resolved);
     let object = match kind {
@@ -50,11 +54,18 @@ pub(crate) fn owned_table(binder: &Binder<'_>, kind: ObjectKind, name: &Qualifie
     })
 }
 
+/// Returns true for a system table whose only valid layout change is to become a default table.
+fn is_internal(table: &Table) -> bool {
+    table.name.starts_with(SYSTEM_SCHEMA) && table.name.as_str() != BLOBS_TABLE
+}
+
 /// Returns the request, and whether the statement waits for the change.
 pub(crate) fn bind(binder: &Binder<'_>, table: &Table, change: &ChangeLayout) -> Result<(LayoutRequest, bool)> {
     let (mut wait, mut detaches, mut common, mut own) = (true, false, vec![], vec![]);
+    let mut on_default_groups = false;
     for (name, value) in options::pairs(&change.options) {
         match name.as_str() {
+            "replication" if value.eq_ignore_ascii_case("default") => on_default_groups = true,
             "wait" => wait = options::parse_boolean(&name, &value)?,
             "colocate_with" if value.trim_matches('"').eq_ignore_ascii_case("none") => detaches = true,
             option if OPTIONS.contains(&option) => common.push((name, value)),
@@ -69,6 +80,7 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, change: &ChangeLayout) ->
     let options = options::parse_table_options(&common, None)?;
     let mut request = LayoutRequest {
         replication: replication(binder, table, &options, &own)?,
+        on_default_groups,
         fragments: options.fragments,
         replicas: options.replicas,
         sites: options.sites,
@@ -93,6 +105,11 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, change: &ChangeLayout) ->
         (None, Some(Partitioning::None)) => Some(NewFragmentation::Replicated),
         (None, None) => (detaches && is_derived).then_some(NewFragmentation::Default),
     };
+    if is_internal(table) && request != (LayoutRequest { on_default_groups: true, ..LayoutRequest::default() }) {
+        let message = format!("permission denied: \"{}\" is a system table", table.name);
+        return Err(Error::new(ErrorKind::InsufficientPrivilege, message)
+            .hint("The only valid layout change is SET (replication = 'default')."));
+    }
     if request.fragmentation.is_some() {
         check_partitions_unused(binder, table)?;
     }

@@ -52,6 +52,7 @@ pub(super) fn apply_placement(
     table.fragments = options.fragments.or_else(|| default_fragment_count(catalog).filter(|_| uses_default_placement));
     table.sites = options.sites;
     table.replicas = options.replicas.unwrap_or(1);
+    table.has_explicit_replication = options.replicas.is_some() || options.replication.is_some();
     match options.replication {
         Some(Replication::Leaderless(_)) => {
             table.replication =
@@ -81,10 +82,12 @@ fn colocation(table: &NewTable, parent: &str, options: &TableOptions, catalog: &
             "cannot specify sites, fragments or replicas for a co-located table, which inherits them from its parent",
         ));
     }
+    let is_default = catalog.table(table.name.sibling(parent)).is_some_and(|parent| catalog.is_default_table(parent));
     match (&options.replication, &catalog.table(table.name.sibling(parent)).map(|parent| replication(catalog, parent)))
     {
         // The catalog reports a more specific error for these.
         (Some(Replication::Leaderless(_)), _) | (_, Some(Replication::Leaderless(_))) => {}
+        (Some(Replication::All), _) if is_default => {}
         (Some(own), Some(inherited)) if own != inherited => {
             return Err(invalid("co-located table must have the same replication as its parent")
                 .hint("Omit the \"replication\" option."));

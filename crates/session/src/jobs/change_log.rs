@@ -1,6 +1,6 @@
 //! Runs the archiver of the change log on the coordinator.
 //!
-//! Invariant: each round uses the node of one term, so a deposed coordinator cannot change the archiver's status.
+//! Invariant: each round belongs to one epoch of the coordinator, so a deposed one cannot change the archiver's status.
 
 use crate::shared::EngineShared;
 use atoll_backup::blobs;

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a rollback restores the settings of the point that it returns to.
 
+use super::replay::Replay;
 use super::transaction::{self, CurrentTransaction};
 use crate::privileges::AuthorizationContext;
 use crate::services::idempotency::Transactions;
@@ -23,6 +24,10 @@ pub(super) struct TransactionBlock {
     pub(super) activity: ActivityHandle,
     /// True if several statements arrived in one query string, and so form an implicit transaction block.
     pub(super) is_implicit: bool,
+    /// Set while the transaction consists of one statement that can be repeated.
+    pub(super) replay: Option<Replay>,
+    /// True on a node of a cluster.
+    pub(super) is_clustered: bool,
     /// The options of the transaction block, if BEGIN or SET TRANSACTION has chosen them.
     options: Option<BranchOptions>,
     settings: Arc<Settings>,
@@ -40,6 +45,8 @@ impl TransactionBlock {
                 &state.mailbox,
                 Box::new(state.advisory.lister()),
             ),
+            replay: None,
+            is_clustered: state.shared.cluster.term() != 0,
             state: Arc::new(state),
             current: CurrentTransaction::default(),
             is_implicit: false,
@@ -165,6 +172,7 @@ impl TransactionBlock {
 
     /// Returns the transaction for the next statement, beginning one if necessary.
     pub(super) fn transaction(&mut self) -> Result<Arc<dyn Transaction>> {
+        self.replay = None;
         self.apply_clock_changes();
         let options = self.options();
         let txn = self.current.get_or_begin(|| self.state.shared.cluster.begin(options))?;
@@ -217,7 +225,13 @@ impl TransactionBlock {
         committed
     }
 
-    async fn commit(&mut self) -> Result<bool> {
+    /// Returns true if a rollback undoes everything that the last statement may have changed in the session.
+    pub(super) fn can_repeat_statement(&self) -> bool {
+        !self.state.advisory.has_any() && !self.state.pending_settings.lock().has_changes_since(0)
+    }
+
+    /// Commits the transaction, but keeps the settings and advisory locks that end with it.
+    pub(super) async fn commit(&mut self) -> Result<bool> {
         if let Some(txn) = self.current.txn().filter(|txn| !self.current.is_failed() && txn.has_deferred_triggers()) {
             let cx = Box::new(self.context(txn.clone(), Vec::new()).run_context());
             let fired = Box::pin(atoll_query::row::fire_deferred_triggers(&cx, true)).await;

@@ -5,7 +5,7 @@
 use super::block::TransactionBlock;
 use super::bound::Portal;
 use crate::shared::{CacheLookup, ResultKey};
-use atoll_model::{Catalog, Result, SiteEngine, Value};
+use atoll_model::{Catalog, Result, SiteEngine, SiteId, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::site::{Isolation, ReadConsistency};
 use atoll_query::row::RowPlan;
@@ -23,7 +23,7 @@ impl CachePolicy {
     fn of(plan: &RowPlan, catalog: &Catalog) -> Option<CachePolicy> {
         let ids = plan.dependencies()?;
         let ttl = |id| catalog.cache_ttls.get(id).copied().map(Duration::from_secs);
-        let is_external = |site| catalog.sites.get(site).is_some_and(|site| site.engine != SiteEngine::Embedded);
+        let is_external = |site: &SiteId| !catalog.is_stored_embedded(*site);
         let fragments = ids.iter().filter_map(|id| catalog.tables.get(id)).flat_map(|table| &table.fragments);
         let reads_external_database = fragments.flat_map(|fragment| &fragment.replicas).any(is_external);
         let policy = CachePolicy { table_ttl: ids.iter().map(ttl).min().flatten(), reads_external_database };

@@ -9,7 +9,7 @@ use super::block::TransactionBlock;
 use crate::settings::Forwarding;
 use crate::statement::SessionState;
 use crate::stats::ReplicaUsage;
-use atoll_model::{Catalog, Error, ErrorKind, FragmentId, NodeId, Result};
+use atoll_model::{Catalog, Error, ErrorKind, FragmentId, NodeId, Result, SiteId};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::Execution;
 use futures::{StreamExt, stream};
@@ -88,12 +88,14 @@ impl ForwardingCheck {
     }
 
     /// Returns the message for a fragment that is stored only on other nodes. An external database counts as local to
-    /// every node.
+    /// every node, and a default group as local to its preferred leader.
     fn remote_fragment_message(&self, fragment: FragmentId) -> Option<String> {
         let local_node = self.node?;
         let (table, fragment_index) = self.catalog.fragment_by_id(fragment)?;
         let fragment = &table.fragments[fragment_index];
-        let remote_node = |site| self.catalog.sites.get(site)?.node().filter(|node| *node != local_node);
+        let remote_node = |site: &SiteId| {
+            self.catalog.sites.get(&self.catalog.preferred_site(*site))?.node().filter(|node| *node != local_node)
+        };
         let nodes: Vec<String> =
             fragment.replicas.iter().map(|site| Some(remote_node(site)?.0.to_string())).collect::<Option<_>>()?;
         Some(format!(

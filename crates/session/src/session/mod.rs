@@ -16,6 +16,7 @@ mod execute;
 mod forwarding;
 mod parse;
 mod prepare;
+mod replay;
 mod run;
 mod select_into;
 mod set;
@@ -46,6 +47,7 @@ use bound::{Bound, Portal, Syntax};
 use cursor::Cursors;
 use forwarding::ForwardingPolicy;
 use prepare::Preparer;
+use replay::Replay;
 use run::Runner;
 use std::sync::Arc;
 use std::time::Instant;
@@ -179,22 +181,35 @@ impl Session for SqlSession {
         let SqlSession { state, block, cursors, superuser_cache, .. } = &mut *self;
         let timeout = block.settings().statement_timeout();
         block.activity.set_active(&prepared.sql, block.settings(), block.current.start_time());
+        block.replay = None;
+        let can_replay = block.is_clustered && block.current.txn().is_none() && portal.bound.dml_plan().is_some();
         let mut runner = Runner { block, cursors, superuser_cache };
         let result = tokio::select! {
             biased;
             error = interrupted(&state.canceller, timeout) => Err(error),
             result = runner.run(portal) => result,
         };
-        self.finish(portal, started_at, result).inspect_err(|error| {
+        let execution = self.finish(portal, started_at, result).inspect_err(|error| {
             tracing::debug!(sqlstate = error.kind().sqlstate(), error = %error, "statement failed");
             self.fail();
-        })
+        })?;
+        if let Execution::Done { rows, .. } = execution
+            && can_replay
+            && self.block.can_repeat_statement()
+        {
+            self.block.replay = Some(Replay { prepared: prepared.clone(), params, rows });
+        }
+        Ok(execution)
     }
 
     async fn sync(&mut self, failed: bool) -> Result<()> {
         self.block.is_implicit = false;
         let result = if self.block.current.is_explicit() {
             Ok(())
+        } else if let Some(replay) = self.block.replay.take().filter(|_| !failed && !self.block.current.is_failed()) {
+            let SqlSession { block, cursors, superuser_cache, .. } = &mut *self;
+            let committed = Box::pin(replay.commit(Runner { block, cursors, superuser_cache })).await;
+            control::end_transaction(block, cursors, committed.is_ok()).await.and(committed)
         } else {
             control::end_transaction(&mut self.block, &mut self.cursors, !failed).await.map(drop)
         };

@@ -24,6 +24,7 @@ use atoll_ports::site::Isolation;
 use atoll_query::row::{self, PointContext, RowPlan};
 use atoll_sql::syntax::tree::{Execute, Statement};
 use atoll_sql::types::{self, Datum};
+use futures::{StreamExt, stream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -104,7 +105,17 @@ impl Runner<'_> {
             if is_single_read {
                 txn.set_single_read();
             }
+            let streamed_plan = plan.filter(|_| is_single_read && self.block.is_clustered);
+            let was_short = streamed_plan.is_some_and(|plan| plan.is_likely_short());
             match self.attempt(&txn, portal, is_first).await {
+                // A query that has turned out to be long must leave the connection's thread before it continues.
+                Ok(execution @ Execution::Batches { .. })
+                    if streamed_plan.is_some_and(|plan| !was_short || plan.is_likely_short()) =>
+                {
+                    if let Some(execution) = Box::pin(retries.start_stream(self.block, &*txn, execution)).await? {
+                        return Ok(execution);
+                    }
+                }
                 // A procedure has ended the transaction.
                 Err(error) if !self.block.current.txn().is_some_and(|current| Arc::ptr_eq(current, &txn)) => {
                     return Err(error);
@@ -195,6 +206,17 @@ impl Runner<'_> {
     }
 }
 
+/// Returns true if an error may come from a node that has gone away, and a statement that was alone in its transaction
+/// can run again. Above READ COMMITTED, serialization failures are left to the client.
+pub(super) fn is_failover(block: &TransactionBlock, error: &Error) -> bool {
+    let is_transient = match error.kind() {
+        ErrorKind::CoordinatorChanged | ErrorKind::SiteUnavailable => true,
+        ErrorKind::SerializationFailure => block.options().isolation == Isolation::ReadCommitted,
+        _ => false,
+    };
+    is_transient && error.outcome() == Outcome::Determinate && block.is_clustered && block.can_repeat_statement()
+}
+
 /// The retries of one statement.
 struct Retries {
     /// True if the statement is the first in its transaction.
@@ -209,6 +231,33 @@ struct Retries {
 }
 
 impl Retries {
+    /// Waits for the first batch of a result. Returns `None` if the statement must run again.
+    async fn start_stream(
+        &mut self,
+        block: &mut TransactionBlock,
+        txn: &dyn Transaction,
+        execution: Execution,
+    ) -> Result<Option<Execution>> {
+        let Execution::Batches { columns, schema, stream, tag } = execution else { return Ok(Some(execution)) };
+        let mut rest = stream.fuse();
+        let error = match rest.next().await {
+            Some(Err(error)) if is_failover(block, &error) => error,
+            first => {
+                let stream = stream::iter(first).chain(rest).boxed();
+                return Ok(Some(Execution::Batches { columns, schema, stream, tag }));
+            }
+        };
+        drop(rest);
+        if self.attempts == 0 && error.kind() == ErrorKind::SiteUnavailable {
+            // The next attempt chooses another replica, if there is one.
+            self.attempts += 1;
+            block.current.rollback();
+            tokio::time::sleep(RETRY_DELAY).await;
+            return Ok(None);
+        }
+        self.recover(block, txn, error).await.map(|()| None)
+    }
+
     /// Prepares the next attempt, or returns `error` if there is none.
     async fn recover(&mut self, block: &mut TransactionBlock, txn: &dyn Transaction, error: Error) -> Result<()> {
         let has_attempts = self.attempts < MAX_ATTEMPTS;
@@ -234,6 +283,16 @@ impl Retries {
             self.attempts += 1;
             block.current.rollback();
             tokio::time::sleep(RETRY_DELAY).await;
+        } else if has_attempts
+            && self.is_first
+            && can_restart
+            && error.kind() == ErrorKind::SerializationFailure
+            && is_failover(block, &error)
+        {
+            // A replica group has changed its leader, or a node has left during the read.
+            self.attempts += 1;
+            block.current.rollback();
+            tokio::time::sleep(self.attempts * RETRY_DELAY).await;
         } else if self.is_first
             && error.kind() == ErrorKind::CoordinatorChanged
             && error.outcome() == Outcome::Determinate

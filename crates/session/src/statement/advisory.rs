@@ -88,7 +88,7 @@ impl AdvisoryLocks {
             if !self.cluster.advisory_locks().try_advisory_lock(lock).await? {
                 self.release_and_wait(|_| true).await;
                 return Err(Error::new(ErrorKind::CoordinatorChanged, "session lost its advisory locks")
-                    .detail("The cluster coordinator changed, and another session acquired one of the locks.")
+                    .detail("This node dropped out of the cluster, and another session acquired one of the locks.")
                     .hint("Acquire the locks again before continuing."));
             }
         }

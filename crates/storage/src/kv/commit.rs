@@ -227,6 +227,7 @@ impl Committer {
         }
         self.check_disk_space(shared, request)?;
         match &request.task {
+            Task::Commit if request.reads.is_none() && request.locks.is_protected() => {}
             Task::Commit => self.validate(round, request)?,
             Task::Prepare(name) => {
                 self.validate(round, request)?;
@@ -297,11 +298,7 @@ impl Committer {
         if self.space_left >= needed {
             return Ok(());
         }
-        Err(Error::new(
-            ErrorKind::DiskFull,
-            format!("could not commit: less than {} MB of disk space left for {}", needed >> 20, shared.dir.display()),
-        )
-        .hint("Nothing was written. Free some disk space and retry. Reads are not affected."))
+        Err(disk_full_error(shared, needed))
     }
 
     /// Updates the shared list of prepared transactions.
@@ -459,6 +456,14 @@ impl Committer {
             reject_writes(shared, lsm_error("closing", &shared.dir, &error));
         }
     }
+}
+
+pub(crate) fn disk_full_error(shared: &Shared, needed: u64) -> Error {
+    Error::new(
+        ErrorKind::DiskFull,
+        format!("could not commit: less than {} MB of disk space left for {}", needed >> 20, shared.dir.display()),
+    )
+    .hint("Nothing was written. Free some disk space and retry. Reads are not affected.")
 }
 
 /// Waits until flushes and compactions have caught up enough for the keyspace to accept more writes.

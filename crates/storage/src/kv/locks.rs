@@ -163,6 +163,7 @@ impl LockTable {
             request_counts: Mutex::default(),
             escalated: AtomicBool::new(false),
             sealed: AtomicBool::new(false),
+            protected: AtomicBool::new(false),
         }
     }
 
@@ -266,6 +267,8 @@ pub(crate) struct LockOwner {
     request_counts: Mutex<HashMap<u64, usize>>,
     /// True if no more locks may be acquired, because the lock set is written to a prepare record.
     sealed: AtomicBool,
+    /// See [`Txn::protect_commit`](super::Txn::protect_commit).
+    protected: AtomicBool,
 }
 
 impl LockOwner {
@@ -490,6 +493,15 @@ impl LockOwner {
     /// Prevents this owner from acquiring more locks.
     pub(crate) fn seal(&self) {
         self.sealed.store(true, Ordering::Relaxed);
+    }
+
+    /// Marks the transaction's commit as decided elsewhere.
+    pub(crate) fn protect(&self) {
+        self.protected.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_protected(&self) -> bool {
+        self.protected.load(Ordering::Relaxed)
     }
 
     /// Returns true if no lock has been requested since [`LockOwner::release_all`]. Locks that a rollback to a

@@ -21,7 +21,8 @@
 //! to the prepare. After that, any such commit fails with 40001, regardless of its isolation level. The commit of
 //! another prepared transaction P cannot be rejected, but it cannot conflict with T either: if P wrote something that T
 //! read, whichever of the two was prepared later would have failed. T's read set is part of its durable record, so this
-//! also holds after a crash.
+//! also holds after a crash. A [protected](super::Txn::protect_commit) commit at a lower isolation level is exempt. As
+//! in PostgreSQL, it has no place in the serial order.
 //!
 //! The read set may be coarser than the actual reads, because a memory limit replaces many ranges with the whole site.
 //! This can only cause additional aborts. When the bounded [`History`] evicts old commits, transactions that would need

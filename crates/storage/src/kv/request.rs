@@ -2,7 +2,7 @@
 //!
 //! Invariant: each request gets exactly one reply. The reply is `Ok` only once the request's effects are visible and,
 //! unless it is an asynchronous commit, durable. The transaction's locks are released before the reply, except after a
-//! successful prepare.
+//! successful prepare or the failure of a protected commit.
 
 use super::locks::LockOwner;
 use super::reads::ReadSet;
@@ -50,7 +50,9 @@ impl Request {
     }
 
     pub(crate) fn respond(self, result: Result<u64>) {
-        if result.is_err() || !matches!(self.task, Task::Prepare(_)) {
+        let keeps_locks =
+            if result.is_ok() { matches!(self.task, Task::Prepare(_)) } else { self.locks.is_protected() };
+        if !keeps_locks {
             self.locks.release_all();
         }
         // The receiver is gone if the client has disconnected. The commit remains in effect.

@@ -325,6 +325,18 @@ impl Store {
         fs4::available_space(&self.shared.dir).is_ok_and(|free| free < self.shared.options.disk_reserve)
     }
 
+    /// Checks that twice the disk reserve stays free after `bytes` more are written.
+    ///
+    /// # Errors
+    /// `DiskFull`.
+    pub fn check_free_space(&self, bytes: u64) -> Result<()> {
+        let needed = self.shared.options.disk_reserve.saturating_mul(2).saturating_add(bytes);
+        match fs4::available_space(&self.shared.dir) {
+            Ok(free) if free < needed => Err(super::commit::disk_full_error(&self.shared, needed)),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the number of currently locked keys.
     pub fn locked_keys(&self) -> usize {
         self.shared.locks.len()

@@ -103,6 +103,8 @@ struct State {
     /// True if the commit may use most of the disk reserve.
     uses_reserve: bool,
     finished: bool,
+    /// True if a protected commit has failed, and the transaction still holds its locks.
+    awaits_rollback: bool,
 }
 
 /// A frozen view of one space as a transaction sees it. Later statements and writes are not reflected. It can outlive
@@ -182,6 +184,7 @@ impl Txn {
                 durable: options.synchronous_commit,
                 uses_reserve: false,
                 finished: false,
+                awaits_rollback: false,
             }),
             options,
             shared,
@@ -454,6 +457,13 @@ impl Txn {
         self.state.lock().uses_reserve = true;
     }
 
+    /// Declares that the commit is decided elsewhere. If it fails here, the locks are held until [`Txn::rollback`], so
+    /// that no other transaction overwrites the rows meanwhile. Unless the transaction is serializable, the read sets
+    /// of prepared transactions do not make it fail.
+    pub fn protect_commit(&self) {
+        self.locks.protect();
+    }
+
     /// Commits the transaction. On return its writes are visible and, unless `synchronous_commit` is off, durable.
     /// Dropping the future does not cancel a commit in progress.
     ///
@@ -510,13 +520,18 @@ impl Txn {
         // for validation may have been discarded. The committer then rejects the commit (see `History::clear`), which
         // is safe.
         let locks = self.locks.clone();
-        self.shared.execute(|reply| Request { task, writes, reads, durable, uses_reserve, locks, reply }).await
+        let result =
+            self.shared.execute(|reply| Request { task, writes, reads, durable, uses_reserve, locks, reply }).await;
+        if result.is_err() && self.locks.is_protected() {
+            self.state.lock().awaits_rollback = true;
+        }
+        result
     }
 
     /// Rolls back the transaction unless it has already ended.
     pub fn rollback(&self) {
         let mut state = self.state.lock();
-        if std::mem::replace(&mut state.finished, true) {
+        if std::mem::replace(&mut state.finished, true) && !state.awaits_rollback {
             return;
         }
         state.writes = WriteSet::default();

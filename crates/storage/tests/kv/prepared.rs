@@ -365,6 +365,25 @@ fn begin_reader(store: &Store, space: &Arc<Space>) -> atoll_model::Result<Txn> {
 }
 
 #[tokio::test]
+async fn protected_commit_ignores_read_sets_and_keeps_locks_on_failure() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let (store, space) = open(dir.path())?;
+    begin_reader(&store, &space)?.prepare("reader").await?;
+    for (isolation, error) in [(SERIALIZABLE, Some(ErrorKind::SerializationFailure)), (Isolation::ReadCommitted, None)]
+    {
+        let txn = store.begin(write_context(isolation));
+        assert!(txn.lock(1, b"k", LockMode::Exclusive, LockWait::Never).await?);
+        txn.put(&space, b"k", b"")?;
+        txn.protect_commit();
+        assert_eq!(error_kind(txn.commit().await), error);
+        assert_eq!(is_lock_free(&store, 1, b"k", LockMode::Shared).await?, error.is_none());
+        txn.rollback();
+        assert!(is_lock_free(&store, 1, b"k", LockMode::Shared).await?);
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn protects_read_set_of_prepared_transaction() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (mut store, mut space) = open(dir.path())?;

@@ -157,6 +157,11 @@ impl BranchStream {
         .await
     }
 
+    /// Returns true if a caller still expects a response.
+    pub(super) fn has_pending_requests(&self) -> bool {
+        !self.state.lock().responses.is_empty()
+    }
+
     /// Stops waiting for a request, and cancels it if it has not completed.
     pub(super) fn release_request(&self, number: u64, is_complete: bool) {
         let state = &mut *self.state.lock();

@@ -20,7 +20,7 @@
 
 use self::branch::RemoteBranch;
 use self::branch_stream::BranchStream;
-use self::definitions::NumberedDefinition;
+use self::definitions::{NumberedDefinition, is_unknown_definition};
 use self::peer::Peer;
 use self::wire::{ColumnMask, Outcome, ReplicaRef, Request, RowRequest, SenderHeader, SiteRequest};
 use crate::per_event_loop::PerEventLoop;
@@ -32,8 +32,8 @@ use atoll_macros::dyn_async;
 use atoll_model::{ErrorKind, FragmentId, Result, Row, SiteEngine, SiteId, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, FenceTarget, FinishOutcome, FragmentStatistics, Isolation, ParticipantId, PreparedBranch,
-    PreparedName, Replica, Site,
+    Branch, BranchOptions, CommitActivity, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, Isolation,
+    ParticipantId, PreparedBranch, PreparedName, Replica, Site,
 };
 use atoll_ports::transport::{Service, Transport};
 use parking_lot::Mutex;
@@ -62,6 +62,9 @@ pub use server::{SiteHost, SiteServer};
 /// How long the shared stream is used before it is replaced. A stream that was opened through a third node keeps that
 /// route even after the node is directly reachable again.
 const SHARED_STREAM_LIFETIME: Duration = Duration::from_secs(10);
+
+/// The maximum size of an insert on the shared stream. A larger one would delay the other requests on that stream.
+const MAX_SHARED_INSERT_BYTES: usize = 64 << 10;
 
 /// The interval between attempts to query the outcome of a commit.
 const OUTCOME_RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -304,6 +307,22 @@ impl Site for RemoteSite {
         self.node.reads.submit(read, |reads| self.node.read_batch(reads)).await
     }
 
+    async fn insert_guarded(&self, replica: &Replica, insert: GuardedInsert) -> Result<bool> {
+        let (peer, bytes) = (&self.node.peer, insert.rows.iter().flatten().map(Value::size).sum::<usize>());
+        peer.check_ready().await?;
+        if peer.protocol_version() < 8 || bytes > MAX_SHARED_INSERT_BYTES {
+            return insert.execute(self, replica).await;
+        }
+        let table = peer.definition_numbers.get_or_assign(&replica.table);
+        let request = || SiteRequest::InsertGuarded(table.replica_ref(replica, peer), Cow::Borrowed(&insert));
+        let mut outcome = self.node.call::<bool>(request()).await;
+        self.node.update_definition_state(&table, &outcome);
+        if outcome.as_ref().is_err_and(is_unknown_definition) {
+            outcome = self.node.call(request()).await;
+        }
+        outcome
+    }
+
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
         let cached = self.node.statistics.get_or_refresh(fragment, |runtime| {
             let (node, site) = (self.node.clone(), self.id);
@@ -330,6 +349,11 @@ impl Site for RemoteSite {
 
     async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
         self.node.call(SiteRequest::Prepared(self.id)).await
+    }
+
+    async fn commit_activity(&self, max_age: Duration) -> Result<CommitActivity> {
+        // Only an upgraded cluster uses this request, so every node supports it.
+        self.node.call(SiteRequest::CommitActivity(self.id, max_age)).await
     }
 
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {

@@ -31,15 +31,28 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The timing of requests that monitor a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProbeTiming {
-    /// The probe interval while the node is up.
+    /// The probe interval while the node is up and a request is waiting for it.
     pub probe_interval: Duration,
+    /// The number of probes that are skipped in a row while no request is waiting for the node.
+    pub max_skipped_probes: usize,
     /// How long to keep querying the outcome of a commit whose response was lost.
     pub outcome_timeout: Duration,
 }
 
 impl Default for ProbeTiming {
     fn default() -> Self {
-        ProbeTiming { probe_interval: Duration::from_secs(1), outcome_timeout: Duration::from_secs(10) }
+        ProbeTiming::for_cluster_size(1)
+    }
+}
+
+impl ProbeTiming {
+    /// Returns a timing with which the rate of an idle node's probes does not grow beyond that of five nodes.
+    pub fn for_cluster_size(nodes: usize) -> ProbeTiming {
+        ProbeTiming {
+            probe_interval: Duration::from_secs(1),
+            max_skipped_probes: nodes.saturating_sub(5),
+            outcome_timeout: Duration::from_secs(10),
+        }
     }
 }
 
@@ -193,6 +206,11 @@ impl Peer {
         streams.push(Arc::downgrade(stream));
     }
 
+    fn has_pending_requests(&self) -> bool {
+        let streams = self.streams.lock().clone();
+        streams.iter().filter_map(Weak::upgrade).any(|stream| stream.has_pending_requests())
+    }
+
     fn address(&self) -> Result<String> {
         (self.address)().ok_or_else(|| self.unavailable("its address is unknown"))
     }
@@ -265,13 +283,22 @@ impl Peer {
 async fn monitor(peer: Weak<Peer>, probe_requested: Arc<Notify>, mut incarnations: watch::Receiver<Incarnations>) {
     loop {
         incarnations.mark_unchanged();
-        let interval = {
+        let (interval, max_skipped) = {
             let Some(peer) = peer.upgrade() else { return };
             peer.probe_and_update().await;
-            if peer.is_down() { DOWN_PROBE_INTERVAL } else { peer.timing.probe_interval }
+            let ProbeTiming { probe_interval, max_skipped_probes, .. } = peer.timing;
+            if peer.is_down() { (DOWN_PROBE_INTERVAL, 0) } else { (probe_interval, max_skipped_probes) }
+        };
+        let probe_is_due = async {
+            for _ in 0..=max_skipped {
+                tokio::time::sleep(interval).await;
+                if peer.upgrade().is_none_or(|peer| peer.has_pending_requests()) {
+                    break;
+                }
+            }
         };
         tokio::select! {
-            () = tokio::time::sleep(interval) => {}
+            () = probe_is_due => {}
             () = probe_requested.notified() => {}
             Ok(()) = incarnations.changed() => {}
         }

@@ -17,13 +17,15 @@ mod early;
 
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, SiteId, Table, Value};
 use atoll_ports::query::{SiteExpr, SiteQuery};
-use atoll_ports::site::{BranchOptions, KeyRange, LockMode, LockWait, PreparedName, RowChange, ScanRequest};
+use atoll_ports::site::{
+    BranchOptions, GuardedInsert, KeyRange, LockMode, LockWait, PreparedName, RowChange, ScanRequest,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 /// The current protocol version. [`MIN_VERSION`] is the oldest supported one.
-pub(super) const VERSION: u16 = 7;
+pub(super) const VERSION: u16 = 8;
 pub(super) const MIN_VERSION: u16 = 2;
 
 /// Returns the mode to request from a node with the given protocol version. Before version 6 there are only two modes.
@@ -154,6 +156,10 @@ pub(super) enum SiteRequest<'a> {
     Finish(SiteId, Cow<'a, PreparedName>, bool),
     /// The [`Outcome`] of a commit that was sent to the given server process.
     Outcome { server_process_id: u64, commit: u64 },
+    /// `CommitActivity`. Since version 8.
+    CommitActivity(SiteId, std::time::Duration),
+    /// `bool`. Since version 8.
+    InsertGuarded(ReplicaRef, Cow<'a, GuardedInsert>),
 }
 
 /// A request to read one committed row.

@@ -84,6 +84,7 @@ impl Transport for GrpcTransport {
         let timeout_message = || format!("no response within {timeout:?}");
         let connection = timeout_at(deadline, self.0.connection(address));
         let connection = connection.await.map_err(|_| RpcError::unreachable(address, timeout_message()))??;
+        request_counter(service).increment(1);
         let payload = stream::once(ready(Envelope::Message(payload)));
         let codec = self.0.options.codec();
         let request = CallKind::Unary.request(&connection.authority, service, self.0.identity.header(), codec, payload);
@@ -112,8 +113,10 @@ impl Transport for GrpcTransport {
         let (local_end, transport_end) = RpcStream::pair();
         let (receiving, receiver_closed) = oneshot::channel::<()>();
         let (sending, send_closed) = oneshot::channel::<()>();
+        let requests = request_counter(service);
         let envelopes = stream::once(ready(Envelope::Message(first_message)))
             .chain(outgoing_envelopes(transport_end.incoming))
+            .inspect(move |envelope| requests.increment(u64::from(matches!(envelope, Envelope::Message(_)))))
             // This yields nothing, but keeps the HTTP/2 stream open while the local side is receiving.
             .chain(stream::once(receiver_closed).filter_map(|_| ready(None)))
             .take_until(send_closed);
@@ -148,6 +151,11 @@ impl Transport for GrpcTransport {
         let tasks = self.0.tasks.lock().remove(address);
         tasks.into_iter().flatten().for_each(|task| task.abort());
     }
+}
+
+/// Returns the counter of calls, and of messages sent on the streams that this node has opened.
+fn request_counter(service: Service) -> metrics::Counter {
+    metrics::counter!("atoll_cluster_requests_total", "service" => service.name())
 }
 
 impl ConnectionCache {

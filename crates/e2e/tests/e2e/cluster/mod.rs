@@ -6,9 +6,18 @@
 
 mod bootstrap;
 mod deadlocks;
+mod decisions;
+mod defaults;
 mod disks;
+mod failover;
+mod healing;
+mod hosts;
+mod large_transactions;
 mod removal;
+mod restarts;
 mod serializable;
+mod shared_state;
+mod voters;
 mod workload;
 
 use atoll_e2e::bank::{Teller, create_in_cluster, wait_and_audit};

@@ -179,13 +179,13 @@ fn moves(fixture: &mut GroupFixture) {
     fixture.create_group("overlapping", "members 'm3, m4, m5'");
     fixture.run("CREATE SITE plain ENGINE embedded");
     fixture.under_load("main", |fixture, workload| {
-        for site in ["g", "h", "plain"] {
+        for site in ["g", "h", "overlapping", "plain"] {
             fixture.run(&format!("MOVE FRAGMENT entries TO {site}"));
             fixture.run(&format!("MOVE FRAGMENT counter TO {site}"));
             workload.wait_for_progress();
             if site == "g" {
-                assert_eq!(fixture.error_sqlstate("MOVE FRAGMENT entries TO m2"), "22023");
-                assert_eq!(fixture.error_sqlstate("MOVE FRAGMENT entries TO overlapping"), "22023");
+                fixture.run("MOVE FRAGMENT entries TO m2");
+                poll_until_eq(["m2"], || fixture.rows("SELECT members[1] FROM atoll.groups WHERE name = 'g'"));
             }
             poll_until_eq(["2"], || {
                 fixture.rows(&format!("SELECT count(*) FROM atoll.replicas WHERE site = '{site}'"))

@@ -219,14 +219,16 @@ fn split_survives_coordinator_crash_on_three_nodes() -> std::io::Result<()> {
     let other = coordinator % 3 + 1;
     let mut client = connect(cluster.node(other));
     twins::create(&mut client, &by_hash("replicas = 2"), "k");
-    let sqlstate =
-        with_blocked_split(connect(cluster.node(other)), connect(cluster.node(other)), |_| cluster.kill(coordinator));
-    assert_eq!(sqlstate.as_deref(), Some("40003"));
-    cluster.restart(coordinator)?;
+    let sqlstate = with_blocked_split(connect(cluster.node(other)), connect(cluster.node(other)), |_| {
+        cluster.kill(coordinator);
+        cluster.restart(coordinator).expect("the node should restart");
+    });
     cluster.eventually("the split has finished", |client| Ok(client.query(IN_PROGRESS_SQL)?.rows.is_empty()))?;
     let mut client = connect(cluster.node(other));
     // The first split is aborted if a target fragment's site is down for too long. In that case, run it again.
     let first = usize::from(rows(&mut client, FRAGMENT_NAMES_SQL).len() == 3);
+    // The statement outlives the coordinator, and reports the split's outcome.
+    assert_eq!(sqlstate.as_deref(), (first == 0).then_some("08006"));
     under_load(&cluster, |_| HASH_REPARTITIONS[first..4].iter().for_each(|sql| run(&mut client, sql)));
 
     run(&mut client, "RESET FRAGMENT STATISTICS");

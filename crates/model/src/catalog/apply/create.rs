@@ -41,10 +41,18 @@ impl Catalog {
             self.add_index(&mut table, unique)?;
         }
         let sites = new.sites.iter().map(|s| self.site_named(s)).collect::<Result<Vec<_>>>()?;
-        let allocation = Allocation { sites, replicas: new.replicas };
+        let allocation = if self.places_on_default_groups(new) {
+            Allocation::DEFAULT_GROUPS
+        } else {
+            Allocation::new(sites, new.replicas)
+        };
         self.fragment_table(&mut table, new, &allocation)?;
         self.set_auto_split(&mut table, new.auto_split)?;
-        self.allocations.insert(table.id, allocation);
+        // A detached partition or a changefeed's progress table inherits a default group, but is not bound to it.
+        let inherits_default = new.fragmentation == crate::NewFragmentation::Replicated
+            && !new.has_explicit_replication
+            && matches!(allocation.sites[..], [site] if self.is_default_group(site));
+        self.allocations.insert(table.id, if inherits_default { Allocation::DEFAULT_GROUPS } else { allocation });
         self.set_cache_ttl(table.id, new.cache_ttl);
         for (name, expression) in &new.checks {
             add_check(&mut table, name, expression)?;

@@ -40,13 +40,13 @@ impl Catalog {
         match &new.fragmentation {
             NewFragmentation::Default => {
                 table.fragmentation = Fragmentation::Hash(table.key.clone());
-                self.hash_fragments(table, new.fragments, &sites, new.replicas)
+                self.hash_fragments(table, new.fragments, &sites, allocation.replicas)
             }
             NewFragmentation::Hash(columns) => {
                 table.fragmentation = Fragmentation::Hash(table.bind(columns, partition_column)?);
                 check_partition_key(table)?;
                 if new.fragments.is_some() {
-                    self.hash_fragments(table, new.fragments, &sites, new.replicas)
+                    self.hash_fragments(table, new.fragments, &sites, allocation.replicas)
                 } else {
                     Ok(())
                 }
@@ -84,6 +84,9 @@ impl Catalog {
 
     /// Validates an allocation and returns its sites, or the default sites if it specifies none.
     pub(super) fn resolve_allocation(&self, allocation: &Allocation) -> Result<Vec<SiteId>> {
+        if allocation.on_default_groups {
+            return self.groups_for_new_fragments();
+        }
         let sites: Vec<SiteId> = if allocation.sites.is_empty() {
             self.default_sites(allocation.replicas)
         } else {
@@ -210,12 +213,11 @@ impl Catalog {
         limits::check("fragments in a table", table.fragments.len(), limits::MAX_FRAGMENTS)?;
         check_bounds(&table, &new.name, &new.bounds)?;
         let replicas = if new.sites.is_empty() {
-            let allocation =
-                self.allocations.get(&table.id).cloned().unwrap_or(Allocation { sites: vec![], replicas: 1 });
+            let allocation = self.allocations.get(&table.id).cloned().unwrap_or(Allocation::new(vec![], 1));
             round_robin_sites(&self.resolve_allocation(&allocation)?, table.fragments.len(), allocation.replicas)
         } else {
             let sites = new.sites.iter().map(|s| self.site_named(s)).collect::<Result<Vec<_>>>()?;
-            self.resolve_allocation(&Allocation { sites, replicas: 1 })?
+            self.resolve_allocation(&Allocation::new(sites, 1))?
         };
         let adopted =
             self.resolve_adoption(&table, new.adopted.as_deref(), &replicas, !table.foreign_keys.is_empty())?;

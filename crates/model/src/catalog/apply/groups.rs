@@ -105,7 +105,7 @@ impl Catalog {
             }
             members.push(member);
         }
-        Ok(())
+        self.check_default_group(group, &members)
     }
 
     /// Checks that a site is not a member of any replica group, so that it can be dropped.
@@ -145,7 +145,7 @@ impl GroupAllocator {
         let is_placed = all_sites_are_groups || matches!(table.fragmentation, NewFragmentation::Derived { .. });
         let needs_new_groups = match table.replication {
             Replication::All | Replication::Leaderless(_) => false,
-            Replication::Quorum => !is_placed,
+            Replication::Quorum => !is_placed && !self.catalog.places_on_default_groups(table),
         };
         if !needs_new_groups {
             let Some(option) = table.group.keys().next() else { return Ok(()) };
@@ -159,7 +159,7 @@ impl GroupAllocator {
         } else {
             specified_sites
         };
-        let sites = self.catalog.resolve_allocation(&Allocation { sites, replicas: 1 })?;
+        let sites = self.catalog.resolve_allocation(&Allocation::new(sites, 1))?;
         let replicas = match (&table.fragmentation, table.replicas) {
             (NewFragmentation::Replicated, _) => sites.len() as u32,
             (_, 1) => DEFAULT_QUORUM_REPLICAS,
@@ -192,6 +192,7 @@ impl GroupAllocator {
     fn find_or_create(&mut self, members: &[SiteId], options: &BTreeMap<String, String>) -> Result<String> {
         let names: Vec<String> = members.iter().map(|member| self.catalog.site_name(*member)).collect();
         let mut options = options.clone();
+        options.remove(GroupOptions::DEFAULT_FOR);
         options
             .insert(GroupOptions::MEMBERS.to_owned(), GroupOptions::format_members(names.iter().map(String::as_str)));
         let unordered = |mut options: GroupOptions| {

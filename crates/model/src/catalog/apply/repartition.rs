@@ -5,7 +5,7 @@
 
 use super::repartition_plan::{RepartitionPlan, prerequisite_error};
 use super::{layout, limits};
-use crate::catalog::{Catalog, Fragment, NamedObject, Repartition, RepartitionStep, Table};
+use crate::catalog::{Catalog, Fragment, NamedObject, Repartition, RepartitionOp, RepartitionStep, Table};
 use crate::{Error, FragmentBounds, FragmentId, Fragmentation, RelationId, RelationName, Result, SYSTEM_SCHEMA};
 use std::sync::Arc;
 
@@ -41,7 +41,9 @@ impl Catalog {
         match (step, changing.first().and_then(|head| head.repartitioning.in_progress.as_ref())) {
             (RepartitionStep::Begin { operation, by_load, down_sites }, _) => {
                 layout::check_idle(self, &root)?;
-                self.check_may_be_split(&root)?;
+                if !matches!(operation, RepartitionOp::Move { .. }) {
+                    self.check_may_be_split(&root)?;
+                }
                 layout::check_all_serve(&root)?;
                 let plan = self.plan_repartition(&root, operation, down_sites)?;
                 self.begin_repartition(root.id, &plan, *by_load)
@@ -155,12 +157,15 @@ impl Catalog {
         }
     }
 
-    /// Aborts every repartition whose tables, or whose set of co-located tables, have changed since `before`.
+    /// Aborts every repartition whose tables, or whose set of co-located tables, have changed since `before`, and
+    /// every move whose target site was dropped.
     pub(super) fn abort_invalidated_repartitions(&mut self, before: &Catalog) {
         for table in before.tables.values().filter(|table| table.repartitioning.in_progress.is_some()) {
             let co_located = before.co_located(table.id);
             let is_same = |id| self.tables.get(id).zip(before.tables.get(id)).is_some_and(|(a, b)| Arc::ptr_eq(a, b));
-            if !co_located.iter().all(is_same) || self.co_located(table.id) != co_located {
+            let mut sites = table.target_fragments().iter().flat_map(|target| &target.replicas);
+            let lacks_site = table.is_moving_by_repartition() && sites.any(|site| !self.sites.contains_key(site));
+            if lacks_site || !co_located.iter().all(is_same) || self.co_located(table.id) != co_located {
                 self.abort_repartition(&co_located);
             }
         }

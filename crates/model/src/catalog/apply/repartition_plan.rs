@@ -2,7 +2,7 @@
 //! are the new fragments that replace the source fragments. Salting spreads the rows of one hot key over several
 //! fragments, called buckets.
 //!
-//! Invariants:
+//! Invariants, except for a move, which names its site:
 //! - The first target fragment stays on the sites of the first source fragment.
 //! - The rows of a fragment declared with `PARTITION OF` stay on the declared sites.
 //! - Other targets use site sets that the table already uses. They therefore have as many replicas as the table's other
@@ -46,7 +46,7 @@ impl Catalog {
         operation: &RepartitionOp,
         down_sites: &[SiteId],
     ) -> Result<RepartitionPlan> {
-        if table.fragmentation == Fragmentation::None {
+        if table.fragmentation == Fragmentation::None && !matches!(operation, RepartitionOp::Move { .. }) {
             return Err(Error::unsupported(format!("cannot repartition unfragmented table \"{}\"", table.name))
                 .hint("Only tables created with PARTITION BY or WITH (fragments = …) can be split."));
         }
@@ -56,6 +56,7 @@ impl Catalog {
             RepartitionOp::Merge(a, b) => merge(table, position(a)?, position(b)?)?,
             RepartitionOp::Salt { key, buckets } => self.salt(table, key, *buckets)?,
             RepartitionOp::Unsalt(key) => unsalt(table, key)?,
+            RepartitionOp::Move { fragment, to } => return self.plan_move(table, position(fragment)?, to),
         };
         if let Some(adopted) = sources.iter().map(|at| &table.fragments[*at]).find(|f| !f.adopted.is_empty()) {
             return Err(Error::unsupported(format!("fragment \"{}\" is an adopted table", adopted.name)).hint(
@@ -74,6 +75,19 @@ impl Catalog {
         let targets =
             targets.into_iter().zip(&mut sites).map(|((bounds, name), sites)| PlannedTarget { bounds, name, sites });
         Ok(RepartitionPlan { targets: targets.collect(), sources })
+    }
+
+    fn plan_move(&self, table: &Table, source: usize, to: &str) -> Result<RepartitionPlan> {
+        let (fragment, site) = (&table.fragments[source], self.site_named(to)?);
+        let name = &fragment.name;
+        if fragment.replicas.contains(&site) {
+            return Err(prerequisite_error(format!("fragment \"{name}\" already has a replica on site \"{to}\"")));
+        }
+        if fragment.replicas.len() > 1 {
+            return Err(prerequisite_error(format!("the replicas of fragment \"{name}\" have changed concurrently")));
+        }
+        let (bounds, name) = unchanged_target(table, source);
+        Ok(RepartitionPlan { sources: vec![source], targets: vec![PlannedTarget { bounds, name, sites: vec![site] }] })
     }
 
     /// Chooses the sites of the target fragments. Where allowed, targets go to different sites to spread the load,

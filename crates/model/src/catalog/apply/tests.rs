@@ -4,6 +4,7 @@ use crate::*;
 use std::collections::BTreeMap;
 
 mod access;
+mod default_groups;
 mod default_sites;
 mod exact_types;
 mod groups;

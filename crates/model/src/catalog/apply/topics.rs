@@ -46,11 +46,14 @@ impl Catalog {
             self.topics.iter().filter_map(|(id, topic)| self.tables.get(id).zip(topic.broker.as_ref()))
         {
             let first = |table: &Table| table.fragments.first().map(|fragment| fragment.id);
+            let is_truncated = |old: &Arc<Table>| {
+                first(old) != first(table) && old.repartitioning.generation == table.repartitioning.generation
+            };
             let action = if table.primary_key.is_some() || !table.indexes.is_empty() || !table.foreign_keys.is_empty() {
                 "have keys or indexes"
             } else if broker_topic.key.iter().any(|column| table.position_of(column).is_none()) {
                 "drop or rename a partition key column"
-            } else if before.tables.get(&table.id).is_some_and(|old| first(old) != first(table)) {
+            } else if before.tables.get(&table.id).is_some_and(is_truncated) {
                 "be truncated"
             } else if before.tables.get(&table.id).is_some_and(|old| !is_record_compatible(old, table, broker_topic)) {
                 "be altered in a way that is incompatible with its existing records"

@@ -24,7 +24,7 @@ pub struct NewTable {
     /// The fragmentation scheme.
     pub fragmentation: NewFragmentation,
     /// The sites across which implicit fragments are distributed, or that each hold a replica of an unfragmented table.
-    /// Empty means all embedded sites.
+    /// Empty means all embedded sites, or the default groups.
     pub sites: Vec<String>,
     /// The number of implicit hash fragments. `None` means one per site in `sites`.
     pub fragments: Option<u32>,
@@ -32,6 +32,9 @@ pub struct NewTable {
     pub replicas: u32,
     /// The replication protocol.
     pub replication: Replication,
+    /// True if the statement specifies `replicas` or `replication`, which overrides the cluster's default.
+    #[serde(default)]
+    pub has_explicit_replication: bool,
     /// Options for the replica groups that are created for the table.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub group: BTreeMap<String, String>,
@@ -143,6 +146,7 @@ impl NewTable {
             fragments: None,
             replicas: 1,
             replication: Replication::All,
+            has_explicit_replication: false,
             group: BTreeMap::new(),
             read_balance: ReadBalance::RoundRobin,
             on_replica_down: OnReplicaDown::default(),

@@ -195,6 +195,11 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
 /// Checks that all running nodes can read a catalog format. An older node that is down must be upgraded to rejoin.
 async fn check_format_support(node: &NodeContext, format: u32) -> Result<()> {
     let Some(term) = &node.role.term else { return Ok(()) };
+    if format >= atoll_model::CLUSTER_SETTINGS_FORMAT && !term.is_upgraded() {
+        return Err(Error::unsupported("this statement is not supported until the upgrade of the cluster is complete")
+            .detail(format!("The statement needs catalog format {format}, which older releases cannot read."))
+            .hint("Upgrade and start all nodes first."));
+    }
     let (others, request) = (term.other_members(), NodeRequest::CatalogFormat);
     let responses = join_all(others.iter().map(|peer| term.call::<u32>(peer.node, &request))).await;
     for (peer, response) in others.iter().zip(responses) {

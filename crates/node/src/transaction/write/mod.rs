@@ -169,9 +169,13 @@ impl<'w> Writer<'w> {
         self.usage.record_write(&table.fragments[fragment_index]);
         self.node.meters.count_key(table, fragment_index, key);
         let branch = self.branches.branch_at(replica.site).await?;
+        // A replica group may have moved to this node since the check above.
+        let has_become_local = |error: &Error| error.kind() == ErrorKind::NotSupported;
         let outcome = if self.capture.covers(table) {
-            let change =
-                self.branches.detect_site_failure(replica.site, branch.update_returning(&replica, key, set).await)?;
+            let change = match branch.update_returning(&replica, key, set).await {
+                Err(error) if has_become_local(&error) => return Ok(None),
+                change => self.branches.detect_site_failure(replica.site, change)?,
+            };
             let placed =
                 change.map(|change| PlacedChange { change, from: Some(fragment_index), to: Some(fragment_index) });
             Box::pin(self.capture.record(table, self.capture.encode(table, placed.as_slice())?)).await?;
@@ -179,6 +183,9 @@ impl<'w> Writer<'w> {
         } else {
             branch.update_row(&replica, key, set).await
         };
+        if outcome.as_ref().is_err_and(has_become_local) {
+            return Ok(None);
+        }
         if matches!(outcome, Ok(true)) {
             self.node.sites.get(replica.site)?.write_metrics.count_update();
         }

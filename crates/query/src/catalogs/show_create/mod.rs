@@ -51,6 +51,7 @@ fn script(cx: &Context<'_>) -> Vec<(Option<RelationId>, String)> {
 fn prerequisites(cx: &Context<'_>) -> Vec<String> {
     let (catalog, reader) = (cx.catalog, cx.reader);
     let mut sites = list(catalog.sites.values().chain(catalog.services.values()));
+    sites.retain(|site| site.default_for().is_none());
     sites.sort_by_key(|site| catalog.is_group(site.id));
     let mut all = list(sites.into_iter().map(|site| placement::site(site)));
     let schemas =

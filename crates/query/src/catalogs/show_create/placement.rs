@@ -1,6 +1,7 @@
 //! The clauses and statements that put a table's rows on its current sites.
 //!
-//! Invariant: declared fragments keep their sites exactly. Others keep their number and their set of sites.
+//! Invariant: declared fragments keep their sites exactly. Others keep their number and their set of sites. Default
+//! groups are never named, so that the target applies its own default.
 
 use crate::catalogs::bounds;
 use crate::catalogs::table::Context;
@@ -20,14 +21,19 @@ pub(super) fn placement(catalog: &Catalog, table: &Table, mut options: Vec<Strin
         options.extend(parent.map(|parent| option("colocate_with", &quote_identifier(&parent.name))));
         options.extend(column.map(|column| option("colocate_on", &quote_identifier(&column.name))));
     } else {
+        let mut uses_default = false;
         if let Some(first) = table.fragments.first().filter(|_| !def::has_declared_fragments(catalog, table)) {
-            options.push(sites(catalog, table.fragments.iter().flat_map(|fragment| &fragment.replicas)));
-            if table.fragmentation != Fragmentation::None {
+            let sites = sites(catalog, table.fragments.iter().flat_map(|fragment| &fragment.replicas));
+            uses_default = sites.is_none();
+            options.extend(sites);
+            if uses_default || table.fragmentation != Fragmentation::None {
                 options.push(format!("fragments = {}", table.fragments.partitions().count()));
                 options.extend((first.replicas.len() > 1).then(|| format!("replicas = {}", first.replicas.len())));
             }
         }
-        options.extend(replication(catalog, table));
+        if !uses_default {
+            options.extend(replication(catalog, table));
+        }
         options
             .extend((table.on_replica_down == OnReplicaDown::CatchUp).then(|| option("on_replica_down", "catch_up")));
     }
@@ -56,8 +62,8 @@ pub(super) fn fragments(cx: &Context<'_>, table: &Table) -> Vec<String> {
     let statements = table.fragments.partitions().map(|fragment| {
         let (name, parent) = (cx.reader.relation(&table.name.sibling(&fragment.name)), cx.reader.relation(&table.name));
         let bounds = bounds::format_bounds(cx, table, &fragment.bounds);
-        let sites = sites(catalog, fragment.replicas.iter());
-        format!("CREATE TABLE {name} PARTITION OF {parent} {bounds} WITH ({sites}){}", adoption(fragment))
+        let sites = clause(" WITH (", sites(catalog, fragment.replicas.iter()), ")");
+        format!("CREATE TABLE {name} PARTITION OF {parent} {bounds}{sites}{}", adoption(fragment))
     });
     statements.collect()
 }
@@ -104,14 +110,19 @@ pub(super) fn site(site: &Site) -> String {
     format!("CREATE SITE IF NOT EXISTS {} ENGINE {}{options}", quote_identifier(&site.name), site.engine.name())
 }
 
-fn sites<'a>(catalog: &Catalog, sites: impl Iterator<Item = &'a SiteId>) -> String {
+/// Returns the option `sites`, unless one of the sites is a default group.
+fn sites<'a>(catalog: &Catalog, sites: impl Iterator<Item = &'a SiteId>) -> Option<String> {
     let mut names = vec![];
-    for name in sites.map(|site| quote_identifier(&catalog.site_name(*site)).into_owned()) {
+    for site in sites {
+        if catalog.is_default_group(*site) {
+            return None;
+        }
+        let name = quote_identifier(&catalog.site_name(*site)).into_owned();
         if !names.contains(&name) {
             names.push(name);
         }
     }
-    option("sites", &names.join(", "))
+    Some(option("sites", &names.join(", ")))
 }
 
 pub(super) fn interval_option(name: &str, seconds: Option<u64>) -> Option<String> {

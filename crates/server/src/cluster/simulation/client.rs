@@ -29,7 +29,19 @@ const SETUP: &str = "
     CREATE TABLE accounts (id int PRIMARY KEY, balance bigint NOT NULL) PARTITION BY HASH (id)
       WITH (fragments = 6, replicas = 2, replication = 'all', on_replica_down = 'catch_up');
     CREATE TABLE transfers (id bigint PRIMARY KEY) PARTITION BY HASH (id)
-      WITH (fragments = 3, replicas = 2, replication = 'all', on_replica_down = 'catch_up')";
+      WITH (fragments = 3, replicas = 2, replication = 'all', on_replica_down = 'catch_up');
+    CREATE TABLE pairs (id int PRIMARY KEY, n bigint NOT NULL) PARTITION BY HASH (id)
+      WITH (fragments = 6, replicas = 2, replication = 'all', on_replica_down = 'catch_up')";
+
+/// The same tables on default groups, which store the commit decisions.
+const SETUP_ON_GROUPS: &str = "
+    ALTER CLUSTER SET default_replication = 'quorum';
+    CREATE TABLE accounts (id int PRIMARY KEY, balance bigint NOT NULL);
+    CREATE TABLE transfers (id bigint PRIMARY KEY);
+    CREATE TABLE pairs (id int PRIMARY KEY, n bigint NOT NULL)";
+
+/// The number of pairs of rows that are always incremented together.
+const PAIRS: usize = 3;
 
 /// The phase of the simulation.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -104,6 +116,9 @@ impl OutcomeLog {
 struct LedgerState {
     phase: Phase,
     is_set_up: bool,
+    uses_groups: bool,
+    /// The number of acknowledged increments of each pair.
+    increments: [i64; PAIRS],
     transfers: OutcomeLog,
     tables: OutcomeLog,
     sums: usize,
@@ -115,6 +130,10 @@ struct LedgerState {
 }
 
 impl Ledger {
+    pub fn new(uses_groups: bool) -> Self {
+        Ledger(Mutex::new(LedgerState { uses_groups, ..LedgerState::default() }))
+    }
+
     pub fn enter(&self, phase: Phase) {
         self.0.lock().phase = phase;
     }
@@ -176,6 +195,7 @@ pub async fn run_clients(node: u16, availability: AvailabilityWatch, ledger: Arc
         clients.spawn(transfer_money(node, client, availability.clone(), ledger.clone()));
     }
     clients.spawn(create_tables(node, availability.clone(), ledger.clone()));
+    clients.spawn(check_pairs(node, availability.clone(), ledger.clone()));
     clients.spawn(check_totals(node, availability, ledger));
     while clients.join_next().await.is_some() {}
     std::future::pending().await
@@ -185,7 +205,9 @@ async fn set_up(availability: &AvailabilityWatch, ledger: &Ledger) {
     let mut client = Client::new(availability.clone());
     client.wait_for_sites().await;
     let fill = format!("INSERT INTO accounts SELECT g, {INITIAL_BALANCE} FROM generate_series(0, {}) g", ACCOUNTS - 1);
-    for sql in SETUP.split(';').chain([fill.as_str()]) {
+    let fill_pairs = format!("INSERT INTO pairs SELECT g, 0 FROM generate_series(0, {}) g", 2 * PAIRS - 1);
+    let setup = if ledger.0.lock().uses_groups { SETUP_ON_GROUPS } else { SETUP };
+    for sql in setup.split(';').chain([fill.as_str(), fill_pairs.as_str()]) {
         while let Err(error) = client.query(sql).await {
             if error.outcome() != Outcome::Determinate {
                 return ledger.record_violation(format!("{sql}: {error}"));
@@ -211,6 +233,28 @@ async fn transfer_money(node: u16, number: u64, availability: AvailabilityWatch,
         );
         let outcome = client.query(&sql).await;
         ledger.0.lock().transfers.record(id, outcome);
+    }
+}
+
+/// Increments and reads pairs of rows. Unlike a total, such a read does not consult every node.
+async fn check_pairs(node: u16, availability: AvailabilityWatch, ledger: Arc<Ledger>) {
+    let mut client = Client::new(availability);
+    let mut rng = Rng::new(u64::from(node));
+    while ledger.phase() == Phase::Faults {
+        tokio::time::sleep(Duration::from_millis(rng.between(1, 80))).await;
+        let pair = rng.below(PAIRS);
+        let condition = format!("WHERE id IN ({}, {})", 2 * pair, 2 * pair + 1);
+        let acknowledged = ledger.0.lock().increments[pair];
+        if rng.chance(300) {
+            let outcome = client.query(&format!("UPDATE pairs SET n = n + 1 {condition}")).await;
+            ledger.0.lock().increments[pair] += i64::from(outcome.is_ok());
+        } else if let Ok(rows) = client.query(&format!("SELECT n FROM pairs {condition}")).await {
+            let values: Vec<i64> = rows.iter().filter_map(number).collect();
+            if !matches!(values[..], [a, b] if a == b && a >= acknowledged) {
+                ledger
+                    .record_violation(format!("node {node} read {values:?} after {acknowledged} increments of a pair"));
+            }
+        }
     }
 }
 

@@ -12,6 +12,7 @@
 mod client;
 mod disks;
 mod node;
+mod scale;
 
 use std::io;
 use std::sync::Arc;
@@ -110,10 +111,10 @@ fn network<'a>(seed: u64, rng: &mut Rng) -> Sim<'a> {
         .build()
 }
 
-fn simulate(seed: u64) -> Result<Counts, String> {
+fn simulate(seed: u64, uses_groups: bool) -> Result<Counts, String> {
     let mut rng = Rng::new(seed);
     let data = node::directory().map_err(|error| error.to_string())?;
-    let ledger = Arc::new(Ledger::default());
+    let ledger = Arc::new(Ledger::new(uses_groups));
     let mut sim = network(seed, &mut rng);
     for node in 1..=NODES {
         let (ledger, data) = (ledger.clone(), data.path().join(name(node)));
@@ -128,7 +129,9 @@ fn simulate(seed: u64) -> Result<Counts, String> {
 
     let (started_at, mut faults) = (sim.elapsed(), Vec::<(Duration, Fault)>::new());
     let mut next_fault_at = started_at;
-    while sim.elapsed() < started_at + FAULT_PHASE_DURATION {
+    // Replica groups take several times as long to simulate.
+    let is_short = uses_groups && std::env::var_os("ATOLL_TEST_THOROUGH").is_none();
+    while sim.elapsed() < started_at + FAULT_PHASE_DURATION / if is_short { 3 } else { 1 } {
         let now = sim.elapsed();
         if next_fault_at <= now {
             next_fault_at = now + Duration::from_millis(rng.between(500, 6000));
@@ -210,7 +213,21 @@ fn transfers_preserve_total_balance() -> Result<(), String> {
         regressions: include_str!("regressions.txt"),
         seconds: 20,
     };
-    let explored = explore(campaign, |_| true, |run| run_with_logs(run, simulate))?;
+    let explored = explore(campaign, |_| true, |run| run_with_logs(run, |seed| simulate(seed, false)))?;
+    assert!(explored.is_replay || explored.total.transfers > 0, "{:?}", explored.total);
+    Ok(())
+}
+
+#[test]
+fn transfers_across_groups_preserve_total_balance() -> Result<(), String> {
+    let campaign = Campaign {
+        package: "atoll-server",
+        target: "--lib",
+        test: "cluster::simulation::transfers_across_groups_preserve_total_balance",
+        regressions: "",
+        seconds: 5,
+    };
+    let explored = explore(campaign, |_| true, |run| run_with_logs(run, |seed| simulate(seed, true)))?;
     assert!(explored.is_replay || explored.total.transfers > 0, "{:?}", explored.total);
     Ok(())
 }

@@ -109,6 +109,7 @@ async fn start(node: u16, data: PathBuf) -> Result<(RunningNode, AvailabilityWat
     let config = ServeConfig {
         data,
         node_id: Some(node),
+        default_replication: atoll_model::DefaultReplication::None,
         join: if node == 1 { vec![] } else { vec![address(1).to_string()] },
         cluster: ClusterConfig { addr: address(node).into(), ..ClusterConfig::default() },
         lock_timeout: Span::seconds(5),

@@ -6,6 +6,7 @@
 mod backup;
 mod layout;
 mod restore;
+mod settings;
 mod splits;
 mod verify;
 
@@ -98,7 +99,14 @@ pub(crate) async fn run(
             let (group, member) = (group.to_string(), member.to_string());
             repair(cx, Repair::Reopen { group, member, accepts_loss: *accepts_loss }, notices).await?;
         }
-        Op::AddNode(address) => maintenance.add_node(address).await?,
+        Op::SetSetting(name, value) => {
+            Box::pin(settings::change(&**cluster, Some(name.as_str()), Some(value.as_str()), notices)).await?;
+        }
+        Op::ResetSetting(name) => Box::pin(settings::change(&**cluster, name.as_deref(), None, notices)).await?,
+        Op::AddNode(address) => {
+            maintenance.add_node(address).await?;
+            settings::await_default_groups(&**cluster, notices).await;
+        }
         Op::DrainNode { node, wait } | Op::RemoveNode { node, wait } => {
             let remove = matches!(operation, Op::RemoveNode { .. });
             maintenance.rebalance(RebalanceRequest { drained_node: Some(NodeId(*node)), remove, wait: *wait }).await?;
@@ -131,6 +139,7 @@ fn describe(operation: &ClusterOperation) -> (&'static str, &'static str) {
         Op::RebuildFragment { .. } => ("REBUILD FRAGMENT", "rebuild a replica"),
         Op::AcceptDataLoss(_) => ("ACCEPT DATA LOSS", "accept data loss"),
         Op::ReopenSite { .. } => ("REOPEN SITE", "accept data loss"),
+        Op::SetSetting(..) | Op::ResetSetting(_) => ("ALTER CLUSTER", "change cluster settings"),
         Op::AddNode(_) => ("ADD NODE", "add a node"),
         Op::DrainNode { .. } => ("DRAIN NODE", "move fragments between nodes"),
         Op::RemoveNode { .. } => ("REMOVE NODE", "move fragments between nodes"),

@@ -6,7 +6,8 @@ use crate::site::remote::wire::{Outcome, Request, RowRequest, SenderHeader, Site
 use atoll_model::{Error, Result, Row, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, FinishOutcome, FragmentStatistics, LockedRow, PlacementCheck, PreparedBranch,
+    Branch, BranchOptions, CommitActivity, Drift, FinishOutcome, FragmentStatistics, LockedRow, PlacementCheck,
+    PreparedBranch,
 };
 use serde::Serialize;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ pub(super) enum ResponseBody {
     Statistics(FragmentStatistics),
     Prepared(Vec<PreparedBranch>),
     Finished(FinishOutcome),
+    Activity(CommitActivity),
     Outcome(Outcome),
 }
 
@@ -106,6 +108,7 @@ pub(super) async fn handle_site_request(
             ResponseBody::Done(purging.await.unwrap_or_else(|panic| Err(task_error(&panic)))?)
         }
         SiteRequest::Prepared(id) => ResponseBody::Prepared(site(id)?.prepared().await?),
+        SiteRequest::CommitActivity(id, max_age) => ResponseBody::Activity(site(id)?.commit_activity(max_age).await?),
         SiteRequest::Finish(id, name, commit) => {
             let site = site(id)?;
             ResponseBody::Finished(run_to_completion(async move { site.finish(&name, commit).await }).await?)
@@ -114,6 +117,10 @@ pub(super) async fn handle_site_request(
             ResponseBody::Outcome(server.commits.outcome(sender.incarnation, commit).await)
         }
         SiteRequest::Outcome { .. } => ResponseBody::Outcome(Outcome::Unknown),
+        SiteRequest::InsertGuarded(replica_ref, insert) => {
+            let replica = server.definitions.replica(replica_ref)?;
+            ResponseBody::Flag(site(replica.site)?.insert_guarded(&replica, insert.into_owned()).await?)
+        }
     })
 }
 

@@ -53,6 +53,8 @@ pub(super) struct StreamSession {
     batches: mpsc::Receiver<ScanChunk>,
     /// The blocking lock owners last reported to the client.
     reported_blockers: Vec<u64>,
+    /// The branch's lock owner ID as last reported.
+    reported_owner: Option<u64>,
     out: Outbox,
 }
 
@@ -78,6 +80,7 @@ impl StreamSession {
             batch_sender,
             batches,
             reported_blockers: vec![],
+            reported_owner: None,
             out: Outbox::default(),
         };
         Ok((sender, session, message))
@@ -191,12 +194,19 @@ impl StreamSession {
             return Ok(branch.clone());
         }
         let branch = self.server.host.site(self.header.site, self.sender.epoch)?.begin(self.header.options).await?;
-        self.notify(&Notification::Greeting(Greeting {
-            process_id: self.server.process_id,
-            owner: branch.lock_owner(),
-        }))?;
         self.branch = Some(branch.clone());
+        self.report_owner()?;
         Ok(branch)
+    }
+
+    /// Greets the client, and again when the lock owner ID changes. A branch in a group of external databases gets its
+    /// ID only with its connection.
+    fn report_owner(&mut self) -> Result<()> {
+        let owner = self.branch.as_ref().map(|branch| branch.lock_owner());
+        let Some(owner) = owner.filter(|owner| self.reported_owner.replace(*owner) != Some(*owner)) else {
+            return Ok(());
+        };
+        self.notify(&Notification::Greeting(Greeting { process_id: self.server.process_id, owner }))
     }
 
     /// Responds immediately if the call completes without waiting. Otherwise runs it concurrently.
@@ -232,6 +242,7 @@ impl StreamSession {
     }
 
     fn report_blockers(&mut self) -> Result<()> {
+        self.report_owner()?;
         let blockers = self.branch.as_ref().map(|branch| branch.blocked_by()).unwrap_or_default();
         if blockers == self.reported_blockers {
             return Ok(());

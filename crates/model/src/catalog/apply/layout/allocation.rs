@@ -20,6 +20,8 @@ pub(super) struct Allocator<'a> {
     sites: Vec<SiteId>,
     /// True if `sites` are the default sites, so that later fragments may use later sites.
     has_default_sites: bool,
+    /// True if the table will be a default table. `sites` are then default groups.
+    on_default_groups: bool,
     replicas: usize,
 }
 
@@ -31,8 +33,19 @@ impl<'a> Allocator<'a> {
         is_unfragmented: bool,
     ) -> Result<Self> {
         let (named, used) = (catalog.sites_named(&request.sites)?, used_sites(table));
+        let is_default = catalog.is_default_table(table)
+            && (used.is_empty() || used.iter().any(|site| catalog.is_default_group(*site)));
+        if request.on_default_groups || (is_default && agrees_with_default(catalog, request)) {
+            return Allocator::for_default_table(catalog, table, request);
+        }
+        // Other placement options replace the replication that a table has only by default.
+        let is_implicit = is_default && table.replication == Replication::All;
+        let keeps_quorum = are_groups(catalog, &named)
+            || !request.group.is_empty()
+            || (named.is_empty() && request.replicas.is_some_and(|replicas| replicas as usize >= DEFAULT_REPLICAS));
         let replication = match &request.replication {
             Some(replication) => replication.clone(),
+            None if is_implicit && !keeps_quorum => Replication::All,
             None if table.leaderless().is_none() && (are_groups(catalog, &named) || are_groups(catalog, &used)) => {
                 Replication::Quorum
             }
@@ -48,6 +61,7 @@ impl<'a> Allocator<'a> {
                 .hint("Use ALTER SITE to change the group."));
         }
         let current = table.fragments.iter().map(|own| catalog.storage_sites_of(own).len()).max().unwrap_or(1);
+        let current = if is_implicit { 1 } else { current };
         let becomes_replicated = current == 1 && request.replication.is_some() && table.leaderless().is_none();
         let mut replicas = match request.replicas {
             Some(replicas) => replicas as usize,
@@ -82,7 +96,32 @@ impl<'a> Allocator<'a> {
             .detail(format!("Table \"{}\" would use these sites: {}.", table.name, names.join(", ")))
             .hint("Specify more \"sites\", or fewer \"replicas\"."));
         }
-        Ok(Allocator { catalog, table, request, replication, sites, has_default_sites, replicas })
+        Ok(Allocator {
+            catalog,
+            table,
+            request,
+            replication,
+            sites,
+            has_default_sites,
+            on_default_groups: false,
+            replicas,
+        })
+    }
+
+    fn for_default_table(catalog: &'a Catalog, table: &'a Table, request: &'a LayoutRequest) -> Result<Self> {
+        if !agrees_with_default(catalog, request) {
+            return Err(invalid("cannot specify sites, replicas or group options with replication = 'default'"));
+        }
+        Ok(Allocator {
+            catalog,
+            table,
+            request,
+            replication: if request.on_default_groups { Replication::All } else { table.replication.clone() },
+            sites: catalog.groups_for_new_fragments()?,
+            has_default_sites: true,
+            on_default_groups: true,
+            replicas: 1,
+        })
     }
 
     pub(super) fn site_count(&self) -> usize {
@@ -99,7 +138,16 @@ impl<'a> Allocator<'a> {
         let is_quorum = self.replication == Replication::Quorum;
         let in_turn = |position| round_robin_sites(&self.sites, position, self.replicas as u32);
         let mut sets: Vec<Vec<SiteId>> = (0..targets.len()).map(in_turn).collect();
-        if keeps_bounds && (!is_quorum || are_groups(self.catalog, &self.sites)) {
+        if keeps_bounds && self.on_default_groups {
+            // Only a request for replication moves the fragments that are outside the default groups.
+            let LayoutRequest { on_default_groups, replication, replicas, .. } = self.request;
+            let moves = *on_default_groups || replication.is_some() || replicas.is_some();
+            for (set, old) in sets.iter_mut().zip(&self.table.fragments) {
+                if !moves || old.all_replicas().all(|site| self.catalog.is_default_group(site)) {
+                    *set = old.all_replicas().collect();
+                }
+            }
+        } else if keeps_bounds && (!is_quorum || are_groups(self.catalog, &self.sites)) {
             sets = self.converge();
         } else if keeps_bounds && self.request.sites.is_empty() {
             // Consecutive sites keep the number of groups small. A declared fragment's site becomes a member.
@@ -119,11 +167,11 @@ impl<'a> Allocator<'a> {
             let needs_group = is_quorum && !are_groups(self.catalog, &set);
             target.replicas = if needs_group { vec![groups.group_id(&set, &options)?] } else { set };
         }
-        if is_quorum {
-            return Ok(Allocation { sites: distinct(targets.iter().flat_map(Fragment::all_replicas)), replicas: 1 });
+        if is_quorum && !self.on_default_groups {
+            return Ok(Allocation::new(distinct(targets.iter().flat_map(Fragment::all_replicas)), 1));
         }
         let sites = if self.has_default_sites { vec![] } else { self.sites.clone() };
-        Ok(Allocation { sites, replicas: self.replicas as u32 })
+        Ok(Allocation { sites, replicas: self.replicas as u32, on_default_groups: self.on_default_groups })
     }
 
     /// Returns the options of the table's current group, overridden by the requested ones.
@@ -193,6 +241,14 @@ impl<'a> Allocator<'a> {
         }
         sets
     }
+}
+
+/// Returns true if the default groups provide everything that a request asks for.
+fn agrees_with_default(catalog: &Catalog, request: &LayoutRequest) -> bool {
+    request.sites.is_empty()
+        && request.group.is_empty()
+        && matches!(request.replication, None | Some(Replication::Quorum))
+        && request.replicas.is_none_or(|replicas| replicas == catalog.cluster_settings.default_replicas)
 }
 
 /// Returns the sites of a table for a request that names none, or `None` for the default sites. These are the sites

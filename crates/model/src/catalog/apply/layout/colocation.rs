@@ -90,7 +90,7 @@ fn derive(
         fragmentation: Fragmentation::Derived { parent: parent.id, column, parent_column, direct },
         replication: parent.replication.clone(),
         on_replica_down: parent.on_replica_down,
-        allocation: Allocation { sites: vec![], replicas: 1 },
+        allocation: Allocation::new(vec![], 1),
         is_declared: false,
         keeps_bounds,
         blocks_writers: needs_parent_rows || child.leaderless().is_some(),

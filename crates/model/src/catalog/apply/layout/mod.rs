@@ -38,6 +38,10 @@ pub(super) fn check_idle(catalog: &Catalog, table: &Table) -> Result<()> {
             Err(prerequisite_error(format!("the layout of table \"{}\" is being changed", busy.name))
                 .hint("Check the progress in atoll.layout_changes and wait, or use CANCEL LAYOUT CHANGE."))
         }
+        Some(busy) if busy.is_moving_by_repartition() => {
+            Err(prerequisite_error(format!("a fragment of table \"{}\" is being moved", busy.name))
+                .hint("Check the progress in atoll.moves and wait for it to finish, or use CANCEL MOVE."))
+        }
         Some(busy) => {
             Err(prerequisite_error(format!("fragments of table \"{}\" are already being split or merged", busy.name))
                 .hint("Check the progress in atoll.moves and wait for it to finish, or use CANCEL MOVE."))

@@ -1,7 +1,7 @@
 //! Installs all objects of a backup in an empty catalog.
 //!
 //! Invariant: the objects keep their IDs, so stored OIDs stay valid. The target keeps its sites, repositories and
-//! roles, so a restore locks no operator out.
+//! cluster settings. It also keeps its roles, so a restore locks no operator out.
 
 use super::SiteMapping;
 use crate::{Catalog, DatabaseId, Error, ErrorKind, Result, SchemaId, Securable, SessionDefault, SiteEngine, Table};
@@ -61,8 +61,10 @@ pub(super) fn install(catalog: &mut Catalog, source: &Catalog, tables: Vec<Table
     let Catalog {
         version, next_id, sites, services, repositories, change_log, roles, access, session_defaults, ..
     } = catalog.clone();
+    let cluster_settings = catalog.cluster_settings.clone();
     let tables = tables.into_iter().map(|table| (table.id, Arc::new(table))).collect();
     *catalog = Catalog { version, next_id, sites, services, repositories, change_log, tables, ..source.clone() };
+    catalog.cluster_settings = cluster_settings;
     catalog.roles.extend(roles);
     for (role, members) in access.members {
         for (member, membership) in members {

@@ -66,10 +66,18 @@ impl<'a> Placer<'a> {
         let named = |name: &str| mapping.target_of(name).map(|to| target.site_named(to)).transpose();
         let mut mapped = BTreeMap::new();
         for site in source.sites.values() {
-            let to = named(&site.name)?.or(target.site(&site.name).map(|same| same.id));
+            let same = target.site(&site.name).filter(|_| site.default_for().is_none());
+            let to = named(&site.name)?.or(same.map(|same| same.id));
             mapped.extend(to.map(|to| (site.id, to)));
         }
         let fallback = named(OTHER_SITES)?;
+        // The backup's default groups are assigned to the target's in turn, whatever their members are.
+        let groups = target.groups_for_new_fragments().unwrap_or_default();
+        let mut old_groups: Vec<&Site> = source.default_groups().collect();
+        old_groups.sort_by_key(|group| group.default_for());
+        for (old, new) in old_groups.into_iter().zip(groups.into_iter().cycle()) {
+            mapped.entry(old.id).or_insert(new);
+        }
         Ok(Placer { source, target: GroupAllocator::new(target), fallback, mapped })
     }
 
@@ -96,6 +104,12 @@ impl<'a> Placer<'a> {
         }
         let allocation = self.allocation(source);
         let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas).chain(&allocation.sites);
+        let loses_default_groups =
+            self.source.is_default_table(source) && self.target.catalog.default_groups().next().is_none();
+        if loses_default_groups {
+            // Later partitions will be placed on embedded sites.
+            table.replication = Replication::All;
+        }
         if table.replication == Replication::Quorum && !sites.all(|site| self.target.catalog.is_group(*site)) {
             warnings.insert(format!("table \"{name}\" has replication = 'all' because it has no replica group"));
             table.replication = Replication::All;
@@ -106,11 +120,14 @@ impl<'a> Placer<'a> {
 
     fn allocation(&mut self, table: &Table) -> Allocation {
         let source = self.source;
-        let Some(old) = source.allocations.get(&table.id) else { return Allocation { sites: vec![], replicas: 1 } };
+        let Some(old) = source.allocations.get(&table.id) else { return Allocation::new(vec![], 1) };
+        if old.on_default_groups && self.target.catalog.default_groups().next().is_some() {
+            return Allocation::DEFAULT_GROUPS;
+        }
         // A site that stores no rows need not exist.
         let sites = distinct(old.sites.iter().filter_map(|site| self.map(*site).ok()).collect());
         let available = if sites.is_empty() { self.target.catalog.embedded_sites().len() } else { sites.len() };
-        Allocation { sites, replicas: old.replicas.min(available as u32).max(1) }
+        Allocation::new(sites, old.replicas.min(available as u32).max(1))
     }
 
     fn adapt_leaderless(&self, table: &mut Table) {

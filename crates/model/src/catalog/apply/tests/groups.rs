@@ -79,7 +79,14 @@ fn options_have_defaults_and_units() -> Result<()> {
     let (failure_timeout, max_log) = (Duration::from_millis(600), 1 << 30);
     assert_eq!(
         defaults,
-        GroupOptions { members, quorum: Quorum::Majority, election: "seer".into(), failure_timeout, max_log }
+        GroupOptions {
+            members,
+            quorum: Quorum::Majority,
+            election: "seer".into(),
+            failure_timeout,
+            max_log,
+            default_for: None
+        }
     );
     assert_eq!(GroupOptions::format_members(defaults.members.iter().map(String::as_str)), r#"a, "B", c"#);
 
@@ -139,6 +146,29 @@ fn member_can_be_dropped_only_after_replacement() {
     script.ok(drop_site("m3"));
     script.create(unfragmented("t", &["g"]));
     assert!(script.error_of(drop_site("g")).starts_with("2BP01"));
+}
+
+#[test]
+fn move_between_overlapping_groups_replaces_fragment_id() {
+    let step = |step| CatalogCommand::Repartition { table: RelationName::public("t"), step };
+    let begin = |to: &str| {
+        let operation = RepartitionOp::Move { fragment: "t".into(), to: to.into() };
+        step(RepartitionStep::Begin { operation, by_load: false, down_sites: vec![] })
+    };
+    let mut script = script_with_mysql_group();
+    script.ok(group("h", "m2, m3, m4"));
+    script.create(unfragmented("t", &["g"]));
+    let old = script.table("t").fragments[0].clone();
+    assert_eq!(script.error_of(begin("g")), "55000 fragment \"t\" already has a replica on site \"g\"");
+    script.ok(begin("h"));
+    script.ok(step(RepartitionStep::Switch));
+    let new = script.table("t").fragments[0].clone();
+    assert!(new.id != old.id && new.name == old.name && new.bounds == old.bounds);
+    assert_eq!(script.catalog.site_name(new.replicas[0]), "h");
+
+    script.ok(begin("g"));
+    script.ok(drop_site("g"));
+    assert!(script.table("t").target_fragments().is_empty(), "dropping the target site aborts the move");
 }
 
 #[test]

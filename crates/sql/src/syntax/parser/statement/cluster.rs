@@ -54,6 +54,7 @@ pub(super) fn starts_operation(p: &Parser) -> bool {
         Some(Keyword::Move) => p.at_word_nth(1, "FRAGMENT") && !words::ends_at(p, 2),
         Some(Keyword::Reset) => words::at_nth(p, 1, "FRAGMENT STATISTICS"),
         Some(Keyword::Merge) => p.at_word_nth(1, "FRAGMENTS"),
+        Some(Keyword::Alter) => p.at_word_nth(1, "CLUSTER"),
         Some(Keyword::Add) => true,
         Some(_) => false,
         None => ["CANCEL", "REBUILD", "ACCEPT", "REOPEN", "SPLIT", "DRAIN", "REMOVE", "REBALANCE", "VERIFY"]
@@ -66,6 +67,7 @@ pub(super) fn operation(p: &mut Parser) -> Result<Statement> {
     use ClusterOperation as C;
     type OperationRule = fn(&mut Parser) -> Result<ClusterOperation>;
     let rules: [(&str, OperationRule); _] = [
+        ("ALTER CLUSTER", alter_cluster),
         ("REOPEN SITE", reopen_site),
         ("MOVE FRAGMENT", move_fragment),
         ("CANCEL MOVE OF FRAGMENT", |p| fragment(p).map(C::CancelMove)),
@@ -84,6 +86,25 @@ pub(super) fn operation(p: &mut Parser) -> Result<Statement> {
     ];
     let rule = words::one_of(p, rules)?;
     Ok(Statement::ClusterOperation(Box::new(rule(p)?)))
+}
+
+fn alter_cluster(p: &mut Parser) -> Result<ClusterOperation> {
+    if p.eat(Keyword::Reset) {
+        return Ok(ClusterOperation::ResetSetting(if p.eat(Keyword::All) { None } else { Some(label(p)?) }));
+    }
+    p.expect(Keyword::Set)?;
+    let name = label(p)?;
+    if !p.eat(Keyword::To) {
+        p.expect('=')?;
+    }
+    if p.eat(Keyword::Default) {
+        return Ok(ClusterOperation::ResetSetting(Some(name)));
+    }
+    let value = match option::simple_value(p)? {
+        OptionValue::String(text) => text,
+        number => number.to_string().into(),
+    };
+    Ok(ClusterOperation::SetSetting(name, value))
 }
 
 fn fragment(p: &mut Parser) -> Result<FragmentName> {

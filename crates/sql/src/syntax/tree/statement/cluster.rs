@@ -70,6 +70,10 @@ pub enum ClusterOperation {
     Rebalance {
         wait: bool,
     },
+    /// `ALTER CLUSTER SET name = value`
+    SetSetting(Name, SmolStr),
+    /// `ALTER CLUSTER RESET name`, or `RESET ALL` without a name.
+    ResetSetting(Option<Name>),
     /// `VERIFY TABLE table, …`. The list is empty for `VERIFY [ALL]`.
     Verify(Vec<QualifiedName>),
     Backup(super::BackupAction, super::BackupLocation),

@@ -3,9 +3,9 @@
 //! Invariants: a drain succeeds only if no fragment has a replica on the node. A replica of a leaderless table is
 //! abandoned only by a statement that found the node down at its start.
 
-use super::balance::embedded_sites_of;
-use super::{POLL_INTERVAL, ReplicaManager, backfill_error, is_transient, stale};
+use super::{POLL_INTERVAL, embedded_sites_of};
 use crate::context::NodeContext;
+use crate::replicas::{ReplicaManager, apply_replica_change, backfill_error, is_transient};
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Fragment, NodeId, Result, Site, Table};
 use atoll_ports::cluster::NodeInfo;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ pub(super) async fn mark_node_lost(node: &Arc<NodeContext>, leaving: NodeId) -> 
         let is_pending = || node.catalog.latest().can_mark_site_stale(site.id, true);
         while is_pending() {
             let command = CatalogCommand::MarkSiteStale { site: site.name.clone(), lost: true };
-            match stale::apply_replica_change(node, command).await {
+            match apply_replica_change(node, command).await {
                 // The command may conflict with a running backfill.
                 Err(error) if is_transient(&error) && started.elapsed() < DETECTION_TIMEOUT => {
                     sleep(POLL_INTERVAL).await;

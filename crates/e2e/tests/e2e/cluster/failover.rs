@@ -1,0 +1,54 @@
+//! Tests that transactions, locks and sequences survive a change of coordinator.
+
+use super::TestResult;
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::Server;
+use atoll_e2e::wire::Client;
+
+fn number(client: &mut Client, sql: &str) -> Result<i64, Box<dyn std::error::Error>> {
+    Ok(client.query(sql)?.scalar().ok_or("no result")?.parse()?)
+}
+
+#[test]
+fn open_transactions_keep_their_locks_when_the_coordinator_fails() -> TestResult {
+    let mut cluster = Cluster::start(3);
+    cluster.connect()?.query("CREATE SEQUENCE s")?;
+    for signal in ["KILL", "TERM", "STOP"] {
+        let old = cluster.coordinator()?;
+        let (first, second) = (old % 3 + 1, (old + 1) % 3 + 1);
+        let (writer, other) = (&mut cluster.node(first).connect()?, &mut cluster.node(second).connect()?);
+        let site = writer.query(&format!("SELECT name FROM atoll.sites WHERE node = {second}"))?;
+        let site = site.scalar().ok_or("the node has no site")?;
+        writer.query(&format!("CREATE TABLE t (id bigint PRIMARY KEY) WITH (sites = '{site}')"))?;
+        writer.query("BEGIN; SELECT pg_advisory_xact_lock(1)")?;
+        let before = number(writer, "INSERT INTO t VALUES (nextval('s')) RETURNING id")?;
+
+        match signal {
+            "KILL" => cluster.kill(old),
+            "TERM" => cluster.stop(old)?,
+            _ => cluster.signal(old, "-STOP")?,
+        }
+        assert!(number(other, "SELECT nextval('s')")? > before, "{signal}");
+        assert_eq!(other.query("SELECT pg_try_advisory_lock(1)")?.scalar(), Some("f"), "{signal}");
+        // This waits until the new coordinator grants exclusive locks.
+        other.query(&format!("CREATE SCHEMA after_{signal}"))?;
+        let error = other.query("SET lock_timeout = '300ms'; DROP TABLE t").expect_err("the table should be locked");
+        assert_eq!(error.sqlstate(), Some("55P03"), "{signal}: {error}");
+        let after = number(writer, "INSERT INTO t VALUES (nextval('s')) RETURNING id")?;
+        writer.query("COMMIT")?;
+        assert_eq!(number(other, "SELECT sum(id) FROM t")?, before + after);
+        other.query("SET lock_timeout = 0; SELECT pg_advisory_xact_lock(1); DROP TABLE t")?;
+
+        if signal == "STOP" {
+            cluster.signal(old, "-CONT")?;
+        } else {
+            cluster.restart(old)?;
+        }
+        cluster.eventually("the old coordinator serves again", |_| {
+            let next = cluster.node(old).connect()?.query(&format!("SELECT nextval('s') > {after}"))?;
+            assert_eq!(next.scalar(), Some("t"), "the old coordinator used its own counter after {signal}");
+            Ok(true)
+        })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,224 @@
+//! Tests that each replica group runs on the node of its leader, and moves between nodes without losing anything.
+//!
+//! `ATOLL_HANDOVER_ROUNDS` sets the number of handovers under load.
+
+use super::TestResult;
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::members::Host;
+use atoll_e2e::server::Server as _;
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::{Client, Error};
+use atoll_e2e::workload::{Inserter, Registers, Worker, Workload};
+use std::io;
+
+const SITES: [&str; 3] = ["main", "node2", "node3"];
+
+/// Returns a `members` option that starts with the site of node `first`.
+fn members(first: usize) -> String {
+    format!("members '{}'", [0, 1, 2].map(|offset| SITES[(first - 1 + offset) % 3]).join(", "))
+}
+
+/// Creates the group `gN` with the table `tN` for each node N.
+fn create_groups(cluster: &Cluster) {
+    let mut client = connect(cluster);
+    for n in 1..=3 {
+        run(&mut client, &format!("CREATE SITE g{n} ENGINE quorum OPTIONS ({})", members(n)));
+        run(&mut client, &format!("CREATE TABLE t{n} (id int PRIMARY KEY, n bigint) TABLESPACE g{n}"));
+        run(&mut client, &format!("INSERT INTO t{n} SELECT g, 0 FROM generate_series(0, 9) g"));
+    }
+}
+
+/// Waits until the groups are led by these nodes, and all members follow their logs.
+fn await_leaders(cluster: &Cluster, nodes: [usize; 3]) -> io::Result<()> {
+    let expected = nodes.map(|node| SITES[node - 1]).join(" ");
+    let sql = "SELECT string_agg(member, ' ' ORDER BY group_name) FILTER (WHERE role = 'leader') \
+               FROM atoll.group_members HAVING bool_and(role IN ('leader', 'follower') AND latency_us IS NOT NULL)";
+    cluster.eventually(&format!("the leaders are {expected}"), |client| {
+        Ok(client.query(sql)?.scalar() == Some(expected.as_str()))
+    })
+}
+
+/// A client that visits every group. All such clients queue for one row of `t2` between their visits to the others.
+struct Visitor {
+    id: usize,
+    commits: usize,
+    errors: Vec<String>,
+}
+
+impl Worker for Visitor {
+    fn session_setup_sql(&self) -> Option<&'static str> {
+        Some("SET lock_timeout = '30s'")
+    }
+
+    fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
+        let (id, [first, last]) = (self.id, [[1, 3], [3, 1]][self.id % 2]);
+        let statements = [
+            "BEGIN".to_owned(),
+            format!("UPDATE t{first} SET n = n + 1 WHERE id = {id}"),
+            "UPDATE t2 SET n = n + 1 WHERE id = 0".to_owned(),
+            "SAVEPOINT undone".to_owned(),
+            format!("UPDATE t{last} SET n = n + 1000 WHERE id = {id}"),
+            "ROLLBACK TO undone".to_owned(),
+            format!("UPDATE t{last} SET n = n + 1 WHERE id = {id}"),
+            "COMMIT".to_owned(),
+        ];
+        for sql in &statements {
+            client.query(sql).inspect_err(|error| self.errors.push(format!("{sql}: {error}")))?;
+        }
+        self.commits += 1;
+        Ok(())
+    }
+}
+
+#[test]
+fn leadership_follows_the_first_member_without_failing_transactions() -> TestResult {
+    let rounds: usize = std::env::var("ATOLL_HANDOVER_ROUNDS").map_or(Ok(2), |rounds| rounds.parse())?;
+    let cluster = Cluster::start(3);
+    create_groups(&cluster);
+    let (mut leaders, mut client) = ([1, 2, 3], connect(&cluster));
+    await_leaders(&cluster, leaders)?;
+    let mut visitors = [0, 1, 2].map(|id| Visitor { id, commits: 0, errors: vec![] });
+    let workers = visitors.iter_mut().map(|visitor| visitor as &mut dyn Worker).collect();
+    Workload::run_during(workers, &|index| cluster.node(index + 1).connect(), |workload| {
+        for group in (0..3).cycle().take(rounds) {
+            leaders[group] = leaders[group] % 3 + 1;
+            run(&mut client, &format!("ALTER SITE g{} OPTIONS (SET {})", group + 1, members(leaders[group])));
+            await_leaders(&cluster, leaders).unwrap_or_else(|error| panic!("{error}"));
+            workload.wait_for_progress();
+        }
+    });
+    let errors: Vec<&String> = visitors.iter().flat_map(|visitor| &visitor.errors).collect();
+    assert!(errors.is_empty(), "{errors:#?}");
+    let commits: usize = visitors.iter().map(|visitor| visitor.commits).sum();
+    for n in 1..=3 {
+        assert_eq!(rows(&mut client, &format!("SELECT sum(n) FROM t{n}")), [commits.to_string()]);
+    }
+
+    // Elections and repairs reach the host from any node.
+    let [asked, elected] = [0, 1].map(|offset| (leaders[2] + offset) % 3 + 1);
+    let body = format!(r#"{{"group": "g3", "policy": "member:{}"}}"#, SITES[elected - 1]);
+    cluster.eventually("the election succeeds", |_| {
+        let head = ["POST /elect-leader", "Content-Type: application/json"];
+        Ok(atoll_e2e::http::request(cluster.node(asked).http_address(), &head, body.as_bytes())?.status == 200)
+    })?;
+    leaders[2] = elected;
+    await_leaders(&cluster, leaders)?;
+    let mut client = connect(cluster.node(asked));
+    let fragment = rows(&mut client, "SELECT name FROM atoll.fragments WHERE table_name = 't3'").concat();
+    run(&mut client, &format!("REBUILD FRAGMENT {fragment} AT {}", SITES[asked - 1]));
+    let (sqlstate, _) = expect_sql_error(&mut client, "REOPEN SITE g3 FROM main");
+    assert_eq!(sqlstate, "55000");
+    let findings = rows(&mut client, "VERIFY ALL");
+    assert!(findings.iter().all(|row| row.contains(",summary,")), "{findings:#?}");
+    Ok(await_leaders(&cluster, leaders)?)
+}
+
+/// Repeats an idempotent statement on one node until it succeeds.
+fn run_eventually(cluster: &Cluster, node: usize, sql: &str) -> io::Result<()> {
+    let (started, mut last_error) = (std::time::Instant::now(), String::new());
+    while started.elapsed() < atoll_e2e::cluster::CLUSTER_TIMEOUT {
+        match cluster.node(node).connect().and_then(|mut client| client.query(sql)) {
+            Ok(_) => return Ok(()),
+            Err(error) => last_error = error.to_string(),
+        }
+        std::thread::sleep(std::time::Duration::from_millis(20));
+    }
+    Err(io::Error::other(format!("{sql}: {last_error}\n{}", cluster.logs())))
+}
+
+#[test]
+fn failure_of_a_node_interrupts_only_the_groups_that_it_hosts() -> TestResult {
+    let mut cluster = Cluster::start(3);
+    create_groups(&cluster);
+    await_leaders(&cluster, [1, 2, 3])?;
+    let coordinator = cluster.coordinator()?;
+    let [entry, host] = [0, 1].map(|offset| (coordinator + offset) % 3 + 1);
+    let [mut unaffected, mut interrupted] = [host, coordinator].map(|n| {
+        let mut client = connect(cluster.node(entry));
+        run(&mut client, &format!("BEGIN; UPDATE t{n} SET n = 1 WHERE id = 0"));
+        client
+    });
+    cluster.kill(coordinator);
+    run_eventually(&cluster, entry, &format!("UPDATE t{coordinator} SET n = 10 WHERE id = 1"))?;
+    run(&mut unaffected, &format!("UPDATE t{host} SET n = 10 WHERE id = 1; COMMIT"));
+    assert_eq!(expect_sql_error(&mut interrupted, "COMMIT").0, "40001");
+    assert_eq!(rows(&mut unaffected, &format!("SELECT sum(n) FROM t{host}")), ["11"]);
+    assert_eq!(rows(&mut unaffected, &format!("SELECT sum(n) FROM t{coordinator}")), ["10"]);
+    cluster.restart(coordinator)?;
+    await_leaders(&cluster, [1, 2, 3])?;
+
+    // A host that was paused must not answer from its own member, which lacks the next host's commits.
+    let (mut reader, read) = (connect(cluster.node(host)), format!("SELECT n FROM t{host} WHERE id = 0"));
+    assert_eq!(rows(&mut reader, &read), ["1"]);
+    cluster.signal(host, "-STOP")?;
+    run_eventually(&cluster, entry, &format!("UPDATE t{host} SET n = 2 WHERE id = 0"))?;
+    let reading = std::thread::spawn(move || reader.query(&read));
+    cluster.signal(host, "-CONT")?;
+    match reading.join().expect("the reader should not panic") {
+        Ok(reply) => assert_eq!(reply.scalar(), Some("2")),
+        Err(error) => println!("the paused host rejected the read: {error}"),
+    }
+    Ok(())
+}
+
+#[test]
+fn groups_of_databases_are_spread_over_the_nodes() -> TestResult {
+    let (server, mut cluster) = (Host::postgresql(), Cluster::start(3));
+    let (databases, mut client) = ([(); 3].map(|()| server.create_member()), connect(cluster.node(3)));
+    for (n, database) in (1..).zip(&databases) {
+        run(&mut client, &server.create_site(&format!("m{n}"), database));
+    }
+    for n in 1..=2 {
+        run(&mut client, &format!("CREATE SITE g{n} ENGINE quorum OPTIONS (members 'm1, m2, m3', patience '5s')"));
+        run(&mut client, &format!("CREATE TABLE t{n} (id int PRIMARY KEY, n int) TABLESPACE g{n}"));
+        run(&mut client, &format!("INSERT INTO t{n} VALUES (0, 0)"));
+        cluster.wait_for_log_line(n, &["elected a leader", &format!("g{n}")])?;
+    }
+
+    // Only the hosts can report the waits of this deadlock.
+    let waiters = [(1, 2), (2, 1)].map(|(first, second)| {
+        let mut client = connect(cluster.node(3));
+        run(&mut client, &format!("BEGIN; UPDATE t{first} SET n = n + 1 WHERE id = 0"));
+        move || client.query(&format!("UPDATE t{second} SET n = n + 1 WHERE id = 0; COMMIT")).err()
+    });
+    let errors = waiters.map(std::thread::spawn).map(|waiter| waiter.join().expect("a client should not panic"));
+    assert_eq!(errors.iter().flatten().map(Error::sqlstate).collect::<Vec<_>>(), [Some("40P01")]);
+
+    cluster.kill(2);
+    run_eventually(&cluster, 3, "INSERT INTO t2 VALUES (1, 10) ON CONFLICT DO NOTHING")?;
+    assert_eq!(rows(&mut client, "SELECT sum(n) FROM t2"), ["11"]);
+    Ok(())
+}
+
+/// If `ATOLL_TEST_EARLIER` is set, all nodes start with the version that it names.
+#[test]
+fn rolling_restart_of_quorum_tables_loses_nothing() -> TestResult {
+    let mut cluster = Cluster::start_earlier(3);
+    create_groups(&cluster);
+    let registers = Registers::create(&mut connect(&cluster), "g2", 3);
+    let mut callers = [1, 2, 3].map(|number| registers.client(number, 7));
+    let mut inserters = Inserter::create(&mut connect(&cluster), "g3");
+    let mut visitor = Visitor { id: 0, commits: 0, errors: vec![] };
+    let mut workers: Vec<&mut dyn Worker> = vec![&mut visitor];
+    workers.extend(callers.iter_mut().map(|caller| caller as &mut dyn Worker));
+    workers.extend(inserters.iter_mut().map(|inserter| inserter as &mut dyn Worker));
+    let addresses = [1, 2, 3].map(|id| cluster.node(id).address());
+    let connect_worker = |index: usize| Client::connect(addresses[index % 3], "atoll", "atoll");
+    let mut violations = Workload::run_during(workers, &connect_worker, |workload| {
+        for id in [2, 1, 3] {
+            cluster.stop(id).and_then(|()| cluster.upgrade(id)).unwrap_or_else(|error| panic!("{error}"));
+            workload.wait_for_progress();
+            registers.rotate_keys();
+        }
+        await_leaders(&cluster, [1, 2, 3]).unwrap_or_else(|error| panic!("{error}"));
+    });
+    let mut client = connect(&cluster);
+    violations.extend(registers.audit(&mut client, &callers));
+    violations.extend(Inserter::audit(&mut client, &inserters));
+    violations.extend(rows(&mut client, "VERIFY ALL").into_iter().filter(|row| !row.contains(",summary,")));
+    assert!(violations.is_empty(), "{violations:#?}");
+    let sums = [1, 2, 3].map(|n| rows(&mut client, &format!("SELECT sum(n) FROM t{n}")).concat());
+    assert!(sums.iter().all(|sum| *sum == sums[0]), "a transaction was torn: {sums:?}");
+    assert!(sums[0].parse::<usize>()? >= visitor.commits);
+    Ok(())
+}

@@ -1,0 +1,44 @@
+//! Tests transactions that replica groups log in parts. `ATOLL_LARGE_MEGABYTES` sets the size of each load.
+
+use super::TestResult;
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::Server as _;
+use atoll_e2e::sql_helpers::{rows, run};
+
+#[test]
+fn member_that_was_down_applies_large_transaction() -> TestResult {
+    let count = 100 * std::env::var("ATOLL_LARGE_MEGABYTES").map_or(Ok(3), |size| size.parse::<usize>())?;
+    let mut cluster = Cluster::start(3);
+    let mut client = cluster.node(1).connect()?;
+    run(&mut client, "CREATE SITE g ENGINE quorum OPTIONS (members 'main, node2, node3')");
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, body text) TABLESPACE g");
+    run(&mut client, "CREATE TABLE other (id int PRIMARY KEY) TABLESPACE g");
+    cluster.stop(3)?;
+    cluster.eventually("the group commits", |client| {
+        client.query("INSERT INTO other VALUES (0) ON CONFLICT DO NOTHING").map(|_| true)
+    })?;
+
+    let mut client = cluster.node(2).connect()?;
+    let load =
+        |letter: char| format!("INSERT INTO t SELECT g, repeat('{letter}', 10000) FROM generate_series(1, {count}) g");
+    run(&mut client, "BEGIN; INSERT INTO t VALUES (0, 'first'); SAVEPOINT s");
+    run(&mut client, &load('a'));
+    run(&mut client, "ROLLBACK TO s");
+    run(&mut client, &load('b'));
+    run(&mut client, "UPDATE t SET body = 'changed' WHERE id = 1; DELETE FROM t WHERE id = 2");
+
+    // Give all members the time and a reason to trim their logs, which must keep the parts.
+    cluster.restart(3)?;
+    let caught_up = "SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower') AND lag = 0";
+    run(&mut cluster.node(1).connect()?, "INSERT INTO other VALUES (1)");
+    cluster.eventually("all members have the parts", |client| Ok(client.query(caught_up)?.scalar() == Some("3")))?;
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    run(&mut client, "COMMIT");
+
+    cluster.kill(1);
+    let summary = "SELECT left(body, 1), count(*) FROM t GROUP BY 1 ORDER BY 1";
+    cluster.eventually("another member leads", |client| client.query(summary).map(|_| true))?;
+    let expected = [format!("b,{}", count - 2), "c,1".to_owned(), "f,1".to_owned()];
+    assert_eq!(rows(&mut cluster.node(3).connect()?, summary), expected);
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! Tests of cluster settings, and of the placement of tables on default groups.
+
+use super::*;
+
+/// Creates a cluster that replicates by default. Its nodes have the sites `n1`, `n2` and so on.
+fn cluster(nodes: u16) -> Script {
+    let mut script = Script { catalog: Catalog::initial() };
+    for node in 1..=nodes {
+        let options = BTreeMap::from([(Site::NODE.to_owned(), node.to_string())]);
+        script.ok(CatalogCommand::CreateSite { name: format!("n{node}"), engine: SiteEngine::Embedded, options });
+    }
+    script.ok(CatalogCommand::DropSite { name: "main".into() });
+    script.ok(CatalogCommand::SetClusterSettings(ClusterSettings::NEW_CLUSTER));
+    let mut members: Vec<SiteId> = script.catalog.sites.keys().copied().collect();
+    for node in 1..=nodes {
+        script.ok(script.catalog.create_default_group(NodeId(node), &members));
+        members.rotate_left(1);
+    }
+    script
+}
+
+fn plain(name: &str) -> NewTable {
+    NewTable { fragments: Some(3), ..table(name, "id integer key") }
+}
+
+fn sites(catalog: &Catalog, table: &Table) -> String {
+    let names = |fragment: &Fragment| Vec::from_iter(fragment.replicas.iter().map(|site| catalog.site_name(*site)));
+    Vec::from_iter(table.fragments.iter().map(|fragment| names(fragment).join("+"))).join(" ")
+}
+
+fn placed(script: &mut Script, new: NewTable) -> String {
+    let name = new.name.to_string();
+    script.create(new);
+    sites(&script.catalog, script.table(&name))
+}
+
+#[test]
+fn only_tables_without_placement_options_use_default_groups() {
+    let script = &mut cluster(3);
+    assert_eq!(placed(script, plain("a")), "default_1 default_2 default_3");
+    assert_eq!(placed(script, NewTable { has_explicit_replication: true, ..plain("b") }), "n1 n2 n3");
+    assert_eq!(placed(script, NewTable { replicas: 2, ..plain("c") }), "n1+n2 n2+n3 n3+n1");
+    assert_eq!(placed(script, NewTable { sites: vec!["n2".into()], ..plain("d") }), "n2 n2 n2");
+    let quorum = NewTable { replication: Replication::Quorum, replicas: 3, ..plain("q") };
+    assert!(!cluster(2).catalog.places_on_default_groups(&quorum));
+    assert_eq!(placed(script, quorum), "default_1 default_2 default_3");
+    script.ok(CatalogCommand::CreateResponseTable);
+    script.ok(CatalogCommand::CreateBlobs);
+    for system_table in [RESPONSES_TABLE, BLOBS_TABLE] {
+        assert_eq!(sites(&script.catalog, script.table(system_table)), "default_1");
+    }
+    let drained = ClusterSettings { drained_nodes: [NodeId(2)].into(), ..ClusterSettings::NEW_CLUSTER };
+    script.ok(CatalogCommand::SetClusterSettings(drained));
+    assert_eq!(placed(script, plain("e")), "default_1 default_3 default_1");
+}
+
+#[test]
+fn partitions_follow_the_default_that_their_table_was_created_with() {
+    let script = &mut cluster(2);
+    script.create(with_fragmentation(table("p", "id integer key"), NewFragmentation::List("id".into())));
+    script.ok(CatalogCommand::SetClusterSettings(ClusterSettings::default()));
+    script.ok(fragment("p", "one", FragmentBounds::List(vec![Value::Int4(1)]), &["n2"]));
+    script.ok(fragment("p", "rest", FragmentBounds::Default, &[]));
+    assert_eq!(sites(&script.catalog, script.table("p")), "n2 default_2");
+    assert_eq!(placed(script, plain("t")), "n1 n2 n1");
+}
+
+#[test]
+fn table_is_rejected_rather_than_unreplicated_without_default_groups() {
+    let mut script = cluster(1);
+    let second = script.catalog.create_default_group(NodeId(1), &script.catalog.embedded_sites());
+    assert_eq!(script.error_of(second), "42710 node 1 already has default replica group \"default_1\"");
+    script.ok(CatalogCommand::DropSite { name: "default_1".into() });
+    assert_eq!(script.create_error(plain("t")), "55000 there is no default replica group");
+    assert_eq!(script.catalog.format, CLUSTER_SETTINGS_FORMAT);
+    script.ok(CatalogCommand::SetClusterSettings(ClusterSettings::default()));
+    assert_eq!(script.catalog.format, 2);
+}
+
+#[test]
+fn layout_changes_keep_the_default_unless_they_contradict_it() -> Result<()> {
+    let (none, spread) = (LayoutRequest::default, "default_1 default_2 default_3");
+    let election = BTreeMap::from([("election".to_owned(), "raft".to_owned())]);
+    for (name, request, expected) in [
+        ("t", LayoutRequest { fragments: Some(2), ..none() }, "default_1 default_2"),
+        ("t", LayoutRequest { replicas: Some(3), replication: Some(Replication::Quorum), ..none() }, spread),
+        ("t", LayoutRequest { replicas: Some(1), ..none() }, "n1 n2 n3"),
+        ("t", LayoutRequest { sites: vec!["n3".into()], ..none() }, "n3 n3 n3"),
+        ("t", LayoutRequest { replication: Some(Replication::All), ..none() }, "n1+n2+n3 n2+n3+n1 n3+n1+n2"),
+        ("t", LayoutRequest { fragments: Some(1), group: election, ..none() }, "n1_n2_n3_group"),
+        ("pinned", LayoutRequest { on_default_groups: true, ..none() }, spread),
+    ] {
+        let mut script = cluster(3);
+        script.create(plain("t"));
+        script.create(NewTable { sites: vec!["n1".into()], ..plain("pinned") });
+        let mut command = CatalogCommand::Layout { table: name.into(), step: LayoutStep::Begin(Box::new(request)) };
+        let groups = script.catalog.allocate_to_groups(&mut command)?;
+        groups.into_iter().chain([command]).for_each(|command| script.ok(command));
+        let table = script.table(name);
+        assert_eq!(sites(&script.catalog, &table.with_target_layout()), expected);
+        let is_default = table.target_layout().is_some_and(|layout| layout.allocation.on_default_groups);
+        assert_eq!(is_default, expected.starts_with("default"), "{expected}");
+    }
+    Ok(())
+}
+
+#[test]
+fn restore_uses_the_default_groups_of_the_target() -> Result<()> {
+    let mut source = cluster(3);
+    source.create(plain("t"));
+    let targets = [(cluster(2).catalog, "default_1 default_2 default_1"), (Catalog::initial(), "main main main")];
+    for (target, expected) in targets {
+        let plan = RestorePlan::new(source.catalog.clone(), RestoreScope::Cluster, &target, &SiteMapping::default())?;
+        assert_eq!(Vec::from_iter(plan.tables().map(|table| sites(&target, table))), [expected]);
+    }
+    Ok(())
+}
+
+#[test]
+fn settings_accept_their_own_text_and_reject_invalid_values() -> Result<()> {
+    let unusual = ClusterSettings {
+        default_replicas: 5,
+        replace_after: Some(std::time::Duration::from_millis(1500)),
+        max_concurrent_repairs: 7,
+        drained_nodes: [NodeId(2), NodeId(5)].into(),
+        ..ClusterSettings::default()
+    };
+    let mut settings = ClusterSettings::default();
+    for expected in [unusual, ClusterSettings::NEW_CLUSTER, ClusterSettings::default()] {
+        for setting in ClusterSetting::ALL {
+            setting.set(&mut settings, &setting.get(&expected))?;
+            for invalid in ["-1", "many", "1,,2"] {
+                assert!(setting.set(&mut settings, invalid).is_err(), "{} = {invalid}", setting.name);
+            }
+        }
+        assert_eq!(settings, expected);
+    }
+    Ok(())
+}

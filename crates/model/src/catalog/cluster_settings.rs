@@ -1,0 +1,199 @@
+//! The settings that apply to a whole cluster, which `ALTER CLUSTER` changes.
+//!
+//! Invariant: a catalog without stored settings replicates and moves nothing by itself. Only founding a cluster or
+//! `ALTER CLUSTER` turns that on.
+
+use super::GroupOptions;
+use super::repository::parse_duration;
+use crate::{Error, ErrorKind, NodeId, Result};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+use std::time::Duration;
+
+/// The replication of tables that are created without placement options.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DefaultReplication {
+    /// Each fragment has one replica, on an embedded site.
+    None,
+    /// Each fragment is stored in a default group.
+    Quorum,
+}
+
+impl FromStr for DefaultReplication {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> std::result::Result<Self, Self::Err> {
+        match text {
+            "none" => Ok(DefaultReplication::None),
+            "quorum" => Ok(DefaultReplication::Quorum),
+            _ => Err("expected quorum or none"),
+        }
+    }
+}
+
+/// The values of the cluster settings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterSettings {
+    /// The replication of new tables without placement options.
+    pub default_replication: DefaultReplication,
+    /// The number of members of each default group, if there are enough nodes.
+    pub default_replicas: u32,
+    /// How long a node may be down before its replicas are rebuilt elsewhere. `None` means forever.
+    pub replace_after: Option<Duration>,
+    /// The number of automatic rebuilds and moves that may run at once.
+    pub max_concurrent_repairs: u32,
+    /// True if new nodes receive their share of the default tables without a command.
+    pub auto_rebalance: bool,
+    /// The nodes to which nothing moves automatically.
+    pub drained_nodes: BTreeSet<NodeId>,
+}
+
+impl ClusterSettings {
+    /// The settings of a newly founded cluster, which `ALTER CLUSTER RESET` restores.
+    pub const NEW_CLUSTER: ClusterSettings = ClusterSettings {
+        default_replication: DefaultReplication::Quorum,
+        default_replicas: 3,
+        replace_after: Some(Duration::from_secs(300)),
+        max_concurrent_repairs: 2,
+        auto_rebalance: true,
+        drained_nodes: BTreeSet::new(),
+    };
+
+    pub(super) fn are_unset(&self) -> bool {
+        *self == ClusterSettings::default()
+    }
+}
+
+/// The settings of a catalog that stores none.
+impl Default for ClusterSettings {
+    fn default() -> Self {
+        ClusterSettings {
+            default_replication: DefaultReplication::None,
+            replace_after: None,
+            auto_rebalance: false,
+            ..ClusterSettings::NEW_CLUSTER
+        }
+    }
+}
+
+/// The SQL name and the text format of a cluster setting.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterSetting {
+    /// The name in `ALTER CLUSTER`.
+    pub name: &'static str,
+    /// A sentence for `atoll.cluster_settings`.
+    pub description: &'static str,
+    valid_values: &'static str,
+    format: fn(&ClusterSettings) -> String,
+    /// Stores a value that is given in lower case, or returns `None` if it is invalid.
+    parse: fn(&mut ClusterSettings, &str) -> Option<()>,
+}
+
+impl ClusterSetting {
+    /// All settings.
+    pub const ALL: [ClusterSetting; 6] = [
+        ClusterSetting {
+            name: "default_replication",
+            description: "The replication of new tables without placement options.",
+            valid_values: "quorum, none",
+            format: |settings| match settings.default_replication {
+                DefaultReplication::None => "none".to_owned(),
+                DefaultReplication::Quorum => "quorum".to_owned(),
+            },
+            parse: |settings, text| text.parse().ok().map(|value| settings.default_replication = value),
+        },
+        ClusterSetting {
+            name: "default_replicas",
+            description: "The number of replicas of all default tables.",
+            valid_values: "3 to 15",
+            format: |settings| settings.default_replicas.to_string(),
+            parse: |settings, text| count(text, GroupOptions::SIZES).map(|value| settings.default_replicas = value),
+        },
+        ClusterSetting {
+            name: "replace_after",
+            description: "How long a node may be down before its replicas are rebuilt elsewhere.",
+            valid_values: "off, or an interval of at least one second, such as '5min'",
+            format: |settings| settings.replace_after.map_or_else(|| "off".to_owned(), format_duration),
+            parse: |settings, text| {
+                settings.replace_after = if text == "off" { None } else { Some(parse_duration(text)?) };
+                Some(())
+            },
+        },
+        ClusterSetting {
+            name: "max_concurrent_repairs",
+            description: "The number of automatic rebuilds and moves that may run at once.",
+            valid_values: "1 to 64",
+            format: |settings| settings.max_concurrent_repairs.to_string(),
+            parse: |settings, text| count(text, 1..=64).map(|value| settings.max_concurrent_repairs = value),
+        },
+        ClusterSetting {
+            name: "auto_rebalance",
+            description: "Whether new nodes receive their share of the default tables without a command.",
+            valid_values: "on, off",
+            format: |settings| String::from(if settings.auto_rebalance { "on" } else { "off" }),
+            parse: |settings, text| boolean(text).map(|value| settings.auto_rebalance = value),
+        },
+        ClusterSetting {
+            name: "drained_nodes",
+            description: "The nodes to which nothing moves automatically.",
+            valid_values: "a list of node IDs, such as '2, 5', or ''",
+            format: |settings| Vec::from_iter(settings.drained_nodes.iter().map(NodeId::to_string)).join(", "),
+            parse: |settings, text| nodes(text).map(|value| settings.drained_nodes = value),
+        },
+    ];
+
+    /// Looks up a setting.
+    ///
+    /// # Errors
+    /// `UndefinedObject`.
+    pub fn named(name: &str) -> Result<ClusterSetting> {
+        Self::ALL.into_iter().find(|setting| setting.name == name).ok_or_else(|| {
+            Error::new(ErrorKind::UndefinedObject, format!("unrecognized cluster setting \"{name}\""))
+                .hint("Use SELECT * FROM atoll.cluster_settings to list the settings.")
+        })
+    }
+
+    /// Returns the setting's value as text.
+    pub fn get(&self, settings: &ClusterSettings) -> String {
+        (self.format)(settings)
+    }
+
+    /// Changes the setting's value.
+    ///
+    /// # Errors
+    /// `InvalidParameterValue`.
+    pub fn set(&self, settings: &mut ClusterSettings, value: &str) -> Result<()> {
+        (self.parse)(settings, &value.trim().to_lowercase()).ok_or_else(|| {
+            let message = format!("invalid value for cluster setting \"{}\": \"{value}\"", self.name);
+            Error::new(ErrorKind::InvalidParameterValue, message)
+                .detail(format!("Valid values: {}.", self.valid_values))
+        })
+    }
+}
+
+fn count(text: &str, range: RangeInclusive<usize>) -> Option<u32> {
+    text.parse::<u32>().ok().filter(|count| range.contains(&(*count as usize)))
+}
+
+fn boolean(text: &str) -> Option<bool> {
+    match text {
+        "on" | "true" | "yes" | "1" => Some(true),
+        "off" | "false" | "no" | "0" => Some(false),
+        _ => None,
+    }
+}
+
+fn nodes(text: &str) -> Option<BTreeSet<NodeId>> {
+    text.split_terminator(',').map(|node| node.trim().parse().ok().map(NodeId)).collect()
+}
+
+fn format_duration(duration: Duration) -> String {
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s")];
+    let millis = duration.as_millis();
+    let (length, unit) = units.into_iter().find(|(length, _)| millis.is_multiple_of(*length)).unwrap_or((1, "ms"));
+    format!("{}{unit}", millis / length)
+}

@@ -1,0 +1,269 @@
+//! Default replica groups as last agents: finds and deletes the commit decisions that they store.
+//!
+//! The transaction that drops a group copies the decisions that are still needed to the home site. If the group does
+//! not respond, it records there that the decisions are lost.
+//!
+//! Invariant: a transaction is reported as aborted only if its agent has confirmed that, or has been dropped with all
+//! its decisions accounted for.
+
+use super::log;
+use crate::groups::decisions;
+use crate::persist;
+use crate::sites::Sites;
+use crate::term::Term;
+use atoll_model::{Catalog, ClusterId, Error, ErrorKind, Outcome, ParticipantId, Result, SiteId, Timestamp};
+use atoll_ports::site::{Branch, BranchOptions, Site};
+use atoll_protocol::{Decision, Gid, TransactionId};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Interval between deletions of obsolete decisions.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Maximum number of deletions per write.
+const DELETE_BATCH_SIZE: usize = 1024;
+
+/// Maximum number of queued deletions for one group. Recovery finds the others after this incarnation has ended.
+const MAX_QUEUED_DELETES: usize = 64 * DELETE_BATCH_SIZE;
+
+/// Time after which a commit that has no response is also looked up.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Delay before a failed lookup is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Timeout for a request during a cleanup or a drop.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+const LOSS_FORMAT: u32 = 1;
+
+/// The final result of looking up a decision.
+pub(super) enum Lookup {
+    Committed(Decision),
+    Aborted,
+    /// The agent was dropped while it was unavailable. Only an operator can resolve the transaction.
+    Lost,
+}
+
+/// The replica groups that can store decisions. Only a node of an upgraded cluster has them.
+pub(crate) struct Agents {
+    cluster: ClusterId,
+    sites: Arc<Sites>,
+    home: Arc<dyn Site>,
+    term: Arc<Term>,
+    /// The groups of the current catalog, each with the decisions that are queued for deletion.
+    groups: Mutex<BTreeMap<ParticipantId, BTreeSet<TransactionId>>>,
+}
+
+impl Agents {
+    pub(super) fn start(cluster: ClusterId, sites: Arc<Sites>, home: Arc<dyn Site>, term: Arc<Term>) -> Arc<Agents> {
+        let agents = Arc::new(Agents { cluster, sites, home, term, groups: Mutex::default() });
+        tokio::spawn(run_cleanup(Arc::downgrade(&agents)));
+        agents
+    }
+
+    /// Updates the set of groups to match a committed catalog.
+    pub(crate) fn apply_catalog(&self, catalog: &Catalog) {
+        let current = default_groups(catalog);
+        let mut groups = self.groups.lock();
+        *groups = current.into_iter().map(|group| (group, groups.remove(&group).unwrap_or_default())).collect();
+    }
+
+    /// Chooses the last agent among the participants that a transaction has written to. A group on this node saves
+    /// round trips. `number` spreads the choice over the others.
+    pub(crate) fn choose(&self, catalog: &Catalog, writers: &[ParticipantId], number: u64) -> Option<ParticipantId> {
+        let mut candidates: Vec<ParticipantId> = writers.iter().copied().filter(|p| self.contains(*p)).collect();
+        let first = usize::try_from(number).unwrap_or_default().checked_rem(candidates.len())?;
+        candidates.rotate_left(first);
+        candidates.sort_by_cached_key(|p| self.sites.hosts.local(SiteId(p.0)).is_none());
+        // The loss of one node must not leave the other participants in doubt.
+        candidates.into_iter().find(|p| catalog.storage_sites(SiteId(p.0)).len() >= 3)
+    }
+
+    fn contains(&self, agent: ParticipantId) -> bool {
+        self.groups.lock().contains_key(&agent)
+    }
+
+    fn site(&self, agent: ParticipantId) -> Result<Arc<dyn Site>> {
+        Ok(self.sites.get(SiteId(agent.0))?.site)
+    }
+
+    /// Commits an agent's branch, which contains the decision. If the response is lost, waits until the agent can
+    /// report the outcome.
+    ///
+    /// # Errors
+    /// The error is indeterminate only if this node has left the term.
+    pub(super) async fn commit(
+        &self,
+        branch: &dyn Branch,
+        agent: ParticipantId,
+        id: TransactionId,
+    ) -> Result<Timestamp> {
+        let late_lookup = async {
+            sleep(RESPONSE_TIMEOUT).await;
+            Box::pin(self.wait_for_outcome(agent, id)).await
+        };
+        let response = tokio::select! {
+            biased;
+            response = branch.commit() => response,
+            outcome = late_lookup => outcome,
+        };
+        if !response.as_ref().is_err_and(|error| error.outcome() == Outcome::Indeterminate) {
+            return response;
+        }
+        branch.rollback();
+        tokio::select! {
+            outcome = Box::pin(self.wait_for_outcome(agent, id)) => outcome,
+            () = self.term.ended() => response,
+        }
+    }
+
+    async fn wait_for_outcome(&self, agent: ParticipantId, id: TransactionId) -> Result<Timestamp> {
+        loop {
+            match self.find(agent, id).await {
+                Ok(Lookup::Committed(_)) => return Ok(Timestamp(crate::time::wall_clock().cast_unsigned())),
+                // Without a lease, recovery on another node may have applied the decision and deleted it.
+                Ok(Lookup::Aborted) if self.term.check_lease().is_ok() => {
+                    let group = self.sites.name_of(agent).unwrap_or_default();
+                    let message =
+                        format!("the transaction was rolled back because replica group \"{group}\" did not commit it");
+                    return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."));
+                }
+                Ok(_) => {}
+                Err(error) => tracing::debug!(transaction = %id, %error, "could not look up a commit decision"),
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Looks up the decision of a transaction that has prepared a branch.
+    pub(super) async fn find(&self, agent: ParticipantId, id: TransactionId) -> Result<Lookup> {
+        if !self.contains(agent) {
+            self.term.links().wait_until_caught_up().await?;
+            let home = self.home.begin(BranchOptions::default()).await?;
+            if persist::catalog(&*home)?.is_some_and(|catalog| !catalog.is_group(SiteId(agent.0))) {
+                let is_lost = persist::read::<bool>(&*home, "loss record", &loss_key(agent), LOSS_FORMAT)?.is_some();
+                let copy = log::read(&*home)?.into_iter().find(|decision| decision.transaction == id);
+                return Ok(copy.map_or(if is_lost { Lookup::Lost } else { Lookup::Aborted }, Lookup::Committed));
+            }
+        }
+        Ok(decisions::find(&*self.site(agent)?, id).await?.map_or(Lookup::Aborted, Lookup::Committed))
+    }
+
+    /// Lists the decisions that ended incarnations have left at a participant. Only the cluster's coordinator deletes
+    /// these, so the list is empty on other nodes.
+    pub(super) async fn leftovers(&self, participant: ParticipantId) -> Result<Vec<Decision>> {
+        let queued = self.groups.lock().get(&participant).cloned();
+        let Some(queued) = queued.filter(|_| self.term.coordinator_node() == self.term.me().node) else {
+            return Ok(vec![]);
+        };
+        let mut found = decisions::list(&*self.site(participant)?).await?;
+        found.retain(|d| !self.term.includes(d.transaction.coordinator) && !queued.contains(&d.transaction));
+        Ok(found)
+    }
+
+    /// Queues a decision for deletion. Returns false if no current group stores it.
+    pub(super) fn queue_delete(&self, decision: &Decision) -> bool {
+        let mut groups = self.groups.lock();
+        let Some(queued) = decision.ledger.and_then(|agent| groups.get_mut(&agent)) else { return false };
+        if queued.len() < MAX_QUEUED_DELETES {
+            queued.insert(decision.transaction);
+        }
+        true
+    }
+
+    /// Deletes the queued decisions at all available groups.
+    pub(super) async fn flush(&self) {
+        let groups: Vec<ParticipantId> =
+            self.groups.lock().iter().filter(|(_, queued)| !queued.is_empty()).map(|(agent, _)| *agent).collect();
+        let deletions: Vec<_> = groups.into_iter().map(|agent| self.delete_queued(agent)).collect();
+        join_all(deletions).await;
+    }
+
+    async fn delete_queued(&self, agent: ParticipantId) {
+        loop {
+            let batch: Vec<TransactionId> =
+                self.groups.lock().get(&agent).into_iter().flatten().take(DELETE_BATCH_SIZE).copied().collect();
+            let Some(site) = self.site(agent).ok().filter(|_| !batch.is_empty()) else { return };
+            // After a failure, the decisions stay queued for the next round.
+            let Ok(Ok(())) = timeout(REQUEST_TIMEOUT, decisions::delete(&*site, &batch)).await else { return };
+            if let Some(queued) = self.groups.lock().get_mut(&agent) {
+                queued.retain(|id| batch.binary_search(id).is_err());
+            }
+            if batch.len() < DELETE_BATCH_SIZE {
+                return;
+            }
+        }
+    }
+
+    /// Preserves the decisions of the groups that a catalog change drops, by writing to its branch at the home site.
+    ///
+    /// # Errors
+    /// `NotSupported` if the change turns a default group into an ordinary one, or the reverse.
+    pub(crate) async fn preserve(&self, before: &Catalog, after: &Catalog, home: &dyn Branch) -> Result<()> {
+        let (old, new) = (default_groups(before), default_groups(after));
+        let mut changed = (&old ^ &new).into_iter().map(|agent| SiteId(agent.0));
+        if let Some(group) = changed.find(|id| before.is_group(*id) && after.is_group(*id)) {
+            let name = after.site_name(group);
+            return Err(Error::unsupported(format!("cannot add or drop option \"default_for\" of site \"{name}\""))
+                .detail("A default replica group stores commit decisions.")
+                .hint("Create another group, and move the fragments there."));
+        }
+        let dropped = &old - &new;
+        let requests: Vec<_> = dropped.iter().map(|agent| self.needed_decisions(*agent)).collect();
+        let results = join_all(requests).await;
+        for (agent, needed) in dropped.into_iter().zip(results) {
+            match needed {
+                Some(needed) => needed.iter().try_for_each(|decision| log::write(home, decision))?,
+                None => persist::write(home, &loss_key(agent), LOSS_FORMAT, &true)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns an agent's decisions that may still have a prepared branch, or `None` if the agent is unavailable.
+    async fn needed_decisions(&self, agent: ParticipantId) -> Option<Vec<Decision>> {
+        let site = self.site(agent).ok()?;
+        let unused = TransactionId { cluster: self.cluster, coordinator: self.term.me(), sequence: 0 };
+        // A lookup succeeds only if the group has a quorum, so no earlier commit is stuck in its log.
+        timeout(REQUEST_TIMEOUT, decisions::find(&*site, unused)).await.ok()?.ok()?;
+        let mut stored = timeout(REQUEST_TIMEOUT, decisions::list(&*site)).await.ok()?.ok()?;
+        let participants: BTreeSet<ParticipantId> = stored.iter().flat_map(|d| d.prepared.clone()).collect();
+        for participant in participants {
+            let Some(site) = self.sites.of_participant(participant) else { continue };
+            let Ok(Ok(names)) = timeout(REQUEST_TIMEOUT, site.in_doubt()).await else { continue };
+            let prepared: BTreeSet<Gid> = names.iter().filter_map(|name| name.as_str().parse().ok()).collect();
+            for decision in &mut stored {
+                if !prepared.contains(&decision.transaction.branch(participant, decision.ledger)) {
+                    decision.prepared.retain(|p| *p != participant);
+                }
+            }
+        }
+        stored.retain(|decision| !decision.prepared.is_empty());
+        Some(stored)
+    }
+}
+
+fn default_groups(catalog: &Catalog) -> BTreeSet<ParticipantId> {
+    catalog.default_groups().map(|group| ParticipantId(group.id.0)).collect()
+}
+
+/// Returns the key of the record that a dropped group's decisions are lost.
+fn loss_key(agent: ParticipantId) -> Vec<u8> {
+    format!("lost_decisions/{agent}").into_bytes()
+}
+
+async fn run_cleanup(agents: Weak<Agents>) {
+    loop {
+        sleep(CLEANUP_INTERVAL).await;
+        let Some(agents) = agents.upgrade() else { return };
+        tokio::select! {
+            () = agents.flush() => {}
+            () = agents.term.ended() => return,
+        }
+    }
+}

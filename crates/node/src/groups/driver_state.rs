@@ -1,0 +1,339 @@
+//! The mutable state of a replica group's driver: the protocol, the batches and the status of the members.
+//!
+//! Entries are queued until a voter (a member that counts toward the quorum) is idle, and are then logged together as
+//! one batch.
+//!
+//! Invariants:
+//!
+//! - Entries are logged in queue order.
+//! - Batches stay in memory until they are committed.
+//! - A member applies a batch only after the leader has locally committed it and all earlier batches, so a follower is
+//!   never ahead of the leader.
+
+use super::entry::{Batch, Entry, Header, HeaderExtension, LogPin, TransactionWork};
+use super::member::Member;
+use super::store::MAX_TRANSFER_BYTES;
+use atoll_model::{Error, Result, SiteId};
+use atoll_ports::site::PreparedName;
+use atoll_protocol::group::{self, Index, MemberRole, Progress};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// Size in bytes at which a batch is full.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+/// Maximum number of bytes of committed batches kept in memory for lagging members.
+const MAX_CACHED_BYTES: u64 = 64 << 20;
+/// Number of batches that a member can apply in negligible time.
+const NEGLIGIBLE_LAG: Index = 512;
+/// Fixed cost of a batch in bytes, added to its size.
+const BATCH_OVERHEAD_BYTES: u64 = 64;
+
+/// The driver's mutable state.
+pub(super) struct DriverState {
+    pub(super) log: group::Driver,
+    pub(super) members: BTreeMap<SiteId, MemberState>,
+    /// The current or incoming leader.
+    pub(super) leader_state: Option<LeaderState>,
+    /// Unresolved prepared transactions in the log, with the index of their batch.
+    pub(super) in_doubt: BTreeMap<PreparedName, (Index, Arc<TransactionWork>)>,
+    /// Number of callers that have paused the creation of batches.
+    pub(super) pauses: usize,
+    /// A member that has committed transactions that are missing from the log.
+    pub(super) conflict: Option<SiteId>,
+    /// The name of the member that has promised a later epoch to another driver, which fences this driver.
+    pub(super) fenced_by: Option<String>,
+    queue: VecDeque<Proposal>,
+    /// The pins of transactions that have logged parts. Dropped pins are removed with the next batch.
+    pins: Vec<Weak<Index>>,
+    /// Recent batches, each with the byte offset at which it starts.
+    recent_batches: VecDeque<(u64, Batch)>,
+    /// Total bytes of this epoch's batches.
+    written_bytes: u64,
+    /// A sample of batch indexes, each with the byte offset at which it ends. Used to bound the log size.
+    size_samples: VecDeque<(u64, Index)>,
+    commit_waiters: VecDeque<(Index, oneshot::Sender<Index>)>,
+    /// For each batch, the number of entries that the leader has not finished committing locally.
+    pending_on_leader: BTreeMap<Index, usize>,
+}
+
+/// The driver's state for one member, apart from its log position.
+pub(super) struct MemberState {
+    pub(super) member: Arc<Member>,
+    /// Cancelled when the member stops following the log.
+    pub(super) session: CancellationToken,
+    /// Index of the last batch applied to the member's rows.
+    pub(super) applied: Index,
+    /// The error that prevents the member from replicating or applying the log.
+    pub(super) problem: Option<Error>,
+    /// Time at which the last successful probe was sent.
+    pub(super) last_probe_sent: Option<Instant>,
+    /// Time by which the next probe is later than the group's failure timeout requires.
+    pub(super) probe_delay: Duration,
+    pub(super) latency: Option<Duration>,
+    pub(super) up_since: Option<Instant>,
+    pub(super) crashes: u32,
+    /// The member's last known statement size limit.
+    pub(super) statement_limit: Option<usize>,
+}
+
+/// One member's period as leader.
+#[derive(Clone)]
+pub(super) struct LeaderState {
+    pub(super) member: SiteId,
+    pub(super) ended: CancellationToken,
+}
+
+/// An entry or a part that waits for its batch, or a request for a batch without either.
+struct Proposal {
+    entry: Option<Entry>,
+    bytes: Vec<u8>,
+    has_ddl: bool,
+    commit_sender: oneshot::Sender<Index>,
+}
+
+impl Proposal {
+    fn is_part(&self) -> bool {
+        self.entry.is_none() && !self.bytes.is_empty()
+    }
+
+    fn needs_own_batch(&self) -> bool {
+        self.has_ddl || self.is_part()
+    }
+}
+
+impl DriverState {
+    pub(super) fn new(log: group::Driver, members: Vec<Arc<Member>>, stopped: &CancellationToken) -> Self {
+        DriverState {
+            log,
+            members: members.into_iter().map(|member| (member.id(), MemberState::new(member, stopped))).collect(),
+            leader_state: None,
+            in_doubt: BTreeMap::new(),
+            pauses: 0,
+            conflict: None,
+            fenced_by: None,
+            queue: VecDeque::new(),
+            pins: vec![],
+            recent_batches: VecDeque::new(),
+            written_bytes: 0,
+            size_samples: VecDeque::new(),
+            commit_waiters: VecDeque::new(),
+            pending_on_leader: BTreeMap::new(),
+        }
+    }
+
+    /// Queues an encoded entry, a part (bytes without an entry), or a request for a batch (neither).
+    pub(super) fn enqueue(&mut self, entry: Option<Entry>, bytes: Vec<u8>, commit_sender: oneshot::Sender<Index>) {
+        let has_ddl = entry.as_ref().is_some_and(Entry::has_ddl);
+        self.queue.push_back(Proposal { entry, bytes, has_ddl, commit_sender });
+    }
+
+    /// Records that the leader has finished one entry of a batch. Returns true if it was the last.
+    pub(super) fn finish_on_leader(&mut self, index: Index) -> bool {
+        let remaining = self.pending_on_leader.entry(index).or_insert(1);
+        *remaining -= 1;
+        *remaining == 0 && self.pending_on_leader.remove(&index).is_some()
+    }
+
+    pub(super) fn pin_log(&mut self) -> LogPin {
+        let pin = Arc::new(self.log.last());
+        self.pins.push(Arc::downgrade(&pin));
+        pin
+    }
+
+    /// Returns the state of one of the driver's members.
+    pub(super) fn member_mut(&mut self, member: SiteId) -> &mut MemberState {
+        self.members.get_mut(&member).expect("a member's state is added before its tasks start, and is never removed")
+    }
+
+    /// Returns the members whose protocol state satisfies `predicate`.
+    pub(super) fn members_where(&self, predicate: fn(&Progress) -> bool) -> impl Iterator<Item = &MemberState> {
+        self.members
+            .values()
+            .filter(move |member_state| self.log.progress(member_state.member.id()).is_some_and(predicate))
+    }
+
+    /// Returns true if the member responds, but its data is lost or stale and its rebuild has not started.
+    pub(super) fn lacks_data(&self, member: SiteId) -> bool {
+        self.log.progress(member).is_some_and(Progress::lacks_data)
+    }
+
+    /// Returns the current or incoming leader.
+    pub(super) fn leader(&self) -> Option<SiteId> {
+        self.leader_state
+            .as_ref()
+            .filter(|leadership| !leadership.ended.is_cancelled())
+            .map(|leadership| leadership.member)
+    }
+
+    /// Returns the index of the last batch that members may apply.
+    pub(super) fn apply_limit(&self) -> Index {
+        self.pending_on_leader.keys().next().map_or(Index::MAX, |index| index - 1).min(self.log.committed())
+    }
+
+    /// Returns true if an idle member should start a new batch.
+    pub(super) fn is_batch_due(&self, member: SiteId) -> bool {
+        !self.queue.is_empty() && self.pauses == 0 && self.log.progress(member).is_some_and(Progress::votes)
+    }
+
+    /// Creates a batch from the queued proposals.
+    pub(super) fn create_batch(&mut self, max_log_bytes: u64) -> Result<()> {
+        let (mut count, mut bytes) = (0, 0);
+        for (position, proposal) in self.queue.iter().enumerate() {
+            if position > 0
+                && (bytes >= MAX_BATCH_BYTES || proposal.needs_own_batch() || self.queue[0].needs_own_batch())
+            {
+                break;
+            }
+            (count, bytes) = (position + 1, bytes + proposal.bytes.len());
+        }
+        let Some(index) = (count > 0).then(|| self.log.propose()).flatten() else { return Ok(()) };
+        let proposals: Vec<Proposal> = self.queue.drain(..count).collect();
+        proposals
+            .iter()
+            .filter_map(|proposal| proposal.entry.as_ref())
+            .for_each(|entry| self.track_in_doubt(index, entry));
+        self.pins.retain(|pin| pin.strong_count() > 0);
+        let header = self.header(index, &proposals[0]);
+        let batch = Batch::new(index, &header, proposals.iter().map(|proposal| proposal.bytes.as_slice()))?;
+        self.pending_on_leader.insert(index, count);
+        self.commit_waiters.extend(proposals.into_iter().map(|proposal| (index, proposal.commit_sender)));
+        let start_offset = self.written_bytes;
+        self.written_bytes += batch.body.len() as u64 + BATCH_OVERHEAD_BYTES;
+        self.recent_batches.push_back((start_offset, batch));
+        self.limit_log_size(index, max_log_bytes);
+        Ok(())
+    }
+
+    fn header(&self, index: Index, first: &Proposal) -> Header {
+        let resolved_through = self.in_doubt.values().map(|(prepared, _)| prepared - 1).min().unwrap_or(index);
+        let prepared_parts = self.in_doubt.values().filter_map(|(_, work)| Some(work.first_part()? - 1));
+        let pinned = self.pins.iter().filter_map(|pin| pin.upgrade().as_deref().copied()).chain(prepared_parts).min();
+        let is_part = first.is_part();
+        Header {
+            epoch: self.log.epoch(),
+            leader: self.leader_state.as_ref().map(|leadership| leadership.member),
+            checkpoint: resolved_through.min(pinned.unwrap_or(index)),
+            has_ddl: first.has_ddl,
+            extension: (is_part || pinned.is_some()).then_some(HeaderExtension { resolved_through, is_part }),
+        }
+    }
+
+    /// Returns true if the members retain parts that a further batch would let them trim.
+    pub(super) fn has_obsolete_parts(&self) -> bool {
+        self.queue.is_empty() && self.pins.iter().any(|pin| pin.strong_count() == 0)
+    }
+
+    /// Updates the set of in-doubt transactions for a log entry.
+    pub(super) fn track_in_doubt(&mut self, index: Index, entry: &Entry) {
+        match entry {
+            Entry::Prepare(name, work) => drop(self.in_doubt.insert(name.clone(), (index, work.clone()))),
+            Entry::Commit { resolves: Some(name), .. } | Entry::Abort(name) => drop(self.in_doubt.remove(name)),
+            Entry::Commit { resolves: None, .. } => {}
+        }
+    }
+
+    fn limit_log_size(&mut self, last: Index, max_log_bytes: u64) {
+        if self.size_samples.back().is_none_or(|(bytes, _)| self.written_bytes - bytes > max_log_bytes / 16) {
+            self.size_samples.push_back((self.written_bytes, last));
+        }
+        // Do not expire the log while a member is being rebuilt. Otherwise that member would fall behind the retained
+        // log and need another rebuild.
+        let is_being_rebuilt = |p: &Progress| p.is_rebuilding() || p.follows() && p.role == MemberRole::Learner;
+        let has_rebuilding_member = self.members_where(is_being_rebuilt).next().is_some();
+        while let Some((_, index)) =
+            self.size_samples.pop_front_if(|(bytes, _)| self.written_bytes - *bytes > max_log_bytes)
+        {
+            if !has_rebuilding_member {
+                self.log.expire(index);
+            }
+        }
+    }
+
+    /// Returns the batches from `first` to `last`, limited to about [`MAX_TRANSFER_BYTES`] bytes. Returns `None` if
+    /// `first` is not in memory.
+    pub(super) fn recent_batches(&self, first: Index, last: Index) -> Option<Vec<Batch>> {
+        let mut bytes = 0;
+        let fits = |batch: &&Batch| {
+            let previous_bytes = bytes;
+            bytes += batch.body.len();
+            batch.index <= last && previous_bytes < MAX_TRANSFER_BYTES
+        };
+        Some(
+            self.recent_batches
+                .range(self.cache_position(first)?..)
+                .map(|(_, batch)| batch)
+                .take_while(fits)
+                .cloned()
+                .collect(),
+        )
+    }
+
+    fn cache_position(&self, index: Index) -> Option<usize> {
+        let position = usize::try_from(index.checked_sub(self.recent_batches.front()?.1.index)?).ok()?;
+        (position < self.recent_batches.len()).then_some(position)
+    }
+
+    /// Returns the number of batches by which a member lags behind the most advanced voter, or 0 if the lag is
+    /// negligible.
+    pub(super) fn lag(&self, member_state: &MemberState) -> Index {
+        let voters = self.members_where(Progress::votes).filter(|other| other.problem.is_none());
+        let Some(most_advanced) = voters.max_by_key(|other| other.applied) else { return 0 };
+        let (batches, bytes) = (
+            most_advanced.applied.saturating_sub(member_state.applied),
+            self.backlog(member_state).saturating_sub(self.backlog(most_advanced)),
+        );
+        if batches <= NEGLIGIBLE_LAG && bytes <= MAX_BATCH_BYTES as u64 { 0 } else { batches }
+    }
+
+    /// Returns the number of bytes in memory that a member has not applied yet.
+    pub(super) fn backlog(&self, member_state: &MemberState) -> u64 {
+        let first = self.recent_batches.front().map_or(0, |(_, batch)| batch.index);
+        let next = self.cache_position(first.max(member_state.applied + 1));
+        next.map_or(0, |position| self.written_bytes - self.recent_batches[position].0)
+    }
+
+    /// Notifies the proposers of committed batches, and evicts batches that are no longer needed in memory.
+    pub(super) fn complete_committed(&mut self) {
+        let committed = self.log.committed();
+        while let Some((index, waiter)) = self.commit_waiters.pop_front_if(|(index, _)| *index <= committed) {
+            // The proposer waits for as long as the driver runs, so a failed send can be ignored.
+            let _ = waiter.send(index);
+        }
+        let applied = self.members_where(Progress::follows).map(|member_state| member_state.applied).min().unwrap_or(0);
+        let written = self.written_bytes;
+        let is_evictable = |(start_offset, batch): &mut (u64, Batch)| {
+            batch.index <= committed
+                && (batch.index <= applied || written - *start_offset > MAX_CACHED_BYTES + batch.body.len() as u64)
+        };
+        while self.recent_batches.pop_front_if(is_evictable).is_some() {}
+    }
+}
+
+impl MemberState {
+    pub(super) fn new(member: Arc<Member>, stopped: &CancellationToken) -> Self {
+        MemberState {
+            member,
+            session: stopped.child_token(),
+            applied: 0,
+            problem: None,
+            last_probe_sent: None,
+            probe_delay: Duration::ZERO,
+            latency: None,
+            up_since: None,
+            crashes: 0,
+            statement_limit: None,
+        }
+    }
+
+    /// Returns true if the member has recently responded to a probe and has no known problem.
+    pub(super) fn is_healthy(&self, probe_timeout: Duration) -> bool {
+        let has_responded = self.last_probe_sent.is_some_and(|sent| {
+            sent.elapsed() < probe_timeout + self.probe_delay + 2 * self.latency.unwrap_or_default()
+        });
+        has_responded && self.problem.is_none() && !self.member.site.is_down()
+    }
+}

@@ -1,0 +1,159 @@
+//! The record of a transaction's operations and locks at a replica group, from which its log entry is made.
+//!
+//! Only the end of the record stays in memory. The rest is logged in parts while the transaction runs.
+//!
+//! Invariants: an entry refers only to parts that are committed in the log. The log is pinned from before the first
+//! part until the transaction has ended, so every member that applies the entry still has the parts.
+
+use super::entry::{Extent, Image, Lock, LogPin, Op, Part, TransactionWork};
+use super::footprint::Footprint;
+use super::leader::MemberHandle;
+use atoll_model::{Error, ErrorKind, FragmentId, Result, Value};
+use atoll_ports::site::LockMode;
+use atoll_protocol::group::Index;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use std::sync::Arc;
+
+/// Size in memory at which the end of a record is logged as a part.
+const PART_BYTES: usize = 2 << 20;
+/// Maximum size of a record's row images during a rolling upgrade, in which the log cannot have parts.
+const MAX_UNDIVIDED_BYTES: usize = 256 << 20;
+/// Number of hashes in a footprint beyond which it lists only fragments.
+const MAX_FOOTPRINT: usize = 1 << 21;
+
+/// Resolves to the index of a part's batch once that batch is committed.
+pub(super) type PartIndex = Shared<BoxFuture<'static, Result<Index>>>;
+
+/// What a transaction has done so far.
+#[derive(Default)]
+pub(super) struct Record {
+    parts: Vec<(PartIndex, Extent)>,
+    pin: Option<LogPin>,
+    /// The operations and locks after the last part.
+    tail: Part,
+    /// The size of the tail's operations, and of its locks.
+    op_bytes: usize,
+    lock_bytes: usize,
+    footprint: Footprint,
+}
+
+/// The length of a record, to which it can be cut back.
+#[derive(Clone, Copy)]
+pub(super) struct RecordLength {
+    parts: usize,
+    tail: Extent,
+    op_bytes: usize,
+    lock_bytes: usize,
+    footprint: usize,
+}
+
+impl Record {
+    pub(super) fn add_op(&mut self, op: Op) {
+        self.op_bytes += match &op {
+            Op::Write(_, images) => images.iter().map(Image::size).sum(),
+            Op::Define { table, .. } => table.len(),
+            _ => 0,
+        };
+        self.tail.ops.push(op);
+    }
+
+    pub(super) fn add_lock(&mut self, lock: Lock) {
+        self.lock_bytes += match &lock {
+            Lock::Rows(_, keys, _) => keys.iter().flatten().map(Value::size).sum::<usize>(),
+            Lock::Value(_, _, values, _) => values.iter().map(Value::size).sum(),
+        };
+        self.tail.locks.push(lock);
+    }
+
+    /// Records an operation on a whole fragment in the footprint.
+    pub(super) fn claim_fragment(&mut self, fragment: FragmentId) {
+        self.footprint.add_fragment(fragment, LockMode::Exclusive);
+    }
+
+    /// Records that rows of a fragment are locked. Returns the footprint if the caller must list them in it.
+    pub(super) fn claim_rows(&mut self, leader: &MemberHandle, fragment: FragmentId) -> Option<&mut Footprint> {
+        if leader.is_resident || (self.footprint.len() >= MAX_FOOTPRINT && leader.driver.setup.is_upgraded()) {
+            self.footprint.add_unlisted(fragment);
+            return None;
+        }
+        self.footprint.add_fragment(fragment, LockMode::Shared);
+        Some(&mut self.footprint)
+    }
+
+    /// Starts to log the tail if it is full. Returns the previous part, which the caller must await to bound memory.
+    ///
+    /// # Errors
+    /// `ProgramLimit` if the record is too large for a log without parts.
+    pub(super) fn spill(&mut self, leader: &MemberHandle) -> Result<Option<PartIndex>> {
+        if self.op_bytes + self.lock_bytes < PART_BYTES {
+            return Ok(None);
+        }
+        if !leader.driver.setup.is_upgraded() {
+            return if self.op_bytes > MAX_UNDIVIDED_BYTES { Err(too_large_error(leader)) } else { Ok(None) };
+        }
+        self.pin.get_or_insert_with(|| leader.driver.pin_log());
+        let previous = self.parts.last().map(|(index, _)| index.clone());
+        let (extent, part, leader) = (self.tail.extent(), std::mem::take(&mut self.tail), leader.clone());
+        let task = tokio::spawn(leader.log_part(part));
+        let index = task.map(|logged| logged.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()))));
+        self.parts.push((index.boxed().shared(), extent));
+        (self.op_bytes, self.lock_bytes) = (0, 0);
+        Ok(previous)
+    }
+
+    pub(super) fn length(&self) -> RecordLength {
+        RecordLength {
+            parts: self.parts.len(),
+            tail: self.tail.extent(),
+            op_bytes: self.op_bytes,
+            lock_bytes: self.lock_bytes,
+            footprint: self.footprint.len(),
+        }
+    }
+
+    pub(super) fn truncate(&mut self, length: RecordLength) {
+        self.footprint.truncate(length.footprint);
+        let Some((_, extent)) = self.parts.get_mut(length.parts) else {
+            self.tail.truncate(length.tail);
+            (self.op_bytes, self.lock_bytes) = (length.op_bytes, length.lock_bytes);
+            return;
+        };
+        // The tail of that time has become this part.
+        *extent = length.tail;
+        self.parts.truncate(length.parts + usize::from(length.tail != Extent::default()));
+        (self.tail, self.op_bytes, self.lock_bytes) = (Part::default(), 0, 0);
+    }
+
+    /// Returns the approximate size of the record in bytes.
+    pub(super) fn size(&self) -> u64 {
+        (self.parts.len() * PART_BYTES + self.op_bytes) as u64
+    }
+
+    pub(super) fn has_ops(&self) -> bool {
+        !self.tail.ops.is_empty() || self.parts.iter().any(|(_, extent)| extent.ops > 0)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.parts.is_empty() && self.tail.extent() == Extent::default()
+    }
+
+    /// Waits until all parts are logged, and returns the contents of the transaction's entry.
+    pub(super) async fn finish(self) -> Result<TransactionWork> {
+        let Record { parts, pin, tail, footprint, .. } = self;
+        let mut ops = Vec::with_capacity(parts.len() + tail.ops.len());
+        for (index, extent) in parts {
+            ops.push(Op::Part(index.await?, extent));
+        }
+        ops.extend(tail.ops);
+        Ok(TransactionWork { ops: Arc::new(ops), locks: tail.locks, footprint, _pin: pin })
+    }
+}
+
+fn too_large_error(leader: &MemberHandle) -> Error {
+    let (limit_mib, group) = (MAX_UNDIVIDED_BYTES >> 20, leader.driver.name());
+    let message = format!("a transaction cannot write more than {limit_mib} MiB to replica group \"{group}\"");
+    Error::new(ErrorKind::ProgramLimit, message)
+        .detail("The limit applies until all nodes are upgraded.")
+        .hint("Split the work into several transactions, as atoll load does.")
+}

@@ -1,0 +1,230 @@
+//! A group on its host, which hands it over when another member should lead or another node should host it.
+//!
+//! Invariants: the coordinator learns of a release only after the group has stopped here. Only a shutdown or an
+//! operator's election ends open transactions.
+
+use super::{GroupHosts, placement};
+use crate::groups::{DriverContext, GroupSite, Handover, Leadership, Urgency, cannot_lead};
+use crate::term::NodeRequest;
+use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId};
+use atoll_ports::group::GroupElection;
+use atoll_ports::site::Site as _;
+use atoll_protocol::Backoff;
+use atoll_protocol::hosts::{Assignment, Assignments, HostRequest, Release};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Interval between checks for whether the group should move.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// An optional handover is not attempted while a transaction stays open for longer than this.
+const SHORT_TRANSACTION: Duration = Duration::from_secs(3);
+/// The shortest time that an optional handover waits for open transactions.
+const MIN_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Backoff after an abandoned handover, which has delayed transactions for nothing.
+const HANDOVER_BACKOFF: Backoff =
+    Backoff { initial_delay: Duration::from_secs(1), max_delay: Duration::from_secs(300) };
+/// Delay before a request to the coordinator is repeated, or a successor is looked for again.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Time that a leaving host waits for a member on another node to catch up.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time that a handover waits for the next assignment. The release is reported for as long as necessary.
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A group that runs on this node.
+pub(super) struct HostedGroup {
+    pub(super) site: Arc<GroupSite>,
+    /// The generation of the assignment, or `None` if groups do not move between nodes.
+    generation: Option<u32>,
+    /// See [`Assignment::overruled`].
+    overruled: Mutex<Option<SiteId>>,
+    /// Held exclusively during a handover, and shared by repairs, which a handover would interrupt.
+    pub(super) handover_lock: tokio::sync::RwLock<()>,
+}
+
+/// A change that brings a group closer to where it should be.
+#[derive(Clone, Copy)]
+enum Move {
+    /// Another member leads under the same driver.
+    Leader(SiteId),
+    /// Another node hosts the group. Its own member leads, if it has one.
+    Host(NodeId),
+}
+
+impl HostedGroup {
+    pub(super) fn new(definition: &Definition, assignment: Option<Assignment>) -> Arc<HostedGroup> {
+        Arc::new(HostedGroup {
+            site: GroupSite::new(definition),
+            generation: assignment.map(|assignment| assignment.generation),
+            overruled: Mutex::new(assignment.and_then(|assignment| assignment.overruled)),
+            handover_lock: tokio::sync::RwLock::default(),
+        })
+    }
+
+    pub(super) fn apply_catalog(&self, node: &DriverContext, catalog: &Arc<Catalog>) {
+        self.site.apply_catalog(node, self.generation.unwrap_or(node.me.number), catalog);
+    }
+
+    /// Runs an election, and waits until the winner leads.
+    pub(super) async fn elect(&self, hosts: &Arc<GroupHosts>, policy: Option<&str>) -> Result<GroupElection> {
+        let _guard = self.handover_lock.write().await;
+        let (nominee, mut election) = self.site.nominate(policy).await?;
+        let catalog = hosts.catalog()?;
+        *self.overruled.lock() =
+            catalog.storage_sites(self.site.id()).first().copied().filter(|first| *first != nominee);
+        if election.previous_leader.as_ref() == Some(&election.leader) {
+            return Ok(election);
+        }
+        let state = Handover::of(&self.site).leadership().filter(|state| !state.is_rebuilding);
+        let host = state.zip(placement::node_of(&catalog, nominee));
+        let step = host.and_then(|(state, node)| move_to_host(hosts, &state, node)).unwrap_or(Move::Leader(nominee));
+        self.perform(hosts, step, Urgency::Forced).await;
+        let leader = match step {
+            Move::Leader(_) => Some(self.site.leader_name().await?),
+            Move::Host(_) => wait_for_leader(hosts, self.site.id()).await,
+        };
+        match leader {
+            Some(leader) if leader == election.leader || !election.policy.starts_with("member:") => {
+                election.leader = leader;
+                Ok(election)
+            }
+            _ => Err(cannot_lead(&election.leader)),
+        }
+    }
+
+    fn next_move(&self, hosts: &GroupHosts, urgency: Urgency) -> Option<Move> {
+        let state = Handover::of(&self.site).leadership()?;
+        if state.is_rebuilding && urgency != Urgency::Forced {
+            return None;
+        }
+        let (catalog, available) = (hosts.catalog().ok()?, available_nodes(hosts));
+        let node_of = |member| placement::node_of(&catalog, member);
+        if node_of(state.leader).is_none() {
+            return move_to_host(hosts, &state, placement::external_host(&catalog, self.site.id(), &available)?);
+        }
+        let is_available = |member| node_of(member).is_some_and(|node| available.contains(&node));
+        let leader = placement::choose_leader(&state, *self.overruled.lock(), is_available)?;
+        move_to_host(hosts, &state, node_of(leader)?).or((leader != state.leader).then_some(Move::Leader(leader)))
+    }
+
+    /// Returns false if the move was abandoned.
+    async fn perform(&self, hosts: &Arc<GroupHosts>, step: Move, urgency: Urgency) -> bool {
+        let successor = match step {
+            Move::Leader(member) => return Handover::of(&self.site).transfer(member, urgency).await,
+            Move::Host(node) => node,
+        };
+        let Some((generation, term)) = self.generation.zip(hosts.assigning_term()) else { return false };
+        // The view may list a node that is still starting, or has just begun to shut down.
+        let accepts = term.call::<bool>(successor, &NodeRequest::Hosts(HostRequest::Offer)).await.unwrap_or(false);
+        if !accepts || !Handover::of(&self.site).release(urgency).await {
+            return false;
+        }
+        let overruled = *self.overruled.lock();
+        let release = Release { group: self.site.id(), generation, successor, overruled };
+        let _ = timeout(ASSIGNMENT_TIMEOUT, tokio::spawn(report(hosts.clone(), release))).await;
+        true
+    }
+}
+
+/// Returns the nodes that accept groups.
+pub(super) fn available_nodes(hosts: &GroupHosts) -> Vec<NodeId> {
+    let view = hosts.assigning_term().map(|term| term.watch_view().borrow().clone());
+    view.map(|view| placement::nodes(&view).available()).unwrap_or_default()
+}
+
+/// Returns the move to `node`, if that is another node and can take the group.
+fn move_to_host(hosts: &GroupHosts, state: &Leadership, node: NodeId) -> Option<Move> {
+    let is_other = hosts.assigning_term()?.me().node != node;
+    (is_other && state.can_reopen && available_nodes(hosts).contains(&node)).then_some(Move::Host(node))
+}
+
+/// Reports a release to the coordinator until the group is reassigned.
+async fn report(hosts: Arc<GroupHosts>, release: Release) {
+    let Some(term) = hosts.assigning_term() else { return };
+    let request = NodeRequest::Hosts(HostRequest::Release(release));
+    let is_pending = || {
+        let is_assigned = hosts.assignment(release.group).is_some_and(|known| known.generation == release.generation);
+        is_assigned && !*hosts.is_closed.lock()
+    };
+    while is_pending() {
+        match term.call_coordinator::<Assignments>(&request).await {
+            Ok(assignments) => hosts.apply_assignments(assignments),
+            Err(error) => tracing::debug!(%error, "could not report the release of a replica group; retrying"),
+        }
+        if is_pending() {
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Returns the name of a group's leader on its new host.
+async fn wait_for_leader(hosts: &Arc<GroupHosts>, group: SiteId) -> Option<String> {
+    let deadline = Instant::now() + ASSIGNMENT_TIMEOUT;
+    loop {
+        let leader = hosts.info(group).await?.leader;
+        if leader.is_some() || Instant::now() >= deadline {
+            return leader;
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Moves the group to its preferred leader when that fails no transaction. Runs until the group stops.
+pub(super) async fn run(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>) {
+    let mut failures = 0_u32;
+    let mut delay = CHECK_INTERVAL;
+    while timeout(delay, group.site.stopped()).await.is_err() {
+        delay = CHECK_INTERVAL;
+        let started_at = Instant::now();
+        if group.next_move(&hosts, Urgency::Optional(MIN_DRAIN_TIMEOUT)).is_none()
+            || !Handover::of(&group.site).wait_for_open_branches(SHORT_TRANSACTION).await
+        {
+            continue;
+        }
+        // Slower transactions take longer to drain.
+        let limit = (MIN_DRAIN_TIMEOUT + 3 * started_at.elapsed()).saturating_mul(failures.saturating_add(1));
+        if let Ok(_guard) = group.handover_lock.try_write()
+            && let Some(step) = group.next_move(&hosts, Urgency::Optional(limit))
+            && !group.perform(&hosts, step, Urgency::Optional(limit)).await
+        {
+            let name = hosts.catalog().map(|catalog| catalog.site_name(group.site.id())).unwrap_or_default();
+            tracing::info!(group = name, "postponed the handover of a busy replica group");
+            failures = failures.saturating_add(1);
+            delay = HANDOVER_BACKOFF.after(failures);
+        }
+    }
+}
+
+/// Hands the group over because this node is shutting down, unless it cannot serve without this node.
+pub(super) async fn leave(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>, limit: Duration) {
+    let id = group.site.id();
+    if !can_serve_elsewhere(&hosts, id) {
+        return;
+    }
+    Handover::of(&group.site).wait_for_open_branches(limit).await;
+    // Wait for another handover, but not for a long repair.
+    let _guard = timeout(SUCCESSOR_TIMEOUT, group.handover_lock.write()).await;
+    let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
+    while !group.site.is_stopped() && can_serve_elsewhere(&hosts, id) && Instant::now() < deadline {
+        if let Some(step @ Move::Host(_)) = group.next_move(&hosts, Urgency::Forced)
+            && group.perform(&hosts, step, Urgency::Forced).await
+        {
+            break;
+        }
+        sleep(RETRY_DELAY).await;
+    }
+    if group.site.is_stopped() && can_serve_elsewhere(&hosts, id) {
+        // The next driver may read the log from this node's member, so wait for its first leader.
+        hosts.info(id).await;
+    }
+}
+
+/// Returns true if a group has a commit quorum without the nodes that are down or leaving.
+fn can_serve_elsewhere(hosts: &GroupHosts, group: SiteId) -> bool {
+    let (Ok(catalog), available) = (hosts.catalog(), available_nodes(hosts)) else { return false };
+    let Some(options) = catalog.sites.get(&group).and_then(|site| site.group()) else { return false };
+    let remains = |member: &SiteId| placement::node_of(&catalog, *member).is_none_or(|node| available.contains(&node));
+    let remaining = catalog.storage_sites(group).into_iter().filter(remains).count();
+    !available.is_empty() && remaining >= options.quorum.size(options.members.len())
+}

@@ -1,0 +1,96 @@
+//! The lease under which a node acts as a member of its term. A majority of the voters grants it in an upgraded term,
+//! and the coordinator does so otherwise.
+//!
+//! Invariant: a valid lease proves that the node has been a member without interruption, even if it had expired before.
+
+use super::{Links, RETRY_DELAY};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(150);
+
+/// The number of consecutive checks without a lease after which a node leaves an upgraded term. A pause of the process
+/// counts only once.
+const MAX_FAILED_CHECKS: u32 = 8;
+
+/// Time for the first lease to arrive.
+const FIRST_LEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct Lease {
+    links: Arc<dyn Links>,
+    started_at: Instant,
+    /// The expiry, in microseconds since `started_at`.
+    expiry: AtomicU64,
+    is_surrendered: AtomicBool,
+}
+
+impl Lease {
+    pub(super) fn new(links: Arc<dyn Links>) -> Lease {
+        Lease { links, started_at: Instant::now(), expiry: AtomicU64::new(0), is_surrendered: AtomicBool::new(false) }
+    }
+
+    pub(super) fn now(&self) -> u64 {
+        u64::try_from(self.started_at.elapsed().as_micros()).unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn expiry(&self) -> Instant {
+        self.started_at + Duration::from_micros(self.expiry.load(Ordering::Relaxed))
+    }
+
+    /// Extends the lease to `duration` after the time `since`.
+    pub(super) fn extend(&self, since: u64, duration: Duration) {
+        if !duration.is_zero() {
+            let duration = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+            self.expiry.fetch_max(since.saturating_add(duration), Ordering::Relaxed);
+        }
+    }
+
+    /// Makes the lease invalid for good.
+    pub(super) fn surrender(&self) {
+        self.is_surrendered.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_surrendered(&self) -> bool {
+        self.is_surrendered.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        !self.is_surrendered() && (self.now() < self.expiry.load(Ordering::Relaxed) || self.refresh())
+    }
+
+    /// Applies the latest renewal, and returns true if the lease has not expired.
+    fn refresh(&self) -> bool {
+        let now = self.now();
+        self.extend(now, self.links.remaining_lease());
+        now < self.expiry.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the lease is valid again. Returns false if it is lost.
+    pub(super) async fn wait_for_renewal(&self) -> bool {
+        while self.links.is_upgraded() && !self.is_surrendered() {
+            let _ = timeout(CHECK_INTERVAL, self.links.wait_for_lease()).await;
+            if self.is_valid() {
+                return true;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        false
+    }
+
+    /// Resolves when the node must leave the term. That is never the case for a node that is already leaving.
+    pub(super) async fn wait_until_lost(&self) {
+        let max_failures = if self.links.is_upgraded() { MAX_FAILED_CHECKS } else { 1 };
+        let mut failures = 0;
+        while !self.is_surrendered() {
+            let is_starting = self.started_at.elapsed() < FIRST_LEASE_TIMEOUT;
+            failures = if self.refresh() || is_starting { 0 } else { failures + 1 };
+            if failures >= max_failures || self.links.is_fenced() {
+                return;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+        std::future::pending().await
+    }
+}

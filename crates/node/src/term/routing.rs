@@ -1,0 +1,106 @@
+//! Delivers requests to the active coordinator.
+//!
+//! Invariant: a request that a coordinator may have executed is sent again only if it is repeatable.
+
+use super::wire::{self, NodeRequest};
+use super::{ElectedCoordinator, RETRY_DELAY, RPC_TIMEOUT, Term, term_ended};
+use atoll_model::ErrorKind::{AdminShutdown, CannotConnectNow, CoordinatorChanged, SiteUnavailable};
+use atoll_model::{Error, NodeId, Result};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Time within which a term that is not upgraded ends after the failure of its coordinator.
+const LEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The response to [`NodeRequest::ForCoordinator`]. It is `None` if the request was not executed.
+type Response = Option<Result<Vec<u8>>>;
+
+/// Sends a request to the coordinator, and returns the encoded response.
+pub(super) fn call_coordinator<'a>(
+    term: &'a Term,
+    request: &'a NodeRequest,
+    limit: Duration,
+) -> BoxFuture<'a, Result<Bytes>> {
+    if !term.is_upgraded() {
+        return Box::pin(call_fixed(term, request, limit));
+    }
+    Box::pin(async move {
+        if !request.is_repeatable() {
+            // Wait for a failover that is in progress, since a failed attempt is final.
+            call_coordinator(term, &NodeRequest::Ping, limit).await?;
+        }
+        tokio::select! {
+            biased;
+            () = term.ended() => Err(term_ended()),
+            response = call_active(term, request, limit) => response,
+            () = sleep(limit) => Err(Error::new(SiteUnavailable, "the cluster coordinator did not respond in time")),
+        }
+    })
+}
+
+/// Calls the only coordinator of a term that is not upgraded.
+async fn call_fixed(term: &Term, request: &NodeRequest, limit: Duration) -> Result<Bytes> {
+    if term.has_ended() {
+        return Err(term_ended());
+    }
+    match send(term, term.coordinator_node(), wire::encode_request(term.links.epoch(), request)?, limit).await {
+        Err(error) if matches!(error.kind(), SiteUnavailable | CannotConnectNow) => {
+            // The error may be about a site rather than the coordinator, so wait to see whether the term ends.
+            Err(if timeout(LEASE_TIMEOUT, term.ended()).await.is_ok() { term_ended() } else { error })
+        }
+        response => response,
+    }
+}
+
+async fn call_active(term: &Term, request: &NodeRequest, limit: Duration) -> Result<Bytes> {
+    let (epoch, is_repeatable) = (term.links.epoch(), request.is_repeatable());
+    let wrapped = NodeRequest::ForCoordinator(wire::encode_request(epoch, request)?.to_vec());
+    let message = wire::encode_request(epoch, &wrapped)?;
+    let is_failure =
+        |error: &Error| matches!(error.kind(), SiteUnavailable | CannotConnectNow | AdminShutdown | CoordinatorChanged);
+    loop {
+        let coordinator = term.links.coordinator();
+        let response = tokio::select! {
+            biased;
+            response = send(term, coordinator.node, message.clone(), limit) => response,
+            () = wait_until_unavailable(term, coordinator, is_repeatable) => Err(term_ended()),
+        };
+        match response.and_then(|response| wire::decode::<Response>(epoch, &response)) {
+            Ok(Some(Err(error))) if is_repeatable && error.kind() == CoordinatorChanged => {}
+            Ok(Some(result)) => return result.map(Bytes::from),
+            Err(error) if !is_failure(&error) => return Err(error),
+            Err(error) if !is_repeatable => return Err(term_ended().detail(error.message())),
+            Ok(None) | Err(_) => {}
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Resolves when it is pointless to wait for a coordinator's response.
+async fn wait_until_unavailable(term: &Term, coordinator: ElectedCoordinator, is_repeatable: bool) {
+    term.links.wait_until_replaced(coordinator.epoch).await;
+    if !is_repeatable {
+        term.wait_for_view(|view| view.members.iter().all(|member| member.node != coordinator.node)).await;
+    }
+}
+
+async fn send(term: &Term, node: NodeId, message: Bytes, limit: Duration) -> Result<Bytes> {
+    if node == term.me.node {
+        return term.local_handler()?.handle_call(node, message).await;
+    }
+    term.links.call(node, message, limit).await
+}
+
+/// Handles [`NodeRequest::ForCoordinator`]. A node that is taking over waits briefly until it is active.
+pub(crate) async fn respond(term: &Term, from: NodeId, request: Vec<u8>) -> Result<Bytes> {
+    let coordinator = term.links.coordinator();
+    let mut response: Response = None;
+    if coordinator.node == term.me.node
+        && matches!(timeout(RPC_TIMEOUT, term.role.wait_until_active(coordinator.epoch)).await, Ok(Some(_)))
+    {
+        response = Some(term.local_handler()?.handle_call(from, request.into()).await.map(|bytes| bytes.to_vec()));
+    }
+    wire::encode(term.links.epoch(), &response)
+}

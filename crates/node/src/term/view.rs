@@ -1,0 +1,48 @@
+//! A node's copy of the view, the list of the term's members.
+//!
+//! Invariant: an incarnation that has ended never becomes a member again.
+
+use atoll_protocol::Incarnation;
+
+/// The members of a term.
+#[derive(Clone, Debug)]
+pub(crate) struct View {
+    /// The members, including those that are still joining, and failed ones until they are fenced.
+    pub(crate) members: Vec<Incarnation>,
+    /// The members that are about to shut down.
+    pub(crate) leaving: Vec<Incarnation>,
+    /// The highest incarnation number that has been in the view. Incarnations join in numeric order.
+    pub(crate) last_number: u32,
+}
+
+impl View {
+    /// Returns true if an incarnation of this or an earlier term has been removed. In an upgraded term, it is then
+    /// fenced and its lease has ended.
+    pub(crate) fn has_ended(&self, incarnation: Incarnation) -> bool {
+        incarnation.number <= self.last_number && !self.members.contains(&incarnation)
+    }
+
+    /// Replaces the members. A new coordinator may still list one that its predecessor has removed.
+    pub(super) fn update(&mut self, mut members: Vec<Incarnation>) {
+        members.retain(|member| !self.has_ended(*member));
+        self.leaving.retain(|member| members.contains(member));
+        self.last_number = members.iter().map(|member| member.number).fold(self.last_number, u32::max);
+        self.members = members;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use atoll_model::NodeId;
+
+    #[test]
+    fn removed_member_does_not_return() {
+        let [a, b, c] = [1, 2, 3].map(|node| Incarnation { node: NodeId(node), number: u32::from(node) });
+        let mut view = View { members: vec![a, b], leaving: vec![b], last_number: 2 };
+        view.update(vec![a]);
+        assert!(view.has_ended(b) && !view.has_ended(a) && !view.has_ended(c));
+        view.update(vec![a, b, c]);
+        assert_eq!((view.members, view.leaving), (vec![a, c], vec![]));
+    }
+}

@@ -1,0 +1,43 @@
+//! Starts a Raft election early if the leader's process has exited.
+//!
+//! Followers reject candidates until the leader's lease has ended, and Raft then waits for a random election timeout,
+//! because the leader may only be slow. That wait is unnecessary if the leader's host refuses connections.
+//!
+//! Invariant: a leader that accepts connections is never replaced sooner than by Raft's own timeout.
+
+use super::peer::Peer;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// Allows for the leader's last heartbeat to have reached the other followers slightly later.
+const LEASE_MARGIN: Duration = Duration::from_millis(15);
+
+/// Delay between the candidacies of successive voters. A later one is needed if an earlier one has a shorter log.
+const CANDIDACY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Watches the leader, whose lease lasts for `lease` after each of its messages.
+pub(super) async fn run(peer: Peer, lease: Duration) {
+    loop {
+        let (heard_at, followed) = (*peer.leader_heard_at.lock(), followed_leader(&peer));
+        let rank = followed.map_or(0, |(_, rank)| rank);
+        let due = heard_at + lease + LEASE_MARGIN + CANDIDACY_INTERVAL * rank;
+        sleep_until(due.max(Instant::now() + CANDIDACY_INTERVAL)).await;
+        let is_silent = || heard_at == *peer.leader_heard_at.lock() && followed == followed_leader(&peer);
+        let Some((leader, _)) = followed else { continue };
+        if is_silent() && peer.refuses_connections(leader).await && is_silent() {
+            tracing::info!(leader, "the leader of the cluster's log has stopped; starting an election");
+            if peer.raft.trigger().elect().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Returns the leader and this node's rank among the other voters, if this node is a voter that follows a leader.
+fn followed_leader(peer: &Peer) -> Option<(u64, u32)> {
+    let metrics = peer.raft.server_metrics().borrow().clone();
+    let leader = metrics.current_leader?;
+    let followers = metrics.membership_config.membership().voter_ids().filter(|voter| *voter != leader);
+    let (_, rank) = followers.zip(0..).find(|(voter, _)| *voter == peer.node_id)?;
+    Some((leader, rank))
+}

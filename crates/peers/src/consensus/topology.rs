@@ -1,0 +1,109 @@
+//! Records this node's zone, and drives [`atoll_protocol::voters`] while this node is the Raft leader.
+//!
+//! Invariant: nothing changes before the cluster is upgraded, because older releases expect every member to vote.
+
+use super::entry::Command;
+use super::members::MAX_PROMOTION_LAG;
+use super::{Consensus, Member};
+use crate::membership::Members;
+use atoll_model::{NodeId, Result};
+use atoll_protocol::voters::{Candidate, Health, next_voters};
+use openraft::ChangeMembers;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Interval between reviews of the voters.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a voter must not have been alive before it is replaced. A quick restart changes nothing.
+const REPLACEMENT_DELAY: Duration = Duration::from_secs(5);
+
+/// Maximum time that a change of voters or the recording of a zone delays other work.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns the key of a node's zone among the replicated values.
+pub(super) fn zone_key(node: NodeId) -> Vec<u8> {
+    format!("zone/{}", node.0).into_bytes()
+}
+
+/// Records this node's zone in the background. If the zone has changed, waits briefly for that, so that no replicas are
+/// placed on a new node before its zone is known.
+pub async fn record_zone(consensus: &Arc<Consensus>, node: NodeId, zone: Option<String>) {
+    let has_changed = consensus.is_upgraded() && consensus.zone(node) != zone;
+    let this = consensus.clone();
+    let recorded = consensus.peer.spawn_while_running(async move {
+        this.peer.wait_until_upgraded().await;
+        while write_zone(&this, node, zone.clone()).await.is_err() {
+            sleep(REVIEW_INTERVAL).await;
+        }
+    });
+    if has_changed && timeout(CHANGE_TIMEOUT, recorded).await.is_err() {
+        tracing::info!("could not record this node's zone yet; retrying");
+    }
+}
+
+async fn write_zone(consensus: &Consensus, node: NodeId, zone: Option<String>) -> Result<()> {
+    consensus.wait_until_caught_up().await?;
+    if consensus.zone(node) != zone {
+        consensus.writes.write(Command::SetZone { node, zone }).await?;
+    }
+    Ok(())
+}
+
+/// Maintains the set of voters and reports it to the failure detector, until the replica stops.
+pub fn maintain_voters(consensus: &Arc<Consensus>, members: Arc<Members>) {
+    let this = consensus.clone();
+    consensus.peer.spawn_while_running(async move {
+        this.peer.wait_until_upgraded().await;
+        let (mut monitors, mut absent_since) = (BTreeSet::new(), BTreeMap::new());
+        loop {
+            sleep(REVIEW_INTERVAL).await;
+            let voters: BTreeSet<NodeId> = this.members().iter().filter(|m| m.voter).map(|m| m.node).collect();
+            if voters != monitors {
+                monitors.clone_from(&voters);
+                members.set_monitors(voters);
+            }
+            absent_since.retain(|node, _| monitors.contains(node) && !members.is_alive(*node));
+            for node in monitors.iter().filter(|node| !members.is_alive(**node)) {
+                absent_since.entry(*node).or_insert_with(Instant::now);
+            }
+            if this.peer.is_leader() {
+                // The replica's maintenance completes a change that is interrupted here.
+                let _ = timeout(CHANGE_TIMEOUT, review_voters(&this, &members, &absent_since)).await;
+            }
+        }
+    });
+}
+
+async fn review_voters(consensus: &Consensus, members: &Members, absent_since: &BTreeMap<NodeId, Instant>) {
+    let _changing = consensus.peer.changing_voters.lock().await;
+    if consensus.peer.raft.server_metrics().borrow().membership_config.membership().get_joint_config().len() > 1 {
+        return;
+    }
+    let Some(voters) = next_voters(&candidates(consensus, members, absent_since)) else { return };
+    let voters: BTreeSet<u64> = voters.iter().map(|node| u64::from(node.0)).collect();
+    match consensus.peer.raft.change_membership(ChangeMembers::ReplaceAllVoters(voters.clone()), true).await {
+        Ok(_) => tracing::info!(?voters, "changed the voters of the cluster"),
+        Err(error) => tracing::debug!(%error, "could not change the voters of the cluster yet"),
+    }
+}
+
+fn candidates(consensus: &Consensus, members: &Members, absent_since: &BTreeMap<NodeId, Instant>) -> Vec<Candidate> {
+    let coordinator = consensus.peer.replica.read(|state| state.head.register).map(|register| register.holder.node);
+    let candidate = |member: Member| Candidate {
+        node: member.node,
+        zone: consensus.zone(member.node),
+        health: if absent_since.get(&member.node).is_some_and(|since| since.elapsed() >= REPLACEMENT_DELAY) {
+            Health::Lost
+        } else if members.is_alive(member.node) && member.lag.is_some_and(|lag| lag <= MAX_PROMOTION_LAG) {
+            Health::Ready
+        } else {
+            Health::Unready
+        },
+        is_voter: member.voter,
+        is_pinned: member.is_leader || coordinator == Some(member.node),
+    };
+    consensus.members().into_iter().map(candidate).collect()
+}

@@ -1,0 +1,35 @@
+//! Detects that the coordinator's process has exited, so that a successor need not wait for the register's lease.
+//!
+//! Invariant: the register is taken over early only after every lease has ended that an older release relied on.
+
+use super::{Coordination, Options};
+use crate::consensus::Registry;
+use atoll_model::NodeId;
+use atoll_protocol::election::holder::Input;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Interval between checks while a renewal of the register is overdue.
+const CHECK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Checks the coordinator whenever its renewal is overdue, until `coordination` is dropped.
+pub(super) async fn run(coordination: Weak<Coordination>, registry: Arc<dyn Registry>, options: Options, me: NodeId) {
+    let (takeover_wait, renewal_interval) = (options.holder().takeover_wait(), options.lease / 3);
+    while coordination.strong_count() > 0 && !registry.allows_early_takeover() {
+        sleep(renewal_interval).await;
+    }
+    sleep(takeover_wait).await;
+    while coordination.strong_count() > 0 {
+        sleep(renewal_interval.saturating_sub(registry.register_age()) + CHECK_INTERVAL).await;
+        let register = *registry.register().borrow();
+        let is_overdue = (renewal_interval..takeover_wait).contains(&registry.register_age());
+        if let Some(register) = register.filter(|register| is_overdue && register.holder.node != me)
+            && registry.voters().contains(&me)
+            && registry.has_stopped(register.holder.node).await
+            && let Some(coordination) = coordination.upgrade()
+        {
+            coordination.step(Input::HolderStopped(register));
+        }
+    }
+}

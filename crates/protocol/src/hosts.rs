@@ -1,0 +1,219 @@
+//! Assigns each replica group to its *host*, the node that runs the group's driver.
+//!
+//! A host serves reads from the leader without asking the other members. Two hosts at once could therefore return stale
+//! rows, although the members would accept the commits of only one.
+//!
+//! Invariants: a group is reassigned only after its host has released that assignment or has ended. Each assignment of
+//! a group has a higher generation than the earlier ones, and than the number of its host.
+
+use crate::Incarnation;
+use atoll_model::{NodeId, SiteId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// One node's period as the host of a group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Assignment {
+    /// The host.
+    pub host: Incarnation,
+    /// Orders the assignments of a group, and the epochs of their drivers.
+    pub generation: u32,
+    /// True if the previous host ended without releasing the group.
+    pub is_failover: bool,
+    /// The preferred leader, if an operator has elected another member instead.
+    pub overruled: Option<SiteId>,
+}
+
+/// A host's report that it has stopped serving a group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Release {
+    /// The group.
+    pub group: SiteId,
+    /// The generation of the released assignment.
+    pub generation: u32,
+    /// The node that should be the next host.
+    pub successor: NodeId,
+    /// The value of [`Assignment::overruled`] for the successor.
+    pub overruled: Option<SiteId>,
+}
+
+/// The nodes of a term.
+#[derive(Clone, Copy, Debug)]
+pub struct Nodes<'a> {
+    /// The incarnations that may hold a lease.
+    pub members: &'a [Incarnation],
+    /// The members that are shutting down.
+    pub leaving: &'a [Incarnation],
+    /// The highest incarnation number that has joined.
+    pub last_number: u32,
+}
+
+impl Nodes<'_> {
+    /// Returns the nodes that accept groups, in the order of their IDs.
+    pub fn available(&self) -> Vec<NodeId> {
+        self.newest().into_values().filter(|member| !self.leaving.contains(member)).map(|member| member.node).collect()
+    }
+
+    fn newest(&self) -> BTreeMap<NodeId, Incarnation> {
+        let mut members = self.members.to_vec();
+        members.sort();
+        members.into_iter().map(|member| (member.node, member)).collect()
+    }
+
+    fn has_ended(&self, incarnation: Incarnation) -> bool {
+        incarnation.number <= self.last_number && !self.members.contains(&incarnation)
+    }
+}
+
+/// The hosts of all groups.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Assignments {
+    /// Increases with every change.
+    pub version: u32,
+    /// The current assignment of each group.
+    pub groups: BTreeMap<SiteId, Assignment>,
+}
+
+impl Assignments {
+    /// Assigns a group unless it has a live host. `preferred` lists the suitable nodes, best first. `release` takes
+    /// effect only if it names the group's current assignment.
+    pub fn assign(&mut self, group: SiteId, preferred: &[NodeId], nodes: Nodes<'_>, release: Option<Release>) {
+        let current = self.groups.get(&group).copied();
+        let release = release.filter(|release| {
+            release.group == group && current.is_some_and(|current| current.generation == release.generation)
+        });
+        if release.is_none() && current.is_some_and(|current| !nodes.has_ended(current.host)) {
+            return;
+        }
+        let rank = |member: &Incarnation| {
+            (
+                nodes.leaving.contains(member),
+                release.is_none_or(|release| release.successor != member.node),
+                preferred.iter().position(|node| *node == member.node).unwrap_or(usize::MAX),
+            )
+        };
+        let Some(host) = nodes.newest().into_values().min_by_key(rank) else { return };
+        self.version = self.version.max(nodes.last_number).saturating_add(1);
+        let overruled = release.filter(|release| release.successor == host.node).and_then(|release| release.overruled);
+        let is_failover = current.is_some() && release.is_none();
+        self.groups.insert(group, Assignment { host, generation: self.version, is_failover, overruled });
+    }
+
+    /// Removes the assignments of dropped groups.
+    pub fn remove(&mut self, is_dropped: impl Fn(SiteId) -> bool) {
+        let count = self.groups.len();
+        self.groups.retain(|group, _| !is_dropped(*group));
+        self.version = self.version.saturating_add(u32::from(self.groups.len() < count));
+    }
+}
+
+/// A request between nodes that concerns hosts. New variants must be appended.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum HostRequest {
+    /// Announces the stored assignments. Response: `()`.
+    Announce(Assignments),
+    /// Asks the coordinator to reassign a group. Response: [`Assignments`].
+    Release(Release),
+    /// Asks a node whether it accepts groups. Response: `bool`.
+    Offer,
+    /// Briefly delays new writing transactions, so that a group can drain. Response: `()`.
+    PauseWriters,
+    /// Runs a command on a group's host.
+    Command(SiteId, GroupCommand),
+}
+
+/// An operation that needs a group's driver. New variants must be appended.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum GroupCommand {
+    /// Response: `Option<GroupInfo>`.
+    Status,
+    /// Elects a leader, optionally with a policy. Response: `GroupElection`.
+    Elect(Option<String>),
+    /// Lists the lock waits on the leader. Response: `Vec<(u64, u64)>`.
+    Waits,
+    /// Rebuilds a member. Response: `()`.
+    Rebuild(SiteId),
+    /// Continues after data loss. Response: `bool`, true if data was lost.
+    AcceptLoss,
+    /// Continues from one member. Response: `Vec<String>`, the notices.
+    Reopen {
+        /// The member whose rows are kept.
+        survivor: SiteId,
+        /// False if the command only reports what may be lost.
+        accepts_loss: bool,
+    },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    const GROUP: SiteId = SiteId(9);
+
+    fn incarnation(node: u16, number: u32) -> Incarnation {
+        Incarnation { node: NodeId(node), number }
+    }
+
+    #[test]
+    fn chooses_successor_then_preferred_node_and_avoids_leaving_ones() {
+        let members = [incarnation(1, 1), incarnation(2, 4), incarnation(2, 2), incarnation(3, 3)];
+        let mut assignments = Assignments::default();
+        let mut next_host = |successor: u16, leaving: &[Incarnation]| {
+            let generation = assignments.version;
+            let release = Release { group: GROUP, generation, successor: NodeId(successor), overruled: None };
+            let nodes = Nodes { members: &members, leaving, last_number: 4 };
+            assignments.assign(GROUP, &[7, 2, 3].map(NodeId), nodes, Some(release));
+            assignments.groups[&GROUP].host
+        };
+        assert_eq!(next_host(1, &[]), incarnation(2, 4), "nothing was released");
+        assert_eq!(next_host(1, &[]), incarnation(1, 1));
+        assert_eq!(next_host(2, &members[1..2]), incarnation(3, 3));
+        assert_eq!(next_host(7, &members), incarnation(2, 4));
+    }
+
+    /// Nodes restart, releases are delayed and repeated, and the coordinator acts on outdated views.
+    #[test]
+    fn group_never_has_two_hosts() {
+        for seed in 1..=200_u64 {
+            let mut state = seed;
+            let mut below = |limit: usize| {
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                (state >> 33) as usize % limit
+            };
+            let (mut members, mut last_number) = ([1, 2, 3].map(|n| incarnation(n, n.into())), 3);
+            let (mut views, mut releases) = (vec![(members, last_number)], vec![None]);
+            let (mut assignments, mut serving) = (Assignments::default(), BTreeSet::<(u32, Incarnation)>::new());
+            for _ in 0..200 {
+                match below(6) {
+                    0 => {
+                        last_number += 1;
+                        members[below(3)].number = last_number;
+                        views.push((members, last_number));
+                    }
+                    1 => releases.push(serving.pop_first().map(|(generation, _)| Release {
+                        group: GROUP,
+                        generation,
+                        successor: members[below(3)].node,
+                        overruled: None,
+                    })),
+                    _ => {
+                        let (view, last_number) = views[views.len() - 1 - below(views.len().min(3))];
+                        let release = releases[releases.len() - 1 - below(releases.len().min(3))];
+                        let before = assignments.groups.get(&GROUP).copied();
+                        assignments.assign(GROUP, &[], Nodes { members: &view, leaving: &[], last_number }, release);
+                        let after = assignments.groups[&GROUP];
+                        if before != Some(after) {
+                            let floor = before.map_or(0, |before| before.generation).max(after.host.number);
+                            assert!(after.generation > floor, "seed {seed}");
+                            serving.insert((after.generation, after.host));
+                        }
+                        assert!(after.host.number > last_number || view.contains(&after.host), "seed {seed}");
+                    }
+                }
+                serving.retain(|(_, host)| members.contains(host));
+                assert!(serving.len() <= 1, "seed {seed}: {serving:?}");
+            }
+        }
+    }
+}

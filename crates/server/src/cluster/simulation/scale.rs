@@ -1,0 +1,126 @@
+//! Counts the requests between nodes in clusters of different sizes. `ATOLL_SCALE_NODES` sets the size of the larger.
+//!
+//! Invariant under test: a transaction with two remote participants needs no more requests in a larger cluster.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use atoll_sim::{Run, Trace};
+use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::client::Client;
+use super::node::{self, name};
+use super::run_with_logs;
+
+const SETUP: [&str; 4] = [
+    "ALTER CLUSTER RESET ALL",
+    "CREATE TABLE a (id int PRIMARY KEY, n int) TABLESPACE default_2",
+    "CREATE TABLE b (id int PRIMARY KEY, n int) TABLESPACE default_3",
+    "INSERT INTO a VALUES (1, 0); INSERT INTO b VALUES (1, 0)",
+];
+
+const WORKLOADS: [&str; 2] = [
+    "UPDATE a SET n = n - 1 WHERE id = 1; UPDATE b SET n = n + 1 WHERE id = 1",
+    "SELECT a.n + b.n FROM a, b WHERE a.id = 1 AND b.id = 1",
+];
+
+const TRANSACTIONS: u32 = 50;
+
+/// The period in which requests are counted. It is a multiple of the intervals of the background traffic.
+const PERIOD: Duration = Duration::from_secs(6);
+
+/// Sums `atoll_cluster_requests_total` over all nodes, without the failure detector and the high-water marks.
+#[derive(Clone, Default)]
+struct RequestCounter(Arc<AtomicU64>);
+
+impl Recorder for RequestCounter {
+    fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+
+    fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+
+    fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+
+    fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
+        let is_counted = key.name() == "atoll_cluster_requests_total"
+            && !key.labels().any(|label| matches!(label.value(), "membership" | "marks"));
+        if is_counted { Counter::from_arc(self.0.clone()) } else { Counter::noop() }
+    }
+
+    fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> Gauge {
+        Gauge::noop()
+    }
+
+    fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {
+        Histogram::noop()
+    }
+}
+
+/// Returns the requests for each transaction of each workload, beyond those of an idle cluster.
+async fn measure(mut client: Client, size: u16, requests: &AtomicU64) -> atoll_model::Result<Vec<f64>> {
+    while client.number("SELECT count(DISTINCT node) FROM atoll.sites").await.ok() != Some(size.into()) {
+        sleep(Duration::from_millis(500)).await;
+    }
+    for sql in SETUP.into_iter().chain(WORKLOADS) {
+        client.query(sql).await?;
+    }
+    sleep(PERIOD).await;
+    requests.store(0, Ordering::Relaxed);
+    sleep(PERIOD).await;
+    let (idle, mut counts) = (requests.swap(0, Ordering::Relaxed) as f64, vec![]);
+    for sql in WORKLOADS {
+        let end = Instant::now() + PERIOD;
+        for _ in 0..TRANSACTIONS {
+            client.query(sql).await?;
+        }
+        sleep_until(end).await;
+        counts.push((requests.swap(0, Ordering::Relaxed) as f64 - idle) / f64::from(TRANSACTIONS));
+    }
+    let idle = idle / PERIOD.as_secs_f64() / f64::from(size);
+    println!("{size} nodes: {counts:.1?} requests per write and read, {idle:.1} per idle node and second");
+    Ok(counts)
+}
+
+fn simulate(size: u64) -> Result<Vec<f64>, String> {
+    let size = u16::try_from(size).map_err(|error| error.to_string())?;
+    let data = node::directory().map_err(|error| error.to_string())?;
+    let (requests, outcome) = (RequestCounter::default(), Arc::new(Mutex::new(None)));
+    let latency = Duration::from_millis(1);
+    let mut sim = turmoil::Builder::new()
+        .simulation_duration(Duration::from_secs(600))
+        .min_message_latency(latency)
+        .max_message_latency(latency)
+        .tcp_capacity(1024)
+        .build();
+    for node in 1..=size {
+        let (shared, data) = ((requests.clone(), outcome.clone()), data.path().join(name(node)));
+        sim.host(name(node), move || {
+            let (requests, outcome) = shared.clone();
+            node::run(node, data.clone(), async move |availability| {
+                if node == size {
+                    let counts = measure(Client::new(availability), size, &requests.0).await;
+                    *outcome.lock() = Some(counts.map_err(|error| error.to_string()));
+                }
+                std::future::pending::<()>().await;
+            })
+        });
+    }
+    while outcome.lock().is_none() && sim.elapsed() < Duration::from_secs(300) {
+        metrics::with_local_recorder(&requests, || sim.step()).map_err(|error| format!("a node exited: {error}"))?;
+    }
+    outcome.lock().take().unwrap_or_else(|| Err(format!("the cluster of {size} nodes did not finish")))
+}
+
+#[test]
+#[ignore = "simulating this many nodes is slow"]
+fn requests_per_transaction_do_not_grow_with_the_cluster() -> Result<(), String> {
+    let size = std::env::var("ATOLL_SCALE_NODES").ok().and_then(|size| size.parse().ok()).unwrap_or(8);
+    let count = |size| run_with_logs(Run { seed: size, trace: Trace::Off }, simulate);
+    for ((sql, small), large) in WORKLOADS.into_iter().zip(count(4)?).zip(count(size)?) {
+        // One request to each additional node would add at least four.
+        assert!(small >= 2.0 && large < small + 3.5, "{sql}: {small} requests with 4 nodes, {large} with {size}");
+    }
+    Ok(())
+}

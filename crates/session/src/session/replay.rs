@@ -1,0 +1,51 @@
+//! Repeats a statement outside a transaction block whose commit has failed because a node went away.
+//!
+//! Invariant: a statement is repeated only if it was its whole transaction, returned no rows, and certainly did not
+//! commit. The client may already have its row count, so the repetition commits only if it has the same count.
+
+use super::bound::Portal;
+use super::run::{Runner, is_failover};
+use crate::statement::interrupted;
+use atoll_model::{ErrorKind, Result, Value};
+use atoll_ports::session::{Execution, Prepared};
+use std::sync::Arc;
+
+/// Maximum number of repetitions.
+const MAX_REPLAYS: u32 = 3;
+
+/// The only statement of an implicit transaction, and its row count.
+pub(super) struct Replay {
+    pub(super) prepared: Arc<Prepared>,
+    pub(super) params: Vec<Value>,
+    pub(super) rows: Option<u64>,
+}
+
+impl Replay {
+    /// Commits the statement's transaction, or that of a repetition. The caller must end the block afterwards.
+    pub(super) async fn commit(self, mut runner: Runner<'_>) -> Result<()> {
+        let mut replays = 0;
+        loop {
+            let Err(error) = runner.block.commit().await else { return Ok(()) };
+            // A site that stays unavailable would make every attempt wait.
+            let limit = if error.kind() == ErrorKind::SiteUnavailable { 1 } else { MAX_REPLAYS };
+            if replays >= limit || !is_failover(runner.block, &error) || !Box::pin(self.repeat(&mut runner)).await? {
+                return Err(error);
+            }
+            replays += 1;
+        }
+    }
+
+    /// Runs the statement in a new transaction. Returns true if it has the same result.
+    async fn repeat(&self, runner: &mut Runner<'_>) -> Result<bool> {
+        let (state, timeout) = (runner.block.state.clone(), runner.block.settings().statement_timeout());
+        let (portal, notices) = (Portal::new(&self.prepared, &self.params)?, state.notices.lock().len());
+        let result = tokio::select! {
+            biased;
+            error = interrupted(&state.canceller, timeout) => Err(error),
+            result = runner.run(portal) => result,
+        };
+        // The client has the notices of the first attempt.
+        state.notices.lock().truncate(notices);
+        Ok(matches!(result?, Execution::Done { rows, .. } if rows == self.rows))
+    }
+}

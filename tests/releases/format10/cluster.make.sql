@@ -1,0 +1,10 @@
+ALTER CLUSTER SET replace_after = '90min';
+ALTER CLUSTER SET drained_nodes = '7';
+CREATE TABLE accounts (id int PRIMARY KEY, balance bigint) WITH (fragments = 2);
+INSERT INTO accounts SELECT g, g * 10 FROM generate_series(1, 20) g;
+CREATE TABLE events (id int) PARTITION BY LIST (id);
+CREATE TABLE events_1 PARTITION OF events FOR VALUES IN (1) TABLESPACE main;
+BEGIN;
+INSERT INTO events VALUES (1);
+UPDATE accounts SET balance = 0 WHERE id = 1;
+COMMIT;
