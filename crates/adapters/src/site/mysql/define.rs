@@ -151,9 +151,19 @@ async fn execute_ddl(inner: &BranchInner, layout: &Layout, command: &str) -> Res
             .detail("A MySQL site can alter a table only while no transaction is using it.")
             .hint("Commit the transaction first."));
     }
-    let timeout = inner.lock_timeout_seconds().min(MAX_METADATA_LOCK_TIMEOUT_SECONDS);
-    let conn = inner.site.control(&format!("SET SESSION lock_wait_timeout = {timeout}")).await?;
-    conn.execute(command).await.map_err(|e| match e.kind() {
+    // A writer can hold the table's metadata lock on its read connection while its write connection queues behind this
+    // statement. The server cannot detect that deadlock, so the wait is divided into attempts of increasing length.
+    let mut remaining = inner.lock_timeout_seconds().min(MAX_METADATA_LOCK_TIMEOUT_SECONDS);
+    let mut wait = remaining.min(1);
+    let result = loop {
+        let conn = inner.site.control(&format!("SET SESSION lock_wait_timeout = {wait}")).await?;
+        remaining -= wait;
+        match conn.execute(command).await {
+            Err(error) if error.kind() == ErrorKind::LockTimeout && remaining > 0 => wait = remaining.min(2 * wait),
+            result => break result,
+        }
+    };
+    result.map_err(|e| match e.kind() {
         ErrorKind::ProgramLimit => {
             Error::unsupported(format!("table \"{}\" at a MySQL site is not supported", layout.table.name))
                 .detail(e.message())
