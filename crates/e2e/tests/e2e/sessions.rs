@@ -47,6 +47,9 @@ fn check_lock_waits(servers: [&dyn Server; 3]) {
     assert_eq!(rows(admin, &details), ["<insufficient privilege>,-,-"]);
     assert_eq!(expect_sql_error(admin, &format!("SELECT pg_terminate_backend({waiter_id})")).0, "42501");
     assert_eq!(expect_sql_error(admin, "SET log_min_duration_statement = -1").0, "42501");
+    run(admin, "RESET ROLE; ALTER ROLE ann SET log_min_duration_statement = 0; ALTER ROLE ann SET lock_timeout = 5");
+    run(admin, "SET ROLE ann; ALTER ROLE ann RESET ALL");
+    assert_eq!(rows(admin, "SELECT unnest(setconfig) FROM pg_db_role_setting"), ["log_min_duration_statement=0"]);
 }
 
 fn check_idle_timeouts(server: &dyn Server) {

@@ -32,7 +32,7 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
             let role = role.as_ref().map(|role| role_name(role, binder.identity)).transpose()?;
             check_role_setting(binder, role.as_deref(), database.as_deref())?;
             let database = database.as_ref().map(|name| database_named(binder.catalog, name)).transpose()?;
-            single("ALTER ROLE", change_default(binder, database.map(|database| database.id), role, change)?)
+            change_default(binder, "ALTER ROLE", database.map(|database| database.id), role, change)?
         }
         _ => return Ok(None),
     }))
@@ -139,7 +139,7 @@ fn alter_database(binder: &Binder<'_>, database: &Database, action: &DatabaseAct
     let mut altered = database.clone();
     match action {
         DatabaseAction::Setting(change) => {
-            return Ok(single("ALTER DATABASE", change_default(binder, Some(database.id), None, change)?));
+            return change_default(binder, "ALTER DATABASE", Some(database.id), None, change);
         }
         DatabaseAction::Options(options) => {
             for (option, value) in option_values(options) {
@@ -227,12 +227,25 @@ fn check_role_setting(binder: &Binder<'_>, role: Option<&str>, database: Option<
 
 fn change_default(
     binder: &Binder<'_>,
+    tag: &'static str,
     database: Option<DatabaseId>,
     role: Option<String>,
     change: &SettingChange,
-) -> Result<NamespaceCommand> {
+) -> Result<BoundDdl> {
+    let (mut probe, user) = (Settings::new(Duration::ZERO, true), &binder.identity.current_user);
+    probe.set_session_user(user, binder.catalog.is_superuser(user));
+    let reset = |name: String| NamespaceCommand::ResetDefaults { database, role: role.clone(), name: Some(name) };
     let (name, value) = match change {
-        SettingChange::Reset(None) => return Ok(NamespaceCommand::ResetDefaults { database, role, name: None }),
+        SettingChange::Reset(None) => {
+            let mut bound = BoundDdl::empty(tag);
+            for default in binder.catalog.session_defaults.iter().filter(|d| d.database == database && d.role == role) {
+                // As in PostgreSQL, the settings that the user may not change remain.
+                if !probe.set(&default.name, None).is_err_and(|e| e.kind() == ErrorKind::InsufficientPrivilege) {
+                    bound.apply(CatalogCommand::Namespace(reset(default.name.clone())));
+                }
+            }
+            return Ok(bound);
+        }
         SettingChange::Reset(Some(name)) | SettingChange::Set(Setting::Default(name)) => (name, None),
         SettingChange::Set(Setting::Value { name, values }) => (name, Some(settings::text_of(name, values))),
         SettingChange::Set(Setting::FromCurrent(name)) => {
@@ -242,12 +255,11 @@ fn change_default(
             return Err(Error::unsupported("this form of SET is not supported for a role or database"));
         }
     };
-    let (mut probe, user) = (Settings::new(Duration::ZERO, true), &binder.identity.current_user);
-    probe.set_session_user(user, binder.catalog.is_superuser(user));
     probe.set(name, value.as_deref())?;
     let name = Settings::display_name(name);
-    Ok(match value {
+    let command = match value {
         Some(value) => NamespaceCommand::SetDefault(SessionDefault { database, role, name, value }),
-        None => NamespaceCommand::ResetDefaults { database, role, name: Some(name) },
-    })
+        None => reset(name),
+    };
+    Ok(single(tag, command))
 }
