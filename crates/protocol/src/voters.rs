@@ -4,7 +4,7 @@
 //! the group its majority. Repeating the changes reaches a fixed point.
 
 use atoll_model::NodeId;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of voters. Five tolerate two failures, and each additional voter slows down every commit.
 pub const MAX_VOTERS: usize = 5;
@@ -48,11 +48,11 @@ pub fn next_voters(members: &[Candidate]) -> Option<BTreeSet<NodeId>> {
     let worst = voters().filter(|voter| !voter.is_pinned).max_by_key(|v| (v.health, zone_votes(v), v.node));
 
     let mut next: BTreeSet<NodeId> = voters().map(|voter| voter.node).collect();
-    let count = next.len();
+    let (count, limit) = (next.len(), voter_limit(members));
     let is_lost = |voter: &Candidate| voter.health == Health::Lost;
     match (best, worst) {
-        (Some(best), _) if count < MAX_VOTERS => next.insert(best.node),
-        (_, Some(worst)) if count > MAX_VOTERS => next.remove(&worst.node),
+        (Some(best), _) if count < limit => next.insert(best.node),
+        (_, Some(worst)) if count > limit => next.remove(&worst.node),
         (Some(best), Some(worst)) if is_lost(worst) || zone_votes(worst) > zone_votes(best) + 1 => {
             next.remove(&worst.node);
             next.insert(best.node)
@@ -61,6 +61,18 @@ pub fn next_voters(members: &[Candidate]) -> Option<BTreeSet<NodeId>> {
         _ => return None,
     };
     Some(next)
+}
+
+/// Returns the number of voters to aim for. If only one of three zones has several members, a fourth vote would make
+/// the majority depend on that zone.
+fn voter_limit(members: &[Candidate]) -> usize {
+    let mut sizes = BTreeMap::<_, usize>::new();
+    let can_vote = |m: &&Candidate| m.health == Health::Ready || (m.is_voter && m.health == Health::Unready);
+    for member in members.iter().filter(can_vote) {
+        *sizes.entry(&member.zone).or_default() += 1;
+    }
+    let has_dominant_zone = sizes.len() == 3 && sizes.values().filter(|size| **size > 1).count() == 1;
+    if has_dominant_zone { MIN_FAULT_TOLERANT_VOTERS } else { MAX_VOTERS }
 }
 
 #[cfg(test)]
@@ -103,6 +115,16 @@ mod tests {
     }
 
     #[test]
+    fn no_zone_of_three_has_half_of_the_votes() {
+        assert_eq!(settle(&mut members("abca", 4)), [1, 2, 3]);
+        assert_eq!(settle(&mut members("aaabc", 3)), [1, 4, 5]);
+        assert_eq!(settle(&mut members("abcab", 3)), [1, 2, 3, 4, 5]);
+        let mut members = members("abcab", 4);
+        members[4].health = Health::Unready;
+        assert_eq!(settle(&mut members), [1, 2, 3]);
+    }
+
+    #[test]
     fn replaces_a_lost_voter_from_its_zone() {
         let mut members = members("aabbcac", 5);
         members[4].health = Health::Unready;
@@ -133,7 +155,10 @@ mod tests {
             let count = settle(&mut members).len();
             let has = |is_voter, health| members.iter().any(|m| m.is_voter == is_voter && m.health == health);
             assert!(count <= MAX_VOTERS, "seed {seed}");
-            assert!(!has(false, Health::Ready) || (count == MAX_VOTERS && !has(true, Health::Lost)), "seed {seed}");
+            assert!(
+                !has(false, Health::Ready) || (count == voter_limit(&members) && !has(true, Health::Lost)),
+                "seed {seed}"
+            );
         }
     }
 }
