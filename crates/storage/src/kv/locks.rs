@@ -469,6 +469,8 @@ impl LockOwner {
         for LogEntry { key, .. } in held.entries {
             let mut shard = self.table.shard(&key).lock();
             let Some(queue) = shard.get_mut(&key) else { continue };
+            // Another task may still be waiting. Without its log entry, a later grant would never be released.
+            queue.waiters.retain(|waiter| waiter.owner != self.holder);
             queue.release(|owner| owner == self.holder);
             queue.grant();
             if queue.is_idle() {

@@ -55,6 +55,24 @@ async fn two_upgrades_are_a_deadlock() -> TestResult {
     Ok(())
 }
 
+/// A deposed leader rolls back transactions whose own tasks are still waiting for locks.
+#[tokio::test]
+async fn rollback_ends_the_waits_of_its_transaction() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let (store, _) = open(dir.path())?;
+    let (holder, waiter) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
+    assert!(holder.lock(7, b"k", LockMode::Exclusive, WAIT).await?);
+    let rollbacks = async {
+        assert_eq!(waiter.blocked_by(), [holder.id()]);
+        waiter.rollback();
+        holder.rollback();
+    };
+    let (result, ()) = tokio::join!(waiter.lock(7, b"k", LockMode::Exclusive, WAIT), rollbacks);
+    assert!(result.is_err());
+    assert_eq!(store.locked_keys(), 0);
+    Ok(())
+}
+
 #[tokio::test]
 async fn lock_waits_time_out_or_are_cancelled() -> TestResult {
     let dir = tempfile::tempdir()?;
