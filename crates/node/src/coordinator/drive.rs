@@ -230,6 +230,9 @@ impl CommitDriver {
                 }
                 Effect::Withdraw => self.coordinator.withdraw(self.id),
                 Effect::Respond(result) => self.reply_to_client(result).await,
+                // Another node recovers the transactions of a node that has lost its lease.
+                Effect::ResolvedExternally(_)
+                    if self.coordinator.term.as_ref().is_some_and(|term| term.check_lease().is_err()) => {}
                 Effect::ResolvedExternally(p) => {
                     tracing::error!(
                         transaction = %self.machine.gid(p), participant = %p,

@@ -12,7 +12,7 @@
 use super::Coordinator;
 use super::consult::{Peers, RETRY_DELAY, WatchedNodes};
 use super::ledger::{CommitLedger, LedgerTime};
-use crate::term::{NodeRequest, ReadInstruction, RemoteReader, RemoteWatch};
+use crate::term::{NodeRequest, ReadInstruction, RemoteReader, RemoteWatch, term_ended};
 use atoll_model::{Error, ErrorKind, ParticipantId, Result};
 use atoll_protocol::snapshot::{Effect, Input, Options, ReaderId, SnapshotCoordinator};
 use atoll_protocol::{Incarnation, TransactionId};
@@ -353,9 +353,12 @@ impl Coordinator {
         loop {
             let wake_time = self.reads.lock().snapshots.wake_at();
             tokio::select! {
+                biased;
                 instruction = instructions.recv() => {
                     return instruction.ok_or_else(|| Error::internal("snapshot reader was unregistered unexpectedly"));
                 }
+                // The windows of abandoned commits never close.
+                () = self.wait_until_abandoned() => return Err(term_ended()),
                 () = self.sleep_until(wake_time) => self.step_snapshots(Input::Tick),
             }
         }

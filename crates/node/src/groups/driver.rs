@@ -19,6 +19,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
+/// The beginnings of the messages that [`is_group_outage`] recognizes. They are part of the protocol between nodes.
+const GROUP_PREFIX: &str = "replica group \"";
+pub(super) const MEMBER_PREFIX: &str = "member \"";
+
 /// The driver of a replica group for one epoch.
 pub(super) struct Driver {
     /// The configuration with which the driver started. Only its members can change afterwards.
@@ -118,6 +122,8 @@ impl Driver {
 
     /// Waits until `find` returns a value for the state.
     pub(super) async fn wait_until<T>(&self, mut find: impl FnMut(&DriverState) -> Option<T>) -> T {
+        // A task that calls this in a loop must yield even if it never has to wait, or it could not be aborted.
+        tokio::task::coop::consume_budget().await;
         loop {
             let changed = self.changed.notified();
             if let Some(value) = self.with_state(&mut find) {
@@ -232,12 +238,12 @@ pub(crate) fn unknown_outcome(group: &str, reason: &str) -> Error {
 /// Returns true for the errors of [`unavailable`] and [`Member::annotate_error`], which a working host reports. Only the
 /// message distinguishes them from a lost connection, because the encoding of errors is fixed across releases.
 pub(crate) fn is_group_outage(error: &Error) -> bool {
-    ["replica group \"", "member \""].iter().any(|prefix| error.message().starts_with(prefix))
+    [GROUP_PREFIX, MEMBER_PREFIX].iter().any(|prefix| error.message().starts_with(prefix))
 }
 
 /// Returns the error for an unavailable group (08006).
 pub(crate) fn unavailable(group: &str, reason: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::SiteUnavailable, format!("replica group \"{group}\" is unavailable: {reason}"))
+    Error::new(ErrorKind::SiteUnavailable, format!("{GROUP_PREFIX}{group}\" is unavailable: {reason}"))
         .hint("Run SELECT * FROM atoll.group_members to see the state of each member.")
 }
 

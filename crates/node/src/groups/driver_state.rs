@@ -174,9 +174,10 @@ impl DriverState {
         self.pending_on_leader.keys().next().map_or(Index::MAX, |index| index - 1).min(self.log.committed())
     }
 
-    /// Returns true if an idle member should start a new batch.
+    /// Returns true if an idle member should start a new batch. [`DriverState::create_batch`] then shortens the queue.
     pub(super) fn is_batch_due(&self, member: SiteId) -> bool {
-        !self.queue.is_empty() && self.pauses == 0 && self.log.progress(member).is_some_and(Progress::votes)
+        let accepts_batches = self.pauses == 0 && !self.log.is_terminated();
+        !self.queue.is_empty() && accepts_batches && self.log.progress(member).is_some_and(Progress::votes)
     }
 
     /// Creates a batch from the queued proposals.
@@ -335,5 +336,32 @@ impl MemberState {
             sent.elapsed() < probe_timeout + self.probe_delay + 2 * self.latency.unwrap_or_default()
         });
         has_responded && self.problem.is_none() && !self.member.site.is_down()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use atoll_protocol::group::{MemberLog, MemberResponse, QuorumConfig, Request};
+
+    /// A replication task repeats its attempt without waiting for as long as a batch is due.
+    #[test]
+    fn no_batch_is_due_once_a_member_has_fenced_the_driver() {
+        let members = [1, 2, 3].map(SiteId);
+        let config = QuorumConfig { members: members.into(), failures: 1 };
+        let mut log = group::Driver::new(1, config.clone(), config);
+        for member in members {
+            let empty = MemberLog { role: MemberRole::Voter, ..MemberLog::default() };
+            log.handle_response(member, &Request::Seal, MemberResponse::Sealed(empty));
+        }
+        for member in members {
+            let align = log.next_request(member).expect("a sealed member should be aligned");
+            log.handle_response(member, &align, MemberResponse::Done);
+        }
+        let mut state = DriverState::new(log, vec![], &CancellationToken::new());
+        state.enqueue(None, vec![], oneshot::channel().0);
+        assert!(state.is_batch_due(members[0]));
+        state.log.handle_response(members[1], &Request::Seal, MemberResponse::Fenced);
+        assert!(!members.into_iter().any(|member| state.is_batch_due(member)));
     }
 }

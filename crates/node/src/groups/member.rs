@@ -6,6 +6,7 @@
 //! - A table has a different ID in each group. Sites lock by table ID, so a transaction that writes to two groups with
 //!   the same leader would otherwise block itself.
 
+use super::driver::MEMBER_PREFIX;
 use super::entry::corruption_error;
 use super::store::{LogOwner, MemberStore};
 use atoll_model::{
@@ -121,7 +122,7 @@ impl Member {
 
     /// Adds the member's name to an error, for a client that addressed the group.
     pub(super) fn annotate_error(&self, error: &Error) -> Error {
-        let annotated = Error::new(error.kind(), format!("member \"{}\": {}", self.name, error.message()));
+        let annotated = Error::new(error.kind(), format!("{MEMBER_PREFIX}{}\": {}", self.name, error.message()));
         let annotated = error.detail_text().into_iter().fold(annotated, Error::detail);
         error.hint_text().into_iter().fold(annotated, Error::hint)
     }
