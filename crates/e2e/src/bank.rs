@@ -78,7 +78,12 @@ pub fn wait_and_audit(cluster: &Cluster, tellers: &[Teller]) -> io::Result<()> {
     cluster.eventually("every replica is serving", |client| {
         Ok(client.query("SELECT count(*) FROM atoll.replicas WHERE state <> 'serving'")?.scalar() == Some("0"))
     })?;
-    let violations = cluster.connect().and_then(|mut client| audit(&mut client, tellers)).map_err(io::Error::other)?;
+    // The audit may run on a node that is still rejoining. Only its errors are retried, not its findings.
+    let mut violations = vec![];
+    cluster.eventually("the bank is audited", |client| {
+        violations = audit(client, tellers)?;
+        Ok(true)
+    })?;
     assert!(violations.is_empty(), "{}\n{}", violations.join("\n"), cluster.logs());
     Ok(())
 }

@@ -565,9 +565,8 @@ pub fn create_certificate(
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            println!("{}", self.logs());
-        }
+        // A test can also fail by returning an error. The test runner shows this output only after a failure.
+        println!("{}", self.logs());
     }
 }
 

@@ -36,6 +36,9 @@ pub(crate) struct CatalogManager {
     role: Arc<ClusterRole>,
     /// The latest committed catalog. [`crate::publish`] replaces it.
     pub(crate) current: ArcSwap<IndexedCatalog>,
+    /// Held while a catalog from another node is published. A repeated broadcast can overlap the first attempt, and
+    /// must not be acknowledged while that attempt could still overwrite a later catalog.
+    pub(crate) receiving: Mutex<()>,
     /// The local part of the catalog lock.
     local_lock: Arc<tokio::sync::Mutex<()>>,
     /// The lowest ID available for a new object. IDs from rolled-back DDL are never reused.
@@ -51,6 +54,7 @@ impl CatalogManager {
             role,
             next_object_id: AtomicU32::new(catalog.next_id),
             current: ArcSwap::new(IndexedCatalog::new(Arc::new(catalog))),
+            receiving: Mutex::default(),
             local_lock: Arc::default(),
             purges: Mutex::new(purges.into_iter().map(pending).collect()),
         }

@@ -48,6 +48,7 @@ pub(crate) fn apply_committed(node: &NodeContext, definitions: Arc<IndexedCatalo
 
 /// Applies a catalog change made by another node.
 pub(crate) fn apply_received(node: &NodeContext, catalog: Catalog, dropped: Vec<Purge>) {
+    let _receiving = node.catalog.receiving.lock();
     let previous = node.catalog.current.load_full();
     if catalog.version <= previous.version {
         return;
@@ -68,7 +69,11 @@ pub(crate) fn apply_received(node: &NodeContext, catalog: Catalog, dropped: Vec<
 /// # Errors
 /// Any error from decoding the delta or reading the metadata.
 pub(crate) async fn apply_received_delta(node: &NodeContext, delta: &[u8], dropped: Vec<Purge>) -> Result<()> {
-    let (delta, latest) = (persist::decode_catalog_delta(delta)?, node.catalog.latest());
+    let delta = persist::decode_catalog_delta(delta)?;
+    let latest = {
+        let _receiving = node.catalog.receiving.lock();
+        node.catalog.latest()
+    };
     if delta.version() <= latest.version {
         return Ok(());
     }

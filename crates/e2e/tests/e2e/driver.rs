@@ -116,6 +116,26 @@ async fn routes_statements_to_owning_node() -> TestResult {
 }
 
 #[tokio::test]
+async fn routes_statements_on_default_tables_to_the_preferred_leader() -> TestResult {
+    let cluster = Cluster::start_replicated(3);
+    let mut admin = connect(&cluster);
+    run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY)");
+    let (mut client, _forwarders) = connect_through_forwarders(&cluster).await?;
+    for id in 0..20 {
+        let fragment = rows(&mut admin, &format!("SELECT atoll.locate('t', {id})")).concat();
+        let group = rows(&mut admin, &format!("SELECT site FROM atoll.replicas WHERE fragment = '{fragment}'"));
+        let owners = client.owners(&key("t", id)).await?;
+        assert_eq!(owners.iter().map(|node| format!("default_{node}")).collect::<Vec<_>>(), group);
+        assert_eq!(client.write(&key("t", id), "INSERT INTO t VALUES ($1)", &[&id]).await?.count, Some(1));
+        assert_eq!(client.read(&key("t", id), "SELECT id FROM t WHERE id = $1", &[&id]).await?.len(), 1);
+    }
+    let statistics = client.statistics();
+    assert_eq!(statistics.forwarded, 0);
+    assert!(statistics.answered.iter().all(|count| *count > 0), "{:?}", statistics.answered);
+    Ok(())
+}
+
+#[tokio::test]
 async fn rejects_leaderless_write_after_table_is_recreated() -> TestResult {
     const ADD: &str = "UPDATE t SET n = n + 1";
     let cluster = Cluster::start(3);

@@ -188,13 +188,14 @@ async fn health() -> Json<serde_json::Value> {
     Json(serde_json::json!({ "status": "ok" }))
 }
 
-/// Reports whether the server can currently run SQL statements.
+/// Reports whether the server can currently run SQL statements, and has caught up since it started.
 #[utoipa::path(get, path = "/ready", responses(
     (status = 200, description = "The server is ready", body = Object),
     (status = 503, description = "The server is not ready; the body gives the reason", body = ErrorAnswer)
 ))]
-async fn ready(State(access): State<DatabaseAccess>) -> Result<Json<serde_json::Value>, HttpError> {
-    access.check()?;
+async fn ready(State(state): State<MonitoringState>) -> Result<Json<serde_json::Value>, HttpError> {
+    state.access.check()?;
+    state.process.check_ready()?;
     Ok(Json(serde_json::json!({ "status": "ok" })))
 }
 
@@ -299,7 +300,8 @@ fn router(
         Arc::new(MonitoringAuth { authenticator, access: access.clone() }),
         middleware::authenticate_monitoring,
     );
-    let readiness = get(ready).with_state(access.clone());
+    let monitoring = MonitoringState { access: access.clone(), process, metrics };
+    let readiness = get(ready).with_state(monitoring.clone());
     let with_database = from_fn_with_state(access.clone(), middleware::with_database);
     let openapi = ApiDoc::openapi();
     let endpoints = Arc::new(Endpoints { queries: queries.clone(), access: access.clone(), openapi });
@@ -322,7 +324,7 @@ fn router(
         .route("/select-quorum", post(groups::select_quorum))
         .route("/timestamp", get(cluster::timestamp).post(cluster::timestamps))
         .route_layer(monitoring_auth)
-        .with_state(MonitoringState { access, process, metrics })
+        .with_state(monitoring)
         .route("/query", post(query::query).with_state(queries).route_layer(with_database.clone()))
         .route("/elect-leader", post(cluster::elect).with_state(elections).route_layer(with_database))
         .route("/console", get(console::file))

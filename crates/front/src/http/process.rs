@@ -16,6 +16,14 @@ pub trait Process: Send + Sync {
     /// Returns the contents of `/status`: nodes, sites, tables and so on.
     async fn status(&self) -> serde_json::Value;
 
+    /// Checks, without waiting, that a process which can run SQL has also completed its start.
+    ///
+    /// # Errors
+    /// `CannotConnectNow`, with the reason why `/ready` fails.
+    fn check_ready(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Returns this node's view of the nodes in the cluster.
     fn nodes(&self) -> Vec<NodeMetrics> {
         vec![]

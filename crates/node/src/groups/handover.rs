@@ -14,6 +14,17 @@ use tokio::time::{sleep, timeout};
 
 /// Interval between checks for whether older transactions have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Time that an optional release waits for the watermarks to be stored.
+const OPTIONAL_WATERMARK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The reason why a handover did not take place.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Postponed {
+    /// The successor or the home site did not respond in time. No transaction was delayed.
+    Unprepared,
+    /// The open transactions did not finish in time, and new ones were delayed meanwhile.
+    Busy,
+}
 
 /// What happens to a handover if open transactions do not finish in time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,6 +82,11 @@ impl<'a> Handover<'a> {
         })
     }
 
+    /// Returns true if no branch is open.
+    pub(crate) fn is_idle(self) -> bool {
+        drain::serving_member(self.0).is_none_or(|handle| handle.open_branch_count() == 0)
+    }
+
     /// Waits, without delaying any transaction, until the branches that are open now have ended. Returns false if that
     /// takes longer than `limit`.
     pub(crate) async fn wait_for_open_branches(self, limit: Duration) -> bool {
@@ -97,21 +113,23 @@ impl<'a> Handover<'a> {
         true
     }
 
-    /// Stops the group on this node for good. Returns false if the handover was abandoned.
-    pub(crate) async fn release(self, urgency: Urgency) -> bool {
+    /// Stops the group on this node for good.
+    pub(crate) async fn release(self, urgency: Urgency) -> Result<(), Postponed> {
         // Do this before the drain, so that no transaction waits for it. If the home site is slow, the next assignment
         // would be slow too.
-        if !roster::persist_final_watermarks(self.0).await && urgency != Urgency::Forced {
-            return false;
+        let is_optional = urgency != Urgency::Forced;
+        let limit = if is_optional { OPTIONAL_WATERMARK_TIMEOUT } else { roster::FINAL_WATERMARK_TIMEOUT };
+        if !roster::persist_final_watermarks(self.0, limit).await && is_optional {
+            return Err(Postponed::Unprepared);
         }
         let gate = self.drain(urgency).await;
-        if gate.is_none() && urgency != Urgency::Forced {
-            return false;
+        if gate.is_none() && is_optional {
+            return Err(Postponed::Busy);
         }
         self.0.stopped.cancel();
         drop(gate);
         drop(self.0.roster_lock.lock().await);
-        true
+        Ok(())
     }
 
     async fn drain(self, urgency: Urgency) -> Option<drain::ClosedGate<'a>> {

@@ -77,7 +77,7 @@ pub(crate) use check::is_uncompared;
 pub(crate) use drain::WriterPause;
 pub(crate) use driver::{is_group_outage, unavailable, unknown_outcome};
 pub(crate) use election::cannot_lead;
-pub(crate) use handover::{Handover, Leadership, Urgency};
+pub(crate) use handover::{Handover, Leadership, Postponed, Urgency};
 pub(crate) use member::MemberSites;
 pub(crate) use reopen::reopen;
 pub(crate) use repair::{accept_loss, rebuild_member};

@@ -33,8 +33,10 @@ const FORMAT: u32 = 1;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How often the watermarks (each member's last acknowledged commit position) are stored while the group commits.
 const WATERMARK_INTERVAL: Duration = Duration::from_secs(2);
-/// Time that a shutdown or a handover waits for the watermarks to be stored.
-const FINAL_WATERMARK_TIMEOUT: Duration = Duration::from_millis(500);
+/// The number of nodes for each of which a default group waits another [`WATERMARK_INTERVAL`].
+const NODES_PER_INTERVAL: usize = 8;
+/// Time that a shutdown or a forced handover waits for the watermarks to be stored.
+pub(super) const FINAL_WATERMARK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The persistent membership state of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -136,7 +138,8 @@ pub(super) async fn persist_watermarks(
     mut stored: Watermarks,
 ) -> Result<()> {
     loop {
-        if let Ok(member) = timeout(WATERMARK_INTERVAL, driver.wait_until(|state| state.conflict)).await {
+        let interval = watermark_interval(&driver.setup);
+        if let Ok(member) = timeout(interval, driver.wait_until(|state| state.conflict)).await {
             store(&group, &driver.setup, move |roster| roster.conflict = Some(member)).await?;
             return Err(group.conflict_error(&driver.setup.group, member));
         }
@@ -148,13 +151,21 @@ pub(super) async fn persist_watermarks(
     }
 }
 
+/// Returns the interval between writes of the watermarks. Each node has a default group, and each write goes to all
+/// nodes, so a fixed interval would make this traffic quadratic.
+fn watermark_interval(setup: &DriverSetup) -> Duration {
+    let term = setup.node.term.as_ref().filter(|_| setup.options.default_for.is_some());
+    let nodes = term.map_or(1, |term| term.other_members().len() + 1);
+    WATERMARK_INTERVAL * u32::try_from(nodes.div_ceil(NODES_PER_INTERVAL)).unwrap_or(u32::MAX)
+}
+
 /// Stores the watermarks before the group stops on this node. Returns false if that takes too long, in which case the
 /// previous ones may remain.
-pub(super) async fn persist_final_watermarks(group: &SupervisedGroup) -> bool {
+pub(super) async fn persist_final_watermarks(group: &SupervisedGroup, limit: Duration) -> bool {
     let Ok(driver) = group.current_driver() else { return true };
     let watermarks = driver.update_watermarks();
     let stored = store(group, &driver.setup, move |roster| roster.watermarks.clone_from(&watermarks));
-    timeout(FINAL_WATERMARK_TIMEOUT, stored).await.is_ok()
+    timeout(limit, stored).await.is_ok()
 }
 
 /// Completes a pending change of the quorum configuration.

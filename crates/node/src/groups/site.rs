@@ -105,7 +105,7 @@ impl GroupSite {
 
     /// Stores the members' watermarks before a clean shutdown. If this fails, the previously stored watermarks remain.
     pub(crate) async fn record_watermarks(&self) {
-        roster::persist_final_watermarks(&self.supervised).await;
+        roster::persist_final_watermarks(&self.supervised, roster::FINAL_WATERMARK_TIMEOUT).await;
     }
 
     /// Stops the group's driver permanently.

@@ -4,7 +4,7 @@
 //! operator's election ends open transactions.
 
 use super::{GroupHosts, placement};
-use crate::groups::{DriverContext, GroupSite, Handover, Leadership, Urgency, cannot_lead};
+use crate::groups::{DriverContext, GroupSite, Handover, Leadership, Postponed, Urgency, cannot_lead};
 use crate::term::NodeRequest;
 use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId};
 use atoll_ports::group::GroupElection;
@@ -22,7 +22,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SHORT_TRANSACTION: Duration = Duration::from_secs(3);
 /// The shortest time that an optional handover waits for open transactions.
 const MIN_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Backoff after an abandoned handover, which has delayed transactions for nothing.
+/// The same time during a backoff. It is too short for the drain to delay the writers of other groups.
+const IDLE_DRAIN_TIMEOUT: Duration = Duration::from_millis(20);
+/// Backoff after a drain has delayed transactions for nothing. Meanwhile the group moves only if it is idle.
 const HANDOVER_BACKOFF: Backoff =
     Backoff { initial_delay: Duration::from_secs(1), max_delay: Duration::from_secs(300) };
 /// Delay before a request to the coordinator is repeated, or a successor is looked for again.
@@ -79,7 +81,8 @@ impl HostedGroup {
         let state = Handover::of(&self.site).leadership().filter(|state| !state.is_rebuilding);
         let host = state.zip(placement::node_of(&catalog, nominee));
         let step = host.and_then(|(state, node)| move_to_host(hosts, &state, node)).unwrap_or(Move::Leader(nominee));
-        self.perform(hosts, step, Urgency::Forced).await;
+        // After a failure, the check below finds the previous leader.
+        let _ = self.perform(hosts, step, Urgency::Forced).await;
         let leader = match step {
             Move::Leader(_) => Some(self.site.leader_name().await?),
             Move::Host(_) => wait_for_leader(hosts, self.site.id()).await,
@@ -108,22 +111,23 @@ impl HostedGroup {
         move_to_host(hosts, &state, node_of(leader)?).or((leader != state.leader).then_some(Move::Leader(leader)))
     }
 
-    /// Returns false if the move was abandoned.
-    async fn perform(&self, hosts: &Arc<GroupHosts>, step: Move, urgency: Urgency) -> bool {
+    async fn perform(&self, hosts: &Arc<GroupHosts>, step: Move, urgency: Urgency) -> Result<(), Postponed> {
+        let handover = Handover::of(&self.site);
         let successor = match step {
-            Move::Leader(member) => return Handover::of(&self.site).transfer(member, urgency).await,
+            Move::Leader(id) => return handover.transfer(id, urgency).await.then_some(()).ok_or(Postponed::Busy),
             Move::Host(node) => node,
         };
-        let Some((generation, term)) = self.generation.zip(hosts.assigning_term()) else { return false };
+        let (generation, term) = self.generation.zip(hosts.assigning_term()).ok_or(Postponed::Unprepared)?;
         // The view may list a node that is still starting, or has just begun to shut down.
         let accepts = term.call::<bool>(successor, &NodeRequest::Hosts(HostRequest::Offer)).await.unwrap_or(false);
-        if !accepts || !Handover::of(&self.site).release(urgency).await {
-            return false;
+        if !accepts {
+            return Err(Postponed::Unprepared);
         }
+        handover.release(urgency).await?;
         let overruled = *self.overruled.lock();
         let release = Release { group: self.site.id(), generation, successor, overruled };
         let _ = timeout(ASSIGNMENT_TIMEOUT, tokio::spawn(report(hosts.clone(), release))).await;
-        true
+        Ok(())
     }
 }
 
@@ -172,28 +176,35 @@ async fn wait_for_leader(hosts: &Arc<GroupHosts>, group: SiteId) -> Option<Strin
 
 /// Moves the group to its preferred leader when that fails no transaction. Runs until the group stops.
 pub(super) async fn run(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>) {
-    let mut failures = 0_u32;
-    let mut delay = CHECK_INTERVAL;
-    while timeout(delay, group.site.stopped()).await.is_err() {
-        delay = CHECK_INTERVAL;
-        let started_at = Instant::now();
-        if group.next_move(&hosts, Urgency::Optional(MIN_DRAIN_TIMEOUT)).is_none()
-            || !Handover::of(&group.site).wait_for_open_branches(SHORT_TRANSACTION).await
-        {
+    let (handover, mut failures, mut backoff_end) = (Handover::of(&group.site), 0_u32, Instant::now());
+    while timeout(CHECK_INTERVAL, group.site.stopped()).await.is_err() {
+        if group.next_move(&hosts, Urgency::Optional(MIN_DRAIN_TIMEOUT)).is_none() {
             continue;
         }
-        // Slower transactions take longer to drain.
-        let limit = (MIN_DRAIN_TIMEOUT + 3 * started_at.elapsed()).saturating_mul(failures.saturating_add(1));
-        if let Ok(_guard) = group.handover_lock.try_write()
+        let is_in_backoff = Instant::now() < backoff_end;
+        let limit = if is_in_backoff {
+            handover.is_idle().then_some(IDLE_DRAIN_TIMEOUT)
+        } else {
+            estimate_drain_time(handover).await.map(|time| time.saturating_mul(failures.saturating_add(1)))
+        };
+        if let Some(limit) = limit
+            && let Ok(_guard) = group.handover_lock.try_write()
             && let Some(step) = group.next_move(&hosts, Urgency::Optional(limit))
-            && !group.perform(&hosts, step, Urgency::Optional(limit)).await
+            && group.perform(&hosts, step, Urgency::Optional(limit)).await == Err(Postponed::Busy)
+            && !is_in_backoff
         {
             let name = hosts.catalog().map(|catalog| catalog.site_name(group.site.id())).unwrap_or_default();
             tracing::info!(group = name, "postponed the handover of a busy replica group");
             failures = failures.saturating_add(1);
-            delay = HANDOVER_BACKOFF.after(failures);
+            backoff_end = Instant::now() + HANDOVER_BACKOFF.after(failures);
         }
     }
+}
+
+/// Estimates the duration of a drain from that of the open transactions. Returns `None` if one of them is long.
+async fn estimate_drain_time(handover: Handover<'_>) -> Option<Duration> {
+    let started_at = Instant::now();
+    handover.wait_for_open_branches(SHORT_TRANSACTION).await.then(|| MIN_DRAIN_TIMEOUT + 3 * started_at.elapsed())
 }
 
 /// Hands the group over because this node is shutting down, unless it cannot serve without this node.
@@ -208,7 +219,7 @@ pub(super) async fn leave(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>, limit
     let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
     while !group.site.is_stopped() && can_serve_elsewhere(&hosts, id) && Instant::now() < deadline {
         if let Some(step @ Move::Host(_)) = group.next_move(&hosts, Urgency::Forced)
-            && group.perform(&hosts, step, Urgency::Forced).await
+            && group.perform(&hosts, step, Urgency::Forced).await.is_ok()
         {
             break;
         }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// The protocol version that introduced [`ConsensusRequest::Invite`] and [`ConsensusRequest::Cluster`].
 pub(super) const INVITE_VERSION: u8 = 2;
 
-/// The protocol version that introduced [`ConsensusRequest::Lease`].
+/// The protocol version that introduced [`ConsensusRequest::Lease`] and [`ConsensusRequest::TakeOver`].
 pub(super) const LEASE_VERSION: u8 = 3;
 
 /// A request from one replica to another.
@@ -37,6 +37,8 @@ pub(super) enum ConsensusRequest {
     /// A request about leases to the given voter. The response is the time since that voter's last grant, or `None` if
     /// it rejects the request.
     Lease { voter: u64, request: LeaseRequest },
+    /// The leader's request to start an election now. The response is true if the node has done so.
+    TakeOver,
 }
 
 /// A request of [`atoll_protocol::lease`].

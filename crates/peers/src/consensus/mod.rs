@@ -20,6 +20,7 @@
 //! | `topology` | the zones of the nodes, and the choice of voters |
 //! | `leases` | the leases that the voters grant to nodes |
 //! | `failover` | replaces a leader whose process has exited |
+//! | `resignation` | hands the leadership over before a shutdown |
 //! | `registry` | exposes the coordinator's register |
 //! | `maintenance` | background maintenance |
 //! | `metadata_site` | exposes the cluster metadata as a [`Site`] |
@@ -43,6 +44,7 @@ mod peer;
 mod record;
 mod registry;
 mod replica;
+mod resignation;
 mod state;
 mod stored;
 #[cfg(test)]
@@ -127,6 +129,7 @@ impl Consensus {
             is_participating,
             lags: Arc::default(),
             is_removed: Arc::default(),
+            is_resigning: Arc::default(),
             leader_heard_at: Arc::new(Mutex::new(Instant::now())),
             changing_voters: Arc::default(),
         };
@@ -300,6 +303,11 @@ impl Consensus {
         *self.peer.replica.index().borrow()
     }
 
+    /// Hands the Raft leadership to another node, if that is faster than a failover. Call [`Consensus::close`] next.
+    pub async fn resign(&self) {
+        resignation::resign(&self.peer).await;
+    }
+
     /// Shuts this replica down. Commits in progress end with an unknown outcome.
     pub async fn close(&self) {
         if let Err(error) = self.peer.raft.shutdown().await {
@@ -361,6 +369,7 @@ impl RpcHandler for Consensus {
                 let result = timeout(peer::LEADER_REQUEST_TIMEOUT, self.peer.handle_as_leader(request)).await;
                 wire::encode(&result.unwrap_or_else(|_| Err(unavailable("the leader cannot reach a majority")))?)
             }
+            ConsensusRequest::TakeOver => wire::encode(&resignation::take_over(&self.peer, from.0.into()).await),
             ConsensusRequest::Identify => wire::encode(node_id),
             ConsensusRequest::Invite(members) => wire::encode(&self.accept_invitation(members)?),
             ConsensusRequest::Cluster => wire::encode(&self.cluster()),

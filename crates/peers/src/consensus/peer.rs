@@ -42,6 +42,8 @@ pub(super) struct Peer {
     pub(super) lags: Arc<Mutex<Lags>>,
     /// Set when peers report that this node has been removed.
     pub(super) is_removed: Arc<watch::Sender<bool>>,
+    /// True if this node is shutting down, and no longer appends commands as the leader.
+    pub(super) is_resigning: Arc<AtomicBool>,
     /// The time of the last append request from a leader.
     pub(super) leader_heard_at: Arc<Mutex<Instant>>,
     /// Held while the leader decides on a change of voters and makes it.
@@ -219,6 +221,7 @@ impl Peer {
     /// Handles a request if this node is the leader.
     pub(super) async fn handle_as_leader(&self, request: LeaderRequest) -> Result<LeaderReply> {
         match request {
+            LeaderRequest::Write(_) if self.is_resigning.load(Ordering::Relaxed) => Ok(LeaderReply::NotLeader(None)),
             LeaderRequest::Write(batch) => match self.raft.client_write(batch).await {
                 Ok(_) => Ok(LeaderReply::Done),
                 Err(error) => write_failure(error),

@@ -7,6 +7,9 @@
 //! Under write load, the logs are never all equal. A node that is behind is therefore polled again, and gets time to
 //! reach the latest position that the first poll found. A node that lacks only later writes remains eligible.
 //!
+//! A member of the current term can continue it, whereas any other coordinator begins a new term and thereby ends all
+//! open transactions. While a member is available, the other nodes therefore count as out of date.
+//!
 //! Invariant: a nomination takes at most three times [`Options::poll_timeout`], even if nodes do not respond.
 
 use super::Options;
@@ -21,6 +24,7 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -46,6 +50,17 @@ pub(super) enum ElectionRequest {
 pub(super) struct CandidateStatus {
     pub(super) incarnation: Incarnation,
     position: Position,
+    /// True if the node is a member of a term that it could continue. Older releases ignore this field and omit it.
+    is_term_member: bool,
+}
+
+impl CandidateStatus {
+    fn decode(response: &[u8]) -> Result<CandidateStatus> {
+        wire::decode(response).or_else(|_| {
+            let (incarnation, position) = wire::decode(response)?;
+            Ok(CandidateStatus { incarnation, position, is_term_member: false })
+        })
+    }
 }
 
 /// A nomination, with the incarnation of each live node.
@@ -66,6 +81,7 @@ pub(super) struct Electorate {
     pub(super) options: Options,
     pub(super) registry: Arc<dyn Registry>,
     pub(super) members: Arc<Members>,
+    pub(super) is_term_member: AtomicBool,
 }
 
 impl Electorate {
@@ -78,7 +94,8 @@ impl Electorate {
         excluded: &BTreeSet<NodeId>,
     ) -> NominationResult {
         let voters = self.registry.voters();
-        let statuses = self.live_statuses(&voters).await;
+        let mut statuses = self.live_statuses(&voters).await;
+        prefer_term_members(&mut statuses, incumbent, excluded);
         let views = self.members.views().into_iter().filter(|view| voters.contains(&view.node));
         let candidates: Vec<Candidate> = views.map(|view| candidate(view, &statuses)).collect();
         let nomination = Nomination::of(&nomination::NominationRequest {
@@ -129,7 +146,11 @@ impl Electorate {
             if self.members.is_terminated() {
                 return Err(Error::new(ErrorKind::AdminShutdown, "this node has left the cluster"));
             }
-            let status = CandidateStatus { incarnation: self.members.me(), position: self.registry.position() };
+            let status = CandidateStatus {
+                incarnation: self.members.me(),
+                position: self.registry.position(),
+                is_term_member: self.is_term_member.load(Ordering::Relaxed),
+            };
             if status.position >= at_least || deadline <= Instant::now() {
                 return Ok(status);
             }
@@ -173,7 +194,23 @@ impl Electorate {
         }
         let request = wire::encode(&ElectionRequest::Poll { at_least, max_wait })?;
         let timeout = if at_least == Position::default() { max_wait } else { max_wait + self.options.poll_timeout };
-        wire::decode(&self.members.call_election(node, &request, timeout).await?)
+        CandidateStatus::decode(&self.members.call_election(node, &request, timeout).await?)
+    }
+}
+
+/// Resets the positions of the nodes outside the term, unless no member is left to nominate. The incumbent is exempt,
+/// because it may be about to begin a term.
+fn prefer_term_members(
+    statuses: &mut BTreeMap<NodeId, CandidateStatus>,
+    incumbent: Option<NodeId>,
+    excluded: &BTreeSet<NodeId>,
+) {
+    if statuses.iter().any(|(node, status)| status.is_term_member && !excluded.contains(node)) {
+        for (node, status) in statuses {
+            if !status.is_term_member && incumbent != Some(*node) {
+                status.position = Position::default();
+            }
+        }
     }
 }
 
@@ -187,4 +224,36 @@ fn candidate(view: View, statuses: &BTreeMap<NodeId, CandidateStatus>) -> Candid
     };
     let position = status.map(|status| status.position).unwrap_or_default();
     Candidate { state, ..Candidate::of(view, position) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const POSITION: Position = Position { epoch: 2, index: 9 };
+
+    fn status(node: u16, is_term_member: bool) -> CandidateStatus {
+        let incarnation = Incarnation { node: NodeId(node), number: 1 };
+        CandidateStatus { incarnation, position: POSITION, is_term_member }
+    }
+
+    #[test]
+    fn status_is_compatible_with_older_releases() -> Result<()> {
+        let (current, older) = (status(1, true), (status(1, true).incarnation, POSITION));
+        assert_eq!(CandidateStatus::decode(&wire::encode(&current)?)?, current);
+        assert_eq!(CandidateStatus::decode(&wire::encode(&older)?)?, status(1, false));
+        assert_eq!(wire::decode::<(Incarnation, Position)>(&wire::encode(&current)?)?, older);
+        Ok(())
+    }
+
+    #[test]
+    fn node_outside_the_term_is_the_last_resort() {
+        let is_eligible = |incumbent, excluded: &[NodeId]| {
+            let mut statuses = BTreeMap::from([1, 2, 3].map(|node| (NodeId(node), status(node, node != 1))));
+            prefer_term_members(&mut statuses, incumbent, &excluded.iter().copied().collect());
+            statuses[&NodeId(1)].position == POSITION
+        };
+        assert!(!is_eligible(None, &[]) && !is_eligible(None, &[NodeId(2)]) && !is_eligible(Some(NodeId(2)), &[]));
+        assert!(is_eligible(None, &[NodeId(2), NodeId(3)]) && is_eligible(Some(NodeId(1)), &[]));
+    }
 }

@@ -33,6 +33,7 @@ use electorate::{ElectionRequest, Electorate};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -148,7 +149,7 @@ impl Coordination {
         let coordination = Arc::new_cyclic(|this: &Weak<Coordination>| Coordination {
             weak_self: this.clone(),
             incarnation,
-            electorate: Arc::new(Electorate { options, registry, members }),
+            electorate: Arc::new(Electorate { options, registry, members, is_term_member: AtomicBool::new(false) }),
             alarm,
             machine: Mutex::new(machine),
             role: watch::Sender::new(role),
@@ -166,7 +167,7 @@ impl Coordination {
     }
 
     /// Returns a watch of this node's role. It may skip intermediate values, but never the latest. A coordinator that
-    /// loses its role can regain it only in a new epoch, except with [`Coordination::keep_epoch`].
+    /// loses its role can regain it only in a new epoch, except with [`Coordination::set_term_member`].
     pub fn role(&self) -> watch::Receiver<Role> {
         self.role.subscribe()
     }
@@ -195,10 +196,12 @@ impl Coordination {
         self.step(Input::Interrupted(epoch));
     }
 
-    /// Sets whether this node resumes its epoch after a late renewal, so that a slow log does not interrupt work that
-    /// is independent of the register's lease. Switch it off before [`Coordination::report_interruption`].
-    pub fn keep_epoch(&self, keeps_epoch: bool) {
-        self.step(Input::KeepEpoch(keeps_epoch));
+    /// Sets whether this node is a member of a term that is independent of the register's lease. Elections prefer such
+    /// a node, and it resumes its epoch after a late renewal, so that a slow log does not interrupt it. Switch this off
+    /// before [`Coordination::report_interruption`].
+    pub fn set_term_member(&self, is_member: bool) {
+        self.electorate.is_term_member.store(is_member, Ordering::Relaxed);
+        self.step(Input::KeepEpoch(is_member));
     }
 
     /// Makes a nomination now and returns the scores of all candidates. If the nominee is not the coordinator, a

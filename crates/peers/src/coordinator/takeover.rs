@@ -5,6 +5,7 @@
 use super::{Coordination, Options};
 use crate::consensus::Registry;
 use atoll_model::NodeId;
+use atoll_protocol::Incarnation;
 use atoll_protocol::election::holder::Input;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -26,10 +27,16 @@ pub(super) async fn run(coordination: Weak<Coordination>, registry: Arc<dyn Regi
         let is_overdue = (renewal_interval..takeover_wait).contains(&registry.register_age());
         if let Some(register) = register.filter(|register| is_overdue && register.holder.node != me)
             && registry.voters().contains(&me)
-            && registry.has_stopped(register.holder.node).await
+            && (has_restarted(&coordination, register.holder) || registry.has_stopped(register.holder.node).await)
             && let Some(coordination) = coordination.upgrade()
         {
             coordination.step(Input::HolderStopped(register));
         }
     }
+}
+
+/// Returns true if the holder's node runs a later process, which does not refuse connections.
+fn has_restarted(coordination: &Weak<Coordination>, holder: Incarnation) -> bool {
+    let views = coordination.upgrade().map(|this| this.electorate.members.views()).unwrap_or_default();
+    views.iter().any(|view| view.node == holder.node && view.incarnation > holder.number)
 }

@@ -10,7 +10,7 @@ use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_node::Node;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, Replica, Site};
+use atoll_ports::site::{Branch, Site};
 use atoll_query::Workspace;
 use parking_lot::RwLock;
 
@@ -50,12 +50,9 @@ impl SiteHost for GroupHost {
         let epoch = self.term.read().0;
         // Let an external leader run the query if it can, so that its rows need not be transferred to this node.
         let group = query.sources.first().and_then(|source| self.site(source.replica.site, epoch).ok());
-        if group.is_some_and(|group| group.supports_query_pushdown() && group.statement(&query).is_ok()) {
+        if group.as_ref().is_some_and(|group| group.supports_query_pushdown() && group.statement(&query).is_ok()) {
             return branch.query(query);
         }
-        let replica_statistics = |replica: &Replica| {
-            self.site(replica.site, epoch).map(|site| site.statistics(replica.fragment)).unwrap_or_default()
-        };
-        self.workspace.execute_site_query(branch, &query, replica_statistics).await
+        self.workspace.execute_site_query(branch, &query, group.as_deref()).await
     }
 }

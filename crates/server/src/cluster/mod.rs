@@ -6,6 +6,7 @@
 //! Invariant: a coordinator acts within one epoch (the number of its term). A participant must admit that epoch, which
 //! fences off earlier ones, before it accepts any change from the coordinator.
 
+mod catch_up;
 mod current;
 mod environment;
 mod groups;
@@ -43,7 +44,7 @@ use atoll_peers::coordinator::Policy;
 use atoll_peers::marks::HighWaterMarks;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, ParticipantId, Replica, Site};
+use atoll_ports::site::{Branch, ParticipantId, Site};
 use atoll_ports::transport::{Service, Transport};
 use atoll_query::Workspace;
 use atoll_storage::Store;
@@ -150,6 +151,7 @@ async fn start_without_listeners(
         config.cluster.addr.resolve().map_err(|reason| Error::new(ErrorKind::InvalidParameterValue, reason))?;
     let tls = wiring::peer_tls(config)?;
     let engine = EmbeddedEngine::new(store.clone(), participant(me), MemorySizes::of(config).columns.0)?;
+    tokio::spawn(crate::gauges::update_segments(Arc::downgrade(&engine)));
     let options = grpc::Options {
         tls,
         sockets,
@@ -265,6 +267,7 @@ impl RunningNode {
         self.startup_task.abort();
         if let Some(terms) = terms {
             terms.abandon();
+            terms.consensus.resign().await;
             terms.members.leave().await;
             if let Err(error) = terms.run.end(terms.engine.store()).await {
                 tracing::warn!(%error, "could not record clean shutdown; this incarnation will be treated as crashed");
@@ -293,9 +296,7 @@ impl SiteHost for EmbeddedSiteHost {
     }
 
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {
-        let replica_statistics = |replica: &Replica| {
-            self.engine.site(replica.site).map(|site| site.statistics(replica.fragment)).unwrap_or_default()
-        };
-        self.workspace.execute_site_query(branch, &query, replica_statistics).await
+        let site = query.sources.first().and_then(|source| self.engine.site(source.replica.site).ok());
+        self.workspace.execute_site_query(branch, &query, site.as_deref()).await
     }
 }

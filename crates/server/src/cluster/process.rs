@@ -113,6 +113,10 @@ impl Process for ThisNode {
         })
     }
 
+    fn check_ready(&self) -> Result<()> {
+        self.terms()?.catch_up.check()
+    }
+
     fn nodes(&self) -> Vec<NodeMetrics> {
         let views = self.terms.get().map(|terms| terms.members.views()).unwrap_or_default();
         let metrics = |info: NodeInfo| {

@@ -205,6 +205,7 @@ impl Startup {
             timestamps,
             sessions: parking_lot::Mutex::default(),
             services: services.clone(),
+            catch_up: Default::default(),
             heartbeats_started_at: Instant::now(),
             is_shutting_down: AtomicBool::new(false),
         }))

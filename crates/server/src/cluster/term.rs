@@ -34,6 +34,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::catch_up::CatchUp;
 use super::current::CurrentNode;
 use super::environment::ClusterEnvironment;
 use super::links::TermLinks;
@@ -82,6 +83,7 @@ pub struct TermManager {
     /// The database for sessions. Set from the first term on.
     pub(super) sessions: Mutex<Option<Sessions>>,
     pub(super) services: Services,
+    pub(super) catch_up: CatchUp,
     /// The writer ID with which this node last joined a term.
     pub(super) joined_as: watch::Sender<u64>,
     /// The time at which this node started receiving heartbeats.
@@ -155,7 +157,7 @@ impl TermManager {
             () = self.report_missing_nodes(availability), if self.has_never_joined() => return,
         };
         let TermState { epoch, is_upgraded } = active.term;
-        self.coordination.keep_epoch(is_upgraded);
+        self.coordination.set_term_member(is_upgraded);
         let upgrades = !is_upgraded && coordinator == me;
         let serve = async {
             // Do not accept clients in a term that is about to end.
@@ -173,6 +175,9 @@ impl TermManager {
             }
         };
         tokio::select! {
+            // The tracking must begin before the node accepts clients.
+            biased;
+            () = self.catch_up.track(&active.node, me) => {}
             () = serve => {}
             // An error means that the process is shutting down.
             _ = role.wait_for(is_over), if !is_upgraded => {}
@@ -180,9 +185,10 @@ impl TermManager {
         }
         tracing::info!(epoch, "left the term");
         availability.send_modify(|published| *published = Err(no_coordinator()));
+        self.catch_up.stop_waiting();
         self.services.transactions.clear();
         active.node.abandon();
-        self.coordination.keep_epoch(false);
+        self.coordination.set_term_member(false);
     }
 
     /// Records the upgrade if all nodes support it. Returns true if it is recorded, so that a new term must begin.

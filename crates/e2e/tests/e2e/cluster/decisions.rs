@@ -79,11 +79,11 @@ impl Fixture {
     }
 
     fn expect_resolved(&self, committed: usize) -> TestResult {
-        self.expect_rows("outside", committed)?;
+        // The commit was not acknowledged, so a read of one participant need not wait for recovery.
         let mut direct = connect(&self.postgres);
         await_query_result(&mut direct, PREPARED, &[]);
         assert_eq!(rows(&mut direct, "SELECT count(*) FROM undecided"), ["0"]);
-        Ok(())
+        self.expect_rows("outside", committed)
     }
 }
 
@@ -92,6 +92,7 @@ fn decision_outlives_its_coordinator_and_its_group() -> TestResult {
     let mut fixture = Fixture::start(3, "node3, node2, main")?;
     fixture.crash_after_decision(1)?;
     fixture.reconnect();
+    fixture.expect_rows("inside UNION ALL TABLE outside", 2)?;
     fixture.expect_resolved(1)?;
     fixture.expect_rows("inside", 1)?;
 

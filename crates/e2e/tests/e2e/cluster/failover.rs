@@ -13,7 +13,7 @@ fn number(client: &mut Client, sql: &str) -> Result<i64, Box<dyn std::error::Err
 fn open_transactions_keep_their_locks_when_the_coordinator_fails() -> TestResult {
     let mut cluster = Cluster::start(3);
     cluster.connect()?.query("CREATE SEQUENCE s")?;
-    for signal in ["KILL", "TERM", "STOP"] {
+    for signal in ["KILL", "TERM", "RESTART", "STOP"] {
         let old = cluster.coordinator()?;
         let (first, second) = (old % 3 + 1, (old + 1) % 3 + 1);
         let (writer, other) = (&mut cluster.node(first).connect()?, &mut cluster.node(second).connect()?);
@@ -26,6 +26,11 @@ fn open_transactions_keep_their_locks_when_the_coordinator_fails() -> TestResult
         match signal {
             "KILL" => cluster.kill(old),
             "TERM" => cluster.stop(old)?,
+            // The new process is back in time for the election.
+            "RESTART" => {
+                cluster.kill(old);
+                cluster.launch(old)?;
+            }
             _ => cluster.signal(old, "-STOP")?,
         }
         assert!(number(other, "SELECT nextval('s')")? > before, "{signal}");
@@ -41,7 +46,7 @@ fn open_transactions_keep_their_locks_when_the_coordinator_fails() -> TestResult
 
         if signal == "STOP" {
             cluster.signal(old, "-CONT")?;
-        } else {
+        } else if signal != "RESTART" {
             cluster.restart(old)?;
         }
         cluster.eventually("the old coordinator serves again", |_| {

@@ -4,6 +4,7 @@
 
 use super::TestResult;
 use atoll_e2e::cluster::Cluster;
+use atoll_e2e::disk::SmallDisk;
 use atoll_e2e::members::Host;
 use atoll_e2e::server::Server as _;
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
@@ -158,6 +159,42 @@ fn failure_of_a_node_interrupts_only_the_groups_that_it_hosts() -> TestResult {
         Ok(reply) => assert_eq!(reply.scalar(), Some("2")),
         Err(error) => println!("the paused host rejected the read: {error}"),
     }
+    Ok(())
+}
+
+#[test]
+fn full_disk_stops_only_the_writes_of_the_group_that_its_node_leads() -> TestResult {
+    let Some(disk) = SmallDisk::mount(400) else {
+        println!("not tested: permission denied to mount a small file system");
+        return Ok(());
+    };
+    let data = ("ATOLL_DATA", disk.path().join("data").display().to_string());
+    let cluster = Cluster::start_with(3, &|node| if node.id == 3 { vec![data.clone()] } else { vec![] });
+    create_groups(&cluster);
+    await_leaders(&cluster, [1, 2, 3])?;
+
+    // The leader rejects writes while its members can still append.
+    disk.fill(200)?;
+    let mut client = connect(cluster.node(1));
+    assert_eq!(expect_sql_error(&mut client, "INSERT INTO t3 VALUES (10, 1)").0, "53100");
+    assert_eq!(rows(&mut client, "SELECT count(*) FROM t3"), ["10"]);
+    run(&mut client, "UPDATE t1 SET n = 1");
+
+    // Below the store's reserve, a follower fails and its group continues.
+    disk.remove_filler()?;
+    disk.fill(100)?;
+    let failed = "SELECT role FROM atoll.group_members WHERE group_name = 'g1' AND member = 'node3'";
+    cluster.eventually("the follower fails", |client| {
+        client.query("UPDATE t1 SET n = 2")?;
+        Ok(client.query(failed)?.scalar() == Some("down"))
+    })?;
+    run(&mut client, "UPDATE t1 SET n = 3");
+
+    disk.remove_filler()?;
+    await_leaders(&cluster, [1, 2, 3])?;
+    run(&mut client, "INSERT INTO t3 VALUES (10, 1)");
+    let findings = rows(&mut client, "VERIFY ALL");
+    assert!(findings.iter().all(|row| row.contains(",summary,")), "{findings:#?}");
     Ok(())
 }
 

@@ -27,8 +27,15 @@ fn member_that_was_down_applies_large_transaction() -> TestResult {
     run(&mut client, &load('b'));
     run(&mut client, "UPDATE t SET body = 'changed' WHERE id = 1; DELETE FROM t WHERE id = 2");
 
-    // Give all members the time and a reason to trim their logs, which must keep the parts.
+    // The node is ready only once it has the parts.
+    let mut observer = cluster.node(1).connect()?;
+    let last_batch = rows(&mut observer, "SELECT max(applied) FROM atoll.group_members").concat();
     cluster.restart(3)?;
+    cluster.eventually("node 3 is ready", |_| Ok(cluster.node(3).get("/ready")?.0 == 200))?;
+    let has_parts = format!("SELECT applied >= {last_batch} FROM atoll.group_members WHERE member = 'node3'");
+    assert_eq!(rows(&mut observer, &has_parts), ["t"]);
+
+    // Give all members the time and a reason to trim their logs, which must keep the parts.
     let caught_up = "SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower') AND lag = 0";
     run(&mut cluster.node(1).connect()?, "INSERT INTO other VALUES (1)");
     cluster.eventually("all members have the parts", |client| Ok(client.query(caught_up)?.scalar() == Some("3")))?;

@@ -29,8 +29,12 @@ const WORKLOADS: [&str; 2] = [
 
 const TRANSACTIONS: u32 = 50;
 
-/// The period in which requests are counted. It is a multiple of the intervals of the background traffic.
+/// The period in which requests are counted. It is a multiple of the intervals of frequent background traffic.
 const PERIOD: Duration = Duration::from_secs(6);
+
+/// The number of measurements, of which the lowest counts. Recovery and idle probes contact all nodes at most once a
+/// minute, and nodes that have started together do so in the same period.
+const ROUNDS: usize = 3;
 
 /// Sums `atoll_cluster_requests_total` over all nodes, without the failure detector and the high-water marks.
 #[derive(Clone, Default)]
@@ -60,6 +64,7 @@ impl Recorder for RequestCounter {
 
 /// Returns the requests for each transaction of each workload, beyond those of an idle cluster.
 async fn measure(mut client: Client, size: u16, requests: &AtomicU64) -> atoll_model::Result<Vec<f64>> {
+    let started_at = Instant::now();
     while client.number("SELECT count(DISTINCT node) FROM atoll.sites").await.ok() != Some(size.into()) {
         sleep(Duration::from_millis(500)).await;
     }
@@ -68,16 +73,24 @@ async fn measure(mut client: Client, size: u16, requests: &AtomicU64) -> atoll_m
     }
     sleep(PERIOD).await;
     requests.store(0, Ordering::Relaxed);
-    sleep(PERIOD).await;
-    let (idle, mut counts) = (requests.swap(0, Ordering::Relaxed) as f64, vec![]);
-    for sql in WORKLOADS {
-        let end = Instant::now() + PERIOD;
-        for _ in 0..TRANSACTIONS {
-            client.query(sql).await?;
+    let mut lowest = [u64::MAX; 1 + WORKLOADS.len()];
+    for _ in 0..ROUNDS {
+        for (phase, lowest) in lowest.iter_mut().enumerate() {
+            let end = Instant::now() + PERIOD;
+            // The cluster is idle in the first phase.
+            if phase > 0 {
+                for _ in 0..TRANSACTIONS {
+                    client.query(WORKLOADS[phase - 1]).await?;
+                }
+            }
+            sleep_until(end).await;
+            let count = requests.swap(0, Ordering::Relaxed);
+            println!("{size} nodes: {count} requests in phase {phase}, until {:.0?}", started_at.elapsed());
+            *lowest = count.min(*lowest);
         }
-        sleep_until(end).await;
-        counts.push((requests.swap(0, Ordering::Relaxed) as f64 - idle) / f64::from(TRANSACTIONS));
     }
+    let idle = lowest[0] as f64;
+    let counts: Vec<f64> = lowest[1..].iter().map(|count| (*count as f64 - idle) / f64::from(TRANSACTIONS)).collect();
     let idle = idle / PERIOD.as_secs_f64() / f64::from(size);
     println!("{size} nodes: {counts:.1?} requests per write and read, {idle:.1} per idle node and second");
     Ok(counts)

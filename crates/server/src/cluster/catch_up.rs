@@ -1,0 +1,95 @@
+//! Delays the readiness of a node that has started until its members of replica groups have caught up. A rolling
+//! restart that waits for readiness then never has two members of a group out of service.
+//!
+//! Invariant: a process waits only once. Later failures of members do not take a node away from its clients.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use atoll_model::{Catalog, Error, ErrorKind, NodeId, Result, SiteId};
+use atoll_node::Node;
+use atoll_ports::cluster::Cluster as _;
+use atoll_ports::group::{GroupInfo, Role};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+/// Interval between requests for the status of the groups.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Time after which a group that does not accept commits is ignored. It may need an operator, who must reach a node.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The progress of this node's members since the process started.
+#[derive(Default)]
+pub(super) struct CatchUp {
+    /// The name of a group for which the node is waiting.
+    awaited_group: Mutex<Option<String>>,
+    is_complete: AtomicBool,
+}
+
+/// A member that has not caught up yet.
+struct PendingMember {
+    name: String,
+    /// The last batch that the group had committed when it first reported its status.
+    target: Option<u64>,
+    group_available_at: Instant,
+}
+
+impl CatchUp {
+    /// Fails while the node is waiting for a member.
+    pub(super) fn check(&self) -> Result<()> {
+        let Some(group) = self.awaited_group.lock().clone() else { return Ok(()) };
+        Err(Error::new(ErrorKind::CannotConnectNow, format!("this node is catching up with replica group \"{group}\""))
+            .hint("Run SELECT * FROM atoll.group_members to see the state of each member."))
+    }
+
+    /// Follows the members during a term. Never returns. The first poll determines whether there is anything to wait
+    /// for.
+    pub(super) async fn track(&self, node: &Node, me: NodeId) {
+        if !self.is_complete.load(Ordering::Relaxed) {
+            let catalog = node.catalog();
+            let mut pending = local_members(&catalog, me);
+            while let Some(&(group, _)) = pending.keys().next() {
+                *self.awaited_group.lock() = Some(catalog.site_name(group));
+                sleep(POLL_INTERVAL).await;
+                let groups = node.views().groups().await;
+                pending.retain(|(id, _), member| groups.iter().any(|info| info.site == *id && member.is_behind(info)));
+            }
+            self.is_complete.store(true, Ordering::Relaxed);
+            self.stop_waiting();
+        }
+        std::future::pending().await
+    }
+
+    /// Ends the wait until the next term, because no group runs in minority mode.
+    pub(super) fn stop_waiting(&self) {
+        *self.awaited_group.lock() = None;
+    }
+}
+
+/// Returns the members on a node, by their group and site.
+fn local_members(catalog: &Catalog, node: NodeId) -> BTreeMap<(SiteId, SiteId), PendingMember> {
+    let mut members = BTreeMap::new();
+    for group in catalog.groups() {
+        let sites = catalog.storage_sites(group.id).into_iter().filter_map(|id| catalog.sites.get(&id));
+        for site in sites.filter(|site| site.node() == Some(node)) {
+            let member = PendingMember { name: site.name.clone(), target: None, group_available_at: Instant::now() };
+            members.insert((group.id, site.id), member);
+        }
+    }
+    members
+}
+
+impl PendingMember {
+    fn is_behind(&mut self, group: &GroupInfo) -> bool {
+        if group.problem.is_some() {
+            return self.group_available_at.elapsed() < OUTAGE_TIMEOUT;
+        }
+        self.group_available_at = Instant::now();
+        // The log becomes shorter if a loss of data is accepted.
+        let target = group.committed.min(*self.target.get_or_insert(group.committed));
+        let member = group.members.iter().find(|member| member.name == self.name);
+        member.is_some_and(|member| !matches!(member.role, Role::Leader | Role::Follower) || member.applied < target)
+    }
+}
