@@ -1,4 +1,4 @@
-//! See [`atoll_storage::rows::fuzzing::rows`].
+//! See [`atoll_storage::rows::fuzzing::row_encoding_properties_hold`].
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| atoll_storage::rows::fuzzing::rows(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| atoll_storage::rows::fuzzing::row_encoding_properties_hold(data));

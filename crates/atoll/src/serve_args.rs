@@ -243,7 +243,7 @@ fn unknown_among(names: impl Iterator<Item = String>) -> Vec<String> {
     let command = ServeArgs::augment_args(clap::Command::new("serve"));
     let recognized: Vec<_> = command.get_arguments().filter_map(clap::Arg::get_env).collect();
     names
-        .filter(|name| name.starts_with("ATOLL_"))
+        .filter(|name| name.starts_with("ATOLL_") && !name.starts_with("ATOLL_TEST_"))
         .filter(|name| !OTHER_VARIABLES.contains(&name.as_str()))
         .filter(|name| !recognized.iter().any(|k| *k == name.as_str()))
         .collect()

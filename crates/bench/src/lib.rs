@@ -4,6 +4,7 @@
 //! compared, so that a temporary slowdown of the machine affects both. The servers under test are child processes of
 //! the running executable, so this crate links no part of the server.
 
+mod analytics;
 mod backup;
 mod copy;
 mod endpoints;
@@ -23,6 +24,7 @@ mod scale;
 mod servers;
 mod sites;
 mod tpcb;
+mod tpcds;
 mod tpch;
 
 use std::io;
@@ -54,6 +56,9 @@ pub struct BenchArgs {
     /// The TPC-H scale factor: 1 is about 1 GB
     #[arg(long, default_value_t = 0.1, value_name = "N")]
     tpch_scale: f64,
+    /// The TPC-DS scale factor: 1 is about 1 GB
+    #[arg(long, default_value_t = 0.1, value_name = "N")]
+    tpcds_scale: f64,
     /// The scale factor for the demo's reads: 1 is a million rows
     #[arg(long, default_value_t = 1.0, value_name = "N")]
     copy_scale: f64,
@@ -69,6 +74,8 @@ pub struct BenchArgs {
     /// Duration of the node outage in `leaderless`, in seconds
     #[arg(long, default_value_t = 60, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     outage_seconds: u32,
+    #[command(flatten)]
+    analytics: analytics::AnalyticsArgs,
 }
 
 /// Information about the executable and its machine.
@@ -88,7 +95,7 @@ const NOT_OPTIMIZED: &str = "Warning: this is not an optimized build, so these r
 /// A benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Benchmark {
-    /// All benchmarks
+    /// All benchmarks except `tpcds`
     All,
     /// Point reads and TPC-B with PostgreSQL's own pgbench
     Pgbench,
@@ -106,8 +113,10 @@ enum Benchmark {
     Endpoints,
     /// Point reads with and without statistics, metrics and the console
     Watching,
-    /// The 22 queries of TPC-H
+    /// The 22 queries of TPC-H, also compared with DuckDB
     Tpch,
+    /// The 99 queries of TPC-DS, from DuckDB's generator
+    Tpcds,
     /// Atoll over two PostgreSQL servers, compared with one server and with postgres_fdw over both
     Sites,
     /// Point reads through the nodes of a cluster, compared with a standalone server
@@ -202,7 +211,7 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
     // Continue after a failure, so that the other benchmarks still produce results.
     let mut all_ok = true;
     for benchmark in Benchmark::value_variants().iter().copied().filter(|benchmark| *benchmark != Benchmark::All) {
-        if args.what != benchmark && args.what != Benchmark::All {
+        if args.what != benchmark && (args.what != Benchmark::All || benchmark == Benchmark::Tpcds) {
             continue;
         }
         let tables = match benchmark {
@@ -219,7 +228,8 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
             Benchmark::Scale => scale::run(&pgbench).await.map(|table| vec![table]),
             Benchmark::Quorum => quorum::run(&pgbench, &args.etcd).await,
             Benchmark::Leaderless => leaderless::run(&pgbench, &args.garage, args.outage_seconds).await,
-            _ => tpch::run(server_pair, args.tpch_scale, args.rounds).await.map(|table| vec![table]),
+            Benchmark::Tpcds => analytics::run(tpcds::workload(&args.analytics.python, args.tpcds_scale)?, args).await,
+            _ => analytics::run(tpch::workload(args.tpch_scale), args).await,
         };
         match tables {
             Ok(tables) => {

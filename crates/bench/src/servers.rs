@@ -108,12 +108,17 @@ impl Server {
 
     /// Starts the current executable as a server with additional flags.
     pub async fn atoll_with(flags: &[&str]) -> Result<Self, ServerError> {
+        Self::atoll_in(None, flags).await
+    }
+
+    /// Starts Atoll in a directory that outlives it, or else in a temporary one.
+    pub async fn atoll_in(directory: Option<&Path>, flags: &[&str]) -> Result<Self, ServerError> {
         let data = tempfile::Builder::new().prefix("atoll-bench-").tempdir()?;
         let (port, http_port) = (free_port()?, free_port()?);
         let mut command = Command::new(std::env::current_exe()?);
         command
             .arg("serve")
-            .args(["--data".as_ref(), data.path().join("data").as_os_str()])
+            .args(["--data".as_ref(), directory.unwrap_or(data.path()).join("data").as_os_str()])
             .args(["--sql-addr", &format!("127.0.0.1:{port}"), "--http-addr", &format!("127.0.0.1:{http_port}")])
             .args(["--log-level", "warn"])
             .args(flags);
@@ -124,6 +129,15 @@ impl Server {
 
     /// Starts a new PostgreSQL server, overriding the defaults with `settings`.
     pub async fn postgres(bin: Option<&Path>, settings: &[&str]) -> Result<Self, ServerError> {
+        Self::postgres_in(None, bin, settings).await
+    }
+
+    /// Starts PostgreSQL in a directory that outlives it, or else in a temporary one.
+    pub async fn postgres_in(
+        directory: Option<&Path>,
+        bin: Option<&Path>,
+        settings: &[&str],
+    ) -> Result<Self, ServerError> {
         let bin = postgres_bin(bin)?;
         let data = tempfile::Builder::new().prefix("atoll-bench-pg-").tempdir()?;
         let user = postgres_user(data.path())?;
@@ -135,14 +149,17 @@ impl Server {
             command.current_dir(data.path());
             command
         };
-        let cluster = data.path().join("data");
-        let init = as_user("initdb")
-            .args(["-D".as_ref(), cluster.as_os_str()])
-            .args(["-U", "atoll", "-A", "trust", "--locale=C", "-E", "UTF8"])
-            .output()?;
-        if !init.status.success() {
-            let output = String::from_utf8_lossy(&init.stderr).into_owned();
-            return Err(ServerError::Program { program: "initdb".into(), output });
+        directory.map(postgres_user).transpose()?;
+        let cluster = directory.unwrap_or(data.path()).join("data");
+        if !cluster.exists() {
+            let init = as_user("initdb")
+                .args(["-D".as_ref(), cluster.as_os_str()])
+                .args(["-U", "atoll", "-A", "trust", "--locale=C", "-E", "UTF8"])
+                .output()?;
+            if !init.status.success() {
+                let output = String::from_utf8_lossy(&init.stderr).into_owned();
+                return Err(ServerError::Program { program: "initdb".into(), output });
+            }
         }
         let port = free_port()?;
         let log = std::fs::File::create(data.path().join("log"))?;

@@ -10,13 +10,13 @@ use atoll_cli::news::{Scale, Table as News};
 use atoll_cli::term;
 
 use super::BenchError;
+use super::analytics::{difference, texts};
 use super::copy;
 use super::halves;
 use super::pgbench::{self, Layout, Options, vacuum_and_checkpoint};
 use super::report::{Table, median, ratio};
 use super::servers::Server;
 use super::tpcb;
-use super::tpch::difference;
 
 const TABLES: &str = include_str!("sites/tables.sql");
 const ATOLL: &str = include_str!("sites/atoll.sql");
@@ -150,8 +150,11 @@ async fn compare(
         let [Some(atoll_result), others @ ..] = &results else {
             return Err(BenchError::Unexpected("no round was run".into()));
         };
-        let verdict =
-            others.iter().flatten().find_map(|other| difference(atoll_result, other)).unwrap_or_else(|| "same".into());
+        let verdict = others
+            .iter()
+            .flatten()
+            .find_map(|other| difference(&texts(atoll_result), &texts(other)))
+            .unwrap_or_else(|| "same".into());
         let [atoll, untuned, tuned] = [0, 1, 2].map(|i| median(&ms[i]));
         let format_ms = |ms: f64| format!("{ms:.1}");
         table.row([

@@ -335,6 +335,9 @@ pub fn server_account() -> io::Result<Option<(u32, u32)>> {
     Ok(Some(find("postgres").or_else(|| find("nobody")).unwrap_or((65534, 65534))))
 }
 
+/// The variable that makes a server treat tables of a few rows like large ones. Servers inherit it from the tests.
+pub const TINY_SEGMENTS: &str = "ATOLL_TEST_TINY_SEGMENTS";
+
 /// A private Atoll server. Its data is stored in a temporary directory and survives [`Atoll::kill`] and
 /// [`Atoll::restart`].
 #[derive(Debug)]
@@ -347,6 +350,7 @@ pub struct Atoll {
     disk: Option<SmallDisk>,
     /// A statement that is run at the start of each connection.
     connection_setup_sql: Option<&'static str>,
+    has_tiny_segments: bool,
 }
 
 impl Atoll {
@@ -355,10 +359,18 @@ impl Atoll {
     /// # Panics
     /// If the binary is not built or does not start.
     pub fn start() -> Self {
-        Self::start_on(None)
+        Self::start_on(None, false)
     }
 
-    fn start_on(disk: Option<SmallDisk>) -> Self {
+    /// Starts a server with [`TINY_SEGMENTS`], whose connections prefer the batch executor.
+    ///
+    /// # Panics
+    /// As [`Atoll::start`].
+    pub fn start_with_tiny_segments() -> Self {
+        Self::start_on(None, true).with_setting("SET atoll.small_plans = off")
+    }
+
+    fn start_on(disk: Option<SmallDisk>, has_tiny_segments: bool) -> Self {
         let directory = tempfile::Builder::new().prefix("atoll-").tempdir();
         let mut atoll = Atoll {
             process: None,
@@ -367,6 +379,7 @@ impl Atoll {
             http: loopback(0),
             disk,
             connection_setup_sql: None,
+            has_tiny_segments,
         };
         atoll.restart().unwrap_or_else(|e| panic!("could not start a private Atoll: {e}"));
         atoll
@@ -393,6 +406,7 @@ impl Atoll {
                 .args(["serve", "--data"])
                 .arg(self.data())
                 .args(["--sql-addr", &self.sql.to_string(), "--http-addr", &self.http.to_string()])
+                .envs(self.has_tiny_segments.then_some((TINY_SEGMENTS, "1")))
                 .current_dir(self.directory.path())
                 .stdin(Stdio::null())
                 .stdout(output.try_clone()?)
@@ -410,7 +424,7 @@ impl Atoll {
     /// # Panics
     /// As [`Atoll::start`].
     pub fn start_on_small_disk(megabytes: u32) -> Option<Self> {
-        SmallDisk::mount(megabytes).map(|disk| Self::start_on(Some(disk)))
+        SmallDisk::mount(megabytes).map(|disk| Self::start_on(Some(disk), false))
     }
 
     /// Resizes the file system created by [`Atoll::start_on_small_disk`].
@@ -562,7 +576,7 @@ pub(crate) fn command_of(program: PathBuf) -> io::Result<Command> {
     command.env_remove("RUST_MIN_STACK");
     // Ignore the environment settings of the user who runs the tests.
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("ATOLL_") {
+        if name.to_string_lossy().starts_with("ATOLL_") && name != TINY_SEGMENTS {
             command.env_remove(name);
         }
     }

@@ -60,6 +60,7 @@ mod serving;
 mod sites;
 mod splits;
 mod start;
+mod statistics;
 mod table_locks;
 mod term;
 mod time;

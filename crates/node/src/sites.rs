@@ -4,6 +4,7 @@ use crate::groups::MemberSites;
 use crate::hosts::{GroupHosts, HostSites};
 use crate::minority::MinorityState;
 use crate::ownership::Ownership;
+use crate::statistics::{FragmentSites, StatisticsCache};
 use crate::term::Links;
 use crate::write_metrics::WriteMetrics;
 use atoll_macros::dyn_async;
@@ -14,7 +15,10 @@ use atoll_model::{
 use atoll_ports::cluster::{NodeInfo, SiteInfo};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, Capacity, FenceTarget, FragmentStatistics, ParticipantId, Site, SiteTable};
+use atoll_ports::site::{
+    Branch, Capacity, FenceTarget, FragmentStatistics, ParticipantId, Replica, ScanAdvisor, Site, SiteTable,
+};
+use atoll_ports::statistics::{SegmentUsage, TableStatistics};
 use futures::future::join_all;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -118,6 +122,7 @@ pub(crate) struct Sites {
     pub(crate) ownership: Ownership,
     /// Round-robin counter for choosing a replica to read.
     round_robin_counter: AtomicUsize,
+    statistics: Arc<StatisticsCache>,
 }
 
 impl Sites {
@@ -129,6 +134,7 @@ impl Sites {
             hosts: Arc::default(),
             ownership: Ownership::default(),
             round_robin_counter: AtomicUsize::new(0),
+            statistics: Arc::default(),
         }
     }
 
@@ -389,6 +395,15 @@ impl Sites {
         if reachable.is_empty() { candidates.to_vec() } else { reachable }
     }
 
+    fn fragment_sites(&self, table: &Table) -> FragmentSites {
+        let reachable = |id: &SiteId| Some(self.get(*id).ok()?.site).filter(|site| !site.is_down());
+        table.fragments.iter().map(|fragment| fragment.replicas.iter().filter_map(reachable).collect()).collect()
+    }
+
+    fn estimated_rows(&self, table: &Table) -> u64 {
+        table.fragments.iter().map(|fragment| self.statistics(table, fragment.id).rows).sum()
+    }
+
     /// Returns the candidate with the lowest round-trip time. Sites with an unknown time come last.
     pub(crate) fn nearest(&self, candidates: &[SiteId]) -> Option<SiteId> {
         let open = self.open.read();
@@ -447,6 +462,27 @@ impl SiteInfo for Sites {
         let mut others = sites.filter(|open| !open.site.is_down()).map(|open| open.site.statistics(fragment));
         let size = others.find(|other| other.rows > 0).unwrap_or(statistics);
         FragmentStatistics { change_version: statistics.change_version, ..size }
+    }
+
+    fn table_statistics(&self, table: &Arc<Table>) -> Option<Arc<TableStatistics>> {
+        self.statistics.get(table)
+    }
+
+    async fn load_statistics(&self, table: &Arc<Table>) -> Option<Arc<TableStatistics>> {
+        self.statistics.load(table, self.estimated_rows(table), || self.fragment_sites(table)).await
+    }
+
+    async fn analyze(&self, table: &Arc<Table>) -> Result<()> {
+        self.statistics.analyze(table, self.estimated_rows(table), self.fragment_sites(table)).await
+    }
+
+    fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {
+        self.get(replica.site).ok()?.site.scan_advisor(replica)
+    }
+
+    async fn segment_usage(&self, site: SiteId) -> Vec<SegmentUsage> {
+        let Ok(open) = self.get(site) else { return vec![] };
+        open.site.segment_usage().await.unwrap_or_default()
     }
 
     fn is_down(&self, site: SiteId) -> bool {

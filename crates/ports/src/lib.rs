@@ -30,5 +30,6 @@ pub mod services;
 pub mod session;
 pub mod site;
 pub mod splits;
+pub mod statistics;
 pub mod transport;
 pub mod verify;

@@ -25,6 +25,7 @@
 
 mod activity;
 mod branch;
+mod filter;
 mod guarded;
 
 pub use activity::{ActivityGuard, ActivityTracker, CommitActivity};
@@ -32,9 +33,11 @@ pub use atoll_model::ParticipantId;
 pub use branch::{
     Branch, Drift, KeyRange, LockMode, LockWait, LockedRow, Meta, Misplaced, PlacementCheck, RowChange, ScanRequest,
 };
+pub use filter::{Condition, RowTest, ScanAdvisor, ScanFilter};
 pub use guarded::GuardedInsert;
 
 use crate::query::SiteQuery;
+use crate::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, FragmentId, NewSequence, Result, Row, SiteEngine, SiteId, SqlType, Table, Value};
 use serde::{Deserialize, Serialize};
@@ -159,6 +162,27 @@ pub trait Site: Send + Sync + fmt::Debug {
 
     /// Returns the approximate size of a fragment's replica on this site, for the optimizer and system views.
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics;
+
+    /// Summarizes the committed rows of a replica, and brings its [size](Site::statistics) up to date.
+    ///
+    /// # Errors
+    /// As [`Branch::get`], or the error of a segment build.
+    async fn sample(&self, _replica: &Replica, _effort: SampleEffort) -> Result<ReplicaSample> {
+        Err(Error::unsupported("sampling is not supported by this site"))
+    }
+
+    /// Returns the advisor for a replica, if it has column segments in this process.
+    fn scan_advisor(&self, _replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {
+        None
+    }
+
+    /// Lists the replicas on an embedded site that have column segments.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`.
+    async fn segment_usage(&self) -> Result<Vec<SegmentUsage>> {
+        Ok(vec![])
+    }
 
     /// Permanently deletes a fragment's rows and index entries. Called once no transaction can need them. May take a
     /// long time, and must be idempotent because it is repeated after a crash.

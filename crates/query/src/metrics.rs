@@ -1,5 +1,5 @@
-//! Query engine metrics: statements by the number of fragments that they accessed, and executions of small plans (the
-//! fast path for queries over few rows).
+//! Query engine metrics: statements by the number of fragments that they accessed, executions of small plans (the fast
+//! path for queries over few rows), and spilled bytes.
 
 use ::metrics::{Counter, counter, describe_counter};
 use std::sync::OnceLock;
@@ -21,6 +21,17 @@ pub(crate) fn record_statement(fragments: usize) {
     if let Some(bucket) = BUCKETS.iter().position(|(end, _)| fragments <= *end) {
         counters[bucket].increment(1);
     }
+}
+
+/// Counts bytes that an operator has written to a spill file.
+pub(crate) fn record_spill(bytes: usize) {
+    const NAME: &str = "atoll_query_spilled_bytes_total";
+    static COUNTER: OnceLock<Counter> = OnceLock::new();
+    let counter = COUNTER.get_or_init(|| {
+        describe_counter!(NAME, "Bytes that joins, sorts, aggregates and windows have written to spill files");
+        counter!(NAME)
+    });
+    counter.increment(bytes as u64);
 }
 
 /// Counts an execution of a small plan.

@@ -10,7 +10,9 @@ use datafusion::arrow::array::{
 };
 use datafusion::arrow::buffer::{NullBuffer, OffsetBuffer};
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
-use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{
+    DataType, Date32Type, Decimal128Type, Field, Int32Type, Int64Type, Schema, SchemaRef,
+};
 use datafusion::common::ScalarValue;
 use std::sync::Arc;
 
@@ -20,14 +22,58 @@ use std::sync::Arc;
 /// # Errors
 /// `CannotCoerce` if a column cannot be read as its type.
 pub fn from_batch(batch: &RecordBatch, types: &[SqlType]) -> Result<Vec<Row>> {
-    let mut rows: Vec<Row> = (0..batch.num_rows()).map(|_| Vec::with_capacity(types.len())).collect();
-    for (column, ty) in batch.columns().iter().zip(types) {
-        let column = cast_to_sql_type(column, ty)?;
-        for (index, row) in rows.iter_mut().enumerate() {
-            row.push(read(&column, index, ty)?);
+    from_columns(batch.columns().iter().zip(types).map(Some), batch.num_rows())
+}
+
+/// Like [`from_batch`], for columns of `count` values each. An absent column is NULL in all rows.
+pub(crate) fn from_columns<'a>(
+    columns: impl Iterator<Item = Option<(&'a ArrayRef, &'a SqlType)>>,
+    count: usize,
+) -> Result<Vec<Row>> {
+    /// Rows are filled column by column, in groups that fit in the processor's cache.
+    const GROUP_ROWS: usize = 64;
+    let cast = |(array, ty): (&ArrayRef, &'a SqlType)| cast_to_sql_type(array, ty).map(|array| (array, ty));
+    let columns = columns.map(|column| column.map(cast).transpose()).collect::<Result<Vec<_>>>()?;
+    let mut rows: Vec<Row> = Vec::with_capacity(count);
+    for first in (0..count).step_by(GROUP_ROWS) {
+        rows.resize_with(count.min(first + GROUP_ROWS), || Vec::with_capacity(columns.len()));
+        for column in &columns {
+            match column {
+                Some((array, ty)) => push_column(array, ty, first, &mut rows[first..])?,
+                None => rows[first..].iter_mut().for_each(|row| row.push(Value::Null)),
+            }
         }
     }
     Ok(rows)
+}
+
+/// Appends one element to each row, starting with the element `first` of an array that has the Arrow type for `ty`.
+fn push_column(array: &ArrayRef, ty: &SqlType, first: usize, rows: &mut [Row]) -> Result<()> {
+    macro_rules! push {
+        ($typed:expr, $convert:expr) => {{
+            let (typed, convert) = ($typed, $convert);
+            for (row, index) in rows.iter_mut().zip(first..) {
+                row.push(if typed.is_null(index) { Value::Null } else { convert(typed.value(index)) });
+            }
+        }};
+    }
+    match ty {
+        SqlType::Int4 => push!(array.as_primitive::<Int32Type>(), Value::Int4),
+        SqlType::Int8 => push!(array.as_primitive::<Int64Type>(), Value::Int8),
+        SqlType::Date => push!(array.as_primitive::<Date32Type>(), Value::Date),
+        SqlType::Numeric(Some((_, scale))) => {
+            push!(array.as_primitive::<Decimal128Type>(), |unscaled| Value::Numeric(unscaled, *scale))
+        }
+        SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) => {
+            push!(array.as_string::<i32>(), |text: &str| Value::Text(text.to_owned()))
+        }
+        _ => {
+            for (row, index) in rows.iter_mut().zip(first..) {
+                row.push(read(array, index, ty)?);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Converts a count to a `bigint` value, saturating at its maximum.

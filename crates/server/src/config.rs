@@ -166,7 +166,7 @@ pub struct LimitsConfig {
 pub struct CacheConfig {
     /// The block cache, shared by all embedded sites of this process. Derived if unset.
     pub blocks: Option<ByteSize>,
-    /// The cache of decoded columns, for queries that scan whole fragments. Derived if unset.
+    /// The cache for column segments, which large scans read. Derived if unset.
     pub columns: Option<ByteSize>,
     /// The in-memory write buffer, shared by all embedded sites of this process.
     pub write_buffer: ByteSize,

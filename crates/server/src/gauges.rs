@@ -4,13 +4,14 @@
 //! cluster.
 
 use crate::resources;
+use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_front::TableMetrics;
 use atoll_model::Table;
 use atoll_ports::cluster::Cluster;
 use atoll_ports::group::GroupInfo;
 use atoll_ports::replica_health::ReplicaHealth;
 use atoll_storage::Store;
-use metrics::{Unit, describe_gauge, gauge};
+use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use std::path::{Path, PathBuf};
 use std::sync::Weak;
 use std::time::Duration;
@@ -35,6 +36,25 @@ pub async fn update_periodically(store: Weak<Store>, directory: PathBuf, open_tr
         // Sampling reads directories, which blocks.
         let directory = directory.clone();
         let _ = tokio::task::spawn_blocking(move || sample(&store, &directory)).await;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+    }
+}
+
+/// Updates the metrics of column segments until the engine is dropped.
+pub async fn update_segments(engine: Weak<EmbeddedEngine>) {
+    describe_gauge!("atoll_segments", "Number of column segments");
+    describe_gauge!("atoll_segment_bytes", Unit::Bytes, "Disk space used by column segments");
+    describe_counter!("atoll_segment_builds_total", "Segment builds, by outcome");
+    describe_counter!("atoll_segments_damaged_total", "Segments that were discarded because they were damaged");
+    describe_counter!("atoll_scanned_rows_total", "Rows scanned by the batch executor, by source");
+    while let Some((segments, counts)) = engine.upgrade().map(|e| (e.segments().list(), e.segments().counters())) {
+        gauge!("atoll_segments").set(segments.len() as f64);
+        gauge!("atoll_segment_bytes").set(segments.into_iter().map(|segment| segment.bytes).sum::<u64>() as f64);
+        counter!("atoll_segment_builds_total", "outcome" => "built").absolute(counts.built);
+        counter!("atoll_segment_builds_total", "outcome" => "failed").absolute(counts.build_failures);
+        counter!("atoll_segments_damaged_total").absolute(counts.damaged);
+        counter!("atoll_scanned_rows_total", "source" => "segments").absolute(counts.rows_from_segments);
+        counter!("atoll_scanned_rows_total", "source" => "rows").absolute(counts.rows_from_store);
         tokio::time::sleep(SAMPLE_INTERVAL).await;
     }
 }

@@ -17,7 +17,7 @@ use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::site::{ParticipantId, Site};
 use atoll_query::{Workspace, WorkspaceOptions};
 use atoll_session::{EngineOptions, SqlEngine};
-use atoll_storage::{Store, StoreOptions};
+use atoll_storage::{SegmentOptions, Store, StoreOptions};
 use tokio::sync::watch;
 
 use crate::clock::Clock;
@@ -219,6 +219,7 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
         }
         None => {
             let embedded = EmbeddedEngine::new(store.clone(), LOCAL_PARTICIPANT, columns.0)?;
+            tokio::spawn(gauges::update_segments(Arc::downgrade(&embedded)));
             let directory = crate::directory::identity(&config.data);
             let environment = StandaloneEnvironment(embedded.clone(), Replicator::new(embedded, None), directory);
             let node = Node::open(Box::new(environment)).await?;
@@ -240,11 +241,17 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
     Ok(RunningServer { front, backend, store })
 }
 
+/// Returns true if tests want small tables to be treated like large ones.
+fn uses_tiny_segments() -> bool {
+    std::env::var_os("ATOLL_TEST_TINY_SEGMENTS").is_some()
+}
+
 async fn open_store(config: &ServeConfig) -> Result<Arc<Store>, StartError> {
     let options = StoreOptions {
         cache_bytes: MemorySizes::of(config).blocks.0,
         memtable_bytes: (config.cache.write_buffer.0 / 2).max(1 << 20),
         transaction_bytes: usize::try_from(config.cache.transaction.0).unwrap_or(usize::MAX),
+        segments: if uses_tiny_segments() { SegmentOptions::tiny() } else { SegmentOptions::default() },
         ..StoreOptions::default()
     };
     let data = config.data.clone();
@@ -260,6 +267,7 @@ pub fn workspace(config: &ServeConfig) -> atoll_model::Result<Workspace> {
         memory_limit: MemorySizes::of(config).queries.as_usize(),
         spill_dir: Some(config.spill_dir()),
         spill_size: config.limits.spill_size.0,
+        always_parallel: uses_tiny_segments(),
         ..WorkspaceOptions::default()
     })
 }

@@ -1,5 +1,6 @@
 //! Tests of how a session prepares statements: parameters, error positions and catalog changes.
 
+mod spilling;
 mod world;
 
 use atoll_model::{Result, SqlType, Value};

@@ -2,10 +2,14 @@
 //!
 //! Each node has one [`Store`] for all of its embedded sites, so a transaction that spans several of them needs only
 //! one durable write. [`kv`] is the transactional key-value layer, and [`rows`] implements tables on top of it.
+//! [`segments`] keeps disposable copies of the rows for analytical scans, in the file format of [`columns`].
 
+pub mod columns;
 pub mod kv;
 pub mod rows;
+pub mod segments;
 
 pub use kv::{
-    FragmentSize, Isolation, LockMode, LockWait, Slice, Space, Store, StoreOptions, StoredValue, Txn, TxnOptions, View,
+    FragmentSize, Isolation, LockMode, LockWait, SegmentOptions, Slice, Space, Store, StoreOptions, StoredValue, Txn,
+    TxnOptions, View,
 };

@@ -409,7 +409,7 @@ async fn indexes_are_built_from_the_newest_rows() -> TestResult {
     let writer = store.begin(TxnOptions::default());
     unindexed.apply(write_context(&writer, &space), &[Change::Insert(row(1, 5)), Change::Insert(row(2, 6))]).await?;
     writer.commit().await?;
-    unique.build_index(write_context(&builder, &space), 1)?;
+    unique.build_index(write_context(&builder, &space), 1).await?;
     builder.commit().await?;
     let txn = store.begin(TxnOptions::default());
     assert_eq!(
@@ -419,9 +419,41 @@ async fn indexes_are_built_from_the_newest_rows() -> TestResult {
     let duplicate_writer = store.begin(TxnOptions::default());
     unindexed.apply(write_context(&duplicate_writer, &space), &[Change::Insert(row(3, 6))]).await?;
     let second_index = codec(table(columns(), &[0], vec![index(2, "again", &[1], true)]));
-    let error =
-        second_index.build_index(write_context(&duplicate_writer, &space), 2).expect_err("the value 6 is duplicated");
+    let error = second_index
+        .build_index(write_context(&duplicate_writer, &space), 2)
+        .await
+        .expect_err("the value 6 is duplicated");
     assert_eq!(error.detail_text(), Some("Key (n)=(6) is duplicated."));
+    Ok(())
+}
+
+#[tokio::test]
+async fn spilling_index_build_is_sorted_and_finds_a_single_duplicate() -> TestResult {
+    const ROWS: i32 = 40_009;
+    let dir = tempfile::tempdir()?;
+    let options =
+        StoreOptions { disk_reserve: 0, transaction_bytes: 4 << 20, bulk_keys: 500, ..StoreOptions::default() };
+    let store = Store::open(dir.path(), options)?;
+    let space = store.space("main")?;
+    let columns = || vec![column(0, "k", SqlType::Int4, true), column(1, "n", SqlType::Int4, false)];
+    let (unindexed, unique) =
+        (codec(table(columns(), &[0], vec![])), codec(table(columns(), &[0], vec![index(1, "u", &[1], true)])));
+    let insert = |k: i32| Change::Insert(vec![Value::Int4(k), Value::Int4(k * 7919 % ROWS)]);
+    let txn = store.begin(TxnOptions::default());
+    unindexed.apply(write_context(&txn, &space), &(0..ROWS).map(insert).collect::<Vec<_>>()).await?;
+    let savepoint = txn.savepoint();
+    // The first entry with the value is in the write map, in a spill file, and in the last unsorted layer.
+    for first in [1, 1000, ROWS - 1] {
+        unindexed.apply(write_context(&txn, &space), &[insert(ROWS + first)]).await?;
+        let error = unique.build_index(write_context(&txn, &space), 1).await.expect_err("a value is duplicated");
+        assert_eq!(error.detail_text(), Some(&*format!("Key (n)=({}) is duplicated.", first * 7919 % ROWS)));
+        txn.rollback_to(savepoint);
+    }
+    unique.build_index(write_context(&txn, &space), 1).await?;
+    txn.commit().await?;
+    let plan = ScanPlan { index: 1, batch_size: 4096, ..full_scan_plan(2) };
+    let batches = scan(&unique, &store.begin(TxnOptions::default()), &space, &plan)?;
+    assert!(int4_column(&batches, 1).into_iter().eq((0..ROWS).map(Some)));
     Ok(())
 }
 

@@ -9,7 +9,9 @@
 
 mod groups;
 mod leaderless;
+mod segments;
 
+use self::segments::ReplicaSegments;
 use atoll_macros::dyn_async;
 use atoll_model::{
     Error, ErrorKind, FragmentId, IndexId, RelationId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value,
@@ -17,11 +19,14 @@ use atoll_model::{
 use atoll_ports::group::RESTORE_COUNT;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    ActivityTracker, Branch, BranchOptions, CommitActivity, FinishOutcome, FragmentStatistics, Isolation, LockMode,
-    LockWait, LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Replica, RowChange, ScanRequest, Site,
+    ActivityTracker, Branch, BranchOptions, CommitActivity, Drift, FinishOutcome, FragmentStatistics, Isolation,
+    LockMode, LockWait, LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Replica, RowChange, ScanAdvisor,
+    ScanFilter, ScanRequest, Site,
 };
+use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_storage::kv;
-use atoll_storage::rows::{Change, ColumnCache, RowLockResult, ScanPlan, TableCodec, WriteContext};
+use atoll_storage::rows::{Change, RowLockResult, TableCodec, WriteContext};
+use atoll_storage::segments::{ReplicaRef, Segments};
 use atoll_storage::{Space, Store, Txn, TxnOptions};
 use futures::StreamExt as _;
 use futures::stream;
@@ -41,7 +46,7 @@ pub struct EmbeddedEngine {
     store: Arc<Store>,
     participant: ParticipantId,
     meta: Arc<Space>,
-    column_cache: Arc<ColumnCache>,
+    segments: Segments,
     spaces: RwLock<HashMap<SiteId, Arc<Space>>>,
     /// The codec of the latest version seen of each table. There is one entry for each table, so the catalog bounds the
     /// size.
@@ -55,7 +60,8 @@ pub struct EmbeddedEngine {
 }
 
 impl EmbeddedEngine {
-    /// Creates the engine on an open store. `column_cache` is the size of the in-memory column cache in bytes.
+    /// Creates the engine on an open store. `column_cache` is the size of the cache for column segments in bytes. If it
+    /// is 0, no segments are built.
     ///
     /// # Errors
     /// Any I/O error from the store.
@@ -63,10 +69,10 @@ impl EmbeddedEngine {
         let meta = store.space(META)?;
         let stale_mark = AtomicU64::new(leaderless::stored_stale_mark(&store, &meta)?);
         Ok(Arc::new(EmbeddedEngine {
+            segments: Segments::open(store.clone(), column_cache),
             store,
             participant,
             meta,
-            column_cache: ColumnCache::new(column_cache),
             spaces: RwLock::default(),
             codecs: RwLock::default(),
             is_offline: AtomicBool::new(false),
@@ -78,6 +84,11 @@ impl EmbeddedEngine {
     /// Returns the underlying store.
     pub fn store(&self) -> &Arc<Store> {
         &self.store
+    }
+
+    /// Returns the column segments of all sites.
+    pub fn segments(&self) -> &Segments {
+        &self.segments
     }
 
     /// Returns the site with the given id, creating it on first use. Its operations are not tied to a coordinator's
@@ -219,6 +230,20 @@ impl Site for EmbeddedSite {
         FragmentStatistics { rows: size.rows, bytes: size.bytes, change_version: size.last_commit }
     }
 
+    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
+        self.engine.check_online()?;
+        ReplicaSegments::new(&self.engine, replica)?.sample(effort).await
+    }
+
+    fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {
+        let segments = ReplicaSegments::new(&self.engine, replica).ok().filter(|found| found.segment_rows() > 0)?;
+        Some(Arc::new(segments))
+    }
+
+    async fn segment_usage(&self) -> Result<Vec<SegmentUsage>> {
+        Ok(segments::usage(&self.engine.segments, self.id))
+    }
+
     fn check_free_space(&self, bytes: u64) -> Result<()> {
         self.engine.store.check_free_space(bytes)
     }
@@ -301,6 +326,9 @@ impl EmbeddedBranch {
             self.engine.leaderless_replica(replica)?.write(&self.txn, self.lock_wait, changes, request).await
         } else {
             let (space, codec) = self.space_and_codec(replica)?;
+            let target = ReplicaRef { codec: &codec, space: &space, fragment: replica.fragment.0 };
+            let inserts = changes.iter().filter(|change| matches!(change, Change::Insert(_))).count();
+            self.engine.segments.note_load(target, inserts);
             codec.apply(self.fragment_context(&space, replica, self.lock_wait), &changes).await
         };
         self.record_failure(outcome)
@@ -371,24 +399,12 @@ impl Branch for EmbeddedBranch {
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
         let (space, codec) = self.space_and_codec_for_read(replica)?;
-        let plan = ScanPlan {
-            columns: request.columns,
-            index: request.index.map_or(0, |IndexId(id)| id),
-            lower: request.range.lower,
-            upper: request.range.upper,
-            reverse: request.reverse,
-            limit: request.limit,
-            batch_size: request.batch_size,
-        };
-        let batches = codec.scan_cached(
-            &self.txn,
-            &self.engine.store,
-            &space,
-            replica.fragment.0,
-            &plan,
-            &self.engine.column_cache,
-        )?;
-        Ok(stream::iter(batches).boxed())
+        Ok(stream::iter(codec.scan(&self.txn, &space, replica.fragment.0, &segments::scan_plan(request))?).boxed())
+    }
+
+    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+        self.space_and_codec_for_read(replica)?;
+        ReplicaSegments::new(&self.engine, replica)?.scan(&self.txn, request, filter)
     }
 
     async fn lock(
@@ -442,7 +458,7 @@ impl Branch for EmbeddedBranch {
 
     async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
         let (space, codec) = self.space_and_codec(replica)?;
-        self.record_failure(codec.build_index(self.fragment_context(&space, replica, self.lock_wait), index.0))
+        self.record_failure(codec.build_index(self.fragment_context(&space, replica, self.lock_wait), index.0).await)
     }
 
     async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
@@ -464,6 +480,10 @@ impl Branch for EmbeddedBranch {
         let space = self.engine.space(replica.site)?;
         let version = self.engine.store.fragment_version(&space, replica.fragment.0);
         Ok((version <= self.txn.snapshot()).then_some(version))
+    }
+
+    async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
+        Ok(ReplicaSegments::new(&self.engine, replica)?.verify().await?.into_iter().collect())
     }
 
     fn meta(&self) -> Option<&dyn Meta> {

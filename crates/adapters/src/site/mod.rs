@@ -12,6 +12,7 @@
 //! | `drift` | reports on tables that differ from their definition |
 //! | `member` | errors for servers and tables that cannot join a replica group |
 //! | `select` | translation of queries to SELECT statements |
+//! | `sampling` | samples of replicas for the planner |
 //! | `clock`, `statistics` | timestamps and statistics that servers provide late or not at all |
 
 use atoll_model::{Error, Result, Site as Definition, SiteEngine};
@@ -39,6 +40,7 @@ pub mod postgres;
 mod predicate;
 pub mod remote;
 mod rollbacks;
+mod sampling;
 mod select;
 mod statistics;
 

@@ -46,9 +46,8 @@ impl StatisticsCache {
 
     /// Stores the values that the server returned.
     pub(super) fn update(&self, fragment: FragmentId, rows: u64, bytes: u64) {
-        if let Some(cached) = self.0.lock().get_mut(&fragment) {
-            cached.statistics = FragmentStatistics { rows, bytes, change_version: 0 };
-        }
+        let statistics = FragmentStatistics { rows, bytes, change_version: 0 };
+        self.0.lock().insert(fragment, CachedStatistics { statistics, requested_at: Instant::now() });
     }
 
     /// Removes the entry of a dropped replica.

@@ -113,6 +113,13 @@ fn compare_on_server(atoll: &Atoll, sites: [String; 3], programs: &ProgramFamily
     );
 }
 
+#[test]
+fn with_tiny_segments() {
+    let programs = ProgramFamily { default_run: (1, 2), ..GENERAL_PROGRAMS };
+    let (atoll, sites) = (Atoll::start_with_tiny_segments(), [embedded(), embedded(), embedded()]);
+    compare_on_server(&atoll, sites, &programs, "with_tiny_segments", budget("ATOLL_DIFF_SECONDS", 5));
+}
+
 fn embedded() -> String {
     "ENGINE embedded".to_owned()
 }

@@ -114,6 +114,11 @@ fn splitting_guide_examples_work() {
 }
 
 #[test]
+fn analytics_guide_examples_work() {
+    assert!(check_document("docs/analytics.md") > 2, "the page's examples were not found");
+}
+
+#[test]
 fn readme_examples_work() {
     assert!(check_document("README.md") > 0, "the page's example was not found");
 }

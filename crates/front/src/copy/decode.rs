@@ -301,7 +301,7 @@ impl Decoder {
         }
         self.check_line_ending(body)?;
         let text = utf8(body).map_err(|e| self.add_context(e, None, None))?;
-        if body.contains(&0) {
+        if memchr::memchr(0, body).is_some() {
             let error = Error::new(ErrorKind::InvalidEncoding, "invalid byte sequence for encoding \"UTF8\": 0x00");
             return Err(self.add_context(error, None, None));
         }
@@ -384,17 +384,24 @@ impl Decoder {
     fn decode_csv_fields(&mut self, line: &str) -> Result<(), CopyError> {
         let (delimiter, quote, escape) = (self.options.delimiter, self.options.quote, self.options.escape);
         let bytes = line.as_bytes();
-        let has_quotes = memchr::memchr(quote, bytes).is_some();
         let mut column = 0;
         let mut from = 0;
         loop {
             let next;
-            if !has_quotes {
-                let end = memchr::memchr(delimiter, &bytes[from..]).map(|i| i + from);
+            let end = memchr::memchr2(delimiter, quote, &bytes[from..]).map(|i| i + from);
+            if end.is_none_or(|end| bytes[end] != quote) {
                 let field = &line[from..end.unwrap_or(bytes.len())];
                 let value = (field != self.options.null).then_some(field);
                 self.push(column, value, line)?;
                 next = end;
+            } else if end == Some(from)
+                && let Some(close) = memchr::memchr2(quote, escape, &bytes[from + 1..]).map(|i| i + from + 1)
+                && bytes[close] == quote
+                && bytes.get(close + 1).is_none_or(|after| *after == delimiter && delimiter != quote)
+            {
+                // The whole field is quoted and has no escapes, so it needs no copy.
+                self.push(column, Some(&line[from + 1..close]), line)?;
+                next = Some(close + 1).filter(|after| *after < bytes.len());
             } else {
                 let mut field = Vec::new();
                 let (mut quoted, mut any_quotes) = (false, false);

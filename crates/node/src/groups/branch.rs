@@ -20,7 +20,7 @@ use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
-    PreparedName, ReadConsistency, Replica, RowChange, ScanRequest,
+    PreparedName, ReadConsistency, Replica, RowChange, ScanFilter, ScanRequest,
 };
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -198,6 +198,10 @@ impl Branch for GroupBranch {
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
         self.guard_stream(self.branch.scan(&self.member_replica(replica), request))
+    }
+
+    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+        self.guard_stream(self.branch.scan_filtered(&self.member_replica(replica), request, filter))
     }
 
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {

@@ -17,6 +17,9 @@ use atoll_protocol::group::Index;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
 
+/// The number of inserts in one operation of a part that justifies a write call of their own.
+const LOAD_ROWS: usize = 512;
+
 /// The replicas that a member stores.
 #[derive(Default)]
 pub(super) struct MemberReplicas(pub(super) BTreeMap<FragmentId, Replica>);
@@ -108,8 +111,28 @@ impl<'a> Replay<'a> {
     async fn replay_part(&mut self, index: Index, extent: Extent) -> Result<Vec<Lock>> {
         let batches = replicate::read_batches(self.driver, index, index).await?;
         let Part { ops, locks } = off_runtime(move || batches[0].part(extent)).await?;
-        self.replay_ops(&ops).await?;
+        for op in ops {
+            match op {
+                Op::Write(fragment, images) if images.len() >= LOAD_ROWS && self.only_inserts(fragment, &images)? => {
+                    self.load(fragment, images).await?
+                }
+                op => self.replay_ops(&[op]).await?,
+            }
+        }
         self.flush().await.map(|()| locks)
+    }
+
+    fn only_inserts(&self, fragment: FragmentId, images: &[Image]) -> Result<bool> {
+        let columns = self.replicas.get(fragment)?.table.columns.len();
+        Ok(images.iter().all(|image| matches!(image, Image::Insert(row) if row.len() == columns)))
+    }
+
+    /// Writes inserts as the leader did, without copying them or merging them by key.
+    async fn load(&mut self, fragment: FragmentId, inserts: Vec<Image>) -> Result<()> {
+        self.flush().await?;
+        let change = |image| if let Image::Insert(row) = image { Some(RowChange::Insert(row)) } else { None };
+        let (replica, changes) = (self.replicas.get(fragment)?, inserts.into_iter().filter_map(change).collect());
+        self.branch.apply(replica, changes).await.map_err(|error| map_unique_violation(replica, error))
     }
 
     /// Replays the operations that are not in parts.

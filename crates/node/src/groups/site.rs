@@ -16,8 +16,9 @@ use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, CommitActivity, FinishOutcome, FragmentStatistics, Isolation, ParticipantId,
-    PreparedName, ReadConsistency, Replica, Site, SiteTable,
+    PreparedName, ReadConsistency, Replica, ScanAdvisor, Site, SiteTable,
 };
+use atoll_ports::statistics::{ReplicaSample, SampleEffort};
 use atoll_protocol::group::Progress;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -306,6 +307,16 @@ impl Site for GroupSite {
         // Each member counts modifications separately, so the counts of different leaders are not comparable. Return a
         // new value every time, so that callers never assume unchanged content.
         FragmentStatistics { change_version: wall_clock().cast_unsigned(), ..leader_statistics.unwrap_or_default() }
+    }
+
+    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
+        let member = self.leader().await?.handle.member.clone();
+        member.site.sample(&member.replica(replica), effort).await
+    }
+
+    fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {
+        let leader = self.last_leader()?;
+        leader.handle.member.site.scan_advisor(&leader.handle.member.replica(replica))
     }
 
     /// Waits until all members have purged the fragment, because a late purge could delete a new replica on that site.

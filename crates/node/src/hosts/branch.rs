@@ -14,7 +14,7 @@ use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
-    PreparedName, Replica, RowChange, ScanRequest,
+    PreparedName, Replica, RowChange, ScanFilter, ScanRequest,
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
@@ -195,6 +195,11 @@ impl Branch for RoutedBranch {
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
         let replica = replica.clone();
         self.0.stream(Box::new(move |at: &Attempt| at.branch.scan(&replica, request.clone())))
+    }
+
+    fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+        let replica = replica.clone();
+        self.0.stream(Box::new(move |at: &Attempt| at.branch.scan_filtered(&replica, request.clone(), filter.clone())))
     }
 
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {

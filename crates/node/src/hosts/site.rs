@@ -11,8 +11,9 @@ use atoll_model::{Error, FragmentId, Result, Row, SiteEngine, SiteId, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, CommitActivity, FinishOutcome, FragmentStatistics, ParticipantId, PreparedName,
-    Replica, Site, SiteTable,
+    Replica, ScanAdvisor, Site, SiteTable,
 };
+use atoll_ports::statistics::{ReplicaSample, SampleEffort};
 use atoll_protocol::hosts::GroupCommand;
 use std::fmt;
 use std::sync::Arc;
@@ -78,6 +79,14 @@ impl Site for RoutedSite {
         let statistics = self.0.current().map(|host| host.site.statistics(fragment));
         // The versions of different hosts are not comparable.
         FragmentStatistics { change_version: wall_clock().cast_unsigned(), ..statistics.unwrap_or_default() }
+    }
+
+    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
+        self.0.call(|host| async move { host.site.sample(replica, effort).await }).await
+    }
+
+    fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {
+        self.0.current()?.site.scan_advisor(replica)
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {

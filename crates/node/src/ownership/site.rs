@@ -12,6 +12,7 @@ use atoll_ports::site::{
     Branch, BranchOptions, Capacity, FenceTarget, FinishOutcome, FragmentStatistics, ParticipantId, PreparedBranch,
     PreparedName, Replica, Site, SiteTable,
 };
+use atoll_ports::statistics::{ReplicaSample, SampleEffort};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,6 +70,11 @@ impl Site for GuardedSite {
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
         self.site.statistics(fragment)
+    }
+
+    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
+        self.guard.admit(&*self.site).await?;
+        self.site.sample(replica, effort).await
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {

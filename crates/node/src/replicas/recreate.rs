@@ -72,11 +72,16 @@ pub(crate) async fn create_missing_tables(definitions: &IndexedCatalog, site: &d
 pub(super) async fn needs_new_table(node: &Arc<NodeContext>, target: BackfillTarget) -> Result<bool> {
     let txn = Txn::begin(node, maintenance_options());
     let Some((source, replica)) = stale_replica(&txn, target)? else { return Ok(false) };
-    let source_drift = txn.branches().branch_at(source.site).await?.drift(&source).await?;
-    let drift = txn.branches().branch_at(replica.site).await?.drift(&replica).await?;
+    let (source_drift, drift) = (schema_drift(&txn, &source).await?, schema_drift(&txn, &replica).await?);
     txn.rollback();
     node.sites.ownership.verify(source.site).await?;
     Ok(!drift.is_empty() && source_drift.iter().all(|difference| difference.readable))
+}
+
+async fn schema_drift(txn: &Txn, replica: &Replica) -> Result<Vec<atoll_ports::site::Drift>> {
+    let branch = txn.branches().branch_at(replica.site).await?;
+    // An embedded site has no schema of its own, and would verify its segments instead.
+    if txn.catalog().is_stored_embedded(replica.site) { Ok(vec![]) } else { branch.drift(replica).await }
 }
 
 /// Replaces the table of a replica that is catching up with an empty one.

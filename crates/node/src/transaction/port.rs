@@ -20,7 +20,7 @@ use atoll_ports::leaderless::SessionClock;
 use atoll_ports::mailbox::ChannelCommand;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, ScanRequest};
+use atoll_ports::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, ScanFilter, ScanRequest};
 use atoll_protocol::locks::Mode;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -107,7 +107,11 @@ impl Transaction for Txn {
     }
 
     fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
-        self.reader().scan_replica(fragment, request)
+        self.reader().scan_replica(fragment, request, None)
+    }
+
+    fn scan_filtered(&self, fragment: &FragmentRef, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+        Ok(self.reader().scan_replica(fragment, request, Some(filter))?.1)
     }
 
     fn query(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream> {

@@ -15,7 +15,7 @@ use atoll_model::{FragmentId, Result, Row, SiteEngine, SiteId, Table, Value};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, BranchOptions, Isolation, ReadConsistency, Replica, ScanRequest, Site};
+use atoll_ports::site::{Branch, BranchOptions, Isolation, ReadConsistency, Replica, ScanFilter, ScanRequest, Site};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
@@ -104,7 +104,12 @@ impl Reader<'_> {
         route::replica(&fragment.table, fragment.position, site)
     }
 
-    pub(super) fn scan_replica(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
+    pub(super) fn scan_replica(
+        &self,
+        fragment: &FragmentRef,
+        request: ScanRequest,
+        filter: Option<ScanFilter>,
+    ) -> Result<(SiteId, BatchStream)> {
         self.record_read(fragment);
         self.node.meters.count_scan(&fragment.table, fragment.position, Some(&request));
         let replica = self.replica_for_read(fragment)?;
@@ -112,7 +117,10 @@ impl Reader<'_> {
         let open = self.node.sites.get(site)?;
         let (table, fragment_index) = (fragment.table.clone(), fragment.position);
         let check_serves = move |catalog: &CatalogView<'_>| catalog.check_serves(&table, fragment_index, site);
-        let batches = self.read_at(&open, check_serves, move |branch| branch.scan(&replica, request))?;
+        let batches = self.read_at(&open, check_serves, move |branch| match filter {
+            Some(filter) => branch.scan_filtered(&replica, request, filter),
+            None => branch.scan(&replica, request),
+        })?;
         if fragment.table.fragments[fragment.position].replicas.len() == 1 && open.site.engine() != SiteEngine::Quorum {
             return Ok((site, batches));
         }

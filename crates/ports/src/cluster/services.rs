@@ -8,18 +8,38 @@ use crate::group::{GroupElection, GroupInfo};
 use crate::leaderless::{LeaderlessReplicaInfo, LostUpdate};
 use crate::query::SiteQuery;
 use crate::repair::Repair;
-use crate::site::{FragmentStatistics, SiteTable};
+use crate::site::{FragmentStatistics, Replica, ScanAdvisor, SiteTable};
+use crate::statistics::{SegmentUsage, TableStatistics};
 use crate::verify::VerifyEvent;
 use atoll_macros::dyn_async;
 use atoll_model::{FragmentId, RelationId, RelationName, Result, SiteId, Table};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use std::sync::Arc;
 
 /// Properties of sites that the planner and the catalog views need.
 #[dyn_async]
 pub trait SiteInfo: Send + Sync {
     /// Returns the approximate size of a fragment, based on the replica that would be read.
     fn statistics(&self, table: &Table, fragment: FragmentId) -> FragmentStatistics;
+
+    /// Returns this node's cached statistics about the values of a table.
+    fn table_statistics(&self, table: &Arc<Table>) -> Option<Arc<TableStatistics>>;
+
+    /// Like [`SiteInfo::table_statistics`], but collects missing or outdated statistics, and waits briefly for them.
+    async fn load_statistics(&self, table: &Arc<Table>) -> Option<Arc<TableStatistics>>;
+
+    /// Builds the column segments of a committed table, and replaces this node's statistics for it.
+    ///
+    /// # Errors
+    /// As [`Site::sample`](crate::site::Site::sample).
+    async fn analyze(&self, table: &Arc<Table>) -> Result<()>;
+
+    /// See [`Site::scan_advisor`](crate::site::Site::scan_advisor).
+    fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>>;
+
+    /// Lists the replicas on a site that have column segments, or none if the site does not respond.
+    async fn segment_usage(&self, site: SiteId) -> Vec<SegmentUsage>;
 
     /// Returns true if this node considers `site` to be down.
     fn is_down(&self, site: SiteId) -> bool;

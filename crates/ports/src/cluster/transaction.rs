@@ -8,7 +8,7 @@ use crate::leaderless::SessionClock;
 use crate::mailbox::ChannelCommand;
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
-use crate::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, ScanRequest};
+use crate::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, ScanFilter, ScanRequest};
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogCommand, IndexId, Result, Row, SiteId, Table, Timestamp, Value};
 use std::sync::Arc;
@@ -141,6 +141,12 @@ pub trait Transaction: Send + Sync {
     /// # Errors
     /// As above.
     fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)>;
+
+    /// Like [`Transaction::scan`], through [`Branch::scan_filtered`](crate::site::Branch::scan_filtered).
+    ///
+    /// # Errors
+    /// As above.
+    fn scan_filtered(&self, fragment: &FragmentRef, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream>;
 
     /// Executes a pushed-down query on a site that stores all of its sources.
     ///

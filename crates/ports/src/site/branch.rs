@@ -1,11 +1,12 @@
 //! Branches (a transaction's part at one participant) and their request types. See [`crate::site`] for the contract.
 
-use super::{PreparedName, Replica};
+use super::{PreparedName, Replica, ScanFilter};
 use crate::digest::{self, Digest};
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, IndexId, Result, Row, Table, Timestamp, Value};
+use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 
@@ -176,6 +177,17 @@ pub trait Branch: Send + Sync {
     /// As above.
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream>;
 
+    /// Like [`Branch::scan`], but returns only the rows that pass `filter`. The limit counts rows before the filter.
+    /// Batches may have any size, including zero. Only this scan reads column segments.
+    ///
+    /// # Errors
+    /// As above.
+    fn scan_filtered(&self, replica: &Replica, mut request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+        let input = filter.input_columns(&request.columns);
+        let columns = std::mem::replace(&mut request.columns, input);
+        Ok(self.scan(replica, request)?.map(move |batch| filter.apply(batch?, &columns)).boxed())
+    }
+
     /// Executes a query in the branch's view and returns batches of its output columns.
     ///
     /// # Errors
@@ -327,6 +339,7 @@ pub trait Branch: Send + Sync {
     }
 
     /// Compares the replica's physical schema with the table definition, on sites where it can be changed externally.
+    /// An embedded site compares its column segments with the rows instead, and discards those that differ.
     ///
     /// # Errors
     /// As [`Branch::get`].

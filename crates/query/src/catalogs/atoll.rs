@@ -74,6 +74,7 @@ pub(super) fn tables() -> Vec<Declaration> {
             rows.collect()
         }),
         super::fragments::definition(),
+        super::segments::definition(),
         table("replicas", "fragment_id:int8 table_name:text fragment:text site:text state:text", |s| {
             let mut rows = vec![];
             for x in s.catalog.tables.values() {

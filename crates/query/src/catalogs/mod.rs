@@ -28,6 +28,7 @@ mod resources;
 mod roles;
 mod routines;
 mod rules;
+mod segments;
 mod sequences;
 mod sessions;
 mod show_create;

@@ -18,10 +18,10 @@ use atoll_sql::types::Datum;
 use datafusion::functions_aggregate::bool_and_or::{bool_and, bool_or};
 use datafusion::functions_aggregate::count::{count, count_distinct};
 use datafusion::functions_aggregate::first_last::first_value;
-use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, lit};
+use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, LogicalPlan, lit};
 
 /// Maximum number of grouping sets, each of which reads the input again.
-const MAX_GROUPING_SETS: usize = 8;
+const MAX_GROUPING_SETS: usize = 16;
 
 /// Adds an aggregate call to an operator, and returns the column with its result.
 pub(super) type Collect<'c> = dyn FnMut(&mut Context<'_>, Expr) -> Expr + 'c;
@@ -77,7 +77,12 @@ pub(super) fn group(
     }
     for (id, AggregateCall { call, distinct, filter, .. }) in calls {
         let collect: &mut Collect<'_> = &mut |cx, call| node::name(cx, call, &mut outputs);
-        results.push((*id, lower_call(cx, &mut node, call, *distinct, filter.as_ref(), collect)?));
+        let mut value = argument(cx, &mut node, call, filter.as_ref())?;
+        let sorts = *distinct && cx.inputs.sorts_groups;
+        if sorts {
+            value = without_duplicates(cx, &mut node, value, &groups)?;
+        }
+        results.push((*id, lower_call(cx, &node, call, value, *distinct && !sorts, collect)?));
     }
     if groups.is_empty() && outputs.is_empty() {
         node::name(cx, count(lit(1_i64)), &mut outputs);
@@ -99,14 +104,20 @@ pub(super) fn distinct(cx: &mut Context<'_>, mut node: Node, keys: &[ColumnId]) 
     Some(Node { order, ..group(cx, node, keys.iter().copied().zip(values).collect(), &[], others)? })
 }
 
-/// Returns the result of an aggregate as an expression over the calls that it passes to `collect`.
-pub(super) fn lower_call(
+/// Replaces a value with NULL where another row of its group has it. That takes a sort, which can spill to disk.
+fn without_duplicates(cx: &mut Context<'_>, node: &mut Node, value: Value, groups: &[Expr]) -> Option<Value> {
+    let mut partition = groups.to_vec();
+    node::position_or_push(&mut partition, node.keys(cx, std::slice::from_ref(&value))?.pop()?);
+    let is_first = window::marks_one_row(cx, node, partition)?;
+    Some(Value { expr: case(&[is_first], [value.expr]), ..value })
+}
+
+/// Returns the value that an aggregate reads. It is NULL for the rows that the filter rejects.
+pub(super) fn argument(
     cx: &mut Context<'_>,
     node: &mut Node,
     call: &FunctionCall,
-    distinct: bool,
     filter: Option<&algebra::Expr>,
-    collect: &mut Collect<'_>,
 ) -> Option<Value> {
     let mut argument = call.arguments.first().cloned().unwrap_or_else(|| algebra::Expr::constant(1_i64, TypeId::INT8));
     if let Some(filter) = filter {
@@ -119,6 +130,18 @@ pub(super) fn lower_call(
         // Several calls may read the value.
         value = node.compute(cx, |column| value.map(column))?;
     }
+    Some(value)
+}
+
+/// Returns the result of an aggregate as an expression over the calls that it passes to `collect`.
+pub(super) fn lower_call(
+    cx: &mut Context<'_>,
+    node: &Node,
+    call: &FunctionCall,
+    value: Value,
+    distinct: bool,
+    collect: &mut Collect<'_>,
+) -> Option<Value> {
     match (call.function.name, distinct) {
         ("count", true) => Some(Value::bigint(collect(cx, count_distinct(value.key(&cx.functions))))),
         ("count", false) => Some(Value::bigint(collect(cx, count(value.expr)))),
@@ -133,7 +156,11 @@ pub(super) fn lower_call(
         }
         ("sum", false) => sum(cx, &value, collect),
         ("avg", false) => {
-            let (sum, count) = (sum(cx, &value, collect)?, Value::bigint(collect(cx, count(value.expr))));
+            // The averages of NOT NULL columns share one count.
+            let is_stored = value.expr.try_as_col().is_some_and(|column| column.relation.is_some());
+            let is_never_null = is_stored && !value.expr.nullable(node.plan.schema()).ok()?;
+            let counted = if is_never_null { lit(1_i64) } else { value.expr.clone() };
+            let (sum, count) = (sum(cx, &value, collect)?, Value::bigint(collect(cx, count(counted))));
             quotient(cx, sum, &count)
         }
         _ => None,

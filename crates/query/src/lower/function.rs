@@ -4,6 +4,7 @@
 
 use super::codec::{self, Codec};
 use super::context::SharedEnvironment;
+use super::shortcut::Shortcut;
 use super::value::Value;
 use crate::read::external;
 use atoll_sql::algebra::{self, ExprKind};
@@ -71,6 +72,12 @@ struct RowFunction {
 
 impl RowFunction {
     fn evaluate(&self, arrays: &[ArrayRef], rows: usize) -> atoll_model::Result<ArrayRef> {
+        if let Output::Value(Codec { form, .. }) = &self.output
+            && let Some(shortcut) = Shortcut::of(&self.expr, &self.inputs, form)
+            && let Some(results) = shortcut.apply(&arrays[0], form.arrow())
+        {
+            return Ok(results);
+        }
         let mut arrays = arrays.iter();
         let columns = self.inputs.iter().map(|codec| codec.decode(&mut arrays, self.environment.settings()));
         let values = eval::evaluate_rows(&self.expr, columns.collect::<Result<_, _>>()?, rows, &*self.environment)?;

@@ -16,6 +16,7 @@ mod expr;
 mod function;
 mod node;
 mod relation;
+mod shortcut;
 mod source;
 mod subquery;
 mod value;

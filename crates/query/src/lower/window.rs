@@ -2,6 +2,7 @@
 //!
 //! Invariant: a row that leaves a frame is subtracted from an aggregate only where that is exact.
 
+use super::codec::Codec;
 use super::context::Context;
 use super::node::{self, Node, built};
 use super::value::Value;
@@ -9,11 +10,12 @@ use super::{aggregate, relation};
 use crate::read::numeric;
 use atoll_sql::algebra::{self, FrameBound, FrameExclusion, FrameUnit, WindowCall};
 use atoll_sql::catalog::TypeId;
-use datafusion::arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
+use datafusion::functions_window::cume_dist::cume_dist_udwf;
 use datafusion::functions_window::lead_lag::{lag_udwf, lead_udwf};
 use datafusion::functions_window::nth_value::{first_value_udwf, last_value_udwf};
-use datafusion::functions_window::rank::{dense_rank_udwf, rank_udwf};
+use datafusion::functions_window::ntile::ntile_udwf;
+use datafusion::functions_window::rank::{dense_rank_udwf, percent_rank_udwf, rank_udwf};
 use datafusion::functions_window::row_number::row_number_udwf;
 use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::{
@@ -66,12 +68,26 @@ pub(super) fn first_rows(cx: &mut Context<'_>, mut node: Node, partition: Vec<Ex
     node.filter(number.eq(lit(1_u64))).map(|()| node)
 }
 
+/// Returns a condition that is true for one row of each partition.
+pub(super) fn marks_one_row(cx: &mut Context<'_>, node: &mut Node, partition: Vec<Expr>) -> Option<Expr> {
+    let mut calls = Calls { partition, order: Vec::new(), outputs: Vec::new() };
+    let number = calls.add(cx, WindowFunction::new(row_number_udwf(), vec![]), up_to_current_row());
+    calls.apply(node).map(|()| number.eq(lit(1_u64)))
+}
+
 fn lower_call(cx: &mut Context<'_>, node: &mut Node, call: &WindowCall, calls: &mut Calls) -> Option<Value> {
     let frame = frame(cx, call, node, &calls.order)?;
+    let mut arguments = Vec::new();
     let ranking = match (call.call.function.name, call.call.arguments.as_slice()) {
         ("row_number", _) => row_number_udwf(),
         ("rank", _) if !calls.order.is_empty() => rank_udwf(),
         ("dense_rank", _) if !calls.order.is_empty() => dense_rank_udwf(),
+        ("percent_rank", _) if !calls.order.is_empty() => percent_rank_udwf(),
+        ("cume_dist", _) if !calls.order.is_empty() => cume_dist_udwf(),
+        ("ntile", [buckets]) => {
+            arguments.push(lit(cx.count(buckets).filter(|buckets| *buckets > 0)?));
+            ntile_udwf()
+        }
         (name @ ("lag" | "lead"), [value, distance @ ..]) if distance.len() <= 1 => {
             let distance = distance.first().map_or(Some(1), |distance| cx.count(distance))?;
             let function = if name == "lag" { lag_udwf() } else { lead_udwf() };
@@ -103,11 +119,12 @@ fn lower_call(cx: &mut Context<'_>, node: &mut Node, call: &WindowCall, calls: &
                     other
                 }
             };
-            return aggregate::lower_call(cx, node, &call.call, false, call.filter.as_ref(), collect)
-                .filter(|_| has_window_form);
+            let value = aggregate::argument(cx, node, &call.call, call.filter.as_ref())?;
+            return aggregate::lower_call(cx, node, &call.call, value, false, collect).filter(|_| has_window_form);
         }
     };
-    Some(Value::bigint(cast(calls.add(cx, WindowFunction::new(ranking, vec![]), frame), DataType::Int64)))
+    let Codec { ty, form } = Codec::of(&call.ty)?;
+    Some(Value::new(cast(calls.add(cx, WindowFunction::new(ranking, arguments), frame), form.arrow()), ty, form))
 }
 
 fn up_to_current_row() -> WindowFrame {

@@ -6,6 +6,7 @@
 use super::error::map_error;
 use super::interrupt::{self, Interrupt};
 use super::localize::{self, LocalizedPlan};
+use super::optimizer::{self, OperatorEstimates, SampleUse, Tables};
 use super::rules;
 use super::workspace::Workspace;
 use atoll_model::Result;
@@ -29,6 +30,8 @@ pub struct Engine {
 pub(crate) struct PhysicalPlan {
     pub(super) localized: Arc<LocalizedPlan>,
     pub(super) operators: Arc<dyn ExecutionPlan>,
+    /// Empty unless [`Engine::add_estimates`] was called.
+    pub(super) estimates: OperatorEstimates,
 }
 
 impl PhysicalPlan {
@@ -55,6 +58,23 @@ impl Engine {
         optimizer.optimize(plan, &*self.workspace.state, |_, _| {}).map_err(map_error)
     }
 
+    /// Orders the joins of an optimized plan, and chooses their build sides.
+    pub(crate) async fn order_joins(&self, plan: LogicalPlan, sample_use: SampleUse) -> Result<LogicalPlan> {
+        if !optimizer::has_join(&plan) {
+            return Ok(plan);
+        }
+        // Lookups by unique key come first whatever the statistics say, so one further scan leaves no choice.
+        let tables = Tables::load(&*self.cluster, &plan, sample_use, 2).await;
+        optimizer::order_joins(&plan, tables).map_err(map_error)
+    }
+
+    /// Estimates the rows of a plan's operators, for EXPLAIN.
+    pub(crate) async fn add_estimates(&self, plan: &mut PhysicalPlan, sample_use: SampleUse) {
+        let LocalizedPlan { plan: logical, fallback, .. } = &*plan.localized;
+        let tables = Tables::load(&*self.cluster, fallback.as_ref().unwrap_or(logical), sample_use, 1).await;
+        plan.estimates = OperatorEstimates::new(logical, &plan.operators, tables);
+    }
+
     /// Localizes an optimized plan, and plans its operators.
     pub(crate) async fn plan(
         &self,
@@ -72,7 +92,8 @@ impl Engine {
             }
             (planned, _) => planned?,
         };
-        Ok(PhysicalPlan { localized, operators: interrupt::interruptible(operators, interrupt).map_err(map_error)? })
+        interrupt.check()?;
+        Ok(PhysicalPlan { localized, operators, estimates: OperatorEstimates::default() })
     }
 
     pub(crate) fn start(&self, plan: &PhysicalPlan) -> BatchStream {

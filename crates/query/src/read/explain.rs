@@ -1,9 +1,10 @@
 //! EXPLAIN: shows a statement's plan, the sites that it reads and, with ANALYZE, its execution statistics.
 //!
-//! Invariant: without ANALYZE the text depends only on the plan, so tests can compare it.
+//! Invariant: without ANALYZE and COSTS the text depends only on the plan, so tests can compare it.
 
 use super::engine::PhysicalPlan;
 use super::localize::Reduction;
+use super::optimizer::OperatorEstimates;
 use super::properties::InputExec;
 use super::scan::FragmentScanExec;
 use super::sites::SiteQueryExec;
@@ -153,7 +154,7 @@ impl Report<'_> {
         for (depth, step) in &self.steps {
             match step {
                 Step::Rows(line) => lines.push(format!("{}{line}", arrow(*depth))),
-                Step::Batches(plan) => self.tree(&plan.operators, *depth, &mut lines),
+                Step::Batches(plan) => self.tree(&plan.operators, &plan.estimates, *depth, &mut lines),
             }
         }
         if self.options.summary && (self.options.analyze || self.options.verbose) && self.options.timing {
@@ -193,19 +194,21 @@ impl Report<'_> {
         sites
     }
 
-    fn tree(&self, plan: &Arc<dyn ExecutionPlan>, depth: usize, lines: &mut Vec<String>) {
+    fn tree(
+        &self,
+        plan: &Arc<dyn ExecutionPlan>,
+        estimates: &OperatorEstimates,
+        depth: usize,
+        lines: &mut Vec<String>,
+    ) {
         let plan = skip_wrappers(plan);
         let mut line = format!("{}{}", arrow(depth), NodeDisplay(plan.as_ref()));
-        if let Some(distribution) = join_distribution(plan) {
-            line.push_str(&format!(" [{distribution}]"));
+        if let Some(rows) = estimates.rows(plan) {
+            line.push_str(&format!(" (estimated rows={rows})"));
         }
         if self.options.analyze
             && let Some(metrics) = plan.metrics()
         {
-            let rows = metrics
-                .output_rows()
-                .or_else(|| plan.downcast_ref::<FragmentScanExec>().map(|s| s.total_shipped().0))
-                .or_else(|| plan.downcast_ref::<SiteQueryExec>().map(|s| s.shipped().0));
             let mut actual = vec![];
             if self.options.timing
                 && let Some(nanos) = metrics.elapsed_compute()
@@ -213,7 +216,7 @@ impl Report<'_> {
             {
                 actual.push(format!("time={:.3} ms", nanos as f64 / 1e6));
             }
-            if let Some(rows) = rows {
+            if let Some(rows) = actual_rows(plan) {
                 actual.push(format!("rows={rows}"));
             }
             if let Some(bytes) = metrics.spilled_bytes().filter(|b| *b > 0) {
@@ -225,7 +228,7 @@ impl Report<'_> {
         }
         lines.push(line);
         for child in plan.children() {
-            self.tree(child, depth + 1, lines);
+            self.tree(child, estimates, depth + 1, lines);
         }
     }
 
@@ -269,7 +272,7 @@ impl Report<'_> {
     fn json_steps(&self, steps: &[(usize, Step)]) -> serde_json::Value {
         match steps {
             [] => serde_json::Value::Null,
-            [(_, Step::Batches(plan)), ..] => self.json_tree(&plan.operators),
+            [(_, Step::Batches(plan)), ..] => self.json_tree(&plan.operators, &plan.estimates),
             [(depth, Step::Rows(line)), below @ ..] => {
                 let inputs = below.chunk_by(|_, (next, _)| *next > depth + 1).map(|input| self.json_steps(input));
                 serde_json::json!({ "Node Type": "RowOperator", "Detail": line, "Plans": inputs.collect::<Vec<_>>() })
@@ -277,17 +280,17 @@ impl Report<'_> {
         }
     }
 
-    fn json_tree(&self, plan: &Arc<dyn ExecutionPlan>) -> serde_json::Value {
+    fn json_tree(&self, plan: &Arc<dyn ExecutionPlan>, estimates: &OperatorEstimates) -> serde_json::Value {
         let plan = skip_wrappers(plan);
         let mut node =
             serde_json::json!({ "Node Type": plan.name(), "Detail": NodeDisplay(plan.as_ref()).to_string() });
-        if self.options.analyze
-            && let Some(metrics) = plan.metrics()
-            && let Some(rows) = metrics.output_rows()
-        {
+        if let Some(rows) = estimates.rows(plan) {
+            node["Plan Rows"] = rows.into();
+        }
+        if let Some(rows) = actual_rows(plan).filter(|_| self.options.analyze) {
             node["Actual Rows"] = rows.into();
         }
-        let children: Vec<_> = plan.children().into_iter().map(|c| self.json_tree(c)).collect();
+        let children: Vec<_> = plan.children().into_iter().map(|c| self.json_tree(c, estimates)).collect();
         if !children.is_empty() {
             node["Plans"] = children.into();
         }
@@ -304,14 +307,11 @@ fn skip_wrappers(plan: &Arc<dyn ExecutionPlan>) -> &Arc<dyn ExecutionPlan> {
     plan.downcast_ref::<InputExec>().map_or(plan, |node| skip_wrappers(node.input()))
 }
 
-/// Describes how a hash join is distributed.
-fn join_distribution(plan: &Arc<dyn ExecutionPlan>) -> Option<&'static str> {
-    use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
-    match plan.downcast_ref::<HashJoinExec>()?.mode {
-        PartitionMode::CollectLeft => Some("broadcast of the first input"),
-        PartitionMode::Partitioned => Some("at the coordinator, by hash"),
-        PartitionMode::Auto => None,
-    }
+fn actual_rows(plan: &Arc<dyn ExecutionPlan>) -> Option<usize> {
+    plan.metrics()?
+        .output_rows()
+        .or_else(|| plan.downcast_ref::<FragmentScanExec>().map(|scan| scan.total_shipped().0))
+        .or_else(|| plan.downcast_ref::<SiteQueryExec>().map(|query| query.shipped().0))
 }
 
 fn collect_site_reads(plan: &Arc<dyn ExecutionPlan>, sites: &mut BTreeMap<SiteId, SiteReads>) {

@@ -25,11 +25,16 @@ use std::sync::Arc;
 const ROWS_PER_LOOKUP: u64 = 16;
 /// Maximum number of rows that a lookup buffers.
 const MAX_ROWS: usize = 8192;
-/// A row count that exceeds the lookup limit.
-pub(super) const TOO_MANY_ROWS: usize = MAX_ROWS + 1;
 const MAX_BYTES: usize = 4 << 20;
 /// Number of concurrent lookups, to hide the latency of remote nodes.
 const MAX_CONCURRENT_LOOKUPS: usize = 16;
+/// Number of lookups from which the total number of rows is predicted.
+const TRIAL_LOOKUPS: usize = 8;
+
+/// Returns the number of lookups that cost as much as reading `scan_cost` rows sequentially.
+pub(super) fn break_even_rows(scan_cost: u64) -> usize {
+    (scan_cost / ROWS_PER_LOOKUP) as usize
+}
 
 /// Returns an access path for the current values of a scan's dynamic filters, or `None` if the planned path is at least
 /// as good.
@@ -39,7 +44,7 @@ pub(super) fn choose_access_path(
     domains: &Domains,
     planned: &AccessPath,
     filters: &[Arc<dyn PhysicalExpr>],
-    rows: u64,
+    scan_cost: u64,
 ) -> Option<AccessPath> {
     if planned.equality_columns > 0 {
         return None;
@@ -53,8 +58,8 @@ pub(super) fn choose_access_path(
             }
         }
     }
-    let access_path = AccessPath::choose(table, &narrowed, rows);
-    let is_cheaper = access_path.equality_columns > 0 && access_path.ranges.len() as u64 * ROWS_PER_LOOKUP <= rows;
+    let access_path = AccessPath::choose(table, &narrowed, scan_cost);
+    let is_cheaper = access_path.equality_columns > 0 && access_path.ranges.len() <= break_even_rows(scan_cost);
     is_cheaper.then_some(access_path)
 }
 
@@ -70,24 +75,29 @@ fn in_list_domain(table: &Table, columns: &[usize], part: &Arc<dyn PhysicalExpr>
     Some((column, Domain::Values(values)))
 }
 
-/// Fetches the rows in `ranges`, sorted in the scan's order. Returns `None` if there are too many.
+/// Fetches the rows in `ranges`, sorted in the scan's order. Returns `None` if there are too many. `scan` reads
+/// a range up to a limit.
 pub(super) async fn fetch(
-    ranges: Vec<KeyRange>,
-    scan: impl Fn(KeyRange) -> Result<BatchStream>,
-    rows: u64,
+    mut ranges: Vec<KeyRange>,
+    scan: impl Fn(KeyRange, usize) -> Result<BatchStream>,
+    scan_cost: u64,
     order: Option<&LexOrdering>,
 ) -> datafusion::common::Result<Option<Vec<RecordBatch>>> {
-    let mut rows_left = ((rows / ROWS_PER_LOOKUP) as usize).min(MAX_ROWS);
-    let mut bytes_left = MAX_BYTES;
-    let mut batches = vec![];
-    let scan_range = |range| scan(range).unwrap_or_else(|error| stream::iter([Err(error)]).boxed());
-    let mut results = stream::iter(ranges).flat_map_unordered(MAX_CONCURRENT_LOOKUPS, scan_range);
-    while let Some(batch) = results.try_next().await.map_err(external)? {
-        let remaining =
-            rows_left.checked_sub(batch.num_rows()).zip(bytes_left.checked_sub(batch.get_array_memory_size()));
-        let Some(remaining) = remaining else { return Ok(None) };
-        (rows_left, bytes_left) = remaining;
-        batches.push(batch);
+    let max_rows = break_even_rows(scan_cost).min(MAX_ROWS);
+    // The trial may find twice its share of the rows.
+    let max_trial_rows = (2 * max_rows * TRIAL_LOOKUPS).div_ceil(ranges.len().max(2 * TRIAL_LOOKUPS));
+    let rest = ranges.split_off(ranges.len().min(TRIAL_LOOKUPS));
+    let (mut batches, mut rows, mut bytes) = (vec![], 0, 0);
+    for (ranges, max_rows) in [(ranges, max_trial_rows), (rest, max_rows)] {
+        let scan_range = |range| scan(range, max_rows + 1).unwrap_or_else(|error| stream::iter([Err(error)]).boxed());
+        let mut results = stream::iter(ranges).flat_map_unordered(MAX_CONCURRENT_LOOKUPS, scan_range);
+        while let Some(batch) = results.try_next().await.map_err(external)? {
+            (rows, bytes) = (rows + batch.num_rows(), bytes + batch.get_array_memory_size());
+            if rows > max_rows || bytes > MAX_BYTES {
+                return Ok(None);
+            }
+            batches.push(batch);
+        }
     }
     let arrow = |error| DataFusionError::ArrowError(Box::new(error), None);
     let Some(first) = batches.first() else { return Ok(Some(vec![])) };

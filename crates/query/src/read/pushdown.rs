@@ -51,6 +51,7 @@ pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let insert_position =
         rules.iter().position(|r| r.name() == join_selection.name()).map_or(0, |position| position + 1);
     rules.insert(insert_position, Arc::new(HideInputProperties));
+    rules.insert(insert_position, Arc::new(super::scan::ScanPushdown));
     rules
 }
 

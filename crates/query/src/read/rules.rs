@@ -5,7 +5,8 @@
 use super::dependencies::Forget;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{NullEquality, Result, ScalarValue};
-use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, binary_expr, lit};
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{BinaryExpr, EmptyRelation, Expr, LogicalPlan, Operator, binary_expr, lit};
 use datafusion::optimizer::push_down_filter::PushDownFilter;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use std::sync::Arc;
@@ -76,6 +77,10 @@ impl OptimizerRule for SafePushDownFilter {
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let (mut input, mut is_volatile) = (&plan, false);
         while let LogicalPlan::Filter(filter) = input {
+            if split_conjunction(&filter.predicate).into_iter().any(equates_different_constants) {
+                let empty = EmptyRelation { produce_one_row: false, schema: plan.schema().clone() };
+                return Ok(Transformed::yes(LogicalPlan::EmptyRelation(empty)));
+            }
             (input, is_volatile) = (&filter.input, is_volatile || filter.predicate.is_volatile());
         }
         match input {
@@ -86,6 +91,13 @@ impl OptimizerRule for SafePushDownFilter {
             _ => PushDownFilter::new().rewrite(with_normal_bounds(plan), config),
         }
     }
+}
+
+/// Returns true for a condition such as `'a' = 'b'`, which arises in the branches of a union that have a constant label.
+fn equates_different_constants(condition: &Expr) -> bool {
+    let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = condition else { return false };
+    let constants = left.as_literal().zip(right.as_literal());
+    constants.is_some_and(|(a, b)| a != b && a.data_type() == b.data_type() && !a.data_type().is_floating())
 }
 
 /// Normalizes the conditions of a filter and of those directly below it, if there are several.

@@ -1,24 +1,28 @@
-//! The physical scan of a table's fragments, with one partition per fragment.
+//! The physical scan of a table's fragments.
 //!
-//! Invariants: a partition returns the rows of one fragment that are within the access path's ranges, in index order
-//! (or reverse order), up to `limit`. Rows rejected by a dynamic filter are omitted, which is safe because the operator
-//! that built the filter would discard them anyway. All returned rows are counted as shipped from the fragment's site.
+//! Invariants: the partitions of a fragment together return each of its rows that is within the access path's ranges
+//! and satisfies the predicate. Each returns its rows in index order, up to `limit`. Rows rejected by a dynamic filter
+//! may be omitted, because the operator that built the filter would discard them anyway. All returned rows are counted
+//! as shipped from the fragment's site.
+
+mod conditions;
+mod execute;
+mod rule;
+
+pub(super) use rule::ScanPushdown;
 
 use super::access::AccessPath;
-use super::error::external;
-use super::lookup;
 use super::predicate::Domains;
-use atoll_model::{IndexId, SiteId, SqlType};
+use atoll_model::{SiteId, SqlType, Table};
 use atoll_ports::cluster::{FragmentRef, Transaction};
-use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, FragmentStatistics, KeyRange, Replica, ScanRequest};
-use datafusion::arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
-use datafusion::arrow::compute::{SortOptions, filter_record_batch};
+use atoll_ports::site::{Branch, Condition, FragmentStatistics, KeyRange, Replica, ScanAdvisor};
+use datafusion::arrow::array::{ArrayRef, AsArray, RecordBatch};
+use datafusion::arrow::compute::SortOptions;
 use datafusion::arrow::datatypes::{Float32Type, Float64Type, SchemaRef};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{ColumnStatistics, DataFusionError, Result, Statistics};
+use datafusion::common::{ColumnStatistics, Result, Statistics};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{EquivalenceProperties, LexOrdering, PhysicalExpr, PhysicalSortExpr};
@@ -26,15 +30,20 @@ use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
 use datafusion::physical_plan::filter_pushdown::{
     ChildPushdownResult, FilterPushdownPhase, FilterPushdownPropagation, PushedDown,
 };
-use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
-use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, StatisticsArgs,
 };
-use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt, stream};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
+use tokio::sync::OnceCell;
+
+/// The number of values in segments that cost as much in a selective scan as one stored row.
+const VALUES_PER_ROW: u64 = 2048;
+/// The fixed cost of scanning segments, in stored rows.
+const SEGMENT_SCAN_COST: u64 = 2048;
+/// Segments do not change the access paths of smaller fragments.
+const MIN_DISCOUNTED_ROWS: u64 = 1 << 15;
 
 /// One fragment to scan.
 #[derive(Clone, Debug)]
@@ -45,7 +54,31 @@ pub(crate) struct ScanPart {
     pub(crate) site: SiteId,
     /// The fragment's size statistics.
     pub(crate) statistics: FragmentStatistics,
+    /// Present if the replica has column segments in this process.
+    pub(crate) advisor: Option<Arc<dyn ScanAdvisor>>,
 }
+
+impl ScanPart {
+    /// Returns the cost of a full scan, in sequentially read stored rows.
+    fn scan_cost(&self, columns: usize) -> u64 {
+        let rows = self.statistics.rows;
+        let Some(advisor) = self.advisor.as_ref().filter(|_| rows >= MIN_DISCOUNTED_ROWS) else { return rows };
+        let covered = advisor.segment_rows().min(rows);
+        rows.min(rows - covered + SEGMENT_SCAN_COST + covered * columns as u64 / VALUES_PER_ROW)
+    }
+}
+
+/// The rows that one task reads. The partitions of a fragment are adjacent.
+#[derive(Clone)]
+struct Partition {
+    /// The index of the [`ScanPart`].
+    part: usize,
+    /// The share of the access path's only range, if the fragment is divided.
+    range: Option<KeyRange>,
+}
+
+/// The rows of a divided fragment that a lookup has found, or `None` if the fragment is scanned instead.
+type SharedLookup = OnceCell<Option<Vec<RecordBatch>>>;
 
 /// The handle through which a scan reads rows.
 #[derive(Clone)]
@@ -56,30 +89,25 @@ pub(crate) enum ScanReader {
     Branch(Arc<dyn Branch>, Arc<[Replica]>),
 }
 
-impl ScanReader {
-    fn scan(&self, partition: usize, part: &ScanPart, request: ScanRequest) -> atoll_model::Result<BatchStream> {
-        match self {
-            ScanReader::Transaction(txn) => txn.scan(&part.fragment, request).map(|(_, batches)| batches),
-            ScanReader::Branch(branch, replicas) => branch.scan(&replicas[partition], request),
-        }
-    }
-}
-
 /// Scans fragments of one table.
 #[derive(Clone)]
 pub(crate) struct FragmentScanExec {
     reader: ScanReader,
     parts: Arc<[ScanPart]>,
+    partitions: Arc<[Partition]>,
     columns: Vec<usize>,
-    /// An upper bound on the number of distinct values in each column, where known. Empty if none is known.
-    distinct: Arc<[Option<u64>]>,
     /// The column domains derived from the query's predicates.
     domains: Arc<Domains>,
     access: AccessPath,
-    reverse: bool,
     limit: Option<usize>,
     batch_size: usize,
+    /// The predicate that `conditions` evaluate, for EXPLAIN.
+    predicate: Option<Arc<dyn PhysicalExpr>>,
+    conditions: Vec<Condition>,
+    /// The dynamic filters.
     filters: Vec<Arc<dyn PhysicalExpr>>,
+    /// One entry for each part, once the scan has dynamic filters.
+    lookups: Arc<[SharedLookup]>,
     /// The access path chosen for dynamic filter lookups, once one has been used.
     lookup_path: Arc<OnceLock<AccessPath>>,
     metrics: ExecutionPlanMetricsSet,
@@ -103,27 +131,24 @@ impl FragmentScanExec {
         limit: Option<usize>,
         batch_size: usize,
     ) -> Self {
-        let properties = properties(&parts, &columns, schema, &access, false);
+        let properties = properties(&parts[0].fragment.table, &columns, schema, &access, parts.len());
         FragmentScanExec {
             reader,
+            partitions: (0..parts.len()).map(|part| Partition { part, range: None }).collect(),
             parts,
             columns,
-            distinct: Arc::new([]),
             domains: Arc::default(),
             access,
-            reverse: false,
             limit,
             batch_size,
+            predicate: None,
+            conditions: vec![],
             filters: vec![],
+            lookups: Arc::new([]),
             lookup_path: Arc::default(),
             metrics: ExecutionPlanMetricsSet::new(),
             properties,
         }
-    }
-
-    /// Sets the upper bound on the number of distinct values in each column.
-    pub(crate) fn with_distinct(self, distinct: Arc<[Option<u64>]>) -> Self {
-        FragmentScanExec { distinct, ..self }
     }
 
     /// Sets the column domains from the query's predicates, which help choose an access path for join lookups.
@@ -136,20 +161,20 @@ impl FragmentScanExec {
         &self.parts
     }
 
-    /// Returns the rows and bytes that a partition has shipped so far.
-    pub(crate) fn shipped(&self, partition: usize) -> (usize, usize) {
+    /// Returns the rows and bytes that a part has shipped so far.
+    pub(crate) fn shipped(&self, part: usize) -> (usize, usize) {
         let metrics = self.metrics.clone_inner();
         let metric_total = |name: &str| {
             metrics
                 .iter()
-                .filter(|m| m.partition() == Some(partition) && m.value().name() == name)
+                .filter(|m| m.partition() == Some(part) && m.value().name() == name)
                 .map(|m| m.value().as_usize())
                 .sum()
         };
         (metric_total("shipped_rows"), metric_total("shipped_bytes"))
     }
 
-    /// Returns the rows and bytes that all partitions have shipped so far.
+    /// Returns the rows and bytes that all parts have shipped so far.
     pub(crate) fn total_shipped(&self) -> (usize, usize) {
         (0..self.parts.len()).map(|p| self.shipped(p)).fold((0, 0), |(a, b), (c, d)| (a + c, b + d))
     }
@@ -160,7 +185,7 @@ impl FragmentScanExec {
     }
 
     fn path_of(&self, access: &AccessPath) -> Option<String> {
-        let table = &self.parts[0].fragment.table;
+        let table = self.table();
         let bounded = access
             .ranges
             .iter()
@@ -172,47 +197,29 @@ impl FragmentScanExec {
         }
     }
 
-    fn request(&self, index: Option<IndexId>, range: KeyRange, limit: Option<usize>) -> ScanRequest {
-        let (columns, reverse) = (self.columns.clone(), self.reverse);
-        let batch_size = limit.map_or(self.batch_size, |l| l.clamp(1, self.batch_size));
-        ScanRequest { columns, index, range, reverse, limit, batch_size }
+    fn table(&self) -> &Table {
+        &self.parts[0].fragment.table
     }
 
-    /// Scans a partition using the planned access path.
-    fn scan_planned(&self, partition: usize) -> Result<BoxStream<'static, Result<RecordBatch>>> {
-        let part = &self.parts[partition];
-        let forward = self.access.ranges.iter();
-        let ranges: Vec<_> = if self.reverse { forward.rev().collect() } else { forward.collect() };
-        let scan = |range: &KeyRange| {
-            self.reader.scan(partition, part, self.request(self.access.index, range.clone(), self.limit))
-        };
-        let mut streams = ranges.into_iter().map(scan).collect::<Result<Vec<_>, _>>().map_err(external)?;
-        let batches = if streams.len() == 1 { streams.remove(0) } else { stream::iter(streams).flatten().boxed() };
-        Ok(batches.map_err(external).boxed())
+    fn refresh_properties(&mut self, schema: SchemaRef) {
+        self.properties = properties(self.table(), &self.columns, schema, &self.access, self.partitions.len());
     }
 
-    /// Looks up the rows that the dynamic filters select if there are few. Otherwise uses the planned access path.
-    async fn scan_with_lookup(&self, partition: usize) -> Result<BoxStream<'static, Result<RecordBatch>>> {
-        let part = &self.parts[partition];
-        let (table, rows) = (&part.fragment.table, part.statistics.rows);
-        let access = lookup::choose_access_path(table, &self.columns, &self.domains, &self.access, &self.filters, rows);
-        let Some(access) = access else { return self.scan_planned(partition) };
-        let scan =
-            |range| self.reader.scan(partition, part, self.request(access.index, range, Some(lookup::TOO_MANY_ROWS)));
-        let batches = lookup::fetch(access.ranges.clone(), scan, rows, self.properties.output_ordering()).await?;
-        let Some(batches) = batches else { return self.scan_planned(partition) };
-        self.lookup_path.get_or_init(|| access);
-        Ok(stream::iter(batches.into_iter().map(Ok)).boxed())
+    /// Returns a copy that has not run yet.
+    fn unexecuted(&self) -> Self {
+        let lookups = self.parts.iter().map(|_| SharedLookup::new()).collect();
+        FragmentScanExec { lookups, metrics: ExecutionPlanMetricsSet::new(), ..self.clone() }
     }
 
     fn statistics(&self, partition: Option<usize>) -> Statistics {
-        let parts = match partition {
-            Some(index) => &self.parts[index..=index],
-            None => &self.parts,
+        let (parts, shares) = match partition.map(|index| self.partitions[index].part) {
+            Some(part) => (&self.parts[part..=part], self.partitions.iter().filter(|other| other.part == part).count()),
+            None => (&self.parts[..], 1),
         };
-        let sum = |f: fn(&FragmentStatistics) -> u64| parts.iter().map(|p| f(&p.statistics)).sum::<u64>();
+        let sum =
+            |f: fn(&FragmentStatistics) -> u64| parts.iter().map(|p| f(&p.statistics)).sum::<u64>() / shares as u64;
         let (mut rows, bytes) = (sum(|s| s.rows) as usize, sum(|s| s.bytes) as usize);
-        let column_count = self.parts[0].fragment.table.columns.len().max(1);
+        let column_count = self.table().columns.len().max(1);
         // Scale by the fraction of columns that are read.
         let mut bytes = bytes * self.columns.len() / column_count;
         if self.access.equality_columns > 0 {
@@ -227,29 +234,18 @@ impl FragmentScanExec {
         Statistics {
             num_rows: Precision::Inexact(rows),
             total_byte_size: Precision::Inexact(bytes),
-            column_statistics: (0..self.columns.len())
-                .map(|index| column_statistics(self.distinct.get(index).copied().flatten()))
-                .collect(),
+            column_statistics: vec![ColumnStatistics::new_unknown(); self.columns.len()],
         }
     }
 }
 
-fn column_statistics(distinct: Option<u64>) -> ColumnStatistics {
-    let unknown = ColumnStatistics::new_unknown();
-    match distinct {
-        Some(count) => unknown.with_distinct_count(Precision::Inexact(usize::try_from(count).unwrap_or(usize::MAX))),
-        None => unknown,
-    }
-}
-
 fn properties(
-    parts: &[ScanPart],
+    table: &Table,
     columns: &[usize],
     schema: SchemaRef,
     access: &AccessPath,
-    reverse: bool,
+    partitions: usize,
 ) -> Arc<PlanProperties> {
-    let table = &parts[0].fragment.table;
     let key_columns = match access.index.and_then(|id| table.index(id)) {
         Some(index) => &index.columns,
         None => &table.key,
@@ -263,7 +259,7 @@ fn properties(
             table.columns[position].ty,
             SqlType::Float4 | SqlType::Float8 | SqlType::Array(_) | SqlType::Exact(_)
         );
-        let options = SortOptions { descending: reverse, nulls_first: reverse };
+        let options = SortOptions { descending: false, nulls_first: false };
         sorted.then(|| {
             PhysicalSortExpr::new(Arc::new(Column::new(schema.field(column_index).name(), column_index)), options)
         })
@@ -274,7 +270,7 @@ fn properties(
     }
     Arc::new(PlanProperties::new(
         equivalence,
-        Partitioning::UnknownPartitioning(parts.len()),
+        Partitioning::UnknownPartitioning(partitions),
         EmissionType::Incremental,
         Boundedness::Bounded,
     ))
@@ -282,7 +278,7 @@ fn properties(
 
 impl DisplayAs for FragmentScanExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let table = &self.parts[0].fragment.table;
+        let table = self.table();
         let fragments: Vec<&str> =
             self.parts.iter().filter_map(|p| Some(table.fragments.get(p.fragment.position)?.name.as_str())).collect();
         write!(f, "FragmentScan: {} [{}]", table.name, fragments.join(", "))?;
@@ -292,11 +288,14 @@ impl DisplayAs for FragmentScanExec {
                 write!(f, " ({} ranges)", self.access.ranges.len())?;
             }
         }
-        if self.reverse {
-            write!(f, " backwards")?;
-        }
         let columns: Vec<&str> = self.columns.iter().map(|c| table.columns[*c].name.as_str()).collect();
         write!(f, ", columns=[{}]", columns.join(", "))?;
+        if let Some(predicate) = &self.predicate {
+            write!(f, ", filter={predicate}")?;
+        }
+        if self.partitions.len() > self.parts.len() {
+            write!(f, ", partitions={}", self.partitions.len())?;
+        }
         if let Some(limit) = self.limit {
             write!(f, ", limit={limit}")?;
         }
@@ -335,33 +334,11 @@ impl ExecutionPlan for FragmentScanExec {
     }
 
     fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let rows = MetricBuilder::new(&self.metrics).counter("shipped_rows", partition);
-        let bytes = MetricBuilder::new(&self.metrics).counter("shipped_bytes", partition);
-        let schema = self.schema();
-        let batches = if self.filters.is_empty() {
-            self.scan_planned(partition)?
-        } else {
-            // Start the scan on the first poll, when the join has already read its build side.
-            let scan = self.clone();
-            stream::once(async move { scan.scan_with_lookup(partition).await }).try_flatten().boxed()
-        };
-        let (filters, out_schema) = (self.filters.clone(), schema.clone());
-        let mut remaining = self.limit.unwrap_or(usize::MAX);
-        let stream = batches
-            .and_then(move |batch| {
-                let result = apply_filters(&batch, &out_schema, &filters).map(|mut batch| {
-                    if batch.num_rows() > remaining {
-                        batch = batch.slice(0, remaining);
-                    }
-                    remaining -= batch.num_rows();
-                    rows.add(batch.num_rows());
-                    bytes.add(batch.get_array_memory_size());
-                    batch
-                });
-                futures::future::ready(result)
-            })
-            .try_filter(|batch| futures::future::ready(batch.num_rows() > 0));
-        Ok(Box::pin(RecordBatchStreamAdapter::new(schema, stream)))
+        execute::start(self, partition)
+    }
+
+    fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(self.unexecuted()))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
@@ -377,11 +354,11 @@ impl ExecutionPlan for FragmentScanExec {
     }
 
     fn with_fetch(&self, limit: Option<usize>) -> Option<Arc<dyn ExecutionPlan>> {
-        // A dynamic filter could discard rows that already counted toward the limit.
-        if !self.filters.is_empty() {
+        // A filter could discard rows that already counted toward the limit.
+        if !self.filters.is_empty() || !self.conditions.is_empty() {
             return None;
         }
-        Some(Arc::new(FragmentScanExec { limit, metrics: ExecutionPlanMetricsSet::new(), ..self.clone() }))
+        Some(Arc::new(FragmentScanExec { limit, ..self.unexecuted() }))
     }
 
     fn fetch(&self) -> Option<usize> {
@@ -395,15 +372,14 @@ impl ExecutionPlan for FragmentScanExec {
         _: &ConfigOptions,
     ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
         let count = pushed.parent_filters.len();
-        // Static predicates stay above the scan, because they were already used for reduction and key ranges. Dynamic
-        // filters are applied here, before rows are shipped. A scan with a limit rejects them, because they would
-        // change which rows count toward the limit.
+        // Accept only dynamic filters; `ScanPushdown` handles predicates. A scan with a limit rejects them, because they
+        // would change which rows count toward the limit.
         if !matches!(phase, FilterPushdownPhase::Post) || self.limit.is_some() {
             return Ok(FilterPushdownPropagation::with_parent_pushdown_result(vec![PushedDown::No; count]));
         }
         let mut filters = self.filters.clone();
         filters.extend(pushed.parent_filters.into_iter().map(|f| f.filter));
-        let node = FragmentScanExec { filters, metrics: ExecutionPlanMetricsSet::new(), ..self.clone() };
+        let node = FragmentScanExec { filters, ..self.unexecuted() };
         Ok(FilterPushdownPropagation::with_parent_pushdown_result(vec![PushedDown::Yes; count])
             .with_updated_node(Arc::new(node)))
     }
@@ -422,25 +398,4 @@ pub(super) fn with_canonical_nan(column: &ArrayRef) -> ArrayRef {
         return Arc::new(floats.unary::<_, Float32Type>(|value| if value.is_nan() { f32::NAN } else { value }));
     }
     column.clone()
-}
-
-/// Applies the plan's schema and the dynamic filters to a batch.
-fn apply_filters(batch: &RecordBatch, schema: &SchemaRef, filters: &[Arc<dyn PhysicalExpr>]) -> Result<RecordBatch> {
-    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-    let columns = batch.columns().iter().map(with_canonical_nan).collect();
-    let mut batch = RecordBatch::try_new_with_options(schema.clone(), columns, &options)
-        .map_err(|e| DataFusionError::ArrowError(Box::new(e), None))?;
-    for filter in filters {
-        if batch.num_rows() == 0 {
-            break;
-        }
-        let mask = filter.evaluate(&batch)?.into_array(batch.num_rows())?;
-        let mask = mask
-            .as_boolean_opt()
-            .ok_or_else(|| DataFusionError::Internal("dynamic filter did not return a boolean".to_owned()))?;
-        if mask.true_count() < batch.num_rows() {
-            batch = filter_record_batch(&batch, mask)?;
-        }
-    }
-    Ok(batch)
 }

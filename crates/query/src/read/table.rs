@@ -9,8 +9,9 @@ use super::error::external;
 use super::predicate;
 use super::scan::{FragmentScanExec, ScanPart, ScanReader};
 use async_trait::async_trait;
-use atoll_model::{Error, FragmentBounds, FragmentId, SiteId, Table};
+use atoll_model::{Error, SiteId, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
+use atoll_ports::site::Replica;
 use datafusion::arrow::datatypes::{Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::Result;
@@ -134,11 +135,11 @@ impl TableProvider for AtollTable {
             .map(|(index, statistics)| {
                 let fragment = FragmentRef { table: self.table.clone(), position: *index };
                 let site = txn.site_for_read(&fragment);
-                ScanPart { fragment, site, statistics }
+                let replica = Replica { site, fragment: self.table.fragments[*index].id, table: self.table.clone() };
+                ScanPart { fragment, site, statistics, advisor: cluster.sites().scan_advisor(&replica) }
             })
             .collect();
         let batch_size = state.config_options().execution.batch_size.get();
-        let distinct = columns.iter().map(|index| self.max_distinct_values(*index, txn, cluster, fragments)).collect();
         let scan = FragmentScanExec::new(
             ScanReader::Transaction(txn.clone()),
             parts,
@@ -148,36 +149,6 @@ impl TableProvider for AtollTable {
             limit,
             batch_size,
         );
-        Ok(Arc::new(scan.with_distinct(distinct).with_domains(domains)))
-    }
-}
-
-impl AtollTable {
-    /// Returns an upper bound on the distinct values of a foreign key column: the parent's row count. From this bound,
-    /// the planner infers that a join on the column retains all rows. Returns `None` if there is no such foreign key.
-    fn max_distinct_values(
-        &self,
-        column: usize,
-        txn: &Arc<dyn Transaction>,
-        cluster: &Arc<dyn Cluster>,
-        fragments: &[usize],
-    ) -> Option<u64> {
-        let id = self.table.columns[column].id;
-        let key = self.table.foreign_keys.iter().find(|key| key.columns == [id])?;
-        let catalog = txn.catalog();
-        let parent = catalog.tables.get(&key.parent)?;
-        // Count only the parent fragments that are co-located with the scanned fragments. If the parent is not
-        // co-located, or is fully replicated, count all of its fragments.
-        let colocated: Vec<FragmentId> = fragments
-            .iter()
-            .filter_map(|index| match self.table.fragments[*index].bounds {
-                FragmentBounds::Derived(colocated) => Some(colocated),
-                _ => None,
-            })
-            .filter(|colocated| parent.fragments.iter().any(|f| f.id == *colocated))
-            .collect();
-        let parent_fragments =
-            parent.fragments.iter().map(|f| f.id).filter(|id| colocated.is_empty() || colocated.contains(id));
-        Some(parent_fragments.map(|id| cluster.sites().statistics(parent, id).rows).sum())
+        Ok(Arc::new(scan.with_domains(domains)))
     }
 }

@@ -1,20 +1,21 @@
 //! Resources shared by all queries in a process: memory, spill space and planner rules.
 //!
-//! Invariant: a single pool bounds the total memory of all queries. When it is exhausted, sorts, joins and aggregates
-//! spill to disk or fail with SQLSTATE 53200.
+//! Invariant: a single pool bounds the total memory of all queries. When it is exhausted, the operators of
+//! [`super::operators`] spill to disk, and the others fail with SQLSTATE 53200.
 
 use super::error::map_error;
+use super::operators::{self, QueryPool};
 use super::pushdown::LargeReadMarker;
-use super::sites::{MAX_SEMIJOIN_BYTES, MAX_SEMIJOIN_VALUES};
 use super::size::reads_few_rows;
 use atoll_model::Result;
 use atoll_ports::session::BatchStream;
 use atoll_sql::eval::MemoryPool;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
-use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryReservation};
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
 use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use datafusion::prelude::SessionConfig;
@@ -24,8 +25,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// A plan with a LIMIT of at most this many rows uses smaller batches. Filters and joins fill a whole batch before
-/// emitting it, and rows read beyond the limit are wasted.
+/// A plan with a LIMIT of at most this many rows uses smaller batches, unless it must read all its input anyway.
+/// Filters fill a whole batch before emitting it, and rows read beyond the limit are wasted.
 const SMALL_LIMIT_ROWS: usize = 256;
 const SMALL_LIMIT_BATCH_SIZE: usize = 1024;
 
@@ -40,6 +41,8 @@ pub struct WorkspaceOptions {
     pub spill_size: u64,
     /// Number of parallel tasks per query. 0 means one per core.
     pub parallelism: usize,
+    /// True if even queries over few rows run in parallel, which lets tests reach those plans.
+    pub always_parallel: bool,
     /// Rows per batch.
     pub batch_size: usize,
 }
@@ -51,6 +54,7 @@ impl Default for WorkspaceOptions {
             spill_dir: None,
             spill_size: 16 << 30,
             parallelism: 0,
+            always_parallel: false,
             batch_size: 8192,
         }
     }
@@ -86,7 +90,7 @@ impl Workspace {
             None => DiskManagerMode::OsTmpDirectory,
         };
         let runtime = RuntimeEnvBuilder::new()
-            .with_memory_pool(Arc::new(FairSpillPool::new(options.memory_limit)))
+            .with_memory_pool(Arc::new(QueryPool::new(options.memory_limit)))
             .with_disk_manager_builder(
                 DiskManagerBuilder::default().with_mode(mode).with_max_temp_directory_size(options.spill_size),
             )
@@ -107,9 +111,11 @@ impl Workspace {
         settings.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
         // DataFusion 55 considers `x IS TRUE` nullable in only one of the two schemas that this check compares.
         settings.execution.skip_physical_aggregate_schema_check = true;
-        // Limit the build-side values that a join passes to its probe side.
-        settings.optimizer.hash_join_inlist_pushdown_max_distinct_values = MAX_SEMIJOIN_VALUES;
-        settings.optimizer.hash_join_inlist_pushdown_max_size = MAX_SEMIJOIN_BYTES;
+        // Atoll's join shares one build side among all partitions, and pushes down its own filters.
+        settings.optimizer.repartition_joins = false;
+        settings.optimizer.enable_join_dynamic_filter_pushdown = false;
+        // Atoll's optimizer has chosen the build sides.
+        settings.optimizer.join_reordering = false;
         let state = SessionStateBuilder::new()
             .with_config(config)
             .with_runtime_env(runtime.clone())
@@ -124,7 +130,7 @@ impl Workspace {
             runtime,
             memory_limit: options.memory_limit,
             spill_dir,
-            state: Arc::new(state),
+            state: Arc::new(if options.always_parallel { parallel_state.clone() } else { state }),
             parallel_state: Arc::new(parallel_state),
         })
     }
@@ -155,7 +161,7 @@ impl Workspace {
             }
             planned => planned,
         };
-        planned.map_err(map_error)
+        planned.and_then(operators::install).map_err(map_error)
     }
 
     /// Starts executing a physical plan.
@@ -164,7 +170,8 @@ impl Workspace {
     /// Returns errors from sites.
     pub(super) fn start(&self, plan: Arc<dyn ExecutionPlan>) -> Result<BatchStream> {
         let mut config = self.state.config().clone();
-        if plan_limit(&plan).is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) {
+        let stops_early = plan.properties().emission_type != EmissionType::Final;
+        if stops_early && plan_limit(&plan).is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) {
             config = config.with_batch_size(SMALL_LIMIT_BATCH_SIZE);
         }
         // Functions are already resolved, so the context needs no function registry.

@@ -7,7 +7,7 @@ use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::{RunContext, output};
 use crate::lower::{self, PartColumn};
-use crate::read::{self, PhysicalPlan, Refresh};
+use crate::read::{self, PhysicalPlan, Refresh, SampleUse};
 use crate::system::functions;
 use crate::{datums, rows};
 use atoll_macros::dyn_async;
@@ -79,11 +79,19 @@ impl Parts {
                 let refresh = Refresh { engine, txn, identity: &plan.identity, interrupt };
                 logical = partials.substitute_partials(&refresh, logical).await?;
             }
+            let logical = engine.order_joins(logical, sample_use(plan)).boxed().await?;
             let plan = engine.plan(logical, txn, interrupt).await?;
             parts.parts.insert(address(relation), Part { plan, columns, settings: settings.clone(), is_grouped });
             parts.cover_all_scans |= has_all_scans;
         }
         Ok(parts)
+    }
+
+    /// Adds the estimates that EXPLAIN shows.
+    pub(super) async fn add_estimates(&mut self, plan: &RowPlan, cx: &RunContext) {
+        for part in self.parts.values_mut() {
+            cx.engine.add_estimates(&mut part.plan, sample_use(plan)).boxed().await;
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -139,6 +147,10 @@ pub(super) fn may_be_own_limit(error: &Error) -> bool {
     let sqlstate = error.kind().sqlstate();
     tracing::debug!(%error, sqlstate, "batch execution failed");
     ["0A", "21", "22", "42", "54", "XX000"].iter().any(|class| sqlstate.starts_with(class))
+}
+
+fn sample_use(plan: &RowPlan) -> SampleUse {
+    if plan.algebra.accesses.iter().any(|access| access.is_barrier) { SampleUse::Forbidden } else { SampleUse::Allowed }
 }
 
 fn address(relation: &Relation) -> usize {

@@ -15,19 +15,25 @@ use crate::schema::Definitions;
 use crate::{datums, rows};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Generated, Result, Row, SqlType, Table, Value};
-use atoll_ports::cluster::TableLock;
+use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::session::RowSink;
-use atoll_ports::site::RowChange;
+use atoll_ports::site::{KeyRange, RowChange, ScanRequest};
 use atoll_sql::algebra::{Action, Expr, Relation};
 use atoll_sql::eval::Evaluator;
 use atoll_sql::syntax::{build, tree};
 use atoll_sql::types::Datum;
 use datafusion::arrow::array::RecordBatch;
+use futures::TryStreamExt as _;
+use std::ops::Bound;
 use std::sync::Arc;
 
 /// Rows per write. Small enough that the allocator reuses the row vectors instead of mapping and unmapping memory for
 /// each write.
 const WRITE_CHUNK_ROWS: usize = 4096;
+
+/// The number of rows, and their size in bytes, at which one scan of [`BulkInsert::copy_from`] ends.
+const SCAN_ROWS: usize = 8 * WRITE_CHUNK_ROWS;
+const SCAN_BYTES: usize = 16 << 20;
 
 /// Writes rows that have values for some columns of a table.
 pub struct BulkInsert {
@@ -107,20 +113,70 @@ impl BulkInsert {
     pub async fn write(&mut self, rows: Vec<Row>) -> Result<()> {
         let mut rows = rows.into_iter();
         while rows.len() > 0 {
-            let chunk = rows.by_ref().take(WRITE_CHUNK_ROWS).collect();
+            let chunk = rows.by_ref().take(WRITE_CHUNK_ROWS).map(|values| self.widen(values)).collect();
             self.write_chunk(chunk).await?;
         }
         Ok(())
+    }
+
+    /// Writes all rows of `source`, which the caller has locked against writers. Its columns at `positions` must have
+    /// the types of the inserted columns.
+    ///
+    /// # Errors
+    /// Those of a scan and of [`BulkInsert::write`].
+    pub async fn copy_from(&mut self, source: &Arc<Table>, positions: &[usize]) -> Result<()> {
+        for position in 0..source.fragments.len() {
+            let (fragment, mut after) = (FragmentRef { table: source.clone(), position }, Bound::Unbounded);
+            while let batches @ [.., last] = read_batches(&self.cx, &fragment, after).await?.as_slice() {
+                let value = |at: usize| rows::value_at(last.column(at), last.num_rows() - 1, &source.columns[at].ty);
+                after = Bound::Excluded(source.key_positions().into_iter().map(value).collect::<Result<_>>()?);
+                let projected: Result<Vec<_>, _> = batches.iter().map(|batch| batch.project(positions)).collect();
+                self.write_batches(&projected.map_err(|error| Error::internal(error.to_string()))?).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a row with all columns of the table.
+    fn widen(&self, values: Row) -> Row {
+        let mut row = vec![Value::Null; self.table.table.columns.len()];
+        values.into_iter().zip(&self.positions).for_each(|(value, position)| row[*position] = value);
+        row
+    }
+
+    async fn write_batches(&mut self, batches: &[RecordBatch]) -> Result<()> {
+        let mut chunks = Vec::new();
+        for batch in batches {
+            for offset in (0..batch.num_rows()).step_by(WRITE_CHUNK_ROWS) {
+                chunks.push(batch.slice(offset, WRITE_CHUNK_ROWS.min(batch.num_rows() - offset)));
+            }
+        }
+        let mut chunks = chunks.into_iter();
+        let mut next = chunks.next().map(|chunk| self.convert(chunk));
+        while let Some(rows) = next {
+            let rows = rows.await.map_err(|panic| Error::internal(panic.to_string()))??;
+            // Convert the next chunk while this one is being written.
+            next = chunks.next().map(|chunk| self.convert(chunk));
+            self.write_chunk(rows).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts to convert a batch to rows with all columns of the table.
+    fn convert(&self, batch: RecordBatch) -> tokio::task::JoinHandle<Result<Vec<Row>>> {
+        let (mut inputs, types) = (vec![None; self.table.table.columns.len()], self.types.clone());
+        self.positions.iter().enumerate().for_each(|(input, position)| inputs[*position] = Some(input));
+        // An ordinary task would wait in this thread's LIFO slot, from which no other thread can steal it.
+        tokio::task::spawn_blocking(move || {
+            let columns = inputs.into_iter().map(|input| input.map(|input| (batch.column(input), &types[input])));
+            rows::from_columns(columns, batch.num_rows())
+        })
     }
 
     async fn write_chunk(&mut self, mut rows: Vec<Row>) -> Result<()> {
         self.cx.interrupt.check()?;
         let table = &self.table.table;
         if !self.positions.iter().copied().eq(0..table.columns.len()) {
-            for row in &mut rows {
-                let values = std::mem::replace(row, vec![Value::Null; table.columns.len()]);
-                values.into_iter().zip(&self.positions).for_each(|(value, position)| row[*position] = value);
-            }
             changes::assign_hidden_keys(table, &mut rows, &*self.cx.cluster);
         }
         let mut backend = TransactionBackend::new(&self.plan, &self.cx, false);
@@ -165,23 +221,33 @@ impl BulkInsert {
     }
 }
 
+/// Reads the next rows of a fragment in non-empty batches. The scan ends here, because an external database cannot
+/// write while one is open.
+async fn read_batches(cx: &RunContext, fragment: &FragmentRef, lower: Bound<Vec<Value>>) -> Result<Vec<RecordBatch>> {
+    let request = ScanRequest {
+        columns: (0..fragment.table.columns.len()).collect(),
+        index: None,
+        range: KeyRange { lower, upper: Bound::Unbounded },
+        reverse: false,
+        limit: Some(SCAN_ROWS),
+        batch_size: WRITE_CHUNK_ROWS,
+    };
+    let (mut scan, mut batches, mut bytes) = (cx.txn.scan(fragment, request)?.1, Vec::new(), 0);
+    while bytes < SCAN_BYTES
+        && let Some(batch) = scan.try_next().await?
+    {
+        if batch.num_rows() > 0 {
+            bytes += batch.get_array_memory_size();
+            batches.push(batch);
+        }
+    }
+    Ok(batches)
+}
+
 #[dyn_async]
 impl RowSink for BulkInsert {
     async fn push(&mut self, batch: RecordBatch) -> Result<()> {
-        let types = self.types.clone();
-        let mut chunks = (0..batch.num_rows()).step_by(WRITE_CHUNK_ROWS).map(|offset| {
-            let chunk = batch.slice(offset, WRITE_CHUNK_ROWS.min(batch.num_rows() - offset));
-            let types = types.clone();
-            tokio::spawn(async move { rows::from_batch(&chunk, &types) })
-        });
-        let mut next = chunks.next();
-        while let Some(rows) = next {
-            let rows = rows.await.map_err(|panic| Error::internal(panic.to_string()))??;
-            // Convert the next chunk while this one is being written.
-            next = chunks.next();
-            self.write_chunk(rows).await?;
-        }
-        Ok(())
+        self.write_batches(&[batch]).await
     }
 
     async fn finish(self: Box<Self>) -> Result<u64> {

@@ -27,7 +27,10 @@ pub async fn explain(
     let uses_batches = cx.allows_batches
         && plan.allows_batches()
         && (!options.analyze || plan.may_be_large || !plan.writes_or_locks());
-    let parts = if uses_batches { Parts::plan(plan, &cx, parameters).await? } else { Parts::default() };
+    let mut parts = if uses_batches { Parts::plan(plan, &cx, parameters).await? } else { Parts::default() };
+    if options.costs {
+        parts.add_estimates(plan, &cx).await;
+    }
     let (steps, planning, mut execution) = (steps(plan, &parts, parameters), started_at.elapsed(), None);
     if options.analyze {
         let rows = if plan.writes_or_locks() {

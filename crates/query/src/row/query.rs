@@ -15,6 +15,7 @@ use super::{RunContext, Usage};
 use atoll_model::{Error, ErrorKind, Result, Row, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::session::BatchStream;
+use atoll_sql::algebra::Relation;
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
@@ -105,12 +106,19 @@ async fn with_parts<'a, T>(
         }
         Err(error) if error.kind() == ErrorKind::OutOfMemory => {
             match Parts::plan_with(plan, cx, parameters, true).await {
-                Ok(parts) if parts.has_grouped() => run(parts).await,
+                Ok(parts) if parts.has_grouped() || has_distinct_aggregate(plan) => run(parts).await,
                 _ => Err(error),
             }
         }
         result => result,
     }
+}
+
+fn has_distinct_aggregate(plan: &RowPlan) -> bool {
+    plan.algebra.root.operators().iter().any(|operator| match operator {
+        Relation::Aggregate(_, aggregate) => aggregate.calls.iter().any(|(_, call)| call.distinct),
+        _ => false,
+    })
 }
 
 pub(super) fn start(plan: &Arc<RowPlan>, cx: &RunContext, parameters: &[Datum], mut parts: Parts) -> BatchStream {

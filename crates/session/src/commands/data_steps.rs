@@ -5,9 +5,10 @@
 
 use crate::ddl::{self, DdlStep};
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, RelationName, Result, Table, TableChange};
+use atoll_model::{Catalog, CatalogCommand, Column, Error, ErrorKind, RelationName, Result, Table, TableChange};
 use atoll_query::access::Identity;
-use atoll_query::row::{BindOptions, RowPlan};
+use atoll_query::datums::visible_positions;
+use atoll_query::row::{BindOptions, BulkInsert, RowPlan};
 use atoll_sql::syntax::tree::Dml;
 use std::sync::Arc;
 
@@ -69,9 +70,36 @@ pub(super) async fn run(cx: &StatementContext, statement: &Dml) -> Result<()> {
 }
 
 /// Runs an INSERT that copies all rows of `source`.
-pub(super) async fn copy(cx: &StatementContext, source: &RelationName, statement: &Dml) -> Result<()> {
+pub(super) async fn copy(
+    cx: &StatementContext,
+    source: &RelationName,
+    statement: &Dml,
+    staging: Option<&RelationName>,
+) -> Result<()> {
     lock(cx, std::slice::from_ref(source)).await?;
-    run(cx, statement).await.map_err(|error| describe_existing_rows(source, error))
+    let catalog = cx.catalog();
+    let copied = match catalog.table(source).zip(staging.and_then(|name| catalog.table(name))) {
+        Some((from, to)) if keeps_stored_values(from, to) => Box::pin(copy_stored_values(cx, from, to)).await,
+        _ => run(cx, statement).await,
+    };
+    copied.map_err(|error| describe_existing_rows(source, error))
+}
+
+/// Returns true if a copy of the rows needs no conversion and computes no visible column.
+fn keeps_stored_values(from: &Table, to: &Table) -> bool {
+    let is_same = |old: &Column, new: &Column| {
+        old.id == new.id && old.ty == new.ty && old.declared == new.declared && new.expression.is_none()
+    };
+    let (old, new) = (visible_positions(from), visible_positions(to));
+    from.leaderless().is_none()
+        && old.len() == new.len()
+        && old.into_iter().zip(new).all(|(old, new)| is_same(&from.columns[old], &to.columns[new]))
+}
+
+async fn copy_stored_values(cx: &StatementContext, from: &Arc<Table>, to: &Arc<Table>) -> Result<()> {
+    let mut insert =
+        BulkInsert::new(cx.run_context(), &cx.definitions(), cx.identity(), to, visible_positions(to)).await?;
+    insert.copy_from(from, &visible_positions(from)).await
 }
 
 /// Restates an error about a copied row as one about the rows that the table already has.

@@ -2,6 +2,7 @@
 //!
 //! Invariant: each command checks its own privileges before it changes anything.
 
+pub(crate) mod analyze;
 mod changefeed;
 pub(crate) mod cluster;
 mod computed;

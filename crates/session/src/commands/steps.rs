@@ -123,7 +123,9 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 }
             }
             DdlStep::Run(statement) => data_steps::run(cx, statement).await?,
-            DdlStep::Copy { source, statement } => data_steps::copy(cx, source, statement).await?,
+            DdlStep::Copy { source, statement, staging } => {
+                data_steps::copy(cx, source, statement, staging.as_ref()).await?
+            }
             DdlStep::Restart { sequence, value } => {
                 data_steps::restart_sequence(cx, &initial_catalog, sequence, *value).await?
             }

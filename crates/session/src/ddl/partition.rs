@@ -36,9 +36,11 @@ pub(super) fn attach(binder: &Binder<'_>, table: &Table, partition: &Partition, 
     let sites = sites.map(|site| catalog.site_name(*site)).collect();
     let fragment = NewFragment { name: staging.to_string(), bounds, sites, adopted: None };
     bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
-    bound
-        .steps
-        .push(DdlStep::Copy { source: name.clone(), statement: rebuild::copy(binder, table, &name, &table.name, &[]) });
+    bound.steps.push(DdlStep::Copy {
+        source: name.clone(),
+        statement: rebuild::copy(binder, table, &name, &table.name, &[]),
+        staging: None,
+    });
     bound.steps.push(check_all_arrived(catalog, &name, &staging));
     cascade::drop_with_dependents(&preview.after(bound)?, std::slice::from_ref(&object), false, bound)
         .map_err(|error| with_dependents("attach", &name, error))?;
@@ -162,9 +164,11 @@ pub(super) fn detach(binder: &Binder<'_>, table: &Table, name: &QualifiedName, b
     let key = atoll_model::choose_name(&name, "", "pkey", |key| catalog.names.contains_key(&name.sibling(key)));
     new.primary_key = table.primary_key.as_ref().map(|_| (Some(key), column_names(table, &table.key)));
     bound.apply(CatalogCommand::CreateTable(Box::new(new)));
-    bound
-        .steps
-        .push(DdlStep::Copy { source: name.clone(), statement: rebuild::copy(binder, table, &name, &staging, &[]) });
+    bound.steps.push(DdlStep::Copy {
+        source: name.clone(),
+        statement: rebuild::copy(binder, table, &name, &staging, &[]),
+        staging: None,
+    });
     cascade::drop_with_dependents(&preview.after(bound)?, &[object], false, bound)
         .map_err(|error| with_dependents("detach", &name, error))?;
     bound.cascade(CatalogCommand::AlterTable { table: staging, change: TableChange::Rename(name.to_string()) });

@@ -45,7 +45,11 @@ pub(super) fn rebuild(
     let (name, staging, layout) = (table.name.clone(), staging_name(binder, &table.name), Box::new(layout));
     let statement = copy(binder, table, &name, &staging, values);
     bound.object(ObjectCommand::BeginRebuild { table: name.clone(), staging: staging.clone(), layout });
-    bound.steps.push(DdlStep::Copy { source: name.clone(), statement });
+    bound.steps.push(DdlStep::Copy {
+        source: name.clone(),
+        statement,
+        staging: values.is_empty().then(|| staging.clone()),
+    });
     bound.object(ObjectCommand::FinishRebuild { table: name, staging });
 }
 

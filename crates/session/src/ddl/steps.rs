@@ -22,6 +22,8 @@ pub(crate) enum DdlStep {
         source: RelationName,
         /// The INSERT.
         statement: Dml,
+        /// The INSERT's target, if that is a staging table and no expression changes the values.
+        staging: Option<RelationName>,
     },
     /// Runs a validation query against the catalog produced by the preceding steps. Fails if it returns a row.
     /// Its names are resolved like those of stored SQL text.

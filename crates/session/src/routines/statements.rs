@@ -201,8 +201,13 @@ async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Outpu
                 .map(|_| Output::lines(&Settings::display_name(name), cx.view.setting(name)));
         }
         S::CloseCursor(Some(name)) => cx.view.session.routine_cursors.lock().close(name)?,
-        // Statistics are always current, and commits are durable.
-        S::Analyze(_) | S::Checkpoint => {}
+        S::Analyze(arguments) => {
+            let (shared, session, identity) = (&cx.shared, &cx.view.session, cx.identity());
+            let analyzer = crate::commands::analyze::Analyzer { shared, session, identity, catalog: cx.txn.catalog() };
+            Box::pin(analyzer.analyze(arguments)).await?;
+        }
+        // Every commit is already durable.
+        S::Checkpoint => {}
         S::Vacuum(_) | S::Discard(_) | S::ClusterOperation(_) => return Err(top_level_only(&command())),
         S::CreateDatabase { .. } => return Err(top_level_only("CREATE DATABASE")),
         S::Drop(drop) if drop.kind == ObjectKind::Database => return Err(top_level_only("DROP DATABASE")),

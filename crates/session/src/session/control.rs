@@ -8,14 +8,13 @@ use super::cursor::Cursors;
 use super::prepare::Preparer;
 use super::transaction::outside_block;
 use super::{set, show};
+use crate::commands::analyze::Analyzer;
 use crate::commands::cluster::{self, ClusterContext};
-use crate::ddl;
 use crate::statement::cancellable;
-use atoll_model::{Catalog, Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::Execution;
 use atoll_query::access::AdvisoryCall;
-use atoll_query::system::Relations;
-use atoll_sql::syntax::tree::{ClusterOperation, DiscardTarget, Maintenance, Statement, TransactionControl};
+use atoll_sql::syntax::tree::{ClusterOperation, DiscardTarget, Statement, TransactionControl};
 use std::time::Duration;
 
 /// Returns true if a statement runs no other statement and does not block, except on a commit.
@@ -55,16 +54,15 @@ pub(super) async fn run(
         }
         // Connection pools send this whenever a connection is returned.
         Statement::Unlisten(_) if !block.current.is_used() && !block.state.mailbox.is_listening() => "UNLISTEN",
-        // These three are no-ops, with any options. The store collects old versions continuously, and every commit
-        // updates the statistics and is durable.
-        Statement::Vacuum(arguments) => check_tables_exist(arguments, block, &block.catalog()).map(|()| "VACUUM")?,
-        Statement::Analyze(arguments) => check_tables_exist(arguments, block, &block.catalog()).map(|()| "ANALYZE")?,
+        Statement::Vacuum(arguments) => Box::pin(analyzer(block).vacuum(arguments)).await.map(|()| "VACUUM")?,
+        Statement::Analyze(arguments) => Box::pin(analyzer(block).analyze(arguments)).await.map(|()| "ANALYZE")?,
         Statement::CreateDatabase { .. } if block.current.is_explicit() => return Err(inside_block("CREATE DATABASE")),
         Statement::Drop(drop)
             if drop.kind == atoll_sql::syntax::tree::ObjectKind::Database && block.current.is_explicit() =>
         {
             return Err(inside_block("DROP DATABASE"));
         }
+        // Every commit is already durable.
         Statement::Checkpoint => "CHECKPOINT",
         Statement::ClusterOperation(operation) => return Box::pin(control_cluster(block, operation)).await.map(Some),
         _ => return Ok(None),
@@ -194,19 +192,6 @@ fn make_cancellable(execution: Execution, block: &TransactionBlock) -> Execution
     Execution::Batches { columns, schema, stream, tag }
 }
 
-fn check_tables_exist(
-    arguments: &Maintenance,
-    block: &TransactionBlock,
-    catalog: &std::sync::Arc<Catalog>,
-) -> Result<()> {
-    let definitions = block.shared().definitions(catalog);
-    let binder = ddl::Binder::new(&definitions, block.identity(), "");
-    arguments.tables.iter().try_for_each(|(name, _)| {
-        let schema = name.qualifiers.last().map_or("pg_catalog", |schema| schema.as_str());
-        if definitions.system_oid(schema, &name.name).is_some() {
-            return Ok(());
-        }
-        let name = binder.relation_name(name)?;
-        if catalog.names.contains_key(&name) { Ok(()) } else { Err(ddl::undefined_table(&name)) }
-    })
+fn analyzer(block: &TransactionBlock) -> Analyzer<'_> {
+    Analyzer { shared: block.shared(), session: &block.state, identity: block.identity(), catalog: block.catalog() }
 }

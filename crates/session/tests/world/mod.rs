@@ -32,6 +32,10 @@ pub struct TestServer {
 
 impl TestServer {
     pub async fn new() -> TestResult<TestServer> {
+        TestServer::with_workspace(WorkspaceOptions::default()).await
+    }
+
+    pub async fn with_workspace(workspace: WorkspaceOptions) -> TestResult<TestServer> {
         let dir = tempfile::tempdir()?;
         let store = Arc::new(Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?);
         let embedded = EmbeddedEngine::new(store, ParticipantId(0), 16 << 20)?;
@@ -44,7 +48,7 @@ impl TestServer {
             plan_cache_size: 100,
             result_cache_bytes: 1 << 20,
         };
-        let workspace = Workspace::new(WorkspaceOptions { parallelism: 2, ..WorkspaceOptions::default() })?;
+        let workspace = Workspace::new(WorkspaceOptions { parallelism: 2, ..workspace })?;
         Ok(TestServer { _dir: dir, engine: SqlEngine::new(node, workspace, options) })
     }
 

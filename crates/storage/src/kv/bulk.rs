@@ -4,34 +4,42 @@
 //! Each site has its own LSM tree, and SSTables become visible in one tree at a time. A load that spans several sites
 //! therefore needs a protocol to be atomic:
 //!
-//! 1. An intent record with the load's timestamp and its first and last key on each site is written to the journal and
+//! 1. The load gets a unique *stamp* from the clock, which its values store in place of the commit timestamp. Its
+//!    SSTables are written while other commits continue ([`super::ingest`]). They do not belong to a tree yet.
+//! 2. An intent record with the stamp and the load's first and last key on each site is written to the journal and
 //!    synced.
-//! 2. The SSTables are written in parallel by key range, synced and added to each site's tree. No snapshot is published
-//!    in the meantime, so no reader sees them.
-//! 3. One synced batch removes the intent record and carries all other writes of the transaction. **This is the commit
+//! 3. The SSTables are added to each site's tree. No snapshot is published in the meantime, so no reader sees them.
+//! 4. One synced batch removes the intent record and carries all other writes of the transaction. **This is the commit
 //!    point.**
 //!
-//! After a crash before step 3, the intent record remains. Opening the store then deletes all entries with the load's
-//! timestamp in the recorded ranges ([`recover`], which is idempotent). This exactly undoes the load, because it only
+//! After a crash before step 4, the intent record remains. Opening the store then deletes all entries with the load's
+//! stamp in the recorded ranges ([`recover`], which is idempotent). This exactly undoes the load, because it only
 //! wrote keys without a committed version ([`SiteWriteSet::fresh`], [`SiteWriteSet::bulk_load`]). Those keys were
 //! either locked or were generated row IDs that no other transaction could write.
 
-use super::commit::stamped;
+use super::ingest::Ingestion;
+use super::request::Request;
 use super::store::{Shared, keyspace_name};
 use super::writes::{SiteWriteSet, WriteSet};
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Slice};
-use parking_lot::Mutex;
-use std::panic::resume_unwind;
-use std::thread;
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+/// The number of loads that write their SSTables at the same time.
+const MAX_WRITING_LOADS: usize = 4;
+
+/// The interval at which an idle committer checks the deferred requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The number of deletes per batch when undoing a load.
 const UNDO_CHUNK: usize = 10_000;
 
 const INTENT_PREFIX: &[u8] = b"bulk:";
 
-/// Returns true if one site's write map is large enough to be ingested as SSTables.
+/// Returns true if one site's write map is ingested as SSTables.
 pub(crate) fn is_large_part(shared: &Shared, part: &SiteWriteSet) -> bool {
-    part.fresh && part.map.len() >= shared.options.bulk_keys
+    part.fresh && (part.map.len() >= shared.options.bulk_keys || !part.bulk_load.is_empty())
 }
 
 /// Returns true if a transaction has a large write map or a bulk-load buffer on any site.
@@ -39,82 +47,82 @@ pub(crate) fn is_large(shared: &Shared, writes: &WriteSet) -> bool {
     writes.has_bulk_load() || writes.parts().iter().any(|part| is_large_part(shared, part))
 }
 
-/// The per-site write sets of a commit round that are ingested as SSTables.
+/// Starts to write the SSTables of a large transaction.
+fn start(shared: &Shared, writes: &WriteSet, stamp: u64) -> Ingestion {
+    let ingested = |part: &SiteWriteSet| match is_large_part(shared, part) {
+        true => Some(part.clone()),
+        false => (!part.bulk_load.is_empty()).then(|| SiteWriteSet { map: Arc::default(), ..part.clone() }),
+    };
+    Ingestion::start(&shared.db, stamp, writes.parts().iter().filter_map(ingested).collect())
+}
+
+/// The requests that wait for their SSTables to be written. Until they are resumed, they have no place in the commit
+/// order.
+#[derive(Default)]
+pub(crate) struct DeferredLoads {
+    requests: Vec<Request>,
+    /// See [`Ingestion::writers`].
+    writing: Vec<Weak<()>>,
+}
+
+impl DeferredLoads {
+    /// Starts to write the SSTables of a large transaction, unless too many others are doing so. Returns true if they
+    /// have been written.
+    pub(crate) fn advance(&mut self, shared: &Shared, writes: &WriteSet, stamp: u64) -> bool {
+        if writes.ingestion.get().is_none() && self.writing.len() < MAX_WRITING_LOADS {
+            self.writing.push(writes.ingestion.get_or_init(|| start(shared, writes, stamp)).writers());
+        }
+        writes.ingestion.get().is_some_and(|ingestion| ingestion.writers().strong_count() == 0)
+    }
+
+    pub(crate) fn push(&mut self, request: Request) {
+        self.requests.push(request);
+    }
+
+    /// Returns all requests to the committer's queue if any load has finished writing. Otherwise returns the time at
+    /// which to call again, unless there are no requests.
+    pub(crate) fn resume(&mut self, waiting: &mut VecDeque<Request>) -> Option<Instant> {
+        let before = self.writing.len();
+        self.writing.retain(|writers| writers.strong_count() > 0);
+        if self.writing.len() < before {
+            waiting.extend(self.requests.drain(..));
+        }
+        (!self.requests.is_empty()).then(|| Instant::now() + POLL_INTERVAL)
+    }
+}
+
+/// The loads of a commit round.
 pub(crate) struct BulkWrites<'a> {
-    /// The write sets with large write maps, each with its commit timestamp.
-    parts: Vec<(u64, &'a SiteWriteSet)>,
-    /// The write sets with bulk-load buffers, each with its commit timestamp.
-    loads: Vec<(u64, &'a SiteWriteSet)>,
+    ingestions: Vec<&'a Ingestion>,
     intent_keys: Vec<Vec<u8>>,
 }
 
-/// Collects the write sets of a commit round that are ingested as SSTables, and adds their intent records to `batch`.
+/// Collects the loads of a commit round, and adds their intent records to `batch`.
 pub(crate) fn begin<'a>(
     shared: &Shared,
     round: impl Iterator<Item = (u64, &'a WriteSet)>,
     batch: &mut OwnedWriteBatch,
 ) -> BulkWrites<'a> {
-    let mut bulk_writes = BulkWrites { parts: Vec::new(), loads: Vec::new(), intent_keys: Vec::new() };
-    for (timestamp, writes) in round {
-        for part in writes.parts() {
-            let map = part.map.first_key().zip(part.map.last_key()).filter(|_| is_large_part(shared, part));
+    let mut bulk_writes = BulkWrites { ingestions: Vec::new(), intent_keys: Vec::new() };
+    for (timestamp, writes) in round.filter(|(_, writes)| is_large(shared, writes)) {
+        let ingestion = writes.ingestion.get_or_init(|| start(shared, writes, timestamp));
+        for part in ingestion.parts() {
+            let map = part.map.first_key().zip(part.map.last_key());
             let bounds = part.bulk_load.bounds().chain(map).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
             let Some((first, last)) = bounds else { continue };
-            let key = [INTENT_PREFIX, &timestamp.to_be_bytes(), part.space.name.as_bytes()].concat();
+            let key = [INTENT_PREFIX, &ingestion.stamp().to_be_bytes(), part.space.name.as_bytes()].concat();
             let first_length = (first.len() as u16).to_le_bytes();
             batch.insert(&shared.metadata, key.clone(), [&first_length, first, last].concat());
             bulk_writes.intent_keys.push(key);
-            bulk_writes.parts.extend(map.map(|_| (timestamp, part)));
-            bulk_writes.loads.extend((!part.bulk_load.is_empty()).then_some((timestamp, part)));
         }
+        bulk_writes.ingestions.push(ingestion);
     }
     bulk_writes
 }
 
-/// Writes the SSTables on `threads` threads. Each unit of work is one bulk-load buffer or one key range of a write map.
-pub(crate) fn ingest(bulk_writes: &BulkWrites<'_>, threads: usize) -> fjall::Result<()> {
-    let ranges = threads.div_ceil(bulk_writes.parts.len().max(1));
-    let tables = bulk_writes
-        .parts
-        .iter()
-        .flat_map(|(timestamp, part)| part.map.parts(ranges).map(move |entries| (*timestamp, part, entries)));
-    let (loads, tables) = (Mutex::new(bulk_writes.loads.iter()), Mutex::new(tables));
-    let next_load = || loads.lock().next();
-    let next = || tables.lock().next();
-    thread::scope(|scope| {
-        let work = || -> fjall::Result<()> {
-            while let Some((timestamp, part)) = next_load() {
-                write_table(*timestamp, part, part.bulk_load.iter())?;
-            }
-            while let Some((timestamp, part, entries)) = next() {
-                write_table(timestamp, part, entries.map(Ok))?;
-            }
-            Ok(())
-        };
-        let workers: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
-        let own_result = work();
-        // Propagate a worker's panic so that it is handled like a panic in the committer.
-        workers
-            .into_iter()
-            .map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic)))
-            .fold(own_result, Result::and)
-    })
-}
-
-fn write_table<B: AsRef<[u8]> + Into<Slice>>(
-    timestamp: u64,
-    part: &SiteWriteSet,
-    entries: impl Iterator<Item = std::io::Result<(B, Option<B>)>>,
-) -> fjall::Result<()> {
-    let mut table = part.space.keyspace.start_ingestion()?;
-    let mut scratch = Vec::new();
-    // These keys have no committed version, so a delete can only cancel the transaction's own insert and is skipped.
-    for entry in entries {
-        if let (key, Some(payload)) = entry? {
-            table.write(key, stamped(timestamp, payload.as_ref(), &mut scratch))?;
-        }
-    }
-    table.finish()
+/// Adds the SSTables of a round to their trees.
+pub(crate) fn ingest(bulk_writes: &BulkWrites<'_>) -> fjall::Result<()> {
+    bulk_writes.ingestions.iter().try_for_each(|ingestion| ingestion.install())
 }
 
 /// Adds the removal of the intent records to the batch that commits the round.

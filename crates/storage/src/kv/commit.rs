@@ -16,8 +16,9 @@
 //! requests in order, the first request of a new epoch fences all older epochs. The epoch is written and synced in the
 //! same batch. Once the round is published, open transactions of older epochs lose their locks.
 
-use super::bulk;
+use super::bulk::{self, DeferredLoads};
 use super::error::{lsm_error, panic_text};
+use super::ingest::relieve_level_0;
 use super::locks::{coordinator_changed, is_superseded};
 use super::prepared::{Prepared, PreparedSet, PreparedSummary};
 use super::reads::{History, serialization_failure};
@@ -25,6 +26,7 @@ use super::record;
 use super::request::{Request, Task, shutdown};
 use super::stamped::finalize_key;
 use super::store::{CLOCK_KEY, EPOCH_KEY, Published, Shared, size_prefix};
+use super::tracking::CLOCK_COPY_KEY;
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::{Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
 use std::collections::HashSet;
@@ -44,9 +46,9 @@ const MAX_ROUND_REQUESTS: usize = 1024;
 /// that failure.
 const MAX_SEALED_MEMTABLES: usize = 2;
 
-/// The number of level-0 SSTables per site above which commits wait for compaction. The LSM engine starts stalling
+/// The number of level-0 runs per site above which commits wait for compaction. The LSM engine starts stalling
 /// writes at 20 runs.
-const MAX_L0_TABLES: usize = 40;
+const MAX_L0_RUNS: usize = 18;
 
 /// The interval between checks of free disk space.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -77,6 +79,7 @@ pub(crate) struct Committer {
     epoch: u64,
     history: History,
     prepared: PreparedSet,
+    loads: DeferredLoads,
     /// The time of the oldest commit that has not been synced.
     unsynced_since: Option<Instant>,
     space_checked: Option<Instant>,
@@ -94,6 +97,7 @@ impl Committer {
             epoch,
             history: History::default(),
             prepared: PreparedSet::default(),
+            loads: DeferredLoads::default(),
             unsynced_since: None,
             space_checked: None,
             space_left: u64::MAX,
@@ -142,17 +146,20 @@ impl Committer {
     /// is closing.
     fn next_group(&mut self, shared: &Shared) -> Option<Vec<Request>> {
         let mut queue = shared.queue.lock();
-        while queue.waiting.is_empty() {
-            if queue.closing {
+        loop {
+            let poll_at = self.loads.resume(&mut queue.waiting);
+            if !queue.waiting.is_empty() {
+                break;
+            }
+            if queue.closing && poll_at.is_none() {
                 return None;
             }
-            match self.unsynced_since {
-                Some(since) => {
-                    let due = since + shared.options.sync_interval;
-                    if shared.wake.wait_until(&mut queue, due).timed_out() && queue.waiting.is_empty() {
-                        return Some(Vec::new());
-                    }
-                }
+            let sync_at = self.unsynced_since.map(|since| since + shared.options.sync_interval);
+            if sync_at.is_some_and(|due| due <= Instant::now()) {
+                return Some(Vec::new());
+            }
+            match poll_at.or(sync_at) {
+                Some(due) => _ = shared.wake.wait_until(&mut queue, due),
                 None => shared.wake.wait(&mut queue),
             }
         }
@@ -183,7 +190,8 @@ impl Committer {
         let mut round = Round { accepted: Vec::with_capacity(group.len()), prepared: vec![], finished: vec![] };
         for mut request in group {
             match self.accept(shared, &mut round, &mut request) {
-                Ok(()) => round.accepted.push((self.tick(), request)),
+                Ok(true) => round.accepted.push((self.tick(), request)),
+                Ok(false) => self.loads.push(request),
                 Err(error) => request.respond(Err(error)),
             }
         }
@@ -219,16 +227,32 @@ impl Committer {
         }
     }
 
-    /// Validates a request and orders it after those already in the round.
-    fn accept(&mut self, shared: &Shared, round: &mut Round, request: &mut Request) -> Result<()> {
+    /// Validates a request and orders it after those already in the round. Returns false if it must first wait for its
+    /// SSTables.
+    fn accept(&mut self, shared: &Shared, round: &mut Round, request: &mut Request) -> Result<bool> {
+        // A write may have failed while the request was deferred.
+        if let Some(error) = shared.write_error.get() {
+            return Err(error.clone());
+        }
         let epoch = request.locks.epoch();
         if is_superseded(epoch, self.epoch) {
             return Err(coordinator_changed(epoch, self.epoch));
         }
         self.check_disk_space(shared, request)?;
         match &request.task {
-            Task::Commit if request.reads.is_none() && request.locks.is_protected() => {}
-            Task::Commit => self.validate(round, request)?,
+            // A serializable load is not deferred, because the commits that overtake it could invalidate its reads.
+            Task::Commit if request.reads.is_some() => self.validate(round, request)?,
+            Task::Commit => {
+                if !request.locks.is_protected() {
+                    self.validate(round, request)?;
+                }
+                if bulk::is_large(shared, &request.writes) {
+                    let stamp = self.tick();
+                    if !self.loads.advance(shared, &request.writes, stamp) {
+                        return Ok(false);
+                    }
+                }
+            }
             Task::Prepare(name) => {
                 self.validate(round, request)?;
                 let reads = request.reads.take().map(|(_, reads)| reads);
@@ -241,6 +265,13 @@ impl Committer {
                 round.prepared.push(name.clone());
             }
             Task::Finish { name, commit } => {
+                let stamp = self.tick();
+                if let Some(Prepared { writes, .. }) = self.prepared.get(name).filter(|_| *commit)
+                    && bulk::is_large(shared, writes)
+                    && !self.loads.advance(shared, writes, stamp)
+                {
+                    return Ok(false);
+                }
                 let prepared = self.prepared.remove(name).ok_or_else(|| {
                     Error::new(
                         ErrorKind::UndefinedObject,
@@ -256,7 +287,7 @@ impl Committer {
             Task::BeginEpoch => {}
         }
         self.epoch = self.epoch.max(epoch);
-        Ok(())
+        Ok(true)
     }
 
     /// Checks that committing a transaction now preserves serializability.
@@ -285,13 +316,15 @@ impl Committer {
         let reserve = shared.options.disk_reserve / if request.uses_reserve { ESSENTIAL_RESERVE_DIVISOR } else { 1 };
         let reserved = reserve.saturating_add(WRITE_AMPLIFICATION * self.prepared.size());
         let needed = match &request.task {
+            // The load has already taken its space.
+            Task::Commit if request.writes.ingestion.get().is_some() => reserve / ESSENTIAL_RESERVE_DIVISOR,
             Task::Commit => reserved.saturating_add(WRITE_AMPLIFICATION * request.writes.spilled()),
             // Space for both the prepare record and the later commit.
             Task::Prepare(_) => reserved
                 .saturating_add(2 * WRITE_AMPLIFICATION * (request.writes.bytes() as u64 + request.writes.spilled())),
             Task::Finish { name, commit: true } => {
-                WRITE_AMPLIFICATION
-                    * self.prepared.get(name).map_or(0, |prepared| prepared.bytes as u64 + prepared.writes.spilled())
+                let unwritten = self.prepared.get(name).filter(|prepared| prepared.writes.ingestion.get().is_none());
+                WRITE_AMPLIFICATION * unwritten.map_or(0, |prepared| prepared.bytes as u64 + prepared.writes.spilled())
             }
             Task::Finish { commit: false, .. } | Task::BeginEpoch => 0,
         };
@@ -317,11 +350,14 @@ impl Committer {
     /// Writes a round. On failure, the flag is true if it is certain that nothing was committed.
     fn write(&mut self, shared: &Shared, round: &Round, new_epoch: bool) -> Result<(), (bool, fjall::Error)> {
         let large = round.accepted.iter().any(|(_, request)| bulk::is_large(shared, &request.writes));
+        let range_records = shared.tracker.log_round(round.accepted.iter().map(|(at, request)| (*at, &request.writes)));
         let durable = large
+            || !range_records.is_empty()
             || new_epoch
             || !(round.prepared.is_empty() && round.finished.is_empty())
             || round.accepted.iter().any(|(_, request)| request.durable);
         let mut batch = self.write_ahead(shared, round, large, durable).map_err(|error| (true, error))?;
+        range_records.add_to(&mut batch, &shared.metadata);
         if new_epoch {
             batch.insert(&shared.metadata, EPOCH_KEY, Slice::new(&self.epoch.to_le_bytes()));
         }
@@ -374,7 +410,7 @@ impl Committer {
         );
         self.renew_lease(shared, &mut intents);
         intents.commit()?;
-        bulk::ingest(&large, shared.options.workers)?;
+        bulk::ingest(&large)?;
         let mut batch = self.batch(shared, accepted, true);
         bulk::end(shared, &large, &mut batch);
         Ok(batch)
@@ -422,6 +458,7 @@ impl Committer {
     /// Adds the store's metadata to a batch: the clock lease and the changed fragment sizes.
     fn add_metadata(&self, shared: &Shared, batch: &mut OwnedWriteBatch, lease: u64) {
         batch.insert(&shared.metadata, CLOCK_KEY, Slice::new(&lease.to_le_bytes()));
+        batch.insert(&shared.metadata, CLOCK_COPY_KEY, Slice::new(&lease.to_le_bytes()));
         let dirty = shared.sizes.take_dirty();
         if dirty.is_empty() {
             return;
@@ -452,6 +489,7 @@ impl Committer {
     fn save(&mut self, shared: &Shared) {
         let mut batch = OwnedWriteBatch::with_capacity(shared.db.clone(), 8).durability(Some(PersistMode::SyncAll));
         self.add_metadata(shared, &mut batch, self.clock);
+        shared.tracker.save_all().add_to(&mut batch, &shared.metadata);
         if let Err(error) = batch.commit() {
             reject_writes(shared, lsm_error("closing", &shared.dir, &error));
         }
@@ -469,9 +507,9 @@ pub(crate) fn disk_full_error(shared: &Shared, needed: u64) -> Error {
 /// Waits until flushes and compactions have caught up enough for the keyspace to accept more writes.
 ///
 /// # Errors
-/// Fails if a flush has failed.
+/// Fails if a flush or a compaction has failed.
 pub(crate) fn wait_for_flushes(db: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
-    while keyspace.sealed_memtable_count() > MAX_SEALED_MEMTABLES || keyspace.l0_table_count() > MAX_L0_TABLES {
+    while keyspace.sealed_memtable_count() > MAX_SEALED_MEMTABLES || relieve_level_0(db, keyspace, MAX_L0_RUNS)? {
         db.persist(PersistMode::Buffer)?;
         std::thread::sleep(Duration::from_millis(1));
     }

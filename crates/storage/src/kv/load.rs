@@ -1,11 +1,11 @@
-//! An external sort for the new keys of a transaction that is too large for memory. Keys are held in sorted layers that
-//! are merged on read.
+//! An external sort for the new keys of a large transaction. Keys are held in layers that are merged on read.
 //!
-//! Invariants: none of the keys has a committed version, and there are no deletes. Only the last layer is written, and
-//! never across a savepoint, so a rollback simply drops layers.
+//! Invariants: none of the keys has a committed version, and there are no deletes. A layer is never written across a
+//! savepoint or once it is being spilled, so a rollback simply drops layers.
 
 use super::sorted::{Cursor, SortedMap};
 use super::spill::{self, Spill};
+use super::unsorted::UnsortedMap;
 use fjall::Slice;
 use std::collections::VecDeque;
 use std::io;
@@ -13,9 +13,20 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::path::Path;
 use std::sync::Arc;
 
+/// A read sorts an unsorted layer, and the next write starts a new one. After this many such reads, the buffer keeps
+/// all entries in order, which bounds the number of layers.
+const MAX_EARLY_SORTS: usize = 32;
+
+/// The number of bytes that take as long to write as the fixed cost of an entry.
+const BYTES_PER_ENTRY_COST: usize = 128;
+
+/// The work that one key of [`BulkLoadBuffer::samples`] stands for, in entries.
+const ENTRIES_PER_SAMPLE: usize = 4096;
+
 #[derive(Clone)]
 enum Layer {
     Memory(Arc<SortedMap>),
+    Unsorted(Arc<UnsortedMap>),
     /// A layer on disk, with its memory footprint in bytes.
     Spilled(Arc<Spill>, usize),
 }
@@ -24,8 +35,9 @@ enum Layer {
 #[derive(Clone, Default)]
 pub(crate) struct BulkLoadBuffer {
     layers: Vec<Layer>,
-    /// The number of layers frozen by savepoints.
+    /// The number of layers that can no longer be written.
     frozen_layers: usize,
+    early_sorts: usize,
     /// The size of the in-memory layers, in bytes.
     buffered: usize,
     /// The memory footprint of the spilled layers, in bytes.
@@ -53,24 +65,59 @@ impl BulkLoadBuffer {
         self.layers.iter().map(layer_bytes).sum()
     }
 
-    /// Returns the first and last key of each layer.
+    /// Returns inclusive key ranges that together contain all keys.
     pub(crate) fn bounds(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.layers.iter().filter_map(|layer| match layer {
-            Layer::Memory(map) => map.first_key().zip(map.last_key()),
-            Layer::Spilled(spill, _) => spill.bounds(),
+        self.layers.iter().flat_map(|layer| match layer {
+            Layer::Memory(map) => Vec::from_iter(map.first_key().zip(map.last_key())),
+            Layer::Unsorted(map) => map.bounds().collect(),
+            Layer::Spilled(spill, _) => Vec::from_iter(spill.bounds()),
         })
     }
 
+    /// Iterates over the keys that have not been spilled, in no particular order.
+    pub(crate) fn buffered_keys<'a>(&'a self) -> impl Iterator<Item = &'a [u8]> {
+        self.layers.iter().flat_map(|layer| -> Box<dyn Iterator<Item = &'a [u8]> + 'a> {
+            match layer {
+                Layer::Memory(map) => Box::new(map.iter().map(|(key, _)| key)),
+                Layer::Unsorted(map) => Box::new(map.keys()),
+                Layer::Spilled(..) => Box::new(std::iter::empty()),
+            }
+        })
+    }
+
+    /// Returns ascending keys that divide the work of writing all entries evenly.
+    pub(crate) fn samples(&self) -> Vec<&[u8]> {
+        let count = |entries: usize, bytes: usize| (entries + bytes / BYTES_PER_ENTRY_COST) / ENTRIES_PER_SAMPLE + 1;
+        let mut samples = Vec::new();
+        for layer in &self.layers {
+            match layer {
+                Layer::Memory(map) => {
+                    let parts = map.parts(count(map.len(), map.bytes()));
+                    samples.extend(parts.filter_map(|mut part| part.next()).map(|(key, _)| key));
+                }
+                Layer::Unsorted(map) => samples.extend(map.keys().step_by(ENTRIES_PER_SAMPLE)),
+                Layer::Spilled(spill, _) => {
+                    samples.extend(spill.samples(count(spill.entry_count(), spill.file_bytes() as usize)));
+                }
+            }
+        }
+        samples.sort_unstable();
+        samples
+    }
+
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
+        let in_map = |map: &Arc<SortedMap>| map.get(key).flatten().map(|payload| Ok(Slice::new(payload)));
         let lookup = |layer: &Layer| match layer {
-            Layer::Memory(map) => map.get(key).flatten().map(|payload| Ok(Slice::new(payload))),
+            Layer::Memory(map) => in_map(map),
+            Layer::Unsorted(map) => map.sorted(Bound::Included(key), Bound::Included(key)).and_then(in_map),
             Layer::Spilled(spill, _) => spill.get(key).transpose(),
         };
         self.layers.iter().rev().find_map(lookup).transpose()
     }
 
     pub(crate) fn put(&mut self, key: &[u8], payload: &[u8]) {
-        let Some(Layer::Memory(map)) = self.layers[self.frozen_layers..].last_mut() else {
+        let open = self.layers[self.frozen_layers..].iter_mut().find(|layer| matches!(layer, Layer::Memory(_)));
+        let Some(Layer::Memory(map)) = open else {
             self.layers.push(Layer::Memory(Arc::default()));
             return self.put(key, payload);
         };
@@ -79,32 +126,68 @@ impl BulkLoadBuffer {
         self.buffered += map.bytes();
     }
 
-    /// Spills the in-memory layers to files in `dir`.
-    pub(crate) fn spill(&mut self, dir: &Path) -> io::Result<()> {
-        for layer in &mut self.layers {
-            if let Layer::Memory(map) = layer {
-                let spill = Spill::write(map, dir)?;
-                let bytes = spill.bytes();
+    /// Like [`BulkLoadBuffer::put`], but postpones sorting. If the key is present, either payload may remain.
+    pub(crate) fn append(&mut self, key: &[u8], payload: &[u8]) {
+        if self.early_sorts > MAX_EARLY_SORTS {
+            return self.put(key, payload);
+        }
+        match self.layers[self.frozen_layers..].iter_mut().rfind(|layer| matches!(layer, Layer::Unsorted(_))) {
+            Some(Layer::Unsorted(map)) if !map.is_sorted() => {
                 self.buffered -= map.bytes();
-                self.indexed += bytes;
-                *layer = Layer::Spilled(Arc::new(spill), bytes);
+                Arc::make_mut(map).push(key, payload);
+                self.buffered += map.bytes();
+            }
+            closed => {
+                self.early_sorts += usize::from(closed.is_some());
+                self.layers.push(Layer::Unsorted(Arc::default()));
+                self.append(key, payload);
             }
         }
-        Ok(())
     }
 
-    /// Creates a savepoint.
-    pub(crate) fn savepoint(&mut self) -> usize {
+    /// Returns a copy whose in-memory layers have been written to files in `dir`.
+    pub(crate) fn spill(&self, dir: &Path) -> io::Result<BulkLoadBuffer> {
+        let mut spilled = self.clone();
+        for layer in &mut spilled.layers {
+            let spill = match layer {
+                Layer::Memory(map) => {
+                    Spill::write(map.iter().map(|(key, payload)| (key, payload.unwrap_or_default())), map.len(), dir)?
+                }
+                Layer::Unsorted(map) => Spill::write(map.sort(), map.entry_count(), dir)?,
+                Layer::Spilled(..) => continue,
+            };
+            let bytes = spill.bytes();
+            *layer = Layer::Spilled(Arc::new(spill), bytes);
+        }
+        spilled.measure();
+        Ok(spilled)
+    }
+
+    /// Replaces the first layers with their spilled copies. They must have been frozen before they were copied.
+    pub(crate) fn adopt(&mut self, spilled: BulkLoadBuffer) {
+        self.layers.iter_mut().zip(spilled.layers).for_each(|(layer, copy)| *layer = copy);
+        self.measure();
+    }
+
+    /// Sends further writes to new layers. Returns a position for [`BulkLoadBuffer::rollback_to`].
+    pub(crate) fn freeze(&mut self) -> usize {
         self.frozen_layers = self.layers.len();
         self.frozen_layers
     }
 
-    pub(crate) fn rollback_to(&mut self, savepoint: usize) {
-        self.frozen_layers = savepoint;
-        for layer in self.layers.drain(savepoint..) {
+    pub(crate) fn rollback_to(&mut self, position: usize) {
+        self.frozen_layers = position;
+        self.layers.truncate(position);
+        self.measure();
+    }
+
+    fn measure(&mut self) {
+        (self.buffered, self.indexed) = (0, 0);
+        for layer in &self.layers {
             match layer {
-                Layer::Memory(map) => self.buffered -= map.bytes(),
-                Layer::Spilled(_, bytes) => self.indexed -= bytes,
+                Layer::Memory(map) => self.buffered += map.bytes(),
+                Layer::Unsorted(map) => self.buffered += map.bytes(),
+                Layer::Spilled(_, bytes) => self.indexed += bytes,
             }
         }
     }
@@ -124,6 +207,9 @@ impl BulkLoadBuffer {
     ) -> Merge {
         let source = |layer| match layer {
             Layer::Memory(map) => Source::Memory(Cursor::new(map, lower, upper)),
+            Layer::Unsorted(map) => {
+                Source::Memory(Cursor::new(map.sorted(lower, upper).cloned().unwrap_or_default(), lower, upper))
+            }
             Layer::Spilled(spill, _) => Source::Spilled {
                 blocks: spill.blocks(lower, upper),
                 spill,
@@ -187,6 +273,12 @@ impl Iterator for Merge {
                 let ordering = if self.reverse { key.cmp(&write.0) } else { write.0.cmp(key) };
                 ordering.then(other.cmp(&source)).is_lt()
             };
+            // Rows that were loaded in key order come from one source for a long time.
+            let follows = |((key, _), _): &(Write, usize)| if self.reverse { *key < write.0 } else { *key > write.0 };
+            if self.needs_advance.is_empty() && self.heads.last().is_none_or(follows) {
+                self.needs_advance.push(source);
+                return Some(Ok(write));
+            }
             self.heads.insert(self.heads.partition_point(comes_later), (write, source));
         }
         let (write, source) = self.heads.pop()?;

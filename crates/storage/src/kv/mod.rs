@@ -7,6 +7,7 @@
 mod bulk;
 mod commit;
 mod error;
+mod ingest;
 mod journal;
 mod load;
 mod locks;
@@ -21,14 +22,18 @@ mod spill;
 mod stamped;
 mod stats;
 mod store;
+mod tracking;
 mod txn;
+mod unsorted;
 mod writes;
 
+pub(crate) use error::io_error;
 pub use fjall::Slice;
 pub use locks::{LockMode, LockWait};
-pub use options::StoreOptions;
+pub use options::{SegmentOptions, StoreOptions};
 pub use scan::Scan;
 pub use stamped::stamped_key;
 pub use stats::FragmentSize;
 pub use store::{Space, Store};
-pub use txn::{Isolation, StoredValue, Txn, TxnOptions, View};
+pub(crate) use tracking::{KeySpan, TrackedRange, Tracker};
+pub use txn::{Isolation, StoredValue, Txn, TxnOptions, View, Writer};

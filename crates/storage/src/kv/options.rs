@@ -12,7 +12,8 @@ pub struct StoreOptions {
     /// The total journal size in bytes above which lagging sites are flushed so that the oldest journal can be deleted.
     /// At least 64 MiB.
     pub journal_bytes: u64,
-    /// The number of flush and compaction threads.
+    /// The number of flush and compaction threads. The first only flushes, and spins while a compaction waits for one of
+    /// the others, so even a small machine needs several.
     pub workers: usize,
     /// The memory limit for the writes and locks of one transaction, in bytes.
     pub transaction_bytes: usize,
@@ -31,6 +32,8 @@ pub struct StoreOptions {
     /// For tests in virtual time ([`tokio::time::pause`]). If true, virtual time does not advance while the committer
     /// is working.
     pub virtual_time: bool,
+    /// The sizes and thresholds of column segments.
+    pub segments: SegmentOptions,
 }
 
 impl Default for StoreOptions {
@@ -39,7 +42,7 @@ impl Default for StoreOptions {
             cache_bytes: 128 << 20,
             memtable_bytes: 32 << 20,
             journal_bytes: 256 << 20,
-            workers: std::thread::available_parallelism().map_or(2, usize::from).clamp(2, 4),
+            workers: 4,
             transaction_bytes: 512 << 20,
             prepared_bytes: 1 << 30,
             bulk_keys: 20_000,
@@ -47,6 +50,52 @@ impl Default for StoreOptions {
             disk_reserve: 128 << 20,
             sync_interval: Duration::from_millis(200),
             virtual_time: false,
+            segments: SegmentOptions::default(),
+        }
+    }
+}
+
+/// The sizes and thresholds of column segments.
+#[derive(Clone, Copy, Debug)]
+pub struct SegmentOptions {
+    /// The maximum number of rows in a block.
+    pub block_rows: usize,
+    /// The maximum number of rows in a segment.
+    pub segment_rows: usize,
+    /// The minimum number of new or changed rows for which a segment is built.
+    pub min_rows: usize,
+    /// The minimum number of rows that scans must read without a current segment, or that a load must write, before
+    /// segments are built automatically.
+    pub scanned_rows: u64,
+    /// The delay before an automatic build.
+    pub build_delay: Duration,
+    /// The memory limit for the logs of the keys that changed since their segments were built, in bytes.
+    pub log_bytes: usize,
+}
+
+impl SegmentOptions {
+    /// Returns options for tests, with which even tables of a few rows get segments after their first scan.
+    pub fn tiny() -> Self {
+        SegmentOptions {
+            block_rows: 4,
+            segment_rows: 64,
+            min_rows: 2,
+            scanned_rows: 1,
+            build_delay: Duration::ZERO,
+            ..SegmentOptions::default()
+        }
+    }
+}
+
+impl Default for SegmentOptions {
+    fn default() -> Self {
+        SegmentOptions {
+            block_rows: 8192,
+            segment_rows: 131_072,
+            min_rows: 256,
+            scanned_rows: 20_000,
+            build_delay: Duration::from_millis(500),
+            log_bytes: 128 << 20,
         }
     }
 }

@@ -96,9 +96,10 @@ impl ReadSet {
     /// Returns true if `writes` changes anything in this read set.
     pub(crate) fn conflicts_with(&self, writes: &WriteSet) -> bool {
         writes.parts().iter().any(|part| {
-            // A bulk load counts as a write of the whole site.
-            !part.bulk_load.is_empty() && self.spaces.contains_key(&part.space.index)
-                || part.map.iter().any(|(key, _)| self.has_read(part.space.index, key))
+            // A load that has spilled counts as a write of the whole site.
+            self.spaces.contains_key(&part.space.index)
+                && (part.bulk_load.file_bytes() > 0
+                    || part.buffered_keys().any(|key| self.has_read(part.space.index, key)))
         })
     }
 }
@@ -138,11 +139,11 @@ impl History {
         if writes.is_empty() {
             return;
         }
-        if writes.has_bulk_load() {
+        if writes.spilled() > 0 {
             return self.clear(timestamp);
         }
         let keys = |part: &'_ SiteWriteSet| {
-            part.map.iter().map(|(key, _)| (part.space.index, Slice::new(key))).collect::<Vec<_>>()
+            part.buffered_keys().map(|key| (part.space.index, Slice::new(key))).collect::<Vec<_>>()
         };
         let keys: Vec<(u32, Slice)> = writes.parts().iter().flat_map(keys).collect();
         self.keys += keys.len();

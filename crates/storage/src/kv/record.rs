@@ -16,7 +16,7 @@ use super::reads::{Range, ReadSet};
 use super::sorted::SortedMap;
 use super::stats::Delta;
 use super::store::{Shared, Space};
-use super::writes::WriteSet;
+use super::writes::{KeyState, WriteSet};
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::{OwnedWriteBatch, PersistMode, Slice};
 use std::collections::HashMap;
@@ -361,10 +361,10 @@ supports format {FORMAT}",
                 Ok(name) => self.site = Some(self.shared.space(name)?),
                 Err(_) => return Ok(None),
             },
-            (tag::PUT, Some(site)) => {
-                self.writes.set(self.shared, site, key, Some(payload), number == 1, usize::MAX)?
+            (tag::PUT | tag::DELETE, Some(site)) => {
+                let state = if number == 1 { KeyState::Uncommitted } else { KeyState::Unknown };
+                self.writes.set(self.shared, site, key, (tag == tag::PUT).then_some(payload), state, usize::MAX)?
             }
-            (tag::DELETE, Some(site)) => self.writes.set(self.shared, site, key, None, number == 1, usize::MAX)?,
             (tag::SIZE, Some(site)) => match (u32::try_from(number), parse_delta(payload)) {
                 (Ok(fragment), Some(delta)) => self.writes.record_size_change(site, fragment, delta.rows, delta.bytes),
                 _ => return Ok(None),

@@ -99,6 +99,15 @@ impl Shared {
             .await
     }
 
+    /// See [`Store::await_round`](super::Store::await_round).
+    pub(crate) fn await_round(&self) -> Result<u64> {
+        let (reply, receiver) = oneshot::channel();
+        // Beginning the local epoch has no effect.
+        let (task, writes, locks) = (Task::BeginEpoch, WriteSet::default(), Arc::new(self.locks.owner(0)));
+        self.submit(Request { task, writes, reads: None, durable: false, uses_reserve: false, locks, reply });
+        receiver.blocking_recv().unwrap_or_else(|_| Err(shutdown()))
+    }
+
     fn submit(&self, request: Request) {
         let mut queue = self.queue.lock();
         let rejection = match self.write_error.get() {

@@ -16,6 +16,9 @@ use std::sync::Arc;
 /// The capacity of a page in record bytes, enough for a few hundred small rows.
 const PAGE_BYTES: usize = 16 << 10;
 
+/// The length of the prefix that the keys of one index of one fragment share. Only performance depends on it.
+pub(crate) const INDEX_PREFIX_LEN: usize = 6;
+
 /// The payload length that means no payload.
 const NO_PAYLOAD: u32 = u32::MAX;
 
@@ -48,10 +51,7 @@ struct Page {
 
 /// Packs the first four bytes of a key suffix into an order-preserving integer.
 fn head(rest: &[u8]) -> u32 {
-    let mut head = [0; 4];
-    let length = rest.len().min(head.len());
-    head[..length].copy_from_slice(&rest[..length]);
-    u32::from_be_bytes(head)
+    u32::from_be_bytes(std::array::from_fn(|index| rest.get(index).copied().unwrap_or_default()))
 }
 
 fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
@@ -220,7 +220,7 @@ impl SortedMap {
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        self.get(key).is_some()
+        self.last_key().is_some_and(|last| key <= last) && self.get(key).is_some()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Entry<'_>> {
@@ -265,8 +265,12 @@ impl SortedMap {
                 self.insert_page(page_index, from, Page::with_capacity(record, 0));
                 (page_index, 0)
             }
-            Some(_) => {
-                self.split(page_index);
+            Some(page) => {
+                // A split between two indexes lets further keys of the first one be appended.
+                let shares_index = |slot: usize| common_prefix_len(page.key(page.slots[slot]), key) >= INDEX_PREFIX_LEN;
+                let ends_index = slot_index > 0 && shares_index(slot_index - 1) && !shares_index(slot_index);
+                let middle = if ends_index { slot_index } else { page.slots.len() / 2 };
+                self.split(page_index, middle);
                 return self.set(key, payload);
             }
         };
@@ -321,12 +325,12 @@ impl SortedMap {
         self.pages.insert(page_index, DirectoryEntry { fence_key, page: Arc::new(page) });
     }
 
-    /// Splits a page with at least two slots in half, or only compacts it if more than half of it is garbage.
-    fn split(&mut self, page_index: usize) {
+    /// Splits a page before the slot `middle`, or only compacts it if more than half of it is garbage.
+    fn split(&mut self, page_index: usize, middle: usize) {
         let DirectoryEntry { fence_key, page } = self.pages.remove(page_index);
         self.bytes -= page.bytes();
         let end = page.slots.len();
-        let middle = if page.garbage > page.records.len() / 2 { end } else { end / 2 };
+        let middle = if page.garbage > page.records.len() / 2 { end } else { middle };
         self.insert_page(page_index, fence_key, page.copy_range(0..middle));
         if middle < end {
             let fence_key = Slice::new(page.key(page.slots[middle]));

@@ -4,7 +4,6 @@
 //! first and last key of each block and a Bloom filter stay in memory. Lookups of absent keys, which are nearly all
 //! lookups during a bulk load, therefore need no read.
 
-use super::sorted::SortedMap;
 use fjall::Slice;
 use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
@@ -43,21 +42,21 @@ fn filter_bits(key: &[u8], words: usize) -> (usize, u64) {
 }
 
 impl Spill {
-    /// Writes a map to a temporary file in `dir`.
-    pub(crate) fn write(map: &SortedMap, dir: &Path) -> io::Result<Spill> {
+    /// Writes at most `count` entries with ascending keys to a temporary file in `dir`.
+    pub(crate) fn write<'a>(
+        entries: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        count: usize,
+        dir: &Path,
+    ) -> io::Result<Spill> {
         let mut file = BufWriter::with_capacity(64 * BLOCK_BYTES, tempfile::tempfile_in(dir)?);
-        let mut filter = vec![0; map.len() / KEYS_PER_WORD + 1];
+        let mut filter = vec![0; count / KEYS_PER_WORD + 1];
         let (mut blocks, mut bytes, mut offset) = (Vec::new(), Vec::new(), 0);
-        let mut entries = map.iter().peekable();
+        let mut entries = entries.peekable();
         while let Some(&(first, _)) = entries.peek() {
             let mut last = first;
             bytes.clear();
             while let Some((key, payload)) = entries.next_if(|_| bytes.len() < BLOCK_BYTES) {
-                let payload = payload.unwrap_or_default();
-                bytes.extend_from_slice(&(key.len() as u16).to_le_bytes());
-                bytes.extend_from_slice(&(payload.len() as u32).to_le_bytes());
-                bytes.extend_from_slice(key);
-                bytes.extend_from_slice(payload);
+                push_entry(&mut bytes, key, payload);
                 let (word, bits) = filter_bits(key, filter.len());
                 filter[word] |= bits;
                 last = key;
@@ -80,6 +79,16 @@ impl Spill {
     /// Returns the file size in bytes.
     pub(crate) fn file_bytes(&self) -> u64 {
         self.blocks.last().map_or(0, |last| last.offset + last.length as u64)
+    }
+
+    /// Returns the approximate number of entries.
+    pub(crate) fn entry_count(&self) -> usize {
+        self.filter.len() * KEYS_PER_WORD
+    }
+
+    /// Returns about `count` evenly spaced keys. `count` must be positive.
+    pub(crate) fn samples(&self, count: usize) -> impl Iterator<Item = &[u8]> {
+        self.blocks.iter().step_by((self.blocks.len() / count).max(1)).map(|block| &*block.first)
     }
 
     /// Returns the first and last key.
@@ -120,6 +129,17 @@ impl Spill {
         }
         Ok(bytes)
     }
+}
+
+/// The size of an entry's two lengths.
+pub(crate) const ENTRY_HEADER_BYTES: usize = 6;
+
+/// Appends an entry to a block.
+pub(crate) fn push_entry(block: &mut Vec<u8>, key: &[u8], payload: &[u8]) {
+    block.extend_from_slice(&(key.len() as u16).to_le_bytes());
+    block.extend_from_slice(&(payload.len() as u32).to_le_bytes());
+    block.extend_from_slice(key);
+    block.extend_from_slice(payload);
 }
 
 /// Iterates over the keys and payloads of a block.

@@ -22,6 +22,7 @@ use super::prepared::PreparedSummary;
 use super::record;
 use super::request::{Queue, Task};
 use super::stats::{FragmentSize, Sizes};
+use super::tracking::{self, Tracker};
 use super::txn::{Txn, TxnOptions};
 use super::writes::MAX_KEY;
 use arc_swap::ArcSwap;
@@ -90,6 +91,7 @@ pub(crate) struct Shared {
     pub(crate) published: ArcSwap<Published>,
     pub(crate) locks: Arc<LockTable>,
     pub(crate) sizes: Sizes,
+    pub(crate) tracker: Arc<Tracker>,
     pub(crate) queue: Mutex<Queue>,
     pub(crate) wake: Condvar,
     /// The error with which writes are rejected, once the store has stopped accepting them.
@@ -185,6 +187,7 @@ impl Store {
             db,
             metadata,
             records,
+            tracker: Arc::new(Tracker::new(options.segments.log_bytes)),
             dir,
             options,
             locks: LockTable::new(epoch),
@@ -197,6 +200,7 @@ impl Store {
             prepared: Mutex::default(),
             _lock: lock,
         });
+        tracking::restore(&shared)?;
         let prepared = record::load(&shared)?;
         shared.prepared.lock().extend(prepared.iter().map(|(name, txn)| (name.clone(), PreparedSummary::of(txn))));
         committer.resume(prepared);
@@ -260,6 +264,23 @@ impl Store {
         self.shared.execute_standalone(Task::BeginEpoch, epoch).await.map(drop)
     }
 
+    /// Blocks until a new commit round has been published. Returns a timestamp that is never issued again.
+    pub(crate) fn await_round(&self) -> Result<u64> {
+        self.shared.await_round()
+    }
+
+    pub(crate) fn tracker(&self) -> &Arc<Tracker> {
+        &self.shared.tracker
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.shared.dir
+    }
+
+    pub(crate) fn options(&self) -> &StoreOptions {
+        &self.shared.options
+    }
+
     /// Returns the timestamp up to which commits are visible.
     pub fn timestamp(&self) -> u64 {
         self.shared.published.load().timestamp
@@ -282,6 +303,7 @@ impl Store {
     /// # Errors
     /// Any read or commit error.
     pub async fn purge(&self, space: &Arc<Space>, prefix: &[u8], epoch: u64) -> Result<u64> {
+        self.shared.tracker.abandon_prefix(space.index, prefix);
         let mut purged = 0;
         // Resume after the last key. Restarting from the prefix would scan the tombstones of all earlier chunks.
         let mut from = Bound::Included(Slice::new(prefix));
@@ -298,6 +320,8 @@ impl Store {
                 chunk += 1;
             }
             if chunk == 0 {
+                // A column segment may have been built meanwhile.
+                self.shared.tracker.abandon_prefix(space.index, prefix);
                 return Ok(purged);
             }
             txn.commit().await?;

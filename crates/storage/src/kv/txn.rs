@@ -15,7 +15,8 @@ use super::reads::ReadSet;
 use super::request::{Request, Task};
 use super::scan::{Scan, lower_bound, upper_bound};
 use super::store::{Published, Shared, Space};
-use super::writes::{SiteWriteSet, WriteSet};
+use super::tracking::KeySpan;
+use super::writes::{KeyState, SiteWriteSet, WriteSet};
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::{Readable, Slice};
 use parking_lot::{Mutex, MutexGuard};
@@ -84,7 +85,8 @@ impl StoredValue {
         &self.bytes[self.start..]
     }
 
-    /// Returns the timestamp of the commit that wrote the value, or `None` for the transaction's own write.
+    /// Returns the timestamp of the commit that wrote the value, or `None` for the transaction's own write. A value
+    /// from [`Txn::put_new`] may have an earlier timestamp, which no other commit has.
     pub fn timestamp(&self) -> Option<u64> {
         let head = self.bytes.get(..self.start)?;
         head.try_into().ok().map(u64::from_le_bytes)
@@ -137,13 +139,31 @@ impl View {
         self.snapshot.timestamp
     }
 
-    /// Returns true if the view includes writes of the transaction.
-    pub fn has_own_writes(&self) -> bool {
-        self.own_writes.is_some()
+    /// Returns the keys of a span that the transaction has written, or `None` if there may be more than `limit`.
+    pub(crate) fn own_keys(&self, span: &KeySpan, limit: usize) -> Option<Vec<Slice>> {
+        self.own_writes.as_ref().map_or(Some(Vec::new()), |own_writes| own_writes.keys_in(span, limit))
+    }
+
+    /// Returns the view without the transaction's own writes.
+    pub(crate) fn committed(&self) -> View {
+        View { own_writes: None, ..self.clone() }
+    }
+
+    /// Adds a whole span to the read set, and returns a view that records no further reads.
+    pub(crate) fn having_read(self, span: &KeySpan) -> View {
+        let (lower, upper) = span.bounds();
+        self.record_range_read(lower_bound(lower), upper_bound(upper));
+        View { reads: None, ..self }
+    }
+
+    /// Scans a span in ascending order.
+    pub(crate) fn scan_span(&self, span: &KeySpan) -> Scan {
+        let (lower, upper) = span.bounds();
+        self.scan(lower, upper, false)
     }
 
     /// Adds a range to the read set without reading it.
-    pub(crate) fn record_range_read(&self, lower: Bound<Slice>, upper: Bound<Slice>) {
+    fn record_range_read(&self, lower: Bound<Slice>, upper: Bound<Slice>) {
         if let Some(reads) = &self.reads {
             reads.lock().record_range(&self.space, (lower, upper));
         }
@@ -555,7 +575,7 @@ impl Writer<'_> {
     /// # Errors
     /// As [`Txn::put`].
     pub fn put(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
-        self.state.writes.set(self.shared, self.space, key, Some(payload), false, self.limit)
+        self.state.writes.set(self.shared, self.space, key, Some(payload), KeyState::Unknown, self.limit)
     }
 
     /// See [`Txn::put_new`].
@@ -563,7 +583,16 @@ impl Writer<'_> {
     /// # Errors
     /// As [`Txn::put`].
     pub fn put_new(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
-        self.state.writes.set(self.shared, self.space, key, Some(payload), true, self.limit)
+        self.state.writes.set(self.shared, self.space, key, Some(payload), KeyState::Uncommitted, self.limit)
+    }
+
+    /// Like [`Writer::put_new`], for keys that arrive in no particular order and that the transaction rarely reads. If
+    /// it has already inserted the key and not deleted it since, either payload may remain.
+    ///
+    /// # Errors
+    /// As [`Txn::put`].
+    pub fn append(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
+        self.state.writes.set(self.shared, self.space, key, Some(payload), KeyState::Absent, self.limit)
     }
 
     /// See [`Txn::delete`].
@@ -571,7 +600,7 @@ impl Writer<'_> {
     /// # Errors
     /// As [`Txn::put`].
     pub fn delete(&mut self, key: &[u8]) -> Result<()> {
-        self.state.writes.set(self.shared, self.space, key, None, false, self.limit)
+        self.state.writes.set(self.shared, self.space, key, None, KeyState::Unknown, self.limit)
     }
 }
 

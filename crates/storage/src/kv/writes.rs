@@ -3,21 +3,36 @@
 //! Invariant: `rollback_to` restores the state at the time that the savepoint was created. An undo log is maintained
 //! only while a savepoint exists, so other transactions pay nothing for it.
 //!
-//! Once a transaction has used an eighth of its memory limit, its new keys go to a bulk-load buffer
-//! ([`BulkLoadBuffer`]), which spills to disk whenever it reaches a quarter of the limit. Changes to committed keys
-//! stay in memory because they must be committed in one batch.
+//! Once a transaction has written `bulk_keys` new keys to a site or used an eighth of its memory limit, its new keys go
+//! to a bulk-load buffer ([`BulkLoadBuffer`]). A thread spills the buffers to disk whenever they reach a quarter of the
+//! limit. Changes to committed keys stay in memory because they must be committed in one batch.
 
 use super::error::io_error;
+use super::ingest::Ingestion;
 use super::load::BulkLoadBuffer;
 use super::sorted::{MAX_PAYLOAD, SortedMap};
 use super::stats::Deltas;
 use super::store::{Shared, Space};
+use super::tracking::KeySpan;
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::Slice;
-use std::sync::Arc;
+use std::io;
+use std::panic::resume_unwind;
+use std::sync::{Arc, OnceLock};
+use std::thread::{self, JoinHandle};
 
 /// The LSM engine's maximum key length.
 pub(crate) const MAX_KEY: usize = u16::MAX as usize;
+
+/// What the caller knows about a key that it writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyState {
+    Unknown,
+    /// The key has no committed version, unless the transaction has deleted it.
+    Uncommitted,
+    /// Like `Uncommitted`, and the transaction has no payload for the key that must be replaced.
+    Absent,
+}
 
 struct Undo {
     part_index: usize,
@@ -50,11 +65,25 @@ pub(crate) struct SiteWriteSet {
     pub(crate) fresh: bool,
     /// The bulk-load buffer, which holds additional new keys. An entry in `map` takes precedence.
     pub(crate) bulk_load: BulkLoadBuffer,
+    /// The number of new keys that `map` has received since the last savepoint.
+    pub(crate) new_keys: usize,
 }
 
 impl SiteWriteSet {
     fn is_empty(&self) -> bool {
         self.map.is_empty() && self.bulk_load.is_empty()
+    }
+
+    /// Returns the written keys of a span in order, or `None` if there are more than `limit` or they cannot be read.
+    pub(crate) fn keys_in(&self, span: &KeySpan, limit: usize) -> Option<Vec<Slice>> {
+        let (lower, upper) = span.bounds();
+        let writes = self.bulk_load.range(self.map.clone(), lower, upper, false).take(limit + 1);
+        writes.map(|write| Some(write.ok()?.0)).collect::<Option<Vec<_>>>().filter(|keys| keys.len() <= limit)
+    }
+
+    /// Iterates over the keys that have not been spilled, in no particular order.
+    pub(crate) fn buffered_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.map.iter().map(|(key, _)| key).chain(self.bulk_load.buffered_keys())
     }
 
     /// Returns the transaction's write of a key: `None` if there is none, and `Some(None)` for a delete.
@@ -67,7 +96,7 @@ impl SiteWriteSet {
 }
 
 /// Builds the error for a spill file that cannot be read.
-pub(crate) fn spill_read_error(space: &Space, error: &std::io::Error) -> Error {
+pub(crate) fn spill_read_error(space: &Space, error: &io::Error) -> Error {
     io_error("reading a temporary file for", space.keyspace.path(), error)
 }
 
@@ -79,6 +108,10 @@ pub(crate) struct WriteSet {
     undo: Vec<Undo>,
     undo_bytes: usize,
     savepoints: Vec<Savepoint>,
+    /// The thread that is spilling the bulk-load buffers. Its result may be discarded at any time.
+    spilling: Option<JoinHandle<io::Result<Vec<BulkLoadBuffer>>>>,
+    /// The SSTables of a load that has asked to commit. Declared last, so that it is the last owner of the buffers.
+    pub(crate) ingestion: OnceLock<Ingestion>,
 }
 
 impl WriteSet {
@@ -126,7 +159,7 @@ impl WriteSet {
         self.for_site(space).map_or(Ok(None), |part| part.get(key))
     }
 
-    /// Writes or deletes a key. `fresh` means that the key has no committed version.
+    /// Writes or deletes a key.
     ///
     /// # Errors
     /// `ProgramLimit` if the key or payload is too long, `OutOfMemory` above `limit` bytes, `DiskFull` or `Io`.
@@ -136,12 +169,18 @@ impl WriteSet {
         space: &Arc<Space>,
         key: &[u8],
         payload: Option<&[u8]>,
-        fresh: bool,
+        state: KeyState,
         limit: usize,
     ) -> Result<()> {
         check_lengths(key, payload)?;
         let memory = shared.options.transaction_bytes;
-        if self.bytes() + key.len() + payload.map_or(0, <[u8]>::len) > limit {
+        let (fresh, size) = (state != KeyState::Unknown, key.len() + payload.map_or(0, <[u8]>::len));
+        if let Some(thread) = &self.spilling
+            && (thread.is_finished() || self.buffered() > memory / 8 * 3 || self.bytes() + size > limit)
+        {
+            self.finish_spill().map_err(|error| spill_write_error(shared, &error))?;
+        }
+        if self.bytes() + size > limit {
             return Err(Error::new(
                 ErrorKind::OutOfMemory,
                 format!("transaction exceeds the limit of {} MB of uncommitted changes", memory >> 20),
@@ -156,19 +195,30 @@ impl WriteSet {
                     map: Arc::default(),
                     fresh: true,
                     bulk_load: BulkLoadBuffer::default(),
+                    new_keys: 0,
                 });
                 self.parts.len() - 1
             }
         };
-        // Count only the bytes written since the last savepoint. Otherwise each savepoint would start another small
+        // Count only what was written since the last savepoint. Otherwise each savepoint would start another small
         // layer in the bulk-load buffer.
-        let is_large = self.bytes_without_bulk_loads()
-            > self.savepoints.last().map_or(0, |savepoint| savepoint.bytes) + memory / 8;
+        let is_large = self.parts[part_index].new_keys >= shared.options.bulk_keys
+            || self.bytes_without_bulk_loads()
+                > self.savepoints.last().map_or(0, |savepoint| savepoint.bytes) + memory / 8;
         let part = &mut self.parts[part_index];
-        if let Some(payload) = payload.filter(|_| fresh && is_large && !part.map.contains(key)) {
-            part.bulk_load.put(key, payload);
-            return if self.sum(|part| part.bulk_load.buffered()) > memory / 4 { self.spill(shared) } else { Ok(()) };
+        // A fresh map has no deletes, so it cannot hide an absent key.
+        let is_absent = state == KeyState::Absent;
+        if let Some(payload) =
+            payload.filter(|_| fresh && is_large && (is_absent && part.fresh || !part.map.contains(key)))
+        {
+            let write = if is_absent { BulkLoadBuffer::append } else { BulkLoadBuffer::put };
+            write(&mut part.bulk_load, key, payload);
+            if self.spilling.is_none() && self.buffered() > memory / 4 {
+                self.start_spill(shared).map_err(|error| spill_write_error(shared, &error))?;
+            }
+            return Ok(());
         }
+        part.new_keys += usize::from(fresh);
         part.fresh &= fresh;
         if !self.savepoints.is_empty() {
             let before = part.map.get(key).map(|payload| payload.map(Slice::new));
@@ -181,14 +231,32 @@ impl WriteSet {
         Ok(())
     }
 
-    fn spill(&mut self, shared: &Shared) -> Result<()> {
-        let write_error = |error| io_error("writing a temporary file in", &shared.dir, &error);
+    fn buffered(&self) -> usize {
+        self.sum(|part| part.bulk_load.buffered())
+    }
+
+    fn start_spill(&mut self, shared: &Shared) -> io::Result<()> {
         // Leave the disk reserve free for the journal.
         let needed = shared.options.disk_reserve.saturating_add(self.bytes() as u64);
         if fs4::available_space(&shared.dir).is_ok_and(|free| free < needed) {
-            return Err(write_error(std::io::ErrorKind::StorageFull.into()));
+            return Err(io::ErrorKind::StorageFull.into());
         }
-        self.parts.iter_mut().try_for_each(|part| part.bulk_load.spill(&shared.dir)).map_err(write_error)
+        let (dir, mut buffers) = (shared.dir.clone(), Vec::new());
+        for part in &mut self.parts {
+            part.bulk_load.freeze();
+            buffers.push(part.bulk_load.clone());
+        }
+        let spill = move || buffers.iter().map(|buffer| buffer.spill(&dir)).collect::<io::Result<Vec<_>>>();
+        self.spilling = Some(thread::Builder::new().name("atoll-spill".into()).spawn(spill)?);
+        Ok(())
+    }
+
+    /// Waits for the spill in progress, and frees the layers that it has written.
+    fn finish_spill(&mut self) -> io::Result<()> {
+        let Some(thread) = self.spilling.take() else { return Ok(()) };
+        let buffers = thread.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+        self.parts.iter_mut().zip(buffers).for_each(|(part, spilled)| part.bulk_load.adopt(spilled));
+        Ok(())
     }
 
     /// Records a change in a fragment's size.
@@ -200,7 +268,8 @@ impl WriteSet {
 
     /// Creates a savepoint.
     pub(crate) fn savepoint(&mut self) -> u64 {
-        let loads: Vec<usize> = self.parts.iter_mut().map(|part| part.bulk_load.savepoint()).collect();
+        let loads: Vec<usize> = self.parts.iter_mut().map(|part| part.bulk_load.freeze()).collect();
+        self.parts.iter_mut().for_each(|part| part.new_keys = 0);
         if self.savepoints.last().is_none_or(|m| m.undo != self.undo.len() || m.loads != loads) {
             let bytes = self.bytes_without_bulk_loads();
             self.savepoints.push(Savepoint { undo: self.undo.len(), loads, bytes, deltas: self.deltas.clone() });
@@ -212,8 +281,11 @@ impl WriteSet {
     pub(crate) fn rollback_to(&mut self, savepoint: u64) {
         let Some(position) = usize::try_from(savepoint).ok().filter(|m| *m < self.savepoints.len()) else { return };
         self.savepoints.truncate(position + 1);
+        // If the spill has failed, its layers are still in memory.
+        let _ = self.finish_spill();
         let Savepoint { undo, loads, deltas, .. } = &self.savepoints[position];
         for (part_index, part) in self.parts.iter_mut().enumerate() {
+            part.new_keys = 0;
             part.bulk_load.rollback_to(loads.get(part_index).copied().unwrap_or_default());
         }
         self.deltas = deltas.clone();
@@ -226,6 +298,10 @@ impl WriteSet {
             }
         }
     }
+}
+
+fn spill_write_error(shared: &Shared, error: &io::Error) -> Error {
+    io_error("writing a temporary file in", &shared.dir, error)
 }
 
 fn check_lengths(key: &[u8], payload: Option<&[u8]>) -> Result<()> {

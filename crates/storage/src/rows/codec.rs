@@ -44,6 +44,15 @@ pub(crate) struct IndexCodec {
     pub(crate) covered: Vec<usize>,
 }
 
+impl IndexCodec {
+    /// Returns true if the entries of a row can depend on the value at `position`.
+    pub(crate) fn reads(&self, position: usize) -> bool {
+        self.invalid.is_some()
+            || self.covered.contains(&position)
+            || self.columns.iter().any(|(indexed, _)| *indexed == position)
+    }
+}
+
 /// An encoded index entry.
 pub(crate) struct IndexEntry {
     pub(crate) key: Vec<u8>,

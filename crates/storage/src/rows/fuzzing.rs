@@ -23,16 +23,16 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// A generator that derives its choices from input bytes. When the input is exhausted, it makes the simplest choices.
-struct Generator<'a>(&'a [u8]);
+pub(crate) struct Generator<'a>(pub(crate) &'a [u8]);
 
 impl Generator<'_> {
-    fn byte(&mut self) -> u8 {
+    pub(crate) fn byte(&mut self) -> u8 {
         let Some((first, rest)) = self.0.split_first() else { return 0 };
         self.0 = rest;
         *first
     }
 
-    fn below(&mut self, n: usize) -> usize {
+    pub(crate) fn below(&mut self, n: usize) -> usize {
         usize::from(self.byte()) % n
     }
 
@@ -78,7 +78,7 @@ impl Generator<'_> {
         }
     }
 
-    fn sql_type(&mut self) -> SqlType {
+    pub(crate) fn sql_type(&mut self) -> SqlType {
         let scalar = self.scalar();
         match self.below(8) {
             0 => SqlType::Array(Box::new(scalar)),
@@ -94,7 +94,7 @@ impl Generator<'_> {
     }
 
     /// Generates a value, favoring edge cases: bytes that keys must escape, numeric limits, NaN and signed zeros.
-    fn value(&mut self, ty: &SqlType, nullable: bool) -> Value {
+    pub(crate) fn value(&mut self, ty: &SqlType, nullable: bool) -> Value {
         if nullable && self.below(6) == 0 {
             return Value::Null;
         }
@@ -162,7 +162,7 @@ impl Generator<'_> {
     }
 
     /// Simulates file corruption by flipping bits, overwriting, truncating, inserting or deleting bytes.
-    fn mutate(&mut self, bytes: &mut Vec<u8>) {
+    pub(crate) fn mutate(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..=self.below(3) {
             let position = usize::from(u16::from_be_bytes(self.array())) % (bytes.len() + 1);
             match self.below(5) {
@@ -240,7 +240,7 @@ fn value_at(ty: &SqlType, array: &ArrayRef, position: usize) -> Value {
     }
 }
 
-fn codec(columns: &[(u16, SqlType)], indexes: Vec<Index>) -> TableCodec {
+pub(crate) fn codec(columns: &[(u16, SqlType)], indexes: Vec<Index>) -> TableCodec {
     let column = |(id, ty): &(u16, SqlType)| Column::new(ColumnId(*id), format!("c{id}"), ty.clone());
     let table = Table {
         next_column: columns.last().map_or(0, |(id, _)| id + 1),

@@ -122,7 +122,7 @@ fn write_escaped(bytes: &[u8], out: &mut Vec<u8>) {
 
 /// Returns the prefix shared by all keys of one index of one fragment. Index 0 is the primary key.
 pub fn key_prefix(fragment: u32, index: u16) -> Vec<u8> {
-    let mut prefix = Vec::with_capacity(24);
+    let mut prefix = Vec::with_capacity(32);
     prefix.extend_from_slice(&fragment.to_be_bytes());
     prefix.extend_from_slice(&index.to_be_bytes());
     prefix

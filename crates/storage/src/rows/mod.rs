@@ -6,21 +6,24 @@
 //! described in `leaderless`.
 
 mod batch;
-mod cache;
 mod codec;
 mod column;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod index_build;
 mod key;
 mod leaderless;
 mod read;
 mod row;
 mod write;
 
-pub use cache::{ColumnBatches, ColumnCache};
+pub(crate) use batch::BatchBuilder;
 pub use codec::TableCodec;
+pub(crate) use column::ColumnBuilder;
+pub(crate) use key::rescale_exact;
 pub use key::{encode_value, key_prefix};
 pub use leaderless::{LeaderlessReplica, Transfer};
-pub use read::{Batches, RowBatches, ScanPlan};
+pub use read::{RowBatches, ScanPlan};
+pub(crate) use row::decode_cell;
 pub use row::{Cell, RowEncoder, RowReader, encode_row};
 pub use write::{Change, RowLockResult, WriteContext};

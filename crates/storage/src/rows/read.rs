@@ -4,10 +4,9 @@
 //! row. A dangling entry indicates corruption.
 
 use super::batch::BatchBuilder;
-use super::cache::{ColumnBatches, ColumnCache};
 use super::codec::TableCodec;
 use super::row::corrupt;
-use crate::kv::{Scan, Space, Store, Txn, View};
+use crate::kv::{KeySpan, Scan, Space, Txn, View};
 use arrow_array::RecordBatch;
 use atoll_model::{Result, Row, Value};
 use std::ops::Bound;
@@ -30,25 +29,6 @@ pub struct ScanPlan {
     pub limit: Option<usize>,
     /// Rows per batch.
     pub batch_size: usize,
-}
-
-/// A lazy iterator over record batches.
-pub enum Batches {
-    /// Batches decoded from stored rows.
-    Rows(Box<RowBatches>),
-    /// Batches served through the column cache.
-    Columns(Box<ColumnBatches>),
-}
-
-impl Iterator for Batches {
-    type Item = Result<RecordBatch>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        match self {
-            Batches::Rows(batches) => batches.next(),
-            Batches::Columns(batches) => batches.next(),
-        }
-    }
 }
 
 /// Batches decoded from stored rows.
@@ -80,26 +60,7 @@ impl TableCodec {
         self.scan_view(&txn.view(space), fragment, plan)
     }
 
-    /// Scans rows like [`TableCodec::scan`], using the column cache where possible.
-    ///
-    /// # Errors
-    /// See [`TableCodec::scan`].
-    pub fn scan_cached(
-        self: &Arc<Self>,
-        txn: &Txn,
-        store: &Store,
-        space: &Arc<Space>,
-        fragment: u32,
-        plan: &ScanPlan,
-        cache: &Arc<ColumnCache>,
-    ) -> Result<Batches> {
-        Ok(match ColumnBatches::new(self, txn, store, space, fragment, plan, cache)? {
-            Some(columns) => Batches::Columns(Box::new(columns)),
-            None => Batches::Rows(Box::new(self.scan(txn, space, fragment, plan)?)),
-        })
-    }
-
-    pub(super) fn scan_view(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<RowBatches> {
+    pub(crate) fn scan_view(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<RowBatches> {
         let (lower, upper) = self.range(fragment, plan.index, &plan.lower, &plan.upper)?;
         let remaining = plan.limit.unwrap_or(usize::MAX);
         let builder = BatchBuilder::new(self, &plan.columns, plan.batch_size.clamp(1, 1 << 20).min(remaining.max(1)))?;
@@ -108,6 +69,19 @@ impl TableCodec {
         let needs_rows = |index: &usize| !plan.columns.iter().all(|at| self.indexes[*index].covered.contains(at));
         let rows = index.filter(needs_rows).map(|index| (view.clone(), index));
         Ok(RowBatches { codec: self.clone(), fragment, rows, scan, builder, remaining })
+    }
+
+    /// Scans the rows whose storage keys are in `span`, in ascending order.
+    pub(crate) fn scan_span(
+        self: &Arc<Self>,
+        view: &View,
+        fragment: u32,
+        span: &KeySpan,
+        columns: &[usize],
+        batch_size: usize,
+    ) -> Result<RowBatches> {
+        let (builder, scan) = (BatchBuilder::new(self, columns, batch_size)?, view.scan_span(span));
+        Ok(RowBatches { codec: self.clone(), fragment, rows: None, scan, builder, remaining: usize::MAX })
     }
 }
 

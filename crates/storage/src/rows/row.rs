@@ -51,7 +51,9 @@ impl RowEncoder {
         for ((slot, ty), value) in slots.iter().zip(row) {
             let slot = usize::from(*slot);
             // Slots without a column are empty.
-            self.end_offsets.resize(slot, end_offset(&self.data)?);
+            if self.end_offsets.len() < slot {
+                self.end_offsets.resize(slot, end_offset(&self.data)?);
+            }
             encode_cell(ty, value, &mut self.data)?;
             if !value.is_null() {
                 self.present[slot / 8] |= 1 << (slot % 8);
@@ -67,8 +69,11 @@ impl RowEncoder {
         out.push((VERSION << 4) | width);
         out.extend_from_slice(&(count as u16).to_le_bytes());
         out.extend_from_slice(&self.present);
-        for end in &self.end_offsets {
-            out.extend_from_slice(&end.to_le_bytes()[..usize::from(width)]);
+        let ends = self.end_offsets.iter();
+        match width {
+            1 => out.extend(ends.map(|end| *end as u8)),
+            2 => out.extend(ends.flat_map(|end| (*end as u16).to_le_bytes())),
+            _ => out.extend(ends.flat_map(|end| end.to_le_bytes())),
         }
         out.extend_from_slice(&self.data);
         Ok(())
@@ -269,7 +274,7 @@ pub(crate) fn next_element<'a>(bytes: &mut &'a [u8]) -> Result<Option<Option<&'a
     Ok(Some(Some(element)))
 }
 
-fn decode_cell(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
+pub(crate) fn decode_cell(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
     Ok(match ty {
         SqlType::Bool => Value::Bool(fixed::<1>(bytes)?[0] != 0),
         SqlType::Int2 => Value::Int2(i16::from_le_bytes(fixed(bytes)?)),

@@ -9,9 +9,9 @@
 //! [`TableCodec::apply`] upgrades the caller's lock if necessary.
 
 use super::codec::{IndexCodec, IndexEntry, TableCodec};
-use super::key::describe;
+use super::index_build::IndexBuild;
 use super::row::{RowEncoder, corrupt};
-use crate::kv::{Isolation, LockMode, LockWait, Space, Txn};
+use crate::kv::{Isolation, LockMode, LockWait, Space, Txn, Writer};
 use atoll_model::{Error, ErrorKind, Result, Row, Value};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -266,7 +266,9 @@ impl TableCodec {
         // An entry that contains the row key cannot exist yet: either the row is new or the old entry was removed
         // earlier.
         let mut writer = context.txn.writer(context.space)?;
-        entries.iter().try_for_each(|(entry, _)| writer.put_new(&entry.key, &entry.payload))
+        // Later uniqueness checks read the entries of a unique index, so they are kept in order.
+        let write = if index.unique { Writer::put_new } else { Writer::append };
+        entries.iter().try_for_each(|(entry, _)| write(&mut writer, &entry.key, &entry.payload))
     }
 
     /// Locks new primary keys or unique index keys and checks that they do not exist yet.
@@ -305,34 +307,8 @@ impl TableCodec {
     /// # Errors
     /// Returns `UniqueViolation` for a duplicate key, and `OutOfMemory` if the entries exceed the transaction size
     /// limit.
-    pub fn build_index(&self, context: WriteContext<'_>, index: u16) -> Result<()> {
-        let WriteContext { txn, space, fragment, .. } = context;
-        let index = self.index(index)?;
-        let (lower, upper) = self.range(fragment, 0, &Bound::Unbounded, &Bound::Unbounded)?;
-        let bounds = (lower.as_ref().map(|b| b.as_ref()), upper.as_ref().map(|b| b.as_ref()));
-        // Read the latest rows instead of the snapshot, because the index must be complete for later transactions.
-        for stored in txn.newest_view(space).scan(bounds.0, bounds.1, false) {
-            let (key, stored) = stored?;
-            let row = self.decode(stored.payload())?;
-            if self.table.leaderless().is_some() {
-                self.check_mergeable(&row)?;
-            }
-            for entry in self.index_entries(index, fragment, &row, &key)? {
-                if entry.exclusive && txn.has_written(space, &entry.key)? {
-                    let columns =
-                        index.columns.iter().map(|(i, ty)| (self.table.columns[*i].name.as_str(), ty, &row[*i]));
-                    return Err(Error::new(
-                        ErrorKind::UniqueViolation,
-                        format!("could not create unique index \"{}\"", index.name),
-                    )
-                    .detail(format!("Key {} is duplicated.", describe(columns)))
-                    .constraint(&index.name)
-                    .table(&self.table.name));
-                }
-                txn.put_new(space, &entry.key, &entry.payload)?;
-            }
-        }
-        Ok(())
+    pub async fn build_index(&self, context: WriteContext<'_>, index: u16) -> Result<()> {
+        IndexBuild { codec: self, index: self.index(index)?, context }.run().await
     }
 }
 

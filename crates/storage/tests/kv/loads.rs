@@ -2,7 +2,7 @@
 
 use super::{TestResult, WAIT, full_scan_plan, options, put};
 use atoll_model::{ErrorKind, Result};
-use atoll_storage::{LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
+use atoll_storage::{Isolation, LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::path::Path;
@@ -120,5 +120,111 @@ async fn escalated_locks_block_others_and_respect_existing_locks() -> TestResult
     assert_eq!((wait_result?, deadlock_result.map_err(|error| error.kind())), (true, Err(ErrorKind::Deadlock)));
     other.rollback();
     assert_eq!(store.locked_keys(), 0);
+    Ok(())
+}
+
+/// Writes keys in the same way as the entries of a non-unique index.
+fn append(txn: &Txn, space: &Arc<Space>, numbers: Range<u32>) -> Result<Map> {
+    let mut writer = txn.writer(space)?;
+    let entries = numbers.map(|n| ([&b"index"[..], &[(n % 3) as u8], &key(n)].concat(), n.to_le_bytes().to_vec()));
+    entries.map(|(key, payload)| writer.append(&key, &payload).map(|()| (key, payload))).collect()
+}
+
+#[tokio::test]
+async fn appended_keys_support_reads_deletes_savepoints_and_commit() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let store = Store::open(dir.path(), StoreOptions { transaction_bytes: 8 << 20, ..options() })?;
+    let (space, txn) = (store.space("main")?, store.begin(TxnOptions::default()));
+    // There are enough keys to divide them among threads.
+    let mut expected = append(&txn, &space, 10_000..3 * ROWS)?;
+    let (earlier_view, earlier_count) = (txn.view(&space), expected.len());
+    for round in 0..50 {
+        let mut added = append(&txn, &space, round * 100..(round + 1) * 100)?;
+        let (key, payload) = added.pop_first().ok_or("no key")?;
+        assert_eq!(txn.get(&space, &key)?.map(|stored| stored.payload().to_vec()), Some(payload));
+        txn.delete(&space, &key)?;
+        if round % 2 == 0 {
+            txn.writer(&space)?.append(&key, b"again")?;
+            added.insert(key, b"again".to_vec());
+        }
+        expected.extend(added);
+    }
+    let savepoint = txn.savepoint();
+    append(&txn, &space, 3 * ROWS..4 * ROWS)?;
+    txn.rollback_to(savepoint);
+    assert_eq!(earlier_view.scan(Bound::Unbounded, Bound::Unbounded, false).count(), earlier_count);
+    assert_contents(&txn, &space, &expected)?;
+    txn.commit().await?;
+    Ok(assert_contents(&store.begin(TxnOptions::default()), &space, &expected)?)
+}
+
+#[tokio::test]
+async fn small_commit_overtakes_a_load_without_seeing_part_of_it() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let (store, space) = open(dir.path())?;
+    // The load can win the race if this thread is suspended.
+    for round in 0..20 {
+        let loader = store.begin(TxnOptions::default());
+        append(&loader, &space, round * ROWS..(round + 1) * ROWS)?;
+        let small = async { (put(&store, &space, b"small", 1).await, store.begin(TxnOptions::default())) };
+        let (loaded_at, (put_at, reader)) = tokio::join!(biased; loader.commit(), small);
+        let loaded_at = loaded_at?;
+        let loads = round + u32::from(reader.snapshot() >= loaded_at);
+        assert_eq!(full_scan_plan(&reader, &space, false).len() as u32, loads * ROWS + 1);
+        if put_at? < loaded_at {
+            return Ok(());
+        }
+    }
+    Err("no commit overtook a load".into())
+}
+
+#[tokio::test]
+async fn closing_completes_all_waiting_loads() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let (store, space) = open(dir.path())?;
+    let (mut expected, mut loaders) = (Map::new(), Vec::new());
+    for n in 0..7 {
+        let loader = store.begin(TxnOptions::default());
+        expected.extend(append(&loader, &space, n * 3000..(n + 1) * 3000)?);
+        loaders.push(loader);
+    }
+    for loader in loaders {
+        // Submit the commit without waiting for it.
+        tokio::select! { biased; committed = loader.commit() => committed.map(drop)?, () = async {} => {} }
+    }
+    drop((store, space));
+    let (store, space) = open(dir.path())?;
+    Ok(assert_contents(&store.begin(TxnOptions::default()), &space, &expected)?)
+}
+
+#[tokio::test]
+async fn load_of_deleted_keys_survives_reopening() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let (store, space) = open(dir.path())?;
+    put(&store, &space, &key(0), 1).await?;
+    store.purge(&space, b"k", 0).await?;
+    let txn = store.begin(TxnOptions::default());
+    let expected = load(&txn, &space, 0..3000).await?;
+    txn.commit().await?;
+    drop((txn, space, store));
+    let (store, space) = open(dir.path())?;
+    Ok(assert_contents(&store.begin(TxnOptions::default()), &space, &expected)?)
+}
+
+#[tokio::test]
+async fn load_in_memory_conflicts_only_with_readers_of_its_keys() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let (store, space) = open(dir.path())?;
+    let loader = store.begin(TxnOptions::default());
+    append(&loader, &space, 0..3000)?;
+    let (loaded, _) = append(&loader, &space, 3000..3001)?.pop_first().ok_or("no key")?;
+    let readers = [(&loaded[..], Some(ErrorKind::SerializationFailure)), (&b"index\x01"[..], None)]
+        .map(|case| (store.begin(super::write_context(Isolation::Serializable)), case));
+    loader.commit().await?;
+    for (reader, (key, expected)) in readers {
+        assert!(reader.get(&space, key)?.is_none());
+        reader.put(&space, b"written", b"")?;
+        assert_eq!(reader.commit().await.err().map(|error| error.kind()), expected);
+    }
     Ok(())
 }

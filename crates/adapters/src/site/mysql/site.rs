@@ -21,6 +21,7 @@ use crate::site::clock::Clock;
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
 use crate::site::rollbacks::PendingRollbacks;
+use crate::site::sampling;
 use crate::site::statistics::StatisticsCache;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Site as Definition, SiteEngine, SiteId, Timestamp};
@@ -29,6 +30,7 @@ use atoll_ports::site::{
     Branch, BranchOptions, Capacity, FenceTarget, FinishOutcome, FragmentStatistics, ParticipantId, PreparedBranch,
     PreparedName, Replica, Site, SiteTable, StoredOwnershipMarker,
 };
+use atoll_ports::statistics::{ReplicaSample, SampleEffort};
 use mysql_async::Value as Wire;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{HashMap, HashSet};
@@ -393,6 +395,12 @@ impl Site for MysqlSite {
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
         // The connection is acquired by the first statement, which determines the kind of transaction.
         Ok(Arc::new(MysqlBranch::new(self.shared.clone(), options)))
+    }
+
+    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
+        let sample = sampling::by_scan(self, replica, effort).await;
+        self.shared.fetch_statistics(replica.fragment).await?;
+        Ok(sampling::with_size(sample?, self, replica))
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {

@@ -13,6 +13,7 @@ use crate::site::clock::Clock;
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
 use crate::site::rollbacks::PendingRollbacks;
+use crate::site::sampling;
 use crate::site::statistics::StatisticsCache;
 use atoll_macros::dyn_async;
 use atoll_model::{
@@ -23,6 +24,7 @@ use atoll_ports::site::{
     Branch, BranchOptions, Capacity, FenceTarget, FinishOutcome, FragmentStatistics, ParticipantId, PreparedBranch,
     PreparedName, Replica, Site, SiteTable, StoredOwnershipMarker,
 };
+use atoll_ports::statistics::{ReplicaSample, SampleEffort};
 use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::fmt;
@@ -189,6 +191,12 @@ impl Site for PostgresSite {
 
     async fn read(&self, replica: &Replica, key: &[Value], requested_columns: &[usize]) -> Result<Option<Row>> {
         reads::read(&self.shared, &*self.shared.layout(replica)?, key, requested_columns).await
+    }
+
+    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
+        let sample = sampling::by_scan(self, replica, effort).await;
+        self.shared.fetch_statistics(replica.fragment).await?;
+        Ok(sampling::with_size(sample?, self, replica))
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {

@@ -27,6 +27,7 @@ use crate::per_event_loop::PerEventLoop;
 use crate::site::batcher::Batcher;
 use crate::site::clock::Clock;
 use crate::site::postgres::display_query;
+use crate::site::sampling;
 use crate::site::statistics::StatisticsCache;
 use atoll_macros::dyn_async;
 use atoll_model::{ErrorKind, FragmentId, Result, Row, SiteEngine, SiteId, Value};
@@ -35,6 +36,7 @@ use atoll_ports::site::{
     Branch, BranchOptions, CommitActivity, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, Isolation,
     ParticipantId, PreparedBranch, PreparedName, Replica, Site,
 };
+use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_ports::transport::{Service, Transport};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -168,6 +170,12 @@ impl RemoteNode {
     async fn call<T: DeserializeOwned>(&self, request: SiteRequest<'_>) -> Result<T> {
         self.peer.check()?;
         self.shared_stream()?.call(Request::Site(request)).await?.outcome
+    }
+
+    async fn fetch_statistics(&self, site: SiteId, fragment: FragmentId) -> Result<()> {
+        let statistics: FragmentStatistics = self.call(SiteRequest::Statistics(site, fragment)).await?;
+        self.statistics.update(fragment, statistics.rows, statistics.bytes);
+        Ok(())
     }
 
     fn shared_stream(&self) -> Result<Arc<BranchStream>> {
@@ -326,15 +334,35 @@ impl Site for RemoteSite {
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
         let cached = self.node.statistics.get_or_refresh(fragment, |runtime| {
             let (node, site) = (self.node.clone(), self.id);
-            runtime.spawn(async move {
-                // Ignore errors. A later call retries.
-                if let Ok(statistics) = node.call::<FragmentStatistics>(SiteRequest::Statistics(site, fragment)).await {
-                    node.statistics.update(fragment, statistics.rows, statistics.bytes);
-                }
-            });
+            // Ignore errors. A later call retries.
+            runtime.spawn(async move { node.fetch_statistics(site, fragment).await });
         });
         // This client does not learn of later writes on the node, so `change_version` must differ on every call.
         FragmentStatistics { change_version: self.node.peer.clock.now().0, ..cached }
+    }
+
+    async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
+        let peer = &self.node.peer;
+        peer.check_ready().await?;
+        self.node.fetch_statistics(self.id, replica.fragment).await?;
+        if peer.protocol_version() < 9 {
+            return Ok(sampling::with_size(sampling::by_scan(self, replica, effort).await?, self, replica));
+        }
+        // A sample is large, and would delay the point reads on the shared stream.
+        let stream = BranchStream::new(peer.clone(), wire::NO_BRANCH, BranchOptions::default())?;
+        let table = peer.definition_numbers.get_or_assign(&replica.table);
+        let request = || Request::Site(SiteRequest::Sample(table.replica_ref(replica, peer), effort));
+        let outcome: Result<ReplicaSample> = stream.call(request()).await?.outcome;
+        self.node.update_definition_state(&table, &outcome);
+        if outcome.as_ref().is_err_and(is_unknown_definition) { stream.call(request()).await?.outcome } else { outcome }
+    }
+
+    async fn segment_usage(&self) -> Result<Vec<SegmentUsage>> {
+        self.node.peer.check_ready().await?;
+        if self.node.peer.protocol_version() < 9 {
+            return Ok(vec![]);
+        }
+        self.node.call(SiteRequest::SegmentUsage(self.id)).await
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {

@@ -20,12 +20,13 @@ use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::site::{
     BranchOptions, GuardedInsert, KeyRange, LockMode, LockWait, PreparedName, RowChange, ScanRequest,
 };
+use atoll_ports::statistics::SampleEffort;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 /// The current protocol version. [`MIN_VERSION`] is the oldest supported one.
-pub(super) const VERSION: u16 = 8;
+pub(super) const VERSION: u16 = 9;
 pub(super) const MIN_VERSION: u16 = 2;
 
 /// Returns the mode to request from a node with the given protocol version. Before version 6 there are only two modes.
@@ -160,6 +161,10 @@ pub(super) enum SiteRequest<'a> {
     CommitActivity(SiteId, std::time::Duration),
     /// `bool`. Since version 8.
     InsertGuarded(ReplicaRef, Cow<'a, GuardedInsert>),
+    /// `ReplicaSample`. Since version 9.
+    Sample(ReplicaRef, SampleEffort),
+    /// `Vec<SegmentUsage>`. Since version 9.
+    SegmentUsage(SiteId),
 }
 
 /// A request to read one committed row.

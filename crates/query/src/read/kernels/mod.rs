@@ -1,10 +1,14 @@
-//! Functions over Arrow arrays that replace DataFusion's where those differ from PostgreSQL's.
+//! Functions over Arrow arrays that replace DataFusion's where those differ from PostgreSQL's, or are slow.
 
+mod accelerate;
 mod arithmetic;
+mod decimal;
+mod like;
 mod min_max;
 pub(crate) mod numeric;
 mod sum;
 
+pub(super) use accelerate::accelerate;
 pub(crate) use arithmetic::checked_arithmetic;
 pub(crate) use min_max::{MAX, MIN};
 pub(crate) use sum::SUM;

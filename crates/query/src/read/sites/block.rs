@@ -46,6 +46,7 @@ impl QueryBlock {
                 input_block.group(groups)
             }
             LogicalPlan::Window(window) => Self::from_plan(&window.input)?.window(window),
+            LogicalPlan::Join(join) if join.join_type == JoinType::Right => Self::right_join(join),
             LogicalPlan::Join(join) => Self::from_plan(&join.left)?.join(Self::from_plan(&join.right)?, join),
             other => {
                 Err(format!("{} operator", other.display().to_string().split([':', ' ']).next().unwrap_or("unknown")))
@@ -148,6 +149,16 @@ impl QueryBlock {
         }
         self.columns.extend(values);
         Ok(self)
+    }
+
+    /// Converts a right join as a left join with swapped inputs.
+    fn right_join(join: &Join) -> Result<QueryBlock, Reason> {
+        let (left, right) = (join.right.clone(), join.left.clone());
+        let on = join.on.iter().map(|(left, right)| (right.clone(), left.clone())).collect();
+        let swapped = Join { left, right, on, join_type: JoinType::Left, ..join.clone() };
+        let mut block = Self::from_plan(&swapped.left)?.join(Self::from_plan(&swapped.right)?, &swapped)?;
+        block.columns.rotate_left(swapped.left.schema().fields().len());
+        Ok(block)
     }
 
     fn join(mut self, right: QueryBlock, join: &Join) -> Result<QueryBlock, Reason> {

@@ -6,6 +6,7 @@
 use crate::read::access::AccessPath;
 use crate::read::error::{external, map_error};
 use crate::read::kernels::{MAX, MIN, SUM, checked_arithmetic, numeric};
+use crate::read::optimizer::{Tables, order_joins};
 use crate::read::predicate;
 use crate::read::scan::{FragmentScanExec, ScanPart, ScanReader};
 use crate::read::size::estimate_filtered_rows;
@@ -18,7 +19,7 @@ use atoll_ports::query::{
     Aggregate, Arithmetic, Comparison, SiteExpr, SiteQuery, SortKey, Source, SourceJoin, WindowFunction,
 };
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, FragmentStatistics, Replica};
+use atoll_ports::site::{Branch, Replica, Site};
 use datafusion::arrow::datatypes::{Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{Column, JoinType, Result, TableReference};
@@ -36,8 +37,8 @@ use std::fmt;
 use std::sync::Arc;
 
 impl Workspace {
-    /// Starts executing a query over the replicas that `branch` reads. The scans have started when this returns, so
-    /// they see the branch's state at that point. `size` estimates the size of a replica.
+    /// Starts executing a query over the replicas that `branch` reads. The branch must not write until the result
+    /// has been read, because scans start on demand. `site` describes the replicas for planning.
     ///
     /// # Errors
     /// Returns planning errors and errors from the replicas' site.
@@ -45,23 +46,20 @@ impl Workspace {
         &self,
         branch: &Arc<dyn Branch>,
         query: &SiteQuery,
-        size: impl Fn(&Replica) -> FragmentStatistics,
+        site: Option<&dyn Site>,
     ) -> atoll_model::Result<BatchStream> {
-        let plan = plan(branch, query, size).and_then(|plan| self.state.optimize(&plan)).map_err(map_error)?;
+        let plan = plan(branch, query, site).and_then(|plan| self.state.optimize(&plan)).map_err(map_error)?;
+        let plan = order_joins(&plan, Tables::without_statistics()).map_err(map_error)?;
         let plan = self.create_physical_plan(&plan).await?;
         self.start(plan)
     }
 }
 
-fn plan(
-    branch: &Arc<dyn Branch>,
-    query: &SiteQuery,
-    size: impl Fn(&Replica) -> FragmentStatistics,
-) -> Result<LogicalPlan> {
+fn plan(branch: &Arc<dyn Branch>, query: &SiteQuery, site: Option<&dyn Site>) -> Result<LogicalPlan> {
     let mut translator = ExprTranslator { sources: &query.sources, computed: vec![] };
     let mut joined: Option<LogicalPlanBuilder> = None;
     for (index, source) in query.sources.iter().enumerate() {
-        let replicas = provider_as_source(Arc::new(ReplicaProvider::new(branch, source, &size)));
+        let replicas = provider_as_source(Arc::new(ReplicaProvider::new(branch, source, site)));
         let scan = LogicalPlanBuilder::scan(source_name(index), replicas, None)?;
         joined = Some(match (joined, &source.join) {
             (None, _) => scan,
@@ -287,30 +285,40 @@ fn comparison(op: Comparison) -> Operator {
 pub(super) struct ReplicaProvider {
     branch: Arc<dyn Branch>,
     replicas: Arc<[Replica]>,
-    sizes: Vec<FragmentStatistics>,
+    parts: Arc<[ScanPart]>,
     schema: SchemaRef,
 }
 
 impl ReplicaProvider {
-    fn new(branch: &Arc<dyn Branch>, source: &Source, size: impl Fn(&Replica) -> FragmentStatistics) -> Self {
+    fn new(branch: &Arc<dyn Branch>, source: &Source, site: Option<&dyn Site>) -> Self {
+        let part = |replica: &Replica| ScanPart {
+            fragment: FragmentRef { table: replica.table.clone(), position: 0 },
+            site: replica.site,
+            statistics: site.map(|site| site.statistics(replica.fragment)).unwrap_or_default(),
+            advisor: site.and_then(|site| site.scan_advisor(replica)),
+        };
         let replicas: Arc<[Replica]> =
             source.fragments().map(|fragment| Replica { fragment, ..source.replica.clone() }).collect();
         let fields = source.replica.table.columns.iter().map(|c| c.ty.field(&c.name, !c.not_null));
         ReplicaProvider {
             branch: branch.clone(),
-            sizes: replicas.iter().map(size).collect(),
+            parts: replicas.iter().map(part).collect(),
             schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),
             replicas,
         }
     }
 
-    fn table(&self) -> &Arc<Table> {
+    pub(super) fn stored_rows(&self) -> u64 {
+        self.parts.iter().map(|part| part.statistics.rows).sum()
+    }
+
+    pub(super) fn table(&self) -> &Arc<Table> {
         &self.replicas[0].table
     }
 
     /// Returns the estimated number of rows that a scan reads.
     pub(super) fn rows(&self, scan: &TableScan) -> u64 {
-        estimate_filtered_rows(self.table(), scan, self.sizes.iter().map(|size| size.rows).sum())
+        estimate_filtered_rows(self.table(), scan, self.stored_rows())
     }
 }
 
@@ -344,21 +352,15 @@ impl TableProvider for ReplicaProvider {
         let table = self.table();
         let columns = projection.cloned().unwrap_or_else(|| (0..table.columns.len()).collect());
         let schema = Arc::new(self.schema.project(&columns)?);
-        let rows = self.sizes.iter().map(|size| size.rows).max().unwrap_or(0);
+        let rows = self.parts.iter().map(|part| part.statistics.rows).max().unwrap_or(0);
         let domains = predicate::domains(table, filters);
         let access = AccessPath::choose(table, &domains, rows);
         if access.ranges.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
         }
-        let part = |(replica, statistics): (&Replica, &FragmentStatistics)| ScanPart {
-            fragment: FragmentRef { table: replica.table.clone(), position: 0 },
-            site: replica.site,
-            statistics: *statistics,
-        };
-        let parts = self.replicas.iter().zip(&self.sizes).map(part).collect();
         let reader = ScanReader::Branch(self.branch.clone(), self.replicas.clone());
         let batch_size = state.config_options().execution.batch_size.get();
-        let scan = FragmentScanExec::new(reader, parts, columns, schema, access, limit, batch_size);
+        let scan = FragmentScanExec::new(reader, self.parts.clone(), columns, schema, access, limit, batch_size);
         Ok(Arc::new(scan.with_domains(domains)))
     }
 }

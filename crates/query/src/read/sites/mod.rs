@@ -25,7 +25,7 @@ use super::access::AccessPath;
 use super::localize::table_of;
 use super::predicate;
 use super::table::AtollTable;
-use atoll_model::{Site, SiteEngine, SiteId};
+use atoll_model::{Site, SiteEngine, SiteId, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use block::QueryBlock;
 use datafusion::common::Result;
@@ -40,12 +40,27 @@ use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+/// In a larger fragment, an equality can select so many rows that its node should scan column segments instead.
+const MAX_LOOKUP_FRAGMENT_ROWS: u64 = 1 << 16;
+
 /// Returns the estimated row count of a scan that belongs to a site query, whether this node sends or receives it.
 /// Returns `None` for other scans.
 pub(super) fn site_query_rows(scan: &TableScan) -> Option<u64> {
     let provider = &scan.source.downcast_ref::<DefaultTableSource>()?.table_provider;
     let outgoing_rows = provider.downcast_ref::<SiteTable>().map(SiteTable::rows);
     outgoing_rows.or_else(|| provider.downcast_ref::<ReplicaProvider>().map(|replicas| replicas.rows(scan)))
+}
+
+/// Returns the plan that a scan of an outgoing site query replaces, and the limit on its rows.
+pub(super) fn pushed_down_plan(scan: &TableScan) -> Option<(&LogicalPlan, Option<usize>)> {
+    let provider = &scan.source.downcast_ref::<DefaultTableSource>()?.table_provider;
+    provider.downcast_ref::<SiteTable>().map(SiteTable::replaced_plan)
+}
+
+/// Returns the table that a scan of an incoming site query reads, and the number of rows in its replicas.
+pub(super) fn received_table(scan: &TableScan) -> Option<(&Arc<Table>, u64)> {
+    let provider = &scan.source.downcast_ref::<DefaultTableSource>()?.table_provider;
+    provider.downcast_ref::<ReplicaProvider>().map(|replicas| (replicas.table(), replicas.stored_rows()))
 }
 
 /// Pushes down the parts of a plan that sites can compute. Returns `None` if the plan reads no site that accepts
@@ -131,7 +146,8 @@ impl SitePushdown<'_> {
     fn is_key_lookup(&self, scan: &TableScan, table: &AtollTable) -> bool {
         let table = &table.table;
         let rows = table.fragments.iter().map(|f| self.cluster.sites().statistics(table, f.id).rows).max().unwrap_or(0);
-        AccessPath::choose(table, &predicate::domains(table, &scan.filters), rows).equality_columns > 0
+        let access = AccessPath::choose(table, &predicate::domains(table, &scan.filters), rows);
+        access.unique || (access.equality_columns > 0 && rows <= MAX_LOOKUP_FRAGMENT_ROWS)
     }
 
     /// Replaces eligible subtrees with site queries. The last argument is the reason why the parent node was not pushed
@@ -215,7 +231,7 @@ impl SitePushdown<'_> {
     ) -> Result<Result<LogicalPlan, Reason>> {
         let site = block.site;
         let name = self.pushdown_sites.get(&site).map(|(name, _)| name.clone()).unwrap_or_default();
-        let table = match SiteTable::new(block, replaced.schema(), name, self.cluster, self.txn, reason_not_pushed) {
+        let table = match SiteTable::new(block, replaced, name, self.cluster, self.txn, reason_not_pushed) {
             Ok(table) => table,
             Err(reason) => return Ok(Err(reason)),
         };

@@ -18,9 +18,9 @@ use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{ColumnStatistics, DFSchema, DataFusionError, Result, Statistics};
+use datafusion::common::{ColumnStatistics, DataFusionError, Result, Statistics};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::logical_expr::{Expr, TableType};
+use datafusion::logical_expr::{Expr, LogicalPlan, TableType};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::projection::ProjectionExprs;
 use datafusion::physical_expr::{EquivalenceProperties, LexOrdering, PhysicalExpr, PhysicalSortExpr};
@@ -52,6 +52,7 @@ pub(super) struct SiteTable {
     schema: SchemaRef,
     rows: usize,
     order: Vec<(usize, SortOptions)>,
+    replaced: Arc<LogicalPlan>,
 }
 
 /// A query and the site that runs it.
@@ -82,19 +83,19 @@ impl fmt::Debug for SiteTable {
 }
 
 impl SiteTable {
-    /// Creates the table for a block whose columns are described by `plan_schema`.
+    /// Creates the table for a block that has the columns of the `replaced` plan.
     ///
     /// # Errors
     /// Returns the reason why the site does not accept the query.
     pub(super) fn new(
         block: QueryBlock,
-        plan_schema: &DFSchema,
+        replaced: &LogicalPlan,
         name: String,
         cluster: &Arc<dyn Cluster>,
         txn: &Arc<dyn Transaction>,
         reason_not_pushed: Option<Reason>,
     ) -> Result<Self, Reason> {
-        let site = block.site;
+        let (site, plan_schema) = (block.site, replaced.schema());
         let rows = estimate(&block, cluster);
         let order = block.order_columns().unwrap_or_default();
         let order = order
@@ -111,7 +112,12 @@ impl SiteTable {
         let schema = Arc::new(Schema::new(plan_schema.fields().iter().enumerate().map(field).collect::<Vec<_>>()));
         let request =
             Arc::new(SiteRequest { site, name, query, statement, reason_not_pushed, cluster: cluster.clone() });
-        Ok(SiteTable { request, txn: txn.clone(), schema, rows, order })
+        Ok(SiteTable { request, txn: txn.clone(), schema, rows, order, replaced: Arc::new(replaced.clone()) })
+    }
+
+    /// Returns the plan that the query replaces, and the limit on its rows.
+    pub(super) fn replaced_plan(&self) -> (&LogicalPlan, Option<usize>) {
+        (&self.replaced, self.request.query.limit.and_then(|limit| usize::try_from(limit).ok()))
     }
 
     /// Returns the estimated number of result rows.

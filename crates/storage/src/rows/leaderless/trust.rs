@@ -94,7 +94,7 @@ impl LeaderlessReplica {
         for index in indexes {
             self.store.purge(&self.space, &self.key(index, &[]), 0).await?;
             let txn = self.store.begin(TxnOptions::default());
-            self.codec.build_index(self.write_context(&txn, LockWait::Never), index)?;
+            self.codec.build_index(self.write_context(&txn, LockWait::Never), index).await?;
             txn.commit().await?;
         }
         let txn = self.store.begin(TxnOptions::default());

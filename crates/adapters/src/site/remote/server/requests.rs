@@ -9,6 +9,7 @@ use atoll_ports::site::{
     Branch, BranchOptions, CommitActivity, Drift, FinishOutcome, FragmentStatistics, LockedRow, PlacementCheck,
     PreparedBranch,
 };
+use atoll_ports::statistics::{ReplicaSample, SegmentUsage};
 use serde::Serialize;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,6 +31,8 @@ pub(super) enum ResponseBody {
     Drift(Vec<Drift>),
     Version(Option<u64>),
     Statistics(FragmentStatistics),
+    Sample(ReplicaSample),
+    SegmentUsage(Vec<SegmentUsage>),
     Prepared(Vec<PreparedBranch>),
     Finished(FinishOutcome),
     Activity(CommitActivity),
@@ -102,6 +105,11 @@ pub(super) async fn handle_site_request(
     Ok(match request {
         SiteRequest::Read(rows) => ResponseBody::Rows(read_rows(&server, epoch, rows).await?),
         SiteRequest::Statistics(id, fragment) => ResponseBody::Statistics(site(id)?.statistics(fragment)),
+        SiteRequest::Sample(replica_ref, effort) => {
+            let replica = server.definitions.replica(replica_ref)?;
+            ResponseBody::Sample(site(replica.site)?.sample(&replica, effort).await?)
+        }
+        SiteRequest::SegmentUsage(id) => ResponseBody::SegmentUsage(site(id)?.segment_usage().await?),
         SiteRequest::Purge(id, fragment) => {
             let (site, workers) = (site(id)?, server.workers.clone());
             let purging = workers.spawn(async move { site.purge(fragment).await });

@@ -1,0 +1,126 @@
+//! Access to the column segments of embedded replicas.
+//!
+//! Invariant: work that grows with the size of a replica runs on a blocking thread, except for scans, which return
+//! after each block.
+
+use super::EmbeddedEngine;
+use crate::site::sampling;
+use atoll_model::{Error, FragmentId, IndexId, Result, SiteId, Value};
+use atoll_ports::session::BatchStream;
+use atoll_ports::site::{Condition, Drift, KeyRange, Replica, ScanAdvisor, ScanFilter, ScanRequest};
+use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
+use atoll_storage::columns::Filter;
+use atoll_storage::rows::{ScanPlan, TableCodec};
+use atoll_storage::segments::{ReplicaRef, Segments};
+use atoll_storage::{Space, Txn, TxnOptions};
+use futures::{StreamExt as _, stream};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+/// The segments of one replica.
+pub(super) struct ReplicaSegments {
+    engine: Arc<EmbeddedEngine>,
+    space: Arc<Space>,
+    codec: Arc<TableCodec>,
+    fragment: u32,
+}
+
+impl ReplicaSegments {
+    pub(super) fn new(engine: &Arc<EmbeddedEngine>, replica: &Replica) -> Result<Self> {
+        let (space, codec) = (engine.space(replica.site)?, engine.codec(&replica.table)?);
+        Ok(ReplicaSegments { engine: engine.clone(), space, codec, fragment: replica.fragment.0 })
+    }
+
+    fn replica(&self) -> ReplicaRef<'_> {
+        ReplicaRef { codec: &self.codec, space: &self.space, fragment: self.fragment }
+    }
+
+    fn snapshot(&self) -> Txn {
+        self.engine.store.begin(TxnOptions { read_only: true, ..TxnOptions::default() })
+    }
+
+    pub(super) fn scan(&self, txn: &Txn, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+        let filters = filter.0.into_iter().map(|Condition { columns, test, domain }| {
+            let ty = &self.codec.table().columns[columns[0]].ty;
+            let encoded = domain.and_then(|domain| Filter::domain(columns[0], ty, &domain));
+            encoded.unwrap_or_else(|| Filter::predicate(columns, test))
+        });
+        Ok(stream::iter(self.engine.segments.scan(self.replica(), txn, &scan_plan(request), filters.collect())?)
+            .boxed())
+    }
+
+    pub(super) async fn sample(self, effort: SampleEffort) -> Result<ReplicaSample> {
+        if effort == SampleEffort::Thorough {
+            self.engine.segments.analyze(self.replica()).await?;
+        }
+        run_blocking(move || {
+            let rows = self.engine.store.fragment_size(&self.space, self.fragment).rows;
+            sampling::from_statistics(&self.engine.segments.summary(self.replica())?, &self.codec, rows)
+        })
+        .await
+    }
+
+    /// Compares the segments with the latest rows, and discards those that differ.
+    pub(super) async fn verify(self) -> Result<Option<Drift>> {
+        if self.segment_rows() == 0 {
+            return Ok(None);
+        }
+        let damaged = run_blocking(move || self.engine.segments.verify(self.replica(), &self.snapshot())).await?;
+        let detail = format!("discarded {damaged} that did not match the rows; the rows are unaffected");
+        Ok((damaged > 0).then(|| Drift { object: "column segments".to_owned(), detail, readable: true }))
+    }
+}
+
+impl fmt::Debug for ReplicaSegments {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ReplicaSegments({})", self.fragment)
+    }
+}
+
+impl ScanAdvisor for ReplicaSegments {
+    fn segment_rows(&self) -> u64 {
+        self.engine.segments.covered_rows(&self.space, self.fragment)
+    }
+
+    fn count_entries(&self, index: IndexId, range: &KeyRange, limit: usize) -> Result<usize> {
+        let plan = ScanPlan { index: index.0, limit: Some(limit), batch_size: limit, ..range_plan(range.clone()) };
+        let txn = self.snapshot();
+        let batches = self.codec.scan(&txn, &self.space, self.fragment, &plan)?;
+        batches.map(|batch| batch.map(|batch| batch.num_rows())).sum()
+    }
+
+    fn split_keys(&self, range: &KeyRange, parts: usize) -> Vec<Vec<Value>> {
+        // The scan itself deals with a damaged segment.
+        self.engine.segments.split_keys(self.replica(), &range_plan(range.clone()), parts).unwrap_or_default()
+    }
+}
+
+pub(super) fn scan_plan(request: ScanRequest) -> ScanPlan {
+    let ScanRequest { columns, index, range, reverse, limit, batch_size } = request;
+    ScanPlan { columns, index: index.map_or(0, |IndexId(id)| id), reverse, limit, batch_size, ..range_plan(range) }
+}
+
+fn range_plan(KeyRange { lower, upper }: KeyRange) -> ScanPlan {
+    ScanPlan { columns: vec![], index: 0, lower, upper, reverse: false, limit: None, batch_size: 1 }
+}
+
+/// Adds up the segments of each replica on a site.
+pub(super) fn usage(segments: &Segments, site: SiteId) -> Vec<SegmentUsage> {
+    let (space, mut replicas) = (site.to_string(), BTreeMap::new());
+    for segment in segments.list().into_iter().filter(|segment| segment.space == space) {
+        let fragment = FragmentId(segment.fragment);
+        let empty = SegmentUsage { fragment, segments: 0, rows: 0, bytes: 0, changed_rows: 0 };
+        let total = replicas.entry(fragment).or_insert(empty);
+        total.segments += 1;
+        total.rows += segment.rows;
+        total.bytes += segment.bytes;
+        total.changed_rows += segment.changed_rows;
+    }
+    replicas.into_values().collect()
+}
+
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    let outcome = tokio::task::spawn_blocking(work).await;
+    outcome.map_err(|error| Error::internal(format!("could not read column segments: {error}")))?
+}

@@ -1,0 +1,44 @@
+//! DuckDB, in a Python process.
+//!
+//! Invariant: the process times each statement itself, so the pipe does not count against DuckDB.
+
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use super::results::Timed;
+use crate::{BenchError, unexpected};
+
+/// A connection to a DuckDB database. Its methods block.
+pub struct DuckDb(Child);
+
+impl DuckDb {
+    /// Opens a database, with extensions from their PyPI packages.
+    pub fn start(python: &Path, database: &Path, extensions: &[&str]) -> Result<DuckDb, BenchError> {
+        let mut command = Command::new(python);
+        command.args(["-c", include_str!("duckdb.py")]).arg(database).args(extensions);
+        let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map(DuckDb);
+        started.ok().and_then(|mut duckdb| duckdb.query("SELECT 1").is_ok().then_some(duckdb)).ok_or_else(|| {
+            let install = format!("{} -m pip install duckdb duckdb-extension-tpcds", python.display());
+            unexpected(format!("could not start DuckDB; install it with `{install}`"))
+        })
+    }
+
+    /// Runs a statement.
+    pub fn query(&mut self, sql: &str) -> Result<Timed, BenchError> {
+        let pipes = self.0.stdin.as_mut().zip(self.0.stdout.as_mut());
+        let (input, output) = pipes.ok_or_else(|| unexpected("the pipes to DuckDB are closed"))?;
+        writeln!(input, "{}", serde_json::Value::from(sql))?;
+        let mut line = String::new();
+        BufReader::new(output).read_line(&mut line)?;
+        let reply: Result<Timed, String> = serde_json::from_str(&line).map_err(|_| unexpected("DuckDB has exited"))?;
+        reply.map_err(|output| BenchError::Program { program: "DuckDB".into(), output })
+    }
+}
+
+impl Drop for DuckDb {
+    fn drop(&mut self) {
+        // Waiting closes standard input, which ends the process.
+        let _ = self.0.wait();
+    }
+}

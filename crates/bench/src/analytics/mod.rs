@@ -1,0 +1,203 @@
+//! Runs analytical queries on Atoll, PostgreSQL and DuckDB, and compares their times and results.
+//!
+//! Invariant: every result of Atoll is compared, also those after the restart and during the updates.
+
+mod duckdb;
+mod engine;
+mod results;
+mod series;
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+
+use crate::report::Table;
+use crate::servers::Server;
+use crate::{BenchArgs, BenchError};
+use series::Series;
+
+pub use duckdb::DuckDb;
+pub use engine::{Data, Engine, Lines, load};
+pub use results::{difference, texts};
+
+const UPDATED_ROWS_PER_SECOND: u32 = 1000;
+const ROWS_PER_UPDATE: u32 = 50;
+/// The file that marks the directory of an engine as completely loaded.
+const LOADED: &str = "loaded";
+
+/// The options of `tpch` and `tpcds`.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Options of tpch and tpcds")]
+pub struct AnalyticsArgs {
+    /// The parts to leave out
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "PARTS")]
+    skip: Vec<Part>,
+    /// The numbers of the queries to run [default: all]
+    #[arg(long, value_delimiter = ',', value_name = "NUMBERS")]
+    queries: Vec<usize>,
+    /// Keep the databases in this directory, and reuse those that it has
+    #[arg(long, value_name = "DIR")]
+    keep: Option<PathBuf>,
+    /// Create the secondary indexes after loading the rows
+    #[arg(long)]
+    indexes_last: bool,
+    /// The seconds after which Atoll and PostgreSQL cancel a query
+    #[arg(long, default_value_t = 60, value_name = "N")]
+    query_timeout: u32,
+    /// A Python with the packages duckdb and, for `tpcds`, duckdb-extension-tpcds
+    #[arg(long, default_value = "python3", value_name = "PROGRAM")]
+    pub python: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Part {
+    Postgres,
+    Duckdb,
+    Restart,
+    Updates,
+}
+
+/// Returns a statement that changes this many random rows, and no query's result.
+type Update = Box<dyn Fn(u32) -> String>;
+
+/// Data and queries.
+pub struct Workload {
+    /// The heading of the report.
+    pub title: String,
+    /// A name for the directory of the databases.
+    pub directory: String,
+    /// The name and text of each query.
+    pub queries: Vec<(String, String)>,
+    /// Generates the data.
+    pub data: Box<dyn FnOnce() -> Result<Data, BenchError>>,
+    /// The concurrent changes, if the workload has any.
+    pub update: Option<Update>,
+}
+
+/// Runs a workload on servers of its own.
+pub async fn run(workload: Workload, args: &BenchArgs) -> Result<Vec<Table>, BenchError> {
+    let (options, temporary) = (&args.analytics, tempfile::TempDir::with_prefix("atoll-bench-")?);
+    // PostgreSQL may run as another user.
+    fs::set_permissions(temporary.path(), fs::Permissions::from_mode(0o755))?;
+    let root = std::path::absolute(options.keep.as_deref().unwrap_or(temporary.path()))?.join(&workload.directory);
+    let includes = |part| !options.skip.contains(&part);
+    let selected =
+        (1..).zip(workload.queries).filter(|(n, _)| options.queries.is_empty() || options.queries.contains(n));
+    let queries: Vec<(String, String)> = selected.map(|(_, query)| query).collect();
+
+    let home = prepare(&root, "Atoll")?;
+    let (mut atoll, mut postgres) = (Server::atoll_in(Some(&home), &[]).await?, None);
+    let (mut engines, mut notes) = (vec![Engine::connect(&atoll).await?], Vec::new());
+    if includes(Part::Postgres) {
+        let server = Server::postgres_in(Some(&prepare(&root, "PostgreSQL")?), args.pg_bin.as_deref(), &[]).await?;
+        engines.push(Engine::connect(postgres.insert(server)).await?);
+    }
+    if includes(Part::Duckdb) {
+        match DuckDb::start(&options.python, &prepare(&root, "DuckDB")?.join("bench.duckdb"), &[]) {
+            Ok(mut duckdb) => {
+                let sql = "SELECT 'DuckDB ' || version() || ' uses ' || current_setting('threads') || ' threads.'";
+                notes.extend(duckdb.query(sql)?.rows.concat().into_iter().flatten());
+                engines.push(Engine::duckdb(duckdb));
+            }
+            Err(error) => notes.push(format!("DuckDB is omitted: {error}.")),
+        }
+    }
+    let mut empty: Vec<_> = engines.iter_mut().filter(|engine| !root.join(engine.name).join(LOADED).exists()).collect();
+    if !empty.is_empty() {
+        load(&mut empty, (workload.data)()?, options.indexes_last).await?;
+        empty.iter().try_for_each(|engine| fs::write(root.join(engine.name).join(LOADED), ""))?;
+    }
+
+    let mut all = series::measure(&mut engines, &queries, args.rounds + 1, options.query_timeout).await?;
+    let warm_up: Vec<_> = all.iter_mut().map(|own| format!("{:.0} ms on {}", own.remove_warm_up(), own.name)).collect();
+    notes.push(format!("The warm-up round took {}.", warm_up.join(", ")));
+    let (mut loads, mut peak_memory) = (load_table(&workload.title, &engines, &root), atoll.peak_resident_bytes());
+    drop((engines, postgres));
+    let mut variants = Vec::new();
+    if includes(Part::Restart) {
+        drop(atoll);
+        atoll = Server::atoll_in(Some(&home), &[]).await?;
+        variants.push(measure_atoll("Atoll after a restart", &atoll, &queries, 1, args).await?);
+    }
+    if let Some(update) = workload.update.filter(|_| includes(Part::Updates)) {
+        let (mut rows, started) = (0, Instant::now());
+        let reader = async {
+            tokio::time::sleep(Duration::from_secs(args.seconds.into())).await;
+            measure_atoll("Atoll with updates", &atoll, &queries, args.rounds, args).await
+        };
+        variants.push(tokio::select! {
+            series = reader => series?,
+            failure = keep_updating(&atoll, &update, &mut rows) => match failure? {},
+        });
+        let rate = rows as f64 / started.elapsed().as_secs_f64();
+        notes.push(format!("The updates began {} s earlier, and changed {rate:.0} rows a second.", args.seconds));
+    }
+    peak_memory = peak_memory.max(atoll.peak_resident_bytes());
+    if let Some(bytes) = peak_memory {
+        loads.note(format!("Atoll's peak memory, including the queries: {} MiB.", bytes >> 20));
+    }
+    let mut times = series::table(&workload.title, &queries, &all, &variants);
+    times.note(format!(
+        "Milliseconds on one connection: the median of {} rounds, alternating between the engines. {}",
+        args.rounds,
+        notes.join(" ")
+    ));
+    Ok(vec![times, loads])
+}
+
+/// Returns the directory of an engine, after emptying it if its load was interrupted.
+fn prepare(root: &Path, engine: &str) -> Result<PathBuf, BenchError> {
+    let directory = root.join(engine);
+    if directory.exists() && !directory.join(LOADED).exists() {
+        fs::remove_dir_all(&directory)?;
+    }
+    fs::create_dir_all(&directory)?;
+    Ok(directory)
+}
+
+async fn measure_atoll(
+    name: &'static str,
+    atoll: &Server,
+    queries: &[(String, String)],
+    rounds: u32,
+    args: &BenchArgs,
+) -> Result<Series, BenchError> {
+    let mut engine = Engine::connect(atoll).await?;
+    engine.name = name;
+    Ok(series::measure(&mut [engine], queries, rounds, args.analytics.query_timeout).await?.remove(0))
+}
+
+async fn keep_updating(
+    atoll: &Server,
+    update: &Update,
+    rows: &mut u64,
+) -> Result<std::convert::Infallible, BenchError> {
+    let mut client = atoll.target.connect().await?;
+    let mut ticks = tokio::time::interval(Duration::from_secs(1) * ROWS_PER_UPDATE / UPDATED_ROWS_PER_SECOND);
+    loop {
+        ticks.tick().await;
+        *rows += client.query(&update(ROWS_PER_UPDATE)).await?.affected();
+    }
+}
+
+fn load_table(title: &str, engines: &[Engine], root: &Path) -> Table {
+    let mut table = Table::new(format!("{title}: loading"), &["engine", "load, s", "VACUUM ANALYZE, s", "disk, MiB"]);
+    for engine in engines {
+        let show = |seconds: Option<f64>| seconds.map_or("-".to_owned(), |seconds| format!("{seconds:.1}"));
+        let disk = disk_bytes(&root.join(engine.name)) >> 20;
+        table.row([engine.name.to_owned(), show(engine.load_seconds), show(engine.analyze_seconds), disk.to_string()]);
+    }
+    table.note("The load includes the indexes, of which DuckDB has only the primary keys. Disk use includes the logs.");
+    table
+}
+
+fn disk_bytes(path: &Path) -> u64 {
+    use std::os::unix::fs::MetadataExt;
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| disk_bytes(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.blocks() * 512),
+    }
+}

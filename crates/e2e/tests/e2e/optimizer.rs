@@ -1,0 +1,164 @@
+//! Join ordering keeps the rows of a query, and its estimates lead to good plans without revealing hidden rows.
+
+use atoll_e2e::rng::Rng;
+use atoll_e2e::server::Atoll;
+use atoll_e2e::sql_helpers::{connect, rows, run};
+use atoll_e2e::wire::Client;
+use regex::Regex;
+
+/// The sizes of the tables for random joins. They differ, so that many orders and build sides are chosen.
+const SIZES: [usize; 5] = [3, 7, 12, 20, 40];
+
+/// Generates a query over tables with the aliases `r0`, `r1` and so on.
+struct JoinGenerator {
+    rng: Rng,
+    aliases: usize,
+}
+
+impl JoinGenerator {
+    fn column(&mut self, aliases: &[usize]) -> String {
+        format!("r{}.{}", self.rng.pick(aliases), self.rng.pick(&["id", "id", "a", "b"]))
+    }
+
+    fn condition(&mut self, left: &[usize], right: &[usize]) -> String {
+        let [a, b, c, d] = [left, right, left, right].map(|aliases| self.column(aliases));
+        match self.rng.below(14) {
+            0 => format!("{a} = {b} AND {c} = {d}"),
+            1 => format!("{a} = {b} AND {c} <> {d}"),
+            2 => format!("{a} = {b} AND {c} < 6"),
+            3 => format!("{a} IS NOT DISTINCT FROM {b}"),
+            4 => format!("coalesce({a}, {c}, 1) = {b}"),
+            5 => format!("({a} = {b} OR {c} IS NULL AND {d} = 2)"),
+            _ => format!("{a} = {b}"),
+        }
+    }
+
+    /// Returns a tree of joins and its aliases.
+    fn joins(&mut self, tables: usize) -> (String, Vec<usize>) {
+        if tables == 1 {
+            self.aliases += 1;
+            return (format!("t{} r{}", self.rng.pick(&SIZES), self.aliases - 1), vec![self.aliases - 1]);
+        }
+        let on_right = if self.rng.chance(70) { 1 } else { 1 + self.rng.below(tables - 1) };
+        let ((left, left_aliases), (right, right_aliases)) = (self.joins(tables - on_right), self.joins(on_right));
+        let kind = *self.rng.pick(&["", "", "", "", "", "LEFT", "LEFT", "LEFT", "RIGHT", "FULL"]);
+        let on = self.condition(&left_aliases, &right_aliases);
+        (format!("({left} {kind} JOIN {right} ON {on})"), [left_aliases, right_aliases].concat())
+    }
+
+    fn filter(&mut self, outer: &[usize]) -> String {
+        let tables = 1 + self.rng.below(2);
+        let (from, inner) = self.joins(tables);
+        let (on, a, b, own) =
+            (self.condition(outer, &inner), self.column(outer), self.column(outer), self.column(&inner));
+        match self.rng.below(8) {
+            0 => format!("EXISTS (SELECT FROM {from} WHERE {on})"),
+            1 => format!("NOT EXISTS (SELECT FROM {from} WHERE {on} AND {own} < 3)"),
+            2 => format!("{a} IN (SELECT {own} FROM {from})"),
+            3 => format!("{a} NOT IN (SELECT {own} FROM {from} WHERE {own} < 3)"),
+            4 => format!("({a} > 4 OR EXISTS (SELECT FROM {from} WHERE {on}))"),
+            5 => format!("{a} >= (SELECT count(*) FROM {from} WHERE {own} = {b})"),
+            6 => format!("{a} <= (SELECT max({own}) FROM {from})"),
+            _ => format!("({a} IS NULL OR {b} > 2)"),
+        }
+    }
+
+    fn query(&mut self) -> String {
+        let tables = if self.rng.chance(5) { 13 } else { 2 + self.rng.below(4) };
+        let (from, aliases) = self.joins(tables);
+        let filters: Vec<String> = (0..self.rng.below(3)).map(|_| format!(" AND {}", self.filter(&aliases))).collect();
+        let outputs = [(); 3].map(|()| self.column(&aliases)).join(", ");
+        format!("SELECT {outputs} FROM {from} WHERE true{}", filters.concat())
+    }
+}
+
+/// `ATOLL_JOIN_QUERIES` sets the number of queries.
+#[test]
+fn random_joins_match_the_row_executor() {
+    let server = Atoll::start();
+    let (mut batches, mut reference) = (connect(&server), connect(&server));
+    for size in SIZES {
+        let layout = if size % 2 == 0 { "PARTITION BY HASH (id) WITH (fragments = 2)" } else { "" };
+        run(&mut batches, &format!("CREATE TABLE t{size} (id int PRIMARY KEY, a int, b bigint) {layout}"));
+        let values = format!("g, nullif(g * 7 % {size}, 2), nullif(g / 2, 3) FROM generate_series(0, {size} - 1) g");
+        run(&mut batches, &format!("INSERT INTO t{size} SELECT {values}"));
+    }
+    run(&mut batches, "SET atoll.small_plans = off");
+    run(&mut reference, "SET atoll.executor = 'rows'");
+    for seed in 0..std::env::var("ATOLL_JOIN_QUERIES").map_or(80, |count| count.parse().expect("a number")) {
+        let sql = JoinGenerator { rng: Rng::new(seed), aliases: 0 }.query();
+        // Unlike a query, EXPLAIN does not fall back to the row executor if its plan fails.
+        let plan = rows(&mut batches, &format!("EXPLAIN ANALYZE {sql}")).join("\n");
+        let mut results = [&mut batches, &mut reference].map(|client| rows(client, &sql));
+        results.iter_mut().for_each(|rows| rows.sort());
+        assert_eq!(results[0], results[1], "seed {seed}: {sql}\n{plan}");
+    }
+}
+
+const SHOP: &str = "
+    CREATE TABLE customers (id int PRIMARY KEY, city int, country int);
+    CREATE TABLE products (id int PRIMARY KEY, name text);
+    CREATE TABLE sales (id int PRIMARY KEY, customer int, product int);
+    INSERT INTO customers SELECT g, g % 50, g % 50 / 10 FROM generate_series(0, 499) g;
+    INSERT INTO products SELECT g, CASE WHEN g < 2 THEN 'rare' ELSE 'common' END FROM generate_series(0, 199) g;
+    INSERT INTO sales SELECT g, g * 7 % 500, g / 20 FROM generate_series(0, 3999) g";
+
+fn shop(server: &Atoll) -> Client {
+    let mut client = connect(server);
+    run(&mut client, SHOP);
+    run(&mut client, "ANALYZE");
+    client
+}
+
+/// Returns the estimated and the actual rows of the operators whose line contains `name`, from the top down.
+fn row_counts(client: &mut Client, sql: &str, name: &str) -> Vec<(u64, u64)> {
+    let pattern = Regex::new(&format!(r"{name}.*\(estimated rows=(\d+)\) \(actual rows=(\d+)")).expect("a pattern");
+    let plan = rows(client, &format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}")).join("\n");
+    let counts = pattern.captures_iter(&plan).map(|line| [1, 2].map(|at| line[at].parse::<u64>().expect("a number")));
+    let counts: Vec<(u64, u64)> = counts.map(Into::into).collect();
+    assert!(!counts.is_empty(), "{plan}");
+    counts
+}
+
+#[test]
+fn estimates_follow_the_data_and_keep_intermediate_results_small() {
+    let server = Atoll::start();
+    let mut client = shop(&server);
+    for sql in [
+        "SELECT * FROM products WHERE name = 'rare'",
+        "SELECT * FROM products WHERE upper(name) LIKE '%MM%'",
+        "SELECT * FROM customers WHERE city = 12 AND country = 1",
+        "SELECT product, count(*) FROM sales GROUP BY product",
+        "SELECT * FROM sales s JOIN customers c ON c.id = s.customer WHERE c.country = 3",
+        "SELECT * FROM sales s LEFT JOIN products p ON p.id = s.product AND p.name = 'rare'",
+    ] {
+        let (estimated, actual) = row_counts(&mut client, sql, "")[0];
+        assert!(estimated <= actual * 2 && actual <= estimated * 2, "{sql}: {estimated} for {actual}");
+    }
+    // In the written order, the first join would return all 4,000 sales.
+    for from in [
+        "sales s JOIN customers c ON c.id = s.customer JOIN products p ON p.id = s.product WHERE p.name = 'rare'",
+        "sales s JOIN products p ON p.id = s.product JOIN customers c ON c.id = s.customer WHERE c.city = 7",
+        "sales s LEFT JOIN customers c ON c.id = s.customer JOIN products p ON p.id = s.product WHERE p.name = 'rare'",
+        "sales s, customers c WHERE c.id = s.customer AND product IN (SELECT id FROM products WHERE name = 'rare')",
+    ] {
+        let joins = row_counts(&mut client, &format!("SELECT * FROM {from}"), "Join");
+        assert!(joins.iter().all(|(estimated, actual)| *estimated.max(actual) < 200), "{from}: {joins:?}");
+    }
+    let correlated =
+        "SELECT id, (SELECT max(customer) FROM sales WHERE product = p.id) FROM products p WHERE name = 'rare'";
+    assert_eq!(row_counts(&mut client, correlated, "Aggregate")[0].1, 2, "only the needed groups are computed");
+    assert!(!rows(&mut client, &format!("EXPLAIN (COSTS OFF) {correlated}")).concat().contains("estimated"));
+}
+
+#[test]
+fn estimates_do_not_reveal_hidden_rows() {
+    let server = Atoll::start();
+    let mut client = shop(&server);
+    run(&mut client, "CREATE ROLE clerk; GRANT SELECT ON products TO clerk");
+    run(&mut client, "ALTER TABLE products ENABLE ROW LEVEL SECURITY; CREATE POLICY few ON products USING (id < 100)");
+    run(&mut client, "SET ROLE clerk");
+    let estimates = ["rare", "common", "absent"]
+        .map(|name| row_counts(&mut client, &format!("SELECT * FROM products WHERE name = '{name}'"), "")[0].0);
+    assert_eq!(estimates, [estimates[0]; 3]);
+}

@@ -1,0 +1,187 @@
+//! Tests for column segments and ANALYZE.
+//!
+//! The reference for every result is the row executor, which never reads segments. `ATOLL_SEGMENT_CRASH_SECONDS`
+//! prolongs the crash test.
+
+use atoll_e2e::budget;
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::rng::Rng;
+use atoll_e2e::server::{Atoll, TINY_SEGMENTS};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
+use std::fs;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+const TABLES: &str = "
+    CREATE TABLE facts (id int PRIMARY KEY, kind int, price numeric(9, 2), day date, tag char(3), note text, x float8);
+    CREATE INDEX ON facts (kind);
+    CREATE TABLE kinds (id int PRIMARY KEY, name text);
+    INSERT INTO kinds SELECT i, 'kind ' || i % 7 FROM generate_series(1, 50) i;
+    INSERT INTO facts
+    SELECT i, nullif(i % 50, 0), i % 97 / 4.0, date '2020-01-01' + i / 10, nullif(chr(97 + i / 3 % 3), 'c'),
+        nullif('note ' || i % 31, 'note 5'), CASE i % 9 WHEN 0 THEN -'NaN'::float8 ELSE i % 9 - 4 END
+    FROM generate_series(1, 400) i";
+
+const QUERIES: [&str; 11] = [
+    "SELECT * FROM facts ORDER BY id",
+    "SELECT count(*) FROM facts WHERE price > 3 AND price <= 12.25 AND day < '2020-02-01'",
+    "SELECT id FROM facts WHERE id > 17 AND id <= 333 AND tag IN ('a ', 'x') ORDER BY id",
+    "SELECT tag, sum(price) FROM facts WHERE note IS NULL OR note LIKE '%2%' GROUP BY 1 ORDER BY 1",
+    "SELECT sum(id) FROM facts WHERE x > 3 AND kind NOT IN (1, 9) AND id % 2 = 0",
+    "SELECT id FROM facts WHERE tag IS NULL AND kind < id ORDER BY id LIMIT 7 OFFSET 90",
+    "SELECT count(*) FROM (SELECT FROM facts WHERE tag = 'b' LIMIT 30) limited",
+    "SELECT id FROM facts WHERE tag <> 'a' ORDER BY price DESC, id LIMIT 5",
+    "SELECT f.id FROM facts f JOIN kinds k ON k.id = f.kind WHERE k.id + 0 = 3 AND f.price > 5 ORDER BY 1",
+    "SELECT name, sum(price) FROM facts f JOIN kinds k ON k.id = f.kind WHERE name < 'kind 3' GROUP BY 1 ORDER BY 1",
+    "SELECT count(*) FROM facts f JOIN kinds k ON k.id = f.id WHERE name = 'none'",
+];
+
+const SEGMENT_ROWS: &str = "SELECT sum(rows) FROM atoll.segments WHERE table_name = 'facts'";
+
+fn analyzed_server() -> (Atoll, Client) {
+    let atoll = Atoll::start_with_tiny_segments();
+    let mut client = connect(&atoll);
+    run(&mut client, TABLES);
+    run(&mut client, "ANALYZE");
+    assert_eq!(rows(&mut client, SEGMENT_ROWS), ["400"]);
+    (atoll, client)
+}
+
+fn reference_results(client: &mut Client) -> Vec<Vec<String>> {
+    run(client, "SET atoll.executor = rows");
+    QUERIES.iter().map(|query| rows(client, query)).collect()
+}
+
+#[track_caller]
+fn check_queries(client: &mut Client) {
+    let expected = reference_results(client);
+    check_results(client, expected);
+}
+
+#[track_caller]
+fn check_results(client: &mut Client, expected: Vec<Vec<String>>) {
+    run(client, "RESET atoll.executor; SET atoll.small_plans = off");
+    for (query, expected) in QUERIES.iter().zip(expected) {
+        assert_eq!(rows(client, query), expected, "{query}");
+    }
+}
+
+/// Updates, deletes and inserts about one row in `step`.
+fn change_rows(client: &mut Client, step: usize) {
+    let sql = format!(
+        "UPDATE facts SET price = price + 1, tag = 'a', day = '2019-01-01' WHERE id % {step} = 0;
+         DELETE FROM facts WHERE id % {step} = 1;
+         INSERT INTO facts SELECT i, 3, 9 FROM generate_series(-2, 420, {step}) i ON CONFLICT DO NOTHING"
+    );
+    run(client, &sql);
+}
+
+fn segment_files(atoll: &Atoll) -> Vec<PathBuf> {
+    let entries = fs::read_dir(atoll.data().join("segments")).expect("should list the segments");
+    entries.flatten().map(|entry| entry.path()).collect()
+}
+
+#[test]
+fn scans_follow_snapshots_and_own_writes() {
+    let (atoll, mut writer) = analyzed_server();
+    let plan = rows(&mut writer, &format!("EXPLAIN {}", QUERIES[1])).join("\n");
+    assert!(plan.contains("columns=[], filter=") && !plan.contains("FilterExec"), "{plan}");
+    let mut reader = connect(&atoll);
+    run(&mut reader, "BEGIN ISOLATION LEVEL REPEATABLE READ");
+    check_queries(&mut reader);
+    run(&mut writer, "BEGIN");
+    change_rows(&mut writer, 41);
+    check_queries(&mut writer);
+    run(&mut writer, "ALTER TABLE facts ADD extra int DEFAULT 1; ANALYZE facts; ROLLBACK");
+    change_rows(&mut writer, 67);
+    check_queries(&mut writer);
+    check_queries(&mut reader);
+}
+
+#[test]
+fn crashes_during_builds_change_no_result() {
+    let (mut atoll, mut client) = analyzed_server();
+    let (seed, started) = (Rng::fresh_seed(), Instant::now());
+    println!("seed {seed}");
+    let (mut rng, duration) = (Rng::new(seed), budget("ATOLL_SEGMENT_CRASH_SECONDS", 0));
+    for _ in (0..).take_while(|round| *round < 3 || started.elapsed() < duration) {
+        change_rows(&mut client, 5 + rng.below(150));
+        let analyze = std::thread::spawn(move || drop(client.query("ANALYZE facts")));
+        std::thread::sleep(Duration::from_millis(rng.below(30) as u64));
+        atoll.kill();
+        analyze.join().expect("ANALYZE should end");
+        atoll.restart().expect("should restart");
+        client = connect(&atoll);
+        check_queries(&mut client);
+    }
+}
+
+#[test]
+fn damaged_and_deleted_segments_are_replaced() {
+    let (mut atoll, _) = analyzed_server();
+    // The restart empties the cache of blocks.
+    atoll.terminate().and_then(|()| atoll.restart()).expect("should restart");
+    let mut client = connect(&atoll);
+    assert_eq!(rows(&mut client, SEGMENT_ROWS), ["400"]);
+    for (index, path) in segment_files(&atoll).iter().enumerate() {
+        let inverted: Vec<u8> = fs::read(path).expect("should read a segment").iter().map(|byte| !byte).collect();
+        let damaged = match index % 3 {
+            0 => fs::write(path, inverted),
+            1 => fs::write(path, []),
+            _ => fs::remove_file(path),
+        };
+        damaged.expect("should damage a segment");
+    }
+    let findings = rows(&mut client, "VERIFY TABLE kinds").join("\n");
+    assert!(findings.contains("column segments"), "{findings}");
+    check_queries(&mut client);
+    await_query_result(&mut client, &format!("{SEGMENT_ROWS} AND (SELECT sum(price) FROM facts) > 0"), &["400"]);
+    let findings = rows(&mut client, "VERIFY TABLE facts");
+    assert_eq!(findings.len(), 1, "only the summary should remain: {findings:?}");
+}
+
+#[test]
+fn analyze_needs_the_owner_and_changes_the_access_path() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    // These rows are too few for an automatic build.
+    run(&mut client, TABLES);
+    run(&mut client, "CREATE ROLE guest; GRANT ALL ON facts TO guest");
+    for sql in ["VACUUM facts", "VACUUM (ANALYZE off)", "SET ROLE guest", "ANALYZE", "ANALYZE facts", "RESET ROLE"] {
+        run(&mut client, sql);
+    }
+    assert_eq!(rows(&mut client, "SELECT count(*) FROM atoll.segments"), ["0"]);
+    assert_eq!(expect_sql_error(&mut client, "ANALYZE missing").0, "42P01");
+    run(&mut client, "DO $$ BEGIN ANALYZE facts; END $$");
+    assert_eq!(rows(&mut client, SEGMENT_ROWS), ["400"]);
+
+    run(&mut client, "INSERT INTO facts SELECT i, 99, 1 FROM generate_series(401, 34000) i");
+    run(&mut client, "VACUUM ANALYZE facts");
+    for (kind, uses_index, count) in [(7, true, "8"), (99, false, "33600")] {
+        let query = format!("SELECT count(price) FROM facts WHERE kind = {kind}");
+        let plan = rows(&mut client, &format!("EXPLAIN {query}")).join("\n");
+        assert_eq!(plan.contains("by index"), uses_index, "{plan}");
+        assert_eq!(rows(&mut client, &query), [count]);
+    }
+}
+
+#[test]
+fn default_tables_of_a_cluster_use_segments() {
+    let settings = [("ATOLL_DEFAULT_REPLICATION", "quorum".to_owned()), (TINY_SEGMENTS, "1".to_owned())];
+    let cluster = Cluster::start_with(3, &|_| settings.to_vec());
+    cluster.wait_for_default_groups().expect("the default groups should form");
+    let mut client = connect(cluster.node(2));
+    run(&mut client, &TABLES.replace("x float8)", "x float8) PARTITION BY HASH (id) WITH (fragments = 3)"));
+    let analyzed = cluster.eventually("every fragment has segments", |client| {
+        client.query("ANALYZE facts")?;
+        let sql = "SELECT sum(rows) = 400 AND (SELECT reltuples FROM pg_class WHERE relname = 'facts') = 400
+                   FROM (SELECT max(rows) AS rows FROM atoll.segments WHERE table_name = 'facts' GROUP BY fragment) s";
+        Ok(client.query(sql)?.scalar() == Some("t"))
+    });
+    analyzed.expect("ANALYZE should reach all groups");
+    change_rows(&mut client, 67);
+    let (_standalone, mut reference) = analyzed_server();
+    change_rows(&mut reference, 67);
+    check_results(&mut client, reference_results(&mut reference));
+}

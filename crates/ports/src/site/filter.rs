@@ -1,0 +1,71 @@
+//! Filtered scans, and the information with which they are planned.
+//!
+//! Invariant: a filtered scan returns the same rows whether a site tests encoded values or Arrow arrays.
+
+use super::KeyRange;
+use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
+use arrow_select::filter::filter_record_batch;
+use atoll_model::{Domain, Error, IndexId, Result, Value};
+use std::fmt;
+use std::sync::Arc;
+
+/// Evaluates a condition for each row of its columns. NULL counts as false.
+pub type RowTest = Arc<dyn Fn(&[ArrayRef]) -> Result<BooleanArray> + Send + Sync>;
+
+/// A condition on the rows of a scan.
+#[derive(Clone)]
+pub struct Condition {
+    /// The positions in `Table::columns` of the test's arguments. Never empty.
+    pub columns: Vec<usize>,
+    /// The test. No value may make it fail, because it also receives values that the transaction cannot see.
+    pub test: RowTest,
+    /// The values of the only column that pass, if known. Text is compared in byte order.
+    pub domain: Option<Domain>,
+}
+
+/// The conjunction of the conditions of a scan.
+#[derive(Clone, Default)]
+pub struct ScanFilter(pub Vec<Condition>);
+
+impl ScanFilter {
+    /// Returns `columns`, followed by the columns that only the conditions need.
+    pub fn input_columns(&self, columns: &[usize]) -> Vec<usize> {
+        let mut input = columns.to_vec();
+        for column in self.0.iter().flat_map(|condition| &condition.columns) {
+            if !input.contains(column) {
+                input.push(*column);
+            }
+        }
+        input
+    }
+
+    /// Filters a batch of the [input columns](ScanFilter::input_columns), and keeps only `columns`.
+    ///
+    /// # Errors
+    /// `Internal` if the batch has other columns.
+    pub fn apply(&self, mut batch: RecordBatch, columns: &[usize]) -> Result<RecordBatch> {
+        let failed = |error| Error::internal(format!("could not filter a batch: {error}"));
+        let input = self.input_columns(columns);
+        for condition in &self.0 {
+            let indexes = condition.columns.iter().filter_map(|column| input.iter().position(|read| read == column));
+            let arguments = batch.project(&indexes.collect::<Vec<_>>()).map_err(failed)?;
+            batch = filter_record_batch(&batch, &(condition.test)(arguments.columns())?).map_err(failed)?;
+        }
+        batch.project(&(0..columns.len()).collect::<Vec<_>>()).map_err(failed)
+    }
+}
+
+/// Describes the latest state of a replica that has column segments in this process.
+pub trait ScanAdvisor: Send + Sync + fmt::Debug {
+    /// Returns the number of rows in segments.
+    fn segment_rows(&self) -> u64;
+
+    /// Counts the entries in a range of an index, up to `limit`.
+    ///
+    /// # Errors
+    /// `DataCorrupted` or `Io`.
+    fn count_entries(&self, index: IndexId, range: &KeyRange, limit: usize) -> Result<usize>;
+
+    /// Returns fewer than `parts` ascending primary keys within `range` that divide it about evenly.
+    fn split_keys(&self, range: &KeyRange, parts: usize) -> Vec<Vec<Value>>;
+}

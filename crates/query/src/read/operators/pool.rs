@@ -1,0 +1,140 @@
+//! The memory pool that all queries share.
+//!
+//! An operator that can spill may hold as much memory as remains free. A single one thus gets half of the pool, `n` of
+//! them get `1 / (n + 1)` each, and operators that hold nothing take no share.
+//!
+//! Invariant: the total exceeds the limit only by the working memory that each operator needs to make progress.
+
+use datafusion::common::{DataFusionError, Result, human_readable_size};
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// The memory that an operator gets even if the pool is exhausted.
+const WORKING_BYTES: usize = 4 << 20;
+/// Parts of the names of DataFusion's operators that hold a few batches of each input, and fail if they may not.
+const STREAMING_OPERATORS: [&str; 3] = ["Merge", "TopK", "Ordered"];
+/// The memory that such an operator gets even if the pool is exhausted.
+const STREAMING_BYTES: usize = 256 << 20;
+/// The most that one operator holds. Its rows then fit into arrays with 32-bit offsets.
+const MAX_OPERATOR_BYTES: usize = 2000 << 20;
+
+#[derive(Debug)]
+pub(in crate::read) struct QueryPool {
+    limit: usize,
+    used: AtomicUsize,
+}
+
+impl QueryPool {
+    pub fn new(limit: usize) -> Self {
+        QueryPool { limit, used: AtomicUsize::new(0) }
+    }
+}
+
+fn working_bytes(limit: usize) -> usize {
+    WORKING_BYTES.min(limit / 4)
+}
+
+fn exhausted(reservation: &MemoryReservation, bytes: usize) -> DataFusionError {
+    let (operator, size) = (reservation.consumer().name(), human_readable_size(bytes));
+    DataFusionError::ResourcesExhausted(format!("out of query memory: could not reserve {size} for {operator}"))
+}
+
+impl fmt::Display for QueryPool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl MemoryPool for QueryPool {
+    fn name(&self) -> &str {
+        "query memory"
+    }
+
+    fn grow(&self, _: &MemoryReservation, bytes: usize) {
+        self.used.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn shrink(&self, _: &MemoryReservation, bytes: usize) {
+        self.used.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    fn try_grow(&self, reservation: &MemoryReservation, bytes: usize) -> Result<()> {
+        let size = reservation.size() + bytes;
+        let must_stay_free = if reservation.consumer().can_spill() { size } else { 0 };
+        let used = self.used.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let is_streaming = || STREAMING_OPERATORS.iter().any(|name| reservation.consumer().name().contains(name));
+        let is_guaranteed = || size <= working_bytes(self.limit) || (size <= STREAMING_BYTES && is_streaming());
+        if used + must_stay_free <= self.limit || is_guaranteed() {
+            return Ok(());
+        }
+        self.shrink(reservation, bytes);
+        Err(exhausted(reservation, size))
+    }
+
+    fn reserved(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
+    }
+
+    fn memory_limit(&self) -> MemoryLimit {
+        MemoryLimit::Finite(self.limit)
+    }
+}
+
+/// The memory of an operator that can spill.
+pub(super) struct Budget {
+    reservation: MemoryReservation,
+    limit: usize,
+}
+
+impl Budget {
+    pub fn new(operator: &str, pool: &Arc<dyn MemoryPool>) -> Self {
+        let limit = if let MemoryLimit::Finite(limit) = pool.memory_limit() { limit } else { usize::MAX };
+        Budget { reservation: MemoryConsumer::new(operator).with_can_spill(true).register(pool), limit }
+    }
+
+    /// Sets the reserved size. An error tells the operator to spill.
+    pub fn try_resize(&self, bytes: usize) -> Result<()> {
+        if bytes > MAX_OPERATOR_BYTES {
+            return Err(exhausted(&self.reservation, bytes));
+        }
+        self.reservation.try_resize(bytes)
+    }
+
+    pub fn try_grow(&self, bytes: usize) -> Result<()> {
+        self.try_resize(self.reserved() + bytes)
+    }
+
+    /// Sets the reserved size, whatever is free.
+    pub fn resize(&self, bytes: usize) {
+        self.reservation.resize(bytes);
+    }
+
+    pub fn reserved(&self) -> usize {
+        self.reservation.size()
+    }
+
+    /// Returns the size that is always granted.
+    pub fn working_bytes(&self) -> usize {
+        working_bytes(self.limit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn operator_leaves_as_much_as_it_takes() {
+        let pool: Arc<dyn MemoryPool> = Arc::new(QueryPool::new(64 << 20));
+        let [first, second, third] = ["first", "second", "third"].map(|name| Budget::new(name, &pool));
+        assert!(first.try_grow(32 << 20).is_ok() && first.try_grow(1).is_err());
+        assert!(second.try_grow(16 << 20).is_ok() && second.try_grow(1).is_err());
+        let rows = MemoryConsumer::new("rows").register(&pool);
+        assert!(rows.try_grow(16 << 20).is_ok() && rows.try_grow(1).is_err());
+        assert!(third.try_grow(WORKING_BYTES).is_ok() && third.try_grow(1).is_err());
+        drop((first, second, third, rows));
+        assert_eq!(pool.reserved(), 0);
+    }
+}

@@ -1,0 +1,184 @@
+//! An external merge sort.
+//!
+//! Rows are sorted in short runs. When memory is exhausted, the runs in memory are merged into one run on disk.
+//!
+//! Invariant: a merge reads a bounded number of runs from disk, so its memory does not depend on the input's size.
+
+use super::batches;
+use super::exec::{Operator, Output, Plan, Task};
+use super::pool::Budget;
+use super::spill::{self, Page, SpillFile};
+use atoll_macros::dyn_async;
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::compute::concat_batches;
+use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::arrow::row::{RowConverter, SortField};
+use datafusion::common::Result;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, UnboundedMemoryPool};
+use datafusion::physical_expr::LexOrdering;
+use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet};
+use datafusion::physical_plan::sorts::sort::SortExec;
+use datafusion::physical_plan::sorts::streaming_merge::StreamingMergeBuilder;
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use futures::{StreamExt, TryStreamExt, stream};
+use std::sync::Arc;
+
+/// Up to this limit, DataFusion keeps the first rows in a heap, which cannot spill.
+const MAX_HEAP_ROWS: usize = 10_000;
+/// The memory for sorting one row, besides its values.
+const ROW_OVERHEAD: usize = 32;
+/// The size of the rows that are sorted at once.
+const RUN_BYTES: usize = 8 << 20;
+const MAX_MERGED_RUNS: usize = 32;
+
+pub(super) struct Sort(LexOrdering);
+
+impl Sort {
+    pub fn of(plan: &Plan) -> Option<Sort> {
+        let sort = plan.downcast_ref::<SortExec>()?;
+        sort.fetch().is_none_or(|rows| rows > MAX_HEAP_ROWS).then(|| Sort(sort.expr().clone()))
+    }
+}
+
+#[dyn_async]
+impl Operator for Sort {
+    async fn run(&self, task: &Task, output: &mut Output) -> Result<()> {
+        let (mut input, mut sorter) = (task.start(0, task.partition)?, Sorter::new(task, self.0.clone()));
+        while let Some(batch) = input.try_next().await? {
+            sorter.push(batch).await?;
+            output.yield_if_due().await;
+        }
+        drop(input);
+        sorter.finish(task.inputs[0].schema().fields().len(), output).await
+    }
+}
+
+pub(super) struct Sorter {
+    task: Task,
+    order: LexOrdering,
+    schema: SchemaRef,
+    budget: Budget,
+    unsorted: Vec<RecordBatch>,
+    unsorted_bytes: usize,
+    /// Rows in a sorted batch. Wide rows reduce it.
+    batch_size: usize,
+    in_memory: Vec<batches::Stream>,
+    on_disk: Vec<Vec<Page>>,
+    file: Option<Arc<SpillFile>>,
+}
+
+impl Sorter {
+    pub fn new(task: &Task, order: LexOrdering) -> Self {
+        Sorter {
+            task: task.clone(),
+            order,
+            schema: Arc::new(Schema::empty()),
+            budget: task.budget("a sort"),
+            unsorted: Vec::new(),
+            unsorted_bytes: 0,
+            batch_size: task.batch_size(),
+            in_memory: Vec::new(),
+            on_disk: Vec::new(),
+            file: None,
+        }
+    }
+
+    pub async fn push(&mut self, batch: RecordBatch) -> Result<()> {
+        let bytes = batches::bytes(&batch) + batch.num_rows() * ROW_OVERHEAD;
+        // The inputs of a union can differ in which columns are nullable.
+        let batch = batches::unnamed(batch.columns().to_vec(), batch.num_rows())?;
+        self.schema = batch.schema();
+        self.unsorted.push(batch);
+        self.unsorted_bytes += bytes;
+        if self.budget.try_grow(bytes).is_err() {
+            self.sort_run()?;
+            let runs = std::mem::take(&mut self.in_memory);
+            self.write_run(runs).await?;
+            self.budget.resize(0);
+        } else if self.unsorted_bytes >= RUN_BYTES {
+            self.sort_run()?;
+        }
+        Ok(())
+    }
+
+    /// Sends the first `width` columns of the sorted rows.
+    pub async fn finish(mut self, width: usize, output: &mut Output) -> Result<()> {
+        self.sort_run()?;
+        while self.on_disk.len() > MAX_MERGED_RUNS {
+            let runs = self.on_disk.drain(..MAX_MERGED_RUNS).map(spill::read).collect();
+            self.file = None;
+            self.write_run(runs).await?;
+        }
+        let runs = self.on_disk.drain(..).map(spill::read).chain(self.in_memory.drain(..)).collect();
+        let mut sorted = self.merge(runs)?;
+        while let Some(batch) = sorted.try_next().await? {
+            output.send(batch.columns()[..width].to_vec(), batch.num_rows()).await?;
+        }
+        Ok(())
+    }
+
+    fn sort_run(&mut self) -> Result<()> {
+        if self.unsorted.is_empty() {
+            return Ok(());
+        }
+        let batch = concat_batches(&self.schema, &std::mem::take(&mut self.unsorted))?;
+        let bytes = std::mem::take(&mut self.unsorted_bytes);
+        self.batch_size = (RUN_BYTES / 4 * batch.num_rows() / bytes.max(1)).clamp(1, self.batch_size);
+        let positions = sorted_positions(&batch, &self.order)?;
+        let run: Vec<_> = positions.chunks(self.batch_size).map(|rows| batches::take(&batch, rows.to_vec())).collect();
+        self.in_memory.push(stream::iter(run).boxed());
+        Ok(())
+    }
+
+    async fn write_run(&mut self, runs: Vec<batches::Stream>) -> Result<()> {
+        let file = self.file.take().map_or_else(|| self.task.spill_file(), Ok)?;
+        let (mut sorted, mut pages) = (self.merge(runs)?, Vec::new());
+        while let Some(batch) = sorted.try_next().await? {
+            pages.extend(file.write(batch).await?);
+        }
+        self.on_disk.push(pages);
+        self.file = Some(file);
+        Ok(())
+    }
+
+    fn merge(&self, runs: Vec<batches::Stream>) -> Result<batches::Stream> {
+        if runs.len() <= 1 {
+            return Ok(stream::iter(runs).flatten().boxed());
+        }
+        // The batches in memory are already counted, and the pages are the operator's working memory.
+        let uncounted: Arc<dyn MemoryPool> = Arc::new(UnboundedMemoryPool::default());
+        let runs = runs.into_iter().map(|run| Box::pin(RecordBatchStreamAdapter::new(self.schema.clone(), run)) as _);
+        let merge = StreamingMergeBuilder::new()
+            .with_streams(runs.collect())
+            .with_schema(self.schema.clone())
+            .with_expressions(&self.order)
+            .with_metrics(BaselineMetrics::new(&ExecutionPlanMetricsSet::new(), 0))
+            .with_batch_size(self.batch_size)
+            .with_round_robin_tie_breaker(false)
+            .with_reservation(MemoryConsumer::new("a merge").register(&uncounted));
+        Ok(merge.build()?.boxed())
+    }
+}
+
+/// Sorts the rows by a prefix of their encoded keys, and reads the whole keys only to break ties.
+fn sorted_positions(batch: &RecordBatch, order: &LexOrdering) -> Result<Vec<u32>> {
+    let (mut fields, mut columns) = (Vec::new(), Vec::new());
+    for key in order.iter() {
+        let values = key.evaluate_to_sort_column(batch)?.values;
+        fields.push(SortField::new_with_options(values.data_type().clone(), key.options));
+        columns.push(values);
+    }
+    let keys = RowConverter::new(fields)?.convert_columns(&columns)?;
+    let entry = |row: usize| {
+        let (key, mut prefix) = (keys.row(row).data(), [0; 16]);
+        let length = key.len().min(12);
+        prefix[..length].copy_from_slice(&key[..length]);
+        u128::from_be_bytes(prefix) | row as u128
+    };
+    let mut entries: Vec<u128> = (0..batch.num_rows()).map(entry).collect();
+    entries.sort_unstable();
+    for ties in entries.chunk_by_mut(|a, b| a >> 32 == b >> 32) {
+        ties.sort_by_key(|entry| keys.row(*entry as u32 as usize));
+    }
+    Ok(entries.into_iter().map(|entry| entry as u32).collect())
+}

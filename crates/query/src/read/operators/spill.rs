@@ -1,0 +1,166 @@
+//! Temporary files of record batches, and the division of rows into buckets by the hash of their keys.
+//!
+//! Invariant: a file has no name, so its space is freed when its last page is dropped or the process dies. File I/O
+//! runs on the blocking threads.
+
+use super::batches;
+use crate::read::external;
+use atoll_model::{Error, ErrorKind};
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::compute::concat_batches;
+use datafusion::arrow::ipc::reader::StreamReader;
+use datafusion::arrow::ipc::writer::StreamWriter;
+use datafusion::common::{DataFusionError, Result, internal_datafusion_err};
+use datafusion::execution::disk_manager::DiskManager;
+use datafusion::execution::spill_file;
+use datafusion::physical_expr::PhysicalExprRef;
+use datafusion::physical_plan::metrics::Count;
+use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+/// The usual limits of a page. A merge holds one page of each run in memory.
+const PAGE_BYTES: usize = 128 << 10;
+const PAGE_ROWS: usize = 8192;
+const BUCKET_BITS: u32 = 6;
+const BUCKETS: usize = 1 << BUCKET_BITS;
+
+/// Runs work that blocks or computes for long.
+pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| DataFusionError::ExecutionJoin(Box::new(error)))?
+}
+
+pub(super) struct SpillFile {
+    reader: File,
+    /// The writer, and the length of the file.
+    writer: Mutex<(Box<dyn spill_file::SpillWriter>, u64)>,
+    spilled_bytes: Count,
+    /// Counts the file toward the limit on spill space.
+    _space: Arc<dyn spill_file::SpillFile>,
+}
+
+/// A batch in a file.
+#[derive(Clone)]
+pub(super) struct Page {
+    file: Arc<SpillFile>,
+    offset: u64,
+    pub bytes: usize,
+    pub rows: usize,
+}
+
+impl SpillFile {
+    pub fn create(disk: &Arc<DiskManager>, spilled_bytes: Count) -> Result<Arc<Self>> {
+        let space = disk.create_tmp_file("spilling")?;
+        let path = space.path().ok_or_else(|| internal_datafusion_err!("a spill file has no path"))?;
+        let (reader, writer) = (File::open(path)?, space.open_writer()?);
+        fs::remove_file(path)?;
+        Ok(Arc::new(SpillFile { reader, writer: Mutex::new((writer, 0)), spilled_bytes, _space: space }))
+    }
+
+    pub async fn write(self: &Arc<Self>, batch: RecordBatch) -> Result<Vec<Page>> {
+        let file = self.clone();
+        blocking(move || file.append(&batch)).await
+    }
+
+    fn append(self: &Arc<Self>, batch: &RecordBatch) -> Result<Vec<Page>> {
+        let page_rows = (PAGE_BYTES * batch.num_rows() / batches::bytes(batch).max(1)).clamp(1, PAGE_ROWS);
+        let (mut pages, mut writer) = (Vec::new(), self.writer.lock());
+        for rows in batches::ranges(batch.num_rows(), page_rows) {
+            let mut encoder = StreamWriter::try_new(Vec::new(), batch.schema_ref())?;
+            encoder.write(&batch.slice(rows.start, rows.len()))?;
+            let bytes = encoder.into_inner()?;
+            writer.0.write_all(&bytes).map_err(write_error)?;
+            pages.push(Page { file: self.clone(), offset: writer.1, bytes: bytes.len(), rows: rows.len() });
+            writer.1 += bytes.len() as u64;
+            self.spilled_bytes.add(bytes.len());
+            crate::metrics::record_spill(bytes.len());
+        }
+        Ok(pages)
+    }
+}
+
+fn write_error(error: std::io::Error) -> DataFusionError {
+    // DataFusion's writer wraps the errors of the file. Its only own error is the limit.
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<DataFusionError>());
+    external(match cause {
+        Some(DataFusionError::IoError(cause)) => {
+            let kind =
+                if cause.kind() == std::io::ErrorKind::StorageFull { ErrorKind::DiskFull } else { ErrorKind::Io };
+            Error::new(kind, format!("could not write to spill file: {cause}"))
+        }
+        _ => Error::new(ErrorKind::DiskFull, "spill files exceed the limit on their total size")
+            .hint("Increase limits.spill_size or limits.memory."),
+    })
+}
+
+impl Page {
+    /// Reads the batch, and blocks meanwhile.
+    pub fn load(&self) -> Result<RecordBatch> {
+        let mut bytes = vec![0; self.bytes];
+        self.file.reader.read_exact_at(&mut bytes, self.offset)?;
+        let batch = StreamReader::try_new(bytes.as_slice(), None)?.next().transpose()?;
+        batch.ok_or_else(|| internal_datafusion_err!("a page of a spill file is empty"))
+    }
+}
+
+/// Returns one batch for each page. Small pages are read together.
+pub(super) fn read(pages: Vec<Page>) -> batches::Stream {
+    let largest = pages.iter().map(|page| page.bytes).max().unwrap_or(PAGE_BYTES);
+    let load = |pages: Vec<Page>| blocking(move || Ok(stream::iter(pages.iter().map(Page::load).collect::<Vec<_>>())));
+    stream::iter(pages).chunks((PAGE_BYTES / largest).max(1)).then(load).try_flatten().boxed()
+}
+
+/// Writes rows to buckets, so that rows with equal keys are in the same bucket and keep their order.
+pub(super) struct BucketWriter {
+    file: Arc<SpillFile>,
+    keys: Vec<PhysicalExprRef>,
+    seed: u64,
+    capacity: usize,
+    pending: Vec<RecordBatch>,
+    pending_bytes: usize,
+    buckets: Vec<Vec<Page>>,
+}
+
+impl BucketWriter {
+    /// Creates a writer that buffers `capacity` bytes. `level` is how often the rows have been divided before.
+    pub fn new(file: Arc<SpillFile>, keys: Vec<PhysicalExprRef>, level: u64, capacity: usize) -> Self {
+        let buckets = vec![Vec::new(); BUCKETS];
+        BucketWriter { file, keys, seed: level + 1, capacity, pending: Vec::new(), pending_bytes: 0, buckets }
+    }
+
+    pub async fn push(&mut self, batch: RecordBatch) -> Result<()> {
+        self.pending_bytes += batches::bytes(&batch) + batch.num_rows() * size_of::<u64>();
+        self.pending.push(batch);
+        if self.pending_bytes >= self.capacity { self.flush().await } else { Ok(()) }
+    }
+
+    /// Returns the pages of each bucket.
+    pub async fn finish(mut self) -> Result<Vec<Vec<Page>>> {
+        self.flush().await?;
+        Ok(self.buckets)
+    }
+
+    async fn flush(&mut self) -> Result<()> {
+        let Some(schema) = self.pending.first().map(RecordBatch::schema) else { return Ok(()) };
+        let batch = concat_batches(&schema, &std::mem::take(&mut self.pending))?;
+        let (file, keys, seed) = (self.file.clone(), batches::keys(&self.keys, &batch)?, self.seed);
+        let written: Vec<Vec<Page>> = blocking(move || {
+            let mut buckets = vec![Vec::new(); BUCKETS];
+            for (row, hash) in (0_u32..).zip(batches::hashes(&keys, batch.num_rows(), seed)?) {
+                buckets[batches::scatter(hash, BUCKET_BITS)].push(row);
+            }
+            let write = |rows: Vec<u32>| match rows.len() {
+                0 => Ok(Vec::new()),
+                _ => file.append(&batches::take(&batch, rows)?),
+            };
+            buckets.into_iter().map(write).collect()
+        })
+        .await?;
+        self.buckets.iter_mut().zip(written).for_each(|(bucket, pages)| bucket.extend(pages));
+        self.pending_bytes = 0;
+        Ok(())
+    }
+}

@@ -1,0 +1,160 @@
+//! Reads one partition of a scan.
+//!
+//! Invariant: the partitions of a fragment agree on whether its rows are looked up. If they are, the first partition
+//! returns all of them.
+
+use super::conditions::ConditionBuilder;
+use super::{FragmentScanExec, Partition, ScanReader, with_canonical_nan};
+use crate::read::error::external;
+use crate::read::lookup;
+use atoll_model::IndexId;
+use atoll_ports::session::BatchStream;
+use atoll_ports::site::{KeyRange, ScanFilter, ScanRequest};
+use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
+use datafusion::arrow::compute::concat_batches;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::common::Result;
+use datafusion::execution::SendableRecordBatchStream;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::metrics::{Count, MetricBuilder, Time};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use futures::future::poll_fn;
+use futures::stream::{BoxStream, Fuse};
+use futures::{StreamExt, TryStreamExt, stream};
+use std::time::{Duration, Instant};
+
+/// Filtered batches are combined until they reach one of these sizes, because each batch has a cost in every operator.
+/// The number of rows starts at 1 and doubles, so that a LIMIT gets its first rows early.
+const MIN_BATCH_ROWS: usize = 1024;
+const MIN_BATCH_BYTES: usize = 1 << 20;
+/// How long a scan runs before it yields, so that it can be cancelled even if it rejects all rows.
+const YIELD_INTERVAL: Duration = Duration::from_millis(20);
+
+type Batches = BoxStream<'static, Result<RecordBatch>>;
+
+pub(super) fn start(scan: &FragmentScanExec, partition: usize) -> Result<SendableRecordBatchStream> {
+    let input = if scan.filters.is_empty() {
+        scan_ranges(scan, &scan.partitions[partition], &ScanFilter(scan.conditions.clone()))?
+    } else {
+        // Start the scan on the first poll, when the join has already read its build side.
+        stream::once(with_dynamic_filters(scan.clone(), partition)).try_flatten().boxed()
+    };
+    let part = scan.partitions[partition].part;
+    let output = Output {
+        input: input.fuse(),
+        schema: scan.schema(),
+        min_rows: 1,
+        yielded_at: Instant::now(),
+        remaining: scan.limit.unwrap_or(usize::MAX),
+        rows: MetricBuilder::new(&scan.metrics).counter("shipped_rows", part),
+        bytes: MetricBuilder::new(&scan.metrics).counter("shipped_bytes", part),
+        time: MetricBuilder::new(&scan.metrics).elapsed_compute(part),
+    };
+    Ok(Box::pin(RecordBatchStreamAdapter::new(scan.schema(), stream::try_unfold(output, Output::next))))
+}
+
+fn request(scan: &FragmentScanExec, index: Option<IndexId>, range: KeyRange, limit: Option<usize>) -> ScanRequest {
+    let batch_size = limit.map_or(scan.batch_size, |limit| limit.clamp(1, scan.batch_size));
+    ScanRequest { columns: scan.columns.clone(), index, range, reverse: false, limit, batch_size }
+}
+
+fn open(
+    scan: &FragmentScanExec,
+    part: usize,
+    request: ScanRequest,
+    filter: ScanFilter,
+) -> atoll_model::Result<BatchStream> {
+    match &scan.reader {
+        ScanReader::Transaction(txn) => txn.scan_filtered(&scan.parts[part].fragment, request, filter),
+        ScanReader::Branch(branch, replicas) => branch.scan_filtered(&replicas[part], request, filter),
+    }
+}
+
+/// Scans a partition using the planned access path.
+fn scan_ranges(scan: &FragmentScanExec, partition: &Partition, filter: &ScanFilter) -> Result<Batches> {
+    let ranges = partition.range.as_ref().map_or(scan.access.ranges.as_slice(), std::slice::from_ref);
+    let requests = ranges.iter().map(|range| request(scan, scan.access.index, range.clone(), scan.limit));
+    let streams = requests.map(|request| open(scan, partition.part, request, filter.clone()).map_err(external));
+    Ok(stream::iter(streams.collect::<Result<Vec<_>>>()?).flatten().map_err(external).boxed())
+}
+
+/// Looks up the rows that the dynamic filters select if there are few. Otherwise scans with those filters.
+async fn with_dynamic_filters(scan: FragmentScanExec, index: usize) -> Result<Batches> {
+    let builder = ConditionBuilder { table: scan.table(), columns: &scan.columns };
+    let Some(dynamic) = builder.dynamic(&scan.filters)? else { return Ok(stream::empty().boxed()) };
+    // The filters of joins come first, because they cost less than most predicates that need decoded values.
+    let filter = ScanFilter([dynamic, scan.conditions.clone()].concat());
+    let partition = &scan.partitions[index];
+    let lookup = || look_up(&scan, partition.part, &filter);
+    let found = match partition.range {
+        Some(_) => scan.lookups[partition.part].get_or_try_init(lookup).await?.clone(),
+        None => lookup().await?,
+    };
+    match found {
+        None => scan_ranges(&scan, partition, &filter),
+        Some(_) if index > 0 && scan.partitions[index - 1].part == partition.part => Ok(stream::empty().boxed()),
+        Some(batches) => Ok(stream::iter(batches.into_iter().map(Ok)).boxed()),
+    }
+}
+
+/// Returns the rows of a whole fragment that pass the filter, or `None` if a scan is cheaper.
+async fn look_up(scan: &FragmentScanExec, part: usize, filter: &ScanFilter) -> Result<Option<Vec<RecordBatch>>> {
+    let (table, cost) = (scan.table(), scan.parts[part].scan_cost(scan.columns.len()));
+    let access = lookup::choose_access_path(table, &scan.columns, &scan.domains, &scan.access, &scan.filters, cost);
+    let Some(access) = access else { return Ok(None) };
+    // The filter is applied afterwards, because rejected rows also count toward the cost.
+    let fetch = |range, limit| {
+        let request = request(scan, access.index, range, Some(limit));
+        open(scan, part, ScanRequest { columns: filter.input_columns(&scan.columns), ..request }, ScanFilter::default())
+    };
+    let batches = lookup::fetch(access.ranges.clone(), fetch, cost, scan.properties.output_ordering()).await?;
+    let Some(batches) = batches else { return Ok(None) };
+    scan.lookup_path.get_or_init(|| access);
+    batches.into_iter().map(|batch| filter.apply(batch, &scan.columns).map(Some).map_err(external)).collect()
+}
+
+/// Gives a site's batches the plan's schema and a useful size, and counts them.
+struct Output {
+    input: Fuse<Batches>,
+    schema: SchemaRef,
+    min_rows: usize,
+    yielded_at: Instant,
+    remaining: usize,
+    rows: Count,
+    bytes: Count,
+    time: Time,
+}
+
+impl Output {
+    async fn next(mut self) -> Result<Option<(RecordBatch, Self)>> {
+        let (mut pending, mut rows, mut bytes) = (vec![], 0, 0);
+        while rows < self.min_rows.min(self.remaining) && bytes < MIN_BATCH_BYTES {
+            if self.yielded_at.elapsed() > YIELD_INTERVAL {
+                tokio::task::yield_now().await;
+                self.yielded_at = Instant::now();
+            }
+            let next = poll_fn(|cx| {
+                let _timer = self.time.timer();
+                self.input.poll_next_unpin(cx)
+            });
+            let Some(batch) = next.await.transpose()? else { break };
+            if batch.num_rows() > 0 {
+                (rows, bytes) = (rows + batch.num_rows(), bytes + batch.get_array_memory_size());
+                let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+                let columns = batch.columns().iter().map(with_canonical_nan).collect();
+                pending.push(RecordBatch::try_new_with_options(self.schema.clone(), columns, &options)?);
+            }
+        }
+        let batch = match pending.len() {
+            0 => return Ok(None),
+            1 => pending.remove(0),
+            _ => concat_batches(&self.schema, &pending)?,
+        };
+        let batch = if rows > self.remaining { batch.slice(0, self.remaining) } else { batch };
+        self.remaining -= batch.num_rows();
+        self.min_rows = (2 * self.min_rows).min(MIN_BATCH_ROWS);
+        self.rows.add(batch.num_rows());
+        self.bytes.add(bytes);
+        Ok(Some((batch, self)))
+    }
+}

@@ -1,0 +1,90 @@
+//! ANALYZE and VACUUM. VACUUM itself does nothing, because the store collects old versions continuously.
+//!
+//! Invariant: ANALYZE reads only committed rows and locks no table, so it can run in any transaction. A table that
+//! cannot be analyzed causes a warning, not an error.
+
+use crate::ddl;
+use crate::shared::EngineShared;
+use crate::statement::SessionState;
+use atoll_model::{Catalog, NamedObject, RelationId, Result, Securable};
+use atoll_query::access::Identity;
+use atoll_query::system::Relations;
+use atoll_sql::syntax::tree::{Maintenance, OptionValue};
+use std::sync::Arc;
+
+/// The state of the session that runs the statement.
+pub(crate) struct Analyzer<'a> {
+    pub(crate) shared: &'a EngineShared,
+    pub(crate) session: &'a SessionState,
+    pub(crate) identity: &'a Identity,
+    pub(crate) catalog: Arc<Catalog>,
+}
+
+impl Analyzer<'_> {
+    pub(crate) async fn vacuum(self, arguments: &Maintenance) -> Result<()> {
+        if is_on(arguments, "analyze") { self.analyze(arguments).await } else { self.tables(arguments).map(drop) }
+    }
+
+    pub(crate) async fn analyze(self, arguments: &Maintenance) -> Result<()> {
+        let sites = self.shared.cluster.sites();
+        for id in self.tables(arguments)? {
+            let committed = self.shared.cluster.catalog();
+            let Some(table) = committed.tables.get(&id) else { continue };
+            let name = &table.name;
+            if !self.may_analyze(id) {
+                self.session.notice(
+                    "WARNING",
+                    "01000",
+                    format!("permission denied to analyze \"{name}\", skipping it"),
+                );
+                continue;
+            }
+            if is_on(arguments, "verbose") {
+                self.session.notice("INFO", "00000", format!("analyzing \"{name}\""));
+            }
+            if let Err(error) = sites.analyze(table).await {
+                self.session.notice("WARNING", "01000", format!("could not analyze \"{name}\": {}", error.message()));
+            }
+        }
+        Ok(())
+    }
+
+    fn may_analyze(&self, table: RelationId) -> bool {
+        let (catalog, role) = (&self.catalog, &*self.identity.current_user);
+        let owners = [catalog.owner_of(table), catalog.owner(Securable::Database(self.identity.database))];
+        catalog.is_administrator(role) || owners.iter().any(|owner| catalog.has_privileges_of_role(role, owner))
+    }
+
+    /// Returns the named tables, or else the permanent tables of the database that the role may analyze.
+    fn tables(&self, arguments: &Maintenance) -> Result<Vec<RelationId>> {
+        let catalog = &self.catalog;
+        if arguments.tables.is_empty() {
+            let is_included =
+                |schema| catalog.database_of(schema) == self.identity.database && !catalog.is_temporary(schema);
+            let tables = catalog.tables.values().filter(|table| is_included(table.name.schema()));
+            return Ok(tables.map(|table| table.id).filter(|id| self.may_analyze(*id)).collect());
+        }
+        let definitions = self.shared.definitions(catalog);
+        let binder = ddl::Binder::new(&definitions, self.identity, "");
+        let mut tables = vec![];
+        for (name, _) in &arguments.tables {
+            let schema = name.qualifiers.last().map_or("pg_catalog", |schema| schema.as_str());
+            if definitions.system_oid(schema, &name.name).is_none() {
+                let name = binder.relation_name(name)?;
+                let object = catalog.names.get(&name).ok_or_else(|| ddl::undefined_table(&name))?;
+                if let NamedObject::Table(id) | NamedObject::Fragment(id) = object {
+                    tables.push(*id);
+                }
+            }
+        }
+        Ok(tables)
+    }
+}
+
+fn is_on(arguments: &Maintenance, name: &str) -> bool {
+    arguments.options.iter().rfind(|option| option.name == name).is_some_and(|option| match &option.value {
+        Some(OptionValue::String(text)) => !matches!(text.to_ascii_lowercase().as_str(), "false" | "off"),
+        Some(OptionValue::Integer(number)) => *number != 0,
+        _ => true,
+    })
+}

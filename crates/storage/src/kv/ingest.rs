@@ -1,0 +1,185 @@
+//! Writes the SSTables of a bulk load on threads of their own, so that the committer stays available.
+//!
+//! Invariant: the SSTables join their trees only during [`Ingestion::install`], which the committer calls. The LSM
+//! engine deletes those that never do when it next opens.
+
+use super::commit::stamped;
+use super::writes::SiteWriteSet;
+use fjall::{AbstractTree as _, AnyTree, Database, Keyspace, Slice};
+use parking_lot::Mutex;
+use std::io;
+use std::ops::Bound;
+use std::panic::resume_unwind;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+/// The maximum number of threads for one load.
+const MAX_THREADS: usize = 4;
+
+/// The minimum number of [samples](super::load::BulkLoadBuffer::samples) for which a key range gets its own SSTables.
+const MIN_RANGE_SAMPLES: usize = 32;
+
+/// The number of level-0 runs above which a load waits for compaction. It is below the committer's limit, so that loads
+/// do not make other commits wait.
+const MAX_L0_RUNS: usize = 10;
+
+/// Returns true if a tree has more than `runs` overlapping runs in level 0, so that the caller must wait and call again.
+///
+/// If no compaction is in progress then, this runs one. The LSM engine starts one only after a flush or an ingestion,
+/// and may choose a deeper level, so a writer that only waited could wait forever.
+pub(crate) fn relieve_level_0(db: &Database, keyspace: &Keyspace, runs: usize) -> fjall::Result<bool> {
+    let is_crowded = keyspace.tree.l0_run_count() > runs;
+    if is_crowded && !matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting()) {
+        let watermark = db.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+        keyspace.tree.compact(keyspace.config.compaction_strategy.clone(), watermark)?;
+    }
+    Ok(is_crowded)
+}
+
+/// The keys of one site that one thread writes.
+struct KeyRange {
+    part: usize,
+    from: Option<Slice>,
+    before: Option<Slice>,
+}
+
+/// The state that the threads of a load share.
+struct Job {
+    stamp: u64,
+    parts: Vec<SiteWriteSet>,
+    ranges: OnceLock<Vec<KeyRange>>,
+    next_range: AtomicUsize,
+    /// Set to true to install the SSTables, and to false to abandon them.
+    decision: OnceLock<bool>,
+}
+
+impl Job {
+    fn divide(&self, threads: usize) -> Vec<KeyRange> {
+        let mut ranges = Vec::new();
+        for (part, writes) in self.parts.iter().enumerate() {
+            let samples = writes.bulk_load.samples();
+            let count = threads.div_ceil(self.parts.len()).min(samples.len() / MIN_RANGE_SAMPLES).max(1);
+            let boundary = |nth| (1..count).contains(&nth).then(|| Slice::new(samples[nth * samples.len() / count]));
+            ranges.extend((0..count).map(|nth| KeyRange { part, from: boundary(nth), before: boundary(nth + 1) }));
+        }
+        ranges
+    }
+
+    /// Writes key ranges until none is left, drops `writing`, and waits for the decision.
+    fn run(&self, db: &Database, threads: usize, writing: Arc<()>) -> fjall::Result<()> {
+        let ranges = self.ranges.get_or_init(|| self.divide(threads));
+        let (mut writers, mut scratch) = (Vec::new(), Vec::new());
+        while let Some(range) = ranges.get(self.next_range.fetch_add(1, Ordering::Relaxed)) {
+            let SiteWriteSet { space, map, bulk_load, .. } = &self.parts[range.part];
+            let lower = range.from.as_deref().map_or(Bound::Unbounded, Bound::Included);
+            let upper = range.before.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            let mut writer = space.keyspace.start_ingestion()?;
+            for entry in bulk_load.range(map.clone(), lower, upper, false) {
+                if self.decision.get() == Some(&false) {
+                    return Ok(());
+                }
+                // The keys have no committed version, so a delete only cancels the transaction's own insert.
+                if let (key, Some(payload)) = entry? {
+                    writer.write(key, stamped(self.stamp, &payload, &mut scratch))?;
+                }
+            }
+            writers.push(writer);
+            while self.decision.get().is_none() && relieve_level_0(db, &space.keyspace, MAX_L0_RUNS)? {
+                thread::sleep(Duration::from_millis(10));
+            }
+        }
+        drop(writing);
+        if *self.decision.wait() { writers.into_iter().try_for_each(|writer| writer.finish()) } else { Ok(()) }
+    }
+}
+
+/// The SSTables of one transaction. Dropping it abandons them unless they have been installed.
+pub(crate) struct Ingestion {
+    job: Arc<Job>,
+    writers: Weak<()>,
+    threads: Mutex<Vec<io::Result<JoinHandle<fjall::Result<()>>>>>,
+}
+
+impl Ingestion {
+    /// Starts to write all entries of `parts`, with `stamp` as their timestamp.
+    pub(crate) fn start(db: &Database, stamp: u64, parts: Vec<SiteWriteSet>) -> Ingestion {
+        let (ranges, next_range, decision) = Default::default();
+        let (job, writing) = (Arc::new(Job { stamp, parts, ranges, next_range, decision }), Arc::new(()));
+        let count = thread::available_parallelism().map_or(1, usize::from).clamp(2, MAX_THREADS);
+        let spawn = |_| {
+            let (db, job, writing) = (db.clone(), job.clone(), writing.clone());
+            thread::Builder::new().name("atoll-ingest".into()).spawn(move || job.run(&db, count, writing))
+        };
+        let threads = Mutex::new((0..count).map(spawn).collect());
+        Ingestion { job, writers: Arc::downgrade(&writing), threads }
+    }
+
+    pub(crate) fn stamp(&self) -> u64 {
+        self.job.stamp
+    }
+
+    pub(crate) fn parts(&self) -> &[SiteWriteSet] {
+        &self.job.parts
+    }
+
+    /// Returns a handle whose strong count is the number of threads that have neither finished writing nor failed.
+    pub(crate) fn writers(&self) -> Weak<()> {
+        self.writers.clone()
+    }
+
+    /// Waits for the SSTables, syncs them and adds them to their trees. After an error, some may have been added.
+    pub(crate) fn install(&self) -> fjall::Result<()> {
+        self.job.decision.get_or_init(|| true);
+        let mut result = Ok(());
+        for thread in self.threads.lock().drain(..) {
+            result = result.and(match thread {
+                // Propagate a panic so that it is handled like one in the committer.
+                Ok(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
+                Err(error) => Err(error.into()),
+            });
+        }
+        result
+    }
+}
+
+impl Drop for Ingestion {
+    fn drop(&mut self) {
+        if self.job.decision.set(false).is_ok() {
+            tracing::warn!("the files of a load that did not commit remain on disk until the next start");
+        }
+        // The threads keep the LSM engine open.
+        self.threads.get_mut().drain(..).flatten().for_each(|thread| drop(thread.join()));
+        // Deleting large spill files takes too long for the committer. If no thread can be started, it happens here.
+        let parts = Arc::get_mut(&mut self.job).into_iter().flat_map(|job| job.parts.drain(..));
+        let buffers: Vec<_> = parts.map(|part| part.bulk_load).collect();
+        drop(thread::Builder::new().name("atoll-ingest".into()).spawn(move || drop(buffers)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use fjall::{KeyspaceCreateOptions, Readable as _};
+
+    #[test]
+    fn crowded_level_0_is_compacted_without_the_engines_workers() -> fjall::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let db = Database::builder(dir.path()).worker_threads_unchecked(0).open()?;
+        let (keyspace, mut snapshots) = (db.keyspace("main", KeyspaceCreateOptions::default)?, Vec::new());
+        for run in 0..=MAX_L0_RUNS {
+            assert!(!relieve_level_0(&db, &keyspace, MAX_L0_RUNS)?);
+            let mut writer = keyspace.start_ingestion()?;
+            writer.write("key", Slice::new(&run.to_le_bytes()))?;
+            writer.finish()?;
+            snapshots.push(db.snapshot());
+        }
+        assert!(relieve_level_0(&db, &keyspace, MAX_L0_RUNS)?);
+        assert_eq!(keyspace.tree.l0_run_count(), 0);
+        for (run, snapshot) in snapshots.iter().enumerate() {
+            assert_eq!(snapshot.get(&keyspace, "key")?, Some(Slice::new(&run.to_le_bytes())));
+        }
+        Ok(())
+    }
+}

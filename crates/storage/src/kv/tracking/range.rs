@@ -1,0 +1,113 @@
+//! A tracked key range and its log, which maps each written key to the timestamp of its latest write.
+//!
+//! Invariant: a log answers only for snapshots whose writes it has all seen. It may list additional keys.
+
+use crate::kv::store::Space;
+use fjall::Slice;
+use parking_lot::RwLock;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// The approximate memory of a log entry apart from its key, in bytes.
+const ENTRY_BYTES: usize = 40;
+
+/// The keys from `lower`, inclusive, to `upper`, exclusive.
+#[derive(Clone, Debug)]
+pub(crate) struct KeySpan {
+    pub(crate) lower: Slice,
+    pub(crate) upper: Slice,
+}
+
+impl KeySpan {
+    pub(crate) fn new(lower: &Slice, upper: &Slice) -> KeySpan {
+        KeySpan { lower: lower.clone(), upper: upper.clone() }
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        *self.lower <= *key && *key < *self.upper
+    }
+
+    pub(crate) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
+        (Bound::Included(&*self.lower), Bound::Excluded(&*self.upper))
+    }
+}
+
+#[derive(Default)]
+struct Log {
+    keys: BTreeMap<Slice, u64>,
+    /// The timestamp of the latest write.
+    latest: u64,
+    /// The memory that is charged to the tracker.
+    bytes: usize,
+    /// Once the range is no longer tracked, the newest snapshot for which the log is complete.
+    closed_at: Option<u64>,
+}
+
+/// A key range whose writes are logged.
+pub(crate) struct TrackedRange {
+    /// A number that no other range of the store has ever had.
+    pub(crate) id: u64,
+    pub(crate) space: Arc<Space>,
+    log: RwLock<Log>,
+}
+
+impl TrackedRange {
+    pub(crate) fn new(id: u64, space: Arc<Space>) -> Arc<TrackedRange> {
+        Arc::new(TrackedRange { id, space, log: RwLock::default() })
+    }
+
+    /// Returns true if writes are still being logged.
+    pub(crate) fn is_open(&self) -> bool {
+        self.log.read().closed_at.is_none()
+    }
+
+    /// Returns the number of keys in the log.
+    pub(crate) fn changed_keys(&self) -> usize {
+        self.log.read().keys.len()
+    }
+
+    /// Returns the keys of `span` that were written after `since`, in order. Returns `None` if the log may lack writes
+    /// that `snapshot` shows.
+    pub(crate) fn written_after(&self, span: &KeySpan, since: u64, snapshot: u64) -> Option<Vec<Slice>> {
+        let log = self.log.read();
+        if log.closed_at.is_some_and(|closed_at| closed_at < snapshot) {
+            return None;
+        }
+        if log.latest <= since {
+            return Some(Vec::new());
+        }
+        let entries = log.keys.range::<Slice, _>(&span.lower..&span.upper);
+        Some(entries.filter(|(_, written)| **written > since).map(|(key, _)| key.clone()).collect())
+    }
+
+    /// Logs a write and charges its memory to `free_bytes`. Returns false if the log is closed or exceeds a limit.
+    pub(super) fn log(&self, key: &[u8], timestamp: u64, max_keys: usize, free_bytes: &mut usize) -> bool {
+        let mut log = self.log.write();
+        let bytes = ENTRY_BYTES + key.len();
+        if log.closed_at.is_some() || bytes > *free_bytes {
+            return false;
+        }
+        log.latest = timestamp;
+        if log.keys.insert(Slice::new(key), timestamp).is_none() {
+            log.bytes += bytes;
+            *free_bytes -= bytes;
+        }
+        log.keys.len() <= max_keys
+    }
+
+    /// Forgets the keys from `upper` on, and returns the memory that was charged for them.
+    pub(super) fn truncate(&self, upper: &Slice) -> usize {
+        let mut log = self.log.write();
+        let bytes: usize = log.keys.split_off(upper).keys().map(|key| ENTRY_BYTES + key.len()).sum();
+        log.bytes -= bytes;
+        bytes
+    }
+
+    /// Ends the log, which is complete through the given timestamp. Returns the memory that was charged for it.
+    pub(super) fn close(&self, complete_through: u64) -> usize {
+        let mut log = self.log.write();
+        log.closed_at = Some(complete_through);
+        std::mem::take(&mut log.bytes)
+    }
+}

@@ -1,0 +1,160 @@
+//! The segments of each replica, and the state that scans share with the builder.
+//!
+//! Invariant: a replica's segments are disjoint and in key order. The keys between them are read from rows.
+
+use super::patch::PatchCache;
+use super::replica::ReplicaKey;
+use super::schedule::Scheduler;
+use super::segment::{Descriptor, TrackedSegment};
+use crate::columns::{ColumnCache, Segment};
+use crate::kv::{KeySpan, SegmentOptions, Store, TrackedRange, Tracker};
+use atoll_model::{Error, ErrorKind, Result};
+use parking_lot::RwLock;
+use std::collections::{HashMap, HashSet};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Patches get this fraction of the cache (1/4), and encoded blocks the rest.
+const PATCH_CACHE_DIVISOR: u64 = 4;
+
+/// A key span, with the segment that contains it, if any.
+pub(super) struct Piece {
+    pub(super) span: KeySpan,
+    pub(super) segment: Option<Arc<TrackedSegment>>,
+}
+
+/// The source of [`SegmentCounters`](super::SegmentCounters).
+#[derive(Default)]
+pub(super) struct Counters {
+    pub(super) built: AtomicU64,
+    pub(super) build_failures: AtomicU64,
+    pub(super) damaged: AtomicU64,
+    pub(super) rows_from_segments: AtomicU64,
+    pub(super) rows_from_store: AtomicU64,
+}
+
+pub(super) struct Directory {
+    replicas: RwLock<HashMap<ReplicaKey, Vec<Arc<TrackedSegment>>>>,
+    pub(super) path: PathBuf,
+    pub(super) options: SegmentOptions,
+    pub(super) tracker: Arc<Tracker>,
+    pub(super) scheduler: Arc<Scheduler>,
+    pub(super) blocks: Arc<ColumnCache>,
+    pub(super) patches: PatchCache,
+    pub(super) counters: Counters,
+}
+
+impl Directory {
+    /// Opens the segments whose ranges the store has restored, unless `cache_bytes` is 0, and removes all other files.
+    pub(super) fn open(store: &Store, cache_bytes: u64) -> Directory {
+        let (options, patch_bytes) = (store.options().segments, cache_bytes / PATCH_CACHE_DIVISOR);
+        let directory = Directory {
+            replicas: RwLock::default(),
+            path: store.dir().join("segments"),
+            options,
+            tracker: store.tracker().clone(),
+            scheduler: Arc::new(Scheduler::new(options)),
+            blocks: ColumnCache::new(cache_bytes - patch_bytes),
+            patches: PatchCache::new(patch_bytes),
+            counters: Counters::default(),
+        };
+        for (range, descriptor) in directory.tracker.installed() {
+            if cache_bytes == 0 {
+                directory.tracker.abandon(&range);
+            } else if let Err(error) = directory.restore(&range, &descriptor) {
+                directory.discard_damaged(&range, &error);
+            }
+        }
+        let in_use: HashSet<PathBuf> = directory.all().iter().map(|segment| segment.file.path().to_owned()).collect();
+        let files = fs::read_dir(&directory.path).into_iter().flatten().flatten().map(|entry| entry.path());
+        for path in files.filter(|path| !in_use.contains(path)) {
+            if let Err(error) = fs::remove_file(&path) {
+                tracing::warn!(%error, file = %path.display(), "could not remove an unused column segment");
+            }
+        }
+        let scheduler = directory.scheduler.clone();
+        directory.tracker.on_abandon(move || scheduler.request_sweep());
+        directory
+    }
+
+    fn restore(&self, range: &Arc<TrackedRange>, descriptor: &[u8]) -> Result<()> {
+        let descriptor: Descriptor = postcard::from_bytes(descriptor)
+            .map_err(|error| Error::new(ErrorKind::DataCorrupted, format!("invalid segment descriptor: {error}")))?;
+        let file = Segment::open(self.file_path(range), descriptor.checksum, &self.blocks)?;
+        self.insert(TrackedSegment::new(file, range.clone(), descriptor));
+        Ok(())
+    }
+
+    pub(super) fn file_path(&self, range: &TrackedRange) -> PathBuf {
+        self.path.join(format!("{}.seg", range.id))
+    }
+
+    /// Adds a segment in place of those that it overlaps.
+    pub(super) fn insert(&self, new: Arc<TrackedSegment>) {
+        let mut replicas = self.replicas.write();
+        let segments = replicas.entry((new.range.space.index, new.descriptor.fragment)).or_default();
+        let first = segments.partition_point(|old| old.upper() <= new.lower());
+        let end = segments.partition_point(|old| old.lower() < new.upper());
+        let replaced: Vec<_> = segments.splice(first..end, [new]).collect();
+        // Dropping a segment deletes its file, for which scans must not wait.
+        drop(replicas);
+        replaced.iter().for_each(|segment| self.patches.evict(segment));
+    }
+
+    /// Removes the segments whose ranges are no longer tracked.
+    pub(super) fn sweep(&self) {
+        let mut removed = Vec::new();
+        self.replicas.write().retain(|_, segments| {
+            removed.extend(segments.extract_if(.., |segment| !segment.range.is_open()));
+            !segments.is_empty()
+        });
+        removed.iter().for_each(|segment| self.patches.evict(segment));
+    }
+
+    pub(super) fn discard_damaged(&self, range: &TrackedRange, error: &Error) {
+        if range.is_open() {
+            tracing::warn!(%error, "discarding a damaged column segment; its rows are not affected");
+            self.counters.damaged.fetch_add(1, Ordering::Relaxed);
+            self.tracker.abandon(range);
+        }
+    }
+
+    /// Divides a span into consecutive pieces at the bounds of a replica's segments.
+    pub(super) fn pieces(&self, replica: ReplicaKey, span: &KeySpan) -> Vec<Piece> {
+        let (mut pieces, mut lower) = (Vec::new(), &span.lower);
+        if span.lower >= span.upper {
+            return pieces;
+        }
+        let replicas = self.replicas.read();
+        let segments = replicas.get(&replica).map(Vec::as_slice).unwrap_or_default();
+        let first = segments.partition_point(|segment| *segment.upper() <= span.lower);
+        let overlapping = segments[first..].iter().take_while(|segment| *segment.lower() < span.upper);
+        for segment in overlapping.filter(|segment| segment.range.is_open()) {
+            if lower < segment.lower() {
+                pieces.push(Piece { span: KeySpan::new(lower, segment.lower()), segment: None });
+                lower = segment.lower();
+            }
+            let upper = std::cmp::min(segment.upper(), &span.upper);
+            pieces.push(Piece { span: KeySpan::new(lower, upper), segment: Some(segment.clone()) });
+            lower = upper;
+        }
+        if *lower < span.upper {
+            pieces.push(Piece { span: KeySpan::new(lower, &span.upper), segment: None });
+        }
+        pieces
+    }
+
+    /// Returns the number of rows in a replica's segments.
+    pub(super) fn covered_rows(&self, replica: ReplicaKey) -> u64 {
+        let replicas = self.replicas.read();
+        let segments = replicas.get(&replica).into_iter().flatten().filter(|segment| segment.range.is_open());
+        segments.map(|segment| u64::from(segment.file.rows())).sum()
+    }
+
+    /// Returns the segments of all replicas.
+    pub(super) fn all(&self) -> Vec<Arc<TrackedSegment>> {
+        self.replicas.read().values().flatten().filter(|segment| segment.range.is_open()).cloned().collect()
+    }
+}

@@ -1,0 +1,164 @@
+//! Patches: the rows of a block's key span that have changed since its segment was built.
+//!
+//! A patch for snapshot P becomes one for snapshot S by reading from S the keys that were written after the earlier of
+//! the two. All other keys have the same row in both.
+//!
+//! Invariant: a cached patch contains neither uncommitted rows nor the default of an added column.
+
+use super::segment::TrackedSegment;
+use crate::columns::ColumnScan;
+use crate::kv::{Slice, View};
+use crate::rows::{BatchBuilder, TableCodec};
+use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow_schema::SchemaRef;
+use atoll_model::{ColumnId, Error, Result, SqlType};
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// The number of keys to look up, and the size of a patch in bytes, above which the block's rows are scanned instead.
+const MAX_LOOKUPS: usize = 4096;
+const MAX_BYTES: usize = 16 << 20;
+
+/// The current state of a changed key.
+#[derive(Clone)]
+struct Change {
+    key: Slice,
+    /// The key's position in the segment, or else the position before which it belongs.
+    position: Result<u32, u32>,
+    /// The stored row, or `None` if there is none.
+    row: Option<Slice>,
+}
+
+impl Change {
+    /// Estimates the memory of the change, including its decoded columns.
+    fn bytes(&self) -> usize {
+        size_of::<Change>() + self.key.len() + 2 * self.row.as_ref().map_or(0, |row| row.len())
+    }
+}
+
+/// The differences between a block and a view.
+#[derive(Default)]
+pub(super) struct Patch {
+    /// The timestamp of the view's snapshot.
+    as_of: u64,
+    /// The changes in key order.
+    changes: Vec<Change>,
+    bytes: usize,
+    /// The positions of the segment's rows that were updated or deleted, in order.
+    pub(super) deleted: Vec<u32>,
+    /// For each row of the patch, the position in the segment before which it belongs.
+    pub(super) positions: Vec<u32>,
+    /// The columns that have been decoded.
+    columns: Mutex<Vec<(ColumnId, SqlType, ArrayRef)>>,
+}
+
+impl Patch {
+    /// Returns the patch with the rows that `view` shows for the sorted `keys`, or `None` if it would be too large.
+    fn updated(&self, segment: &TrackedSegment, view: &View, keys: Vec<Slice>) -> Result<Option<Arc<Patch>>> {
+        if keys.len() > MAX_LOOKUPS {
+            return Ok(None);
+        }
+        let changes = Vec::with_capacity(self.changes.len() + keys.len());
+        let mut patch = Patch { as_of: view.timestamp(), changes, ..Patch::default() };
+        let mut old = self.changes.iter().peekable();
+        for key in keys {
+            while let Some(change) = old.next_if(|change| change.key < key) {
+                patch.push(change.clone());
+            }
+            let position = match old.next_if(|change| change.key == key) {
+                Some(change) => change.position,
+                None => segment.file.search(&key)?,
+            };
+            // Copy the row, which would otherwise keep a block of the LSM tree in memory.
+            let row = view.get(&key)?.map(|value| Slice::new(value.payload()));
+            patch.push(Change { key, position, row });
+            if patch.bytes > MAX_BYTES {
+                return Ok(None);
+            }
+        }
+        old.for_each(|change| patch.push(change.clone()));
+        Ok((patch.bytes <= MAX_BYTES).then(|| Arc::new(patch)))
+    }
+
+    fn push(&mut self, change: Change) {
+        self.deleted.extend(change.position.ok());
+        if change.row.is_some() {
+            self.positions.push(change.position.unwrap_or_else(|position| position));
+        }
+        self.bytes += change.bytes();
+        self.changes.push(change);
+    }
+
+    /// Returns the rows of the patch with the input columns of a scan, which `schema` describes.
+    pub(super) fn rows(&self, codec: &TableCodec, scan: &ColumnScan, schema: &SchemaRef) -> Result<RecordBatch> {
+        let columns = scan.input_columns().iter().map(|position| self.column(codec, *position));
+        let options = RecordBatchOptions::new().with_row_count(Some(self.positions.len()));
+        RecordBatch::try_new_with_options(schema.clone(), columns.collect::<Result<_>>()?, &options)
+            .map_err(|error| Error::internal(error.to_string()))
+    }
+
+    fn column(&self, codec: &TableCodec, position: usize) -> Result<ArrayRef> {
+        let decode = || -> Result<ArrayRef> {
+            let mut builder = BatchBuilder::new(codec, &[position], self.positions.len())?;
+            self.changes.iter().filter_map(|change| change.row.as_ref()).try_for_each(|row| builder.push(row))?;
+            Ok(builder.finish()?.column(0).clone())
+        };
+        let column = &codec.table().columns[position];
+        // After a rolled-back `ADD COLUMN`, the same ID can have another default.
+        if !column.missing.is_null() {
+            return decode();
+        }
+        let mut columns = self.columns.lock();
+        if let Some((.., array)) = columns.iter().find(|(id, ty, _)| *id == column.id && *ty == column.ty) {
+            return Ok(array.clone());
+        }
+        let array = decode()?;
+        columns.retain(|(id, ..)| *id != column.id);
+        columns.push((column.id, column.ty.clone(), array.clone()));
+        Ok(array)
+    }
+}
+
+/// The latest patch of each block, by the ID of the segment and the number of the block.
+pub(super) struct PatchCache {
+    patches: moka::sync::Cache<(u64, usize), Arc<Patch>>,
+    empty: Arc<Patch>,
+}
+
+impl PatchCache {
+    pub(super) fn new(capacity: u64) -> PatchCache {
+        let patches = moka::sync::Cache::builder()
+            .max_capacity(capacity)
+            .weigher(|_, patch: &Arc<Patch>| u32::try_from(patch.bytes).unwrap_or(u32::MAX))
+            .eviction_policy(moka::policy::EvictionPolicy::lru())
+            .build();
+        PatchCache { patches, empty: Arc::default() }
+    }
+
+    /// Returns the patch of a block for a view, or `None` if the block's span must be read from rows.
+    pub(super) fn get(&self, segment: &TrackedSegment, block: usize, view: &View) -> Result<Option<Arc<Patch>>> {
+        let (span, snapshot, cache_key) = (segment.block_span(block), view.timestamp(), (segment.range.id, block));
+        if snapshot < segment.descriptor.built_at {
+            return Ok(None);
+        }
+        let Some(own_keys) = view.own_keys(&span, MAX_LOOKUPS) else { return Ok(None) };
+        let mut patch = self.patches.get(&cache_key).unwrap_or_else(|| self.empty.clone());
+        let Some(keys) = segment.range.written_after(&span, patch.as_of.min(snapshot), snapshot) else {
+            return Ok(None);
+        };
+        if !keys.is_empty() {
+            segment.count_patch_reads(keys.len());
+            let Some(updated) = patch.updated(segment, &view.committed(), keys)? else { return Ok(None) };
+            if snapshot > patch.as_of {
+                self.patches.insert(cache_key, updated.clone());
+            }
+            patch = updated;
+        }
+        if own_keys.is_empty() { Ok(Some(patch)) } else { patch.updated(segment, view, own_keys) }
+    }
+
+    /// Evicts the patches of a segment.
+    pub(super) fn evict(&self, segment: &TrackedSegment) {
+        (0..segment.file.blocks()).for_each(|block| self.patches.invalidate(&(segment.range.id, block)));
+    }
+}
