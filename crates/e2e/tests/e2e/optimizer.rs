@@ -95,6 +95,41 @@ fn random_joins_match_the_row_executor() {
     }
 }
 
+/// `ATOLL_OFFSET_ROWS` sets the size of the table. Large tables get parallel plans.
+#[test]
+fn offset_in_a_subquery_skips_the_first_rows_of_its_order() {
+    let server = Atoll::start();
+    let (mut batches, mut reference) = (connect(&server), connect(&server));
+    let size: u32 = std::env::var("ATOLL_OFFSET_ROWS").map_or(300, |count| count.parse().expect("a number"));
+    run(&mut batches, "SET atoll.small_plans = off");
+    run(&mut reference, "SET atoll.executor = 'rows'");
+    let mut wrong = Vec::new();
+    for (table, layout) in [("whole", ""), ("sharded", "PARTITION BY HASH (id) WITH (fragments = 2)")] {
+        run(&mut batches, &format!("CREATE TABLE {table} (id int PRIMARY KEY, k int, v int) {layout}"));
+        let values = format!("g, g * 7919::bigint % 1000003, {size} - g FROM generate_series(1, {size}) g");
+        run(&mut batches, &format!("INSERT INTO {table} SELECT {values}; ANALYZE {table}"));
+        for order in ["id", "id DESC", "k DESC", "k % 7, id"] {
+            for limit in ["ALL".to_owned(), (size / 2).to_string()] {
+                let rest = format!("(SELECT v FROM {table} ORDER BY {order} LIMIT {limit} OFFSET {})", size / 3);
+                for from in [
+                    format!("{rest} r"),
+                    format!("{table} WHERE id IN {rest}"),
+                    format!("{table} WHERE NOT EXISTS (SELECT FROM {rest} r WHERE r.v + 1 = id)"),
+                    format!("{table} JOIN {rest} r USING (v)"),
+                    format!("({rest} UNION SELECT 0) u"),
+                    format!("(SELECT v FROM {rest} r ORDER BY v % 11, v OFFSET 5) o GROUP BY v % 2 ORDER BY 1"),
+                ] {
+                    let sql = format!("SELECT sum(v), count(*) FROM {from}");
+                    if rows(&mut batches, &sql) != rows(&mut reference, &sql) {
+                        wrong.push(sql);
+                    }
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
 const SHOP: &str = "
     CREATE TABLE customers (id int PRIMARY KEY, city int, country int);
     CREATE TABLE products (id int PRIMARY KEY, name text);

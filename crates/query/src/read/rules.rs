@@ -6,7 +6,7 @@ use super::dependencies::Forget;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{NullEquality, Result, ScalarValue};
 use datafusion::logical_expr::utils::split_conjunction;
-use datafusion::logical_expr::{BinaryExpr, EmptyRelation, Expr, LogicalPlan, Operator, binary_expr, lit};
+use datafusion::logical_expr::{BinaryExpr, EmptyRelation, Expr, LogicalPlan, Operator, SkipType, binary_expr, lit};
 use datafusion::optimizer::push_down_filter::PushDownFilter;
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use std::sync::Arc;
@@ -29,8 +29,38 @@ pub(super) fn all() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
         Arc::new(rules::common_subexpr_eliminate::CommonSubexprEliminate::new()),
         Arc::new(Forget),
         Arc::new(rules::optimize_projections::OptimizeProjections::new()),
+        Arc::new(KeepSortBelowOffset),
         Arc::new(rules::extract_equijoin_predicate::ExtractEquijoinPredicate::new()),
     ]
+}
+
+/// Moves a projection from between an OFFSET and its sort to above the OFFSET. DataFusion 55 removes a sort whose keys
+/// do not reach the OFFSET.
+#[derive(Debug)]
+struct KeepSortBelowOffset;
+
+impl OptimizerRule for KeepSortBelowOffset {
+    fn name(&self) -> &str {
+        "keep_sort_below_offset"
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        Some(ApplyOrder::BottomUp)
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        if let LogicalPlan::Limit(limit) = &plan
+            && !matches!(limit.get_skip_type()?, SkipType::Literal(0))
+            && let LogicalPlan::Projection(projection) = &*limit.input
+            && matches!(*projection.input, LogicalPlan::Sort(_))
+        {
+            let (mut limit, mut projection) = (limit.clone(), projection.clone());
+            limit.input = projection.input;
+            projection.input = Arc::new(LogicalPlan::Limit(limit));
+            return Ok(Transformed::yes(LogicalPlan::Projection(projection)));
+        }
+        Ok(Transformed::no(plan))
+    }
 }
 
 /// Turns the keys of a join on IS NOT DISTINCT FROM back into a condition, until the last rule extracts them again. When
