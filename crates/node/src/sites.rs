@@ -377,6 +377,11 @@ impl Sites {
         self.open.read().values().map(|s| s.site.participant()).collect()
     }
 
+    /// Returns the participant of a node's embedded sites, if it has any.
+    pub(crate) fn participant_of_node(&self, node: NodeId) -> Option<ParticipantId> {
+        self.open.read().values().find(|s| s.definition.node() == Some(node)).map(|s| s.site.participant())
+    }
+
     /// Returns the participants that are nodes which have been removed from the cluster.
     pub(crate) fn removed_participants(&self) -> BTreeSet<ParticipantId> {
         let members = self.nodes();

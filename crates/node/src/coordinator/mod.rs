@@ -187,6 +187,10 @@ impl Coordinator {
             home,
             term,
         });
+        if let Some(views) = coordinator.term.as_ref().map(|term| term.watch_view()) {
+            let last_number = views.borrow().last_number;
+            tokio::spawn(recover::sweep_joining_nodes(Arc::downgrade(&coordinator), views, last_number));
+        }
         coordinator.clone().apply_recovery_effects(effects);
         tokio::spawn(recover::run(Arc::downgrade(&coordinator), coordinator.wake.clone()));
         coordinator

@@ -5,11 +5,12 @@
 
 use super::Coordinator;
 use super::agents::Lookup;
+use crate::term::View;
 use atoll_ports::site::{FinishOutcome, PreparedName, Site};
 use atoll_protocol::recovery::{Effect, Input};
 use atoll_protocol::{Gid, snapshot};
 use std::sync::{Arc, Weak};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// Fires the recovery state machine's timers until the coordinator is dropped.
 pub(super) async fn run(coordinator: Weak<Coordinator>, wake: Arc<Notify>) {
@@ -33,6 +34,25 @@ pub(super) async fn run(coordinator: Weak<Coordinator>, wake: Arc<Notify>) {
         }
         let Some(this) = coordinator.upgrade() else { return };
         this.recover(Input::Tick);
+    }
+}
+
+/// Sweeps each node that joins the term with an incarnation number above `last_number`. A restored store may again have
+/// prepared branches of finished transactions, whose locks would block its rebuild until the next periodic sweep.
+pub(super) async fn sweep_joining_nodes(
+    coordinator: Weak<Coordinator>,
+    mut views: watch::Receiver<View>,
+    mut last_number: u32,
+) {
+    while views.changed().await.is_ok() {
+        let view = views.borrow_and_update().clone();
+        let Some(this) = coordinator.upgrade() else { return };
+        let joined = view.members.iter().filter(|member| member.number > last_number);
+        for participant in joined.filter_map(|member| this.sites.participant_of_node(member.node)) {
+            // A sweep is repeated until it succeeds, so the node's sites may still be offline.
+            this.recover(Input::Sweep(participant));
+        }
+        last_number = view.last_number;
     }
 }
 
