@@ -10,6 +10,7 @@ const { execSync } = require('node:child_process');
 const fs = require('node:fs');
 const http = require('node:http');
 const os = require('node:os');
+const { setTimeout: sleep } = require('node:timers/promises');
 const { gzipSync } = require('node:zlib');
 const { Client } = require('pg');
 const { chromium } = require('playwright-core');
@@ -20,12 +21,15 @@ const INJECTION = `<img src=x onerror="hit()">'; --`;
 const injectedName = `"${INJECTION.replaceAll('"', '""')}"`;
 const SCREENS = 'Overview Map Query Tables Activity Load Replicas Streams API Cluster Groups Backups'.split(' ');
 
+/** Longer than the half minute for which the server caches row counts and the console lists backups. */
+const TIMEOUT_MS = 60000;
+
 let page;
 const sessions = [];
 const panel = (name) => page.getByRole('region', { name, exact: true });
 const click = (name, within = page) => within.getByRole('button', { name, exact: true }).first().click();
 const waitForText = (text, within = page) => within.getByText(text).filter({ visible: true }).first().waitFor();
-const open = (name) => page.getByRole('navigation').getByRole('link', { name }).click();
+const statementBox = () => page.getByRole('textbox', { name: 'Statement', exact: true });
 const screenshot = (name) => process.env.ATOLL_SCREENSHOTS && page.screenshot({ path: `${process.env.ATOLL_SCREENSHOTS}/${name}.png`, fullPage: true });
 
 async function session() {
@@ -35,13 +39,44 @@ async function session() {
   return client;
 }
 
-async function confirm() {
-  await click('Run', page.getByRole('dialog'));
+/** @type {(name: string) => Promise<void>} Opens a screen, and waits until the previous one is gone. */
+async function open(name) {
+  await page.getByRole('navigation').getByRole('link', { name }).click();
+  await page.waitForFunction((title) => document.title.startsWith(title), name);
+}
+
+/** @type {(button: string) => Promise<void>} */
+async function closeDialog(button) {
+  await click(button, page.getByRole('dialog'));
   await page.locator('dialog').waitFor({ state: 'detached' });
 }
 
+const confirm = () => closeDialog('Run');
+
+/** @type {(button: string) => Promise<unknown>} The old page keeps polling, and can briefly look like the new one. */
+const clickAndReload = (button) => Promise.all([page.waitForEvent('load'), click(button)]);
+
+/** @type {(description: string, condition: () => Promise<boolean>) => Promise<void>} */
+async function eventually(description, condition) {
+  const deadline = performance.now() + TIMEOUT_MS;
+  while (!(await condition())) {
+    assert.ok(performance.now() < deadline, `timed out waiting until ${description}`);
+    await sleep(100);
+  }
+}
+
+/**
+ * Replaces the editor's text. `fill` would select the old text only in the DOM, and the editor restores its own
+ * selection whenever it updates.
+ * @param {string} text
+ */
+async function edit(text) {
+  await statementBox().press('Control+a');
+  await page.keyboard.insertText(text);
+}
+
 async function run(statement) {
-  await page.getByRole('textbox', { name: 'Statement', exact: true }).fill(statement);
+  await edit(statement);
   await page.keyboard.press('Control+Enter');
 }
 
@@ -64,13 +99,15 @@ async function prepare(sql) {
 }
 
 async function firstView() {
-  const bodies = [];
-  const note = (response) => response.ok() && bodies.push(response.body());
+  // A polled query counts once, however long the page takes to load.
+  const bodies = new Map();
+  const note = (response) =>
+    response.ok() && bodies.set(response.request().postData() ?? response.url(), response.body());
   page.on('response', note);
   await page.goto(`${base}/`);
   const shown = await page.waitForFunction(() => document.querySelector('.finding.good') && performance.now());
   page.off('response', note);
-  const all = await Promise.all(bodies);
+  const all = await Promise.all(bodies.values());
   const [sent, compressed] = [all, all.map((body) => gzipSync(body))].map((each) => Buffer.concat(each).length);
   console.log(`first view: ${sent} bytes, ${compressed} compressed, ${Math.round(await shown.jsonValue())} ms`);
   assert.ok(sent < 75000);
@@ -101,7 +138,7 @@ async function query(sites) {
   await page.goto(`${base}/console`);
   await waitForText('Findings');
   for (const key of ['Tab', 'Tab', 'Tab', 'Enter']) await page.keyboard.press(key);
-  await page.getByRole('textbox', { name: 'Statement', exact: true }).waitFor();
+  await statementBox().waitFor();
   for (const key of ['Tab', 'Control+a']) await page.keyboard.press(key);
   await page.keyboard.type('SELECT region, count(*) AS people FROM users GROUP BY 1 ORDER BY 1;');
   await page.keyboard.press('Control+Enter');
@@ -128,6 +165,7 @@ async function activity(sql) {
   await sql.query("SELECT id FROM users WHERE name = 'user 7'");
   const [holder, waiter] = [await session(), await session()];
   await holder.query("BEGIN; UPDATE users SET name = 'held' WHERE id = 1");
+  await waiter.query('SET lock_timeout = 0');
   const waited = waiter.query("UPDATE users SET name = 'waits' WHERE id = 1").catch((error) => error.code);
   await open('Activity');
   await waitForText("name = 'waits'", panel('Locks').locator('.tree .tree'));
@@ -173,7 +211,7 @@ async function load(sql) {
   await click('Split hot fragments', now);
   await click('Run', dialog);
   await waitForText('whose rows can be spread with SALT KEY', dialog);
-  await click('Close', dialog);
+  await closeDialog('Close');
   await click('Salt a key', now);
   await dialog.getByRole('textbox').fill(INJECTION);
   await confirm();
@@ -200,6 +238,7 @@ async function streams(sql) {
   await click('Retry');
   await confirm();
   await panel('Dead-lettered events of numbers').waitFor({ state: 'detached' });
+  await eventually('both events are consumed', async () => (await sql.query('TABLE numbers')).rowCount === 2);
 }
 
 async function api(sql) {
@@ -220,17 +259,18 @@ async function api(sql) {
 
 async function editor() {
   await open('Query');
-  const statement = page.getByRole('textbox', { name: 'Statement', exact: true });
-  await statement.fill('SELECT id\nFROM users\nWHERE ');
+  const statement = statementBox();
+  await edit('SELECT id\nFROM users\nWHERE ');
   await page.keyboard.type('regi');
   await page.getByRole('option', { name: 'region', selected: true }).waitFor();
   const color = (element) => getComputedStyle(element).color;
-  assert.notEqual(await statement.getByText('SELECT').evaluate(color), await statement.evaluate(color));
+  const keyword = statement.getByText('SELECT', { exact: true });
+  assert.notEqual(await keyword.evaluate(color), await statement.evaluate(color));
   await screenshot('editor');
   await page.getByRole('option', { name: 'region' }).click();
   await waitForText('WHERE region', statement);
 
-  await statement.fill("DELETE FROM users;\nSELECT 'selected ' || 'secret'");
+  await edit("DELETE FROM users;\nSELECT 'selected ' || 'secret'");
   for (const key of ['Shift+Home', 'Control+Enter']) await page.keyboard.press(key);
   await waitForText('selected secret', panel('Result'));
   await page.reload();
@@ -286,7 +326,7 @@ async function expectSingleCopyWarning(name) {
   await screenshot(name);
   await dialog.getByLabel('I accept').check();
   await dialog.getByRole('button', { name: 'Run', disabled: false }).waitFor();
-  await click('Close', dialog);
+  await closeDialog('Close');
 }
 
 /** @param {Client} sql */
@@ -317,6 +357,8 @@ async function backups(sql) {
   await open('Backups');
   await act('Add a repository', { Name: 'vault', 'S3 URL': directory, 'Back up every': '' });
   await act('Back up now');
+  // The list of backups and its buttons are replaced when a job ends.
+  await finished('backup');
   await act('Verify');
   await finished('verify');
   await act('Restore a table', { 'Table in the backup': INJECTION, 'New name': 'restored' });
@@ -342,7 +384,7 @@ async function narrowAndDark() {
   await page.emulateMedia({ colorScheme: 'dark' });
   for (const screen of SCREENS) {
     await open(screen);
-    await page.waitForFunction((title) => document.title.startsWith(title) && document.querySelector('section') && !document.body.innerText.includes('Loading…'), screen);
+    await page.waitForFunction(() => document.querySelector('section') && !document.body.innerText.includes('Loading…'));
     assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360, screen);
     assert.deepEqual(await page.getByRole('alert').allInnerTexts(), [], screen);
     assert.equal(await page.locator('main img').count(), 0, screen);
@@ -430,35 +472,38 @@ async function lostNode(sql, sites) {
   await waitForText('1 replica cannot be reached');
 }
 
+/** @type {(user: string, password: string) => Promise<void>} */
+async function enterCredentials(user, password) {
+  await page.getByLabel('User').fill(user);
+  await page.getByLabel('Password').fill(password);
+}
+
 async function logIn() {
   await open('Query');
   await run("CREATE ROLE ann LOGIN PASSWORD 'sésame'; ALTER ROLE atoll PASSWORD 'other'");
   await panel('Result').or(page.getByLabel('Password')).waitFor();
   await page.reload();
-  for (const password of ['wrong', 'sésame']) {
-    await page.getByLabel('User').fill('ann');
-    await page.getByLabel('Password').fill(password);
-    await click('Log in');
-    await waitForText(password === 'wrong' ? 'password authentication failed' : 'Log out');
-  }
+  await enterCredentials('ann', 'wrong');
+  await click('Log in');
+  await waitForText('password authentication failed');
+  await enterCredentials('ann', 'sésame');
+  await clickAndReload('Log in');
   await run("SELECT atoll.locate('users', 4)");
   await waitForText('permission denied for table users');
   await open('Activity');
   await waitForText('<insufficient privilege>');
-  await click('Log out');
+  await clickAndReload('Log out');
   await page.getByLabel('Password').waitFor();
 }
 
 /** To the remaining node, the loss of both others looks the same as being cut off from them. */
 async function lostMajority() {
-  await page.getByLabel('User').fill('atoll');
-  await page.getByLabel('Password').fill('other');
-  await click('Log in');
+  await enterCredentials('atoll', 'other');
+  await clickAndReload('Log in');
   await waitForText('Log out');
   process.kill(Number(secondPid), 'SIGKILL');
   for (const screen of ['Overview', 'Cluster', 'Groups']) {
     await open(screen);
-    await page.waitForFunction((title) => document.title.startsWith(title), screen);
     await waitForText('This node may be cut off');
     assert.doesNotMatch(await page.locator('main').innerText(), /Restart the node|restart it|Safe to stop/);
     await screenshot(`minority-${screen}`);
@@ -472,6 +517,7 @@ async function main() {
     const sql = await session();
     const sites = await prepare(sql);
     page = await browser.newPage({ viewport: { width: 1400, height: 800 } });
+    page.setDefaultTimeout(TIMEOUT_MS);
     const problems = [];
     page.on('pageerror', (error) => problems.push(error.stack));
     page.on('request', (request) => new URL(request.url()).origin === base || problems.push(request.url()));

@@ -3,6 +3,8 @@
 import datetime as dt
 import decimal
 import sys
+import threading
+import time
 import uuid
 
 import psycopg
@@ -123,17 +125,24 @@ with conn.cursor() as cur:
         pass
     assert conn.execute("SELECT count(*) FROM py_copy WHERE id >= 6000").fetchone() == (0,)
 
-# Query cancellation.
-import threading
 
-timer = threading.Timer(0.5, conn.cancel)
-timer.start()
+def cancel_when_active(pid: int) -> None:
+    """Waits for the statement to start, because an idle session ignores a cancellation."""
+    active = "SELECT 1 FROM pg_stat_activity WHERE pid = %s AND state = 'active'"
+    with psycopg.connect(url, autocommit=True) as observer:
+        while not observer.execute(active, [pid]).fetchone():
+            time.sleep(0.02)
+    conn.cancel()
+
+
+canceller = threading.Thread(target=cancel_when_active, args=[conn.info.backend_pid], daemon=True)
+canceller.start()
 try:
     conn.execute("SELECT count(*) FROM generate_series(1, 3000000) a, generate_series(1, 3000000) b")
     raise AssertionError("not cancelled")
 except errors.QueryCanceled:
     pass
-timer.join()
+canceller.join()
 assert conn.execute("SELECT 1").fetchone() == (1,)
 
 conn.execute("DROP TABLE py_types, py_copy")

@@ -1,6 +1,6 @@
 // The application shell: login state and navigation. The URL only selects a screen, so a link cannot run a statement.
 
-import { html, render, useEffect, useRef, useState } from './vendor/preact.js';
+import { html, render, useEffect, useLayoutEffect, useRef, useState } from './vendor/preact.js';
 import { Failure, lazy, onFormSubmit, useTask } from './parts.js';
 import { isLoggedIn, logIn, logOut, useQuery } from './server.js';
 
@@ -62,7 +62,8 @@ function Console() {
   const [proposal, setProposal] = useState(null);
   const [isChangingUser, setChangingUser] = useState(false);
   const currentUser = useQuery('SELECT current_user AS name', { period: 10000 });
-  useEffect(() => {
+  // The listeners must exist before the links can be clicked.
+  useLayoutEffect(() => {
     addEventListener('hashchange', () => setRoute(routeFromUrl()));
     addEventListener('atoll-propose', (event) => setProposal(event.detail));
   }, []);

@@ -8,7 +8,7 @@ use atoll_e2e::rng::Rng;
 use atoll_e2e::server::Atoll;
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use std::fs;
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
@@ -98,11 +98,14 @@ fn check_blob_lifecycle(atoll: &mut Atoll) -> TestResult {
     Ok(())
 }
 
-/// Uploads a blob with a one-second pause in the middle of the body.
-fn upload_slowly(address: std::net::SocketAddr) -> std::io::Result<String> {
+/// Uploads a blob, and runs `action` while the server waits for the body.
+fn upload_during(address: std::net::SocketAddr, action: impl FnOnce()) -> std::io::Result<String> {
+    const CONTINUE: &str = "HTTP/1.1 100 Continue\r\n\r\n";
     let mut stream = std::net::TcpStream::connect(address)?;
-    write!(stream, "POST /blobs HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: 8\r\n\r\nslow")?;
-    std::thread::sleep(Duration::from_secs(1));
+    let headers = "Connection: close\r\nContent-Length: 4\r\nExpect: 100-continue";
+    write!(stream, "POST /blobs HTTP/1.1\r\nHost: {address}\r\n{headers}\r\n\r\n")?;
+    assert_eq!(std::io::read_to_string((&stream).take(CONTINUE.len() as u64))?, CONTINUE);
+    action();
     stream.write_all(b"slow")?;
     std::io::read_to_string(stream)
 }
@@ -194,11 +197,8 @@ fn stores_blobs_in_object_store() -> TestResult {
     assert_eq!(expect_sql_error(&mut client, "DROP SITE media").0, "2BP01");
     assert_eq!(verify_findings(&atoll), Vec::<String>::new());
     // An upload that overlaps a change to the site must fail instead of being acknowledged.
-    let address = atoll.http_address();
-    let upload_thread = std::thread::spawn(move || upload_slowly(address));
-    std::thread::sleep(Duration::from_millis(300));
-    run(&mut client, "ALTER SITE media OPTIONS (ADD region 'eu-central-1')");
-    let response = upload_thread.join().map_err(|_| "upload thread panicked")??;
+    let alter_site = || run(&mut client, "ALTER SITE media OPTIONS (ADD region 'eu-central-1')");
+    let response = upload_during(atoll.http_address(), alter_site)?;
     assert!(response.contains("409") || response.contains("400"), "{response}");
     run(&mut client, "ALTER SITE media OPTIONS (SET secret_key 'wrong')");
     let response = upload(&atoll, b"something")?;
@@ -212,7 +212,8 @@ fn crash_never_leaves_blob_row_without_content() -> TestResult {
     upload(&atoll, b"the first")?;
     let acknowledged = Mutex::new(vec![]);
     for round in 0..6_u64 {
-        let stop = AtomicBool::new(false);
+        let count = || acknowledged.lock().expect("mutex should not be poisoned").len();
+        let (stop, target, started) = (AtomicBool::new(false), count() + 20, Instant::now());
         std::thread::scope(|scope| {
             for thread in 0..4_u64 {
                 let (atoll, acknowledged, stop) = (&atoll, &acknowledged, &stop);
@@ -227,7 +228,9 @@ fn crash_never_leaves_blob_row_without_content() -> TestResult {
                     }
                 });
             }
-            std::thread::sleep(Duration::from_millis(400));
+            while count() < target && started.elapsed() < Duration::from_secs(30) {
+                std::thread::sleep(Duration::from_millis(20));
+            }
             let process = atoll_e2e::server::Server::process_id(&atoll).expect("server should be running");
             Command::new("kill").args(["-KILL", &process.to_string()]).status().expect("kill");
             stop.store(true, Ordering::Relaxed);
