@@ -83,6 +83,9 @@ async fn control_transaction(
     control: &TransactionControl,
 ) -> Result<&'static str> {
     use TransactionControl as Control;
+    if matches!(control, Control::Commit { .. }) {
+        cursors.close_without_hold();
+    }
     // A cursor can outlive these statements, but the data that it sees cannot.
     if matches!(control, Control::Commit { .. } | Control::RollbackTo(_)) && !block.current.is_failed() {
         cursors.materialize().await?;

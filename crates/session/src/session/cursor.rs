@@ -139,6 +139,11 @@ impl Cursors {
         self.declared.clear();
     }
 
+    /// Closes the declared cursors that cannot survive a commit, so that it does not compute their remaining rows.
+    pub(super) fn close_without_hold(&mut self) {
+        self.declared.retain(|_, cursor| cursor.hold);
+    }
+
     /// Closes the cursors that were declared after the savepoint with the given index.
     pub(super) fn close_since(&mut self, savepoint_index: usize) {
         self.session.routine_cursors.lock().close_since(savepoint_index);
