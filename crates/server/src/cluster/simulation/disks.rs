@@ -121,7 +121,7 @@ fn run_until_healthy(sim: &mut Sim<'_>, observations: &Shared) -> Result<(), Str
 }
 
 /// Replaces the directory `to` with a copy of `from`. If `from` is `None`, only removes `to`.
-fn replace(to: &Path, from: Option<&Path>) -> Result<(), String> {
+pub fn replace(to: &Path, from: Option<&Path>) -> Result<(), String> {
     if to.exists() {
         std::fs::remove_dir_all(to).map_err(|error| error.to_string())?;
     }

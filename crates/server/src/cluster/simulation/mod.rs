@@ -12,6 +12,7 @@
 mod client;
 mod disks;
 mod node;
+mod prepared;
 mod scale;
 
 use std::io;

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use atoll_adapters::transport::sockets::{Connection, Listener, Sockets};
@@ -91,11 +91,20 @@ impl Drop for Process {
 
 /// Runs a node and its clients until it is killed. Like a supervisor, restarts the node if it exits by itself.
 pub async fn run(node: u16, data: PathBuf, clients: impl AsyncFn(AvailabilityWatch)) -> turmoil::Result {
+    run_with_store(node, data, async move |availability, _| clients(availability).await).await
+}
+
+/// Like [`run`], but the clients can also inspect the node's store.
+pub async fn run_with_store(
+    node: u16,
+    data: PathBuf,
+    clients: impl AsyncFn(AvailabilityWatch, Weak<Store>),
+) -> turmoil::Result {
     loop {
         match start(node, data.clone()).await {
-            Ok((member, availability)) => {
+            Ok((member, availability, store)) => {
                 let _process = Process(member);
-                clients(availability).await;
+                clients(availability, store).await;
             }
             Err(error) => tracing::info!(node, "could not start node: {error}"),
         }
@@ -103,9 +112,13 @@ pub async fn run(node: u16, data: PathBuf, clients: impl AsyncFn(AvailabilityWat
     }
 }
 
-async fn start(node: u16, data: PathBuf) -> Result<(RunningNode, AvailabilityWatch), Box<dyn std::error::Error>> {
+async fn start(
+    node: u16,
+    data: PathBuf,
+) -> Result<(RunningNode, AvailabilityWatch, Weak<Store>), Box<dyn std::error::Error>> {
     let options = StoreOptions { virtual_time: true, workers: 1, disk_reserve: 0, ..StoreOptions::default() };
     let store = Arc::new(Store::open(&data, options)?);
+    let weak_store = Arc::downgrade(&store);
     let config = ServeConfig {
         data,
         node_id: Some(node),
@@ -118,5 +131,5 @@ async fn start(node: u16, data: PathBuf) -> Result<(RunningNode, AvailabilityWat
     let (mut member, availability) =
         cluster::start_without_listeners(&config, NodeId(node), store, Arc::new(SimulatedSockets), None).await?;
     member.until_started().await?;
-    Ok((member, availability))
+    Ok((member, availability, weak_store))
 }
