@@ -56,6 +56,9 @@ pub struct BenchArgs {
     /// The TPC-H scale factor: 1 is about 1 GB
     #[arg(long, default_value_t = 0.1, value_name = "N")]
     tpch_scale: f64,
+    /// Run TPC-H on this many nodes, and compare their CPU time with a standalone server's
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(3..=32))]
+    tpch_nodes: Option<u8>,
     /// The TPC-DS scale factor: 1 is about 1 GB
     #[arg(long, default_value_t = 0.1, value_name = "N")]
     tpcds_scale: f64,
@@ -229,7 +232,7 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
             Benchmark::Quorum => quorum::run(&pgbench, &args.etcd).await,
             Benchmark::Leaderless => leaderless::run(&pgbench, &args.garage, args.outage_seconds).await,
             Benchmark::Tpcds => analytics::run(tpcds::workload(&args.analytics.python, args.tpcds_scale)?, args).await,
-            _ => analytics::run(tpch::workload(args.tpch_scale), args).await,
+            _ => tpch::run(args, host.memory).await,
         };
         match tables {
             Ok(tables) => {

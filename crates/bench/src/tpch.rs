@@ -10,16 +10,39 @@ use tpchgen::generators::{
     RegionGenerator, SupplierGenerator,
 };
 
-use super::BenchError;
 use super::analytics::{self, Data, Engine, Lines, Workload};
+use super::report::Table;
 use super::servers::Server;
+use super::{BenchArgs, BenchError};
 
 const SCHEMA: &str = include_str!("tpch/schema.sql");
 const QUERIES: &str = include_str!("tpch/queries.sql");
 const ORDERS_PER_SCALE: f64 = 1_500_000.0;
 
-/// Returns the workload at a scale factor.
-pub fn workload(scale: f64) -> Workload {
+/// The tables that a cluster stores with a parent table, each with that parent and the column that refers to it.
+const COLOCATED: [(&str, &str, &str); 2] = [("lineitem", "orders", "l_orderkey"), ("partsupp", "part", "ps_partkey")];
+
+/// Runs the benchmark. The nodes of a cluster share `memory` bytes.
+pub async fn run(args: &BenchArgs, memory: u64) -> Result<Vec<Table>, BenchError> {
+    let scale = args.tpch_scale;
+    match args.tpch_nodes {
+        Some(size) => {
+            analytics::cluster::run(workload(scale), &|| colocate(data(scale)), size.into(), memory, args).await
+        }
+        None => analytics::run(workload(scale), args).await,
+    }
+}
+
+fn colocate(mut data: Data) -> Data {
+    for (table, parent, column) in COLOCATED {
+        for sql in data.tables.iter_mut().filter(|sql| sql.contains(&format!("TABLE {table} ("))) {
+            *sql = format!("{sql} WITH (colocate_with = '{parent}', colocate_on = '{column}')");
+        }
+    }
+    data
+}
+
+fn workload(scale: f64) -> Workload {
     Workload {
         title: format!("TPC-H, scale {scale}"),
         directory: format!("tpch-{scale}"),

@@ -3,12 +3,13 @@
 //! The nodes either share the loopback interface, or each has its own namespace in a [`Network`] whose links can be
 //! cut.
 
+use crate::certificates::create_certificate;
 use crate::network::{NetNamespace, Network};
 use crate::server::{Process, Server, atoll_command, command_of, free_port, loopback, tail, wait_until_ready};
 use crate::wire::{Client, Error};
 use std::fs::File;
 use std::io::{self};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -258,7 +259,7 @@ impl Cluster {
         let mut node_settings = vec![];
         if namespace.is_some() {
             peers.set_ip(Network::address(id).into());
-            node_settings = create_certificate(&self._directory.path().join("certificates"), id, peers.ip(), &vec![])?;
+            node_settings = create_certificate(&self._directory.path().join("certificates"), id, peers.ip(), &[])?;
         }
         let runs_earlier_version = self.starts_earlier_version;
         let mut node = Node {
@@ -535,31 +536,6 @@ pub fn clock_offset(offset: &str) -> io::Result<Settings> {
         ("FAKETIME", offset.to_owned()),
         // Leave the monotonic clock unchanged.
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
-    ])
-}
-
-/// Creates a node's certificate for `host`, and returns the settings that the node needs to use it. `atoll cert` runs
-/// with `clock_settings`, which may shift its clock. The certificate is valid for one day by that clock.
-///
-/// # Errors
-/// Fails with the output of `atoll cert`.
-pub fn create_certificate(
-    directory: &Path,
-    id: usize,
-    host: IpAddr,
-    clock_settings: &Settings,
-) -> io::Result<Settings> {
-    let mut command = atoll_command()?;
-    command.args(["cert", &id.to_string(), &host.to_string(), "--days", "1", "--dir"]).arg(directory);
-    let output = command.envs(clock_settings.iter().map(|(name, value)| (name, value))).output()?;
-    if !output.status.success() {
-        return Err(io::Error::other(format!("atoll cert: {}", String::from_utf8_lossy(&output.stderr))));
-    }
-    let file = |name: String| directory.join(name).display().to_string();
-    Ok(vec![
-        ("ATOLL_CLUSTER_CA", file("ca.pem".to_owned())),
-        ("ATOLL_CLUSTER_CERT", file(format!("node-{id}.pem"))),
-        ("ATOLL_CLUSTER_KEY", file(format!("node-{id}-key.pem"))),
     ])
 }
 

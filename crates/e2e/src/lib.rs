@@ -5,10 +5,12 @@
 //! observe only what a user could.
 
 pub mod bank;
+pub mod certificates;
 pub mod cluster;
 pub mod compare;
 pub mod diff;
 pub mod disk;
+pub mod distributed;
 pub mod forwarder;
 pub mod http;
 pub mod layout;

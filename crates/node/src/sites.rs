@@ -382,6 +382,11 @@ impl Sites {
         self.open.read().values().find(|s| s.definition.node() == Some(node)).map(|s| s.site.participant())
     }
 
+    /// Returns the node whose embedded sites form a participant.
+    pub(crate) fn node_of_participant(&self, participant: ParticipantId) -> Option<NodeId> {
+        self.open.read().values().filter(|s| s.site.participant() == participant).find_map(|s| s.definition.node())
+    }
+
     /// Returns the participants that are nodes which have been removed from the cluster.
     pub(crate) fn removed_participants(&self) -> BTreeSet<ParticipantId> {
         let members = self.nodes();

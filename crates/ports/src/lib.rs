@@ -5,7 +5,7 @@
 //! - `front` uses [`session`].
 //! - `query` uses [`cluster`].
 //! - A node's transactions use [`site`], and [`query`] describes the queries that are pushed down to sites.
-//! - Nodes communicate through [`transport`].
+//! - Nodes communicate through [`transport`], and [`exchange`] lets one query run on several of them.
 //! - `front` and `query` access object stores through [`objects`].
 
 pub mod advisory;
@@ -16,6 +16,7 @@ pub mod changefeed;
 pub mod cluster;
 pub mod codec;
 pub mod digest;
+pub mod exchange;
 pub mod group;
 pub mod leaderless;
 pub mod mailbox;

@@ -71,6 +71,8 @@ pub enum Service {
     HighWaterMarks,
     /// Checking whether the node belongs to a cluster, and creating a new one.
     Bootstrap,
+    /// The tasks of distributed queries, and the rows that they exchange.
+    Exchange,
 }
 
 impl Service {
@@ -86,6 +88,7 @@ impl Service {
         Service::Leaderless,
         Service::HighWaterMarks,
         Service::Bootstrap,
+        Service::Exchange,
     ];
 
     /// Returns the service's name on the wire, which must never change.
@@ -101,6 +104,7 @@ impl Service {
             Service::Leaderless => "leaderless",
             Service::HighWaterMarks => "marks",
             Service::Bootstrap => "bootstrap",
+            Service::Exchange => "exchange",
         }
     }
 

@@ -26,4 +26,5 @@ pub mod system;
 pub mod user_types;
 pub mod uuids;
 
+pub use lower::LoweredFunctions;
 pub use read::{Workspace, WorkspaceOptions};

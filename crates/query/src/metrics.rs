@@ -1,7 +1,7 @@
 //! Query engine metrics: statements by the number of fragments that they accessed, executions of small plans (the fast
-//! path for queries over few rows), and spilled bytes.
+//! path for queries over few rows), query memory, spilled bytes, and the tasks of distributed queries.
 
-use ::metrics::{Counter, counter, describe_counter};
+use ::metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use std::sync::OnceLock;
 
 const NAME: &str = "atoll_statement_fragments_total";
@@ -29,6 +29,33 @@ pub(crate) fn record_spill(bytes: usize) {
     static COUNTER: OnceLock<Counter> = OnceLock::new();
     let counter = COUNTER.get_or_init(|| {
         describe_counter!(NAME, "Bytes that joins, sorts, aggregates and windows have written to spill files");
+        counter!(NAME)
+    });
+    counter.increment(bytes as u64);
+}
+
+/// Returns the gauge of the memory that queries have reserved.
+pub(crate) fn query_memory() -> Gauge {
+    const NAME: &str = "atoll_query_memory_bytes";
+    describe_gauge!(NAME, "Memory that running queries have reserved, in bytes");
+    gauge!(NAME)
+}
+
+/// Returns the total and the current number of tasks of distributed queries.
+pub(crate) fn exchange_tasks() -> (Counter, Gauge) {
+    const TOTAL: &str = "atoll_exchange_tasks_total";
+    const CURRENT: &str = "atoll_exchange_tasks";
+    describe_counter!(TOTAL, "Tasks of distributed queries that this node has accepted");
+    describe_gauge!(CURRENT, "Tasks that this node holds for running distributed queries");
+    (counter!(TOTAL), gauge!(CURRENT))
+}
+
+/// Counts bytes of rows that a task has sent to another node.
+pub(crate) fn record_exchange_bytes(bytes: usize) {
+    const NAME: &str = "atoll_exchange_sent_bytes_total";
+    static COUNTER: OnceLock<Counter> = OnceLock::new();
+    let counter = COUNTER.get_or_init(|| {
+        describe_counter!(NAME, "Bytes of rows that the tasks of distributed queries have sent to other nodes");
         counter!(NAME)
     });
     counter.increment(bytes as u64);

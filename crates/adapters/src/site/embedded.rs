@@ -10,12 +10,15 @@
 mod groups;
 mod leaderless;
 mod segments;
+mod views;
 
 use self::segments::ReplicaSegments;
+use self::views::{EmbeddedView, EmbeddedViewRegistry};
 use atoll_macros::dyn_async;
 use atoll_model::{
     Error, ErrorKind, FragmentId, IndexId, RelationId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value,
 };
+use atoll_ports::exchange::{BranchViews, ViewRegistry};
 use atoll_ports::group::RESTORE_COUNT;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
@@ -47,6 +50,7 @@ pub struct EmbeddedEngine {
     participant: ParticipantId,
     meta: Arc<Space>,
     segments: Segments,
+    views: Arc<EmbeddedViewRegistry>,
     spaces: RwLock<HashMap<SiteId, Arc<Space>>>,
     /// The codec of the latest version seen of each table. There is one entry for each table, so the catalog bounds the
     /// size.
@@ -73,6 +77,7 @@ impl EmbeddedEngine {
             store,
             participant,
             meta,
+            views: EmbeddedViewRegistry::new(participant),
             spaces: RwLock::default(),
             codecs: RwLock::default(),
             is_offline: AtomicBool::new(false),
@@ -89,6 +94,11 @@ impl EmbeddedEngine {
     /// Returns the column segments of all sites.
     pub fn segments(&self) -> &Segments {
         &self.segments
+    }
+
+    /// Returns the views that branches have shared.
+    pub fn views(&self) -> Arc<dyn ViewRegistry> {
+        self.views.clone()
     }
 
     /// Returns the site with the given id, creating it on first use. Its operations are not tied to a coordinator's
@@ -169,6 +179,13 @@ impl EmbeddedEngine {
         Ok(space)
     }
 
+    fn statistics(&self, site: SiteId, fragment: FragmentId) -> FragmentStatistics {
+        // Report empty statistics if the key space cannot be opened. Reading from the site will report the error.
+        let Ok(space) = self.space(site) else { return FragmentStatistics::default() };
+        let size = self.store.fragment_size(&space, fragment.0);
+        FragmentStatistics { rows: size.rows, bytes: size.bytes, change_version: size.last_commit }
+    }
+
     fn codec(&self, table: &Arc<Table>) -> Result<Arc<TableCodec>> {
         if let Some(codec) = self.codecs.read().get(&table.id)
             && Arc::ptr_eq(codec.table(), table)
@@ -224,10 +241,7 @@ impl Site for EmbeddedSite {
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-        // Report empty statistics if the key space cannot be opened. Reading from the site will report the error.
-        let Ok(space) = self.engine.space(self.id) else { return FragmentStatistics::default() };
-        let size = self.engine.store.fragment_size(&space, fragment.0);
-        FragmentStatistics { rows: size.rows, bytes: size.bytes, change_version: size.last_commit }
+        self.engine.statistics(self.id, fragment)
     }
 
     async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {
@@ -236,8 +250,7 @@ impl Site for EmbeddedSite {
     }
 
     fn scan_advisor(&self, replica: &Replica) -> Option<Arc<dyn ScanAdvisor>> {
-        let segments = ReplicaSegments::new(&self.engine, replica).ok().filter(|found| found.segment_rows() > 0)?;
-        Some(Arc::new(segments))
+        ReplicaSegments::new(&self.engine, replica).ok()?.into_advisor()
     }
 
     async fn segment_usage(&self) -> Result<Vec<SegmentUsage>> {
@@ -403,8 +416,16 @@ impl Branch for EmbeddedBranch {
     }
 
     fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
-        self.space_and_codec_for_read(replica)?;
-        ReplicaSegments::new(&self.engine, replica)?.scan(&self.txn, request, filter)
+        let (space, _) = self.space_and_codec_for_read(replica)?;
+        ReplicaSegments::new(&self.engine, replica)?.scan(self.txn.view(&space), request, filter)
+    }
+
+    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
+        let freeze = |replica: &Replica| {
+            let (space, _) = self.space_and_codec_for_read(replica)?;
+            EmbeddedView::new(&self.engine, replica, self.txn.view(&space))
+        };
+        Ok(self.engine.views.register(replicas.iter().map(freeze).collect::<Result<_>>()?, plan_format))
     }
 
     async fn lock(

@@ -101,7 +101,8 @@ pub async fn unresponsive_host(
     let silent_listener = TcpListener::bind("127.0.0.1:0").await?;
     let site = open(silent_listener.local_addr()?, &[("connect_timeout", "300ms")])?;
     let at = replica(&accounts(), 0, SiteId(1));
-    for limit in [1000, 50, 50] {
+    // A request that waited for the host again would take at least the timeout.
+    for limit in [2000, 300, 300] {
         let start = Instant::now();
         assert_eq!(error_kind_of(read_first_account(&site, &at).await), Some(ErrorKind::SiteUnavailable));
         assert!(start.elapsed() < Duration::from_millis(limit), "{:?}", start.elapsed());

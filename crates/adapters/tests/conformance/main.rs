@@ -26,6 +26,7 @@ mod remote;
 mod server;
 mod transactions;
 mod two_phase;
+mod views;
 mod windows;
 mod writes;
 

@@ -2,6 +2,7 @@
 //!
 //! Invariant: every result of Atoll is compared, also those after the restart and during the updates.
 
+pub mod cluster;
 mod duckdb;
 mod engine;
 mod results;
@@ -52,6 +53,19 @@ pub struct AnalyticsArgs {
     pub python: PathBuf,
 }
 
+impl AnalyticsArgs {
+    /// Returns the directory for the databases of a workload.
+    fn root(&self, workload: &Workload, temporary: &Path) -> Result<PathBuf, BenchError> {
+        Ok(std::path::absolute(self.keep.as_deref().unwrap_or(temporary))?.join(&workload.directory))
+    }
+
+    fn selected_queries(&self, workload: &Workload) -> Vec<(String, String)> {
+        let selected =
+            (1..).zip(&workload.queries).filter(|(n, _)| self.queries.is_empty() || self.queries.contains(n));
+        selected.map(|(_, query)| query.clone()).collect()
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
     Postgres,
@@ -82,11 +96,8 @@ pub async fn run(workload: Workload, args: &BenchArgs) -> Result<Vec<Table>, Ben
     let (options, temporary) = (&args.analytics, tempfile::TempDir::with_prefix("atoll-bench-")?);
     // PostgreSQL may run as another user.
     fs::set_permissions(temporary.path(), fs::Permissions::from_mode(0o755))?;
-    let root = std::path::absolute(options.keep.as_deref().unwrap_or(temporary.path()))?.join(&workload.directory);
+    let (root, queries) = (options.root(&workload, temporary.path())?, options.selected_queries(&workload));
     let includes = |part| !options.skip.contains(&part);
-    let selected =
-        (1..).zip(workload.queries).filter(|(n, _)| options.queries.is_empty() || options.queries.contains(n));
-    let queries: Vec<(String, String)> = selected.map(|(_, query)| query).collect();
 
     let home = prepare(&root, "Atoll")?;
     let (mut atoll, mut postgres) = (Server::atoll_in(Some(&home), &[]).await?, None);

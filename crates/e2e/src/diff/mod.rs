@@ -289,7 +289,8 @@ fn is_rejection(error: &Error) -> bool {
     matches!(error, Error::Sql { sqlstate, .. } if sqlstate.starts_with("42") || sqlstate == "XX000")
 }
 
-fn describe_difference(
+/// Shows the results of PostgreSQL and Atoll if they differ.
+pub fn describe_difference(
     expected: &Result<Reply, Error>,
     actual: &Result<Reply, Error>,
     ordered: bool,

@@ -6,6 +6,7 @@
 
 use atoll_e2e::budget;
 use atoll_e2e::diff::{Dialect, Program, RunStats, ServerPair};
+use atoll_e2e::distributed::{DistributingCluster, MODES};
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::rng::Rng;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
@@ -118,6 +119,26 @@ fn with_tiny_segments() {
     let programs = ProgramFamily { default_run: (1, 2), ..GENERAL_PROGRAMS };
     let (atoll, sites) = (Atoll::start_with_tiny_segments(), [embedded(), embedded(), embedded()]);
     compare_on_server(&atoll, sites, &programs, "with_tiny_segments", budget("ATOLL_DIFF_SECONDS", 5));
+}
+
+#[test]
+fn distributed_over_three_nodes() {
+    let (postgres, mut nodes) = (PostgreSql::start(), DistributingCluster::start(vec![]));
+    let mut client = nodes.connect().expect("should connect");
+    for n in 1..=3 {
+        client.query(&format!("CREATE SITE s{n} {}", embedded())).expect("CREATE SITE should succeed");
+    }
+    for (first_seed, mode) in [1, 101].into_iter().zip(MODES) {
+        nodes.mode = mode;
+        let (programs, tasks) =
+            (ProgramFamily { default_run: (first_seed, 2), ..GENERAL_PROGRAMS }, nodes.started_tasks());
+        let pair = ServerPair { reference: &postgres, under_test: &nodes, dialect: Dialect::Atoll };
+        let stats = compare(pair, &programs, "distributed_over_three_nodes", budget("ATOLL_DIFF_SECONDS", 10) / 2);
+        assert!(stats.unsupported * programs.unsupported_one_in < stats.matching, "{stats:?}");
+        assert!(nodes.started_tasks() > tasks, "no query was distributed in mode {mode}");
+    }
+    println!("{} tasks, abandoned plans: {:#?}", nodes.started_tasks(), nodes.fallbacks());
+    nodes.wait_until_idle("the programs");
 }
 
 fn embedded() -> String {

@@ -3,7 +3,8 @@
 //! The node must report the problem and how to fix it, and the other nodes must keep working.
 
 use atoll_e2e::bank::{Teller, create_in_cluster, wait_and_audit};
-use atoll_e2e::cluster::{Cluster, Settings, clock_offset, create_certificate};
+use atoll_e2e::certificates::create_certificate;
+use atoll_e2e::cluster::{Cluster, Settings, clock_offset};
 use atoll_e2e::disk::SmallDisk;
 use atoll_e2e::proxy::Proxy;
 use atoll_e2e::rng::Rng;

@@ -8,6 +8,7 @@
 //! `ATOLL_SLT_BLESS=1` rewrites the expected results.
 
 use atoll_e2e::cluster::Cluster;
+use atoll_e2e::distributed::{DistributingCluster, MODES};
 use atoll_e2e::layout::Layout;
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
@@ -60,10 +61,14 @@ fn on_atoll(layout: Layout, protocol: Protocol) {
     on_sites(layout, protocol, Vec::new);
 }
 
+fn is_sampling() -> bool {
+    !atoll_e2e::is_thorough() && std::env::var_os("ATOLL_SLT").is_none()
+}
+
 /// Returns the scripts to run under a layout.
 fn scripts_for(layout: Layout, protocol: Protocol) -> Vec<PathBuf> {
     let is_reference = layout == Layout::OneSite && protocol == Protocol::Simple;
-    let runs_all = is_reference || atoll_e2e::is_thorough() || std::env::var_os("ATOLL_SLT").is_some();
+    let runs_all = is_reference || !is_sampling();
     let offset = layout as usize + protocol as usize;
     let is_selected = |(position, path): &(usize, PathBuf)| {
         let script = Script::read(path);
@@ -182,6 +187,39 @@ fn three_nodes() {
 #[test]
 fn three_nodes_with_default_tables() {
     on_fresh_servers(Layout::Default, Protocol::Simple, || Cluster::start_replicated(3), Vec::new);
+}
+
+/// Runs the scripts with every query distributed that can be. By default, only `sample` runs.
+fn with_distributed_queries(layout: Layout, mode: &'static str, sample: &[&str]) {
+    let is_sampled = |path: &PathBuf| sample.iter().any(|name| path.ends_with(name));
+    let mut paths = scripts();
+    paths.retain(|path| (is_sampled(path) || !is_sampling()) && Script::read(path).is_for(layout));
+    let (mut count, mut failures) = (0, Vec::new());
+    for path in &paths {
+        let mut nodes = match layout {
+            Layout::Default => DistributingCluster::start_replicated(),
+            _ => DistributingCluster::start(vec![]),
+        };
+        nodes.mode = mode;
+        let (records, failed) = Script::read(path).run(&nodes, layout, Protocol::Simple, &[]);
+        let tasks = nodes.started_tasks();
+        println!("{}: {tasks} tasks, abandoned plans: {:#?}", path.display(), nodes.fallbacks());
+        assert!(tasks > 0 || !is_sampled(path), "no query was distributed");
+        nodes.wait_until_idle("the script");
+        count += records;
+        failures.extend(failed);
+    }
+    report(layout.name(), &paths, count, &failures);
+}
+
+#[test]
+fn three_nodes_with_broadcasts() {
+    with_distributed_queries(Layout::Default, MODES[0], &["joins.slt"]);
+}
+
+#[test]
+fn three_nodes_with_shuffles() {
+    with_distributed_queries(Layout::Nodes, MODES[1], &["aggregates.slt", "subqueries.slt"]);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! regardless of order, and numbers are compared numerically.
 
 use atoll_e2e::compare::{ColumnKind, format_row, same_rows};
+use atoll_e2e::distributed::DistributingCluster;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use atoll_e2e::wire::{Client, Reply};
 use std::fmt::Write as _;
@@ -161,9 +162,9 @@ fn run_query(client: &mut Client, number: usize) -> Result<Reply, String> {
     result
 }
 
-fn compare(is_distributed: bool) {
-    let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
-    let (mut postgres_client, mut atoll_client) = (load(&postgres, false), load(&atoll, is_distributed));
+fn compare(atoll: &dyn Server, is_distributed: bool) {
+    let postgres = PostgreSql::start();
+    let (mut postgres_client, mut atoll_client) = (load(&postgres, false), load(atoll, is_distributed));
     postgres_client.query("ANALYZE").expect("statistics");
     let mut mismatches = Vec::new();
     for number in 1..=22 {
@@ -208,10 +209,19 @@ fn postgres_queries_return_rows() {
 
 #[test]
 fn one_site() {
-    compare(false);
+    compare(&Atoll::start(), false);
 }
 
 #[test]
 fn three_sites() {
-    compare(true);
+    compare(&Atoll::start(), true);
+}
+
+#[test]
+fn three_nodes() {
+    let nodes = DistributingCluster::start(vec![]);
+    compare(&nodes, true);
+    assert!(nodes.started_tasks() >= 3 * 22, "too few queries were distributed");
+    assert_eq!(nodes.fallbacks(), [""; 0]);
+    nodes.wait_until_idle("the queries");
 }

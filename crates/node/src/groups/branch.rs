@@ -16,6 +16,7 @@ use super::{decisions, row_limit};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value, hash_values};
 use atoll_ports::digest::Digest;
+use atoll_ports::exchange::BranchViews;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
@@ -208,6 +209,12 @@ impl Branch for GroupBranch {
         self.guard_stream(
             self.branch.query(query.map_replicas(|replica| Ok::<_, Error>(self.member_replica(&replica)))?),
         )
+    }
+
+    /// The member's role is checked once the views are frozen. They remain valid as of their snapshot.
+    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
+        let replicas: Vec<Replica> = replicas.iter().map(|replica| self.member_replica(replica)).collect();
+        self.handle.call(self.branch.share_views(&replicas, plan_format)).await
     }
 
     async fn lock(

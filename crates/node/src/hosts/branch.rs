@@ -10,13 +10,14 @@ use super::router::{Destination, HOST_TIMEOUT, Router, Wait};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, IndexId, Outcome, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
+use atoll_ports::exchange::BranchViews;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
     PreparedName, Replica, RowChange, ScanFilter, ScanRequest,
 };
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -211,6 +212,14 @@ impl Branch for RoutedBranch {
             }
             batches => batches,
         }))
+    }
+
+    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
+        let views = self.0.call(|at| async move { at.branch.share_views(replicas, plan_format).await }).await?;
+        let Some(BranchViews { holder, tokens, guard }) = views else { return Ok(None) };
+        let shared = self.0.clone();
+        let guard = guard.map(move |error| shared.translate(&shared.attempt().host, error)).boxed();
+        Ok(Some(BranchViews { holder, tokens, guard }))
     }
 
     async fn lock(

@@ -194,6 +194,11 @@ impl GroupHosts {
         self.hosted.read().values().cloned().collect()
     }
 
+    /// Returns the node to which a group's requests are currently sent.
+    pub(crate) fn routed_node(&self, group: SiteId) -> Option<NodeId> {
+        Some(self.routers.read().get(&group)?.current()?.node)
+    }
+
     /// Returns a group that this node hosts.
     pub(crate) fn local(&self, group: SiteId) -> Option<Arc<GroupSite>> {
         Some(self.hosted.read().get(&group)?.site.clone())

@@ -6,7 +6,7 @@
 //! | responsibility | modules |
 //! |---|---|
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
-//! | reads | `snapshots`, `reader`, `usage` |
+//! | reads | `snapshots`, `reader`, `views`, `usage` |
 //! | writes | `placement`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `temporary_ddl` |
 //! | commit and change log | `commit`, `capture` |
@@ -38,6 +38,7 @@ mod target_backfill;
 mod temporary_ddl;
 mod trigger_events;
 mod usage;
+mod views;
 mod write;
 
 use crate::context::NodeContext;

@@ -4,18 +4,19 @@
 
 use super::branches::{BranchList, transaction_ended_error};
 use super::pending_catalog::CatalogOverlay;
-use super::{Savepoint, Txn};
+use super::{Savepoint, Txn, views};
 use crate::active_transactions::ActiveTransaction;
 use crate::term::{self, Resource};
 use crate::time::wall_clock;
 use atoll_macros::dyn_async;
 use atoll_model::{
-    Catalog, CatalogCommand, CatalogVersion, Error, IndexId, Result, Row, SiteId, Table, Timestamp, Value,
+    Catalog, CatalogCommand, CatalogVersion, Error, IndexId, NodeId, Result, Row, SiteId, Table, Timestamp, Value,
 };
 use atoll_ports::cluster::{
     DeferredTrigger, FragmentRef, FragmentVersion, ParentChanges, ReplicaAccess, RowRules, TableLock, Transaction,
     TransactionInfo, TransactionState,
 };
+use atoll_ports::exchange::SharedViews;
 use atoll_ports::leaderless::SessionClock;
 use atoll_ports::mailbox::ChannelCommand;
 use atoll_ports::query::{SiteExpr, SiteQuery};
@@ -122,6 +123,14 @@ impl Transaction for Txn {
         let site = self.reader().choose_replica(&fragment.table, fragment.position).unwrap_or(SiteId(0));
         self.snapshots().announce(site);
         site
+    }
+
+    fn view_node(&self, fragment: &FragmentRef) -> Option<NodeId> {
+        views::predict_node(&self.reader(), fragment, self.site_for_read(fragment))
+    }
+
+    async fn share_views(&self, fragments: &[FragmentRef], plan_format: &str) -> Result<Arc<dyn SharedViews>> {
+        views::share(&self.reader(), fragments, plan_format).await
     }
 
     fn take_replica_accesses(&self) -> Vec<ReplicaAccess> {

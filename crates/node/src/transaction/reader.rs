@@ -97,7 +97,7 @@ impl Reader<'_> {
         Some(site)
     }
 
-    fn replica_for_read(&self, fragment: &FragmentRef) -> Result<Replica> {
+    pub(super) fn replica_for_read(&self, fragment: &FragmentRef) -> Result<Replica> {
         let site = self
             .choose_replica(&fragment.table, fragment.position)
             .ok_or_else(|| missing_fragment_error(&fragment.table, fragment.position))?;
@@ -223,7 +223,7 @@ impl Reader<'_> {
     }
 
     /// Records that the statement reads a fragment.
-    fn record_read(&self, fragment: &FragmentRef) {
+    pub(super) fn record_read(&self, fragment: &FragmentRef) {
         if let Some(site) = self.choose_replica(&fragment.table, fragment.position) {
             self.usage.record_access(fragment.table.fragments[fragment.position].id, site, false);
         }
@@ -257,10 +257,10 @@ impl Reader<'_> {
 }
 
 /// Counts a scan as in progress until its stream is dropped.
-struct ScanGuard(Arc<AtomicUsize>);
+pub(super) struct ScanGuard(Arc<AtomicUsize>);
 
 impl ScanGuard {
-    fn start(scans: Arc<AtomicUsize>) -> Self {
+    pub(super) fn start(scans: Arc<AtomicUsize>) -> Self {
         scans.fetch_add(1, Ordering::Relaxed);
         ScanGuard(scans)
     }

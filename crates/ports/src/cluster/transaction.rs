@@ -4,13 +4,14 @@
 //! to all replicas, enforces uniqueness across fragments, enforces foreign keys, and moves rows whose fragment changes.
 
 use super::{DeferredTrigger, ParentChanges, ReplicaAccess, RowRules};
+use crate::exchange::SharedViews;
 use crate::leaderless::SessionClock;
 use crate::mailbox::ChannelCommand;
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
 use crate::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, ScanFilter, ScanRequest};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogCommand, IndexId, Result, Row, SiteId, Table, Timestamp, Value};
+use atoll_model::{Catalog, CatalogCommand, IndexId, NodeId, Result, Row, SiteId, Table, Timestamp, Value};
 use std::sync::Arc;
 
 /// The mode of a table lock.
@@ -156,6 +157,17 @@ pub trait Transaction: Send + Sync {
 
     /// Returns the site that a scan of this fragment would read. The choice is fixed for the rest of the statement.
     fn site_for_read(&self, fragment: &FragmentRef) -> SiteId;
+
+    /// Like [`Transaction::site_for_read`], but predicts the node that would hold the fragment's view. Returns `None`
+    /// outside a cluster, and for external and leaderless tables.
+    fn view_node(&self, fragment: &FragmentRef) -> Option<NodeId>;
+
+    /// Opens the statement's snapshots, and shares a view of each fragment with the tasks of a distributed plan. See
+    /// [`Branch::share_views`](crate::site::Branch::share_views).
+    ///
+    /// # Errors
+    /// As a scan of the fragments.
+    async fn share_views(&self, fragments: &[FragmentRef], plan_format: &str) -> Result<Arc<dyn SharedViews>>;
 
     /// Returns and clears the sorted list of replicas that the statement has accessed.
     fn take_replica_accesses(&self) -> Vec<ReplicaAccess>;

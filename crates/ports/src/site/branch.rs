@@ -2,6 +2,7 @@
 
 use super::{PreparedName, Replica, ScanFilter};
 use crate::digest::{self, Digest};
+use crate::exchange::BranchViews;
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
 use atoll_macros::dyn_async;
@@ -195,6 +196,16 @@ pub trait Branch: Send + Sync {
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
         let _ = query;
         Err(Error::unsupported("query pushdown is not supported by this site"))
+    }
+
+    /// Freezes a [view](crate::exchange::ReplicaView) of each replica, and registers it on the node that stores the
+    /// rows. Returns `None` for an external database, and for a node that runs another plan format or holds too many
+    /// views.
+    ///
+    /// # Errors
+    /// As [`Branch::get`].
+    async fn share_views(&self, _replicas: &[Replica], _plan_format: &str) -> Result<Option<BranchViews>> {
+        Ok(None)
     }
 
     /// Locks rows by key and returns their latest versions. One lock covers all replicas of a row at a participant.

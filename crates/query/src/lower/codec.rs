@@ -9,6 +9,7 @@ use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Numeric, Settings, Type};
 use datafusion::arrow::array::{ArrayRef, AsArray, BinaryBuilder, Decimal128Array};
 use datafusion::arrow::datatypes::{DataType, Decimal128Type, Int32Type};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// An SQL type and the form of its values.
@@ -31,14 +32,14 @@ pub(super) enum Form {
 }
 
 /// The size of a `Decimal128`.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) struct Digits {
     pub precision: u8,
     pub scale: i8,
 }
 
 /// How many fractional digits the values of a `Decimal128` have in SQL, where `1.0` and `1.00` print differently.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) enum DisplayScale {
     /// As many as the array has.
     Fixed,

@@ -3,19 +3,13 @@
 //! Invariant: nothing is rounded. An operation whose result does not fit fails, or has no translation.
 
 use super::codec::{Digits, DisplayScale, Form};
+use super::primitive::Primitive;
 use super::value::{Value, case};
-use crate::datums::{self, MAX_PRECISION};
+use crate::datums::MAX_PRECISION;
 use atoll_sql::algebra::{self, ExprKind};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::Datum;
-use datafusion::arrow::array::AsArray;
-use datafusion::arrow::datatypes::{DataType, Decimal128Type, Int32Type};
-use datafusion::common::Result;
-use datafusion::logical_expr::{
-    ColumnarValue, Expr, Operator, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, binary_expr,
-    lit,
-};
-use std::sync::Arc;
+use datafusion::logical_expr::{Expr, Operator, binary_expr, lit};
 
 /// The number of integer digits that a result must have room for, unless it cannot need as many.
 const MIN_INTEGER_DIGITS: i32 = 18;
@@ -82,36 +76,7 @@ pub(super) fn display_scale(value: &Value) -> Option<Expr> {
     match layout(value)? {
         (digits, DisplayScale::Fixed) => Some(lit(i32::from(digits.scale))),
         (_, DisplayScale::Computed { .. }) => value.scale.clone(),
-        (_, DisplayScale::Minimal) => {
-            Some(ScalarUDF::from(MinimalScale(Signature::any(1, Volatility::Immutable))).call(vec![value.expr.clone()]))
-        }
-    }
-}
-
-/// Returns the scale that each decimal has without its trailing zeros.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct MinimalScale(Signature);
-
-impl ScalarUDFImpl for MinimalScale {
-    fn name(&self) -> &str {
-        "min_scale"
-    }
-
-    fn signature(&self) -> &Signature {
-        &self.0
-    }
-
-    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(DataType::Int32)
-    }
-
-    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let array = args.args[0].to_array(args.number_rows)?;
-        let values = array.as_primitive::<Decimal128Type>();
-        let scale = values.scale();
-        Ok(ColumnarValue::Array(Arc::new(
-            values.unary::<_, Int32Type>(|value| datums::minimal_scale(value, scale).into()),
-        )))
+        (_, DisplayScale::Minimal) => Some(Primitive::MinimalScale.call(vec![value.expr.clone()])),
     }
 }
 

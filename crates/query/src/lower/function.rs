@@ -41,36 +41,42 @@ impl Functions {
 
     /// Returns a call that evaluates `expr`, whose column `n` is `inputs[n]`.
     pub fn call(&self, expr: algebra::Expr, inputs: &[&Value], output: Output) -> Expr {
-        let volatility = if expr.is_volatile() { Volatility::Volatile } else { Volatility::Immutable };
         let name = match (&output, &expr.kind) {
             (Output::Key, _) => "comparison_key",
             (_, ExprKind::Call(call)) => call.function.name,
             _ => "expression",
         };
         self.count.update(|count| count + 1);
-        let function = RowFunction {
-            // The optimizer takes functions with the same name for the same function.
-            name: format!("{name}#{}", self.count.get()),
-            signature: Signature::one_of(vec![TypeSignature::Nullary, TypeSignature::VariadicAny], volatility),
-            expr,
-            inputs: inputs.iter().map(|input| input.codec.clone()).collect(),
-            output,
-            environment: self.environment.clone(),
-        };
+        // The optimizer takes functions with the same name for the same function.
+        let name = format!("{name}#{}", self.count.get());
+        let codecs = inputs.iter().map(|input| input.codec.clone()).collect();
+        let function = RowFunction::new(name, expr, codecs, output, self.environment.clone());
         ScalarUDF::from(function).call(inputs.iter().flat_map(|input| input.exprs()).cloned().collect())
     }
 }
 
-struct RowFunction {
-    name: String,
+pub(super) struct RowFunction {
+    pub name: String,
     signature: Signature,
-    expr: algebra::Expr,
-    inputs: Vec<Codec>,
-    output: Output,
-    environment: SharedEnvironment,
+    pub expr: algebra::Expr,
+    pub inputs: Vec<Codec>,
+    pub output: Output,
+    pub environment: SharedEnvironment,
 }
 
 impl RowFunction {
+    pub fn new(
+        name: String,
+        expr: algebra::Expr,
+        inputs: Vec<Codec>,
+        output: Output,
+        environment: SharedEnvironment,
+    ) -> Self {
+        let volatility = if expr.is_volatile() { Volatility::Volatile } else { Volatility::Immutable };
+        let signature = Signature::one_of(vec![TypeSignature::Nullary, TypeSignature::VariadicAny], volatility);
+        RowFunction { name, signature, expr, inputs, output, environment }
+    }
+
     fn evaluate(&self, arrays: &[ArrayRef], rows: usize) -> atoll_model::Result<ArrayRef> {
         if let Output::Value(Codec { form, .. }) = &self.output
             && let Some(shortcut) = Shortcut::of(&self.expr, &self.inputs, form)

@@ -15,15 +15,18 @@ mod decimal;
 mod expr;
 mod function;
 mod node;
+mod primitive;
 mod relation;
 mod shortcut;
 mod source;
 mod subquery;
 mod value;
 mod window;
+mod wire;
 
 use codec::Codec;
 pub(crate) use context::Inputs;
+pub use wire::LoweredFunctions;
 
 use atoll_sql::algebra::{self, BoundKind, ColumnId, Reach, Relation};
 use atoll_sql::types::Datum;

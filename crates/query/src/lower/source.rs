@@ -5,23 +5,24 @@
 use super::codec::{Codec, Form};
 use super::context::{Context, SharedEnvironment};
 use super::node::{Node, built};
+use super::primitive::Primitive;
 use super::value::Value;
 use crate::read::{AtollTable, external, map_error};
+use crate::row_id;
 use crate::schema::Source;
-use crate::{row_id, rows};
 use atoll_model::{Result, SqlType};
 use atoll_sql::algebra::{self, ExprKind, Relation};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{Detached, Execution};
 use atoll_sql::types::Datum;
-use datafusion::arrow::array::{BinaryArray, RecordBatch, RecordBatchOptions};
-use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
+use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::catalog::streaming::StreamingTable;
 use datafusion::catalog::{MemTable, TableProvider};
 use datafusion::common::{Column, TableReference};
 use datafusion::datasource::provider_as_source;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::logical_expr::{ColumnarValue, Expr, LogicalPlanBuilder, Volatility, create_udf};
+use datafusion::logical_expr::{Expr, LogicalPlanBuilder};
 use datafusion::physical_plan::stream::RecordBatchReceiverStreamBuilder;
 use datafusion::physical_plan::streaming::PartitionStream;
 use std::collections::{BTreeSet, HashSet};
@@ -56,25 +57,11 @@ pub(super) fn scan(cx: &mut Context<'_>, scan: &algebra::Scan) -> Option<Node> {
     if scan.identifies_rows {
         let columns = row_id::identifying_columns(table).into_iter();
         let (columns, types) = columns.map(|position| (column(position), table.columns[position].ty.clone())).unzip();
-        values.push((scan.row_id, row_id(columns, types)));
+        let id = Primitive::RowId(types).call(columns);
+        values.push((scan.row_id, Value::new(id, TypeId::BYTEA, Form::Stored(SqlType::Bytea))));
     }
     let mut node = leaf(name, Arc::new(AtollTable::new(table.clone(), fragment)), Some(read.into_iter().collect()))?;
     node.define(cx, values).map(|()| node)
-}
-
-fn row_id(columns: Vec<Expr>, types: Vec<SqlType>) -> Value {
-    let signature = types.iter().map(SqlType::arrow).collect();
-    let encode = Arc::new(move |arguments: &[ColumnarValue]| {
-        let arrays = ColumnarValue::values_to_arrays(arguments)?;
-        let ids = (0..arrays[0].len()).map(|row| {
-            let values = arrays.iter().zip(&types).map(|(array, ty)| rows::read(array, row, ty));
-            row_id::unplaced(&values.collect::<Result<Vec<_>>>()?)
-        });
-        let ids = ids.collect::<Result<Vec<_>>>().map_err(external)?;
-        Ok(ColumnarValue::Array(Arc::new(BinaryArray::from_iter_values(ids))))
-    });
-    let call = create_udf("row_id", signature, DataType::Binary, Volatility::Immutable, encode).call(columns);
-    Value::new(call, TypeId::BYTEA, Form::Stored(SqlType::Bytea))
 }
 
 fn leaf(name: TableReference, provider: Arc<dyn TableProvider>, projection: Option<Vec<usize>>) -> Option<Node> {

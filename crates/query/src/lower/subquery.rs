@@ -7,17 +7,12 @@
 
 use super::context::Context;
 use super::node::{self, Node};
+use super::primitive::Primitive;
 use super::value::{Value, case};
 use super::{aggregate, relation};
-use crate::read::external;
 use atoll_sql::algebra::{self, AggregateCall, ColumnId, ExprKind, Relation, Subquery, SubqueryKind, Test};
-
-use datafusion::arrow::array::AsArray;
-use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::JoinType;
-use datafusion::logical_expr::{
-    BinaryExpr, ColumnarValue, Expr, ExprSchemable, Join, LogicalPlan, Operator, Volatility, create_udf, lit,
-};
+use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Join, LogicalPlan, Operator, lit};
 use std::sync::Arc;
 
 pub(super) fn occurs_in(expr: &algebra::Expr) -> bool {
@@ -161,7 +156,7 @@ fn lower(cx: &mut Context<'_>, node: &mut Node, subquery: &Subquery, is_conditio
             let carried = vec![(column, rows.columns.get(&column)?.clone())];
             let count = join_count(cx, node, rows, carried)?;
             let value = node.columns.get(&column)?.clone();
-            Some(Value { expr: only_row(count, &value), ..value })
+            Some(Value { expr: Primitive::OnlyRow.call(vec![count, value.expr.clone()]), ..value })
         }
         // Without correlation, the row evaluator stops at the first row.
         (SubqueryKind::Exists, _) if subquery.correlated => {
@@ -232,18 +227,4 @@ fn join_groups(
     let counts = calls.iter().filter(|(_, call)| call.call.function.name == "count");
     let counts = counts.map(|(id, _)| (*id, node.columns[id].clone().map(or_zero))).collect();
     node.define(cx, counts)
-}
-
-/// Returns an expression that has the value, and fails if the count exceeds 1.
-fn only_row(count: Expr, value: &Value) -> Expr {
-    let check = Arc::new(|arguments: &[ColumnarValue]| {
-        let arrays = ColumnarValue::values_to_arrays(arguments)?;
-        if arrays[0].as_primitive::<Int64Type>().iter().any(|count| count > Some(1)) {
-            return Err(external(Subquery::too_many_rows()));
-        }
-        Ok(ColumnarValue::Array(arrays[1].clone()))
-    });
-    let ty = value.form().arrow();
-    create_udf("only_row", vec![DataType::Int64, ty.clone()], ty, Volatility::Immutable, check)
-        .call(vec![count, value.expr.clone()])
 }

@@ -4,6 +4,8 @@
 //! with the fragments that the query needs, bound to that transaction.
 
 use super::error::map_error;
+use super::exchange::runtime::Execution;
+use super::exchange::{DistributionMode, Distributor, Policy};
 use super::interrupt::{self, Interrupt};
 use super::localize::{self, LocalizedPlan};
 use super::optimizer::{self, OperatorEstimates, SampleUse, Tables};
@@ -11,12 +13,13 @@ use super::rules;
 use super::workspace::Workspace;
 use atoll_model::Result;
 use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_ports::exchange::SharedViews;
 use atoll_ports::session::BatchStream;
 use atoll_sql::eval::MemoryPool;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::Optimizer;
 use datafusion::physical_plan::ExecutionPlan;
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use std::sync::Arc;
 
 /// The batch executor of a node.
@@ -32,6 +35,10 @@ pub(crate) struct PhysicalPlan {
     pub(super) operators: Arc<dyn ExecutionPlan>,
     /// Empty unless [`Engine::add_estimates`] was called.
     pub(super) estimates: OperatorEstimates,
+    /// The stages below `operators`, if the plan is distributed.
+    pub(super) execution: Option<Arc<Execution>>,
+    /// The views that those stages read.
+    views: Option<Arc<dyn SharedViews>>,
 }
 
 impl PhysicalPlan {
@@ -70,9 +77,8 @@ impl Engine {
 
     /// Estimates the rows of a plan's operators, for EXPLAIN.
     pub(crate) async fn add_estimates(&self, plan: &mut PhysicalPlan, sample_use: SampleUse) {
-        let LocalizedPlan { plan: logical, fallback, .. } = &*plan.localized;
-        let tables = Tables::load(&*self.cluster, fallback.as_ref().unwrap_or(logical), sample_use, 1).await;
-        plan.estimates = OperatorEstimates::new(logical, &plan.operators, tables);
+        let tables = Tables::load(&*self.cluster, plan.localized.without_pushdown(), sample_use, 1).await;
+        plan.estimates = OperatorEstimates::new(&plan.localized.plan, &plan.operators, tables);
     }
 
     /// Localizes an optimized plan, and plans its operators.
@@ -93,10 +99,38 @@ impl Engine {
             (planned, _) => planned?,
         };
         interrupt.check()?;
-        Ok(PhysicalPlan { localized, operators, estimates: OperatorEstimates::default() })
+        Ok(PhysicalPlan { localized, operators, estimates: OperatorEstimates::default(), execution: None, views: None })
+    }
+
+    /// Replaces a plan with one that runs on several nodes, if `mode` and the estimates favor that. This can take the
+    /// statement's snapshots, so all its other plans must already exist.
+    pub(crate) async fn distribute(
+        &self,
+        plan: &mut PhysicalPlan,
+        txn: &Arc<dyn Transaction>,
+        mode: DistributionMode,
+        sample_use: SampleUse,
+        interrupt: &Interrupt,
+    ) -> Result<()> {
+        let Engine { cluster, workspace } = self;
+        let Some(tasks) = workspace.tasks.as_ref().filter(|_| mode != DistributionMode::Off) else { return Ok(()) };
+        let policy = Policy { mode, session: tasks.links.node, functions: tasks.functions };
+        let distributor = Distributor { cluster, workspace, txn, policy, sample_use, interrupt };
+        let Some(distributed) = distributor.distribute(&plan.localized).boxed().await? else { return Ok(()) };
+        plan.localized = Arc::new(LocalizedPlan {
+            plan: distributed.root,
+            fallback: Some(plan.localized.without_pushdown().clone()),
+            reductions: plan.localized.reductions.clone(),
+        });
+        plan.operators = distributed.operators;
+        (plan.execution, plan.views) = (Some(distributed.execution), Some(distributed.views));
+        Ok(())
     }
 
     pub(crate) fn start(&self, plan: &PhysicalPlan) -> BatchStream {
+        if let (Some(execution), Some(views)) = (&plan.execution, &plan.views) {
+            return views.guard(execution.start(&self.workspace, plan.operators.clone()));
+        }
         self.workspace.start(plan.operators.clone()).unwrap_or_else(|error| stream::iter([Err(error)]).boxed())
     }
 

@@ -3,18 +3,20 @@
 //! Invariant: without ANALYZE and COSTS the text depends only on the plan, so tests can compare it.
 
 use super::engine::PhysicalPlan;
+use super::exchange::runtime::{QueryTasks, StageProfile};
 use super::localize::Reduction;
-use super::optimizer::OperatorEstimates;
-use super::properties::InputExec;
+use super::profile::{self, OperatorProfile, StageTree};
 use super::scan::FragmentScanExec;
 use super::sites::SiteQueryExec;
 use atoll_model::{Catalog, Error, ErrorKind, Result, SiteId};
 use atoll_sql::syntax::tree::{OptionValue, UtilityOption};
-use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan};
+use datafusion::physical_plan::ExecutionPlan;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The node type of the row evaluator's operators in JSON.
+const ROW_OPERATOR: &str = "RowOperator";
 
 /// The options of EXPLAIN.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,33 +101,51 @@ pub(crate) enum Step {
 
 /// The contents of an EXPLAIN.
 pub(crate) struct Report<'a> {
-    pub(crate) options: &'a ExplainOptions,
-    pub(crate) catalog: &'a Catalog,
+    options: &'a ExplainOptions,
+    catalog: &'a Catalog,
     /// The steps from the top down, each with its depth.
-    pub(crate) steps: Vec<(usize, Step)>,
-    pub(crate) planning: Duration,
+    steps: Vec<(usize, Step)>,
+    /// For each step, its tasks if it is distributed.
+    tasks: Vec<Option<Arc<QueryTasks>>>,
+    planning: Duration,
     /// With ANALYZE, the duration and the number of rows.
     pub(crate) execution: Option<(Duration, usize)>,
 }
 
-struct NodeDisplay<'a>(&'a dyn ExecutionPlan);
-
-impl fmt::Display for NodeDisplay<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt_as(DisplayFormatType::Default, f)
-    }
+/// The operators and reads of all steps.
+#[derive(Default)]
+struct Profile {
+    operators: Vec<OperatorProfile>,
+    sites: BTreeMap<SiteId, SiteReads>,
 }
 
-impl Report<'_> {
+impl<'a> Report<'a> {
+    /// Creates the report for steps that have not been started.
+    pub(crate) fn new(
+        options: &'a ExplainOptions,
+        catalog: &'a Catalog,
+        steps: Vec<(usize, Step)>,
+        planning: Duration,
+    ) -> Self {
+        let tasks_of = |(_, step): &(usize, Step)| match step {
+            Step::Rows(_) => None,
+            Step::Batches(plan) => plan.execution.as_ref()?.tasks(),
+        };
+        Report { options, catalog, tasks: steps.iter().map(tasks_of).collect(), steps, planning, execution: None }
+    }
+
     /// Returns the rows of the result.
-    pub(crate) fn lines(&self) -> Result<Vec<String>> {
+    pub(crate) async fn lines(&self) -> Result<Vec<String>> {
+        let profile = self.profile().await?;
         if self.options.json {
-            return self.json();
+            return self.json(profile);
         }
-        let mut lines = self.text();
+        let mut lines = self.text(profile);
         for plan in self.plans().filter(|_| self.options.verbose) {
             lines.push("Logical plan:".to_owned());
-            lines.extend(plan.localized.plan.display_indent().to_string().lines().map(|line| format!("  {line}")));
+            // The plan of a distributed query has only the part that runs in the session.
+            let whole = if plan.execution.is_some() { plan.localized.without_pushdown() } else { &plan.localized.plan };
+            lines.extend(whole.display_indent().to_string().lines().map(|line| format!("  {line}")));
         }
         Ok(lines)
     }
@@ -138,12 +158,12 @@ impl Report<'_> {
         self.plans().flat_map(|plan| &plan.localized.reductions)
     }
 
-    fn text(&self) -> Vec<String> {
+    fn text(&self, profile: Profile) -> Vec<String> {
         let mut lines = vec![];
         for r in self.reductions() {
             lines.push(self.reduction(r));
         }
-        for (site, reads) in self.sites() {
+        for (site, reads) in profile.sites {
             let name = self.site(site);
             let mut line = format!("Site {name}: reads {}", reads.fragments.join(", "));
             if self.options.analyze {
@@ -151,12 +171,7 @@ impl Report<'_> {
             }
             lines.push(line);
         }
-        for (depth, step) in &self.steps {
-            match step {
-                Step::Rows(line) => lines.push(format!("{}{line}", arrow(*depth))),
-                Step::Batches(plan) => self.tree(&plan.operators, &plan.estimates, *depth, &mut lines),
-            }
-        }
+        lines.extend(profile.operators.iter().map(|operator| self.line(operator)));
         if self.options.summary && (self.options.analyze || self.options.verbose) && self.options.timing {
             lines.push(format!("Planning Time: {:.3} ms", millis(self.planning)));
         }
@@ -188,51 +203,45 @@ impl Report<'_> {
         self.catalog.site_name(id)
     }
 
-    fn sites(&self) -> BTreeMap<SiteId, SiteReads> {
-        let mut sites = BTreeMap::new();
-        self.plans().for_each(|plan| collect_site_reads(&plan.operators, &mut sites));
-        sites
+    async fn profile(&self) -> Result<Profile> {
+        let Profile { mut operators, mut sites } = Profile::default();
+        for ((depth, step), tasks) in self.steps.iter().zip(&self.tasks) {
+            let stages = if let Some(tasks) = tasks { tasks.profile().await? } else { Vec::new() };
+            collect_task_reads(&stages, &mut sites);
+            let own = match step {
+                Step::Rows(line) => {
+                    vec![OperatorProfile { name: ROW_OPERATOR.to_owned(), detail: line.clone(), ..Default::default() }]
+                }
+                Step::Batches(plan) => {
+                    collect_site_reads(&plan.operators, &mut sites);
+                    profile::operators(&plan.operators, &plan.estimates)
+                }
+            };
+            StageTree { stages, combines_tasks: !self.options.verbose, output: &mut operators }.append(own, *depth);
+        }
+        Ok(Profile { operators, sites })
     }
 
-    fn tree(
-        &self,
-        plan: &Arc<dyn ExecutionPlan>,
-        estimates: &OperatorEstimates,
-        depth: usize,
-        lines: &mut Vec<String>,
-    ) {
-        let plan = skip_wrappers(plan);
-        let mut line = format!("{}{}", arrow(depth), NodeDisplay(plan.as_ref()));
-        if let Some(rows) = estimates.rows(plan) {
+    fn line(&self, operator: &OperatorProfile) -> String {
+        let mut line = format!("{}{}", arrow(operator.depth), operator.detail);
+        if let Some(rows) = operator.estimated_rows.filter(|_| self.options.costs) {
             line.push_str(&format!(" (estimated rows={rows})"));
         }
-        if self.options.analyze
-            && let Some(metrics) = plan.metrics()
-        {
-            let mut actual = vec![];
-            if self.options.timing
-                && let Some(nanos) = metrics.elapsed_compute()
-                && nanos > 0
-            {
-                actual.push(format!("time={:.3} ms", nanos as f64 / 1e6));
-            }
-            if let Some(rows) = actual_rows(plan) {
-                actual.push(format!("rows={rows}"));
-            }
-            if let Some(bytes) = metrics.spilled_bytes().filter(|b| *b > 0) {
-                actual.push(format!("spilled={bytes} bytes"));
-            }
-            if !actual.is_empty() {
-                line.push_str(&format!(" (actual {})", actual.join(" ")));
-            }
+        let mut actual = vec![];
+        if self.options.timing && operator.compute_nanos > 0 {
+            actual.push(format!("time={:.3} ms", operator.compute_nanos as f64 / 1e6));
         }
-        lines.push(line);
-        for child in plan.children() {
-            self.tree(child, estimates, depth + 1, lines);
+        actual.extend(operator.rows.map(|rows| format!("rows={rows}")));
+        if operator.spilled_bytes > 0 {
+            actual.push(format!("spilled={} bytes", operator.spilled_bytes));
         }
+        if self.options.analyze && !actual.is_empty() {
+            line.push_str(&format!(" (actual {})", actual.join(" ")));
+        }
+        line
     }
 
-    fn json(&self) -> Result<Vec<String>> {
+    fn json(&self, profile: Profile) -> Result<Vec<String>> {
         let fragments: Vec<_> = self
             .reductions()
             .map(|r| {
@@ -242,8 +251,8 @@ impl Report<'_> {
                 })
             })
             .collect();
-        let sites: Vec<_> = self
-            .sites()
+        let sites: Vec<_> = profile
+            .sites
             .into_iter()
             .map(|(id, entry)| {
                 let mut site = serde_json::json!({ "Site": self.site(id), "Fragments": entry.fragments, "Statements": entry.statements });
@@ -255,7 +264,7 @@ impl Report<'_> {
             })
             .collect();
         let mut document =
-            serde_json::json!({ "Plan": self.json_steps(&self.steps), "Fragments": fragments, "Sites": sites });
+            serde_json::json!({ "Plan": self.json_tree(&profile.operators), "Fragments": fragments, "Sites": sites });
         if self.options.summary {
             document["Planning Time"] = millis(self.planning).into();
             if let Some((time, _)) = self.execution {
@@ -268,31 +277,19 @@ impl Report<'_> {
         Ok(vec![text])
     }
 
-    /// Returns the first step, with the others below it.
-    fn json_steps(&self, steps: &[(usize, Step)]) -> serde_json::Value {
-        match steps {
-            [] => serde_json::Value::Null,
-            [(_, Step::Batches(plan)), ..] => self.json_tree(&plan.operators, &plan.estimates),
-            [(depth, Step::Rows(line)), below @ ..] => {
-                let inputs = below.chunk_by(|_, (next, _)| *next > depth + 1).map(|input| self.json_steps(input));
-                serde_json::json!({ "Node Type": "RowOperator", "Detail": line, "Plans": inputs.collect::<Vec<_>>() })
-            }
-        }
-    }
-
-    fn json_tree(&self, plan: &Arc<dyn ExecutionPlan>, estimates: &OperatorEstimates) -> serde_json::Value {
-        let plan = skip_wrappers(plan);
-        let mut node =
-            serde_json::json!({ "Node Type": plan.name(), "Detail": NodeDisplay(plan.as_ref()).to_string() });
-        if let Some(rows) = estimates.rows(plan) {
+    /// Returns the first operator, with the others below it.
+    fn json_tree(&self, operators: &[OperatorProfile]) -> serde_json::Value {
+        let [operator, below @ ..] = operators else { return serde_json::Value::Null };
+        let mut node = serde_json::json!({ "Node Type": operator.name, "Detail": operator.detail });
+        if let Some(rows) = operator.estimated_rows.filter(|_| self.options.costs) {
             node["Plan Rows"] = rows.into();
         }
-        if let Some(rows) = actual_rows(plan).filter(|_| self.options.analyze) {
+        if let Some(rows) = operator.rows.filter(|_| self.options.analyze) {
             node["Actual Rows"] = rows.into();
         }
-        let children: Vec<_> = plan.children().into_iter().map(|c| self.json_tree(c, estimates)).collect();
-        if !children.is_empty() {
-            node["Plans"] = children.into();
+        if !below.is_empty() || operator.name == ROW_OPERATOR {
+            let inputs = below.chunk_by(|_, next| next.depth > operator.depth + 1);
+            node["Plans"] = inputs.map(|input| self.json_tree(input)).collect();
         }
         node
     }
@@ -302,16 +299,18 @@ fn arrow(depth: usize) -> String {
     depth.checked_sub(1).map(|levels| format!("{}  ->  ", "      ".repeat(levels))).unwrap_or_default()
 }
 
-/// Skips `InputExec` wrappers, which EXPLAIN does not show.
-fn skip_wrappers(plan: &Arc<dyn ExecutionPlan>) -> &Arc<dyn ExecutionPlan> {
-    plan.downcast_ref::<InputExec>().map_or(plan, |node| skip_wrappers(node.input()))
-}
-
-fn actual_rows(plan: &Arc<dyn ExecutionPlan>) -> Option<usize> {
-    plan.metrics()?
-        .output_rows()
-        .or_else(|| plan.downcast_ref::<FragmentScanExec>().map(|scan| scan.total_shipped().0))
-        .or_else(|| plan.downcast_ref::<SiteQueryExec>().map(|query| query.shipped().0))
+/// Adds the fragments that tasks read. The output of a task counts as shipped from its first site.
+fn collect_task_reads(stages: &[StageProfile], sites: &mut BTreeMap<SiteId, SiteReads>) {
+    for (task, fragments) in stages.iter().flat_map(|stage| &stage.tasks) {
+        for (position, (site, fragment)) in fragments.iter().enumerate() {
+            let reads = sites.entry(*site).or_default();
+            reads.fragments.push(fragment.clone());
+            if position == 0 {
+                reads.rows += task.rows;
+                reads.bytes += task.bytes;
+            }
+        }
+    }
 }
 
 fn collect_site_reads(plan: &Arc<dyn ExecutionPlan>, sites: &mut BTreeMap<SiteId, SiteReads>) {

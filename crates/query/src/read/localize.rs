@@ -40,6 +40,13 @@ pub(crate) struct LocalizedPlan {
     pub(crate) reductions: Vec<Reduction>,
 }
 
+impl LocalizedPlan {
+    /// Returns the plan in which each table is still one scan.
+    pub(super) fn without_pushdown(&self) -> &LogicalPlan {
+        self.fallback.as_ref().unwrap_or(&self.plan)
+    }
+}
+
 /// Returns the Atoll table that a scan reads, if any.
 pub(crate) fn table_of(scan: &TableScan) -> Option<&AtollTable> {
     scan.source.downcast_ref::<DefaultTableSource>()?.table_provider.downcast_ref::<AtollTable>()
@@ -85,15 +92,21 @@ pub(crate) fn localize(
         scan.source = provider_as_source(Arc::new(bound));
         Ok(Transformed::yes(LogicalPlan::TableScan(scan)))
     })?;
-    let partition_wise_plan = partition_wise::split_joins(plan.data.clone())?;
-    let fallback = partition_wise_plan.transformed.then_some(plan.data);
-    Ok(match sites::push_down_to_sites(&partition_wise_plan.data, cluster, txn)? {
+    Ok(match push_down(&plan.data, cluster, txn)? {
         // The fallback plan has no pushdown. It still works for every site, because all sites support plain scans.
-        Some(pushed_down) => LocalizedPlan {
-            plan: pushed_down,
-            fallback: Some(fallback.unwrap_or(partition_wise_plan.data)),
-            reductions,
-        },
-        None => LocalizedPlan { plan: partition_wise_plan.data, fallback, reductions },
+        Some(pushed_down) => LocalizedPlan { plan: pushed_down, fallback: Some(plan.data), reductions },
+        None => LocalizedPlan { plan: plan.data, fallback: None, reductions },
     })
+}
+
+/// Splits the joins of co-located tables by fragment, and pushes operators down to sites. Returns `None` if the plan
+/// stays the same.
+pub(super) fn push_down(
+    plan: &LogicalPlan,
+    cluster: &Arc<dyn Cluster>,
+    txn: &Arc<dyn Transaction>,
+) -> Result<Option<LogicalPlan>> {
+    let split = partition_wise::split_joins(plan.clone())?;
+    let pushed_down = sites::push_down_to_sites(&split.data, cluster, txn)?;
+    Ok(pushed_down.or(split.transformed.then_some(split.data)))
 }

@@ -15,6 +15,7 @@ use super::access::AccessPath;
 use super::predicate::Domains;
 use atoll_model::{SiteId, SqlType, Table};
 use atoll_ports::cluster::{FragmentRef, Transaction};
+use atoll_ports::exchange::ReplicaView;
 use atoll_ports::site::{Branch, Condition, FragmentStatistics, KeyRange, Replica, ScanAdvisor};
 use datafusion::arrow::array::{ArrayRef, AsArray, RecordBatch};
 use datafusion::arrow::compute::SortOptions;
@@ -87,6 +88,8 @@ pub(crate) enum ScanReader {
     Transaction(Arc<dyn Transaction>),
     /// A transaction's branch at one site, with the replica to read for each scan part.
     Branch(Arc<dyn Branch>, Arc<[Replica]>),
+    /// The view of each scan part, in a task of a distributed plan.
+    Views(Arc<[Arc<dyn ReplicaView>]>),
 }
 
 /// Scans fragments of one table.
@@ -281,7 +284,11 @@ impl DisplayAs for FragmentScanExec {
         let table = self.table();
         let fragments: Vec<&str> =
             self.parts.iter().filter_map(|p| Some(table.fragments.get(p.fragment.position)?.name.as_str())).collect();
-        write!(f, "FragmentScan: {} [{}]", table.name, fragments.join(", "))?;
+        write!(f, "FragmentScan: {}", table.name)?;
+        // A view may not know the name of its fragment.
+        if !matches!(self.reader, ScanReader::Views(_)) {
+            write!(f, " [{}]", fragments.join(", "))?;
+        }
         if let Some(path) = self.path() {
             write!(f, " by {path}")?;
             if self.access.ranges.len() > 1 {

@@ -3,6 +3,7 @@
 //! Invariant: a wrong estimate affects only performance.
 
 use super::access::AccessPath;
+use super::exchange::runtime::StageInput;
 use super::localize::table_of;
 use super::predicate;
 use super::sites::site_query_rows;
@@ -38,6 +39,9 @@ pub(super) fn reads_few_rows(plan: &LogicalPlan) -> bool {
 
 /// Estimates the rows that a scan reads. Returns `None` if unknown.
 fn estimate_scan_rows(scan: &TableScan) -> Option<u64> {
+    if let Some(input) = StageInput::of(scan) {
+        return Some(input.rows);
+    }
     let Some(table) = table_of(scan) else { return site_query_rows(scan) };
     let bound = table.bound.as_ref()?;
     let fragment_rows = |fragment_index: &usize| {

@@ -4,11 +4,15 @@
 //! [`super::operators`] spill to disk, and the others fail with SQLSTATE 53200.
 
 use super::error::map_error;
+use super::exchange::runtime::{ExchangeHandler, TaskRegistry};
+use super::function_codec::FunctionCodec;
 use super::operators::{self, QueryPool};
 use super::pushdown::LargeReadMarker;
 use super::size::reads_few_rows;
 use atoll_model::Result;
+use atoll_ports::exchange::ExchangeLinks;
 use atoll_ports::session::BatchStream;
+use atoll_ports::transport::RpcHandler;
 use atoll_sql::eval::MemoryPool;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
@@ -70,6 +74,8 @@ pub struct Workspace {
     pub(super) state: Arc<SessionState>,
     /// The rules and the configuration for a plan that reads many rows.
     parallel_state: Arc<SessionState>,
+    /// The tasks of distributed queries, or `None` on a standalone server.
+    pub(super) tasks: Option<Arc<TaskRegistry>>,
 }
 
 impl fmt::Debug for Workspace {
@@ -132,7 +138,19 @@ impl Workspace {
             spill_dir,
             state: Arc::new(if options.always_parallel { parallel_state.clone() } else { state }),
             parallel_state: Arc::new(parallel_state),
+            tasks: None,
         })
+    }
+
+    /// Lets queries run on several nodes. Also returns the handler of `Service::Exchange`.
+    pub fn with_exchange(
+        self,
+        links: ExchangeLinks,
+        functions: &'static dyn FunctionCodec,
+    ) -> (Self, Arc<dyn RpcHandler>) {
+        let tasks = Arc::new(TaskRegistry::new(links, functions));
+        let handler = ExchangeHandler::new(self.clone(), tasks.clone());
+        (Workspace { tasks: Some(tasks), ..self }, Arc::new(handler))
     }
 
     /// Returns a share of the pool for the operators of the row evaluator.
@@ -169,13 +187,28 @@ impl Workspace {
     /// # Errors
     /// Returns errors from sites.
     pub(super) fn start(&self, plan: Arc<dyn ExecutionPlan>) -> Result<BatchStream> {
+        let config = self.config(&plan);
+        self.start_with(plan, config)
+    }
+
+    /// Like [`Workspace::start`], with an extended [`Workspace::config`].
+    pub(super) fn start_with(&self, plan: Arc<dyn ExecutionPlan>, config: SessionConfig) -> Result<BatchStream> {
+        Ok(execute_stream(plan, self.context(config)).map_err(map_error)?.map_err(map_error).boxed())
+    }
+
+    /// Returns the configuration with which a plan runs.
+    pub(super) fn config(&self, plan: &Arc<dyn ExecutionPlan>) -> SessionConfig {
         let mut config = self.state.config().clone();
         let stops_early = plan.properties().emission_type != EmissionType::Final;
-        if stops_early && plan_limit(&plan).is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) {
+        if stops_early && plan_limit(plan).is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) {
             config = config.with_batch_size(SMALL_LIMIT_BATCH_SIZE);
         }
+        config
+    }
+
+    pub(super) fn context(&self, config: SessionConfig) -> Arc<TaskContext> {
         // Functions are already resolved, so the context needs no function registry.
-        let context = TaskContext::new(
+        Arc::new(TaskContext::new(
             None,
             self.state.session_id().to_owned(),
             config,
@@ -184,9 +217,7 @@ impl Workspace {
             HashMap::new(),
             HashMap::new(),
             self.runtime.clone(),
-        );
-        let stream = execute_stream(plan, Arc::new(context)).map_err(map_error)?;
-        Ok(stream.map_err(map_error).boxed())
+        ))
     }
 }
 

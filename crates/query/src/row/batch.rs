@@ -84,6 +84,10 @@ impl Parts {
             parts.parts.insert(address(relation), Part { plan, columns, settings: settings.clone(), is_grouped });
             parts.cover_all_scans |= has_all_scans;
         }
+        // Distributing a part takes the snapshots.
+        for part in parts.parts.values_mut() {
+            engine.distribute(&mut part.plan, txn, cx.distribution, sample_use(plan), interrupt).await?;
+        }
         Ok(parts)
     }
 

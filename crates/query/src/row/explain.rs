@@ -7,7 +7,7 @@ use crate::read::{ExplainOptions, Report, Step};
 use atoll_model::Result;
 use atoll_sql::algebra::{self, Action, Reach, Relation, Scan};
 use atoll_sql::types::Datum;
-use futures::TryStreamExt;
+use futures::{FutureExt, TryStreamExt};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
@@ -31,7 +31,8 @@ pub async fn explain(
     if options.costs {
         parts.add_estimates(plan, &cx).await;
     }
-    let (steps, planning, mut execution) = (steps(plan, &parts, parameters), started_at.elapsed(), None);
+    let (steps, planning) = (steps(plan, &parts, parameters), started_at.elapsed());
+    let mut report = Report::new(options, &plan.catalog, steps, planning);
     if options.analyze {
         let rows = if plan.writes_or_locks() {
             super::run_to_completion(plan, &cx, parameters).await?.0 as usize
@@ -39,9 +40,9 @@ pub async fn explain(
             let batches = query::start(plan, &cx, parameters, parts);
             batches.try_fold(0, |rows, batch| std::future::ready(Ok(rows + batch.num_rows()))).await?
         };
-        execution = Some((started_at.elapsed() - planning, rows));
+        report.execution = Some((started_at.elapsed() - planning, rows));
     }
-    Report { options, catalog: &plan.catalog, steps, planning, execution }.lines()
+    report.lines().boxed().await
 }
 
 fn steps(plan: &RowPlan, parts: &Parts, parameters: &[Datum]) -> Vec<(usize, Step)> {

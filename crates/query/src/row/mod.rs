@@ -19,6 +19,7 @@ mod constant;
 mod constraints;
 mod environment;
 mod explain;
+mod full_scan;
 mod history;
 mod identities;
 mod index_build;
@@ -53,7 +54,7 @@ pub use triggers::{BUILT_IN_TRIGGER_FUNCTIONS, TriggeredCopy, fire_deferred_trig
 
 use crate::access::SessionAccess;
 use crate::broker::ExternalServices;
-use crate::read::{Engine, Interrupt, PartialAggregateCache};
+use crate::read::{DistributionMode, Engine, Interrupt, PartialAggregateCache};
 use crate::system::functions::CallContext;
 use atoll_model::{Error, ErrorKind, Result, Row, Value};
 use atoll_ports::cluster::{Cluster, Transaction};
@@ -99,6 +100,8 @@ pub struct RunContext {
     pub allows_batches: bool,
     /// False if a query that may be large goes straight to the batch executor.
     pub small_plans: bool,
+    /// When the batch executor runs a query on several nodes.
+    pub distribution: DistributionMode,
     /// The rows of [`BindOptions::input`], with their values in stored form.
     pub input: Option<Arc<[Row]>>,
     /// The rows of [`BindOptions::transition_tables`].
@@ -168,6 +171,7 @@ async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) 
         && (!plan.reads_remote_site(&*cx.cluster) || suitability::reads_start_of_index(plan));
     if may_be_small
         && plan.history.begin_run()
+        && (is_inline || !full_scan::is_required(plan, &*cx.cluster, &parameters))
         && let Some(rows) = query::run_small(plan, &cx, &parameters).await?
     {
         plan.history.record_duration(started_at.elapsed());

@@ -25,6 +25,7 @@ pub(super) struct Services {
     pub(super) sites: Arc<Slot>,
     pub(super) groups: Arc<Slot>,
     pub(super) leaderless: Arc<Slot>,
+    pub(super) exchange: Arc<Slot>,
 }
 
 impl Services {
@@ -38,6 +39,7 @@ impl Services {
             sites: slot(ErrorKind::SiteUnavailable),
             groups: slot(ErrorKind::SiteUnavailable),
             leaderless: slot(ErrorKind::SiteUnavailable),
+            exchange: slot(ErrorKind::SiteUnavailable),
         }
     }
 
@@ -55,6 +57,7 @@ impl Services {
             .with(Service::Sites, guarded(&self.sites))
             .with(Service::Groups, guarded(&self.groups))
             .with(Service::Leaderless, guarded(&self.leaderless))
+            .with(Service::Exchange, guarded(&self.exchange))
     }
 }
 

@@ -19,7 +19,9 @@ use atoll_peers::coordinator::{self, Coordination};
 use atoll_peers::marks::{HighWaterMarks, Phase, StoreStatus};
 use atoll_peers::membership::{self, Identity, Members};
 use atoll_peers::timestamps::{self, ClusterTimestamps};
+use atoll_ports::exchange::ExchangeLinks;
 use atoll_ports::transport::Transport;
+use atoll_query::LoweredFunctions;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -146,7 +148,17 @@ impl Startup {
         let store = engine.store();
         let incarnation = recovery::begin_incarnation(marks, engine, &consensus, cluster, *me).await?;
 
+        let address_source = consensus.clone();
+        let links = ExchangeLinks {
+            node: *me,
+            transport: transport.clone(),
+            address: Arc::new(move |node| address_source.address(node)),
+            views: engine.views(),
+            statements: self.statements.clone(),
+        };
         let workspace = wiring::workspace(config)?;
+        let (workspace, exchange) = create_on(&self.statements, || workspace.with_exchange(links, &LoweredFunctions));
+        services.exchange.set(exchange);
         let sites = create_on(&self.statements, || {
             SiteServer::new(Arc::new(EmbeddedSiteHost { engine: engine.clone(), workspace: workspace.clone() }))
         });

@@ -18,6 +18,7 @@ use atoll_model::text::DateStyle;
 use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result, Zone};
 use atoll_ports::site::{BranchOptions, ReadConsistency};
 use atoll_query::access::Identity;
+use atoll_query::read::DistributionMode;
 use builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS};
 use clock::ClockChange;
 use parsed::ParsedSettings;
@@ -442,6 +443,11 @@ impl Settings {
     /// Returns true if queries that read few rows may use the fast path.
     pub(crate) fn small_plans(&self) -> bool {
         self.parsed.small_plans
+    }
+
+    /// Returns the value of `atoll.distribute`.
+    pub(crate) fn distribution(&self) -> DistributionMode {
+        self.parsed.distribution
     }
 
     /// Returns false if `atoll.executor` has turned the batch executor off.

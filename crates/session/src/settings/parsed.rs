@@ -4,6 +4,7 @@
 
 use super::values::{Forwarding, isolation, parse_duration};
 use atoll_ports::site::{Isolation, ReadConsistency};
+use atoll_query::read::DistributionMode;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ pub(super) struct ParsedSettings {
     pub(super) forwarding: Forwarding,
     pub(super) cache_ttl: Option<Duration>,
     pub(super) small_plans: bool,
+    pub(super) distribution: DistributionMode,
     pub(super) allows_batches: bool,
     pub(super) has_request_id: bool,
     pub(super) reports_writes: bool,
@@ -48,6 +50,7 @@ impl ParsedSettings {
             reports_writes: values["atoll.report_writes"] == "on",
             forwarding: Forwarding::from_setting(&values["atoll.forwarding"]),
             small_plans: values["atoll.small_plans"] == "on",
+            distribution: DistributionMode::from_setting(&values["atoll.distribute"]),
             allows_batches: values["atoll.executor"] != "rows",
             cache_ttl: parse_duration(&values["atoll.cache_ttl"]),
         }

@@ -84,6 +84,7 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         "atoll.report_writes" | "row_security" => {
             Ok(if parse_bool(value).map_err(|_| invalid())? { "on" } else { "off" }.into())
         }
+        "atoll.distribute" => require_one_of(&["auto", "on", "off", "shuffle"]).map(|_| lower.clone()),
         "atoll.executor" => require_one_of(&["auto", "rows"]).map(|_| lower.clone()),
         "atoll.forwarding" => require_one_of(&["on", "notice", "off"]).map(|_| lower.clone()),
         "atoll.small_plans" => require_one_of(&["on", "off"]).map(|_| lower.clone()),

@@ -101,6 +101,7 @@ impl StatementContext {
             transition_tables: Vec::new(),
             nesting: self.view.session.nesting.clone(),
             small_plans: settings.small_plans(),
+            distribution: settings.distribution(),
             workers: self.shared.workers.get().cloned(),
             partials: None,
         }

@@ -8,7 +8,8 @@ const SETUP: &str = "
     INSERT INTO t SELECT g, nullif(g * 7 % 5003, 14), chr(97 + g % 3), repeat(md5((g % 4001)::text), 4), g / 8.0
     FROM generate_series(1, 6000) g";
 
-const SPILLING: [&str; 10] = [
+const SPILLING: [&str; 11] = [
+    "SELECT id FROM t ORDER BY s DESC, k NULLS FIRST, id LIMIT 3000 OFFSET 10",
     "SELECT a.id, b.id FROM t a JOIN t b ON a.s = b.s AND a.k < b.k ORDER BY 1, 2",
     "SELECT count(a.s), count(b.s), sum(a.d * b.d) FROM t a FULL JOIN t b ON a.id = b.k",
     "SELECT a.id, a.s < b.s FROM t a LEFT JOIN t b ON a.k + 3000 = b.id ORDER BY a.id",
@@ -59,9 +60,31 @@ async fn results_do_not_depend_on_memory() -> TestResult {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn limit_returns_the_start_of_the_sorted_rows() -> TestResult {
+    const SETUP: &str = "
+        CREATE TABLE t (a int, id int, n int, f float8, list int[], PRIMARY KEY (a, id));
+        INSERT INTO t SELECT g / 70, g, nullif(g * 7 % 11, 3), ('{0,-0,NaN,-1,NULL}'::float8[])[1 + g % 5],
+            ARRAY[nullif(g % 3, 0), g % 7] FROM generate_series(1, 300) g;
+        SET atoll.small_plans = off";
+    let options = WorkspaceOptions { always_parallel: true, batch_size: 16, ..WorkspaceOptions::default() };
+    let server = TestServer::with_workspace(options).await?;
+    let mut client = server.session("atoll").await?;
+    client.run(SETUP).await?;
+    for keys in ["n", "n DESC", "n NULLS FIRST, f", "nullif(n > 0, true)", "f DESC NULLS LAST", "f", "list", "a, n"] {
+        let sql = format!("SELECT id FROM t ORDER BY {keys}, id DESC");
+        let sorted = client.run(&sql).await?;
+        for limit in [1, 16, 75, 301] {
+            let rows = client.run(&format!("{sql} LIMIT {limit}")).await?;
+            assert_eq!(rows, sorted[..sorted.len().min(limit)], "{sql} LIMIT {limit}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn spill_space_is_limited() -> TestResult {
     let options = WorkspaceOptions { spill_size: 100_000, ..little_memory() };
     let (_server, mut client) = start(options, "atoll.small_plans = off").await?;
-    assert_eq!(client.error_sqlstate(SPILLING[0]).await, "53100");
+    assert_eq!(client.error_sqlstate(SPILLING[1]).await, "53100");
     Ok(())
 }

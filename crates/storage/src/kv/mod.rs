@@ -25,6 +25,8 @@ mod store;
 mod tracking;
 mod txn;
 mod unsorted;
+mod value;
+mod view;
 mod writes;
 
 pub(crate) use error::io_error;
@@ -36,4 +38,6 @@ pub use stamped::stamped_key;
 pub use stats::FragmentSize;
 pub use store::{Space, Store};
 pub(crate) use tracking::{KeySpan, TrackedRange, Tracker};
-pub use txn::{Isolation, StoredValue, Txn, TxnOptions, View, Writer};
+pub use txn::{Isolation, Txn, TxnOptions, Writer};
+pub use value::StoredValue;
+pub use view::View;

@@ -6,7 +6,7 @@
 use super::error::lsm_error;
 use super::load::Merge;
 use super::store::{Published, Space};
-use super::txn::StoredValue;
+use super::value::StoredValue;
 use super::writes::{MAX_KEY, SiteWriteSet, spill_read_error};
 use atoll_model::Result;
 use fjall::{Readable, Slice};

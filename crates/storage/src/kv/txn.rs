@@ -13,10 +13,11 @@ use super::locks::{LockMode, LockOwner, LockWait, finished_error};
 use super::prepared::check_name;
 use super::reads::ReadSet;
 use super::request::{Request, Task};
-use super::scan::{Scan, lower_bound, upper_bound};
+use super::scan::Scan;
 use super::store::{Published, Shared, Space};
-use super::tracking::KeySpan;
-use super::writes::{KeyState, SiteWriteSet, WriteSet};
+use super::value::StoredValue;
+use super::view::View;
+use super::writes::{KeyState, WriteSet};
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::{Readable, Slice};
 use parking_lot::{Mutex, MutexGuard};
@@ -56,43 +57,6 @@ impl Default for TxnOptions {
     }
 }
 
-/// A value read from the store.
-#[derive(Clone, Debug)]
-pub struct StoredValue {
-    bytes: Slice,
-    /// The offset of the payload: after the commit timestamp, or 0 for the transaction's own writes.
-    start: usize,
-}
-
-impl StoredValue {
-    /// Wraps a value from the LSM engine, which consists of a timestamp and a payload.
-    pub(crate) fn committed(bytes: Slice, space: &Space) -> Result<StoredValue> {
-        if bytes.len() < 8 {
-            return Err(Error::new(
-                ErrorKind::DataCorrupted,
-                format!("stored value has no timestamp in {}", space.keyspace.path().display()),
-            ));
-        }
-        Ok(StoredValue { bytes, start: 8 })
-    }
-
-    pub(crate) fn uncommitted(bytes: Slice) -> StoredValue {
-        StoredValue { bytes, start: 0 }
-    }
-
-    /// Returns the payload.
-    pub fn payload(&self) -> &[u8] {
-        &self.bytes[self.start..]
-    }
-
-    /// Returns the timestamp of the commit that wrote the value, or `None` for the transaction's own write. A value
-    /// from [`Txn::put_new`] may have an earlier timestamp, which no other commit has.
-    pub fn timestamp(&self) -> Option<u64> {
-        let head = self.bytes.get(..self.start)?;
-        head.try_into().ok().map(u64::from_le_bytes)
-    }
-}
-
 struct State {
     snapshot: Arc<Published>,
     writes: WriteSet,
@@ -107,74 +71,6 @@ struct State {
     finished: bool,
     /// True if a protected commit has failed, and the transaction still holds its locks.
     awaits_rollback: bool,
-}
-
-/// A frozen view of one space as a transaction sees it. Later statements and writes are not reflected. It can outlive
-/// the transaction and be read from other threads.
-#[derive(Clone)]
-pub struct View {
-    space: Arc<Space>,
-    snapshot: Arc<Published>,
-    own_writes: Option<SiteWriteSet>,
-    reads: Option<Arc<Mutex<ReadSet>>>,
-}
-
-impl View {
-    /// Returns the value of a key.
-    ///
-    /// # Errors
-    /// `DataCorrupted`, `Io`.
-    pub fn get(&self, key: &[u8]) -> Result<Option<StoredValue>> {
-        if let Some(own_writes) = self.own_writes.as_ref().map_or(Ok(None), |own_writes| own_writes.get(key))? {
-            return Ok(own_writes.map(StoredValue::uncommitted));
-        }
-        if let Some(reads) = &self.reads {
-            reads.lock().record_key(&self.space, key);
-        }
-        self.snapshot.read(&self.space, key)?.map(|bytes| StoredValue::committed(bytes, &self.space)).transpose()
-    }
-
-    /// Returns the timestamp of the view's snapshot.
-    pub fn timestamp(&self) -> u64 {
-        self.snapshot.timestamp
-    }
-
-    /// Returns the keys of a span that the transaction has written, or `None` if there may be more than `limit`.
-    pub(crate) fn own_keys(&self, span: &KeySpan, limit: usize) -> Option<Vec<Slice>> {
-        self.own_writes.as_ref().map_or(Some(Vec::new()), |own_writes| own_writes.keys_in(span, limit))
-    }
-
-    /// Returns the view without the transaction's own writes.
-    pub(crate) fn committed(&self) -> View {
-        View { own_writes: None, ..self.clone() }
-    }
-
-    /// Adds a whole span to the read set, and returns a view that records no further reads.
-    pub(crate) fn having_read(self, span: &KeySpan) -> View {
-        let (lower, upper) = span.bounds();
-        self.record_range_read(lower_bound(lower), upper_bound(upper));
-        View { reads: None, ..self }
-    }
-
-    /// Scans a span in ascending order.
-    pub(crate) fn scan_span(&self, span: &KeySpan) -> Scan {
-        let (lower, upper) = span.bounds();
-        self.scan(lower, upper, false)
-    }
-
-    /// Adds a range to the read set without reading it.
-    fn record_range_read(&self, lower: Bound<Slice>, upper: Bound<Slice>) {
-        if let Some(reads) = &self.reads {
-            reads.lock().record_range(&self.space, (lower, upper));
-        }
-    }
-
-    /// Scans a range in key order.
-    pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
-        let (lower, upper) = (lower_bound(lower), upper_bound(upper));
-        self.record_range_read(lower.clone(), upper.clone());
-        Scan::new(&self.space, &self.snapshot, self.own_writes.as_ref(), lower, upper, reverse)
-    }
 }
 
 /// A transaction. Dropping it rolls it back. It can be used from several threads.

@@ -88,18 +88,19 @@ impl Segments {
     }
 
     /// Returns the rows of [`TableCodec::scan`](crate::rows::TableCodec::scan) that pass all `filters`, in the same
-    /// order. Scans of an index, in reverse or with a limit do not use segments.
+    /// order. Scans of an index, in reverse or with a limit do not use segments. `view` must be a view of the
+    /// replica's space.
     ///
     /// # Errors
     /// `DatatypeMismatch` if a bound does not match the column types.
     pub fn scan(
         &self,
         replica: ReplicaRef<'_>,
-        txn: &Txn,
+        view: View,
         plan: &ScanPlan,
         filters: Vec<Filter>,
     ) -> Result<MergedScan> {
-        MergedScan::new(self.directory.clone(), replica.into(), txn.view(replica.space), plan, &filters)
+        MergedScan::new(self.directory.clone(), replica.into(), view, plan, &filters)
     }
 
     /// Returns fewer than `parts` ascending primary keys within a scan's range that divide its blocks about evenly.

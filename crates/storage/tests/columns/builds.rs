@@ -42,8 +42,7 @@ async fn heavy_writes_and_purges_drop_segments_under_a_running_scan() -> TestRes
     fixture.commit(0..40, Some(1)).await?;
     assert_eq!(fixture.check()?, 64);
     wait_until(|| Ok(file_count(dir.path())? == 3))?;
-    let scan =
-        fixture.segments.scan(fixture.replica(), &fixture.begin(Isolation::ReadCommitted), &full_scan(&[0]), vec![])?;
+    let scan = fixture.scan(&fixture.begin(Isolation::ReadCommitted), &full_scan(&[0]), vec![])?;
     fixture.store.purge(&fixture.space, &1_u32.to_be_bytes(), 0).await?;
     assert_eq!(rows_of(scan)?.len(), 256);
     wait_until(|| Ok(file_count(dir.path())? == 0))
@@ -67,7 +66,7 @@ async fn serializable_scans_read_the_blocks_that_they_skip() -> TestResult {
     let (a, b) = (fixture.begin(Isolation::Serializable), fixture.begin(Isolation::Serializable));
     for (txn, id) in [(&a, 10), (&b, 20)] {
         let filters = Vec::from_iter(Filter::domain(1, &SqlType::Int8, &Domain::Values(vec![Value::Int8(7)])));
-        assert!(rows_of(fixture.segments.scan(fixture.replica(), txn, &full_scan(&[0]), filters)?)?.is_empty());
+        assert!(rows_of(fixture.scan(txn, &full_scan(&[0]), filters)?)?.is_empty());
         fixture.write(txn, [id], Some(7)).await?;
     }
     a.commit().await?;

@@ -8,8 +8,9 @@ use arrow_array::cast::AsArray;
 use arrow_array::types::Int64Type;
 use arrow_array::{Array, ArrayRef, RecordBatch};
 use atoll_model::{Column, ColumnId, RelationId, SqlType, Table, Value};
+use atoll_storage::columns::Filter;
 use atoll_storage::rows::{Change, ScanPlan, TableCodec, WriteContext};
-use atoll_storage::segments::{ReplicaRef, Segments};
+use atoll_storage::segments::{MergedScan, ReplicaRef, Segments};
 use atoll_storage::{Isolation, LockWait, SegmentOptions, Space, Store, StoreOptions, Txn, TxnOptions};
 use std::ops::Bound;
 use std::path::Path;
@@ -146,11 +147,15 @@ impl Fixture {
         Ok(())
     }
 
+    fn scan(&self, txn: &Txn, plan: &ScanPlan, filters: Vec<Filter>) -> TestResult<MergedScan> {
+        Ok(self.segments.scan(self.replica(), txn.view(&self.space), plan, filters)?)
+    }
+
     /// Compares a full scan with the rows, and returns the number of rows that it did not find in segments.
     fn check(&self) -> TestResult<u64> {
         let (txn, plan) = (self.begin(Isolation::ReadCommitted), full_scan(&[0, 1, 2]));
         let before = self.segments.counters().rows_from_store;
-        let actual = rows_of(self.segments.scan(self.replica(), &txn, &plan, vec![])?)?;
+        let actual = rows_of(self.scan(&txn, &plan, vec![])?)?;
         assert_eq!(actual, rows_of(self.codec.scan(&txn, &self.space, self.fragment, &plan)?)?);
         Ok(self.segments.counters().rows_from_store - before)
     }

@@ -46,7 +46,7 @@ fn check(fixture: &Fixture, txn: &Txn, random: &mut SmallRng) -> TestResult {
     let mut actual = Vec::new();
     for (lower, upper) in lowers.zip(uppers) {
         let part = ScanPlan { lower, upper, ..plan.clone() };
-        actual.extend(rows_of(fixture.segments.scan(fixture.replica(), txn, &part, filters.clone())?)?);
+        actual.extend(rows_of(fixture.scan(txn, &part, filters.clone())?)?);
     }
     assert_eq!(actual, expected, "{plan:?} with {filters:?}, split at {keys:?}");
     Ok(())

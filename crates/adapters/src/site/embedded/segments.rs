@@ -12,13 +12,14 @@ use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_storage::columns::Filter;
 use atoll_storage::rows::{ScanPlan, TableCodec};
 use atoll_storage::segments::{ReplicaRef, Segments};
-use atoll_storage::{Space, Txn, TxnOptions};
+use atoll_storage::{Space, Txn, TxnOptions, View};
 use futures::{StreamExt as _, stream};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 /// The segments of one replica.
+#[derive(Clone)]
 pub(super) struct ReplicaSegments {
     engine: Arc<EmbeddedEngine>,
     space: Arc<Space>,
@@ -40,14 +41,19 @@ impl ReplicaSegments {
         self.engine.store.begin(TxnOptions { read_only: true, ..TxnOptions::default() })
     }
 
-    pub(super) fn scan(&self, txn: &Txn, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
+    pub(super) fn scan(&self, view: View, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
         let filters = filter.0.into_iter().map(|Condition { columns, test, domain }| {
             let ty = &self.codec.table().columns[columns[0]].ty;
             let encoded = domain.and_then(|domain| Filter::domain(columns[0], ty, &domain));
             encoded.unwrap_or_else(|| Filter::predicate(columns, test))
         });
-        Ok(stream::iter(self.engine.segments.scan(self.replica(), txn, &scan_plan(request), filters.collect())?)
+        Ok(stream::iter(self.engine.segments.scan(self.replica(), view, &scan_plan(request), filters.collect())?)
             .boxed())
+    }
+
+    /// Returns the advisor for the replica, if it has segments.
+    pub(super) fn into_advisor(self) -> Option<Arc<dyn ScanAdvisor>> {
+        if self.segment_rows() > 0 { Some(Arc::new(self)) } else { None }
     }
 
     pub(super) async fn sample(self, effort: SampleEffort) -> Result<ReplicaSample> {

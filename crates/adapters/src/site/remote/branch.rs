@@ -10,6 +10,7 @@ use super::wire::{BranchStatus, Command, Definition, Outcome, ReplicaRef, Reques
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
+use atoll_ports::exchange::BranchViews;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
@@ -146,6 +147,10 @@ impl Branch for RemoteBranch {
         })?;
         let number = self.stream.enqueue_request(Request::Query(Box::new(query)))?;
         Ok(Scan::new(self.stream.clone(), number, tables).stream())
+    }
+
+    async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
+        super::views::share(&self.node, &self.stream, replicas, plan_format).await
     }
 
     async fn lock(

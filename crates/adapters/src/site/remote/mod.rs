@@ -6,7 +6,7 @@
 //! | `definitions` | numbering of table definitions, on the client and the server |
 //! | `peer` | the connection to a node, and failure detection |
 //! | `incarnations` | the node incarnations whose requests are rejected |
-//! | `branch_stream`, `branch`, `scan` | the client side of a branch's RPC stream |
+//! | `branch_stream`, `branch`, `scan`, `views` | the client side of a branch's RPC stream |
 //! | `server` | the server side |
 //!
 //! A read by key, a lock, a write and a commit each take one round trip. Beginning a branch, savepoints and rollbacks
@@ -55,6 +55,7 @@ mod incarnations;
 mod peer;
 mod scan;
 mod server;
+mod views;
 mod wire;
 
 pub use incarnations::Incarnations;

@@ -140,6 +140,9 @@ pub(super) enum Request<'a> {
     ApplyOnce(ReplicaRef, Cow<'a, [RowChange]>, Cow<'a, str>),
     /// `Option<RowChange>`. Since version 7.
     UpdateReturning(ReplicaRef, Cow<'a, [Value]>, Cow<'a, [(usize, SiteExpr)]>),
+    /// `Option<(ParticipantId, Vec<ViewToken>)>`, for the given plan format. The tokens are valid until the request is
+    /// cancelled, or until an error follows as a second response. Since version 9.
+    ShareViews(Vec<ReplicaRef>, Cow<'a, str>),
 }
 
 /// A request that belongs to no branch. Each variant documents the `Ok` type of its response.

@@ -9,6 +9,7 @@ mod deadlocks;
 mod decisions;
 mod defaults;
 mod disks;
+mod exchange;
 mod failover;
 mod healing;
 mod hosts;
@@ -25,6 +26,7 @@ use atoll_e2e::budget;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::rng::Rng;
 use atoll_e2e::server::Server;
+use atoll_e2e::sql_helpers::await_query_result;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use workload::{run_concurrently, run_with_fault};
@@ -77,21 +79,13 @@ fn distributed_commit_timestamps_follow_commit_order() -> TestResult {
         assert!(started.elapsed() < Duration::from_secs(30), "no commit has a timestamp");
         commit_rows(&mut clients[0])?;
     }
-    let before = cluster.connect()?.query(&format!("SELECT max(commit_timestamp) {log}"))?;
-    let before = before.scalar().ok_or("no timestamp")?.to_owned();
-    let client_indexes: Vec<usize> = (0..30).map(|client_index| client_index % 3).collect();
-    for client_index in &client_indexes {
-        commit_rows(&mut clients[*client_index])?;
+    for client_index in (0..3).cycle().take(30) {
+        commit_rows(&mut clients[client_index])?;
     }
     // A commit appears in the log only after its decision record is removed, which happens shortly afterwards.
-    std::thread::sleep(Duration::from_millis(500));
     let node = "substring(transaction_name FROM '^atoll_[^_]+_([0-9]+)')";
-    let ordered_nodes_sql = format!("SELECT {node} {log} AND commit_timestamp > {before} ORDER BY commit_timestamp");
-    let nodes: Vec<_> = clients[1].query(&ordered_nodes_sql)?.rows.into_iter().map(|row| row[0].clone()).collect();
-    assert_eq!(
-        nodes,
-        client_indexes.iter().map(|client_index| Some((client_index + 1).to_string())).collect::<Vec<_>>()
-    );
+    let latest_nodes_sql = format!("SELECT {node} {log} ORDER BY commit_timestamp DESC LIMIT 30");
+    await_query_result(&mut clients[1], &latest_nodes_sql, &["3", "2", "1"].repeat(10));
     Ok(())
 }
 
@@ -151,7 +145,8 @@ fn foreign_keys_hold_across_nodes() -> TestResult {
         let node = 1 + n % 3;
         let (mut client, mut rng) = (cluster.node(node).connect()?, Rng::new(node as u64));
         let mut counts = [0, 0];
-        while !stop.load(Ordering::Relaxed) {
+        // A client can spend the whole period waiting for deadlocks to be detected.
+        while !stop.load(Ordering::Relaxed) || counts[0] + counts[1] < 40 {
             let parent = rng.below(20);
             let sql = match rng.below(6) {
                 0 => format!("INSERT INTO parents VALUES ({parent}) ON CONFLICT DO NOTHING"),
@@ -187,7 +182,7 @@ fn no_lost_updates_across_replicas() -> TestResult {
     client.query("INSERT INTO counters VALUES (1, 0), (2, 0)")?;
     let updates = run_concurrently(3, Duration::from_secs(3), |n, stop| {
         let (mut client, mut updates) = (cluster.node(1 + n).connect()?, 0);
-        while !stop.load(Ordering::Relaxed) {
+        while !stop.load(Ordering::Relaxed) || updates == 0 {
             match client.query("UPDATE counters SET n = n + 1 WHERE n >= 0 RETURNING n") {
                 Ok(_) => updates += 1,
                 Err(error) if matches!(error.sqlstate(), Some("40001" | "40P01")) => {}
@@ -197,7 +192,6 @@ fn no_lost_updates_across_replicas() -> TestResult {
         Ok(updates)
     })?;
     println!("updates per client: {updates:?}");
-    assert!(updates.iter().all(|updates| *updates > 0), "{updates:?}");
     let counters = client.query("SELECT min(n) || ' ' || max(n) FROM counters")?;
     let total: usize = updates.iter().sum();
     assert_eq!(counters.scalar(), Some(format!("{total} {total}").as_str()), "{updates:?}");
@@ -238,9 +232,10 @@ fn data_moves_to_added_node_and_off_removed_node() -> TestResult {
             println!("rebalanced after {:?}: {placement:?} fragments on node 4", started.elapsed());
             assert_eq!(placement, [[Some("3".to_owned()), Some("12".to_owned())]]);
             client.query("REMOVE NODE 4")?;
-            let remaining = client.query("SELECT node FROM atoll.nodes ORDER BY node")?.rows;
-            assert_eq!(remaining.len(), 3, "{remaining:?}");
-            Ok(())
+            // The majority that commits the removal need not include this node.
+            Ok(cluster.eventually("node 2 lists three nodes", |_| {
+                Ok(client.query("SELECT node FROM atoll.nodes")?.rows.len() == 3)
+            })?)
         })();
         stop.store(true, Ordering::Relaxed);
         let update_count: Result<Vec<usize>, String> =

@@ -31,6 +31,11 @@ static MINUS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| udf("int_sub", Operato
 static TIMES: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| udf("int_mul", Operator::Multiply));
 static OVER: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| udf("float_div", Operator::Divide));
 
+/// Returns the functions that [`checked_arithmetic`] calls.
+pub(crate) fn arithmetic_functions() -> [Arc<ScalarUDF>; 4] {
+    [PLUS.clone(), MINUS.clone(), TIMES.clone(), OVER.clone()]
+}
+
 /// Adds, subtracts or multiplies two integers or floats of the same type, or divides two floats.
 pub(crate) fn checked_arithmetic(left: Expr, op: Operator, right: Expr) -> Expr {
     let function = match op {

@@ -9,6 +9,6 @@ pub(crate) mod numeric;
 mod sum;
 
 pub(super) use accelerate::accelerate;
-pub(crate) use arithmetic::checked_arithmetic;
+pub(crate) use arithmetic::{arithmetic_functions, checked_arithmetic};
 pub(crate) use min_max::{MAX, MIN};
 pub(crate) use sum::SUM;

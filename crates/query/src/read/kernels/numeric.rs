@@ -23,7 +23,7 @@ pub(crate) const TYPE: SqlType = SqlType::Exact(ExactType::Numeric(None));
 /// The metadata entry of a constant key that holds its number.
 const NUMBER: &str = "numeric";
 
-static KEY: LazyLock<ScalarUDF> = LazyLock::new(|| {
+pub(in crate::read) static KEY: LazyLock<ScalarUDF> = LazyLock::new(|| {
     let keys = Arc::new(|arguments: &[ColumnarValue]| {
         let arrays = ColumnarValue::values_to_arrays(arguments)?;
         let keys = arrays[0].as_string::<i32>().iter().map(|text| text.map(key_bytes).transpose());

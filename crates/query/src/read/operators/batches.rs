@@ -16,17 +16,17 @@ use std::sync::Arc;
 
 pub(super) type Stream = BoxStream<'static, Result<RecordBatch>>;
 
-pub(super) fn new(schema: SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+pub(in crate::read) fn new(schema: SchemaRef, columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     Ok(RecordBatch::try_new_with_options(schema, columns, &RecordBatchOptions::new().with_row_count(Some(rows)))?)
 }
 
 /// Returns a batch whose columns are known only by position.
-pub(super) fn unnamed(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
+pub(in crate::read) fn unnamed(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let fields: Vec<Field> = columns.iter().map(|column| Field::new("", column.data_type().clone(), true)).collect();
     new(Arc::new(Schema::new(fields)), columns, rows)
 }
 
-pub(super) fn column(position: usize) -> PhysicalExprRef {
+pub(in crate::read) fn column(position: usize) -> PhysicalExprRef {
     Arc::new(Column::new("", position))
 }
 
@@ -39,12 +39,12 @@ pub(super) fn evaluate(exprs: &[PhysicalExprRef], batch: &RecordBatch) -> Result
 }
 
 /// Evaluates expressions to values that are equal exactly if their bits are.
-pub(super) fn keys(exprs: &[PhysicalExprRef], batch: &RecordBatch) -> Result<Vec<ArrayRef>> {
+pub(in crate::read) fn keys(exprs: &[PhysicalExprRef], batch: &RecordBatch) -> Result<Vec<ArrayRef>> {
     Ok(evaluate(exprs, batch)?.iter().map(normalize_float_zero).collect())
 }
 
 /// Hashes each row. DataFusion partitions rows with the seed 0.
-pub(super) fn hashes(keys: &[ArrayRef], rows: usize, seed: u64) -> Result<Vec<u64>> {
+pub(in crate::read) fn hashes(keys: &[ArrayRef], rows: usize, seed: u64) -> Result<Vec<u64>> {
     let mut hashes = vec![0; rows];
     create_hashes(keys, &RandomState::with_seed(seed), &mut hashes)?;
     Ok(hashes)
@@ -52,20 +52,20 @@ pub(super) fn hashes(keys: &[ArrayRef], rows: usize, seed: u64) -> Result<Vec<u6
 
 /// Returns a number of `bits` bits, at least one, that depends on all bits of `value`.
 #[inline(always)]
-pub(super) fn scatter(value: u64, bits: u32) -> usize {
+pub(in crate::read) fn scatter(value: u64, bits: u32) -> usize {
     const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
     let product = value.wrapping_mul(GOLDEN_RATIO);
     ((product ^ (product >> 32)).wrapping_mul(GOLDEN_RATIO) >> (64 - bits)) as usize
 }
 
 /// Returns the size of the rows, without the rest of the buffers that they are a slice of.
-pub(super) fn bytes(batch: &RecordBatch) -> usize {
+pub(in crate::read) fn bytes(batch: &RecordBatch) -> usize {
     let size = |column: &ArrayRef| column.to_data().get_slice_memory_size().unwrap_or(column.get_buffer_memory_size());
     batch.columns().iter().map(size).sum()
 }
 
 /// Copies the given rows.
-pub(super) fn take(batch: &RecordBatch, rows: Vec<u32>) -> Result<RecordBatch> {
+pub(in crate::read) fn take(batch: &RecordBatch, rows: Vec<u32>) -> Result<RecordBatch> {
     let rows = UInt32Array::from(rows);
     new(batch.schema(), take_arrays(batch.columns(), &rows, None)?, rows.len())
 }

@@ -6,14 +6,15 @@
 //! declared order wherever a node above it can depend on that order.
 
 mod aggregate;
-mod batches;
+pub(super) mod batches;
 mod exec;
 mod groups;
 mod join;
 mod map;
 mod pool;
 mod sort;
-mod spill;
+pub(super) mod spill;
+mod top_k;
 mod window;
 
 pub(super) use pool::QueryPool;
@@ -29,6 +30,7 @@ use join::Join;
 use map::Map;
 use sort::Sort;
 use std::sync::Arc;
+use top_k::TopK;
 use window::Window;
 
 /// Replaces the operators of a finished physical plan. The result still downcasts to DataFusion's nodes.
@@ -44,6 +46,9 @@ fn replace(mut plan: Plan, needs_order: bool) -> Result<Plan> {
     let operator: Option<Arc<dyn Operator>> = if let Some(join) = Join::of(&plan, &mut inputs, needs_order)? {
         input_orders = plan.maintains_input_order().into_iter().map(|is_kept| is_kept && needs_order).collect();
         Some(Arc::new(join))
+    } else if let Some(top) = TopK::of(&plan)? {
+        input_orders = vec![top.needs_input_order()];
+        Some(Arc::new(top))
     } else if let Some(sort) = Sort::of(&plan) {
         input_orders = vec![false];
         Some(Arc::new(sort))

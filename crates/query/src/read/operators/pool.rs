@@ -3,10 +3,12 @@
 //! An operator that can spill may hold as much memory as remains free. A single one thus gets half of the pool, `n` of
 //! them get `1 / (n + 1)` each, and operators that hold nothing take no share.
 //!
-//! Invariant: the total exceeds the limit only by the working memory that each operator needs to make progress.
+//! Invariant: the total exceeds the limit only by the working memory that each operator needs to make progress, and by
+//! one reserve that all streaming operators share.
 
 use datafusion::common::{DataFusionError, Result, human_readable_size};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
+use metrics::Gauge;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,9 +16,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// The memory that an operator gets even if the pool is exhausted.
 const WORKING_BYTES: usize = 4 << 20;
 /// Parts of the names of DataFusion's operators that hold a few batches of each input, and fail if they may not.
-const STREAMING_OPERATORS: [&str; 3] = ["Merge", "TopK", "Ordered"];
-/// The memory that such an operator gets even if the pool is exhausted.
-const STREAMING_BYTES: usize = 256 << 20;
+const STREAMING_OPERATORS: [&str; 2] = ["Merge", "Ordered"];
+/// The memory beyond the limit that all such operators share.
+const RESERVE_BYTES: usize = 256 << 20;
 /// The most that one operator holds. Its rows then fit into arrays with 32-bit offsets.
 const MAX_OPERATOR_BYTES: usize = 2000 << 20;
 
@@ -24,11 +26,12 @@ const MAX_OPERATOR_BYTES: usize = 2000 << 20;
 pub(in crate::read) struct QueryPool {
     limit: usize,
     used: AtomicUsize,
+    gauge: Gauge,
 }
 
 impl QueryPool {
     pub fn new(limit: usize) -> Self {
-        QueryPool { limit, used: AtomicUsize::new(0) }
+        QueryPool { limit, used: AtomicUsize::new(0), gauge: crate::metrics::query_memory() }
     }
 }
 
@@ -54,23 +57,28 @@ impl MemoryPool for QueryPool {
 
     fn grow(&self, _: &MemoryReservation, bytes: usize) {
         self.used.fetch_add(bytes, Ordering::Relaxed);
+        self.gauge.increment(bytes as f64);
     }
 
     fn shrink(&self, _: &MemoryReservation, bytes: usize) {
         self.used.fetch_sub(bytes, Ordering::Relaxed);
+        self.gauge.decrement(bytes as f64);
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, bytes: usize) -> Result<()> {
         let size = reservation.size() + bytes;
         let must_stay_free = if reservation.consumer().can_spill() { size } else { 0 };
-        let used = self.used.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let is_streaming = || STREAMING_OPERATORS.iter().any(|name| reservation.consumer().name().contains(name));
-        let is_guaranteed = || size <= working_bytes(self.limit) || (size <= STREAMING_BYTES && is_streaming());
-        if used + must_stay_free <= self.limit || is_guaranteed() {
-            return Ok(());
-        }
-        self.shrink(reservation, bytes);
-        Err(exhausted(reservation, size))
+        let grant = |used: usize| {
+            let excess = (used + bytes + must_stay_free).saturating_sub(self.limit);
+            let fits = excess == 0 || (excess <= RESERVE_BYTES && is_streaming());
+            (fits || size <= working_bytes(self.limit)).then_some(used + bytes)
+        };
+        self.used
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, grant)
+            .map_err(|_| exhausted(reservation, size))?;
+        self.gauge.increment(bytes as f64);
+        Ok(())
     }
 
     fn reserved(&self) -> usize {
@@ -124,6 +132,18 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn streaming_operators_share_one_reserve() {
+        let pool: Arc<dyn MemoryPool> = Arc::new(QueryPool::new(64 << 20));
+        let names = ["rows", "SortPreservingMergeExec[0]", "OrderedPartialAggregateStream[0]"];
+        let [rows, merge, aggregate] = names.map(|name| MemoryConsumer::new(name).register(&pool));
+        assert!(rows.try_grow(64 << 20).is_ok() && rows.try_grow(1).is_err());
+        assert!(merge.try_grow(RESERVE_BYTES / 2).is_ok() && aggregate.try_grow(RESERVE_BYTES / 2).is_ok());
+        assert!(merge.try_grow(1).is_err() && aggregate.try_grow(1).is_err());
+        drop(aggregate);
+        assert!(merge.try_grow(RESERVE_BYTES / 2).is_ok());
+    }
 
     #[test]
     fn operator_leaves_as_much_as_it_takes() {

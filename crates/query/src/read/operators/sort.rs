@@ -12,10 +12,10 @@ use atoll_macros::dyn_async;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::compute::concat_batches;
 use datafusion::arrow::datatypes::{Schema, SchemaRef};
-use datafusion::arrow::row::{RowConverter, SortField};
+use datafusion::arrow::row::{RowConverter, Rows, SortField};
 use datafusion::common::Result;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, UnboundedMemoryPool};
-use datafusion::physical_expr::LexOrdering;
+use datafusion::physical_expr::{LexOrdering, PhysicalSortExpr};
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::sorts::streaming_merge::StreamingMergeBuilder;
@@ -23,8 +23,6 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
 
-/// Up to this limit, DataFusion keeps the first rows in a heap, which cannot spill.
-const MAX_HEAP_ROWS: usize = 10_000;
 /// The memory for sorting one row, besides its values.
 const ROW_OVERHEAD: usize = 32;
 /// The size of the rows that are sorted at once.
@@ -35,8 +33,7 @@ pub(super) struct Sort(LexOrdering);
 
 impl Sort {
     pub fn of(plan: &Plan) -> Option<Sort> {
-        let sort = plan.downcast_ref::<SortExec>()?;
-        sort.fetch().is_none_or(|rows| rows > MAX_HEAP_ROWS).then(|| Sort(sort.expr().clone()))
+        plan.downcast_ref::<SortExec>().map(|sort| Sort(sort.expr().clone()))
     }
 }
 
@@ -160,15 +157,20 @@ impl Sorter {
     }
 }
 
-/// Sorts the rows by a prefix of their encoded keys, and reads the whole keys only to break ties.
-fn sorted_positions(batch: &RecordBatch, order: &LexOrdering) -> Result<Vec<u32>> {
+/// Encodes the keys of each row, so that the order of the bytes is that of the rows.
+pub(super) fn encode_keys(batch: &RecordBatch, order: &[PhysicalSortExpr]) -> Result<Rows> {
     let (mut fields, mut columns) = (Vec::new(), Vec::new());
-    for key in order.iter() {
+    for key in order {
         let values = key.evaluate_to_sort_column(batch)?.values;
         fields.push(SortField::new_with_options(values.data_type().clone(), key.options));
         columns.push(values);
     }
-    let keys = RowConverter::new(fields)?.convert_columns(&columns)?;
+    Ok(RowConverter::new(fields)?.convert_columns(&columns)?)
+}
+
+/// Sorts the rows by a prefix of their encoded keys, and reads the whole keys only to break ties.
+pub(super) fn sorted_positions(batch: &RecordBatch, order: &LexOrdering) -> Result<Vec<u32>> {
+    let keys = encode_keys(batch, order)?;
     let entry = |row: usize| {
         let (key, mut prefix) = (keys.row(row).data(), [0; 16]);
         let length = key.len().min(12);

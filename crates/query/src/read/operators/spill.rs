@@ -29,11 +29,13 @@ const BUCKET_BITS: u32 = 6;
 const BUCKETS: usize = 1 << BUCKET_BITS;
 
 /// Runs work that blocks or computes for long.
-pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+pub(in crate::read) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(|error| DataFusionError::ExecutionJoin(Box::new(error)))?
 }
 
-pub(super) struct SpillFile {
+pub(in crate::read) struct SpillFile {
     reader: File,
     /// The writer, and the length of the file.
     writer: Mutex<(Box<dyn spill_file::SpillWriter>, u64)>,
@@ -44,7 +46,7 @@ pub(super) struct SpillFile {
 
 /// A batch in a file.
 #[derive(Clone)]
-pub(super) struct Page {
+pub(in crate::read) struct Page {
     file: Arc<SpillFile>,
     offset: u64,
     pub bytes: usize,

@@ -14,9 +14,11 @@ mod placement;
 mod rewrite;
 mod search;
 mod selectivity;
+mod sizes;
 mod tables;
 
 pub(super) use annotation::OperatorEstimates;
 pub(super) use rewrite::{has_join, order_joins};
+pub(super) use sizes::{KeyReduction, Size, Sizes};
 pub(crate) use tables::SampleUse;
 pub(super) use tables::Tables;

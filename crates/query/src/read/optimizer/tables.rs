@@ -5,6 +5,7 @@
 use super::estimate::{Estimate, Values};
 use super::selectivity::{self, Sample};
 use crate::read::access::AccessPath;
+use crate::read::exchange::runtime::StageInput;
 use crate::read::localize::table_of;
 use crate::read::table::AtollTable;
 use crate::read::{predicate, sites};
@@ -158,8 +159,11 @@ fn is_fragmented_by(table: &Table, id: ColumnId) -> bool {
     }
 }
 
-/// Returns the size of a relation that was computed during planning.
+/// Returns the size of a relation that was computed during planning, or that another stage computes.
 fn computed_rows(scan: &TableScan) -> Option<usize> {
+    if let Some(input) = StageInput::of(scan) {
+        return usize::try_from(input.rows).ok();
+    }
     let provider = &scan.source.downcast_ref::<DefaultTableSource>()?.table_provider;
     let batches = provider.downcast_ref::<MemTable>()?.batches.first()?.try_read().ok()?;
     Some(batches.iter().map(|batch| batch.num_rows()).sum())

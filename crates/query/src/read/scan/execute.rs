@@ -67,6 +67,7 @@ fn open(
     match &scan.reader {
         ScanReader::Transaction(txn) => txn.scan_filtered(&scan.parts[part].fragment, request, filter),
         ScanReader::Branch(branch, replicas) => branch.scan_filtered(&replicas[part], request, filter),
+        ScanReader::Views(views) => views[part].scan_filtered(request, filter),
     }
 }
 

@@ -15,6 +15,7 @@ use crate::rows;
 use async_trait::async_trait;
 use atoll_model::{Error, Table};
 use atoll_ports::cluster::FragmentRef;
+use atoll_ports::exchange::ReplicaView;
 use atoll_ports::query::{
     Aggregate, Arithmetic, Comparison, SiteExpr, SiteQuery, SortKey, Source, SourceJoin, WindowFunction,
 };
@@ -282,9 +283,8 @@ fn comparison(op: Comparison) -> Operator {
 }
 
 /// A DataFusion table provider over replicas of one table.
-pub(super) struct ReplicaProvider {
-    branch: Arc<dyn Branch>,
-    replicas: Arc<[Replica]>,
+pub(in crate::read) struct ReplicaProvider {
+    reader: ScanReader,
     parts: Arc<[ScanPart]>,
     schema: SchemaRef,
 }
@@ -299,13 +299,25 @@ impl ReplicaProvider {
         };
         let replicas: Arc<[Replica]> =
             source.fragments().map(|fragment| Replica { fragment, ..source.replica.clone() }).collect();
-        let fields = source.replica.table.columns.iter().map(|c| c.ty.field(&c.name, !c.not_null));
-        ReplicaProvider {
-            branch: branch.clone(),
-            parts: replicas.iter().map(part).collect(),
-            schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),
-            replicas,
-        }
+        let parts = replicas.iter().map(part).collect();
+        Self::of_parts(ScanReader::Branch(branch.clone(), replicas), parts)
+    }
+
+    /// Reads views of the fragments of one table. Returns `None` if there are none.
+    pub(in crate::read) fn of_views(views: Vec<Arc<dyn ReplicaView>>) -> Option<Self> {
+        let part = |view: &Arc<dyn ReplicaView>| {
+            let Replica { site, fragment, table } = view.replica().clone();
+            let fragment = FragmentRef { position: table.fragment_position(fragment).unwrap_or(0), table };
+            ScanPart { fragment, site, statistics: view.statistics(), advisor: view.scan_advisor() }
+        };
+        let parts = views.iter().map(part).collect();
+        (!views.is_empty()).then(|| Self::of_parts(ScanReader::Views(views.into()), parts))
+    }
+
+    fn of_parts(reader: ScanReader, parts: Arc<[ScanPart]>) -> Self {
+        let fields = parts[0].fragment.table.columns.iter().map(|c| c.ty.field(&c.name, !c.not_null));
+        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        ReplicaProvider { reader, parts, schema }
     }
 
     pub(super) fn stored_rows(&self) -> u64 {
@@ -313,7 +325,7 @@ impl ReplicaProvider {
     }
 
     pub(super) fn table(&self) -> &Arc<Table> {
-        &self.replicas[0].table
+        &self.parts[0].fragment.table
     }
 
     /// Returns the estimated number of rows that a scan reads.
@@ -358,7 +370,7 @@ impl TableProvider for ReplicaProvider {
         if access.ranges.is_empty() {
             return Ok(Arc::new(EmptyExec::new(schema)));
         }
-        let reader = ScanReader::Branch(self.branch.clone(), self.replicas.clone());
+        let reader = self.reader.clone();
         let batch_size = state.config_options().execution.batch_size.get();
         let scan = FragmentScanExec::new(reader, self.parts.clone(), columns, schema, access, limit, batch_size);
         Ok(Arc::new(scan.with_domains(domains)))

@@ -317,7 +317,7 @@ fn is_default_frame(frame: &WindowFrame, unordered: bool) -> bool {
 }
 
 /// Returns the site aggregate for a DataFusion function name.
-pub(super) fn aggregate_by_name(name: &str) -> Option<Aggregate> {
+pub(in crate::read) fn aggregate_by_name(name: &str) -> Option<Aggregate> {
     Some(match name {
         "count" => Aggregate::Count,
         "sum" | "exact_sum" => Aggregate::Sum,

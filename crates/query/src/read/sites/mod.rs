@@ -16,10 +16,12 @@ mod scan;
 mod semijoin;
 mod union_pushdown;
 
+pub(super) use execute::ReplicaProvider;
+pub(super) use expr::aggregate_by_name;
 pub(crate) use scan::SiteQueryExec;
 pub(super) use scan::format_filters;
 pub(super) use semijoin::{MAX_SEMIJOIN_BYTES, MAX_SEMIJOIN_VALUES};
-pub(super) use union_pushdown::{final_phase, has_volatile_call, partial_phase};
+pub(super) use union_pushdown::{combine_partials, final_phase, has_volatile_call, limit_row_count, partial_phase};
 
 use super::access::AccessPath;
 use super::localize::table_of;
@@ -33,7 +35,6 @@ use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::datasource::{DefaultTableSource, provider_as_source};
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, LogicalPlanBuilder, Projection, TableScan, Union};
-use execute::ReplicaProvider;
 use expr::Reason;
 use scan::SiteTable;
 use std::cell::{Cell, OnceCell};
@@ -174,8 +175,7 @@ impl SitePushdown<'_> {
             }
             LogicalPlan::Limit(limit) => {
                 if let Ok(mut block) = QueryBlock::from_plan(&limit.input)
-                    && let Some(rows) =
-                        union_pushdown::limit_row_count(limit).and_then(|rows| usize::try_from(rows).ok())
+                    && let Some(rows) = limit_row_count(limit).and_then(|rows| usize::try_from(rows).ok())
                 {
                     block.limit(rows);
                     if let Ok(input) = self.scan(block, &limit.input, None)? {
@@ -252,7 +252,12 @@ impl SitePushdown<'_> {
 }
 
 /// Restricts a scan to the given fragments. If `site` is set, all of them are read at that site.
-fn scan_of_fragments(scan: &TableScan, table: &AtollTable, fragments: Vec<usize>, site: Option<SiteId>) -> LogicalPlan {
+pub(super) fn scan_of_fragments(
+    scan: &TableScan,
+    table: &AtollTable,
+    fragments: Vec<usize>,
+    site: Option<SiteId>,
+) -> LogicalPlan {
     let mut scan = scan.clone();
     if let Some(binding) = table.bound.clone() {
         scan.source = provider_as_source(Arc::new(table.bind(super::table::Binding { fragments, site, ..binding })));

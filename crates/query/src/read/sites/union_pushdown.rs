@@ -105,7 +105,7 @@ fn push_node_into_union(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 }
 
 /// Returns the sum of OFFSET and LIMIT, if both are constant.
-pub(super) fn limit_row_count(limit: &Limit) -> Option<i64> {
+pub(crate) fn limit_row_count(limit: &Limit) -> Option<i64> {
     use datafusion::logical_expr::{FetchType, SkipType};
     match (limit.get_skip_type().ok()?, limit.get_fetch_type().ok()?) {
         (SkipType::Literal(skip), FetchType::Literal(Some(fetch))) => i64::try_from(skip.checked_add(fetch)?).ok(),
@@ -137,9 +137,17 @@ fn partial(aggregate: &Aggregate, input: Arc<LogicalPlan>) -> Result<LogicalPlan
 
 /// Returns the final phase of an aggregate, over the results of the partial phase. It has the aggregate's columns.
 pub(crate) fn final_phase(aggregate: &Aggregate, partial: LogicalPlan) -> Result<Option<LogicalPlan>> {
-    let Some(functions) = functions(aggregate) else { return Ok(None) };
+    functions(aggregate).map(|functions| combine_partials(aggregate, &functions, partial)).transpose()
+}
+
+/// Like [`final_phase`], for calls whose `functions` are known to be `count` or to combine their own results.
+pub(crate) fn combine_partials(
+    aggregate: &Aggregate,
+    functions: &[&AggregateUDF],
+    partial: LogicalPlan,
+) -> Result<LogicalPlan> {
     let (keys, mut groups) = (aggregate.group_expr.len(), columns(&partial));
-    let calls = groups.split_off(keys).into_iter().zip(&functions).map(|(value, function)| combine(function, value));
+    let calls = groups.split_off(keys).into_iter().zip(functions).map(|(value, function)| combine(function, value));
     let combined = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(partial), groups, calls.collect())?);
 
     let mut exprs = Vec::new();
@@ -154,7 +162,7 @@ pub(crate) fn final_phase(aggregate: &Aggregate, partial: LogicalPlan) -> Result
         }
         exprs.push(value.alias_qualified(qualifier.cloned(), field.name()));
     }
-    Ok(Some(LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(combined))?)))
+    Projection::try_new(exprs, Arc::new(combined)).map(LogicalPlan::Projection)
 }
 
 /// Returns the function of each call, if all calls can be computed in two phases.

@@ -3,8 +3,9 @@
 use super::SharedState;
 use super::update::update_row;
 use crate::site::remote::wire::{Outcome, Request, RowRequest, SenderHeader, SiteRequest};
-use atoll_model::{Error, Result, Row, Timestamp, Value};
+use atoll_model::{Error, ParticipantId, Result, Row, Timestamp, Value};
 use atoll_ports::digest::Digest;
+use atoll_ports::exchange::ViewToken;
 use atoll_ports::site::{
     Branch, BranchOptions, CommitActivity, Drift, FinishOutcome, FragmentStatistics, LockedRow, PlacementCheck,
     PreparedBranch,
@@ -37,6 +38,7 @@ pub(super) enum ResponseBody {
     Finished(FinishOutcome),
     Activity(CommitActivity),
     Outcome(Outcome),
+    Views(Option<(ParticipantId, Vec<ViewToken>)>),
 }
 
 /// Executes a request on a branch, on behalf of the given incarnation.
@@ -88,7 +90,7 @@ pub(super) async fn handle_branch_request(
         Request::Prepare(name) => {
             ResponseBody::Done(run_to_completion(async move { branch.prepare(&name).await }).await?)
         }
-        Request::Scan(..) | Request::Query(_) | Request::Site(_) => {
+        Request::Scan(..) | Request::Query(_) | Request::ShareViews(..) | Request::Site(_) => {
             return Err(Error::internal("unexpected request type for a branch call"));
         }
     })

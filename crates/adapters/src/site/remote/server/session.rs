@@ -12,9 +12,10 @@ use super::requests::{self, ResponseBody};
 use super::scan::{self, ScanChunk, ScanTask};
 use crate::site::remote::frames::{Inbox, Outbox};
 use crate::site::remote::wire::{
-    self, BranchStatus, Command, Greeting, NO_BRANCH, Notification, Request, SenderHeader, StreamHeader,
+    self, BranchStatus, Command, Greeting, NO_BRANCH, Notification, ReplicaRef, Request, SenderHeader, StreamHeader,
 };
 use atoll_model::Result;
+use atoll_ports::exchange::BranchViews;
 use atoll_ports::site::Branch;
 use atoll_ports::transport::RpcStream;
 use bytes::Bytes;
@@ -46,6 +47,8 @@ pub(super) struct StreamSession {
     /// The branch's savepoint ids, indexed by the client's savepoint number.
     savepoints: Vec<u64>,
     calls: FuturesUnordered<Call>,
+    /// The guards of shared views. Unlike calls, they never wait for locks.
+    view_guards: FuturesUnordered<Call>,
     abort_handles: HashMap<u64, AbortHandle>,
     scans: HashMap<u64, ScanTask>,
     /// The channel through which scan tasks deliver their frames.
@@ -75,6 +78,7 @@ impl StreamSession {
             branch: None,
             savepoints: vec![],
             calls: FuturesUnordered::new(),
+            view_guards: FuturesUnordered::new(),
             abort_handles: HashMap::new(),
             scans: HashMap::new(),
             batch_sender,
@@ -116,6 +120,7 @@ impl StreamSession {
                     None => return Ok(()),
                 },
                 Some(completion) = self.calls.next(), if !self.calls.is_empty() => self.finish_call(completion)?,
+                Some(ended) = self.view_guards.next(), if !self.view_guards.is_empty() => self.finish_call(ended)?,
                 Some(chunk) = self.batches.recv() => {
                     self.out.append(chunk.frames);
                     if let Some(number) = chunk.finished_scan {
@@ -172,6 +177,9 @@ impl StreamSession {
                     self.scans.insert(number, scan);
                 }
             }
+            Command::Request(number, Request::ShareViews(replicas, plan_format)) => {
+                self.share_views(number, replicas, &plan_format).await?;
+            }
             Command::Request(number, Request::Site(site_request)) => {
                 let response = requests::handle_site_request(self.server.clone(), self.sender, site_request);
                 self.call(number, response.map(move |response| (number, response)).boxed())?;
@@ -187,6 +195,27 @@ impl StreamSession {
             }
         }
         Ok(())
+    }
+
+    /// Freezes views before any later command runs, and keeps them until the request is cancelled.
+    async fn share_views(&mut self, number: u64, replicas: Vec<ReplicaRef>, plan_format: &str) -> Result<()> {
+        let branch = self.branch().await?;
+        let replicas: Result<Vec<_>> =
+            replicas.into_iter().map(|replica_ref| self.server.definitions.replica(replica_ref)).collect();
+        let shared = match replicas {
+            Ok(replicas) => branch.share_views(&replicas, plan_format).await,
+            Err(error) => Err(error),
+        };
+        match shared {
+            Ok(Some(BranchViews { holder, tokens, guard })) => {
+                let (guard, handle) = abortable(guard.map(move |error| (number, Err(error))).boxed());
+                self.abort_handles.insert(number, handle);
+                self.view_guards.push(guard);
+                self.respond(number, &Ok(ResponseBody::Views(Some((holder, tokens)))))
+            }
+            Ok(None) => self.respond(number, &Ok(ResponseBody::Views(None))),
+            Err(error) => self.respond(number, &Err(error)),
+        }
     }
 
     async fn branch(&mut self) -> Result<Arc<dyn Branch>> {

@@ -205,9 +205,10 @@ fn fragment_without_current_replica_fails_until_loss_is_accepted() -> TestResult
     run(&mut client, "UPDATE tied SET n = 2");
     // The replica of `pair` on node 2 misses one row, so node 3 has the only current replica.
     cluster.stop(2)?;
-    cluster
-        .eventually("a write succeeds without node 2", |c| c.query("INSERT INTO pair VALUES (31, 1)").map(|_| true))?;
-    cluster.eventually("a write succeeds without node 2", |c| c.query("UPDATE tied SET n = 3").map(|_| true))?;
+    // An attempt whose outcome is unknown may have committed.
+    for sql in ["INSERT INTO pair VALUES (31, 1) ON CONFLICT DO NOTHING", "UPDATE tied SET n = 3"] {
+        cluster.eventually("a write succeeds without node 2", |client| client.query(sql).map(|_| true))?;
+    }
     cluster.kill(3);
     cluster.replace_disk(3, Some(&backup))?;
     cluster.launch(2)?;

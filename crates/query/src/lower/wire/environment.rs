@@ -1,0 +1,88 @@
+//! The settings and times of a statement, for its functions on other nodes.
+//!
+//! Invariant: the functions that read further state of the session are never encoded.
+
+use crate::clock;
+use crate::lower::context::SharedEnvironment;
+use crate::read::Interrupt;
+use atoll_model::Result;
+use atoll_sql::functions::Environment;
+use atoll_sql::types::{DateStyle, IntervalStyle, Settings, TimeZone, TimestampTz};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct WireEnvironment {
+    zone: String,
+    date_style: String,
+    interval_style: String,
+    extra_float_digits: i32,
+    escape_bytea: bool,
+    stored_form: bool,
+    transaction_time: i64,
+    statement_time: i64,
+}
+
+impl WireEnvironment {
+    pub fn new(environment: &dyn Environment) -> Self {
+        let settings = environment.settings();
+        WireEnvironment {
+            zone: settings.zone.name().to_owned(),
+            date_style: settings.date_style.to_string(),
+            interval_style: settings.interval_style.to_string(),
+            extra_float_digits: settings.extra_float_digits,
+            escape_bytea: settings.escape_bytea,
+            stored_form: settings.stored_form,
+            transaction_time: settings.now.micros(),
+            statement_time: environment.statement_time().micros(),
+        }
+    }
+
+    pub fn decode(&self, interrupt: &Interrupt) -> Result<SharedEnvironment> {
+        let settings = Settings {
+            zone: TimeZone::parse_setting(&self.zone)?,
+            date_style: DateStyle::parse_setting(&self.date_style, DateStyle::default())?,
+            interval_style: IntervalStyle::parse_setting(&self.interval_style)?,
+            extra_float_digits: self.extra_float_digits,
+            escape_bytea: self.escape_bytea,
+            stored_form: self.stored_form,
+            now: TimestampTz::from_micros(self.transaction_time)?,
+        };
+        let statement_time = TimestampTz::from_micros(self.statement_time)?;
+        Ok(Arc::new(TaskEnvironment { settings, statement_time, interrupt: interrupt.clone() }))
+    }
+}
+
+pub(super) struct TaskEnvironment {
+    pub settings: Settings,
+    pub statement_time: TimestampTz,
+    pub interrupt: Interrupt,
+}
+
+impl Environment for TaskEnvironment {
+    fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    fn statement_time(&self) -> TimestampTz {
+        self.statement_time
+    }
+
+    fn clock_time(&self) -> TimestampTz {
+        TimestampTz::from_unix_micros(clock::now())
+    }
+
+    fn random(&self) -> u64 {
+        rand::random()
+    }
+
+    fn set_seed(&self, _: u64) {}
+
+    fn secure_random(&self, bytes: &mut [u8]) {
+        rand::fill(bytes);
+    }
+
+    fn check_interrupt(&self) -> Result<()> {
+        self.interrupt.check()
+    }
+}

@@ -1,0 +1,23 @@
+//! The encoding of a task's logical plan.
+//!
+//! Invariant: a decoded plan has the same operators, expressions and schemas, except that its scans read views. A plan
+//! with any detail that the encoding lacks is rejected.
+
+mod builtins;
+mod constants;
+mod decoder;
+mod encoder;
+mod message;
+#[cfg(test)]
+mod tests;
+
+pub(super) use decoder::decode;
+pub(super) use encoder::{can_encode, encode};
+
+/// The version of the messages of distributed queries. Increase it if an encoding or the meaning of a function changes.
+const VERSION: u32 = 1;
+
+/// Returns the text that two nodes must share to run each other's plans. Hashes can depend on the architecture.
+pub(super) fn plan_format() -> String {
+    format!("{VERSION}/{}/{}/{}", env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION, std::env::consts::ARCH)
+}

@@ -1,0 +1,82 @@
+//! Serves the requests of other nodes to `Service::Exchange`.
+//!
+//! Invariant: plans and rows are processed on the runtime for statements, and only until the peer closes its stream.
+
+use super::registry::TaskRegistry;
+use super::task::{LocalTasks, TaskPlan, join_error};
+use super::wire::{self, Request};
+use crate::read::exchange::codec;
+use crate::read::{Interrupt, Workspace};
+use atoll_macros::dyn_async;
+use atoll_model::{NodeId, Result};
+use atoll_ports::session::{BatchStream, Canceller};
+use atoll_ports::transport::{Outgoing, RpcHandler, RpcStream};
+use bytes::Bytes;
+use futures::{FutureExt, TryStreamExt};
+use std::sync::Arc;
+use std::time::Duration;
+
+#[derive(Clone)]
+pub(in crate::read) struct ExchangeHandler {
+    workspace: Workspace,
+    registry: Arc<TaskRegistry>,
+}
+
+impl ExchangeHandler {
+    /// Creates the handler, and lets the node share views with those that can send it plans.
+    pub fn new(workspace: Workspace, registry: Arc<TaskRegistry>) -> Self {
+        registry.links.views.set_plan_format(&codec::plan_format());
+        ExchangeHandler { workspace, registry }
+    }
+
+    async fn serve(self, from: NodeId, opening: Bytes, stream: RpcStream, interrupt: Interrupt) -> Result<()> {
+        let RpcStream { outgoing, mut incoming } = stream;
+        match wire::decode::<Request>(&opening)? {
+            Request::Prepare { query, routes, plans } => {
+                let plans = plans.into_iter().map(|(stage, plan)| (stage, TaskPlan::Encoded(plan))).collect();
+                let tasks =
+                    LocalTasks::prepare(&self.workspace, &self.registry, query, routes.into(), plans, &interrupt)
+                        .await?;
+                outgoing.send(Bytes::new()).await?;
+                while let Some(Ok(_)) = incoming.next().await {
+                    outgoing.send(wire::encode(&tasks.profiles())?).await?;
+                }
+                Ok(())
+            }
+            Request::Read(id) => {
+                let batches = self.registry.outbox(id)?.open(from)?;
+                tokio::select! {
+                    sent = send_rows(batches, &outgoing) => sent,
+                    _ = incoming.next() => Ok(()),
+                }
+            }
+        }
+    }
+}
+
+async fn send_rows(mut batches: BatchStream, outgoing: &Outgoing) -> Result<()> {
+    while let Some(batch) = batches.try_next().await? {
+        wire::send_batch(outgoing, batch).await?;
+    }
+    wire::send_end(outgoing).await
+}
+
+#[dyn_async]
+impl RpcHandler for ExchangeHandler {
+    async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
+        self.registry.outbox(wire::decode(&request)?)?.close(from);
+        Ok(Bytes::new())
+    }
+
+    async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
+        let (canceller, peer) = (Arc::new(Canceller::default()), stream.outgoing.clone());
+        let serving = self.clone().serve(from, opening, stream, Interrupt::new(canceller.clone(), Duration::ZERO));
+        // The peer is also watched here, because functions that do not yield can occupy all threads for statements.
+        let outcome = tokio::select! {
+            outcome = self.registry.links.statements.spawn(serving.boxed()) => outcome,
+            () = peer.closed() => Ok(Ok(())),
+        };
+        canceller.cancel();
+        outcome.map_err(join_error)?
+    }
+}

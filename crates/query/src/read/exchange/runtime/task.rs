@@ -1,0 +1,126 @@
+//! Plans and runs the tasks that a query has on this node.
+//!
+//! Invariant: an outbox ends without an error only if every partition of the plan has returned all its rows.
+
+use super::input::{Inputs, StageInput};
+use super::outbox::Outbox;
+use super::registry::{Registration, TaskRegistry};
+use super::wire::{self, Route, TaskId, TaskProfile};
+use crate::read::exchange::codec;
+use crate::read::optimizer::OperatorEstimates;
+use crate::read::{Interrupt, Workspace, map_error, profile};
+use atoll_model::{Error, ErrorKind, Result};
+use datafusion::execution::TaskContext;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_plan::{ExecutionPlan, ExecutionPlanProperties};
+use futures::{FutureExt, TryStreamExt};
+use std::sync::Arc;
+use tokio::task::{JoinError, JoinSet};
+
+/// The logical plan of a task.
+#[allow(clippy::large_enum_variant)]
+pub(in crate::read) enum TaskPlan {
+    Encoded(Vec<u8>),
+    /// A plan that can run only on the session's node.
+    Local(LogicalPlan),
+}
+
+/// The tasks of one query on this node. Dropping it cancels them.
+#[derive(Default)]
+pub(super) struct LocalTasks {
+    tasks: Vec<(Registration, Arc<dyn ExecutionPlan>)>,
+    running: JoinSet<()>,
+}
+
+impl LocalTasks {
+    /// Plans one task for each of the given stages. It starts when a consumer asks for rows.
+    pub async fn prepare(
+        workspace: &Workspace,
+        registry: &Arc<TaskRegistry>,
+        query: u128,
+        routes: Arc<[Route]>,
+        plans: Vec<(usize, TaskPlan)>,
+        interrupt: &Interrupt,
+    ) -> Result<Self> {
+        let mut local = LocalTasks::default();
+        for (stage, plan) in plans {
+            let logical = match plan {
+                TaskPlan::Encoded(bytes) => {
+                    codec::decode(&bytes, &*registry.links.views, registry.functions, interrupt)?
+                }
+                TaskPlan::Local(plan) => plan,
+            };
+            let sources = input_stages(&logical);
+            if sources.iter().chain([&stage]).any(|stage| *stage >= routes.len()) {
+                return Err(wire::invalid("unknown stage"));
+            }
+            let plan = workspace.create_physical_plan(&logical).boxed().await?;
+            let inputs = Inputs::new(registry.clone(), query, routes.clone());
+            let context = workspace.context(workspace.config(&plan).with_extension(inputs.clone()));
+            let Route { consumers, hash_columns, .. } = &routes[stage];
+            let outbox = Arc::new(Outbox::new(consumers, hash_columns.as_deref(), &context.runtime_env()));
+            local.tasks.push((registry.register(TaskId { query, stage }, outbox.clone())?, plan.clone()));
+            let run = async move {
+                tokio::select! {
+                    outcome = produce(plan, context, &outbox) => outbox.finish(outcome),
+                    () = outbox.closed() => {}
+                }
+                inputs.close_unread(sources).await;
+            };
+            local.running.spawn_on(run.boxed(), &registry.links.statements);
+        }
+        Ok(local)
+    }
+
+    pub fn profiles(&self) -> Vec<TaskProfile> {
+        let profiles = self.tasks.iter().map(|(Registration { id, outbox, registry }, plan)| TaskProfile {
+            node: registry.links.node,
+            stage: id.stage,
+            operators: profile::operators(plan, &OperatorEstimates::default()),
+            rows: outbox.produced_rows.value(),
+            bytes: outbox.produced_bytes.value(),
+        });
+        profiles.collect()
+    }
+}
+
+fn input_stages(plan: &LogicalPlan) -> Vec<usize> {
+    match plan {
+        LogicalPlan::TableScan(scan) => StageInput::of(scan).map(|input| input.stage).into_iter().collect(),
+        _ => plan.inputs().into_iter().flat_map(input_stages).collect(),
+    }
+}
+
+async fn produce(plan: Arc<dyn ExecutionPlan>, context: Arc<TaskContext>, outbox: &Arc<Outbox>) -> Result<()> {
+    outbox.wait_for_demand().await;
+    let mut partitions = JoinSet::new();
+    for partition in 0..plan.output_partitioning().partition_count() {
+        partitions.spawn(produce_partition(plan.clone(), partition, context.clone(), outbox.clone()).boxed());
+    }
+    while let Some(outcome) = partitions.join_next().await {
+        outcome.map_err(join_error)??;
+    }
+    Ok(())
+}
+
+async fn produce_partition(
+    plan: Arc<dyn ExecutionPlan>,
+    partition: usize,
+    context: Arc<TaskContext>,
+    outbox: Arc<Outbox>,
+) -> Result<()> {
+    let mut batches = plan.execute(partition, context).map_err(map_error)?;
+    while let Some(batch) = batches.try_next().await.map_err(map_error)? {
+        outbox.push(batch).await.map_err(map_error)?;
+        tokio::task::coop::consume_budget().await;
+        outbox.wait_for_demand().await;
+    }
+    Ok(())
+}
+
+pub(super) fn join_error(error: JoinError) -> Error {
+    if error.is_cancelled() {
+        return Error::new(ErrorKind::SiteUnavailable, "a node that runs the query is shutting down");
+    }
+    Error::internal(format!("a task of the query failed: {error}"))
+}

@@ -1,0 +1,113 @@
+//! The messages of `Service::Exchange`. They are sent only between nodes that have the same plan format.
+//!
+//! A batch travels as its length followed by an Arrow IPC stream, divided into messages of bounded size.
+//!
+//! Invariant: only a length of zero ends the rows. A stream that closes before it is an error.
+
+use crate::read::map_error;
+use crate::read::profile::OperatorProfile;
+use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_ports::transport::{Incoming, Outgoing};
+use bytes::Bytes;
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::ipc::reader::StreamReader;
+use datafusion::arrow::ipc::writer::StreamWriter;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// The maximum size of a message with rows. The transport buffers a fixed number of messages for each stream.
+const CHUNK_BYTES: usize = 64 << 10;
+const LENGTH_BYTES: usize = size_of::<u64>();
+
+/// Identifies the task of a stage on one node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct TaskId {
+    pub query: u128,
+    pub stage: usize,
+}
+
+/// The tasks that produce and consume the rows of a stage.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Route {
+    pub producers: Vec<NodeId>,
+    pub consumers: Vec<NodeId>,
+    pub hash_columns: Option<Vec<usize>>,
+}
+
+/// The first message of a stream. The only unary call is a [`TaskId`] whose rows the sender will not read.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    /// Plans one task for each of the given stages, and keeps them until the stream ends. An empty message confirms
+    /// it. Each further message asks for the list of their [`TaskProfile`]s.
+    Prepare { query: u128, routes: Vec<Route>, plans: Vec<(usize, Vec<u8>)> },
+    /// Asks for the sender's share of a task's rows.
+    Read(TaskId),
+}
+
+/// The operators of a task, and what it has produced so far.
+#[derive(Serialize, Deserialize)]
+pub(in crate::read) struct TaskProfile {
+    pub node: NodeId,
+    pub stage: usize,
+    pub operators: Vec<OperatorProfile>,
+    pub rows: usize,
+    pub bytes: usize,
+}
+
+pub(super) fn encode(message: &impl Serialize) -> Result<Bytes> {
+    postcard::to_extend(message, Vec::<u8>::new()).map(Bytes::from).map_err(invalid)
+}
+
+pub(super) fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T> {
+    postcard::from_bytes(message).map_err(invalid)
+}
+
+pub(super) fn invalid(cause: impl std::fmt::Display) -> Error {
+    Error::new(ErrorKind::ProtocolViolation, format!("invalid message in a distributed query: {cause}"))
+}
+
+pub(super) fn task_lost(node: NodeId) -> Error {
+    Error::new(ErrorKind::SiteUnavailable, format!("a task of the query on node {node} was lost"))
+}
+
+/// Receives a message that `node` must send.
+pub(super) async fn receive(incoming: &mut Incoming, node: NodeId) -> Result<Bytes> {
+    incoming.next().await.ok_or_else(|| task_lost(node))?
+}
+
+pub(super) async fn send_batch(outgoing: &Outgoing, batch: RecordBatch) -> Result<()> {
+    let mut rest = encode_batch(batch).map_err(map_error)?;
+    crate::metrics::record_exchange_bytes(rest.len());
+    while !rest.is_empty() {
+        outgoing.send(rest.split_to(rest.len().min(CHUNK_BYTES))).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn send_end(outgoing: &Outgoing) -> Result<()> {
+    outgoing.send(Bytes::from_static(&[0; LENGTH_BYTES])).await
+}
+
+fn encode_batch(batch: RecordBatch) -> datafusion::common::Result<Bytes> {
+    let mut writer = StreamWriter::try_new(vec![0_u8; LENGTH_BYTES], batch.schema_ref())?;
+    writer.write(&batch)?;
+    let mut bytes = writer.into_inner()?;
+    let length = (bytes.len() - LENGTH_BYTES) as u64;
+    bytes[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+    Ok(bytes.into())
+}
+
+/// Returns the next batch from `node`, or `None` if its rows are complete.
+pub(super) async fn receive_batch(incoming: &mut Incoming, node: NodeId) -> Result<Option<RecordBatch>> {
+    let first = receive(incoming, node).await?;
+    let (length, start) = first.split_first_chunk::<LENGTH_BYTES>().ok_or_else(|| invalid("missing length"))?;
+    let (length, mut bytes) = (u64::from_le_bytes(*length), start.to_vec());
+    if length == 0 {
+        return Ok(None);
+    }
+    while (bytes.len() as u64) < length {
+        bytes.extend_from_slice(&receive(incoming, node).await?);
+    }
+    let batch = StreamReader::try_new(bytes.as_slice(), None).map_err(invalid)?.next();
+    batch.ok_or_else(|| invalid("missing batch"))?.map(Some).map_err(invalid)
+}

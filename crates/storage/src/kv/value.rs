@@ -1,0 +1,44 @@
+//! The values that reads return.
+//!
+//! Invariant: a committed value starts with its timestamp. A transaction's own write has none.
+
+use super::store::Space;
+use atoll_model::{Error, ErrorKind, Result};
+use fjall::Slice;
+
+/// A value read from the store.
+#[derive(Clone, Debug)]
+pub struct StoredValue {
+    bytes: Slice,
+    /// The offset of the payload: after the commit timestamp, or 0 for the transaction's own writes.
+    start: usize,
+}
+
+impl StoredValue {
+    /// Wraps a value from the LSM engine, which consists of a timestamp and a payload.
+    pub(crate) fn committed(bytes: Slice, space: &Space) -> Result<StoredValue> {
+        if bytes.len() < 8 {
+            return Err(Error::new(
+                ErrorKind::DataCorrupted,
+                format!("stored value has no timestamp in {}", space.keyspace.path().display()),
+            ));
+        }
+        Ok(StoredValue { bytes, start: 8 })
+    }
+
+    pub(crate) fn uncommitted(bytes: Slice) -> StoredValue {
+        StoredValue { bytes, start: 0 }
+    }
+
+    /// Returns the payload.
+    pub fn payload(&self) -> &[u8] {
+        &self.bytes[self.start..]
+    }
+
+    /// Returns the timestamp of the commit that wrote the value, or `None` for the transaction's own write. A value
+    /// from [`Txn::put_new`](super::Txn::put_new) may have an earlier timestamp, which no other commit has.
+    pub fn timestamp(&self) -> Option<u64> {
+        let head = self.bytes.get(..self.start)?;
+        head.try_into().ok().map(u64::from_le_bytes)
+    }
+}

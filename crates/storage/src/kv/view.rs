@@ -1,0 +1,83 @@
+//! Reads of one space at a fixed point in a transaction.
+//!
+//! Invariant: the contents of a view never change. Its reads count toward the read set of a serializable transaction.
+
+use super::reads::ReadSet;
+use super::scan::{Scan, lower_bound, upper_bound};
+use super::store::{Published, Space};
+use super::tracking::KeySpan;
+use super::value::StoredValue;
+use super::writes::SiteWriteSet;
+use atoll_model::Result;
+use fjall::Slice;
+use parking_lot::Mutex;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// A frozen view of one space as a transaction sees it. Later statements and writes are not reflected. It can outlive
+/// the transaction and be read from other threads.
+#[derive(Clone)]
+pub struct View {
+    pub(super) space: Arc<Space>,
+    pub(super) snapshot: Arc<Published>,
+    pub(super) own_writes: Option<SiteWriteSet>,
+    pub(super) reads: Option<Arc<Mutex<ReadSet>>>,
+}
+
+impl View {
+    /// Returns the value of a key.
+    ///
+    /// # Errors
+    /// `DataCorrupted`, `Io`.
+    pub fn get(&self, key: &[u8]) -> Result<Option<StoredValue>> {
+        if let Some(own_writes) = self.own_writes.as_ref().map_or(Ok(None), |own_writes| own_writes.get(key))? {
+            return Ok(own_writes.map(StoredValue::uncommitted));
+        }
+        if let Some(reads) = &self.reads {
+            reads.lock().record_key(&self.space, key);
+        }
+        self.snapshot.read(&self.space, key)?.map(|bytes| StoredValue::committed(bytes, &self.space)).transpose()
+    }
+
+    /// Returns the timestamp of the view's snapshot.
+    pub fn timestamp(&self) -> u64 {
+        self.snapshot.timestamp
+    }
+
+    /// Returns the keys of a span that the transaction has written, or `None` if there may be more than `limit`.
+    pub(crate) fn own_keys(&self, span: &KeySpan, limit: usize) -> Option<Vec<Slice>> {
+        self.own_writes.as_ref().map_or(Some(Vec::new()), |own_writes| own_writes.keys_in(span, limit))
+    }
+
+    /// Returns the view without the transaction's own writes.
+    pub(crate) fn committed(&self) -> View {
+        View { own_writes: None, ..self.clone() }
+    }
+
+    /// Adds a whole span to the read set, and returns a view that records no further reads.
+    pub(crate) fn having_read(self, span: &KeySpan) -> View {
+        let (lower, upper) = span.bounds();
+        self.record_range_read(lower_bound(lower), upper_bound(upper));
+        View { reads: None, ..self }
+    }
+
+    /// Scans a span in ascending order.
+    pub(crate) fn scan_span(&self, span: &KeySpan) -> Scan {
+        let (lower, upper) = span.bounds();
+        self.scan(lower, upper, false)
+    }
+
+    /// Adds a range to the read set without reading it.
+    fn record_range_read(&self, lower: Bound<Slice>, upper: Bound<Slice>) {
+        if let Some(reads) = &self.reads {
+            reads.lock().record_range(&self.space, (lower, upper));
+        }
+    }
+
+    /// Scans a range in key order.
+    pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
+        let (lower, upper) = (lower_bound(lower), upper_bound(upper));
+        self.record_range_read(lower.clone(), upper.clone());
+        Scan::new(&self.space, &self.snapshot, self.own_writes.as_ref(), lower, upper, reverse)
+    }
+}
