@@ -13,6 +13,8 @@ use crate::proxy::{is_mariadb_response_complete, response_dropping_proxy};
 use atoll_e2e::mariadb::MariaDb;
 use atoll_model::{ErrorKind, IndexId, Outcome, SiteEngine, SqlType, Value};
 use atoll_ports::site::{FinishOutcome, Isolation, PreparedName, Replica, RowChange, Site};
+use mysql_async::Conn;
+use mysql_async::prelude::Queryable as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,6 +58,44 @@ async fn all_scans_report_a_crash() -> TestResult {
     let mut server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
     all_operations_report_crash(&site, || server.server.crash()).await
+}
+
+/// A restarted server reuses connection IDs, so the ID of a lost connection can belong to another client.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connection_lost_in_a_restart_kills_no_other_client() -> TestResult {
+    let mut server = Maria::start().await?;
+    // Skip the IDs that the restart itself will use.
+    for _ in 0..10 {
+        Conn::from_url(server.url("app")).await?.disconnect().await?;
+    }
+    let site = mysql(1, &server.url("app"), &[])?;
+    let replica = create_accounts(&site, 3).await?;
+    let branch = begin(&site, Isolation::ReadCommitted).await?;
+    set_balance(&*branch, &replica, 1, 5).await?;
+    let last_id = Conn::from_url(server.url("app")).await?.id();
+
+    server.server.crash();
+    // The server's start time has a resolution of one second.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    tokio::task::block_in_place(|| server.server.start_again())?;
+    let mut clients: Vec<Conn> = Vec::new();
+    while clients.last().is_none_or(|client| client.id() < last_id) {
+        clients.push(Conn::from_url(server.url("app")).await?);
+    }
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while site.in_doubt().await.is_err() {
+        assert!(Instant::now() < deadline, "the site did not reconnect");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+
+    assert!(set_balance(&*branch, &replica, 2, 5).await.is_err());
+    drop(branch);
+    // Connections are killed in the background.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    for client in &mut clients {
+        assert!(client.ping().await.is_ok(), "connection {} was killed", client.id());
+    }
+    Ok(())
 }
 
 /// One process can finish a transaction that another process has prepared, even while the preparing process still holds

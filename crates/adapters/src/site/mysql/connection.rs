@@ -67,10 +67,23 @@ impl Flavor {
     }
 }
 
+/// Identifies one run of a server. Connection IDs are unique only within a run.
+///
+/// The value is a result of `UUID_SHORT()`, which counts up from the server's start time in seconds, times 2^24.
+#[derive(Clone, Copy)]
+pub(super) struct ServerRun(u64);
+
+impl ServerRun {
+    pub(super) fn is_same(self, other: ServerRun) -> bool {
+        self.0.abs_diff(other.0) < 1 << 23
+    }
+}
+
 /// An open connection and the properties of its server.
 pub(super) struct Connection {
     pub(super) conn: Conn,
     pub(super) flavor: Flavor,
+    pub(super) server_run: ServerRun,
     /// True if a lock timeout rolls back the whole transaction, not just the statement.
     pub(super) rollback_on_timeout: bool,
     /// The maximum size of a statement in bytes, including its parameters.
@@ -150,9 +163,9 @@ impl pool::Connector for Connector {
     async fn connect(&self) -> Result<Connection> {
         let mut conn = self.open().await?;
         let to_error = |e| self.site.convert_mysql_error(e);
-        let settings = "SELECT VERSION(), @@innodb_rollback_on_timeout, @@max_allowed_packet";
-        let settings: Option<(String, bool, usize)> = conn.query_first(settings).await.map_err(to_error)?;
-        let (version, rollback_on_timeout, max_packet) = settings.unwrap_or_default();
+        let settings = "SELECT VERSION(), @@innodb_rollback_on_timeout, @@max_allowed_packet, UUID_SHORT()";
+        let settings: Option<(String, bool, usize, u64)> = conn.query_first(settings).await.map_err(to_error)?;
+        let (version, rollback_on_timeout, max_packet, uuid) = settings.unwrap_or_default();
         let flavor = if version.contains("MariaDB") { Flavor::MariaDb } else { Flavor::MySql };
         if !is_supported(flavor, conn.server_version()) {
             return Err(self
@@ -169,8 +182,8 @@ impl pool::Connector for Connector {
             conn.query_drop(locks).await.map_err(to_error)?;
         }
         self.packet_limit.store(max_packet, Ordering::Relaxed);
-        let packet_limit = self.packet_limit.clone();
-        Ok(Connection { conn, flavor, rollback_on_timeout, max_packet, packet_limit, is_broken: false })
+        let (packet_limit, server_run) = (self.packet_limit.clone(), ServerRun(uuid));
+        Ok(Connection { conn, flavor, server_run, rollback_on_timeout, max_packet, packet_limit, is_broken: false })
     }
 
     fn is_closed(&self, connection: &Connection) -> bool {

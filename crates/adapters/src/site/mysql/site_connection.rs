@@ -10,7 +10,7 @@
 //! * Deferred commands run before the next statement. If one fails, that statement and all later ones fail, so nothing
 //!   ever runs outside the intended transaction.
 
-use super::connection::{Flavor, Lease, PacketLimit, Pool};
+use super::connection::{Flavor, Lease, PacketLimit, Pool, ServerRun};
 use super::error::number;
 use super::values::Params;
 use crate::site::branch::ended;
@@ -102,6 +102,7 @@ pub(super) struct SiteConnection {
     pub(super) kind: TransactionKind,
     pub(super) flavor: Flavor,
     pub(super) id: u32,
+    server_run: ServerRun,
     rollback_on_timeout: bool,
     /// The maximum size of a statement in bytes, including its parameters.
     pub(super) max_packet: usize,
@@ -137,6 +138,7 @@ impl SiteConnection {
             control_pool,
             flavor: lease.flavor,
             id: lease.conn.id(),
+            server_run: lease.server_run,
             rollback_on_timeout: lease.rollback_on_timeout,
             max_packet: lease.max_packet,
             packet_limit: lease.packet_limit.clone(),
@@ -259,13 +261,8 @@ impl SiteConnection {
 
     /// Cancels the running statement without ending the transaction.
     async fn interrupt(&self) {
-        let kill_query = async {
-            // Without a control connection, the result is read to its end.
-            if let Ok(mut lease) = self.control_pool.get().await {
-                let _ = lease.conn.query_drop(format!("KILL QUERY {}", self.id)).await;
-            }
-        };
-        let _ = tokio::time::timeout(KILL_TIMEOUT, kill_query).await;
+        // If this fails, the result is read to its end.
+        send_kill(self.control_pool.clone(), self.server_run, format!("KILL QUERY {}", self.id)).await;
     }
 
     /// Like [`SiteConnection::query`], but returns the number of affected rows.
@@ -432,19 +429,23 @@ impl SiteConnection {
 
     /// Kills the connection on the server in the background, which also ends its statement.
     fn spawn_kill(&self) {
-        let (control, id) = (self.control_pool.clone(), self.id);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move {
-                tokio::time::timeout(KILL_TIMEOUT, async {
-                    // Nothing can be done if the site is unreachable.
-                    if let Ok(mut lease) = control.get().await {
-                        let _ = lease.conn.query_drop(format!("KILL {id}")).await;
-                    }
-                })
-                .await
-            });
+            runtime.spawn(send_kill(self.control_pool.clone(), self.server_run, format!("KILL {}", self.id)));
         }
     }
+}
+
+/// Sends a KILL command if the server is reachable. After a restart it sends nothing, because the connection ID may
+/// belong to another client.
+async fn send_kill(control_pool: Arc<Pool>, server_run: ServerRun, command: String) {
+    let send = async {
+        if let Ok(mut lease) = control_pool.get().await
+            && lease.server_run.is_same(server_run)
+        {
+            let _ = lease.conn.query_drop(command).await;
+        }
+    };
+    let _ = tokio::time::timeout(KILL_TIMEOUT, send).await;
 }
 
 /// Returns true if the error means that the statement was interrupted.
