@@ -4,8 +4,11 @@ use atoll_macros::dyn_async;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use tokio::io::{AsyncRead, AsyncWrite};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::{self, Handle};
 
 /// A bidirectional, ordered byte stream.
 pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -71,6 +74,56 @@ impl Listener for TcpListener {
         let (stream, from) = TcpListener::accept(self).await?;
         // This fails only for a closed connection, which the first read reports.
         let _ = stream.set_nodelay(true);
-        Ok((Box::new(stream), from))
+        Ok((Box::new(MovableStream { stream: Some(stream), runtime: Handle::current().id() }), from))
+    }
+}
+
+/// A socket that registers with the runtime that polls it. After a move, each event would otherwise pass through a
+/// thread of the previous runtime.
+struct MovableStream {
+    /// `None` if a registration has failed.
+    stream: Option<TcpStream>,
+    runtime: runtime::Id,
+}
+
+impl MovableStream {
+    fn registered(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+        let current = Handle::current().id();
+        if std::mem::replace(&mut self.runtime, current) != current {
+            self.stream = self.stream.take().map(|stream| TcpStream::from_std(stream.into_std()?)).transpose()?;
+        }
+        self.stream.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+}
+
+impl AsyncRead for MovableStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.registered()?.poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for MovableStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.registered()?.poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.registered()?.poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.registered()?.poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.registered()?.poll_shutdown(cx)
     }
 }

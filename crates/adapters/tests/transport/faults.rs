@@ -157,6 +157,8 @@ async fn detects_hung_peer() -> TestResult {
     let transport = client(short_timeouts(CLIENT));
     let mut stream = transport.open_stream(&proxy.address, Service::Sites, "opening".into()).await?;
     assert!(matches!(within_timeout("opening message", stream.incoming.next()).await?, Some(Ok(_))));
+    // Open the connection for unary calls too.
+    expect_remote_error(call_sites(&transport, &proxy.address, "?").await)?;
     proxy.pause();
     let outcome = within_timeout("keepalive timeout", call_sites(&transport, &proxy.address, "?")).await?;
     assert!(matches!(outcome, Err(RpcError::NoResponse(_))), "{outcome:?}");

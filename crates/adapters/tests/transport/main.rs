@@ -8,6 +8,7 @@ mod fixture;
 mod misdirected;
 mod proxy;
 mod requests;
+mod stalls;
 mod streams;
 
 use fixture::{Fixture, TestResult};

@@ -1,4 +1,5 @@
-//! The client side. Each event loop has one connection to each address, opened on first use and reopened if it is lost.
+//! The client side. Each event loop has one connection to each address for each traffic class, opened on first use and
+//! reopened if it is lost.
 
 use super::Options;
 use super::call::{CallKind, decode_response};
@@ -6,7 +7,8 @@ use super::connection::{Connection, connect};
 use super::envelope::Envelope;
 use super::identity::LocalIdentity;
 use super::streaming::{describe_receive_error, drain, error_chain, forward_incoming, outgoing_envelopes};
-use crate::per_event_loop::PerEventLoop;
+use super::traffic::TrafficClass;
+use crate::per_event_loop::{PerEventLoop, current_event_loop};
 use atoll_macros::dyn_async;
 use atoll_model::ClusterId;
 use atoll_ports::transport::{RpcError, RpcStream, Service, Transport, check_message_size};
@@ -20,6 +22,7 @@ use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
@@ -35,11 +38,17 @@ pub struct GrpcTransport(Arc<ConnectionCache>);
 struct ConnectionCache {
     options: Options,
     identity: LocalIdentity,
-    /// The connections of each event loop, by address.
-    connections: PerEventLoop<Mutex<HashMap<String, ConnectionSlot>>>,
+    /// The runtime that drives the connections which multi-threaded runtimes share. If the first caller's runtime did,
+    /// statements that occupy its threads could delay heartbeats.
+    runtime: Option<Handle>,
+    control: PerEventLoop<ConnectionTable>,
+    data: PerEventLoop<ConnectionTable>,
     /// The tasks of all connections to each address, including connections that no longer accept new calls.
     tasks: Mutex<HashMap<String, Vec<AbortHandle>>>,
 }
+
+/// The connections of one event loop and traffic class, by address.
+type ConnectionTable = Mutex<HashMap<String, ConnectionSlot>>;
 
 /// The state of a connection. A failed connection attempt is removed from the table.
 enum ConnectionSlot {
@@ -53,7 +62,9 @@ impl GrpcTransport {
         GrpcTransport(Arc::new(ConnectionCache {
             identity: options.local_identity(),
             options,
-            connections: PerEventLoop::default(),
+            runtime: Handle::try_current().ok(),
+            control: PerEventLoop::default(),
+            data: PerEventLoop::default(),
             tasks: Mutex::default(),
         }))
     }
@@ -82,14 +93,15 @@ impl Transport for GrpcTransport {
         check_message_size(service, &payload).map_err(RpcError::Unreachable)?;
         let deadline = Instant::now() + timeout;
         let timeout_message = || format!("no response within {timeout:?}");
-        let connection = timeout_at(deadline, self.0.connection(address));
+        let class = TrafficClass::of(service, CallKind::Unary);
+        let connection = timeout_at(deadline, self.0.connection(address, class));
         let connection = connection.await.map_err(|_| RpcError::unreachable(address, timeout_message()))??;
         request_counter(service).increment(1);
         let payload = stream::once(ready(Envelope::Message(payload)));
         let codec = self.0.options.codec();
         let request = CallKind::Unary.request(&connection.authority, service, self.0.identity.header(), codec, payload);
         let response = async {
-            match self.0.send(address, connection, request).await?.message().await {
+            match self.0.send(address, class, connection, request).await?.message().await {
                 Ok(Some(Envelope::Message(response))) => Ok(response),
                 Ok(Some(Envelope::Error(error))) => Err(RpcError::Remote(error)),
                 Ok(Some(Envelope::End) | None) => Err(RpcError::no_response(address, "connection was closed")),
@@ -109,7 +121,8 @@ impl Transport for GrpcTransport {
 
     async fn open_stream(&self, address: &str, service: Service, first_message: Bytes) -> Result<RpcStream, RpcError> {
         check_message_size(service, &first_message).map_err(RpcError::Unreachable)?;
-        let connection = self.0.connection(address).await?;
+        let class = TrafficClass::of(service, CallKind::Streaming);
+        let connection = self.0.connection(address, class).await?;
         let (local_end, transport_end) = RpcStream::pair();
         let (receiving, receiver_closed) = oneshot::channel::<()>();
         let (sending, send_closed) = oneshot::channel::<()>();
@@ -125,7 +138,7 @@ impl Transport for GrpcTransport {
             CallKind::Streaming.request(&connection.authority, service, self.0.identity.header(), codec, envelopes);
         let (connections, address, to) = (self.0.clone(), address.to_owned(), transport_end.outgoing);
         tokio::spawn(async move {
-            let received = match connections.send(&address, connection, request).await {
+            let received = match connections.send(&address, class, connection, request).await {
                 Ok(mut responses) => {
                     forward_incoming(&mut responses, &format!("the node at {address}"), &to).await.map(|()| responses)
                 }
@@ -160,10 +173,10 @@ fn request_counter(service: Service) -> metrics::Counter {
 
 impl ConnectionCache {
     /// Returns the connection to an address, opening it if necessary. Concurrent callers share one attempt.
-    async fn connection(self: &Arc<Self>, address: &str) -> Result<Connection, RpcError> {
+    async fn connection(self: &Arc<Self>, address: &str, class: TrafficClass) -> Result<Connection, RpcError> {
         let connecting = {
-            let connections = self.connections.get();
-            let mut connections = connections.lock();
+            let table = self.table(class);
+            let mut connections = table.lock();
             match connections.get(address) {
                 Some(ConnectionSlot::Open(connection)) if !connection.requests.is_closed() => {
                     return Ok(connection.clone());
@@ -174,7 +187,7 @@ impl ConnectionCache {
                     connections.retain(
                         |_, slot| !matches!(slot, ConnectionSlot::Open(connection) if connection.requests.is_closed()),
                     );
-                    let connecting = self.clone().spawn_connect(address.to_owned()).boxed().shared();
+                    let connecting = self.clone().spawn_connect(address.to_owned(), class).boxed().shared();
                     connections.insert(address.to_owned(), ConnectionSlot::Connecting(connecting.clone()));
                     connecting
                 }
@@ -183,10 +196,17 @@ impl ConnectionCache {
         connecting.await
     }
 
+    fn table(&self, class: TrafficClass) -> Arc<ConnectionTable> {
+        match class {
+            TrafficClass::Control => self.control.get(),
+            TrafficClass::Data => self.data.get(),
+        }
+    }
+
     /// Stops using the existing connections to an unresponsive node, on all event loops, because they may be dead.
     /// Later calls open new ones.
     fn evict_connections(&self, address: &str) {
-        for connections in self.connections.all() {
+        for connections in self.control.all().into_iter().chain(self.data.all()) {
             let mut connections = connections.lock();
             if matches!(connections.get(address), Some(ConnectionSlot::Open(_))) {
                 connections.remove(address);
@@ -195,9 +215,10 @@ impl ConnectionCache {
     }
 
     /// Connects in a separate task, so that the attempt can complete even if every caller times out first.
-    async fn spawn_connect(self: Arc<Self>, address: String) -> Result<Connection, RpcError> {
-        let to = address.clone();
-        let connecting = tokio::spawn(async move {
+    async fn spawn_connect(self: Arc<Self>, address: String, class: TrafficClass) -> Result<Connection, RpcError> {
+        let (to, table) = (address.clone(), self.table(class));
+        let runtime = self.runtime.clone().filter(|_| current_event_loop().is_none()).unwrap_or_else(Handle::current);
+        let connecting = runtime.spawn(async move {
             let outcome = connect(&address, &self.options).await;
             if let Ok(connection) = &outcome {
                 let mut tasks = self.tasks.lock();
@@ -207,8 +228,7 @@ impl ConnectionCache {
                 });
                 tasks.entry(address.clone()).or_default().push(connection.task.clone());
             }
-            let connections = self.connections.get();
-            let mut connections = connections.lock();
+            let mut connections = table.lock();
             match &outcome {
                 Ok(connection) => drop(connections.insert(address, ConnectionSlot::Open(connection.clone()))),
                 Err(_) => drop(connections.remove(&address)),
@@ -223,6 +243,7 @@ impl ConnectionCache {
     async fn send(
         self: &Arc<Self>,
         address: &str,
+        class: TrafficClass,
         mut connection: Connection,
         mut request: Request<Body>,
     ) -> Result<Streaming<Envelope>, RpcError> {
@@ -239,7 +260,7 @@ impl ConnectionCache {
                     None => return Err(RpcError::no_response(address, error_chain(error.error()))),
                 },
             }
-            connection = self.connection(address).await?;
+            connection = self.connection(address, class).await?;
         }
         Err(RpcError::unreachable(address, "the node keeps closing its connections"))
     }

@@ -5,7 +5,7 @@
 //! the rejection of its certificate only after the handshake.
 
 use super::tls::explain_tls_error;
-use super::{CONNECTION_WINDOW, Options, STREAM_WINDOW};
+use super::{CONNECTION_WINDOW, FRAME_BYTES, Options, STREAM_WINDOW};
 use crate::transport::sockets::{self, Sockets};
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::transport::RpcError;
@@ -105,6 +105,7 @@ where
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_frame_size(FRAME_BYTES)
         .max_local_error_reset_streams(None)
         .keep_alive_interval(options.keepalive_timeout / 2)
         .keep_alive_timeout(options.keepalive_timeout / 2)

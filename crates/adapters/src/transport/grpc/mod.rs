@@ -1,5 +1,5 @@
-//! The transport between nodes over gRPC. Each event loop of a node has one HTTP/2 connection to each other node, with
-//! mutual TLS between hosts.
+//! The transport between nodes over gRPC. Each event loop of a node has one HTTP/2 connection to each other node for
+//! each class of `traffic`, with mutual TLS between hosts.
 //!
 //! A request is a unary call to `/atoll.<service>/ask`, and a stream is a bidirectional call to
 //! `/atoll.<service>/converse`. Each guarantee beyond HTTP/2 has a module: `envelope` for checksums and errors,
@@ -24,6 +24,7 @@ mod server;
 mod service;
 mod streaming;
 mod tls;
+mod traffic;
 
 pub use client::GrpcTransport;
 pub use disconnect::DisconnectSignal;
@@ -39,6 +40,9 @@ use tokio::runtime::Handle;
 
 /// The flow control window of one stream in bytes. A slow reader blocks its sender at this limit.
 const STREAM_WINDOW: u32 = 256 << 10;
+
+/// The maximum size of an HTTP/2 frame in bytes. Each frame costs a system call.
+const FRAME_BYTES: u32 = STREAM_WINDOW / 2;
 
 /// The flow control window of a connection. It covers the windows of all its calls, so slow readers cannot starve the
 /// others.
@@ -64,8 +68,8 @@ pub struct Options {
     pub versions: Versions,
     /// The network to use.
     pub sockets: Arc<dyn Sockets>,
-    /// The runtime on which the server listens, or `None` for the one that calls [`listen`]. A dedicated event loop
-    /// saves most requests a handoff between threads.
+    /// The runtime that serves the streams of sites and queries, or `None` for the one that calls [`listen`]. A
+    /// dedicated event loop saves most requests a handoff between threads.
     pub event_loop: Option<Handle>,
     /// Whether to compress outgoing messages. All nodes with protocol version 2 or later can decompress them.
     pub compress: bool,

@@ -3,13 +3,16 @@
 use super::service::Dispatcher;
 use super::streaming::error_chain;
 use super::tls::{Peer, explain_tls_error};
-use super::{CONNECTION_WINDOW, MAX_CALLS, MAX_PENDING_RESETS, Options, STREAM_WINDOW};
+use super::traffic::{ConnectionExecutor, StallDetector};
+use super::{CONNECTION_WINDOW, FRAME_BYTES, MAX_CALLS, MAX_PENDING_RESETS, Options, STREAM_WINDOW};
 use crate::transport::sockets::{Connection, Listener};
 use atoll_model::{ClusterId, Error, ErrorKind, Result};
 use atoll_ports::transport::RpcHandlers;
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use std::convert::Infallible;
 use std::fmt;
 use std::io;
@@ -22,7 +25,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// The maximum number of concurrent connections. Each peer has one per event loop, or two while it replaces one.
+/// The maximum number of concurrent connections. Each peer has up to two per event loop, and their replacements.
 const MAX_CONNECTIONS: usize = 1 << 14;
 
 /// A running server for other nodes. Dropping it aborts all calls immediately; see [`GrpcServer::shutdown`].
@@ -52,23 +55,20 @@ pub async fn listen(address: SocketAddr, handlers: RpcHandlers, options: Options
         None => {}
     }
     let fail = |error| Error::new(ErrorKind::Io, format!("could not listen for other nodes at {address}: {error}"));
-    let workers = Handle::current();
-    let event_loop = options.event_loop.clone().unwrap_or_else(|| workers.clone());
-    let sockets = options.sockets.clone();
-    let listener = event_loop.spawn(async move { sockets.listen(address).await }).await;
-    let listener = listener.map_err(io::Error::other).flatten().map_err(fail)?;
+    let listener = options.sockets.listen(address).await.map_err(fail)?;
     let address = listener.address().map_err(fail)?;
     let dispatcher = Arc::new(Dispatcher {
         identity: options.local_identity(),
         handlers,
         codec: options.codec(),
-        workers,
+        workers: Handle::current(),
+        stall_detector: options.event_loop.clone().map(|own| StallDetector::new(own, options.keepalive_timeout)),
         is_peer_address: OnceLock::new(),
     });
     let (stop, stopping) = watch::channel(false);
     let shutdown_timeout = options.shutdown_timeout;
     let server = Server { dispatcher: dispatcher.clone(), options, stopping };
-    let task = event_loop.spawn(server.run(listener));
+    let task = tokio::spawn(server.run(listener));
     Ok(GrpcServer { address, dispatcher, stop, shutdown_timeout, task })
 }
 
@@ -165,24 +165,28 @@ impl Server {
 
     /// Serves the requests on one connection.
     async fn serve_http2(
-        mut self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send,
+        self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         authenticated: Peer,
         peer: SocketAddr,
     ) {
         let mut disconnect = self.options.disconnect_signal.subscribe();
         let context = Arc::new((self.dispatcher, authenticated, disconnect.peer()));
-        let service = service_fn(move |request| {
+        let executor = ConnectionExecutor::new(self.options.event_loop.clone());
+        let call_executor = executor.clone();
+        let service = service_fn(move |request: Request<Incoming>| {
+            call_executor.classify(request.uri().path());
             let context = context.clone();
             async move {
                 let (dispatcher, authenticated, peer_node) = &*context;
                 Ok::<_, Infallible>(dispatcher.respond(request, authenticated, peer_node).await)
             }
         });
-        let connection = Builder::new(TokioExecutor::new())
+        let connection = Builder::new(executor.clone())
             .timer(TokioTimer::new())
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_frame_size(FRAME_BYTES)
             .max_concurrent_streams(MAX_CALLS)
             .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
             .max_local_error_reset_streams(None)
@@ -190,24 +194,33 @@ impl Server {
             .keep_alive_timeout(self.options.keepalive_timeout / 2)
             .auto_date_header(false)
             .serve_connection(TokioIo::new(stream), service);
-        let mut connection = pin!(connection);
-        let result = tokio::select! {
-            result = &mut connection => result,
-            () = disconnect.wait() => return tracing::debug!("connection from {peer}: closed because the node reported it as lost"),
-            _ = self.stopping.changed() => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
+        let mut stopping = self.stopping;
+        let serving = async move {
+            let mut connection = pin!(connection);
+            tokio::select! {
+                result = &mut connection => log_end(peer, result),
+                () = disconnect.wait() => {
+                    tracing::debug!("connection from {peer}: closed because the node reported it as lost");
+                }
+                _ = stopping.changed() => {
+                    connection.as_mut().graceful_shutdown();
+                    log_end(peer, connection.await);
+                }
             }
         };
-        match result {
-            Err(error) if is_protocol_error(&error) => {
-                let hint = "This port is only for cluster nodes. Clients connect to --sql-addr or --http-addr.";
-                tracing::warn!(hint, "closed connection from {peer}: {}", error_chain(&error));
-            }
-            // The calls on this connection report the error themselves.
-            Err(error) => tracing::debug!("connection from {peer}: {error}"),
-            Ok(()) => {}
+        executor.run(serving).await;
+    }
+}
+
+fn log_end(peer: SocketAddr, result: hyper::Result<()>) {
+    match result {
+        Err(error) if is_protocol_error(&error) => {
+            let hint = "This port is only for cluster nodes. Clients connect to --sql-addr or --http-addr.";
+            tracing::warn!(hint, "closed connection from {peer}: {}", error_chain(&error));
         }
+        // The calls on this connection report the error themselves.
+        Err(error) => tracing::debug!("connection from {peer}: {error}"),
+        Ok(()) => {}
     }
 }
 

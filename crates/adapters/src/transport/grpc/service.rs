@@ -11,6 +11,7 @@ use super::envelope::{Codec, Envelope};
 use super::identity::{self, Identity, LocalIdentity};
 use super::streaming::{describe_receive_error, drain, forward_incoming, outgoing_envelopes};
 use super::tls::Peer;
+use super::traffic::StallDetector;
 use crate::transport::run_stream_handler;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::transport::{Outgoing, RpcHandlers, RpcStream, Service, check_message_size};
@@ -39,6 +40,8 @@ pub(super) struct Dispatcher {
     pub codec: Codec,
     /// The runtime for handlers that may take longer.
     pub workers: Handle,
+    /// Present if the server has an event loop.
+    pub stall_detector: Option<StallDetector>,
     pub is_peer_address: OnceLock<IsPeerAddress>,
 }
 
@@ -86,7 +89,11 @@ impl Dispatcher {
             CallKind::Unary => {
                 let handling = async move { handler.handle_call(from, first_message).await };
                 let reply = match service {
-                    Service::Sites | Service::Groups => SpawnOnDrop::new(handling).await?,
+                    Service::Sites | Service::Groups => {
+                        // These calls are probes. They do not pass through the event loop, but must report its state.
+                        self.stall_detector.as_ref().map_or(Ok(()), StallDetector::check)?;
+                        SpawnOnDrop::new(handling).await?
+                    }
                     _ => self.workers.spawn(handling).await.unwrap_or_else(|panic| Err(panicked(&panic)))?,
                 };
                 check_message_size(service, &reply)?;

@@ -19,6 +19,7 @@ use self::session::StreamSession;
 use super::definitions::{DefinitionCache, random_id};
 use super::incarnations::Incarnations;
 use super::wire::{self, SenderHeader};
+use crate::per_event_loop::current_event_loop;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_ports::query::SiteQuery;
@@ -59,7 +60,7 @@ pub trait SiteHost: Send + Sync {
 }
 
 /// The RPC handler of the [`Sites`](atoll_ports::transport::Service::Sites) service. Point reads outside a branch run
-/// on the calling event loop. Branches run on the workers of the runtime in which the server was created.
+/// on the caller if it is an event loop. All other work runs on the runtime in which the server was created.
 pub struct SiteServer(Arc<SharedState>);
 
 /// The state that all streams share.
@@ -269,7 +270,8 @@ impl RpcHandler for SiteServer {
         let (sender, session, opening) = StreamSession::open(&self.0, opening)?;
         let (server, is_shared) = (self.0.clone(), session.is_shared());
         let serving = async move { server.serve_stream(sender, session, opening, stream).await };
-        if is_shared {
+        // A caller that is not an event loop also renews the node's lease, so it must not wait for the disk.
+        if is_shared && current_event_loop().is_some() {
             return serving.await;
         }
         match self.0.workers.spawn(serving).await {

@@ -135,7 +135,7 @@ pub(super) async fn handle_site_request(
 }
 
 /// How long, in microseconds, point reads may run on the event loop that received them. Longer reads would delay other
-/// requests, including heartbeats.
+/// requests.
 const INLINE_READ_BUDGET_MICROS: u64 = 500;
 
 /// How long, in microseconds, point reads are sent to the workers after `INLINE_READ_BUDGET_MICROS` was exceeded.
