@@ -8,6 +8,7 @@ mod changefeeds;
 mod client_signals;
 mod clients;
 mod cluster;
+mod colocated_joins;
 mod command_line;
 mod consumer_batches;
 mod consumers;

@@ -18,7 +18,7 @@ struct Case {
     forbidden: &'static str,
 }
 
-const CASES: [Case; 10] = [
+const CASES: [Case; 11] = [
     Case {
         kind: "filters and projections",
         sql: "SELECT name FROM users WHERE region = 'bj' AND score > 15 ORDER BY name",
@@ -34,6 +34,13 @@ const CASES: [Case; 10] = [
             Some(&["secs", "FROM", "JOIN", "ON", "uid", "> 25"]),
             Some(&["secs", "FROM", "JOIN", "ON", "uid", "> 25"]),
         ],
+        forbidden: "email",
+    },
+    Case {
+        kind: "joins of tables that are co-located on the parent's fragmentation key",
+        sql: "SELECT u.name, o.secs FROM users u JOIN offices o USING (region) WHERE u.score > 25 ORDER BY 1",
+        expected_rows: &["Di,2", "Ed,1"],
+        sites: [Some(&["FROM", "JOIN", "ON", "region"]), Some(&["FROM", "JOIN", "ON", "region"])],
         forbidden: "email",
     },
     Case {
@@ -111,7 +118,9 @@ const CASES: [Case; 10] = [
     },
 ];
 
-const DATA: [&str; 2] = [
+const DATA: [&str; 4] = [
+    "CREATE TABLE offices (region varchar(10), secs int) WITH (colocate_with = 'users', colocate_on = 'region')",
+    "INSERT INTO offices VALUES ('bj', 1), ('hk', 2)",
     "INSERT INTO users VALUES ('u1', 'Al', 'bj', 1, 10, 'a@x'), ('u2', 'Bo', 'hk', 1, 20, 'b@x'), ('u3', 'Cy', 'bj', 2, 20, 'c@x'), \
      ('u4', 'Di', 'hk', 2, 30, 'd@x'), ('u5', 'Ed', 'bj', 2, 50, 'e@x')",
     "INSERT INTO reads VALUES (1, 'u1', 10), (2, 'u1', 20), (3, 'u2', 30), (4, 'u3', 40), (5, 'u4', 50)",

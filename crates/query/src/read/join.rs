@@ -11,7 +11,7 @@ use super::localize::table_of;
 use super::table::AtollTable;
 use atoll_model::{ColumnId, FragmentBounds, Fragmentation, Table};
 use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{Column, TableReference};
+use datafusion::common::{Column, NullEquality, TableReference};
 use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, TableScan};
 use std::collections::{HashMap, HashSet};
 
@@ -150,6 +150,8 @@ pub(super) fn key_column(key: &Expr) -> Option<&Column> {
 
 fn reduce(join: &Join, analysis: &mut ScanAnalysis) {
     let (can_prune_left, can_prune_right) = match join.join_type {
+        // NOT IN depends on rows without a match, and co-location says nothing about matches between NULLs.
+        _ if join.null_aware || join.null_equality == NullEquality::NullEqualsNull => (false, false),
         JoinType::Inner | JoinType::LeftSemi | JoinType::RightSemi => (true, true),
         JoinType::Left | JoinType::LeftAnti | JoinType::LeftMark => (false, true),
         JoinType::Right | JoinType::RightAnti | JoinType::RightMark => (true, false),
@@ -220,10 +222,7 @@ pub(super) fn matching_fragment_pairs(
     }
     // If both tables are fragmented on the column in the same way, equal values are in fragments with equal bounds.
     let is_same_fragmentation = match (&left.fragmentation, &right.fragmentation) {
-        (Fragmentation::Hash(a), Fragmentation::Hash(b)) | (Fragmentation::Range(a), Fragmentation::Range(b)) => {
-            a.as_slice() == [lc] && b.as_slice() == [rc]
-        }
-        (Fragmentation::List(a), Fragmentation::List(b)) => *a == lc && *b == rc,
+        _ if determines_fragment(left, lc) && determines_fragment(right, rc) => true,
         (
             Fragmentation::Derived { parent: p, column: a, parent_column: x, .. },
             Fragmentation::Derived { parent: q, column: b, parent_column: y, .. },
@@ -246,6 +245,15 @@ pub(super) fn matching_fragment_pairs(
         }
     }
     Some(pairs)
+}
+
+/// Returns true if the bounds of a table's fragments are conditions on this column alone.
+fn determines_fragment(table: &Table, column: ColumnId) -> bool {
+    match &table.fragmentation {
+        Fragmentation::Hash(key) | Fragmentation::Range(key) => key.as_slice() == [column],
+        Fragmentation::List(key) | Fragmentation::Derived { column: key, direct: true, .. } => *key == column,
+        _ => false,
+    }
 }
 
 /// If `child` is co-located with `parent` on these columns, pairs each child fragment with its parent fragment.
