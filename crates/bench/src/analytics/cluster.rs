@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::Path;
 use std::slice;
+use std::time::Duration;
 
 use atoll_cli::free_port::free_port;
 use atoll_cli::term;
@@ -20,6 +21,10 @@ use crate::{BenchArgs, BenchError};
 
 /// Rows per COPY into the cluster. The members of a replica group keep their log until a transaction ends.
 const ROWS_PER_COPY: usize = 200_000;
+
+/// A server is idle if it uses less CPU time than this in a second.
+const IDLE_MILLISECONDS: f64 = 100.0;
+const MAX_IDLE_WAIT_SECONDS: u32 = 120;
 
 const HEADER: [&str; 9] = [
     "query",
@@ -90,7 +95,8 @@ pub async fn run(
     off.query("SET atoll.distribute = off").await?;
 
     let mut subjects = [(reference, slice::from_ref(&standalone)), (auto, &nodes[..]), (off, &nodes[..])];
-    for (engine, _) in &mut subjects {
+    for (engine, servers) in &mut subjects {
+        wait_until_idle(servers).await;
         engine.query(&format!("SET statement_timeout = '{}s'", options.query_timeout)).await?;
     }
     let mut table = Table::new(format!("{}: CPU time on {size} nodes", workload.title), &HEADER);
@@ -117,6 +123,9 @@ pub async fn run(
          CPU time includes the nodes' background work, and is counted in steps of 10 ms.",
         args.rounds
     ));
+    if let Some(seconds) = subjects[1].0.load_seconds {
+        table.note(format!("Loading the cluster took {seconds:.0} s, in transactions of {ROWS_PER_COPY} rows."));
+    }
     drop(subjects);
     // In an orderly shutdown, each node would first hand its groups to the remaining ones.
     nodes.iter_mut().filter_map(|node| node.process.as_mut()).try_for_each(Process::kill)?;
@@ -172,6 +181,18 @@ async fn compare(
         description => Some(description),
     });
     Ok((costs, mismatch))
+}
+
+/// Waits for the compactions and log replay that follow a load, which would otherwise count as the cost of queries.
+async fn wait_until_idle(servers: &[Server]) {
+    for _ in 0..MAX_IDLE_WAIT_SECONDS {
+        let before = cpu_milliseconds(servers);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if !cpu_milliseconds(servers).into_iter().zip(before).any(|(after, before)| after - before >= IDLE_MILLISECONDS)
+        {
+            return;
+        }
+    }
 }
 
 fn cpu_milliseconds(servers: &[Server]) -> Vec<f64> {

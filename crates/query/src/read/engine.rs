@@ -66,12 +66,20 @@ impl Engine {
     }
 
     /// Orders the joins of an optimized plan, and chooses their build sides.
-    pub(crate) async fn order_joins(&self, plan: LogicalPlan, sample_use: SampleUse) -> Result<LogicalPlan> {
+    pub(crate) async fn order_joins(
+        &self,
+        plan: LogicalPlan,
+        mode: DistributionMode,
+        sample_use: SampleUse,
+    ) -> Result<LogicalPlan> {
         if !optimizer::has_join(&plan) {
             return Ok(plan);
         }
         // Lookups by unique key come first whatever the statistics say, so one further scan leaves no choice.
-        let tables = Tables::load(&*self.cluster, &plan, sample_use, 2).await;
+        let mut tables = Tables::load(&*self.cluster, &plan, sample_use, 2).await;
+        tables.are_distributable = mode != DistributionMode::Off
+            && self.workspace.tasks.is_some()
+            && optimizer::has_only_shareable_scans(&plan, &self.cluster.catalog());
         optimizer::order_joins(&plan, tables).map_err(map_error)
     }
 
@@ -81,14 +89,14 @@ impl Engine {
         plan.estimates = OperatorEstimates::new(&plan.localized.plan, &plan.operators, tables);
     }
 
-    /// Localizes an optimized plan, and plans its operators.
-    pub(crate) async fn plan(
-        &self,
-        plan: LogicalPlan,
-        txn: &Arc<dyn Transaction>,
-        interrupt: &Interrupt,
-    ) -> Result<PhysicalPlan> {
-        let localized = Arc::new(localize::localize(plan, &self.cluster, txn).map_err(map_error)?);
+    /// Localizes an optimized plan, and chooses the sites that it reads.
+    pub(crate) fn localize(&self, plan: LogicalPlan, txn: &Arc<dyn Transaction>) -> Result<LocalizedPlan> {
+        localize::localize(plan, &self.cluster, txn).map_err(map_error)
+    }
+
+    /// Plans the operators of a localized plan on this node.
+    pub(crate) async fn plan(&self, localized: LocalizedPlan, interrupt: &Interrupt) -> Result<PhysicalPlan> {
+        let localized = Arc::new(localized);
         let operators = match (self.workspace.create_physical_plan(&localized.plan).await, &localized.fallback) {
             // Fall back to the plan without pushdown. DataFusion mishandles some orderings over a union: it drops one
             // of two sort keys that are equal in every branch, and then rejects its own plan as unsorted.
@@ -102,29 +110,32 @@ impl Engine {
         Ok(PhysicalPlan { localized, operators, estimates: OperatorEstimates::default(), execution: None, views: None })
     }
 
-    /// Replaces a plan with one that runs on several nodes, if `mode` and the estimates favor that. This can take the
-    /// statement's snapshots, so all its other plans must already exist.
-    pub(crate) async fn distribute(
+    /// Plans the operators of a localized plan, on several nodes if `mode` and the estimates favor that. This can take
+    /// the statement's snapshots, so all its other plans must already be localized.
+    pub(crate) async fn plan_distributed(
         &self,
-        plan: &mut PhysicalPlan,
+        localized: LocalizedPlan,
         txn: &Arc<dyn Transaction>,
         mode: DistributionMode,
         sample_use: SampleUse,
         interrupt: &Interrupt,
-    ) -> Result<()> {
+    ) -> Result<PhysicalPlan> {
         let Engine { cluster, workspace } = self;
-        let Some(tasks) = workspace.tasks.as_ref().filter(|_| mode != DistributionMode::Off) else { return Ok(()) };
-        let policy = Policy { mode, session: tasks.links.node, functions: tasks.functions };
-        let distributor = Distributor { cluster, workspace, txn, policy, sample_use, interrupt };
-        let Some(distributed) = distributor.distribute(&plan.localized).boxed().await? else { return Ok(()) };
-        plan.localized = Arc::new(LocalizedPlan {
-            plan: distributed.root,
-            fallback: Some(plan.localized.without_pushdown().clone()),
-            reductions: plan.localized.reductions.clone(),
-        });
-        plan.operators = distributed.operators;
-        (plan.execution, plan.views) = (Some(distributed.execution), Some(distributed.views));
-        Ok(())
+        if let Some(tasks) = workspace.tasks.as_ref().filter(|_| mode != DistributionMode::Off) {
+            let policy = Policy { mode, session: tasks.links.node, functions: tasks.functions };
+            let distributor = Distributor { cluster, workspace, txn, policy, sample_use, interrupt };
+            if let Some(distributed) = distributor.distribute(&localized).boxed().await? {
+                let fallback = Some(localized.without_pushdown().clone());
+                return Ok(PhysicalPlan {
+                    localized: Arc::new(LocalizedPlan { plan: distributed.root, fallback, ..localized }),
+                    operators: distributed.operators,
+                    estimates: OperatorEstimates::default(),
+                    execution: Some(distributed.execution),
+                    views: Some(distributed.views),
+                });
+            }
+        }
+        self.plan(localized, interrupt).await
     }
 
     pub(crate) fn start(&self, plan: &PhysicalPlan) -> BatchStream {

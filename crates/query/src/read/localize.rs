@@ -8,7 +8,7 @@
 use super::table::{AtollTable, Binding};
 use super::{join, partition_wise, sites};
 use atoll_model::Table;
-use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::datasource::{DefaultTableSource, provider_as_source};
@@ -87,6 +87,10 @@ pub(crate) fn localize(
         if kept.is_empty() {
             let schema = scan.projected_schema.clone();
             return Ok(Transformed::yes(LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema })));
+        }
+        // The transaction must know all sites of the statement before it takes the first snapshot.
+        for &position in &kept {
+            txn.site_for_read(&FragmentRef { table: table.table.clone(), position });
         }
         let bound = table.bind(Binding { txn: txn.clone(), cluster: cluster.clone(), fragments: kept, site: None });
         scan.source = provider_as_source(Arc::new(bound));

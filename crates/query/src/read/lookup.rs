@@ -53,7 +53,7 @@ pub(super) fn choose_access_path(
     for filter in filters {
         let current_filter = filter.downcast_ref::<DynamicFilterPhysicalExpr>()?.current().ok()?;
         for part in split_conjunction(&current_filter) {
-            if let Some((column, values)) = in_list_domain(table, columns, part) {
+            if let Some((column, values)) = in_list_domain(table, columns, part, break_even_rows(scan_cost)) {
                 predicate::narrow(&mut narrowed, table.columns[column].id, values);
             }
         }
@@ -63,9 +63,14 @@ pub(super) fn choose_access_path(
     is_cheaper.then_some(access_path)
 }
 
-/// Extracts the column and values from `column IN (…)`.
-fn in_list_domain(table: &Table, columns: &[usize], part: &Arc<dyn PhysicalExpr>) -> Option<(usize, Domain)> {
-    let list = part.downcast_ref::<InListExpr>().filter(|list| !list.negated())?;
+/// Extracts the column and values from `column IN (…)`, unless it has more than `max_values`.
+fn in_list_domain(
+    table: &Table,
+    columns: &[usize],
+    part: &Arc<dyn PhysicalExpr>,
+    max_values: usize,
+) -> Option<(usize, Domain)> {
+    let list = part.downcast_ref::<InListExpr>().filter(|list| !list.negated() && list.len() <= max_values)?;
     let column = *columns.get(list.expr().downcast_ref::<Column>()?.index())?;
     let ty = &table.columns[column].ty;
     let mut values = Vec::with_capacity(list.len());

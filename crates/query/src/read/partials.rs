@@ -94,7 +94,8 @@ impl PartialAggregateCache {
                 continue;
             }
             let plan = aggregate.partial_for_fragment(fragment_index).map_err(map_error)?;
-            let mut stream = cx.engine.start(&cx.engine.plan(plan, cx.txn, cx.interrupt).await?);
+            let localized = cx.engine.localize(plan, cx.txn)?;
+            let mut stream = cx.engine.start(&cx.engine.plan(localized, cx.interrupt).await?);
             let (mut batches, mut bytes) = (vec![], ENTRY_OVERHEAD_BYTES);
             while let Some(batch) = stream.try_next().await? {
                 bytes += batch.get_array_memory_size();

@@ -43,7 +43,7 @@ use tokio::sync::OnceCell;
 const VALUES_PER_ROW: u64 = 2048;
 /// The fixed cost of scanning segments, in stored rows.
 const SEGMENT_SCAN_COST: u64 = 2048;
-/// Segments do not change the access paths of smaller fragments.
+/// Segments do not change the access paths of scans over fewer rows.
 const MIN_DISCOUNTED_ROWS: u64 = 1 << 15;
 
 /// One fragment to scan.
@@ -57,16 +57,6 @@ pub(crate) struct ScanPart {
     pub(crate) statistics: FragmentStatistics,
     /// Present if the replica has column segments in this process.
     pub(crate) advisor: Option<Arc<dyn ScanAdvisor>>,
-}
-
-impl ScanPart {
-    /// Returns the cost of a full scan, in sequentially read stored rows.
-    fn scan_cost(&self, columns: usize) -> u64 {
-        let rows = self.statistics.rows;
-        let Some(advisor) = self.advisor.as_ref().filter(|_| rows >= MIN_DISCOUNTED_ROWS) else { return rows };
-        let covered = advisor.segment_rows().min(rows);
-        rows.min(rows - covered + SEGMENT_SCAN_COST + covered * columns as u64 / VALUES_PER_ROW)
-    }
 }
 
 /// The rows that one task reads. The partitions of a fragment are adjacent.
@@ -109,6 +99,8 @@ pub(crate) struct FragmentScanExec {
     conditions: Vec<Condition>,
     /// The dynamic filters.
     filters: Vec<Arc<dyn PhysicalExpr>>,
+    /// The conditions of `filters`, or `None` if they reject every row. The first partition to start converts them.
+    dynamic_conditions: Arc<OnceCell<Option<Vec<Condition>>>>,
     /// One entry for each part, once the scan has dynamic filters.
     lookups: Arc<[SharedLookup]>,
     /// The access path chosen for dynamic filter lookups, once one has been used.
@@ -147,6 +139,7 @@ impl FragmentScanExec {
             predicate: None,
             conditions: vec![],
             filters: vec![],
+            dynamic_conditions: Arc::default(),
             lookups: Arc::new([]),
             lookup_path: Arc::default(),
             metrics: ExecutionPlanMetricsSet::new(),
@@ -204,6 +197,15 @@ impl FragmentScanExec {
         &self.parts[0].fragment.table
     }
 
+    /// Returns the cost of a full scan of one part, in sequentially read stored rows.
+    fn scan_cost(&self, part: &ScanPart) -> u64 {
+        let rows = part.statistics.rows;
+        let is_large = rows.saturating_mul(self.parts.len() as u64) >= MIN_DISCOUNTED_ROWS;
+        let Some(advisor) = part.advisor.as_ref().filter(|_| is_large) else { return rows };
+        let covered = advisor.segment_rows().min(rows);
+        rows.min(rows - covered + SEGMENT_SCAN_COST + covered * self.columns.len() as u64 / VALUES_PER_ROW)
+    }
+
     fn refresh_properties(&mut self, schema: SchemaRef) {
         self.properties = properties(self.table(), &self.columns, schema, &self.access, self.partitions.len());
     }
@@ -211,7 +213,8 @@ impl FragmentScanExec {
     /// Returns a copy that has not run yet.
     fn unexecuted(&self) -> Self {
         let lookups = self.parts.iter().map(|_| SharedLookup::new()).collect();
-        FragmentScanExec { lookups, metrics: ExecutionPlanMetricsSet::new(), ..self.clone() }
+        let metrics = ExecutionPlanMetricsSet::new();
+        FragmentScanExec { dynamic_conditions: Arc::default(), lookups, metrics, ..self.clone() }
     }
 
     fn statistics(&self, partition: Option<usize>) -> Statistics {

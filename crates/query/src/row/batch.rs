@@ -71,7 +71,7 @@ impl Parts {
                 reads_remote_site: plan.reads_remote_site(&*cx.cluster),
             },
         );
-        let mut parts = Parts::default();
+        let (mut parts, mut localized) = (Parts::default(), Vec::new());
         let RunContext { engine, txn, interrupt, .. } = cx;
         for lower::Part { relation, plan: logical, columns, has_all_scans, is_grouped } in lowered {
             let mut logical = engine.optimize(logical, interrupt)?;
@@ -79,14 +79,14 @@ impl Parts {
                 let refresh = Refresh { engine, txn, identity: &plan.identity, interrupt };
                 logical = partials.substitute_partials(&refresh, logical).await?;
             }
-            let logical = engine.order_joins(logical, sample_use(plan)).boxed().await?;
-            let plan = engine.plan(logical, txn, interrupt).await?;
-            parts.parts.insert(address(relation), Part { plan, columns, settings: settings.clone(), is_grouped });
+            let logical = engine.order_joins(logical, cx.distribution, sample_use(plan)).boxed().await?;
+            localized.push((relation, engine.localize(logical, txn)?, columns, is_grouped));
             parts.cover_all_scans |= has_all_scans;
         }
         // Distributing a part takes the snapshots.
-        for part in parts.parts.values_mut() {
-            engine.distribute(&mut part.plan, txn, cx.distribution, sample_use(plan), interrupt).await?;
+        for (relation, part, columns, is_grouped) in localized {
+            let plan = engine.plan_distributed(part, txn, cx.distribution, sample_use(plan), interrupt).await?;
+            parts.parts.insert(address(relation), Part { plan, columns, settings: settings.clone(), is_grouped });
         }
         Ok(parts)
     }

@@ -6,7 +6,7 @@
 
 use super::plan::RowPlan;
 use crate::schema::Source;
-use atoll_model::Fragment;
+use atoll_model::{Fragment, Fragmentation};
 use atoll_ports::cluster::Cluster;
 use atoll_sql::algebra::{self, Expr, Reach, Relation, Scan};
 use atoll_sql::types::Datum;
@@ -14,12 +14,14 @@ use atoll_sql::types::Datum;
 /// A scan of this many rows exceeds the budget of a small query.
 const MIN_ROWS: u64 = 10_000;
 
-/// Returns true if the row evaluator would read a large fragment from start to end.
+/// Returns true if the row evaluator would read a large table from start to end.
 pub(super) fn is_required(plan: &RowPlan, cluster: &dyn Cluster, parameters: &[Datum]) -> bool {
     let Some((scan, conditions)) = outer_scan(&plan.algebra.root) else { return false };
     let Ok(Source::Table(table)) = plan.source(&scan.table) else { return false };
-    // Reduction may leave only the smallest fragment.
-    let is_large = |fragment: &Fragment| cluster.sites().statistics(table, fragment.id).rows >= MIN_ROWS;
+    // Reduction may leave only the smallest fragment, unless it needs a bound that would also narrow the key range.
+    let is_hashed_by_key = matches!(&table.fragmentation, Fragmentation::Hash(columns) if *columns == table.key);
+    let min_rows = if is_hashed_by_key { MIN_ROWS.div_ceil(table.fragments.len().max(1) as u64) } else { MIN_ROWS };
+    let is_large = |fragment: &Fragment| cluster.sites().statistics(table, fragment.id).rows >= min_rows;
     // A partial index can skip most rows even without bounds on its keys.
     let has_partial_index = scan.table.computed.indexes.iter().any(|index| index.predicate.is_some());
     !has_partial_index

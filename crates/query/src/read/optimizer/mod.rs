@@ -18,6 +18,7 @@ mod sizes;
 mod tables;
 
 pub(super) use annotation::OperatorEstimates;
+pub(super) use placement::has_only_shareable_scans;
 pub(super) use rewrite::{has_join, order_joins};
 pub(super) use sizes::{KeyReduction, Size, Sizes};
 pub(crate) use tables::SampleUse;

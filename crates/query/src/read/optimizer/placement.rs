@@ -1,10 +1,10 @@
-//! Predicts which joins localization will split by fragment or push down to a site.
+//! Predicts which joins localization will split by fragment or push down to a site, and which can be distributed.
 //!
 //! Invariant: a prediction chooses no replica, because that would add its site to the transaction.
 
 use crate::read::join::{key_column, matching_fragment_pairs, origin};
 use crate::read::localize::table_of;
-use atoll_model::SiteId;
+use atoll_model::{Catalog, SiteId};
 use atoll_ports::cluster::Cluster;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
 
@@ -28,6 +28,17 @@ pub(super) fn location(plan: &LogicalPlan, cluster: &dyn Cluster) -> Location {
         replicas.first().filter(|_| is_remote).map_or(Location::Local, |site| Location::Site(*site))
     });
     locations.reduce(|a, b| if a == b { a } else { Location::Scattered }).unwrap_or(Location::Local)
+}
+
+/// Returns true if the tasks of a distributed query could read all tables of a plan.
+pub(in crate::read) fn has_only_shareable_scans(plan: &LogicalPlan, catalog: &Catalog) -> bool {
+    match plan {
+        LogicalPlan::TableScan(scan) => table_of(scan).is_none_or(|stored| {
+            let mut sites = stored.table.fragments.iter().flat_map(|fragment| &fragment.replicas);
+            stored.table.leaderless().is_none() && sites.all(|site| catalog.is_stored_embedded(*site))
+        }),
+        _ => plan.inputs().into_iter().all(|input| has_only_shareable_scans(input, catalog)),
+    }
 }
 
 /// Returns true if two fragmented tables have rows with equal keys only in corresponding fragments.

@@ -35,7 +35,7 @@ fn rewrite<'p>(estimator: &mut Estimator<'p>, plan: &'p LogicalPlan) -> Result<L
         let mut inputs = inputs.collect::<Result<Vec<_>>>()?.into_iter();
         return plan.clone().map_children(|old| Ok(Transformed::yes(inputs.next().unwrap_or(old)))).data();
     };
-    let tree = search::cheapest_tree(&graph, &estimator.cardinalities(&graph), estimator.tables.cluster)
+    let tree = search::cheapest_tree(&graph, &estimator.cardinalities(&graph), estimator.tables)
         .ok_or_else(|| internal_datafusion_err!("no join order satisfies the outer joins"))?;
     let inputs = graph.inputs.iter().map(|input| rewrite(estimator, input.plan)).collect::<Result<Vec<_>>>()?;
     let outputs = outputs.cloned().unwrap_or_else(|| columns(plan));

@@ -9,8 +9,8 @@
 use super::cardinality::Cardinalities;
 use super::graph::{Attachment, InputSet, JoinGraph, is_subset, only_position, positions};
 use super::placement::{self, Location};
+use super::tables::Tables;
 use crate::read::sites::MAX_SEMIJOIN_VALUES;
-use atoll_ports::cluster::Cluster;
 use datafusion::common::{JoinType, NullEquality};
 use datafusion::logical_expr::LogicalPlan;
 use std::collections::HashMap;
@@ -21,6 +21,8 @@ const MAX_EXHAUSTIVE_INPUTS: usize = 10;
 const BUILD_COST: f64 = 15.0;
 const PROBE_COST: f64 = 4.0;
 const SHIP_COST: f64 = 100.0;
+/// The cost of distributing a join, which then leaves its rows on their nodes and passes any number of keys.
+const DISTRIBUTION_COST: f64 = 2_000_000.0;
 /// The cost of copying a value without a fixed size. Other values cost 1.
 const TEXT_COST: f64 = 4.0;
 /// The factor for the cost of a join that runs fragment by fragment, with small hash tables that are built in parallel.
@@ -51,6 +53,7 @@ enum Link {
 struct Search<'a, 'p> {
     graph: &'a JoinGraph<'p>,
     cardinalities: &'a Cardinalities,
+    can_distribute: bool,
     /// The inputs that have at most one row.
     scalars: InputSet,
     rows: HashMap<InputSet, f64>,
@@ -59,13 +62,15 @@ struct Search<'a, 'p> {
 pub(super) fn cheapest_tree(
     graph: &JoinGraph<'_>,
     cardinalities: &Cardinalities,
-    cluster: Option<&dyn Cluster>,
+    tables: Tables<'_>,
 ) -> Option<Rc<Tree>> {
-    let (mut search, mut trees) = (Search { graph, cardinalities, scalars: 0, rows: HashMap::new() }, Vec::new());
+    let can_distribute = tables.are_distributable;
+    let mut search = Search { graph, cardinalities, can_distribute, scalars: 0, rows: HashMap::new() };
+    let mut trees = Vec::new();
     for (position, (input, estimate)) in graph.inputs.iter().zip(&cardinalities.inputs).enumerate() {
         let (set, fields) = (1 << position, input.plan.schema().fields().iter());
         let width = fields.map(|field| if field.data_type().is_primitive() { 1.0 } else { TEXT_COST }).sum();
-        let location = cluster.map_or(Location::Local, |cluster| placement::location(input.plan, cluster));
+        let location = tables.cluster.map_or(Location::Local, |cluster| placement::location(input.plan, cluster));
         trees.push(Rc::new(Tree { set, sides: None, rows: estimate.rows, cost: estimate.work, width, location }));
         let source = placement::below_row_operators(input.plan);
         if matches!(source, LogicalPlan::Aggregate(aggregate) if aggregate.group_expr.is_empty()) {
@@ -166,10 +171,14 @@ impl Search<'_, '_> {
         let shipping = |side: &Tree| if is_shipped(side) { side.rows * (SHIP_COST + side.width) } else { 0.0 };
 
         // The keys of the build side filter the scans of the probe side, unless the join returns its unmatched rows.
-        let passes_keys =
-            kind.on_lr_is_preserved().1 && (!is_shipped(probe) || build.rows <= MAX_SEMIJOIN_VALUES as f64);
-        let share = if passes_keys { self.probed_share(build, probe, rows) } else { 1.0 };
-        let inputs = build.cost + shipping(build) + (probe.cost + shipping(probe)) * share;
+        let filtered_share = if kind.on_lr_is_preserved().1 { self.probed_share(build, probe, rows) } else { 1.0 };
+        let passes_keys = !is_shipped(probe) || build.rows <= MAX_SEMIJOIN_VALUES as f64;
+        let share = if passes_keys { filtered_share } else { 1.0 };
+        let (share, movement) = match shipping(build) + shipping(probe) * share {
+            cost if self.can_distribute && cost > DISTRIBUTION_COST => (filtered_share, DISTRIBUTION_COST),
+            cost => (share, cost),
+        };
+        let inputs = build.cost + probe.cost * share + movement;
 
         let width = match kind {
             JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark => build.width,

@@ -40,12 +40,14 @@ pub(crate) enum SampleUse {
 pub(in crate::read) struct Tables<'a> {
     pub(super) cluster: Option<&'a dyn Cluster>,
     sample_use: SampleUse,
+    /// True if joins can run on the nodes that store the tables.
+    pub(in crate::read) are_distributable: bool,
 }
 
 impl<'a> Tables<'a> {
     /// Uses only the sizes and keys of replicas, for a query from another node.
     pub(in crate::read) fn without_statistics() -> Self {
-        Tables { cluster: None, sample_use: SampleUse::Forbidden }
+        Tables { cluster: None, sample_use: SampleUse::Forbidden, are_distributable: false }
     }
 
     /// Refreshes the statistics of a plan's tables, if at least `min_scans` of its scans are not lookups by unique key.
@@ -71,7 +73,7 @@ impl<'a> Tables<'a> {
             let loads: Vec<_> = tables.into_values().map(|table| sites.load_statistics(table)).collect();
             join_all(loads).await;
         }
-        Tables { cluster: Some(cluster), sample_use }
+        Tables { cluster: Some(cluster), sample_use, are_distributable: false }
     }
 
     /// Estimates the rows of a scan that satisfy the conditions.

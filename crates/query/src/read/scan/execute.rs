@@ -18,7 +18,7 @@ use datafusion::execution::SendableRecordBatchStream;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::metrics::{Count, MetricBuilder, Time};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use futures::future::poll_fn;
+use futures::future::{poll_fn, ready};
 use futures::stream::{BoxStream, Fuse};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::time::{Duration, Instant};
@@ -82,9 +82,10 @@ fn scan_ranges(scan: &FragmentScanExec, partition: &Partition, filter: &ScanFilt
 /// Looks up the rows that the dynamic filters select if there are few. Otherwise scans with those filters.
 async fn with_dynamic_filters(scan: FragmentScanExec, index: usize) -> Result<Batches> {
     let builder = ConditionBuilder { table: scan.table(), columns: &scan.columns };
-    let Some(dynamic) = builder.dynamic(&scan.filters)? else { return Ok(stream::empty().boxed()) };
+    let dynamic = scan.dynamic_conditions.get_or_try_init(|| ready(builder.dynamic(&scan.filters))).await?;
+    let Some(dynamic) = dynamic else { return Ok(stream::empty().boxed()) };
     // The filters of joins come first, because they cost less than most predicates that need decoded values.
-    let filter = ScanFilter([dynamic, scan.conditions.clone()].concat());
+    let filter = ScanFilter([dynamic.as_slice(), scan.conditions.as_slice()].concat());
     let partition = &scan.partitions[index];
     let lookup = || look_up(&scan, partition.part, &filter);
     let found = match partition.range {
@@ -100,7 +101,7 @@ async fn with_dynamic_filters(scan: FragmentScanExec, index: usize) -> Result<Ba
 
 /// Returns the rows of a whole fragment that pass the filter, or `None` if a scan is cheaper.
 async fn look_up(scan: &FragmentScanExec, part: usize, filter: &ScanFilter) -> Result<Option<Vec<RecordBatch>>> {
-    let (table, cost) = (scan.table(), scan.parts[part].scan_cost(scan.columns.len()));
+    let (table, cost) = (scan.table(), scan.scan_cost(&scan.parts[part]));
     let access = lookup::choose_access_path(table, &scan.columns, &scan.domains, &scan.access, &scan.filters, cost);
     let Some(access) = access else { return Ok(None) };
     // The filter is applied afterwards, because rejected rows also count toward the cost.

@@ -112,7 +112,7 @@ fn spans_blocks(scan: &FragmentScanExec) -> bool {
 fn is_index_slower(scan: &FragmentScanExec) -> bool {
     let Some(index) = scan.access.index.filter(|_| !scan.access.unique) else { return false };
     let Some(part) = scan.parts.iter().max_by_key(|part| part.statistics.rows) else { return false };
-    let cost = part.scan_cost(scan.columns.len());
+    let cost = scan.scan_cost(part);
     let Some(advisor) = part.advisor.as_ref().filter(|_| cost < part.statistics.rows) else { return false };
     let mut remaining = crate::read::lookup::break_even_rows(cost);
     scan.access.ranges.iter().any(|range| {

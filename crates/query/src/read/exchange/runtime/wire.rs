@@ -10,13 +10,16 @@ use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::transport::{Incoming, Outgoing};
 use bytes::Bytes;
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::ipc::reader::StreamReader;
+use datafusion::arrow::buffer::MutableBuffer;
+use datafusion::arrow::ipc::reader::StreamDecoder;
 use datafusion::arrow::ipc::writer::StreamWriter;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The maximum size of a message with rows. The transport buffers a fixed number of messages for each stream.
 const CHUNK_BYTES: usize = 64 << 10;
+/// The maximum memory that is allocated for a batch before its bytes have arrived.
+const MAX_RESERVED_BYTES: u64 = 4 << 20;
 const LENGTH_BYTES: usize = size_of::<u64>();
 
 /// Identifies the task of a stage on one node.
@@ -101,13 +104,16 @@ fn encode_batch(batch: RecordBatch) -> datafusion::common::Result<Bytes> {
 pub(super) async fn receive_batch(incoming: &mut Incoming, node: NodeId) -> Result<Option<RecordBatch>> {
     let first = receive(incoming, node).await?;
     let (length, start) = first.split_first_chunk::<LENGTH_BYTES>().ok_or_else(|| invalid("missing length"))?;
-    let (length, mut bytes) = (u64::from_le_bytes(*length), start.to_vec());
+    let length = u64::from_le_bytes(*length);
     if length == 0 {
         return Ok(None);
     }
+    // The buffer is aligned, so the arrays can refer to it without a copy.
+    let mut bytes = MutableBuffer::new(length.min(MAX_RESERVED_BYTES) as usize);
+    bytes.extend_from_slice(start);
     while (bytes.len() as u64) < length {
-        bytes.extend_from_slice(&receive(incoming, node).await?);
+        bytes.extend_from_slice(&receive(incoming, node).await?[..]);
     }
-    let batch = StreamReader::try_new(bytes.as_slice(), None).map_err(invalid)?.next();
-    batch.ok_or_else(|| invalid("missing batch"))?.map(Some).map_err(invalid)
+    let batch = StreamDecoder::new().decode(&mut bytes.into()).map_err(invalid)?;
+    batch.map(Some).ok_or_else(|| invalid("missing batch"))
 }
