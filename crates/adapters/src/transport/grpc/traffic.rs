@@ -1,7 +1,7 @@
 //! Separates the traffic that keeps a node in its cluster from the traffic that carries rows.
 //!
-//! The server's event loop reads the store, so it can wait for the disk for longer than a lease lasts. Clients therefore
-//! open separate connections for each class, and the server moves only those that carry data to its event loop.
+//! The server's event loop reads the store, so it can wait for the disk for longer than a lease lasts. Clients
+//! therefore open separate connections for each class, and the server moves only those with data to its event loop.
 //!
 //! Invariant: a connection without data streams never depends on the event loop.
 
