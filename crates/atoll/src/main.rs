@@ -191,6 +191,7 @@ struct ConfigArgs {
 fn main() -> ExitCode {
     let cli = Cli::parse();
     atoll_server::resources::set_version(build_info::VERSION);
+    atoll_ports::ticks::start();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().thread_stack_size(STACK_BYTES).build();
     let runtime = match runtime {
         Ok(runtime) => runtime,

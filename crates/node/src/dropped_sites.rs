@@ -5,11 +5,12 @@
 
 use crate::context::NodeContext;
 use atoll_model::{Result, Site as Definition, SiteId};
+use atoll_ports::ticks;
 use atoll_protocol::Gid;
 use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -27,7 +28,7 @@ struct DroppedSite {
 pub(crate) async fn run(node: Weak<NodeContext>) {
     let mut dropped = BTreeMap::<SiteId, DroppedSite>::new();
     loop {
-        sleep(POLL_INTERVAL).await;
+        ticks::pause(POLL_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
         let (mut sites, catalog) = (node.sites.open_databases(), node.catalog.latest());
         sites.retain(|site| !catalog.sites.contains_key(&site.id));

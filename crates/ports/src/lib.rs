@@ -36,5 +36,6 @@ pub mod site;
 pub mod splits;
 pub mod statistics;
 pub mod supervisor;
+pub mod ticks;
 pub mod transport;
 pub mod verify;

@@ -11,6 +11,7 @@ use atoll_ports::cluster::Cluster;
 use atoll_ports::group::GroupInfo;
 use atoll_ports::replica_health::ReplicaHealth;
 use atoll_ports::supervisor;
+use atoll_ports::ticks;
 use atoll_storage::Store;
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use std::path::{Path, PathBuf};
@@ -45,7 +46,7 @@ async fn update_store(store: Weak<Store>, directory: PathBuf, open_transactions:
         // Sampling reads directories, which blocks.
         let directory = directory.clone();
         let _ = tokio::task::spawn_blocking(move || sample(&store, &directory)).await;
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        ticks::pause(SAMPLE_INTERVAL).await;
     }
 }
 
@@ -68,7 +69,7 @@ async fn update_segments(engine: Weak<EmbeddedEngine>) {
         counter!("atoll_segments_damaged_total").absolute(counts.damaged);
         counter!("atoll_scanned_rows_total", "source" => "segments").absolute(counts.rows_from_segments);
         counter!("atoll_scanned_rows_total", "source" => "rows").absolute(counts.rows_from_store);
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        ticks::pause(SAMPLE_INTERVAL).await;
     }
 }
 

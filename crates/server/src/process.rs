@@ -2,6 +2,7 @@
 
 use crate::resources;
 use atoll_ports::supervisor;
+use atoll_ports::ticks;
 use metrics::{Unit, describe_gauge, gauge};
 use nix::time::{ClockId, clock_gettime};
 use std::fs;
@@ -49,7 +50,7 @@ async fn update_gauges(cpus: u64) {
         if let Some(limit) = number(&limits, "Max open files") {
             gauge!("process_max_fds").set(limit);
         }
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        ticks::pause(SAMPLE_INTERVAL).await;
     }
 }
 

@@ -6,6 +6,7 @@ use crate::allocator;
 use crate::memory::MemorySizes;
 use atoll_model::memory::{BUDGET, Reservation};
 use atoll_ports::supervisor;
+use atoll_ports::ticks;
 use atoll_query::read::resident_bytes;
 use atoll_storage::Store;
 use metrics::{Unit, describe_gauge, gauge};
@@ -13,6 +14,10 @@ use std::sync::Weak;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(100);
+/// The interval while the reserved memory is steady and far below the budget.
+const IDLE_INTERVAL: Duration = Duration::from_millis(300);
+/// Reserved memory is steady if it changes by less than this between two checks.
+const STEADY_BYTES: usize = 1 << 20;
 
 /// Enforces a budget until the store is dropped. The store is opened without one, because recovery must not fail.
 pub fn start(store: Weak<Store>, sizes: MemorySizes) {
@@ -22,14 +27,16 @@ pub fn start(store: Weak<Store>, sizes: MemorySizes) {
 
 async fn run(store: Weak<Store>) {
     describe_gauge!("atoll_memory_reserved_bytes", Unit::Bytes, "Memory that counts against the node's budget");
-    let mut memory = Reservation::default();
+    let (mut memory, mut reserved) = (Reservation::default(), 0);
     while let Some(store) = store.upgrade() {
         // A store that has failed reports that itself.
         if let Ok(Ok(bytes)) = tokio::task::spawn_blocking(move || reclaim(&store)).await {
             memory.resize(usize::try_from(bytes).unwrap_or(0));
         }
-        gauge!("atoll_memory_reserved_bytes").set(BUDGET.reserved() as f64);
-        tokio::time::sleep(INTERVAL).await;
+        let previous = std::mem::replace(&mut reserved, BUDGET.reserved());
+        gauge!("atoll_memory_reserved_bytes").set(reserved as f64);
+        let is_idle = reserved.abs_diff(previous) < STEADY_BYTES && reserved < BUDGET.total() / 4;
+        ticks::pause(if is_idle { IDLE_INTERVAL } else { INTERVAL }).await;
     }
 }
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use atoll_ports::supervisor;
+use atoll_ports::ticks;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,7 +30,7 @@ async fn poll<const N: usize, E: Display>(
 ) {
     let mut last_problem = None;
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        ticks::pause(CHECK_INTERVAL).await;
         let paths = files.clone();
         let Ok(contents) = tokio::task::spawn_blocking(move || read_all(&paths)).await else { return };
         // Unusable files are tried again, because a certificate may only become valid later.

@@ -12,6 +12,7 @@ use crate::context::NodeContext;
 use crate::replicas;
 use atoll_model::{Catalog, CatalogCommand, CatalogVersion, ClusterSettings, FragmentId, NodeId, Result};
 use atoll_ports::supervisor::JobHandle;
+use atoll_ports::ticks;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -36,7 +37,7 @@ pub(super) async fn run(allocator: Weak<Allocator>, job: JobHandle) {
 /// Measures the downtime of nodes. It runs on every node, so that a change of coordinator does not delay repairs.
 pub(super) async fn watch_outages(allocator: Weak<Allocator>) {
     loop {
-        sleep(OUTAGE_CHECK_INTERVAL).await;
+        ticks::pause(OUTAGE_CHECK_INTERVAL).await;
         let Some(allocator) = allocator.upgrade() else { return };
         allocator.topology(&allocator.node.catalog.latest());
     }

@@ -14,6 +14,7 @@ use crate::term::Term;
 use atoll_model::{Catalog, ClusterId, Error, ErrorKind, Outcome, ParticipantId, Result, SiteId, Timestamp};
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use atoll_ports::supervisor;
+use atoll_ports::ticks;
 use atoll_protocol::{Decision, Gid, TransactionId};
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -261,7 +262,7 @@ fn loss_key(agent: ParticipantId) -> Vec<u8> {
 
 async fn run_cleanup(agents: Weak<Agents>) {
     loop {
-        sleep(CLEANUP_INTERVAL).await;
+        ticks::pause(CLEANUP_INTERVAL).await;
         let Some(agents) = agents.upgrade() else { return };
         tokio::select! {
             () = agents.flush() => {}

@@ -8,6 +8,7 @@ use crate::persist;
 use atoll_model::{ErrorKind, Result};
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use atoll_ports::supervisor::{self, JobHandle};
+use atoll_ports::ticks;
 use atoll_protocol::Decision;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
@@ -79,7 +80,7 @@ impl LogCleaner {
 async fn run(queue: Weak<CleanupQueue>, home: Arc<dyn Site>, job: JobHandle) {
     let mut delay = CLEANUP_INTERVAL;
     loop {
-        tokio::time::sleep(delay).await;
+        ticks::pause(delay).await;
         let Some(queue) = queue.upgrade() else { return };
         match delete_batch(&queue, &home).await {
             // The next coordinator finds the remaining records.

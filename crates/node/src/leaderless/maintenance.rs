@@ -10,6 +10,7 @@ use atoll_model::leaderless::{ReplicaRole, TransferRequest};
 use atoll_model::{ErrorKind, Result};
 use atoll_ports::site::Replica;
 use atoll_ports::supervisor::JobHandle;
+use atoll_ports::ticks;
 use atoll_protocol::leaderless::{AllocationStatus, SyncAction, next_sync_action};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -66,7 +67,7 @@ pub(super) async fn run(
             // A local replica has changed, so the replicas on other local sites may need to pull from it.
             _ = changed.changed() => sleep(BATCH_DELAY).await,
             _ = remote_changed.changed() => {}
-            () = sleep(CHECK_INTERVAL) => {}
+            () = ticks::pause(CHECK_INTERVAL) => {}
         }
     }
 }

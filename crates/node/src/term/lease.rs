@@ -3,6 +3,7 @@
 //! Invariant: a valid lease proves that the node has been a member without interruption, even if it had expired before.
 
 use super::{Links, RETRY_DELAY};
+use atoll_ports::ticks;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -87,7 +88,7 @@ impl Lease {
             if failures >= MAX_FAILED_CHECKS || self.links.is_fenced() {
                 return;
             }
-            sleep(CHECK_INTERVAL).await;
+            ticks::pause(CHECK_INTERVAL).await;
         }
         std::future::pending().await
     }

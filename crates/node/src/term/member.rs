@@ -9,6 +9,7 @@ use super::locks::ClusterLocks;
 use super::wire::{self, CoordinatorMessage, MemberMessage, Resumption, StreamRequest};
 use super::{ElectedCoordinator, Links, RETRY_DELAY, Term, term_ended};
 use atoll_model::Result;
+use atoll_ports::ticks;
 use atoll_ports::transport::{Incoming, Outgoing, RpcHandler, RpcStream};
 use atoll_protocol::Incarnation;
 use std::sync::atomic::Ordering;
@@ -235,7 +236,7 @@ async fn install_view(term: &Term, members: Vec<Incarnation>) -> Result<()> {
 async fn send_heartbeats(term: &Term) {
     loop {
         term.locks.send(MemberMessage::Heartbeat(0));
-        sleep(HEARTBEAT_INTERVAL).await;
+        ticks::pause(HEARTBEAT_INTERVAL).await;
     }
 }
 

@@ -8,6 +8,7 @@ use super::message::{ConsensusRequest, LEASE_VERSION, LeaderReply, LeaderRequest
 use super::peer::{LEADER_REQUEST_TIMEOUT, Peer, unavailable};
 use crate::wire;
 use atoll_model::{NodeId, Result};
+use atoll_ports::ticks;
 use atoll_ports::transport::Service;
 use atoll_protocol::Time;
 use atoll_protocol::lease::{self, DURATION, Grantor};
@@ -153,7 +154,7 @@ impl Leases {
                 Some(renewed) = attempts.next() => {
                     if let Some((sent_at, voters)) = renewed {
                         self.expiry.send_modify(|expiry| *expiry = Instant::max(*expiry, sent_at + DURATION));
-                        (last_quorum, due) = (Some(voters), due.max(sent_at + RENEWAL_INTERVAL));
+                        (last_quorum, due) = (Some(voters), due.max(ticks::end_of_pause(sent_at, RENEWAL_INTERVAL)));
                     }
                 }
             }

@@ -7,12 +7,13 @@ use super::members::MAX_PROMOTION_LAG;
 use super::{Consensus, Member};
 use crate::membership::Members;
 use atoll_model::{NodeId, Result};
+use atoll_ports::ticks;
 use atoll_protocol::voters::{Candidate, Health, next_voters};
 use openraft::ChangeMembers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// Interval between reviews of the voters.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,7 +36,7 @@ pub async fn record_zone(consensus: &Arc<Consensus>, node: NodeId, zone: Option<
     let this = consensus.clone();
     let recorded = consensus.peer.spawn_while_running(async move {
         while write_zone(&this, node, zone.clone()).await.is_err() {
-            sleep(REVIEW_INTERVAL).await;
+            ticks::pause(REVIEW_INTERVAL).await;
         }
     });
     if has_changed && timeout(CHANGE_TIMEOUT, recorded).await.is_err() {
@@ -57,7 +58,7 @@ pub fn maintain_voters(consensus: &Arc<Consensus>, members: Arc<Members>) {
     consensus.peer.spawn_while_running(async move {
         let (mut monitors, mut absent_since) = (BTreeSet::new(), BTreeMap::new());
         loop {
-            sleep(REVIEW_INTERVAL).await;
+            ticks::pause(REVIEW_INTERVAL).await;
             let voters: BTreeSet<NodeId> = this.members().iter().filter(|m| m.voter).map(|m| m.node).collect();
             if voters != monitors {
                 monitors.clone_from(&voters);

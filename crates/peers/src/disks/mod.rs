@@ -15,6 +15,7 @@ use crate::coordinator::Coordination;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
+use atoll_ports::ticks;
 use atoll_ports::transport::{RpcHandler, Service, Transport};
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -122,7 +123,7 @@ impl DiskMonitor {
     async fn judge(&self, transport: &dyn Transport, consensus: &Consensus, coordination: &Coordination) {
         let (mut previous, mut degraded_until) = (None, Instant::now());
         loop {
-            sleep(CHECK_INTERVAL).await;
+            ticks::pause(CHECK_INTERVAL).await;
             let current = self.find_fault(transport, consensus).await;
             // A pause of this process can look like a fault, but only once.
             let fault = std::mem::replace(&mut previous, current).and(current);

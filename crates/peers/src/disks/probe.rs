@@ -6,6 +6,7 @@
 
 use atoll_model::{Error, ErrorKind, Result, invariant};
 use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::ticks;
 use atoll_storage::Store;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -146,6 +147,6 @@ async fn log_hangs(probe: Weak<DiskProbe>) {
             _ => {}
         }
         was_hung = state.is_err();
-        tokio::time::sleep(INTERVAL).await;
+        ticks::pause(INTERVAL).await;
     }
 }

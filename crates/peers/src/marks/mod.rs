@@ -19,6 +19,7 @@ use crate::{timestamps, wire};
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::ticks;
 use atoll_ports::transport::{RpcError, RpcHandler, Service, Transport};
 use atoll_storage::Store;
 use bytes::Bytes;
@@ -405,7 +406,7 @@ impl HighWaterMarks {
 async fn run(marks: Weak<HighWaterMarks>) {
     let mut advanced_at = Instant::now();
     loop {
-        sleep(ROUND_INTERVAL).await;
+        ticks::pause(ROUND_INTERVAL).await;
         let Some(marks) = marks.upgrade() else { return };
         if advanced_at.elapsed() >= MARK_INTERVAL {
             marks.advance().await;

@@ -4,6 +4,7 @@
 
 use super::Members;
 use crate::records::Records;
+use atoll_ports::ticks;
 use atoll_protocol::membership::NodeStats;
 use nix::time::{ClockId, clock_gettime};
 use std::collections::VecDeque;
@@ -28,7 +29,7 @@ pub(super) async fn run(members: Weak<Members>, records: Records) {
     let mut writes = VecDeque::with_capacity(WRITE_SAMPLES);
     let (mut sampled_at, mut cpu_time) = (Instant::now(), processor_time());
     loop {
-        tokio::time::sleep(MEASUREMENT_INTERVAL).await;
+        ticks::pause(MEASUREMENT_INTERVAL).await;
         let Some(members) = members.upgrade().filter(|members| !members.is_terminated()) else { return };
         let started_at = Instant::now();
         if records.write(PROBE_RECORD, &()).await.is_ok() {

@@ -14,6 +14,7 @@ use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::ticks;
 use atoll_ports::transport::{RpcHandler, Service, Transport};
 use atoll_storage::Store;
 use bytes::Bytes;
@@ -237,7 +238,7 @@ pub(crate) async fn retire(records: &Records) -> Result<()> {
 
 async fn follow_server_choice(this: Weak<ClusterTimestamps>) {
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        ticks::pause(CHECK_INTERVAL).await;
         let Some(this) = this.upgrade() else { return };
         if let Err(error) = this.check().await {
             tracing::debug!(%error, "could not update the timestamp servers");

@@ -9,9 +9,9 @@ use crate::shared::EngineShared;
 use atoll_model::{Error, ErrorKind, Repository, Result, Table};
 use atoll_ports::backup::has_backed_up_rows;
 use atoll_ports::supervisor::JobHandle;
+use atoll_ports::ticks;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -61,7 +61,7 @@ async fn awaits_restore(engine: &EngineShared, repository: &Repository) -> bool 
 async fn unscheduled(engine: &EngineShared, repository: &Repository) -> Error {
     let is_scheduled = |now: &Arc<Repository>| now.id == repository.id && (now.every().is_some() || now.is_logged());
     while engine.cluster.catalog().repositories.values().any(is_scheduled) {
-        sleep(POLL_INTERVAL).await;
+        ticks::pause(POLL_INTERVAL).await;
     }
     Error::new(ErrorKind::QueryCanceled, "the repository or its schedule was dropped")
 }

@@ -12,6 +12,7 @@ use crate::site::clock::Clock;
 use crate::site::rollbacks::PendingRollbacks;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::supervisor::spawn_essential;
+use atoll_ports::ticks;
 use atoll_ports::transport::{RpcError, RpcStream, Service, Transport};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -296,7 +297,7 @@ async fn monitor(peer: Weak<Peer>, probe_requested: Arc<Notify>, mut incarnation
         };
         let probe_is_due = async {
             for _ in 0..=max_skipped {
-                tokio::time::sleep(interval).await;
+                ticks::pause(interval).await;
                 if peer.upgrade().is_none_or(|peer| peer.has_pending_requests()) {
                     break;
                 }
