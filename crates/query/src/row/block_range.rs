@@ -51,7 +51,7 @@ pub(super) fn checked(
     Box::new(CheckedRows { check: Some(check), rows })
 }
 
-/// Returns the last block of a range in the form of DuckDB and Airbyte. Both bounds have offset 0 and lie at multiples of
+/// Returns the last block of a range as DuckDB and Airbyte write it. Both bounds have offset 0 and lie at multiples of
 /// the range's length, and the upper one is inclusive.
 fn chunk_end(restrictions: &[(usize, Restriction)]) -> Option<u64> {
     let (mut lower, mut upper) = (None, None);
