@@ -2,7 +2,6 @@
 
 use crate::server::atoll_command;
 use std::io;
-use std::net::IpAddr;
 use std::path::Path;
 
 /// Creates a node's certificate for `host`, and returns the settings that the node needs to use it. `atoll cert` runs
@@ -13,11 +12,11 @@ use std::path::Path;
 pub fn create_certificate(
     directory: &Path,
     id: usize,
-    host: IpAddr,
+    host: &str,
     clock_settings: &[(&str, String)],
 ) -> io::Result<Vec<(&'static str, String)>> {
     let mut command = atoll_command()?;
-    command.args(["cert", &id.to_string(), &host.to_string(), "--days", "1", "--dir"]).arg(directory);
+    command.args(["cert", &id.to_string(), host, "--days", "1", "--dir"]).arg(directory);
     let output = command.envs(clock_settings.iter().map(|(name, value)| (name, value))).output()?;
     if !output.status.success() {
         return Err(io::Error::other(format!("atoll cert: {}", String::from_utf8_lossy(&output.stderr))));

@@ -11,7 +11,7 @@ use crate::template::copy_directory;
 use crate::wire::{Client, Error};
 use std::fs::File;
 use std::io::{self};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -312,9 +312,12 @@ impl Cluster {
         let [sql, http, mut peers] = ports;
         let namespace = self.network.as_ref().map(|network| network.add_host(id)).transpose()?;
         let mut node_settings = vec![];
-        if namespace.is_some() {
-            peers.set_ip(Network::address(id).into());
-            node_settings = create_certificate(&self._directory.path().join("certificates"), id, peers.ip(), &[])?;
+        if let Some(network) = &self.network {
+            let name = network.host_name(id);
+            peers.set_ip(if name.is_some() { Ipv4Addr::UNSPECIFIED } else { Network::address(id) }.into());
+            let host = name.clone().unwrap_or_else(|| peers.ip().to_string());
+            node_settings = create_certificate(&self._directory.path().join("certificates"), id, &host, &[])?;
+            node_settings.extend(name.map(|name| ("ATOLL_CLUSTER_ADVERTISE", format!("{name}:{}", peers.port()))));
         }
         let runs_earlier_version = self.starts_earlier_version;
         let mut node = Node {
@@ -343,6 +346,15 @@ impl Cluster {
         self.network.as_ref().expect("the cluster was started with a network")
     }
 
+    /// Gives a running node another IP address under the same host name.
+    ///
+    /// # Errors
+    /// Fails if the node is not in a network, or the address cannot be set.
+    pub fn change_address(&self, id: usize) -> io::Result<()> {
+        let namespace = self.node(id).namespace.as_ref().ok_or_else(|| io::Error::other("the node has no network"))?;
+        self.network().change_address(id, namespace)
+    }
+
     /// Returns the node with the given ID.
     pub fn node(&self, id: usize) -> &Node {
         &self.nodes[id - 1]
@@ -358,7 +370,8 @@ impl Cluster {
     /// # Errors
     /// Fails if the process cannot be spawned.
     pub fn launch(&mut self, id: usize) -> io::Result<()> {
-        let join_address = self.nodes[0].peers;
+        let (first, first_name) = (self.nodes[0].peers, self.network.as_ref().and_then(|network| network.host_name(1)));
+        let join_address = first_name.map_or_else(|| first.to_string(), |name| format!("{name}:{}", first.port()));
         let node = &mut self.nodes[id - 1];
         let output = File::options().create(true).append(true).open(node.log_path())?;
         node.log_offset = output.metadata()?.len();
@@ -368,11 +381,14 @@ impl Cluster {
         command.args(["--sql-addr", &node.sql.to_string(), "--http-addr", &node.http.to_string()]);
         command.env("ATOLL_DATA", node.data());
         if id != 1 && node.settings.iter().all(|(name, _)| *name != SPARE_VARIABLE) {
-            command.env("ATOLL_JOIN", join_address.to_string());
+            command.env("ATOLL_JOIN", join_address);
         }
         command.envs(node.settings.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        let child = node.run_in_namespace(|| command.spawn())??;
+        let child = match &node.namespace {
+            Some(namespace) => namespace.spawn(&mut command)?,
+            None => command.spawn()?,
+        };
         node.process = Some(Process::of(child));
         Ok(())
     }

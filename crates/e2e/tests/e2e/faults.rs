@@ -14,7 +14,7 @@ use atoll_e2e::rng::Rng;
 use atoll_e2e::server::Server;
 use atoll_e2e::wire::{Client, Error};
 use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -144,8 +144,7 @@ fn rejects_node_from_another_cluster() -> TestResult {
 #[test]
 fn node_reports_expired_certificate() -> TestResult {
     let directory = tempfile::tempdir()?;
-    let certify =
-        |id: usize, clock: &Settings| create_certificate(directory.path(), id, Ipv4Addr::LOCALHOST.into(), clock);
+    let certify = |id: usize, clock: &Settings| create_certificate(directory.path(), id, "127.0.0.1", clock);
     let mut cluster = Cluster::start_with(3, &|node| certify(node.id, &vec![]).expect("should create a certificate"));
     create_counter_table(&cluster, &[1, 2, 3])?;
     cluster.kill(3);

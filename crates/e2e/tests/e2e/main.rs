@@ -29,6 +29,7 @@ mod dumps;
 mod exact_columns;
 mod examples;
 mod failover_example;
+mod failover_times;
 mod faults;
 mod file_encodings;
 mod flights;

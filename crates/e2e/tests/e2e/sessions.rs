@@ -5,7 +5,6 @@ use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
-use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 use std::{fs, io};
@@ -115,7 +114,7 @@ fn slow_statements_are_logged_without_their_constants() -> io::Result<()> {
 fn tls_can_be_required_and_certificates_are_reloaded() -> io::Result<()> {
     let directory = tempfile::tempdir()?;
     let [live, old, new] = ["live", "old", "new"].map(|name| directory.path().join(name));
-    let issue = |directory: &Path| create_certificate(directory, 1, Ipv4Addr::LOCALHOST.into(), &[]);
+    let issue = |directory: &Path| create_certificate(directory, 1, "127.0.0.1", &[]);
     let mut settings = issue(&live)?;
     issue(&new)?;
     fs::copy(live.join("ca.pem"), &old)?;

@@ -41,7 +41,7 @@ impl Drop for KillOnDrop {
 fn check<T>(protocol: &str, path: &str, modes: &[(&str, Accepted)], mut client: impl FnMut(&str) -> T) {
     let directory = TempDir::new().expect("a directory should be created");
     let files = CERTIFICATES.map(|(authority, node, host)| {
-        create_certificate(&directory.path().join(authority), node, [127, 0, 0, host].into(), &[])
+        create_certificate(&directory.path().join(authority), node, &format!("127.0.0.{host}"), &[])
             .expect("a certificate should be created")
     });
     for (parameters, expected) in modes {
