@@ -35,9 +35,19 @@ public class Jdbc {
             metadata(c.getMetaData());
             types(c);
             transactions(c, s);
+            addedColumn(c, s);
             s.execute("DROP TABLE jd_child, jd_parent");
         }
         System.out.println("ok");
+    }
+
+    /** The driver prepares a named statement again when its columns have changed. */
+    static void addedColumn(Connection c, Statement s) throws SQLException {
+        try (PreparedStatement query = c.prepareStatement("SELECT * FROM jd_parent")) {
+            for (int k = 0; k < 8; k++) assertEqual(3, query.executeQuery().getMetaData().getColumnCount());
+            s.execute("ALTER TABLE jd_parent ADD COLUMN added int");
+            assertEqual(4, query.executeQuery().getMetaData().getColumnCount());
+        }
     }
 
     static void metadata(DatabaseMetaData m) throws SQLException {

@@ -68,6 +68,14 @@ async def main(url: str) -> None:
     assert await conn.copy_to_table("ap_copy", source=chunks(), format="csv") == "COPY 1000"
     assert await conn.fetchval("SELECT count(*) FROM ap_copy") == 1000
 
+    # The driver caches the statement, and prepares it again whenever its columns have changed.
+    first_row = "SELECT * FROM ap_copy WHERE id = $1"
+    assert dict(await conn.fetchrow(first_row, 1)) == {"id": 1, "t": "text 1"}
+    await conn.execute("ALTER TABLE ap_copy ADD COLUMN u text DEFAULT 'u'")
+    assert dict(await conn.fetchrow(first_row, 1)) == {"id": 1, "t": "text 1", "u": "u"}
+    await conn.execute("ALTER TABLE ap_copy DROP COLUMN t, ADD COLUMN v text")
+    assert dict(await conn.fetchrow(first_row, 1)) == {"id": 1, "u": "u", "v": None}
+
     pool = await asyncpg.create_pool(url, min_size=4, max_size=4)
     sums = await asyncio.gather(*(pool.fetchval("SELECT sum(id) FROM ap_copy WHERE id % 10 = $1", i) for i in range(10)))
     assert sum(sums) == sum(range(1000)), sums

@@ -53,6 +53,7 @@ struct LocalFields {
     schema: Option<String>,
     column: Option<String>,
     data_type: Option<String>,
+    routine: Option<&'static str>,
     detail_values: DetailValues,
 }
 
@@ -161,6 +162,12 @@ impl Error {
         self
     }
 
+    /// Names the function of PostgreSQL that raises this error, for drivers that recognize the error by that name.
+    pub fn routine(mut self, name: &'static str) -> Self {
+        self.0.local.routine = Some(name);
+        self
+    }
+
     /// Sets the name of the affected data type.
     pub fn data_type(mut self, name: impl Into<String>) -> Self {
         self.0.local.data_type = Some(name.into());
@@ -231,6 +238,11 @@ impl Error {
     /// Returns the name of the affected data type.
     pub fn data_type_name(&self) -> Option<&str> {
         self.0.local.data_type.as_deref()
+    }
+
+    /// Returns the name that [`Error::routine`] has set.
+    pub fn routine_name(&self) -> Option<&str> {
+        self.0.local.routine
     }
 
     /// Returns the primary message.

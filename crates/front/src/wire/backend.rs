@@ -289,6 +289,7 @@ pub(super) fn error(out: &mut Vec<u8>, severity: Severity, error: &Error, contex
             (b's', error.schema_name()),
             (b'c', error.column_name()),
             (b'd', error.data_type_name()),
+            (b'R', error.routine_name()),
         ] {
             value.into_iter().for_each(|value| field(tag, value));
         }

@@ -130,7 +130,7 @@ impl Connection {
             } else {
                 format!("prepared statement \"{name}\" does not exist")
             };
-            Error::new(ErrorKind::InvalidStatementName, message)
+            Error::new(ErrorKind::InvalidStatementName, message).routine("FetchPreparedStatement")
         })
     }
 

@@ -115,7 +115,7 @@ impl<'a> Preparer<'a> {
     /// Rebinds a statement after the catalog or the session's identity has changed.
     ///
     /// # Errors
-    /// SQLSTATE 0A000 if the result types have changed, as in PostgreSQL.
+    /// SQLSTATE 0A000 if the names or types of the result columns have changed, as in PostgreSQL.
     pub(super) fn rebind(&self, Portal { prepared, bound, .. }: Portal<'_>) -> Result<Arc<Bound>> {
         if let Some(replacement) = bound.replacement(&self.catalog, self.block.identity()) {
             return Ok(replacement);
@@ -130,8 +130,10 @@ impl<'a> Preparer<'a> {
         let rebound =
             self.bind(prepared.sql.clone(), bound.syntax.clone(), &declared).map_err(Error::without_position)?;
         let type_of = |column: &ResultColumn| column.codec.as_ref().map_or(column.ty.pg_oid(), |codec| codec.oid());
-        if !prepared.columns.iter().map(type_of).eq(rebound.columns.iter().map(type_of)) {
+        let describe = |column: &ResultColumn| (column.name.clone(), type_of(column));
+        if !prepared.columns.iter().map(describe).eq(rebound.columns.iter().map(describe)) {
             return Err(Error::unsupported("cached plan must not change result type")
+                .routine("RevalidateCachedQuery")
                 .hint("The tables have changed since the statement was prepared. Prepare it again."));
         }
         let replacement = rebound.plan.clone().downcast().map_err(|_| foreign_statement())?;
