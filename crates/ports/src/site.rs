@@ -27,6 +27,7 @@ mod activity;
 mod branch;
 mod filter;
 mod guarded;
+mod row_stream;
 
 pub use activity::{ActivityGuard, ActivityTracker, CommitActivity};
 pub use atoll_model::ParticipantId;
@@ -35,6 +36,7 @@ pub use branch::{
 };
 pub use filter::{Condition, RowTest, ScanAdvisor, ScanFilter};
 pub use guarded::GuardedInsert;
+pub use row_stream::{RowChunk, RowStream, scan_rows_in_batches};
 
 use crate::query::SiteQuery;
 use crate::statistics::{ReplicaSample, SampleEffort, SegmentUsage};

@@ -85,13 +85,26 @@ fn write_context<'a>(txn: &'a Txn, space: &'a Arc<Space>) -> WriteContext<'a> {
     WriteContext { txn, space, fragment: FRAGMENT, wait: WAIT }
 }
 
+/// Scans batches, and checks that a scan of rows agrees with them.
 fn scan(
     codec: &Arc<TableCodec>,
     txn: &Txn,
     space: &Arc<Space>,
     plan: &ScanPlan,
 ) -> Result<Vec<RecordBatch>, atoll_model::Error> {
-    codec.scan(txn, space, FRAGMENT, plan)?.collect()
+    let batches: Vec<RecordBatch> = codec.scan(txn, space, FRAGMENT, plan)?.collect::<Result<_, _>>()?;
+    let lists: Vec<Vec<Row>> = codec.scan_rows(&txn.view(space), FRAGMENT, plan)?.collect::<Result<_, _>>()?;
+    assert_eq!(lists.len(), batches.len());
+    for (rows, batch) in lists.iter().zip(&batches) {
+        assert_eq!(rows.len(), batch.num_rows());
+        for (index, row) in rows.iter().enumerate() {
+            assert_eq!(row.len(), batch.num_columns());
+            for (value, array) in row.iter().zip(batch.columns()) {
+                assert!(array_equals(&array.slice(index, 1), value), "{value:?} is not element {index} of {array:?}");
+            }
+        }
+    }
+    Ok(batches)
 }
 
 fn scalar() -> impl Strategy<Value = SqlType> {

@@ -24,8 +24,8 @@ use atoll_ports::pacing::Pacer;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     ActivityTracker, Branch, BranchOptions, CommitActivity, Drift, FinishOutcome, FragmentStatistics, Isolation,
-    LockMode, LockWait, LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Replica, RowChange, ScanAdvisor,
-    ScanFilter, ScanRequest, Site,
+    LockMode, LockWait, LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Replica, RowChange, RowChunk,
+    RowStream, ScanAdvisor, ScanFilter, ScanRequest, Site,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_storage::kv;
@@ -243,6 +243,17 @@ impl Site for EmbeddedSite {
         Ok(self.engine.begin(options, self.epoch))
     }
 
+    async fn read(&self, replica: &Replica, key: &[Value], _projection: &[usize]) -> Result<Option<Row>> {
+        self.engine.check_online()?;
+        // These reads also consult metadata, for which they need a transaction.
+        if replica.fragment == RESTORE_COUNT || replica.table.leaderless().is_some() {
+            let branch = self.engine.begin(BranchOptions { read_only: true, ..BranchOptions::default() }, self.epoch);
+            return branch.get(replica, key).await;
+        }
+        let view = self.engine.store.view(self.engine.space(replica.site)?);
+        self.engine.codec(&replica.table)?.get_in_view(&view, replica.fragment.0, key)
+    }
+
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
         self.engine.statistics(self.id, fragment)
     }
@@ -426,6 +437,16 @@ impl Branch for EmbeddedBranch {
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
         let (space, codec) = self.space_and_codec_for_read(replica)?;
         Ok(stream::iter(codec.scan(&self.txn, &space, replica.fragment.0, &segments::scan_plan(request))?).boxed())
+    }
+
+    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
+        let (space, codec) = self.space_and_codec_for_read(replica)?;
+        let mut scan = codec.scan_rows(&self.txn.view(&space), replica.fragment.0, &segments::scan_plan(request))?;
+        let chunks = std::iter::from_fn(move || {
+            let rows = scan.next()?;
+            Some(rows.map(|rows| RowChunk::Decoded { rows, is_last: scan.is_finished() }))
+        });
+        Ok(stream::iter(chunks).boxed())
     }
 
     fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {

@@ -24,8 +24,9 @@ use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
-    PreparedName, ReadConsistency, Replica, RowChange, ScanFilter, ScanRequest,
+    PreparedName, ReadConsistency, Replica, RowChange, RowStream, ScanFilter, ScanRequest,
 };
+use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -159,8 +160,11 @@ impl GroupBranch {
     }
 
     /// Wraps a member's result stream so that it fails when the member loses its role.
-    fn guard_stream(&self, batches: Result<BatchStream>) -> Result<BatchStream> {
-        let next = async |(handle, mut batches): (MemberHandle, BatchStream)| {
+    fn guard_stream<T: Send + 'static>(
+        &self,
+        batches: Result<BoxStream<'static, Result<T>>>,
+    ) -> Result<BoxStream<'static, Result<T>>> {
+        let next = async |(handle, mut batches): (MemberHandle, BoxStream<'static, Result<T>>)| {
             let batch = handle.call(async { batches.next().await.transpose() }).await?;
             Ok(batch.map(|batch| (batch, (handle, batches))))
         };
@@ -202,6 +206,10 @@ impl Branch for GroupBranch {
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
         self.guard_stream(self.branch.scan(&self.member_replica(replica), request))
+    }
+
+    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
+        self.guard_stream(self.branch.scan_rows(&self.member_replica(replica), request))
     }
 
     fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {

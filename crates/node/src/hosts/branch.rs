@@ -15,7 +15,7 @@ use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
-    PreparedName, Replica, RowChange, ScanFilter, ScanRequest,
+    PreparedName, Replica, RowChange, RowStream, ScanFilter, ScanRequest, scan_rows_in_batches,
 };
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
@@ -57,6 +57,11 @@ async fn begin_attempt(router: &Router, options: BranchOptions) -> Result<Arc<At
 impl Shared {
     fn attempt(&self) -> Arc<Attempt> {
         self.state.lock().attempt.clone()
+    }
+
+    fn pinned_local_attempt(&self) -> Option<Arc<Attempt>> {
+        let state = self.state.lock();
+        (state.is_pinned && state.attempt.host.is_local()).then(|| state.attempt.clone())
     }
 
     /// Pins the branch. Returns false if a concurrent request has moved it away from `attempt`.
@@ -196,6 +201,13 @@ impl Branch for RoutedBranch {
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
         let replica = replica.clone();
         self.0.stream(Box::new(move |at: &Attempt| at.branch.scan(&replica, request.clone())))
+    }
+
+    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
+        match self.0.pinned_local_attempt() {
+            Some(at) => at.branch.scan_rows(replica, request),
+            None => scan_rows_in_batches(request, |request| self.scan(replica, request)),
+        }
     }
 
     fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {

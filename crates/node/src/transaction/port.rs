@@ -24,7 +24,7 @@ use atoll_ports::leaderless::SessionClock;
 use atoll_ports::mailbox::ChannelCommand;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, ScanFilter, ScanRequest};
+use atoll_ports::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, RowStream, ScanFilter, ScanRequest};
 use atoll_protocol::locks::Mode;
 use std::pin::pin;
 use std::sync::Arc;
@@ -116,11 +116,19 @@ impl Transaction for Txn {
     }
 
     fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
-        self.reader().scan_replica(fragment, request, None)
+        self.reader().scan_replica(fragment, request, |branch, replica, request| branch.scan(replica, request))
+    }
+
+    fn scan_rows(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<RowStream> {
+        let reader = self.reader();
+        Ok(reader.scan_replica(fragment, request, |branch, replica, request| branch.scan_rows(replica, request))?.1)
     }
 
     fn scan_filtered(&self, fragment: &FragmentRef, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
-        Ok(self.reader().scan_replica(fragment, request, Some(filter))?.1)
+        let (_, batches) = self.reader().scan_replica(fragment, request, move |branch, replica, request| {
+            branch.scan_filtered(replica, request, filter)
+        })?;
+        Ok(batches)
     }
 
     fn query(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream> {

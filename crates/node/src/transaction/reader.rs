@@ -15,8 +15,9 @@ use atoll_model::{FragmentId, Result, Row, SiteEngine, SiteId, Table, Value};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, BranchOptions, Isolation, ReadConsistency, Replica, ScanFilter, ScanRequest, Site};
+use atoll_ports::site::{Branch, BranchOptions, Isolation, ReadConsistency, Replica, ScanRequest, Site};
 use futures::future::try_join_all;
+use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,6 +25,9 @@ use std::sync::{Arc, Weak};
 
 /// The replica that the current statement reads, for each replicated fragment.
 pub(super) type ReplicaChoices = Mutex<Vec<(FragmentId, SiteId)>>;
+
+/// The batches or rows of a scan.
+type Chunks<T> = BoxStream<'static, Result<T>>;
 
 /// Serves lookups, scans and site queries.
 pub(super) struct Reader<'a> {
@@ -104,12 +108,12 @@ impl Reader<'_> {
         route::replica(&fragment.table, fragment.position, site)
     }
 
-    pub(super) fn scan_replica(
+    pub(super) fn scan_replica<T: Send + 'static>(
         &self,
         fragment: &FragmentRef,
         request: ScanRequest,
-        filter: Option<ScanFilter>,
-    ) -> Result<(SiteId, BatchStream)> {
+        scan: impl FnOnce(&dyn Branch, &Replica, ScanRequest) -> Result<Chunks<T>> + Send + 'static,
+    ) -> Result<(SiteId, Chunks<T>)> {
         self.record_read(fragment);
         self.node.meters.count_scan(&fragment.table, fragment.position, Some(&request));
         let replica = self.replica_for_read(fragment)?;
@@ -117,10 +121,7 @@ impl Reader<'_> {
         let open = self.node.sites.get(site)?;
         let (table, fragment_index) = (fragment.table.clone(), fragment.position);
         let check_serves = move |catalog: &CatalogView<'_>| catalog.check_serves(&table, fragment_index, site);
-        let batches = self.read_at(&open, check_serves, move |branch| match filter {
-            Some(filter) => branch.scan_filtered(&replica, request, filter),
-            None => branch.scan(&replica, request),
-        })?;
+        let batches = self.read_at(&open, check_serves, move |branch| scan(branch, &replica, request))?;
         if fragment.table.fragments[fragment.position].replicas.len() == 1 && open.site.engine() != SiteEngine::Quorum {
             return Ok((site, batches));
         }
@@ -150,7 +151,7 @@ impl Reader<'_> {
 
     /// Wraps a scan of a replicated fragment, so that it counts towards the site's load and a failure of the site is
     /// reported.
-    fn track_scan(&self, open: &OpenSite, batches: BatchStream) -> BatchStream {
+    fn track_scan<T: Send + 'static>(&self, open: &OpenSite, batches: Chunks<T>) -> Chunks<T> {
         let (this, site, scan_guard) = (self.txn.clone(), open.site.id(), ScanGuard::start(open.active_scans.clone()));
         let report_failure = move |batch: Result<_>| {
             let _ = &scan_guard;
@@ -166,12 +167,12 @@ impl Reader<'_> {
     }
 
     /// Runs a read on a site's branch, which is opened if this is the first access to the participant.
-    fn read_at(
+    fn read_at<T: Send + 'static>(
         &self,
         open: &OpenSite,
         check_serves: impl FnOnce(&CatalogView<'_>) -> Result<()> + Send + 'static,
-        read: impl FnOnce(&dyn Branch) -> Result<BatchStream> + Send + 'static,
-    ) -> Result<BatchStream> {
+        read: impl FnOnce(&dyn Branch) -> Result<Chunks<T>> + Send + 'static,
+    ) -> Result<Chunks<T>> {
         let may_read = self.leaderless_state.lock().may_read();
         if let Some(branch) = self.snapshots.ready_branch(open.site.participant())?.filter(|_| may_read)
             && self.node.role.term.as_ref().is_none_or(|term| term.check_lease().is_ok())

@@ -9,7 +9,7 @@ use crate::leaderless::SessionClock;
 use crate::mailbox::ChannelCommand;
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
-use crate::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, ScanFilter, ScanRequest};
+use crate::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, RowStream, ScanFilter, ScanRequest};
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogCommand, IndexId, NodeId, Result, Row, SiteId, Table, Timestamp, Value};
 use std::sync::Arc;
@@ -142,6 +142,12 @@ pub trait Transaction: Send + Sync {
     /// # Errors
     /// As above.
     fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)>;
+
+    /// Like [`Transaction::scan`], through [`Branch::scan_rows`](crate::site::Branch::scan_rows).
+    ///
+    /// # Errors
+    /// As above.
+    fn scan_rows(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<RowStream>;
 
     /// Like [`Transaction::scan`], through [`Branch::scan_filtered`](crate::site::Branch::scan_filtered).
     ///

@@ -1,6 +1,6 @@
 //! Branches (a transaction's part at one participant) and their request types. See [`crate::site`] for the contract.
 
-use super::{PreparedName, Replica, ScanFilter};
+use super::{PreparedName, Replica, RowStream, ScanFilter, scan_rows_in_batches};
 use crate::digest::{self, Digest};
 use crate::exchange::BranchViews;
 use crate::query::{SiteExpr, SiteQuery};
@@ -177,6 +177,14 @@ pub trait Branch: Send + Sync {
     /// # Errors
     /// As above.
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream>;
+
+    /// Like [`Branch::scan`], for a caller that needs rows. The request may repeat a column.
+    ///
+    /// # Errors
+    /// As above.
+    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
+        scan_rows_in_batches(request, |request| self.scan(replica, request))
+    }
 
     /// Like [`Branch::scan`], but returns only the rows that pass `filter`. The limit counts rows before the filter.
     /// Batches may have any size, including zero. Only this scan reads column segments.

@@ -14,10 +14,8 @@ use crate::rows;
 use atoll_macros::dyn_async;
 use atoll_model::{Domain, IndexId, Result, Row, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
-use atoll_ports::session::BatchStream;
-use atoll_ports::site::{self, KeyRange};
+use atoll_ports::site::{self, KeyRange, RowChunk, RowStream};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows, TableSize};
-use datafusion::arrow::array::RecordBatch;
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use std::collections::{HashSet, VecDeque};
@@ -66,8 +64,6 @@ struct Reader {
     stored: Arc<StoredTable>,
     /// The positions that are read: the requested columns, then the key if rows need an ID, then the sort columns.
     positions: Vec<usize>,
-    /// The same positions in ascending order and without duplicates, as a site returns them.
-    scanned: Vec<usize>,
     /// The indexes of the requested columns.
     requested: Vec<usize>,
     identifies_rows: bool,
@@ -99,7 +95,7 @@ impl Part {
 
 enum PartState {
     Unopened(KeyRange),
-    Open(BatchStream),
+    Open(RowStream),
     Finished,
 }
 
@@ -142,13 +138,9 @@ impl TableScan {
         let order: Vec<SortKey> = (first_sort_column..positions.len()).zip(order).collect();
         let reverse = order.first().is_some_and(|(_, order)| order.descending);
         let is_mixed = !order.iter().all(|(_, order)| mixed_order::follows(*order, reverse));
-        let mut scanned = positions.clone();
-        scanned.sort_unstable();
-        scanned.dedup();
         let reader = Reader {
             txn: txn.clone(),
             stored: stored.clone(),
-            scanned,
             positions,
             requested: request.columns.to_vec(),
             identifies_rows: request.identifies_rows,
@@ -248,6 +240,12 @@ impl TableRows for TableScan {
         self.reader.order.len()
     }
 
+    fn is_finished(&self) -> bool {
+        let is_consumed = |part: &Part| part.rows.is_empty() && matches!(part.state, PartState::Finished);
+        // In a mixed order, a part can still have runs.
+        self.reader.mixed.is_none() && self.parts.iter().all(is_consumed)
+    }
+
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
         if !self.covers.is_empty() {
             Box::pin(self.choose_cover()).await?;
@@ -284,10 +282,12 @@ impl Reader {
                     Some((columns, keys)) => part.runs = Runs::new(range, columns, keys),
                     None => part.state = PartState::Open(self.open(&fragment, range, self.reverse, None)?),
                 },
-                PartState::Open(mut batches) => {
-                    let Some(batch) = batches.try_next().await? else { continue };
-                    part.rows = self.rows_of(&batch)?.into();
-                    part.state = PartState::Open(batches);
+                PartState::Open(mut chunks) => {
+                    let Some(chunk) = chunks.try_next().await? else { continue };
+                    if !matches!(chunk, RowChunk::Decoded { is_last: true, .. }) {
+                        part.state = PartState::Open(chunks);
+                    }
+                    part.rows = self.rows_of(chunk)?.into();
                 }
                 PartState::Finished => match part.runs.next(&self.order) {
                     Some(run) => Box::pin(self.read_run(&fragment, part, run)).await?,
@@ -298,38 +298,36 @@ impl Reader {
         Ok(true)
     }
 
-    fn open(
-        &self,
-        fragment: &FragmentRef,
-        range: KeyRange,
-        reverse: bool,
-        limit: Option<usize>,
-    ) -> Result<BatchStream> {
-        let (columns, &Reader { index, batch_size, .. }) = (self.scanned.clone(), self);
-        Ok(self.txn.scan(fragment, site::ScanRequest { columns, index, range, reverse, limit, batch_size })?.1)
+    fn open(&self, fragment: &FragmentRef, range: KeyRange, reverse: bool, limit: Option<usize>) -> Result<RowStream> {
+        let (columns, &Reader { index, batch_size, .. }) = (self.positions.clone(), self);
+        self.txn.scan_rows(fragment, site::ScanRequest { columns, index, range, reverse, limit, batch_size })
     }
 
     async fn read_run(&self, fragment: &FragmentRef, part: &mut Part, run: Run) -> Result<()> {
         // The last row of a batch is always read again.
         let limit = (!run.is_sorted(&self.order)).then_some(2 * self.batch_size);
-        let mut batches = self.open(fragment, run.range.clone(), run.is_reversed(&self.order), limit)?;
+        let mut chunks = self.open(fragment, run.range.clone(), run.is_reversed(&self.order), limit)?;
         let Some(limit) = limit else {
-            part.state = PartState::Open(batches);
+            part.state = PartState::Open(chunks);
             return Ok(());
         };
         let mut rows = Vec::new();
-        while let Some(batch) = batches.try_next().await? {
-            rows.extend(self.rows_of(&batch)?);
+        while let Some(chunk) = chunks.try_next().await? {
+            rows.extend(self.rows_of(chunk)?);
         }
         part.rows = part.runs.sort(&self.order, run, rows, limit).into();
         Ok(())
     }
 
-    fn rows_of(&self, batch: &RecordBatch) -> Result<Vec<Row>> {
+    fn rows_of(&self, chunk: RowChunk) -> Result<Vec<Row>> {
+        let batch = match chunk {
+            RowChunk::Decoded { rows, .. } => return Ok(rows),
+            RowChunk::Batch(batch) => batch,
+        };
         let mut rows: Vec<Row> = (0..batch.num_rows()).map(|_| Vec::with_capacity(self.positions.len())).collect();
-        for position in &self.positions {
+        for (position, array) in self.positions.iter().zip(batch.columns()) {
             let ty = &self.stored.table.columns[*position].ty;
-            let array = rows::cast_to_sql_type(batch.column(self.scanned.partition_point(|at| at < position)), ty)?;
+            let array = rows::cast_to_sql_type(array, ty)?;
             for (index, row) in rows.iter_mut().enumerate() {
                 row.push(rows::read(&array, index, ty)?);
             }

@@ -6,7 +6,7 @@
 
 use super::reads::ReadSet;
 use super::scan::{Scan, lower_bound, upper_bound};
-use super::store::{Published, Space};
+use super::store::{Published, Space, Store};
 use super::tracking::KeySpan;
 use super::value::StoredValue;
 use super::writes::SiteWriteSet;
@@ -24,6 +24,13 @@ pub struct View {
     pub(super) snapshot: Arc<Published>,
     pub(super) own_writes: Option<SiteWriteSet>,
     pub(super) reads: Option<Arc<Mutex<ReadSet>>>,
+}
+
+impl Store {
+    /// Returns a view of the commits that are visible now, without the cost of a transaction.
+    pub fn view(&self, space: Arc<Space>) -> View {
+        View { space, snapshot: self.shared.published.load_full(), own_writes: None, reads: None }
+    }
 }
 
 impl View {

@@ -14,12 +14,12 @@ use std::sync::Arc;
 
 /// The row count of the first batch. It is small so that a query that needs few rows returns quickly and allocates
 /// little.
-const FIRST_ROWS: usize = 64;
+pub(super) const FIRST_ROWS: usize = 64;
 /// The factor by which each batch is larger than the previous one.
-const GROWTH: usize = 8;
+pub(super) const GROWTH: usize = 8;
 
 /// Returns the size of stored rows at which a batch is emitted. A reader makes several copies, and reserves none.
-fn max_bytes() -> usize {
+pub(super) fn max_bytes() -> usize {
     BUDGET.buffer_bytes() / 2
 }
 

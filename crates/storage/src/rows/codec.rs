@@ -157,8 +157,11 @@ impl TableCodec {
     pub fn decode(&self, payload: &[u8]) -> Result<Row> {
         let decode = || -> Result<Row> {
             let reader = RowReader::new(payload)?;
-            let columns = self.slots.iter().zip(&self.table.columns);
-            columns.map(|((slot, ty), column)| reader.value(*slot, ty, &column.missing)).collect()
+            let mut row = Vec::with_capacity(self.slots.len());
+            for ((slot, ty), column) in self.slots.iter().zip(&self.table.columns) {
+                row.push(reader.value(*slot, ty, &column.missing)?);
+            }
+            Ok(row)
         };
         decode().map_err(|e| self.with_table_name(e))
     }

@@ -23,7 +23,7 @@ pub(crate) use column::ColumnBuilder;
 pub(crate) use key::rescale_exact;
 pub use key::{encode_value, key_prefix};
 pub use leaderless::{LeaderlessReplica, Transfer};
-pub use read::{RowBatches, ScanPlan};
+pub use read::{DecodedRows, RowBatches, ScanPlan};
 pub(crate) use row::decode_cell;
 pub use row::{Cell, RowEncoder, RowReader, encode_row};
 pub use write::{Change, RowLockResult, WriteContext};

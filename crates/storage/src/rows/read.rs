@@ -3,12 +3,12 @@
 //! Invariant: a scan reads rows and index entries from the same immutable view, so every entry points to an existing
 //! row. A dangling entry indicates corruption.
 
-use super::batch::BatchBuilder;
+use super::batch::{BatchBuilder, FIRST_ROWS, GROWTH, max_bytes};
 use super::codec::TableCodec;
-use super::row::corrupt;
-use crate::kv::{KeySpan, Scan, Space, Txn, View};
+use super::row::{RowReader, corrupt, encode_row};
+use crate::kv::{KeySpan, Scan, Space, StoredValue, Txn, View};
 use arrow_array::RecordBatch;
-use atoll_model::{Result, Row, Value};
+use atoll_model::{Column, Error, Result, Row, Value};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -31,15 +31,36 @@ pub struct ScanPlan {
     pub batch_size: usize,
 }
 
-/// Batches decoded from stored rows.
-pub struct RowBatches {
+impl ScanPlan {
+    fn max_batch_rows(&self) -> usize {
+        self.batch_size.min(self.limit.unwrap_or(usize::MAX)).clamp(1, 1 << 20)
+    }
+}
+
+/// The encoded rows of a range.
+struct StoredRows {
     codec: Arc<TableCodec>,
     fragment: u32,
     /// The view in which an index scan looks up rows, and the position of the index.
     rows: Option<(View, usize)>,
     scan: Scan,
-    builder: BatchBuilder,
     remaining: usize,
+}
+
+/// Batches decoded from stored rows.
+pub struct RowBatches {
+    source: StoredRows,
+    builder: BatchBuilder,
+}
+
+/// Lists of rows decoded from stored rows. They have the sizes and values of [`RowBatches`].
+pub struct DecodedRows {
+    source: StoredRows,
+    /// The position of each column, and its value in the rows that predate it.
+    columns: Vec<(usize, Value)>,
+    /// The row limits of the next list and of all lists.
+    row_limit: usize,
+    max_rows: usize,
 }
 
 impl TableCodec {
@@ -52,6 +73,14 @@ impl TableCodec {
         txn.get(space, &key)?.map(|stored| self.decode(stored.payload())).transpose()
     }
 
+    /// Like [`TableCodec::get`], in a view.
+    ///
+    /// # Errors
+    /// As [`TableCodec::get`].
+    pub fn get_in_view(&self, view: &View, fragment: u32, key: &[Value]) -> Result<Option<Row>> {
+        view.get(&self.row_key(fragment, key)?)?.map(|stored| self.decode(stored.payload())).transpose()
+    }
+
     /// Scans rows in the transaction's current view and returns them as batches.
     ///
     /// # Errors
@@ -61,14 +90,33 @@ impl TableCodec {
     }
 
     pub(crate) fn scan_view(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<RowBatches> {
+        let builder = BatchBuilder::new(self, &plan.columns, plan.max_batch_rows())?;
+        Ok(RowBatches { source: self.stored_rows(view, fragment, plan)?, builder })
+    }
+
+    /// Scans rows in a view and returns them as values.
+    ///
+    /// # Errors
+    /// As [`TableCodec::scan`].
+    pub fn scan_rows(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<DecodedRows> {
+        let mut columns = Vec::with_capacity(plan.columns.len());
+        for position in &plan.columns {
+            let column = self.table.columns.get(*position).ok_or_else(|| {
+                Error::internal(format!("table {} has no column at position {position}", self.table.name))
+            })?;
+            columns.push((*position, missing_value(column)?));
+        }
+        let (source, max_rows) = (self.stored_rows(view, fragment, plan)?, plan.max_batch_rows());
+        Ok(DecodedRows { source, columns, row_limit: max_rows.min(FIRST_ROWS), max_rows })
+    }
+
+    fn stored_rows(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<StoredRows> {
         let (lower, upper) = self.range(fragment, plan.index, &plan.lower, &plan.upper)?;
-        let remaining = plan.limit.unwrap_or(usize::MAX);
-        let builder = BatchBuilder::new(self, &plan.columns, plan.batch_size.clamp(1, 1 << 20).min(remaining.max(1)))?;
         let scan = view.scan(as_bytes(&lower), as_bytes(&upper), plan.reverse);
         let index = self.indexes.iter().position(|index| index.id == plan.index);
         let needs_rows = |index: &usize| !plan.columns.iter().all(|at| self.indexes[*index].covered.contains(at));
         let rows = index.filter(needs_rows).map(|index| (view.clone(), index));
-        Ok(RowBatches { codec: self.clone(), fragment, rows, scan, builder, remaining })
+        Ok(StoredRows { codec: self.clone(), fragment, rows, scan, remaining: plan.limit.unwrap_or(usize::MAX) })
     }
 
     /// Scans the rows whose storage keys are in `span`, in ascending order.
@@ -81,7 +129,8 @@ impl TableCodec {
         batch_size: usize,
     ) -> Result<RowBatches> {
         let (builder, scan) = (BatchBuilder::new(self, columns, batch_size)?, view.scan_span(span));
-        Ok(RowBatches { codec: self.clone(), fragment, rows: None, scan, builder, remaining: usize::MAX })
+        let source = StoredRows { codec: self.clone(), fragment, rows: None, scan, remaining: usize::MAX };
+        Ok(RowBatches { source, builder })
     }
 }
 
@@ -89,27 +138,48 @@ fn as_bytes(bound: &Bound<fjall::Slice>) -> Bound<&[u8]> {
     bound.as_ref().map(|slice| slice.as_ref())
 }
 
+/// Returns a column's value for older rows as if it had been stored, which gives a number the column's scale.
+fn missing_value(column: &Column) -> Result<Value> {
+    if column.missing.is_null() {
+        return Ok(Value::Null);
+    }
+    let mut row = Vec::new();
+    encode_row(&[(0, column.ty.clone())], std::slice::from_ref(&column.missing), &mut row)?;
+    RowReader::new(&row)?.value(0, &column.ty, &Value::Null)
+}
+
+impl StoredRows {
+    /// Returns the next row. If the scan has no columns, the result may be an index entry, which must not be decoded.
+    #[inline]
+    fn next_row(&mut self) -> Result<Option<StoredValue>> {
+        let entry = if self.remaining > 0 { self.scan.next() } else { None };
+        let Some((key, stored)) = entry.transpose()? else {
+            self.remaining = 0;
+            return Ok(None);
+        };
+        self.remaining -= 1;
+        let Some((rows, index)) = &self.rows else { return Ok(Some(stored)) };
+        let index = &self.codec.indexes[*index];
+        let row_key = self.codec.row_key_of_entry(index, self.fragment, &key, stored.payload())?;
+        rows.get(&row_key)?.ok_or_else(|| corrupt("index entry without row")).map(Some)
+    }
+
+    /// Ends the scan, and adds the table's name to its error.
+    fn fail(&mut self, error: Error) -> Error {
+        self.remaining = 0;
+        self.codec.with_table_name(error)
+    }
+}
+
 impl RowBatches {
     fn fill(&mut self) -> Result<()> {
-        while self.remaining > 0 && !self.builder.is_full() {
-            let Some(entry) = self.scan.next() else {
-                self.remaining = 0;
-                break;
-            };
-            let (key, stored) = entry?;
-            self.remaining -= 1;
+        while !self.builder.is_full()
+            && let Some(row) = self.source.next_row()?
+        {
             if self.builder.is_count_only() {
                 self.builder.count();
-                continue;
-            }
-            match &self.rows {
-                None => self.builder.push(stored.payload())?,
-                Some((rows, index)) => {
-                    let index = &self.codec.indexes[*index];
-                    let row_key = self.codec.row_key_of_entry(index, self.fragment, &key, stored.payload())?;
-                    let row = rows.get(&row_key)?.ok_or_else(|| corrupt("index entry without row"))?;
-                    self.builder.push(row.payload())?;
-                }
+            } else {
+                self.builder.push(row.payload())?;
             }
         }
         Ok(())
@@ -121,11 +191,54 @@ impl Iterator for RowBatches {
 
     fn next(&mut self) -> Option<Self::Item> {
         if let Err(error) = self.fill() {
-            self.remaining = 0;
             // Discard the partial batch, so that no rows are returned after the error.
             let _ = self.builder.finish();
-            return Some(Err(self.codec.with_table_name(error)));
+            return Some(Err(self.source.fail(error)));
         }
-        (!self.builder.is_empty()).then(|| self.builder.finish().map_err(|e| self.codec.with_table_name(e)))
+        (!self.builder.is_empty()).then(|| self.builder.finish().map_err(|error| self.source.fail(error)))
+    }
+}
+
+impl DecodedRows {
+    /// Returns true if the scan is known to have no further rows.
+    pub fn is_finished(&self) -> bool {
+        self.source.remaining == 0
+    }
+
+    fn read(&mut self) -> Result<Vec<Row>> {
+        let (mut rows, mut bytes, byte_limit) = (Vec::new(), 0, max_bytes());
+        while rows.len() < self.row_limit
+            && bytes < byte_limit
+            && let Some(stored) = self.source.next_row()?
+        {
+            bytes += stored.payload().len();
+            rows.push(if self.columns.is_empty() { Vec::new() } else { self.decode(stored.payload())? });
+        }
+        self.row_limit = (self.row_limit * GROWTH).min(self.max_rows);
+        Ok(rows)
+    }
+
+    fn decode(&self, payload: &[u8]) -> Result<Row> {
+        let (reader, mut row) = (RowReader::new(payload)?, Vec::with_capacity(self.columns.len()));
+        for (position, missing) in &self.columns {
+            let column = &self.source.codec.table.columns[*position];
+            let value = reader.value(column.id.0, &column.ty, missing)?;
+            if column.not_null && value.is_null() {
+                return Err(corrupt("NULL in a NOT NULL column"));
+            }
+            row.push(value);
+        }
+        Ok(row)
+    }
+}
+
+impl Iterator for DecodedRows {
+    type Item = Result<Vec<Row>>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        match self.read() {
+            Ok(rows) if rows.is_empty() => None,
+            result => Some(result.map_err(|error| self.source.fail(error))),
+        }
     }
 }
