@@ -78,8 +78,8 @@ use environment::StatementEnvironment;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use output::Chunk;
 use query::{Mode, chunks, run_large};
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
 use tokio::runtime::Handle;
 
 /// Maximum number of times that a statement starts again. Each attempt keeps its locks, so the limit is reached only
@@ -150,10 +150,10 @@ pub async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) ->
     if plan.may_be_large && cx.allows_batches && !plan.writes() {
         return run_query(plan, cx, parameters).await;
     }
-    let started_at = Instant::now();
-    let result = run_in_evaluator(plan, cx, parameters).await;
+    let evaluation = pin!(run_in_evaluator(plan, cx, parameters));
+    let (result, duration) = history::measure(evaluation, plan.summary.needs_frame()).await;
     if !plan.may_be_large {
-        plan.history.record_duration(started_at.elapsed());
+        plan.history.record_duration(duration);
     }
     result
 }
@@ -179,15 +179,18 @@ async fn run_in_evaluator(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<D
 
 /// Runs a query of unknown size.
 async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
-    let (started_at, is_inline) = (Instant::now(), plan.is_likely_short());
+    let is_inline = plan.is_likely_short();
     let (columns, tag) = (plan.columns.clone(), tag(Command::Select));
     if let Some(budget) = query::Budget::of(plan, &cx)
         && plan.history.begin_run()
         && (is_inline || !full_scan::is_required(plan, &*cx.cluster, &parameters))
-        && let Some(rows) = query::run_small(plan, &cx, &parameters, budget).await?
     {
-        plan.history.record_duration(started_at.elapsed());
-        return Ok(Execution::Rows { columns, rows, tag });
+        let attempt = pin!(query::run_small(plan, &cx, &parameters, budget));
+        let (result, duration) = history::measure(attempt, plan.summary.needs_frame()).await;
+        if let Some(rows) = result? {
+            plan.history.record_duration(duration);
+            return Ok(Execution::Rows { columns, rows, tag });
+        }
     }
     let workers = cx.workers.clone().filter(|_| is_inline);
     let query = run_large(plan.clone(), cx, parameters).boxed();
