@@ -199,6 +199,11 @@ fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
             _ => TimestampTz::try_from_unix_micros(micros)?.into(),
         },
         (Value::Text(value), SqlType::Text | SqlType::Varchar(_)) => value.into(),
+        (Value::Text(value), SqlType::Char(length))
+            if is_stored && value.len() <= *length as usize && !value.contains('\0') =>
+        {
+            Datum::padded(&value, *length as usize)
+        }
         (Value::Text(value), _) => {
             let ty = type_of(ty)?;
             Datum::parse(&value, &ty, &Settings::default())?.with_modifier(&ty, false)?
@@ -220,7 +225,7 @@ fn plain_value(value: &Datum, ty: &SqlType) -> Option<Value> {
     let timestamp = |micros: Option<i64>| micros.filter(|micros| text::TIMESTAMPS.contains(micros));
     Some(match (value, ty) {
         (Datum::Null, _) => Value::Null,
-        (Datum::Text(value), SqlType::Text | SqlType::Varchar(_)) => Value::Text(value.to_string()),
+        (Datum::Text(value), SqlType::Text | SqlType::Varchar(_)) => Value::Text(value.as_str().to_owned()),
         (Datum::Bpchar(value), SqlType::Char(_)) => Value::Text(value.trim_end_matches(' ').to_owned()),
         (_, SqlType::Text | SqlType::Exact(_)) => return None,
         (Datum::Bool(value), _) => Value::Bool(*value),

@@ -5,7 +5,8 @@ use crate::algebra::Order;
 use crate::types::Datum;
 use atoll_model::memory::Reservation;
 use atoll_model::{Error, ErrorKind, Result};
-use std::collections::HashSet;
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -15,6 +16,8 @@ pub(super) const MAX_BUFFERED_BYTES: usize = 1 << 30;
 const POOL_STEP_BYTES: usize = 1 << 20;
 /// The approximate overhead of a row or a key in a collection.
 const ENTRY_BYTES: usize = 48;
+/// The capacity of a new key, which suffices for one integer or timestamp.
+pub(super) const INITIAL_KEY_BYTES: usize = 16;
 
 /// One operator's share of its statement's memory. Dropping it releases the share.
 #[derive(Default)]
@@ -84,28 +87,28 @@ impl Drop for Usage {
 
 /// The keys of the rows that have been seen.
 pub(super) struct KeySet {
-    keys: HashSet<Vec<u8>>,
+    /// A map, because its entries let a key be hashed only once.
+    keys: HashMap<Vec<u8>, ()>,
     usage: Usage,
 }
 
 impl KeySet {
     pub fn new(usage: Usage) -> Self {
-        KeySet { keys: HashSet::new(), usage }
+        KeySet { keys: HashMap::new(), usage }
     }
 
     /// Adds a key. Returns true if it is new.
     pub fn insert(&mut self, key: Vec<u8>) -> Result<bool> {
-        if self.keys.contains(&key) {
-            return Ok(false);
-        }
-        self.usage.add(&key, &[])?;
-        Ok(self.keys.insert(key))
+        let Entry::Vacant(entry) = self.keys.entry(key) else { return Ok(false) };
+        self.usage.add(entry.key(), &[])?;
+        entry.insert(());
+        Ok(true)
     }
 }
 
 /// Returns bytes that are equal for equal lists of values, where NULL equals NULL.
 pub(super) fn key<'v>(values: impl IntoIterator<Item = &'v Datum>) -> Result<Vec<u8>> {
-    let mut key = Vec::new();
+    let mut key = Vec::with_capacity(INITIAL_KEY_BYTES);
     values.into_iter().try_for_each(|value| value.append_key(&mut key))?;
     Ok(key)
 }

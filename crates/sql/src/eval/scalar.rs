@@ -19,11 +19,41 @@ pub(super) fn evaluate(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
         ExprKind::Constant(value) => Ok(value.clone()),
         ExprKind::Column(column) => Ok(m.get(*column).clone()),
         ExprKind::Parameter(index) => Ok(m.parameters[*index].clone()),
+        ExprKind::Call(call) if let Some(result) = compare_integers(m, call) => Ok(Datum::Bool(result)),
         _ => {
             let value = stack::grow(|| compound(m, expr))?;
             m.count_value(&value)?;
             Ok(value)
         }
+    }
+}
+
+/// Evaluates the most common condition without copying its operands. Returns `None` for any other call, and for NULL.
+fn compare_integers(m: &Machine<'_>, call: &FunctionCall) -> Option<bool> {
+    let integer = |operand: &Expr| {
+        let value = match &operand.kind {
+            ExprKind::Constant(value) => value,
+            ExprKind::Column(column) => m.get(*column),
+            ExprKind::Parameter(index) => &m.parameters[*index],
+            _ => return None,
+        };
+        match value {
+            Datum::Int2(value) => Some(i64::from(*value)),
+            Datum::Int4(value) => Some(i64::from(*value)),
+            Datum::Int8(value) => Some(*value),
+            _ => None,
+        }
+    };
+    let [left, right] = call.arguments.as_slice() else { return None };
+    let (left, right) = (integer(left)?, integer(right)?);
+    match call.function.implementation {
+        "=" => Some(left == right),
+        "<>" => Some(left != right),
+        "<" => Some(left < right),
+        "<=" => Some(left <= right),
+        ">" => Some(left > right),
+        ">=" => Some(left >= right),
+        _ => None,
     }
 }
 

@@ -68,7 +68,7 @@ impl<'a> Sort<'a> {
         }
         self.usage.clear();
         while self.input.advance(m).await? {
-            let (mut key, mut starts_group) = (Vec::new(), false);
+            let (mut key, mut starts_group) = (Vec::with_capacity(buffer::INITIAL_KEY_BYTES), false);
             for (nth, SortKey { expr, order }) in self.keys.iter().enumerate() {
                 buffer::append_sort_key(&evaluate(m, expr).await?, *order, &mut key)?;
                 starts_group |= nth < self.presorted && rows.first().is_some_and(|(first, _)| !first.starts_with(&key));

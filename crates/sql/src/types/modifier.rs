@@ -172,6 +172,12 @@ impl Datum {
         })
     }
 
+    /// Returns a `character(length)` value for a valid text of at most that length.
+    pub fn padded(text: &str, length: usize) -> Datum {
+        let characters = if text.is_ascii() { text.len() } else { text.chars().count() };
+        Datum::Bpchar(append_spaces(text, length.saturating_sub(characters)))
+    }
+
     /// Converts a value, or the elements of an array, to a type that PostgreSQL represents in the same way. For an
     /// alias of `oid`, the result is a plain `oid`, to which the caller adds the name.
     pub fn relabel(self, target: TypeId) -> Datum {
@@ -218,7 +224,14 @@ fn pad(text: SmolStr, modifier: i32) -> Result<SmolStr> {
         return Ok(text);
     }
     check_value_size(text.len() + missing)?;
-    Ok(SmolStr::from(format!("{text}{}", " ".repeat(missing))))
+    Ok(append_spaces(&text, missing))
+}
+
+fn append_spaces(text: &str, count: usize) -> SmolStr {
+    let mut padded = String::with_capacity(text.len() + count);
+    padded.push_str(text);
+    padded.extend(std::iter::repeat_n(' ', count));
+    SmolStr::from(padded)
 }
 
 #[cfg(test)]

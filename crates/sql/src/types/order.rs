@@ -250,6 +250,7 @@ fn append_integer_key(value: i64, out: &mut Vec<u8>) {
 
 /// Appends the key of a byte string: each zero byte is followed by 255, and two zero bytes end the key.
 pub(super) fn append_bytes_key(mut bytes: &[u8], out: &mut Vec<u8>) {
+    out.reserve(bytes.len() + 2);
     while let Some(zero) = memchr::memchr(0, bytes) {
         out.extend_from_slice(&bytes[..=zero]);
         out.push(u8::MAX);
