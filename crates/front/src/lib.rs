@@ -110,6 +110,17 @@ pub async fn serve(
     database: watch::Receiver<Availability>,
     process: Arc<dyn Process>,
 ) -> Result<FrontHandle> {
+    start_listeners(config, database, process)
+}
+
+/// This function must be neither `async` nor inlined. Otherwise the tasks that it spawns, which include the whole
+/// message loop, would be compiled in each calling crate and at that crate's lower optimization level.
+#[inline(never)]
+fn start_listeners(
+    config: FrontConfig,
+    database: watch::Receiver<Availability>,
+    process: Arc<dyn Process>,
+) -> Result<FrontHandle> {
     let metrics = metrics::install();
     let secret = match config.mock_secret {
         Some(secret) => secret,
