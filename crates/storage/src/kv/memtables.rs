@@ -8,6 +8,7 @@
 //! those snapshots are retained. Test: `trimming_memory_preserves_snapshots_and_files`.
 
 use super::error::lsm_error;
+use super::row_cache::RowCache;
 use super::store::{Published, Shared};
 use atoll_model::Result;
 use atoll_model::memory::BUDGET;
@@ -16,26 +17,34 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-/// The snapshots that may be in use, oldest first, each with its sequence number in the LSM engine.
-#[derive(Default)]
-pub(crate) struct Snapshots(Mutex<Vec<(u64, Weak<Published>)>>);
+/// The source of a store's snapshots.
+pub(crate) struct Snapshots {
+    /// The snapshots that may be in use, oldest first, each with its sequence number in the LSM engine.
+    taken: Mutex<Vec<(u64, Weak<Published>)>>,
+    pub(super) row_cache: Arc<RowCache>,
+}
 
 impl Snapshots {
+    pub(super) fn new(row_cache: RowCache) -> Self {
+        Snapshots { taken: Mutex::default(), row_cache: Arc::new(row_cache) }
+    }
+
     /// Takes a snapshot that contains the commits up to `timestamp`.
     pub(crate) fn take(&self, db: &Database, timestamp: u64) -> Arc<Published> {
-        let mut all = self.0.lock();
+        let mut all = self.taken.lock();
         if all.len() == all.capacity() {
             all.retain(|(_, published)| published.strong_count() > 0);
             let in_use = all.len();
             all.reserve(in_use);
         }
-        let published = Arc::new(Published { timestamp, snapshot: db.snapshot() });
+        let published = Arc::new(Published { timestamp, snapshot: db.snapshot(), row_cache: self.row_cache.clone() });
         all.push((published.snapshot.seqno(), Arc::downgrade(&published)));
         published
     }
 
     fn in_use(&self) -> Vec<u64> {
-        self.0.lock().iter().filter(|(_, published)| published.strong_count() > 0).map(|(seqno, _)| *seqno).collect()
+        let all = self.taken.lock();
+        all.iter().filter(|(_, published)| published.strong_count() > 0).map(|(seqno, _)| *seqno).collect()
     }
 }
 
@@ -61,7 +70,7 @@ pub(crate) fn trim(shared: &Shared) -> Result<u64> {
     if is_outdated && bytes > active + 2 * shared.options.memtable_bytes {
         shared.await_round()?;
     }
-    Ok(bytes + shared.db.cache_size())
+    Ok(bytes + shared.db.cache_size() + shared.snapshots.row_cache.bytes())
 }
 
 /// Drops the versions of a tree that no snapshot reads. Returns the approximate size of the remaining memtables.

@@ -18,6 +18,7 @@ mod purge;
 mod reads;
 mod record;
 mod request;
+mod row_cache;
 mod scan;
 mod sorted;
 mod spill;

@@ -125,7 +125,7 @@ impl<'a> Purge<'a> {
             let _guard = guard;
             flush_and_drop(&keyspace, range).map_err(|error| lsm_error("purging", keyspace.path(), &error))?;
             // Publish a snapshot without the files.
-            shared.await_round().map(drop)
+            shared.await_round().map(|timestamp| shared.snapshots.row_cache.clear(timestamp))
         });
         task.await.map_err(|error| Error::internal(format!("could not drop the files of a fragment: {error}")))?
     }
@@ -191,8 +191,10 @@ mod tests {
             write(&store, &space, (2499..5000).map(|row| key(5, row))).await?;
             space.keyspace.rotate_memtable_and_wait()?;
             let old = store.begin(TxnOptions::default());
+            assert!(old.get(&space, &key(5, 4500))?.is_some());
             let _other_purge = store.purge_locks.of(&key(6, 0)).write_owned().await;
             assert_eq!(store.purge_fragment(&space, 5, 0).await?, 2500);
+            assert!(store.view(space.clone()).get(&key(5, 4500))?.is_none());
             store.trim_memory(0)?;
             assert_eq!(keys(&old, &space)?.len(), 5002);
             write(&store, &space, [key(5, 4000)]).await?;

@@ -24,6 +24,7 @@ use super::prepared::PreparedSummary;
 use super::purge::PurgeLocks;
 use super::record;
 use super::request::{Queue, Task};
+use super::row_cache::{self, RowCache};
 use super::stats::{FragmentSize, Sizes};
 use super::tracking::{self, Tracker};
 use super::tree_options;
@@ -78,6 +79,7 @@ impl std::fmt::Debug for Space {
 pub(crate) struct Published {
     pub(crate) timestamp: u64,
     pub(crate) snapshot: Snapshot,
+    pub(super) row_cache: Arc<RowCache>,
 }
 
 /// The state shared by transactions, the committer and the store's handle.
@@ -185,7 +187,7 @@ impl Store {
         let (clock, epoch) = (read_u64(&metadata, CLOCK_KEY, &lsm)?, read_u64(&metadata, EPOCH_KEY, &lsm)?);
         bulk::recover(&db, &metadata).map_err(|e| lsm_error("undoing an unfinished load in", &lsm, &e))?;
         let mut committer = Committer::new(clock, epoch);
-        let snapshots = Snapshots::default();
+        let snapshots = Snapshots::new(RowCache::new(row_cache::capacity(options.cache_bytes)));
         let shared = Arc::new(Shared {
             published: ArcSwap::new(snapshots.take(&db, committer.now())),
             snapshots,
@@ -345,7 +347,7 @@ impl Store {
     }
 
     /// Frees the memtables that no snapshot reads, and at least `excess` bytes of the column cache. Returns the size of
-    /// the remaining memtables and of the block cache. Call it several times a second. Blocks the calling thread.
+    /// the remaining memtables and of the other caches. Call it several times a second. Blocks the calling thread.
     ///
     /// # Errors
     /// `Io`, or the error with which the store rejects writes.
@@ -512,7 +514,7 @@ fn open_lsm(lsm: &Path, options: &StoreOptions) -> Result<(Database, Keyspace, K
         tracing::warn!(directory = %lsm.display(), %error, "could not update the options of the store");
     }
     let db = Database::builder(lsm)
-        .cache_size(options.cache_bytes)
+        .cache_size(options.cache_bytes - row_cache::capacity(options.cache_bytes))
         .worker_threads(options.workers.max(1))
         .max_journaling_size(options.journal_bytes.max(64 << 20))
         .manual_journal_persist(true)
@@ -530,6 +532,8 @@ impl Published {
         if key.len() > MAX_KEY {
             return Ok(None);
         }
-        self.snapshot.get(&space.keyspace, key).map_err(|e| lsm_error("reading", space.keyspace.path(), &e))
+        self.row_cache.get_or_read(space.index, key, self.timestamp, || {
+            self.snapshot.get(&space.keyspace, key).map_err(|e| lsm_error("reading", space.keyspace.path(), &e))
+        })
     }
 }

@@ -1,0 +1,189 @@
+//! Caches the latest values of keys that were read. A lookup in an SSTable costs about 10,000 instructions even if its
+//! blocks are in memory. Absent keys are not cached.
+//!
+//! Invariants:
+//! - An entry has its key's value in all published snapshots from `valid_from` on. The committer removes it before it
+//!   publishes a change, and an older snapshot cannot put it back. Test: `each_snapshot_reads_its_own_version`.
+//! - The entries stay within the capacity. Test: `full_cache_stays_bounded_and_admits_new_keys`.
+
+use super::bulk;
+use super::store::Shared;
+use super::writes::WriteSet;
+use atoll_model::Result;
+use fjall::Slice;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+const SHARDS: usize = 64;
+/// The largest capacity, which limits the time that the committer needs to clear the cache.
+const MAX_CAPACITY: u64 = 64 << 20;
+const MAX_ENTRY_BYTES: usize = 4096;
+/// The approximate size of an entry without its key and value, including unused slots.
+const ENTRY_OVERHEAD: usize = 160;
+/// A full shard is emptied when it has refused this many values for each of its entries. Frequent keys then return
+/// first, and reads without locality rarely pay for an insertion.
+const REFUSALS_PER_ENTRY: usize = 8;
+
+/// Returns the row cache's share of a store's `cache_bytes`.
+pub(super) fn capacity(cache_bytes: u64) -> u64 {
+    (cache_bytes / 8).min(MAX_CAPACITY)
+}
+
+pub(super) struct RowCache {
+    shards: Vec<Mutex<Shard>>,
+    shard_bytes: usize,
+}
+
+#[derive(Default)]
+struct Shard {
+    /// The entries by the hash of their space and key.
+    entries: HashMap<u64, Entry>,
+    /// The timestamp of the last change to any key that belongs to the shard.
+    changed_at: u64,
+    bytes: usize,
+    refusals: usize,
+}
+
+struct Entry {
+    space: u32,
+    key: Slice,
+    value: Slice,
+    valid_from: u64,
+}
+
+fn entry_bytes(key: &[u8], value: &[u8]) -> usize {
+    ENTRY_OVERHEAD + key.len() + value.len()
+}
+
+impl Shard {
+    fn release(&mut self, removed: Option<Entry>) {
+        self.bytes -= removed.map_or(0, |entry| entry_bytes(&entry.key, &entry.value));
+    }
+
+    fn clear(&mut self) {
+        *self = Shard { changed_at: self.changed_at, ..Shard::default() };
+    }
+}
+
+impl RowCache {
+    pub(super) fn new(capacity: u64) -> Self {
+        RowCache { shards: (0..SHARDS).map(|_| Mutex::default()).collect(), shard_bytes: capacity as usize / SHARDS }
+    }
+
+    fn locate(&self, space: u32, key: &[u8]) -> (u64, &Mutex<Shard>) {
+        let hash = xxh3_64_with_seed(key, u64::from(space));
+        (hash, &self.shards[hash as usize % SHARDS])
+    }
+
+    /// Returns the value of a key in the published snapshot with this timestamp. `read` must read that snapshot.
+    pub(super) fn get_or_read(
+        &self,
+        space: u32,
+        key: &[u8],
+        snapshot: u64,
+        read: impl FnOnce() -> Result<Option<Slice>>,
+    ) -> Result<Option<Slice>> {
+        let (hash, shard) = self.locate(space, key);
+        let is_hit = |entry: &&Entry| entry.valid_from <= snapshot && entry.space == space && entry.key[..] == *key;
+        let cached = shard.lock().entries.get(&hash).filter(is_hit).map(|entry| entry.value.clone());
+        if cached.is_some() {
+            return Ok(cached);
+        }
+        let Some(value) = read()? else { return Ok(None) };
+        let (bytes, mut shard) = (entry_bytes(key, &value), shard.lock());
+        if bytes > MAX_ENTRY_BYTES || snapshot < shard.changed_at {
+            return Ok(Some(value));
+        }
+        if shard.bytes + bytes <= self.shard_bytes {
+            // The value is copied, because it would keep its whole block in memory.
+            let entry = Entry { space, key: Slice::new(key), value: Slice::new(&value), valid_from: shard.changed_at };
+            let replaced = shard.entries.insert(hash, entry);
+            shard.bytes += bytes;
+            shard.release(replaced);
+        } else if shard.refusals < REFUSALS_PER_ENTRY * shard.entries.len() {
+            shard.refusals += 1;
+        } else {
+            shard.clear();
+        }
+        Ok(Some(value))
+    }
+
+    /// Removes all entries, because any key may have changed at `timestamp`.
+    pub(super) fn clear(&self, timestamp: u64) {
+        for shard in &self.shards {
+            let mut shard = shard.lock();
+            shard.changed_at = shard.changed_at.max(timestamp);
+            shard.clear();
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.shards.iter().map(|shard| shard.lock().bytes as u64).sum()
+    }
+}
+
+impl Shared {
+    /// Removes the keys of a commit from the row cache. Call it before the commit is published.
+    pub(super) fn invalidate_cached_rows(&self, writes: &WriteSet, timestamp: u64) {
+        let cache = &self.snapshots.row_cache;
+        if bulk::is_large(self, writes) {
+            cache.clear(timestamp);
+            return;
+        }
+        for part in writes.parts() {
+            for (key, _) in part.map.iter() {
+                let (hash, shard) = cache.locate(part.space.index, key);
+                let mut shard = shard.lock();
+                shard.changed_at = shard.changed_at.max(timestamp);
+                let removed = shard.entries.remove(&hash);
+                shard.release(removed);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::{Store, StoreOptions, TxnOptions};
+
+    #[tokio::test]
+    async fn each_snapshot_reads_its_own_version() -> Result<()> {
+        let dir = tempfile::tempdir().expect("should create a directory");
+        let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        let (space, other) = (store.space("s")?, store.space("other")?);
+        let mut views = vec![(store.view(space.clone()), None)];
+        for version in [Some(1_u8), Some(2), None, Some(3)] {
+            let txn = store.begin(TxnOptions::default());
+            match version {
+                Some(byte) => txn.put(&space, b"key", &[byte])?,
+                None => txn.delete(&space, b"key")?,
+            }
+            txn.commit().await?;
+            views.push((store.view(space.clone()), version));
+            // Older snapshots read both before and after the latest one has filled the cache.
+            for (view, expected) in views.iter().chain(&views) {
+                assert_eq!(view.get(b"key")?.map(|value| value.payload()[0]), *expected);
+            }
+            assert_eq!(store.shared.snapshots.row_cache.bytes() > 0, version.is_some());
+            assert!(store.view(other.clone()).get(b"key")?.is_none());
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn full_cache_stays_bounded_and_admits_new_keys() -> Result<()> {
+        const CAPACITY: u64 = 64 << 10;
+        let cache = RowCache::new(CAPACITY);
+        let read = |key: u32| cache.get_or_read(0, &key.to_be_bytes(), 1, || Ok(Some(Slice::new(b"value"))));
+        let cached = |key: u32| cache.get_or_read(0, &key.to_be_bytes(), 1, || Ok(None));
+        for key in (0..2000).chain([9999; 100]) {
+            assert!(read(key)?.is_some() && cache.bytes() <= CAPACITY);
+        }
+        assert!(cached(9999)?.is_some());
+        cache.clear(2);
+        assert!(read(9999)?.is_some() && cached(9999)?.is_none());
+        Ok(())
+    }
+}
