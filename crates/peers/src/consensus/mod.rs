@@ -73,6 +73,7 @@ use atoll_storage::Store;
 use bytes::Bytes;
 use disk::Disk;
 use entry::{Command, InitialState, Raft};
+use futures::future::BoxFuture;
 use leases::Leases;
 use log::Log;
 use message::{ConsensusRequest, LeaderReply, LeaderRequest};
@@ -113,7 +114,21 @@ impl Consensus {
     /// # Errors
     /// Returns `InvalidParameterValue` if the timeouts are inconsistent, and `DataCorrupted`, `NotSupported` or `Io` if
     /// the store cannot be read.
-    pub async fn open(options: Options, store: Arc<Store>, transport: Arc<dyn Transport>) -> Result<Arc<Consensus>> {
+    #[inline(never)]
+    pub fn open(
+        options: Options,
+        store: Arc<Store>,
+        transport: Arc<dyn Transport>,
+    ) -> BoxFuture<'static, Result<Arc<Consensus>>> {
+        // With an `async fn`, Raft's tasks would be compiled in the calling crate, which is less optimized.
+        Box::pin(Self::start_replica(options, store, transport))
+    }
+
+    async fn start_replica(
+        options: Options,
+        store: Arc<Store>,
+        transport: Arc<dyn Transport>,
+    ) -> Result<Arc<Consensus>> {
         let config = options.config()?;
         let disk = Disk::new(store);
         let log = Log::open(disk.clone())?;

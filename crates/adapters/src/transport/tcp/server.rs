@@ -60,7 +60,7 @@ pub async fn listen(address: SocketAddr, handlers: RpcHandlers, options: Options
     let (stop, stopping) = watch::channel(false);
     let shutdown_timeout = options.shutdown_timeout;
     let server = Server { node: node.clone(), options, stopping };
-    let task = spawn_essential(server.run(listener));
+    let task = server.spawn(listener);
     Ok(RpcServer { address, node, stop, shutdown_timeout, task })
 }
 
@@ -117,6 +117,12 @@ struct Server {
 }
 
 impl Server {
+    /// Neither `async` nor inlined, so that the task is compiled in this crate, at its optimization level.
+    #[inline(never)]
+    fn spawn(self, listener: Box<dyn Listener>) -> JoinHandle<()> {
+        spawn_essential(self.run(listener))
+    }
+
     /// Accepts connections until shutdown, then waits for the open ones. Dropping this future closes them.
     async fn run(mut self, mut listener: Box<dyn Listener>) {
         let mut connections = JoinSet::new();
