@@ -334,11 +334,11 @@ fn idle_timeout_error(is_outside_transaction: bool) -> Stop {
 
 /// Returns the character offset of `statement` in `sql`, which is added to its error positions.
 fn statement_offset(sql: &str, statement: &Parsed, from: &mut usize) -> u32 {
-    let Some(byte_offset) =
-        sql.get(*from..).and_then(|rest| rest.find(&*statement.sql)).map(|byte_offset| byte_offset + *from)
-    else {
-        return 0;
-    };
+    let rest = sql.get(*from..).unwrap_or_default().trim_ascii_start();
+    // Setting up a search takes longer than a short statement's lookup in the plan cache.
+    let found = if rest.starts_with(&*statement.sql) { Some(0) } else { rest.find(&*statement.sql) };
+    let Some(found) = found else { return 0 };
+    let byte_offset = sql.len() - rest.len() + found;
     *from = byte_offset + statement.sql.len();
     u32::try_from(sql[..byte_offset].chars().count()).unwrap_or(u32::MAX)
 }

@@ -7,6 +7,7 @@ use super::bound::{Bound, Instance, Syntax};
 use crate::shared::{MAX_STATEMENT_BYTES, PlanCache};
 use atoll_model::{Error, Result, SqlType, Value, Zone, text};
 use atoll_ports::session::{ParameterType, Parsed, Prepared};
+use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::{self, Constant, Template};
 use std::sync::Arc;
 
@@ -43,10 +44,12 @@ impl Templated {
 
     /// Returns the parameter types with which the template must be bound.
     pub(super) fn declared_types(&self) -> Vec<Option<ParameterType>> {
-        self.constants
-            .iter()
-            .map(|constant| matches!(constant, Constant::Integer(_)).then_some(ParameterType::Stored(SqlType::Int4)))
-            .collect()
+        let declare = |constant: &Constant| match constant {
+            Constant::Integer(_) => Some(ParameterType::Stored(SqlType::Int4)),
+            Constant::Decimal(_) => Some(ParameterType::Stored(SqlType::Numeric(None))),
+            Constant::String(_) => None,
+        };
+        self.constants.iter().map(declare).collect()
     }
 
     /// Prepares the statement as an instance of its bound template.
@@ -69,9 +72,12 @@ impl Templated {
 /// Returns false where a parameter may get another type than a constant in its place.
 fn treats_parameters_as_constants(bound: &Bound) -> bool {
     let Some(plan) = &bound.plan else { return false };
+    // A `character` value is sent as text, and any text is valid for it.
+    let takes_constant =
+        |index: usize| plan.is_sent_as_itself(index) || plan.algebra.parameters[index].id == TypeId::BPCHAR;
     *bound.is_valid_template.get_or_init(|| {
         !atoll_sql::bind::converts_integer_parameter(&plan.algebra.root)
-            && (0..plan.parameter_types.len()).all(|index| plan.is_sent_as_itself(index))
+            && (0..plan.parameter_types.len()).all(takes_constant)
     })
 }
 
@@ -79,6 +85,7 @@ fn value(constant: &Constant, ty: &SqlType, zone: &Zone) -> Option<Value> {
     use SqlType::{Bool, Date, Int2, Int4, Int8, Text, Timestamp, TimestampTz, Uuid, Varchar};
     let string = match constant {
         Constant::Integer(value) => return (*ty == Int4).then_some(Value::Int4(*value)),
+        Constant::Decimal(digits) => return (*ty == SqlType::Numeric(None)).then(|| Value::Text(digits.clone())),
         Constant::String(string) => string.as_str(),
     };
     let is_iso = || string.find('-') == Some(4) && string.chars().all(|c| c.is_ascii_digit() || "-+:. TZ".contains(c));

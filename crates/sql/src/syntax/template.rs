@@ -1,8 +1,8 @@
 //! Replaces the constants of a statement with parameters, so that statements that differ only in them share a plan.
 //!
-//! Invariant: the template means what the statement means, if each integer is declared as `integer` and each string has
-//! no declared type. Only operands in WHERE, SET and VALUES are replaced. A constant elsewhere may be a column number
-//! or a type modifier, or may have to match an expression in GROUP BY.
+//! Invariant: the template means what the statement means, if each integer is declared as `integer`, each decimal as
+//! `numeric`, and each string has no declared type. Only operands in WHERE, SET and VALUES are replaced. A constant
+//! elsewhere may be a column number or a type modifier, or may have to match an expression in GROUP BY.
 
 use super::Keyword as K;
 use super::lexer::{self, MAX_NAME_BYTES, Token, TokenKind as T};
@@ -12,6 +12,8 @@ use std::ops::Range;
 
 /// Maximum number of constants. Longer lists rarely recur with the same length.
 const MAX_CONSTANTS: usize = 64;
+/// Maximum length of a decimal. One of this length is certainly a valid `numeric`.
+const MAX_DECIMAL_BYTES: usize = 40;
 
 /// A query or a change without its constants.
 #[derive(Debug)]
@@ -29,6 +31,8 @@ pub struct Template {
 pub enum Constant {
     /// An `integer`.
     Integer(i32),
+    /// Digits with a decimal point and an optional sign, in an INSERT or UPDATE.
+    Decimal(String),
     /// A string, whose type depends on its use.
     String(SmolStr),
 }
@@ -40,6 +44,7 @@ impl Template {
         let length = all.list.iter().rposition(|token| !matches!(token.kind, T::End | T::Symbol(';')))? + 1;
         let tokens = &all.list[..length];
         matches!(tokens[0].kind, T::Keyword(K::Select | K::Insert | K::Update | K::Delete | K::With)).then_some(())?;
+        let stores_values = matches!(tokens[0].kind, T::Keyword(K::Insert | K::Update));
         let span = tokens[0].range().start..tokens[length - 1].range().end;
         let mut template = Template { text: String::with_capacity(span.len()), constants: Vec::new(), span };
         let (mut copied, mut is_in_clause, mut lists) = (template.span.start, false, Vec::new());
@@ -49,6 +54,9 @@ impl Template {
                 // The client is told that such a name is truncated.
                 T::Word | T::QuotedIdentifier(_) if token.range().len() > MAX_NAME_BYTES => return None,
                 T::Integer(value) if is_in_clause => Constant::Integer(value),
+                T::Number if is_in_clause && stores_values && is_decimal(&text[token.range()]) => {
+                    Constant::Decimal(text[token.range()].to_owned())
+                }
                 T::String(value) if is_in_clause => Constant::String(all.value(value)),
                 kind => {
                     match kind {
@@ -79,6 +87,10 @@ impl Template {
     }
 }
 
+fn is_decimal(number: &str) -> bool {
+    number.len() <= MAX_DECIMAL_BYTES && number.trim_matches(|c: char| c.is_ascii_digit()) == "."
+}
+
 /// Returns the index of a constant's first token and its value with its sign, if the constant is a whole operand.
 fn operand(tokens: &[Token], index: usize, constant: Constant, is_in_list: bool) -> Option<(usize, Constant)> {
     let begins_operand = |index: usize| match tokens[index - 1].kind {
@@ -94,10 +106,10 @@ fn operand(tokens: &[Token], index: usize, constant: Constant, is_in_list: bool)
         Some(T::DoubleColon) if matches!(constant, Constant::String(_)) => {}
         _ => return None,
     }
+    let is_negated = || tokens[index - 1].kind == T::Symbol('-') && begins_operand(index - 1);
     match constant {
-        Constant::Integer(value) if tokens[index - 1].kind == T::Symbol('-') && begins_operand(index - 1) => {
-            Some((index - 1, Constant::Integer(-value)))
-        }
+        Constant::Integer(value) if is_negated() => Some((index - 1, Constant::Integer(-value))),
+        Constant::Decimal(digits) if is_negated() => Some((index - 1, Constant::Decimal(format!("-{digits}")))),
         constant => begins_operand(index).then_some((index, constant)),
     }
 }
@@ -112,6 +124,13 @@ mod tests {
             Template::of(" UPDATE t SET n = n + -5, m = m - 1 WHERE s IN ('it''s'::text) ; ").expect("template");
         assert_eq!(template.text, "UPDATE t SET n = n + $1, m = m - $2 WHERE s IN ($3::text)");
         assert_eq!(template.constants, [Constant::Integer(-5), Constant::Integer(1), Constant::String("it's".into())]);
+    }
+
+    #[test]
+    fn replaces_plain_decimals() {
+        let template = Template::of("INSERT INTO t VALUES (1.50, -.5, 1.5e3, 5000000000, 2.5::int)").expect("template");
+        assert_eq!(template.text, "INSERT INTO t VALUES ($1, $2, 1.5e3, 5000000000, 2.5::int)");
+        assert_eq!(template.constants, [Constant::Decimal("1.50".into()), Constant::Decimal("-.5".into())]);
     }
 
     #[test]

@@ -362,6 +362,15 @@ fn statements_that_share_a_template_keep_their_own_constants() {
                 "{condition}"
             );
         }
+        run(&mut client, "CREATE TABLE u (c char(3) PRIMARY KEY, n numeric, p numeric(3, 1), i int)");
+        run(&mut client, "INSERT INTO u VALUES ('a', 1.50, 1.25, 2.5)");
+        run(&mut client, "INSERT INTO u VALUES ('b    ', -.5, -0.0, -2.5)");
+        assert_fails(&mut client, "INSERT INTO u VALUES ('long', 1.0, 1.0, 1.0)", "22001");
+        assert_fails(&mut client, "INSERT INTO u VALUES ('c', 1.0, 100.0, 1.0)", "22003");
+        run(&mut client, "UPDATE u SET n = n - 0.250 WHERE c = 'a    '");
+        run(&mut client, "UPDATE u SET n = n - 1.0 WHERE c = 'b  x'");
+        let all = "SELECT concat_ws('/', c, n, p, i) FROM u WHERE c < 'longer' ORDER BY c";
+        assert_values(&mut client, all, &["a  /1.250/1.3/3", "b  /-0.5/0.0/-3"]);
     });
 }
 
