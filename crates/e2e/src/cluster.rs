@@ -440,8 +440,13 @@ impl Cluster {
     /// # Errors
     /// See [`Cluster::restart`].
     pub fn upgrade(&mut self, id: usize) -> io::Result<()> {
-        self.nodes[id - 1].runs_earlier_version = false;
+        self.set_earlier_version(id, false);
         self.restart(id)
+    }
+
+    /// Selects the binary for a node's next start.
+    pub fn set_earlier_version(&mut self, id: usize, is_earlier: bool) {
+        self.nodes[id - 1].runs_earlier_version = is_earlier;
     }
 
     /// Waits until a node accepts connections.

@@ -54,6 +54,12 @@ pub trait Environment: Send + Sync {
         Err(Error::unsupported("query pushdown is not supported by this site"))
     }
 
+    /// Returns false to keep groups of embedded members on the log table, as earlier releases do. Tests of the upgrade
+    /// need this until release 0.5.0.
+    fn has_node_log(&self) -> bool {
+        true
+    }
+
     /// Returns the runtime for statements and other CPU-heavy work, if it is not the one that opens the node.
     fn statement_runtime(&self) -> Option<tokio::runtime::Handle> {
         None
@@ -474,6 +480,10 @@ impl MemberSites for Sites {
 
     fn capacity(&self, site: SiteId) -> Option<Capacity> {
         self.get(site).ok()?.site.capacity()
+    }
+
+    fn has_node_log(&self) -> bool {
+        self.environment.has_node_log()
     }
 }
 

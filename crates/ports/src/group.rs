@@ -1,6 +1,15 @@
-//! Status information about replica groups.
+//! The status of replica groups, and the interface to their embedded members.
 //!
 //! A group's *driver* is the component that appends commits to the group's log and replicates them to the members.
+
+mod batch;
+mod log;
+
+pub use batch::{BATCH_FORMAT, Blob, CommitMarker, LogEntry, LogHeader, LogTimestamp, LoggedCommit, Pieces, Vote};
+pub use log::{
+    Applied, Fence, LogCommand, LogRequest, LogResponse, LogState, MemberId, PIECE_BYTES, PhysicalRequest,
+    PhysicalResponse, TRANSFER_BYTES,
+};
 
 use atoll_model::{FragmentId, SiteId};
 use serde::{Deserialize, Serialize};

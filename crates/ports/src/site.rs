@@ -38,6 +38,7 @@ pub use filter::{Condition, RowTest, ScanAdvisor, ScanFilter};
 pub use guarded::GuardedInsert;
 pub use row_stream::{RowChunk, RowStream, scan_rows_in_batches};
 
+use crate::group::{LogRequest, LogResponse};
 use crate::query::SiteQuery;
 use crate::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_macros::dyn_async;
@@ -155,6 +156,15 @@ pub trait Site: Send + Sync + fmt::Debug {
     /// After any error the outcome is unknown, and the request may still be executed later.
     async fn insert_guarded(&self, replica: &Replica, insert: GuardedInsert) -> Result<bool> {
         insert.execute(self, replica).await
+    }
+
+    /// Executes a request on this embedded site as a member of `group`. Requests and responses can have any size.
+    ///
+    /// # Errors
+    /// `CoordinatorChanged` if a later epoch was promised, and `SiteUnavailable` for any other outdated fence. After an
+    /// error the outcome is unknown until the next seal.
+    async fn member_log(&self, _group: SiteId, _request: LogRequest) -> Result<LogResponse> {
+        Err(Error::unsupported("this site has no node log"))
     }
 
     /// Returns the approximate round-trip time to the site, if measured.

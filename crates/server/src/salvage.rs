@@ -21,7 +21,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The entries of a data directory that make up its store.
+/// The entries of a data directory that every store has.
 const STORE_ENTRIES: [&str; 2] = ["FORMAT", "lsm"];
 
 /// The result of [`salvage`].
@@ -76,8 +76,9 @@ fn open_copy(directory: &Path, copy: &Path) -> Result<Store> {
         return Err(Error::new(ErrorKind::ObjectInUse, format!("data directory {name} is in use"))
             .hint("Stop all nodes of the cluster first."));
     }
-    let copy_store =
-        |()| STORE_ENTRIES.iter().try_for_each(|entry| copy_tree(&directory.join(entry), &copy.join(entry)));
+    let log = Some(atoll_storage::log::DIRECTORY).filter(|log| !matches!(directory.join(log).try_exists(), Ok(false)));
+    let mut entries = STORE_ENTRIES.into_iter().chain(log);
+    let copy_store = |()| entries.try_for_each(|entry| copy_tree(&directory.join(entry), &copy.join(entry)));
     fs::create_dir(copy).and_then(copy_store).map_err(|error| {
         Error::new(ErrorKind::Io, format!("could not copy {name} to {}: {error}", copy.display()))
             .hint("The directory that --scratch names needs space for all data directories.")

@@ -2,10 +2,12 @@
 //!
 //! Each node has one [`Store`] for all of its embedded sites, so a transaction that spans several of them needs only
 //! one durable write. [`kv`] is the transactional key-value layer, and [`rows`] implements tables on top of it.
-//! [`segments`] keeps disposable copies of the rows for analytical scans, in the file format of [`columns`].
+//! [`segments`] keeps disposable copies of the rows for analytical scans, in the file format of [`columns`]. [`log`]
+//! stores the logs of replica groups.
 
 pub mod columns;
 pub mod kv;
+pub mod log;
 pub mod rows;
 pub mod segments;
 

@@ -579,3 +579,24 @@ proptest! {
         prop_assert_eq!(int4_column(&found, 2), model.keys().filter(|k| k.0 == 1).map(|k| Some(k.1)).collect::<Vec<_>>());
     }
 }
+
+#[tokio::test]
+async fn finds_indexes_that_do_not_match_their_rows() -> TestResult {
+    let (_dir, store, space) = store()?;
+    let with_indexes = |count: usize| {
+        let columns = vec![column(0, "id", SqlType::Int4, true), column(1, "n", SqlType::Int4, false)];
+        codec(table(columns, &[0], [index(1, "unique", &[1], true), index(2, "plain", &[1], false)][..count].to_vec()))
+    };
+    let (complete, txn) = (with_indexes(2), store.begin(TxnOptions::default()));
+    let row = |id| vec![Value::Int4(id), Value::Int4(id)];
+    for (maintained, change, damaged) in [
+        (2, Change::Insert(row(1)), ""),
+        (2, Change::Insert(vec![Value::Int4(2), Value::Null]), ""),
+        (1, Change::Insert(row(3)), "plain"),
+        (0, Change::Delete(row(1)), "unique plain"),
+    ] {
+        with_indexes(maintained).apply(write_context(&txn, &space), &[change]).await?;
+        assert_eq!(complete.find_damaged_indexes(&txn.view(&space), FRAGMENT).await?.join(" "), damaged);
+    }
+    Ok(())
+}

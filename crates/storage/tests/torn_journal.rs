@@ -66,20 +66,15 @@ fn is_journal(path: &Path) -> bool {
 }
 
 impl CrashedStore {
-    /// Runs the commits in order and captures the files as a crash would leave them.
-    async fn after_commits(
-        commits: Vec<Rows>,
-        synchronous_commit: bool,
-    ) -> Result<CrashedStore, Box<dyn std::error::Error>> {
+    /// Runs the commits in order, syncs the first `synced` of them, and captures the files as a crash would leave them.
+    async fn after_commits(commits: Vec<Rows>, synced: usize) -> Result<CrashedStore, Box<dyn std::error::Error>> {
         let dir = tempfile::tempdir()?;
         let store = Store::open(dir.path(), options())?;
         let space = store.space("main")?;
         let journal = dir.path().join("lsm/0.jnl");
         let mut commit_end_offsets = vec![];
         for (n, rows) in commits.iter().enumerate() {
-            // The first commit is always durable, so that recovery has something to preserve.
-            let synchronous_commit = synchronous_commit || n == 0;
-            let txn = store.begin(TxnOptions { synchronous_commit, ..TxnOptions::default() });
+            let txn = store.begin(TxnOptions { synchronous_commit: n < synced, ..TxnOptions::default() });
             for (key, value) in rows {
                 txn.put(&space, key, value)?;
             }
@@ -174,7 +169,7 @@ async fn truncates_tail_with_unwritten_pages() -> TestResult {
             large_commit("2", compressible_text(10_000)),
             large_commit("3", last),
         ];
-        let crashed = CrashedStore::after_commits(commits, true).await?;
+        let crashed = CrashedStore::after_commits(commits, usize::MAX).await?;
         assert_eq!(crashed.recover_with(&crashed.journal).await?, 3);
         let pages = CrashedStore::pages(crashed.commit_range(2));
         let mut cases: Vec<Vec<_>> = pages.iter().map(|page| vec![page.clone()]).collect();
@@ -197,7 +192,7 @@ async fn truncates_tail_torn_at_any_offset() -> TestResult {
     for (last, step) in [(small, 1), (large_commit("3", random_bytes(&mut rng, 9_000)), 331)] {
         let commits =
             vec![large_commit("1", random_bytes(&mut rng, 5_000)), large_commit("2", compressible_text(5_000)), last];
-        let crashed = CrashedStore::after_commits(commits, true).await?;
+        let crashed = CrashedStore::after_commits(commits, usize::MAX).await?;
         for end in crashed.commit_range(2).step_by(step) {
             // The file either ends at the tear or continues with preallocated zeros.
             for zeros in [0, 2 * PAGE] {
@@ -220,7 +215,7 @@ async fn rejects_corruption_before_complete_commits() -> TestResult {
         large_commit("4", random_bytes(&mut rng, 3_000)),
         large_commit("5", compressible_text(3_000)),
     ];
-    let crashed = CrashedStore::after_commits(commits, true).await?;
+    let crashed = CrashedStore::after_commits(commits, usize::MAX).await?;
     let mut undetected = vec![];
     for commit in 0..4 {
         let range = crashed.commit_range(commit);
@@ -249,6 +244,23 @@ async fn rejects_corruption_before_complete_commits() -> TestResult {
         }
     }
     assert!(undetected.is_empty(), "opened without an error:\n{}", undetected.join("\n"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn truncates_at_a_gap_among_unsynced_commits() -> TestResult {
+    let commits = ["1", "2", "3", "4", "5"].map(|name| large_commit(name, vec![7; 100]));
+    let crashed = CrashedStore::after_commits(commits.into(), 2).await?;
+    let without = |first, last| {
+        crashed.journal_with_zeroed([&(crashed.commit_range(first).start..crashed.commit_range(last).end)])
+    };
+    for lost in 2..5 {
+        assert_eq!(crashed.recover_with(&without(lost, lost)).await?, lost);
+    }
+    for last in 1..4 {
+        let outcome = crashed.recover_with(&without(1, last)).await;
+        assert_eq!(outcome.map_err(|error| error.kind()), Err(ErrorKind::DataCorrupted), "a synced commit is missing");
+    }
     Ok(())
 }
 

@@ -9,9 +9,14 @@
 
 mod groups;
 mod leaderless;
+mod member;
+mod member_keys;
+mod physical;
 mod segments;
 mod views;
 
+use self::member::Members;
+use self::physical::ExportState;
 use self::segments::ReplicaSegments;
 use self::views::{EmbeddedView, EmbeddedViewRegistry};
 use atoll_macros::dyn_async;
@@ -19,7 +24,9 @@ use atoll_model::{
     Error, ErrorKind, FragmentId, IndexId, RelationId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value,
 };
 use atoll_ports::exchange::{BranchViews, ViewRegistry};
-use atoll_ports::group::{MEMBER_TABLE_BIT, RESTORE_COUNT};
+use atoll_ports::group::{
+    LogRequest, LogResponse, MEMBER_TABLE_BIT, MemberId, PhysicalRequest, PhysicalResponse, RESTORE_COUNT,
+};
 use atoll_ports::pacing::Pacer;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
@@ -62,11 +69,12 @@ pub struct EmbeddedEngine {
     /// [`EmbeddedEngine::mark_leaderless_replicas_stale`].
     stale_mark: AtomicU64,
     activity: ActivityTracker,
+    members: Members,
 }
 
 impl EmbeddedEngine {
     /// Creates the engine on an open store. `column_cache` is the size of the cache for column segments in bytes. If it
-    /// is 0, no segments are built.
+    /// is 0, no segments are built. Members of replica groups apply their logs on the current runtime.
     ///
     /// # Errors
     /// Any I/O error from the store.
@@ -86,6 +94,7 @@ impl EmbeddedEngine {
             is_offline: AtomicBool::new(false),
             activity: ActivityTracker::default(),
             stale_mark,
+            members: Members::new(),
         }))
     }
 
@@ -170,6 +179,7 @@ impl EmbeddedEngine {
             lock_wait: kv::LockWait::Timeout(options.lock_timeout),
             meta_failure: Mutex::default(),
             has_failed: AtomicBool::new(false),
+            export: Mutex::default(),
         })
     }
 
@@ -287,7 +297,11 @@ impl Site for EmbeddedSite {
         let space = self.engine.space(self.id)?;
         self.engine.store.purge_fragment(&space, fragment.0, self.epoch).await?;
         self.engine.store.reset_size(&space, fragment.0);
-        Ok(())
+        self.engine.purge_member(self.id, fragment, self.epoch).await
+    }
+
+    async fn member_log(&self, group: SiteId, request: LogRequest) -> Result<LogResponse> {
+        self.engine.serve_log(MemberId { group, site: self.id }, self.epoch, request).await
     }
 
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
@@ -325,6 +339,7 @@ struct EmbeddedBranch {
     meta_failure: Mutex<Option<Error>>,
     /// True if a call failed and may have written only some of its rows.
     has_failed: AtomicBool,
+    export: Mutex<ExportState>,
 }
 
 impl EmbeddedBranch {
@@ -538,7 +553,15 @@ impl Branch for EmbeddedBranch {
     }
 
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
-        Ok(ReplicaSegments::new(&self.engine, replica)?.verify().await?.into_iter().collect())
+        let mut drift = Vec::from_iter(ReplicaSegments::new(&self.engine, replica)?.verify().await?);
+        if replica.table.leaderless().is_none() {
+            let (space, codec) = self.space_and_codec(replica)?;
+            for name in codec.find_damaged_indexes(&self.txn.view(&space), replica.fragment.0).await? {
+                let detail = "its entries do not match the rows".to_owned();
+                drift.push(Drift { object: format!("index {name}"), detail, readable: true });
+            }
+        }
+        Ok(drift)
     }
 
     fn meta(&self) -> Option<&dyn Meta> {
@@ -573,6 +596,10 @@ impl Branch for EmbeddedBranch {
 
     fn protect_commit(&self) {
         self.txn.protect_commit();
+    }
+
+    async fn physical(&self, member: MemberId, request: PhysicalRequest) -> Result<PhysicalResponse> {
+        self.serve_physical(member, request).await
     }
 
     async fn commit(&self) -> Result<Timestamp> {

@@ -19,6 +19,7 @@ mod hung_servers;
 mod locks;
 mod maria;
 mod members;
+mod node_log;
 mod proxy;
 mod queries;
 mod queries_mysql;

@@ -69,6 +69,7 @@ pub(crate) async fn commit(
         .collect();
     let id = coordinator.register_commit(number, branches.keys().copied().collect());
     let TransactionOptions { timeout, retry, .. } = coordinator.options;
+    let timeout = timeout + branches.values().map(|large| large.branch.commit_allowance()).sum::<Duration>();
     let options = Options { timeout, retry, names: coordinator.participant_names.clone() };
     let (machine, effects) = match Commit::begin(coordinator.now(), id, &participants, options) {
         Ok(started) => started,

@@ -1,4 +1,5 @@
-//! Applies a replica group's committed log entries to a member's rows.
+//! Applies a replica group's committed log entries to a member's rows. A member with a node log does the work itself,
+//! and is only told how far to go. The entries of a log table are replayed from here.
 //!
 //! A *commit marker* is a row that a transaction writes on the leader, so it exists there only if the transaction has
 //! committed. An entry that the member executed as leader is therefore already applied if its marker exists, and then
@@ -11,10 +12,14 @@
 use super::driver::{Driver, DriverState};
 use super::entry::{Batch, CommitMarker, Entry, Op};
 use super::member::Member;
+use super::node_log::NodeLog;
+use super::probe::no_response_error;
 use super::replay::{MemberReplicas, Replay};
+use super::replicate::REQUEST_TIMEOUT;
 use super::store::AppliedPosition;
 use atoll_model::memory::is_shortage;
 use atoll_model::{Error, ErrorKind, Result, invariant};
+use atoll_ports::group::LogCommand;
 use atoll_ports::site::Branch;
 use atoll_protocol::group::Progress;
 use std::collections::HashSet;
@@ -26,6 +31,8 @@ use tokio::time::{Instant, sleep, timeout};
 const ACCUMULATE_DELAY: Duration = Duration::from_millis(40);
 /// The same time for a member on a node, whose flushes delay the appends of all groups on that node.
 const NODE_ACCUMULATE_DELAY: Duration = Duration::from_millis(100);
+/// Time that appends have to deliver the commit index to a node log, before a separate request does.
+const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(100);
 /// Delay before retrying after an error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Delay before retrying on a node that is short of memory, and the number of such attempts before the member is rebuilt.
@@ -38,7 +45,10 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     let (mut failed_at, mut shortages) = (None, 0);
     loop {
-        let Err(error) = apply_loop(&driver, &member).await;
+        let Err(error) = match &member.node_log {
+            Some(log) => announce_commits(&driver, &member, log).await,
+            None => apply_loop(&driver, &member).await,
+        };
         if error.kind() == ErrorKind::SiteUnavailable {
             member.probe_requested.notify_one();
         }
@@ -76,6 +86,33 @@ fn record_apply_error(driver: &Driver, state: &mut DriverState, member: &Member,
         state.members_where(Progress::votes).any(|other| other.problem.is_none() && other.applied > applied);
     if has_diverged && has_donor {
         state.log.mark_diverged(member.id());
+    }
+}
+
+/// Sends the commit index to a member if a caller waits for it, or if appends have not made it apply its log.
+async fn announce_commits(driver: &Driver, member: &Member, log: &NodeLog) -> Result<std::convert::Infallible> {
+    let id = member.id();
+    let limit = |state: &DriverState| state.apply_limit().min(state.log.progress(id).map_or(0, |p| p.matched));
+    let is_behind = |state: &DriverState, index: u64| {
+        let member_state = &state.members[&id];
+        member_state.applied < index || member_state.problem.is_some()
+    };
+    loop {
+        let due = driver.wait_until(|state| Some(limit(state)).filter(|index| is_behind(state, *index))).await;
+        let is_requested = timeout(COMMIT_NOTICE_DELAY, member.apply_requested.notified()).await.is_ok();
+        if !is_requested && !driver.with_state(|state| is_behind(state, due)) {
+            continue;
+        }
+        let committed = driver.with_state(limit);
+        let request = log.execute(driver.epoch, LogCommand::Apply { committed, sync: false });
+        let position = timeout(REQUEST_TIMEOUT, request).await.map_err(|_| no_response_error(REQUEST_TIMEOUT))??;
+        driver.update_state(|state| {
+            let member_state = state.member_mut(id);
+            if position.index >= committed || position.index > member_state.applied {
+                member_state.problem = None;
+            }
+            member_state.advance(position);
+        });
     }
 }
 

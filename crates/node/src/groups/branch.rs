@@ -15,7 +15,7 @@ use super::footprint::Footprint;
 use super::leader::{BranchGuard, Leader, MemberHandle};
 use super::member::encode_table;
 use super::record::{Record, RecordLength};
-use super::{decisions, row_limit};
+use super::{WriteTime, decisions, row_limit};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value, hash_values};
 use atoll_ports::digest::Digest;
@@ -30,6 +30,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::OnceCell;
 
 /// The usual number of groups with a member on one node. A large load writes about as much to each of them.
@@ -46,6 +47,7 @@ pub(super) struct GroupBranch {
     record: Mutex<BranchRecord>,
     /// Snapshots of all members, taken when they are first compared.
     snapshots: OnceCell<MemberSnapshots>,
+    write_time: WriteTime,
 }
 
 #[derive(Default)]
@@ -78,15 +80,27 @@ impl GroupBranch {
         let guard = handle.begin(BranchOptions { read_consistency: ReadConsistency::Cluster, ..options }).await?;
         let (branch, record) =
             (guard.clone_branch(), Mutex::new(BranchRecord { guard: Some(guard), ..BranchRecord::default() }));
-        Ok(GroupBranch { handle, leader, options, branch, record, snapshots: OnceCell::new() })
+        Ok(GroupBranch {
+            handle,
+            leader,
+            options,
+            branch,
+            record,
+            snapshots: OnceCell::new(),
+            write_time: WriteTime::default(),
+        })
     }
 
     /// Purges a fragment on the leader and logs the purge, unless it was already purged.
     pub(super) async fn purge(leader: Arc<Leader>, fragment: FragmentId) -> Result<()> {
+        if leader.handle.driver.uses_node_log {
+            return leader.log_purge(fragment).await;
+        }
         let this = Self::open(leader.handle.clone(), Some(leader), BranchOptions::default()).await?;
         let member = &this.handle.member;
         if this.handle.call(member.store.set_definition(&*this.branch, fragment, None)).await? {
-            this.write_whole_fragment(fragment, Op::Purge(fragment), member.site.purge(fragment)).await?;
+            this.write_whole_fragment(fragment, |work| work.add_op(Op::Purge(fragment)), member.site.purge(fragment))
+                .await?;
             this.commit().await?;
         }
         Ok(())
@@ -130,13 +144,14 @@ impl GroupBranch {
     }
 
     /// Records a write operation and then performs it.
-    async fn write(&self, op: Op, call: impl Future<Output = Result<()>>) -> Result<()> {
+    async fn write(&self, add: impl FnOnce(&mut Record), call: impl Future<Output = Result<()>>) -> Result<()> {
         self.leader()?;
         {
             let mut record = self.record.lock();
-            record.work.add_op(op);
+            add(&mut record.work);
             record.unfinished_writes += 1;
         }
+        let _timer = self.write_time.start();
         self.handle.call(call).await?;
         self.spill().await?;
         let mut record = self.record.lock();
@@ -149,14 +164,23 @@ impl GroupBranch {
     async fn write_whole_fragment(
         &self,
         fragment: FragmentId,
-        op: Op,
+        add: impl FnOnce(&mut Record),
         call: impl Future<Output = Result<()>>,
     ) -> Result<()> {
         let mut footprint = Footprint::default();
         footprint.add_fragment(fragment, LockMode::Exclusive);
         drop(self.leader()?.wait_for_conflicts(footprint, self.options).await?);
         self.record.lock().work.claim_fragment(fragment);
-        self.write(op, call).await
+        self.write(add, call).await
+    }
+
+    /// Records an operation on a whole fragment.
+    fn add_ddl(&self, work: &mut Record, replica: &Replica, op: Op) {
+        if self.handle.driver.uses_node_log {
+            work.add_written(replica, 0, matches!(op, Op::Define { .. }));
+        } else {
+            work.add_op(op);
+        }
     }
 
     /// Wraps a member's result stream so that it fails when the member loses its role.
@@ -183,6 +207,13 @@ impl GroupBranch {
             ));
         }
         Ok((guard, work))
+    }
+}
+
+fn new_row_size(change: &RowChange) -> usize {
+    match change {
+        RowChange::Insert(new) | RowChange::Update { new, .. } => new.iter().map(Value::size).sum(),
+        RowChange::Delete(_) => 0,
     }
 }
 
@@ -245,7 +276,7 @@ impl Branch for GroupBranch {
             if let Some(footprint) = work.claim_rows(&self.handle, replica.fragment) {
                 locked_keys.iter().for_each(|key| footprint.add(&replica.table, None, key, mode));
             }
-            work.add_lock(Lock::Rows(replica.fragment, locked_keys, mode));
+            work.add_lock(&self.handle, || Lock::Rows(replica.fragment, locked_keys, mode));
         }
         self.spill().await?;
         Ok(rows)
@@ -267,7 +298,7 @@ impl Branch for GroupBranch {
                 footprint.add(&replica.table, index, values, mode);
                 row.iter().for_each(|row| footprint.add(&replica.table, None, &replica.table.key_of(row), mode));
             }
-            work.add_lock(Lock::Value(replica.fragment, index, values.to_vec(), mode));
+            work.add_lock(&self.handle, || Lock::Value(replica.fragment, index, values.to_vec(), mode));
         }
         self.spill().await?;
         Ok(row)
@@ -282,19 +313,24 @@ impl Branch for GroupBranch {
         if let Some(footprint) = self.record.lock().work.claim_rows(&self.handle, replica.fragment) {
             footprint.add_changes(&replica.table, &changes);
         }
-        let op = Op::Write(replica.fragment, Image::from_changes(&replica.table, &changes));
+        let images = (!self.handle.driver.uses_node_log).then(|| Image::from_changes(&replica.table, &changes));
+        let bytes = changes.iter().map(new_row_size).sum::<usize>();
+        let add = move |work: &mut Record| match images {
+            Some(images) => work.add_op(Op::Write(replica.fragment, images)),
+            None => work.add_written(replica, bytes, false),
+        };
         let member_replica = self.member_replica(replica);
         let inserts = changes.iter().filter(|change| matches!(change, RowChange::Insert(_))).count();
         if inserts > 1 {
             self.handle.member.site.note_load(&member_replica, inserts);
         }
-        self.write(op, self.branch.apply(&member_replica, changes)).await
+        self.write(add, self.branch.apply(&member_replica, changes)).await
     }
 
     async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
         self.write_whole_fragment(
             replica.fragment,
-            Op::BuildIndex(replica.fragment, index),
+            |work| self.add_ddl(work, replica, Op::BuildIndex(replica.fragment, index)),
             self.branch.build_index(&self.member_replica(replica), index),
         )
         .await
@@ -312,9 +348,12 @@ impl Branch for GroupBranch {
             self.branch
                 .define(&self.member_replica(replica), before.map(|before| member.translate(before)).as_ref())
                 .await?;
+            if member.node_log.is_some() {
+                return Ok(());
+            }
             member.store.set_definition(&*self.branch, fragment, Some(&table)).await.map(drop)
         };
-        self.write_whole_fragment(fragment, op, define_on_member).await
+        self.write_whole_fragment(fragment, |work| self.add_ddl(work, replica, op), define_on_member).await
     }
 
     async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
@@ -346,7 +385,7 @@ impl Branch for GroupBranch {
     async fn clear(&self, replica: &Replica) -> Result<()> {
         self.write_whole_fragment(
             replica.fragment,
-            Op::Clear(replica.fragment),
+            |work| self.add_ddl(work, replica, Op::Clear(replica.fragment)),
             self.branch.clear(&self.member_replica(replica)),
         )
         .await
@@ -393,6 +432,10 @@ impl Branch for GroupBranch {
         let protects_reads = self.options.isolation == Isolation::Serializable && self.branch.has_locks();
         // Use the record, because the member's branch may have been rolled back by a leader change.
         protects_reads || !self.record.lock().work.is_empty()
+    }
+
+    fn commit_allowance(&self) -> Duration {
+        self.write_time.commit_allowance()
     }
 
     async fn commit(&self) -> Result<Timestamp> {

@@ -76,7 +76,17 @@ pub(super) struct MemberSnapshots(Vec<MemberSnapshot>);
 type MemberSnapshot = (Arc<Member>, Result<Arc<dyn Branch>>);
 
 /// Pauses the creation of batches until it is dropped.
-struct CommitPause<'a>(&'a Driver);
+pub(super) struct CommitPause<'a>(&'a Driver);
+
+impl<'a> CommitPause<'a> {
+    /// Returns the index of the last batch, and the pause.
+    pub(super) fn begin(driver: &'a Driver) -> (Index, Self) {
+        driver.update_state(|state| {
+            state.pauses += 1;
+            (state.log.last(), CommitPause(driver))
+        })
+    }
+}
 
 impl Drop for CommitPause<'_> {
     fn drop(&mut self) {
@@ -98,10 +108,7 @@ impl MemberSnapshots {
         members.sort_by_key(|member| member.id() != handle.member.id());
         let caught_up_result =
             join_all(members.iter().map(|member| wait_for_catch_up(driver, member, committed, CATCH_UP_TIMEOUT))).await;
-        let (last, _pause) = driver.update_state(|state| {
-            state.pauses += 1;
-            (state.log.last(), CommitPause(driver))
-        });
+        let (last, _pause) = CommitPause::begin(driver);
         let take = async |(member, caught_up_result): (&Arc<Member>, Result<()>)| {
             caught_up_result?;
             wait_for_catch_up(driver, member, last, PAUSED_CATCH_UP_TIMEOUT).await?;

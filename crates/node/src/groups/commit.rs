@@ -2,8 +2,8 @@
 //! committed on the leader.
 //!
 //! A prepared transaction stays open on the leader and keeps its locks. The log contains everything that a new leader
-//! needs to recreate it. Members therefore need their own two-phase commit only for serializable transactions, which a
-//! member can reject at commit time.
+//! needs to recreate it. A member with a log table needs its own two-phase commit only for serializable transactions,
+//! which it can reject at commit time.
 //!
 //! Invariants:
 //!
@@ -15,7 +15,7 @@
 //! - A logged entry is processed to completion, even if no caller waits for it. Test: `work_outlives_its_caller`.
 
 use super::driver::{DriverState, run_to_completion};
-use super::entry::{CommitMarker, Entry, Part, TransactionWork};
+use super::entry::{CommitMarker, Entry, TransactionWork};
 use super::footprint::InFlightGuard;
 use super::leader::{BranchGuard, Leader, MemberHandle, PreparedSlot};
 use super::record::Record;
@@ -28,6 +28,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
+use tokio_util::sync::DropGuard;
 
 /// Time that a logged commit waits for a quorum before the client receives an error with an unknown outcome.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,6 +49,7 @@ pub(super) struct StagedCommit {
     /// The name under which the transaction may be prepared on the member.
     prepared_name: Option<PreparedName>,
     _in_flight: InFlightGuard,
+    _serializable: Option<DropGuard>,
 }
 
 impl Leader {
@@ -58,9 +60,10 @@ impl Leader {
         work: TransactionWork,
         options: BranchOptions,
     ) -> Result<Timestamp> {
-        let mut staged = self.stage(branch, Arc::new(work), options).await?;
+        let mut staged = self.stage(branch, work, options, false).await?;
         let is_large = staged.work.first_part().is_some();
-        let commit = run_to_completion(async move { staged.commit(None).await });
+        let leader = self.clone();
+        let commit = run_to_completion(async move { staged.commit(&leader, None).await });
         let result = self.handle.unless_stalled(is_large, commit).await;
         result.unwrap_or_else(|| Err(self.handle.driver.unknown_outcome("too few members responded")))
     }
@@ -79,7 +82,7 @@ impl Leader {
         self.prepared.lock().insert(name.clone(), slot);
         run_to_completion(async move {
             let prepared = async {
-                let staged = self.stage(branch, Arc::new(record.finish().await?), options).await?;
+                let staged = self.stage(branch, record.finish().await?, options, true).await?;
                 self.handle.log(Entry::Prepare(name.clone(), staged.work.clone())).await?;
                 *slot_guard = Some(staged);
                 Ok(())
@@ -106,7 +109,7 @@ impl Leader {
                 let Some(staged) = slot_guard.as_mut() else { return self.handle.check(Ok(FinishOutcome::Missing)) };
                 if commit {
                     let _activity = self.activity.commit(&name);
-                    staged.commit(Some(name.clone())).await?;
+                    staged.commit(&self, Some(name.clone())).await?;
                 } else {
                     self.handle.log(Entry::Abort(name.clone())).await?;
                 }
@@ -129,13 +132,27 @@ impl Leader {
     pub(super) async fn inherit(&self, name: PreparedName, work: Arc<TransactionWork>) -> Result<()> {
         let (MemberHandle { driver, member, is_resident, .. }, options) = (&self.handle, BranchOptions::default());
         let branch = self.handle.begin(options).await?;
-        let replayed = async {
-            let mut replicas = MemberReplicas::read(member, &*member.store.begin_read_only().await?).await?;
-            Replay::new(driver, member, &*branch, &mut replicas).recreate(&work).await
-        };
-        self.handle.call(Box::pin(replayed)).await?;
         let in_flight = self.in_flight.register_inherited(work.footprint.on_leader(*is_resident));
-        let staged = self.stage_registered(branch, work, options, in_flight).await?;
+        let staged = if let Some(log) = &member.node_log {
+            let (handle, marker) = (self.handle.clone(), driver.next_marker());
+            handle.call(Box::pin(self.import(log, &*branch, &work, marker))).await?;
+            StagedCommit {
+                handle,
+                branch,
+                work,
+                marker,
+                prepared_name: None,
+                _in_flight: in_flight,
+                _serializable: None,
+            }
+        } else {
+            let replayed = async {
+                let mut replicas = MemberReplicas::read(member, &*member.store.begin_read_only().await?).await?;
+                Replay::new(driver, member, &*branch, &mut replicas).recreate(&work).await
+            };
+            self.handle.call(Box::pin(replayed)).await?;
+            self.stage_in_table(branch, work, options, in_flight).await?
+        };
         self.prepared.lock().insert(name, Arc::new(Some(staged).into()));
         Ok(())
     }
@@ -144,14 +161,34 @@ impl Leader {
     async fn stage(
         &self,
         branch: BranchGuard,
-        work: Arc<TransactionWork>,
+        mut work: TransactionWork,
         options: BranchOptions,
+        is_prepare: bool,
     ) -> Result<StagedCommit> {
         let in_flight = self.wait_for_conflicts(work.footprint.on_leader(self.handle.is_resident), options).await?;
-        self.stage_registered(branch, work, options, in_flight).await
+        let Some(log) = &self.handle.member.node_log else {
+            return Box::pin(self.stage_in_table(branch, Arc::new(work), options, in_flight)).await;
+        };
+        let (handle, marker) = (self.handle.clone(), self.handle.driver.next_marker());
+        self.export(log, &*branch, &mut work, marker, is_prepare).await?;
+        let mut serializable = None;
+        if options.isolation == Isolation::Serializable && !handle.driver.latest_setup().is_local(handle.member.id()) {
+            let confirmation = self.serializable.confirm(log.id, branch.clone_branch(), marker);
+            serializable = Some(handle.call(Box::pin(confirmation)).await?);
+        }
+        let work = Arc::new(work);
+        Ok(StagedCommit {
+            handle,
+            branch,
+            work,
+            marker,
+            prepared_name: None,
+            _in_flight: in_flight,
+            _serializable: serializable,
+        })
     }
 
-    async fn stage_registered(
+    async fn stage_in_table(
         &self,
         branch: BranchGuard,
         work: Arc<TransactionWork>,
@@ -161,7 +198,15 @@ impl Leader {
         let (handle, marker) = (self.handle.clone(), self.handle.driver.next_marker());
         branch.protect_commit();
         handle.call(handle.member.store.insert_markers(&*branch, &[marker])).await?;
-        let mut staged = StagedCommit { handle, branch, work, marker, prepared_name: None, _in_flight: in_flight };
+        let mut staged = StagedCommit {
+            handle,
+            branch,
+            work,
+            marker,
+            prepared_name: None,
+            _in_flight: in_flight,
+            _serializable: None,
+        };
         if options.isolation == Isolation::Serializable {
             let name = PreparedName::new(format!(
                 "{}{}_{}",
@@ -189,8 +234,8 @@ impl Leader {
 }
 
 impl MemberHandle {
-    /// Logs a part of a running transaction, and returns the index of its batch.
-    pub(super) async fn log_part(self, part: Part) -> Result<Index> {
+    /// Logs an encoded part of a transaction, and returns the index of its batch.
+    pub(super) async fn log_part(self, part: Vec<u8>) -> Result<Index> {
         self.admit().await?;
         let MemberHandle { driver, ended, .. } = self.clone();
         let logging = run_to_completion(async move { driver.log_part(&ended, part).await });
@@ -211,10 +256,10 @@ impl MemberHandle {
         }
     }
 
-    /// Logs an entry that does not change any rows.
-    async fn log(&self, entry: Entry) -> Result<()> {
+    /// Logs an entry that commits no branch, and returns the index of its batch.
+    pub(super) async fn log(&self, entry: Entry) -> Result<Index> {
         self.admit().await?;
-        self.driver.log(&self.ended, Some(entry)).await.map(drop)
+        self.driver.log(&self.ended, Some(entry)).await.map(|logged| logged.index)
     }
 
     /// Rejects an entry if there is no quorum, and delays it while the followers lag.
@@ -225,7 +270,7 @@ impl MemberHandle {
                 .members_where(Progress::votes)
                 .filter(|member_state| member_state.member.id() != self.member.id());
             followers
-                .map(|member_state| state.backlog(member_state))
+                .map(|member_state| state.apply_backlog(member_state))
                 .min()
                 .is_none_or(|backlog| backlog <= MAX_FOLLOWER_BACKLOG)
         };
@@ -239,10 +284,11 @@ impl MemberHandle {
 }
 
 impl StagedCommit {
-    async fn commit(&mut self, resolves: Option<PreparedName>) -> Result<Timestamp> {
+    async fn commit(&mut self, leader: &Leader, resolves: Option<PreparedName>) -> Result<Timestamp> {
         let StagedCommit { handle, branch, work, marker, prepared_name, .. } = self;
         handle.admit().await?;
-        let entry = Entry::Commit { marker: *marker, origin: handle.member.id(), ops: work.ops.clone(), resolves };
+        let (ops, last_piece) = (work.ops.clone(), work.last_piece.clone());
+        let entry = Entry::Commit { marker: *marker, origin: handle.member.id(), ops, resolves, last_piece };
         let _logged = handle.driver.log(&handle.ended, Some(entry)).await?;
         let now = || Timestamp(wall_clock().cast_unsigned());
         let local_commit = async {
@@ -256,6 +302,7 @@ impl StagedCommit {
         };
         match handle.ended.run_until_cancelled(local_commit).await {
             Some(Ok(timestamp)) => {
+                leader.defined.lock().extend(&work.defines);
                 prepared_name.take().inspect(|prepared_name| handle.set_prepared_name_in_use(prepared_name, false));
                 return Ok(timestamp);
             }

@@ -107,7 +107,8 @@ async fn make_consistent(group: &SupervisedGroup, leader: &Arc<Leader>) -> Resul
     let mut changed = vec![];
     for (fragment, replica) in allocated {
         let before = stored.get(&fragment).map(String::as_str);
-        if before != Some(encode_table(&replica.table)?.as_str()) {
+        let is_unwritten = before.is_none() && handle.driver.uses_node_log;
+        if !is_unwritten && before != Some(encode_table(&replica.table)?.as_str()) {
             changed.push((replica, before.map(parse_table).transpose()?));
         }
     }
@@ -135,9 +136,7 @@ async fn make_consistent(group: &SupervisedGroup, leader: &Arc<Leader>) -> Resul
 }
 
 async fn read_definitions(handle: &MemberHandle) -> Result<BTreeMap<FragmentId, String>> {
-    let store = &handle.member.store;
-    let branch = handle.call(store.begin_read_only()).await?;
-    Ok(handle.call(store.definitions(&*branch)).await?.into_iter().collect())
+    Ok(handle.call(handle.member.log().definitions()).await?.into_iter().collect())
 }
 
 fn parse_table(table: &str) -> Result<Table> {

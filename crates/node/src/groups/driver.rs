@@ -7,9 +7,10 @@
 
 pub(super) use super::driver_state::{DriverState, LeaderState, MemberState};
 
-use super::entry::{self, CommitMarker, Entry, LogPin, Part};
+use super::entry::{self, CommitMarker, Entry, LogPin};
 use super::epochs::Epochs;
 use super::member::Member;
+use super::physical;
 use super::rollback::{RollbackDetector, Watermarks};
 use super::supervise::DriverSetup;
 use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
@@ -31,6 +32,9 @@ pub(super) struct Driver {
     latest_setup: Mutex<Arc<DriverSetup>>,
     /// True if the members are embedded sites of the nodes of a cluster.
     pub(super) is_on_nodes: bool,
+    pub(super) is_embedded: bool,
+    /// True if the members keep the log in their node logs, and false if in tables.
+    pub(super) uses_node_log: bool,
     pub(super) epoch: Epoch,
     /// Cancelled when the driver stops.
     pub(super) stopped: CancellationToken,
@@ -56,18 +60,21 @@ impl Driver {
         epochs: Arc<Epochs>,
         rollbacks: RollbackDetector,
     ) -> Arc<Self> {
-        let is_on_nodes = setup.is_in_cluster() && members.iter().all(|member| member.is_embedded());
+        let is_embedded = members.iter().all(|member| member.is_embedded());
+        let is_on_nodes = setup.is_in_cluster() && is_embedded;
         let epoch = log.epoch();
-        let state = Mutex::new(DriverState::new(log, members, &stopped));
+        let state = DriverState::new(log, members, &stopped);
         Arc::new(Driver {
             latest_setup: Mutex::new(setup.clone()),
             is_on_nodes,
+            is_embedded,
+            uses_node_log: state.uses_node_log,
             setup,
             epoch,
             stopped,
             epochs,
             rollbacks,
-            state,
+            state: Mutex::new(state),
             changed: Notify::new(),
             marker_counter: AtomicU64::new(0),
         })
@@ -90,6 +97,11 @@ impl Driver {
     /// See [`MemberHandle::is_resident`](super::leader::MemberHandle::is_resident).
     pub(super) fn is_resident(&self, member: SiteId) -> bool {
         self.is_on_nodes && self.latest_setup().is_local(member)
+    }
+
+    /// Opens dedicated connections to a member.
+    pub(super) fn open_member(&self, member: SiteId) -> Result<Arc<Member>> {
+        self.latest_setup().open_member(member, self.uses_node_log)
     }
 
     /// Adds the state of a joining member.
@@ -170,13 +182,23 @@ impl Driver {
     /// `SerializationFailure` if `leadership` is already cancelled, or `StatementCompletionUnknown` if the driver
     /// stops.
     pub(super) async fn log(&self, leadership: &CancellationToken, entry: Option<Entry>) -> Result<LoggedEntry<'_>> {
-        let bytes = entry.as_ref().map(|entry| entry::encode_into(entry, vec![])).transpose()?.unwrap_or_default();
+        let bytes = entry.as_ref().map(|entry| self.encode(entry)).transpose()?.unwrap_or_default();
         self.propose(leadership, entry, bytes).await
     }
 
+    fn encode(&self, entry: &Entry) -> Result<Vec<u8>> {
+        if !self.uses_node_log {
+            return entry::encode_into(entry, vec![]);
+        }
+        // Only a later leader can have resolved the transaction.
+        physical::encode(entry, |name| {
+            let prepared_in = self.with_state(|state| state.in_doubt.get(name).map(|(index, _)| *index));
+            prepared_in.ok_or_else(|| self.leader_lost())
+        })
+    }
+
     /// Like [`Driver::log`], for a part of a transaction that has pinned the log. Returns the index of its batch.
-    pub(super) async fn log_part(&self, leadership: &CancellationToken, part: Part) -> Result<Index> {
-        let bytes = off_runtime(move || entry::encode_into(&part, vec![])).await?;
+    pub(super) async fn log_part(&self, leadership: &CancellationToken, bytes: Vec<u8>) -> Result<Index> {
         let index = self.propose(leadership, None, bytes).await?.index;
         invariant!(index <= self.with_state(|state| state.log.committed()), "the part in batch {index} is committed");
         Ok(index)

@@ -12,7 +12,7 @@
 
 use super::entry::{Batch, Entry, Header, HeaderExtension, LogPin, TransactionWork};
 use super::member::Member;
-use super::store::MAX_TRANSFER_BYTES;
+use super::store::{AppliedPosition, MAX_TRANSFER_BYTES};
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
 use atoll_model::{Error, Result, SiteId, invariant};
 use atoll_ports::site::PreparedName;
@@ -47,11 +47,16 @@ pub(super) struct DriverState {
     pub(super) conflict: Option<SiteId>,
     /// The name of the member that has promised a later epoch to another driver, which fences this driver.
     pub(super) fenced_by: Option<String>,
+    pub(super) uses_node_log: bool,
+    /// See [`super::switch::check_not_converted`].
+    pub(super) has_converted_member: bool,
     queue: VecDeque<Proposal>,
     /// The pins of transactions that have logged parts. Dropped pins are removed with the next batch.
     pins: Vec<Weak<Index>>,
     /// Recent batches, each with the byte offset at which it starts.
     recent_batches: VecDeque<(u64, Batch)>,
+    /// The indexes and sizes of the physical parts among them.
+    recent_parts: VecDeque<(Index, u64)>,
     batch_memory: Reservation,
     /// Total bytes of this epoch's batches.
     written_bytes: u64,
@@ -69,6 +74,8 @@ pub(super) struct MemberState {
     pub(super) session: CancellationToken,
     /// Index of the last batch applied to the member's rows.
     pub(super) applied: Index,
+    /// The checkpoint in that batch, if the member applies its own log.
+    pub(super) checkpoint: Index,
     /// The error that prevents the member from replicating or applying the log.
     pub(super) problem: Option<Error>,
     /// Time at which the last successful probe was sent.
@@ -113,6 +120,8 @@ impl DriverState {
     pub(super) fn new(log: group::Driver, members: Vec<Arc<Member>>, stopped: &CancellationToken) -> Self {
         DriverState {
             log,
+            uses_node_log: members.iter().any(|member| member.node_log.is_some()),
+            has_converted_member: false,
             members: members.into_iter().map(|member| (member.id(), MemberState::new(member, stopped))).collect(),
             leader_state: None,
             in_doubt: BTreeMap::new(),
@@ -122,6 +131,7 @@ impl DriverState {
             queue: VecDeque::new(),
             pins: vec![],
             recent_batches: VecDeque::new(),
+            recent_parts: VecDeque::new(),
             batch_memory: Reservation::default(),
             written_bytes: 0,
             size_samples: VecDeque::new(),
@@ -210,7 +220,15 @@ impl DriverState {
             .for_each(|entry| self.track_in_doubt(index, entry));
         self.pins.retain(|pin| pin.strong_count() > 0);
         let header = self.header(index, &proposals[0]);
-        let batch = Batch::new(index, &header, proposals.iter().map(|proposal| proposal.bytes.as_slice()))?;
+        let entries = proposals.iter().map(|proposal| proposal.bytes.as_slice());
+        let batch = if self.uses_node_log {
+            Batch::physical(index, &header, entries)?
+        } else {
+            Batch::new(index, &header, entries)?
+        };
+        if self.uses_node_log && proposals[0].is_part() {
+            self.recent_parts.push_back((index, bytes as u64));
+        }
         self.pending_on_leader.insert(index, count);
         self.commit_waiters.extend(proposals.into_iter().map(|proposal| (index, proposal.commit_sender)));
         let start_offset = self.written_bytes;
@@ -310,6 +328,13 @@ impl DriverState {
         next.map_or(0, |position| self.written_bytes - self.recent_batches[position].0)
     }
 
+    /// Like [`DriverState::backlog`], without the parts that the member only skips. A load therefore does not throttle
+    /// other commits.
+    pub(super) fn apply_backlog(&self, member_state: &MemberState) -> u64 {
+        let parts = self.recent_parts.iter().filter(|(index, _)| *index > member_state.applied);
+        self.backlog(member_state).saturating_sub(parts.map(|(_, bytes)| bytes).sum::<u64>())
+    }
+
     /// Notifies the proposers of committed batches, and evicts batches that are no longer needed in memory.
     pub(super) fn complete_committed(&mut self) {
         let committed = self.log.committed();
@@ -325,6 +350,8 @@ impl DriverState {
                 && (batch.index <= applied || written - *start_offset > max_cached + batch.body.len() as u64)
         };
         while self.recent_batches.pop_front_if(is_evictable).is_some() {}
+        let first = self.recent_batches.front().map_or(Index::MAX, |(_, batch)| batch.index);
+        while self.recent_parts.pop_front_if(|(index, _)| *index < first).is_some() {}
         if let Some((index, _)) = self.commit_waiters.front() {
             invariant!(self.cache_position(*index).is_some(), "batch {index} stays in memory until it is committed");
         }
@@ -339,6 +366,7 @@ impl MemberState {
             member,
             session: stopped.child_token(),
             applied: 0,
+            checkpoint: 0,
             problem: None,
             last_probe_sent: None,
             probe_delay: Duration::ZERO,
@@ -346,6 +374,13 @@ impl MemberState {
             up_since: None,
             crashes: 0,
             statement_limit: None,
+        }
+    }
+
+    /// Records a position that the member has reported. Responses can overtake each other.
+    pub(super) fn advance(&mut self, position: AppliedPosition) {
+        if position.index > self.applied {
+            (self.applied, self.checkpoint) = (position.index, position.checkpoint);
         }
     }
 

@@ -15,11 +15,11 @@ use super::leader::{Leader, MemberHandle};
 use super::supervise::SupervisedGroup;
 use crate::time::wall_clock;
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId, invariant};
-use atoll_ports::group::GroupElection;
+use atoll_ports::group::{GroupElection, LogCommand};
 use atoll_protocol::election::nomination::{Candidate, Nomination, NominationRequest, Policy, Position};
 use atoll_protocol::group::Progress;
 use atoll_protocol::membership::State as Liveness;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -133,10 +133,10 @@ async fn recover_in_doubt(driver: &Driver) -> Result<Option<SiteId>> {
     if last == trimmed {
         return Ok(None);
     }
-    let header = member.store.batches(last, last).await?[0].header()?;
+    let header = member.log().batches(last, last).await?[0].header()?;
     let mut next = header.resolved_through() + 1;
     while next <= last {
-        for batch in member.store.batches(next, last).await? {
+        for batch in member.log().batches(next, last).await? {
             let entries = batch.entries()?;
             driver.update_state(|state| entries.iter().for_each(|entry| state.track_in_doubt(batch.index, entry)));
             next = batch.index + 1;
@@ -249,6 +249,15 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
     });
     handle.call(abort_leftover_prepared(driver, member)).await?;
     handle.call(driver.wait_for_apply(member.id(), barrier_index)).await?;
+    let mut defined = HashSet::new();
+    if let Some(log) = &member.node_log {
+        if !driver.latest_setup().is_local(member.id()) {
+            // Another node could restart and lose applied entries before the driver notices.
+            handle.call(log.execute(driver.epoch, LogCommand::Apply { committed: barrier_index, sync: true })).await?;
+        }
+        let definitions = handle.call(member.log().definitions()).await?;
+        defined.extend(definitions.into_iter().map(|(fragment, _)| fragment));
+    }
     let in_doubt = driver.with_state(|state| state.in_doubt.clone());
     let inherited = in_doubt.keys().cloned().collect();
     let leader = Leader {
@@ -258,6 +267,8 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
         prepared: Default::default(),
         inherited,
         activity: Default::default(),
+        defined: defined.into(),
+        serializable: Default::default(),
     };
     for (name, (_, work)) in in_doubt {
         leader.inherit(name, work).await?;

@@ -1,15 +1,19 @@
-//! The format of a group's log.
+//! The entries of a group's log, and their format in the log table. [`super::physical`] converts them for the node log.
 //!
 //! A batch consists of a format byte, a [`Header`] and entries, encoded with `postcard`. The order of enum variants is
 //! therefore part of the format.
 //!
 //! A large transaction logs its operations in [`Part`]s while it runs. Each part is a batch without entries.
 //!
-//! Invariant: an [`Entry::Commit`] lists all of its operations and parts, even if it was prepared earlier, so applying
-//! it needs no other entry. Test: `large_transaction_is_atomic_after_crash_at_any_step`.
+//! Invariant: in the table, an [`Entry::Commit`] lists all of its operations and parts, even if it was prepared earlier,
+//! so applying it needs no other entry. Test: `large_transaction_in_the_log_table_is_atomic_after_crash_at_any_step`.
+
+pub(super) use atoll_ports::group::CommitMarker;
 
 use super::footprint::Footprint;
+use super::physical;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteId, Table, Value};
+use atoll_ports::group::{BATCH_FORMAT, Blob, LogEntry, LogHeader};
 use atoll_ports::site::{LockMode, PreparedName, RowChange};
 use atoll_protocol::group::{Epoch, Index};
 use bytes::Bytes;
@@ -86,19 +90,18 @@ impl Part {
 /// Keeps the batches after an index in the log until it is dropped.
 pub(super) type LogPin = Arc<Index>;
 
-/// A commit marker: a row that a transaction writes on the leader before it is logged. The row exists if and only if
-/// the transaction has committed there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct CommitMarker {
-    pub(super) epoch: Epoch,
-    pub(super) number: u64,
-}
-
 /// A state change of one transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Entry {
     /// Commits a transaction that ran on the member `origin`.
-    Commit { marker: CommitMarker, origin: SiteId, ops: Arc<Vec<Op>>, resolves: Option<PreparedName> },
+    Commit {
+        marker: CommitMarker,
+        origin: SiteId,
+        ops: Arc<Vec<Op>>,
+        resolves: Option<PreparedName>,
+        #[serde(skip)]
+        last_piece: Blob,
+    },
     /// Prepares a transaction.
     Prepare(PreparedName, Arc<TransactionWork>),
     /// Rolls back a prepared transaction.
@@ -112,7 +115,24 @@ pub(super) struct TransactionWork {
     pub(super) locks: Vec<Lock>,
     pub(super) footprint: Footprint,
     #[serde(skip)]
-    pub(super) _pin: Option<LogPin>,
+    pub(super) pin: Option<LogPin>,
+    /// For the node log, the fragments that the transaction has changed. Its only operations are then parts.
+    #[serde(skip)]
+    pub(super) written: Vec<WrittenFragment>,
+    /// The piece that follows those parts.
+    #[serde(skip)]
+    pub(super) last_piece: Blob,
+    /// The fragments whose definitions the pieces contain.
+    #[serde(skip)]
+    pub(super) defines: Vec<FragmentId>,
+}
+
+/// A fragment whose rows or definition a transaction has changed.
+#[derive(Debug)]
+pub(super) struct WrittenFragment {
+    pub(super) fragment: FragmentId,
+    pub(super) table: Arc<Table>,
+    pub(super) is_redefined: bool,
 }
 
 impl TransactionWork {
@@ -216,7 +236,29 @@ impl Batch {
         Ok(Batch { index, body: body.into() })
     }
 
+    /// Like [`Batch::new`], for the node log.
+    pub(super) fn physical<'a>(
+        index: Index,
+        header: &Header,
+        entries: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<Batch> {
+        let Header { epoch, leader, checkpoint, .. } = *header;
+        let (resolved_through, is_part) = (header.resolved_through(), header.is_part());
+        let mut body = LogHeader { epoch, leader, checkpoint, resolved_through, is_part }.encode()?;
+        entries.for_each(|entry| body.extend_from_slice(entry));
+        Ok(Batch { index, body: body.into() })
+    }
+
+    fn is_physical(&self) -> bool {
+        self.body.first() == Some(&BATCH_FORMAT)
+    }
+
     pub(super) fn header(&self) -> Result<Header> {
+        if self.is_physical() {
+            let LogHeader { epoch, leader, checkpoint, resolved_through, is_part } = LogHeader::split(&self.body)?.0;
+            let extension = Some(HeaderExtension { resolved_through, is_part });
+            return Ok(Header { epoch, leader, checkpoint, has_ddl: false, extension });
+        }
         Ok(self.split()?.0)
     }
 
@@ -240,6 +282,10 @@ impl Batch {
     }
 
     pub(super) fn entries(&self) -> Result<Vec<Entry>> {
+        if self.is_physical() {
+            let (_, entries) = LogEntry::decode_batch(&self.body)?;
+            return entries.into_iter().filter_map(|entry| physical::decode(entry).transpose()).collect();
+        }
         let (header, mut rest) = self.split()?;
         let mut entries = vec![];
         while !rest.is_empty() && !header.is_part() {
@@ -328,6 +374,7 @@ mod tests {
                 origin: SiteId(9),
                 ops,
                 resolves: Some(name.clone()),
+                last_piece: Blob::default(),
             },
             Entry::Abort(name),
         ];
@@ -341,7 +388,7 @@ mod tests {
 
         let truncated = Batch { index: 4, body: batch.body.slice(..batch.body.len() - 1) };
         assert_eq!(truncated.entries().map(drop).map_err(|error| error.kind()), Err(ErrorKind::DataCorrupted));
-        let newer_format = Batch { index: 4, body: vec![EXTENDED_FORMAT + 1].into() };
+        let newer_format = Batch { index: 4, body: vec![BATCH_FORMAT + 1].into() };
         assert_eq!(newer_format.header().map_err(|error| error.kind()), Err(ErrorKind::NotSupported));
         Ok(())
     }

@@ -7,7 +7,8 @@ use super::commit::StagedCommit;
 use super::driver::Driver;
 use super::footprint::InFlightCommits;
 use super::member::Member;
-use atoll_model::{Error, ErrorKind, Result, SiteId};
+use super::serializable::StagedSerializable;
+use atoll_model::{Error, ErrorKind, FragmentId, Result, SiteId};
 use atoll_ports::site::{ActivityTracker, Branch, BranchOptions, PreparedName};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
@@ -42,6 +43,9 @@ pub(super) struct Leader {
     /// The prepared transactions that were inherited from an earlier leader.
     pub(super) inherited: Vec<PreparedName>,
     pub(super) activity: ActivityTracker,
+    /// For the node log, the fragments that have a definition.
+    pub(super) defined: Mutex<HashSet<FragmentId>>,
+    pub(super) serializable: StagedSerializable,
 }
 
 /// A handle for running branches on a member, valid until the member loses its role.
@@ -123,6 +127,9 @@ impl MemberHandle {
     /// Periodically rolls back orphaned prepared branches on the member. A prepare can complete after its caller has
     /// abandoned it. Never returns.
     pub(super) async fn abort_orphans(&self) {
+        if self.driver.uses_node_log {
+            return std::future::pending().await;
+        }
         let (site, prefix) = (&self.member.site, self.member.prepared_name_prefix());
         loop {
             sleep(ORPHAN_SWEEP_INTERVAL).await;

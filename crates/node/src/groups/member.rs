@@ -9,11 +9,13 @@
 
 use super::driver::MEMBER_PREFIX;
 use super::entry::corruption_error;
+use super::log_store::LogStore;
+use super::node_log::NodeLog;
 use super::store::{LogOwner, MemberStore};
 use atoll_model::{
     ClusterId, Error, FragmentId, RelationId, Result, Site as Definition, SiteEngine, SiteId, Table, Value, hash_values,
 };
-use atoll_ports::group::MEMBER_TABLE_BIT;
+use atoll_ports::group::{MEMBER_TABLE_BIT, MemberId};
 use atoll_ports::site::{Branch, BranchOptions, Capacity, Replica, Site};
 use parking_lot::RwLock;
 use std::collections::HashMap;
@@ -28,7 +30,9 @@ pub(super) struct Member {
     pub(super) name: String,
     /// The site on which transactions run.
     pub(super) site: Arc<dyn Site>,
-    pub(super) store: MemberStore,
+    /// The log table, which is unused if there is a node log.
+    pub(super) store: Arc<MemberStore>,
+    pub(super) node_log: Option<NodeLog>,
     /// Notified to request an immediate probe.
     pub(super) probe_requested: Notify,
     /// Notified when a caller is waiting for the member to apply batches.
@@ -40,24 +44,37 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Opens a member. Each call of `open` must return the member's site with its own connections.
+    /// Opens a member. Each call of `open` must return the member's site with its own connections. External databases
+    /// ignore `uses_node_log`.
     pub(super) fn open(
         cluster: ClusterId,
         group: &Definition,
         member: &Definition,
+        uses_node_log: bool,
         open: impl Fn(&Definition) -> Result<Arc<dyn Site>>,
     ) -> Result<Arc<Member>> {
         let owner = LogOwner { cluster, group: group.id, member: member.id };
-        let log = table_id(owner, member.engine, RelationId(group.id.0));
+        let is_embedded = member.engine == SiteEngine::Embedded;
+        let (log_site, log) = (open(member)?, table_id(owner, is_embedded, RelationId(group.id.0)));
+        let store = Arc::new(MemberStore::new(log_site.clone(), owner, log, &group.name));
+        let id = MemberId { group: group.id, site: member.id };
         Ok(Arc::new(Member {
             name: member.name.clone(),
             site: open(member)?,
-            store: MemberStore::new(open(member)?, owner, log, &group.name),
+            node_log: (uses_node_log && is_embedded).then(|| NodeLog::new(log_site, id, store.clone())),
+            store,
             probe_requested: Notify::new(),
             apply_requested: Notify::new(),
             owner,
             tables: RwLock::default(),
         }))
+    }
+
+    pub(super) fn log(&self) -> &dyn LogStore {
+        match &self.node_log {
+            Some(log) => log,
+            None => &*self.store,
+        }
     }
 
     pub(super) fn id(&self) -> SiteId {
@@ -91,7 +108,8 @@ impl Member {
 
     /// Translates one of the group's table definitions for this member.
     pub(super) fn translate(&self, table: &Table) -> Table {
-        let mut translated = Table { id: table_id(self.owner, self.site.engine(), table.id), ..table.clone() };
+        let id = table_id(self.owner, self.is_embedded() && self.node_log.is_none(), table.id);
+        let mut translated = Table { id, ..table.clone() };
         for fragment in &mut translated.fragments {
             if let Some(name) = fragment.adopted.remove(&self.owner.group) {
                 fragment.adopted.insert(self.id(), name);
@@ -142,10 +160,10 @@ pub(super) fn encode_table(table: &Table) -> Result<String> {
 
 /// Returns a table ID that no catalog assigns. It is not used for storage, so a collision only makes two tables share
 /// locks.
-fn table_id(owner: LogOwner, engine: SiteEngine, table: RelationId) -> RelationId {
-    // Embedded members may share a store, so they need distinct IDs. External databases use the same ID on every
-    // member, so that locks that did not conflict on one leader do not conflict on the next.
-    let member = if engine == SiteEngine::Embedded { owner.member.0 } else { 0 };
+fn table_id(owner: LogOwner, is_per_member: bool, table: RelationId) -> RelationId {
+    // Embedded members may share a store, so they need distinct IDs if followers take locks. All others use the same ID
+    // on every member, so that the next leader can take the same locks.
+    let member = if is_per_member { owner.member.0 } else { 0 };
     let [group, member, table] = [owner.group.0, member, table.0].map(|id| Value::Int8(id.into()));
     RelationId(MEMBER_TABLE_BIT | hash_values(&[&group, &member, &table]) as u32)
 }
@@ -157,6 +175,9 @@ pub(crate) trait MemberSites: Send + Sync {
 
     /// Returns the connection limits of an open site, if it has any.
     fn capacity(&self, site: SiteId) -> Option<Capacity>;
+
+    /// See [`Environment::has_node_log`](crate::Environment::has_node_log).
+    fn has_node_log(&self) -> bool;
 }
 
 #[cfg(test)]
@@ -166,8 +187,11 @@ mod tests {
     #[test]
     fn table_has_a_different_id_in_each_group() {
         let owner = |group| LogOwner { cluster: ClusterId(1), group: SiteId(group), member: SiteId(1) };
-        for engine in [SiteEngine::Embedded, SiteEngine::Postgres, SiteEngine::Mysql] {
-            assert_ne!(table_id(owner(2), engine, RelationId(7)), table_id(owner(3), engine, RelationId(7)));
+        for is_per_member in [false, true] {
+            assert_ne!(
+                table_id(owner(2), is_per_member, RelationId(7)),
+                table_id(owner(3), is_per_member, RelationId(7))
+            );
         }
     }
 }

@@ -22,7 +22,11 @@
 //! - `election`, `leader`, `commit`: leader election, the state of the current leader, and commits on the leader.
 //! - `entry`, `replay`, `footprint`: the log entry format, replay of entries as row writes, and conflict detection
 //!   between entries.
-//! - `member`, `store`: a member's connections, and the table that stores its log.
+//! - `member`, `log_store`: a member's connections, and the interface to its log.
+//! - `node_log`, `physical`: the log of embedded members, whose entries are encoded keys and values.
+//! - `serializable`, `write_time`: what commits on the node log need on a remote leader, and if they are large.
+//! - `store`, `log_table`: the log of external databases, which is a table.
+//! - `switch`: moves the embedded groups of earlier releases from the table to the node log.
 //! - `epochs`, `rollback`, `definitions`: detect that a member or the catalog was restored from a backup.
 //! - `repair`: manual repair, by accepting data loss or rebuilding a member.
 //! - `reopen`, `salvage`: continue from a single member, or read its rows offline, after the quorum was lost.
@@ -54,8 +58,11 @@ mod epochs;
 mod footprint;
 mod handover;
 mod leader;
+mod log_store;
 mod log_table;
 mod member;
+mod node_log;
+mod physical;
 mod probe;
 mod rebuild;
 mod reconfigure;
@@ -68,11 +75,14 @@ mod rollback;
 mod roster;
 mod row_limit;
 mod salvage;
+mod serializable;
 mod site;
 mod status;
 mod store;
 mod supervise;
+mod switch;
 mod validate;
+mod write_time;
 
 pub(crate) use check::is_uncompared;
 pub(crate) use drain::WriterPause;
@@ -89,3 +99,4 @@ pub(crate) use status::unavailable_info as unavailable_group;
 pub(crate) use store::log_fragment;
 pub(crate) use supervise::DriverContext;
 pub(crate) use validate::GroupDraft;
+pub(crate) use write_time::WriteTime;

@@ -1,7 +1,7 @@
 //! Detects failed members of a replica group. Each probe is a small durable write, because a member that responds but
 //! cannot flush is useless.
 //!
-//! A member on a node is probed with reads instead, so that an idle cluster does not write, and a store that commits a
+//! An embedded member is probed without a write, so that an idle cluster does not write, and a store that commits a
 //! large load does not appear to have failed. Each node watches its own disk, and gives up its leaderships if the
 //! disk is degraded.
 //!
@@ -12,6 +12,7 @@
 use super::driver::{Driver, DriverState};
 use super::member::Member;
 use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::group::LogCommand;
 use atoll_protocol::group::Progress;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,6 +55,9 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
 
 /// Probes a member once, and returns its new probe count.
 async fn probe(driver: &Driver, member: &Member, count: i64) -> Result<i64> {
+    if let Some(log) = &member.node_log {
+        return log.execute(driver.epoch, LogCommand::Probe).await.map(|_| count);
+    }
     if !driver.is_on_nodes {
         return member.store.probe(driver.epoch, count).await;
     }

@@ -13,11 +13,13 @@
 use super::decisions;
 use super::driver::{Driver, DriverState, MemberState};
 use super::member::Member;
+use super::node_log::NodeLog;
 use super::replay::MemberReplicas;
 use super::store::{AppliedPosition, MAX_TRANSFER_BYTES};
 use crate::rows;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use atoll_ports::digest::whole_rows;
+use atoll_ports::group::{LogCommand, PhysicalRequest};
 use atoll_ports::pacing::Pacer;
 use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica, RowChange, ScanRequest};
 use atoll_protocol::group::{History, MemberRole};
@@ -47,7 +49,7 @@ pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> 
     let (donor, session) = driver.wait_until(choose_donor).await;
     tracing::info!(group = driver.name(), member = member.name, from = donor.name, "rebuilding a member");
     remove_tables(driver, member).await?;
-    member.store.create(driver.epoch, MemberRole::Blank).await?.commit().await?;
+    member.log().create(driver.epoch, MemberRole::Blank).await?;
     let donor_lost = || {
         Err(Error::new(
             ErrorKind::SiteUnavailable,
@@ -60,7 +62,7 @@ pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> 
 /// Removes the group's data from a former member, if it is reachable.
 pub(super) async fn retire(driver: &Driver, member: &Member) {
     let cleanup = async {
-        member.store.seal(driver.epoch).await?;
+        member.log().seal(driver.epoch).await?;
         remove_tables(driver, member).await
     };
     match timeout(RETIRE_TIMEOUT, cleanup)
@@ -79,12 +81,9 @@ pub(super) async fn retire(driver: &Driver, member: &Member) {
 /// Removes the group's tables from a member. The member must already be sealed, that is, have promised to reject older
 /// epochs.
 pub(super) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()> {
-    let store = &member.store;
-    store
-        .update_promise_and_commit(&*store.begin().await?, driver.epoch, |promise| promise.role = MemberRole::Blank)
-        .await?;
+    member.log().set_role(driver.epoch, MemberRole::Blank).await?;
     super::apply::abort_leftover_prepared(driver, member).await?;
-    let definitions = store.definitions(&*store.begin_read_only().await?).await?;
+    let definitions = member.log().definitions().await?;
     let implicit = decisions::member_replica(member).map(|replica| replica.fragment);
     for fragment in definitions.into_iter().map(|(fragment, _)| fragment).chain(implicit).collect::<Vec<_>>() {
         // A member's promise to reject older epochs does not apply to purges, so check this node's lease instead.
@@ -92,11 +91,15 @@ pub(super) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()
         member.site.purge(fragment).await?;
     }
     driver.setup.confirm_lease().await?;
-    store.purge().await
+    // This also removes the member from the node log.
+    member.store.purge().await
 }
 
 async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, history: &History) -> Result<()> {
     let snapshot = open_snapshot(donor).await?;
+    if let (Some(from), Some(to)) = (&donor.node_log, &member.node_log) {
+        return copy_keys(driver, (&*snapshot, from), to, history).await;
+    }
     let (applied, markers) = (donor.store.applied(&*snapshot).await?, donor.store.markers(&*snapshot).await?);
     let definitions = donor.store.definitions(&*snapshot).await?;
     let (donor_replicas, target_replicas) = (
@@ -131,6 +134,27 @@ async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, histo
         (promise.role, promise.history, promise.trimmed) = (MemberRole::Learner, history.clone(), applied.checkpoint);
     };
     store.update_promise_and_commit(&*branch, epoch, make_learner).await
+}
+
+/// Copies the encoded keys and values, which include index entries, definitions and markers.
+async fn copy_keys(
+    driver: &Driver,
+    (snapshot, from): (&dyn Branch, &NodeLog),
+    to: &NodeLog,
+    history: &History,
+) -> Result<()> {
+    let (applied, mut pacer) = (from.applied_in(snapshot).await?, Pacer::default());
+    loop {
+        let started_at = Instant::now();
+        let (piece, is_last) = from.piece(snapshot, PhysicalRequest::Copy).await?;
+        to.execute(driver.epoch, LogCommand::Load(piece)).await?;
+        if is_last {
+            // The donor's rows must not include the entries of a later driver.
+            from.execute(driver.epoch, LogCommand::Probe).await?;
+            return to.finish_rebuild(driver.epoch, applied, history.clone()).await;
+        }
+        pacer.pause_after(started_at.elapsed()).await;
+    }
 }
 
 /// Opens a read-only snapshot of a member.

@@ -1,18 +1,20 @@
 //! The record of a transaction's operations and locks at a replica group, from which its log entry is made.
 //!
-//! Only the end of the record stays in memory. The rest is logged in parts while the transaction runs.
+//! Only the end of the record stays in memory. The rest is logged in parts while the transaction runs. For the node
+//! log, it lists only the changed fragments and the footprint, because the leader's store exports the rest.
 //!
 //! Invariants:
 //! - An entry refers only to parts that are committed in the log. Checked in `driver::log_part`.
 //! - The log is pinned from before the first part until the transaction has ended, so every member that applies the
-//!   entry still has the parts. Checked in `finish`. Test: `member_that_was_down_applies_large_transaction`.
+//!   entry still has the parts. Checked in `finish`.
 
-use super::entry::{Extent, Image, Lock, LogPin, Op, Part, TransactionWork};
+use super::driver::off_runtime;
+use super::entry::{self, Extent, Image, Lock, LogPin, Op, Part, TransactionWork, WrittenFragment};
 use super::footprint::Footprint;
 use super::leader::MemberHandle;
 use atoll_model::memory::Reservation;
 use atoll_model::{Error, FragmentId, Result, Value, invariant};
-use atoll_ports::site::LockMode;
+use atoll_ports::site::{LockMode, Replica};
 use atoll_protocol::group::Index;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
@@ -37,6 +39,7 @@ pub(super) struct Record {
     op_bytes: usize,
     lock_bytes: usize,
     footprint: Footprint,
+    written: Vec<WrittenFragment>,
 }
 
 /// The length of a record, to which it can be cut back.
@@ -47,6 +50,7 @@ pub(super) struct RecordLength {
     op_bytes: usize,
     lock_bytes: usize,
     footprint: usize,
+    written: usize,
 }
 
 impl Record {
@@ -59,7 +63,20 @@ impl Record {
         self.tail.ops.push(op);
     }
 
-    pub(super) fn add_lock(&mut self, lock: Lock) {
+    /// Records a change of about `bytes` for the node log.
+    pub(super) fn add_written(&mut self, replica: &Replica, bytes: usize, is_redefined: bool) {
+        self.op_bytes += bytes;
+        if is_redefined || !self.written.iter().rev().any(|written| written.fragment == replica.fragment) {
+            let (fragment, table) = (replica.fragment, replica.table.clone());
+            self.written.push(WrittenFragment { fragment, table, is_redefined });
+        }
+    }
+
+    pub(super) fn add_lock(&mut self, leader: &MemberHandle, lock: impl FnOnce() -> Lock) {
+        if leader.driver.uses_node_log {
+            return;
+        }
+        let lock = lock();
         self.lock_bytes += match &lock {
             Lock::Rows(_, keys, _) => keys.iter().flatten().map(Value::size).sum::<usize>(),
             Lock::Value(_, _, values, _) => values.iter().map(Value::size).sum(),
@@ -84,7 +101,7 @@ impl Record {
 
     /// Starts to log the tail if it is full. Returns the previous part, which the caller must await to bound memory.
     pub(super) fn spill(&mut self, leader: &MemberHandle) -> Option<PartIndex> {
-        if self.op_bytes + self.lock_bytes < PART_BYTES {
+        if leader.driver.uses_node_log || self.op_bytes + self.lock_bytes < PART_BYTES {
             return None;
         }
         // The part is in memory as rows and in encoded form.
@@ -93,7 +110,11 @@ impl Record {
         self.pin.get_or_insert_with(|| leader.driver.pin_log());
         let previous = self.parts.last().map(|(index, _)| index.clone());
         let (extent, part, leader) = (self.tail.extent(), std::mem::take(&mut self.tail), leader.clone());
-        let task = tokio::spawn(leader.log_part(part).inspect(move |_| drop(memory)));
+        let logging = async move {
+            let bytes = off_runtime(move || entry::encode_into(&part, vec![])).await?;
+            leader.log_part(bytes).await
+        };
+        let task = tokio::spawn(logging.inspect(move |_| drop(memory)));
         let index = task.map(|logged| logged.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()))));
         self.parts.push((index.boxed().shared(), extent));
         (self.op_bytes, self.lock_bytes) = (0, 0);
@@ -107,11 +128,13 @@ impl Record {
             op_bytes: self.op_bytes,
             lock_bytes: self.lock_bytes,
             footprint: self.footprint.len(),
+            written: self.written.len(),
         }
     }
 
     pub(super) fn truncate(&mut self, length: RecordLength) {
         self.footprint.truncate(length.footprint);
+        self.written.truncate(length.written);
         let Some((_, extent)) = self.parts.get_mut(length.parts) else {
             self.tail.truncate(length.tail);
             (self.op_bytes, self.lock_bytes) = (length.op_bytes, length.lock_bytes);
@@ -129,22 +152,30 @@ impl Record {
     }
 
     pub(super) fn has_ops(&self) -> bool {
-        !self.tail.ops.is_empty() || self.parts.iter().any(|(_, extent)| extent.ops > 0)
+        !self.written.is_empty() || !self.tail.ops.is_empty() || self.parts.iter().any(|(_, extent)| extent.ops > 0)
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.parts.is_empty() && self.tail.extent() == Extent::default()
+        // Every lock and every write is in the footprint.
+        self.footprint.len() == 0
     }
 
     /// Waits until all parts are logged, and returns the contents of the transaction's entry.
     pub(super) async fn finish(self) -> Result<TransactionWork> {
-        let Record { parts, pin, tail, footprint, .. } = self;
+        let Record { parts, pin, tail, footprint, written, .. } = self;
         invariant!(parts.is_empty() || pin.is_some(), "a transaction with parts has pinned the log");
         let mut ops = Vec::with_capacity(parts.len() + tail.ops.len());
         for (index, extent) in parts {
             ops.push(Op::Part(index.await?, extent));
         }
         ops.extend(tail.ops);
-        Ok(TransactionWork { ops: Arc::new(ops), locks: tail.locks, footprint, _pin: pin })
+        Ok(TransactionWork {
+            ops: Arc::new(ops),
+            locks: tail.locks,
+            footprint,
+            pin,
+            written,
+            ..TransactionWork::default()
+        })
     }
 }

@@ -11,7 +11,7 @@ use super::rollback::RollbackDetector;
 use super::site::GroupSite;
 use super::store::Inspection;
 use super::supervise::{DriverSetup, SupervisedGroup};
-use super::{Roster, rebuild};
+use super::{Roster, rebuild, switch};
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_ports::site::Site as _;
 use atoll_protocol::group::{MemberRole, Progress};
@@ -115,23 +115,24 @@ pub(super) async fn inspect_members(setup: &DriverSetup, members: &BTreeSet<Site
 }
 
 async fn inspect(setup: &DriverSetup, id: SiteId) -> Result<Inspection> {
-    let member = setup.open_member(id)?;
-    if member.store.exists().await? { member.store.inspect().await } else { Ok(Inspection::default()) }
+    let member = setup.open_member(id, setup.supports_node_log())?;
+    if member.log().exists().await? { member.log().inspect().await } else { Ok(Inspection::default()) }
 }
 
 /// Makes the member from which the group continues after data loss a voter. Call it before the driver starts its tasks.
 pub(super) async fn promote(driver: &Driver, survivor: SiteId) -> Result<()> {
-    let member = driver.setup.open_member(survivor)?;
-    let store = &member.store;
+    let member = driver.open_member(survivor)?;
+    let store = member.log();
     let promotion = async {
-        if store.exists().await? {
-            if store.seal(driver.epoch).await?.role != MemberRole::Blank {
+        switch::check_not_converted(driver, &member).await?;
+        if driver.uses_node_log || store.exists().await? {
+            if store.seal(driver.epoch).await?.0.role != MemberRole::Blank {
                 return store.promote(driver.epoch).await;
             }
             rebuild::remove_tables(driver, &member).await?;
         }
         // No member has complete data, so the group starts empty.
-        store.create(driver.epoch, MemberRole::Voter).await?.commit().await.map(drop)
+        store.create(driver.epoch, MemberRole::Voter).await
     };
     promotion.await.map_err(|error| member.annotate_error(&error))
 }

@@ -1,4 +1,4 @@
-//! Replays a replica group's log entries into a member's rows and table definitions.
+//! Replays the entries of a log table into a member's rows and table definitions.
 //!
 //! Row images are merged by key, so any number of entries costs one lock call and one write call per fragment. A
 //! large transaction is replayed one part at a time.

@@ -12,6 +12,7 @@
 use super::driver::{Driver, DriverState};
 use super::entry::Batch;
 use super::member::Member;
+use super::store::AppliedPosition;
 use super::{apply, probe, rebuild, rollback, row_limit};
 use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
 use atoll_protocol::Backoff;
@@ -26,7 +27,7 @@ const RETRY_BACKOFF: Backoff =
     Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(500) };
 /// Timeout for a request. It is needed because a member can respond to health probes even though the request's own
 /// connection is dead.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of attempts to find a member that has a batch.
 const SOURCE_ATTEMPTS: u32 = 50;
 /// Interval between deletions of trimmed batches.
@@ -52,7 +53,7 @@ pub(super) async fn run(driver: Arc<Driver>, id: SiteId) {
         sleep(RETRY_BACKOFF.after(failures)).await;
         // Reconnect. Idle connections may be dead, and their cached state is invalid if the server has lost its data.
         if (has_followed || error.kind() != ErrorKind::SiteUnavailable)
-            && let Ok(reopened) = driver.latest_setup().open_member(id)
+            && let Ok(reopened) = driver.open_member(id)
         {
             driver.update_state(|state| state.member_mut(id).member = reopened);
         }
@@ -71,7 +72,8 @@ async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, background: &mut Joi
             driver.update_state(|state| stop_following(state, id, None));
             background.shutdown().await;
         }
-        let response = unless_member_fails(background, perform(driver, member, &request)).await;
+        let mut applied = None;
+        let response = unless_member_fails(background, perform(driver, member, &request, &mut applied)).await;
         let response = response.inspect_err(|error| report_failure(driver, member, &request, error))?;
         let starts_following = matches!(request, Request::Align { .. });
         driver.update_state(|state| {
@@ -81,6 +83,9 @@ async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, background: &mut Joi
                 invariant!(progress.matched + 1 == *first, "member {id} has one request in flight: {progress:?}");
             }
             state.log.handle_response(id, &request, response);
+            if let Some(position) = applied {
+                state.member_mut(id).advance(position);
+            }
             if starts_following {
                 let member_state = state.member_mut(id);
                 if member_state.problem.take().is_some() {
@@ -129,44 +134,46 @@ async fn next_request(driver: &Driver, id: SiteId) -> Result<Option<Request>> {
     }
 }
 
-async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<MemberResponse> {
-    let (store, epoch) = (&member.store, driver.epoch);
+/// Performs a request. Sets `applied` if an append reports the position of the member.
+async fn perform(
+    driver: &Driver,
+    member: &Member,
+    request: &Request,
+    applied: &mut Option<AppliedPosition>,
+) -> Result<MemberResponse> {
+    let (store, epoch) = (member.log(), driver.epoch);
     let operation = async {
         match request {
             Request::Seal => {
                 member.site.check_member().await?;
-                if !store.exists().await? {
-                    store.create(epoch, MemberRole::Blank).await?.commit().await?;
+                if !driver.uses_node_log && !store.exists().await? {
+                    store.create(epoch, MemberRole::Blank).await?;
                 }
                 return rollback::seal(driver, member).await.map(MemberResponse::Sealed);
             }
             Request::Append { first, last } => {
                 let batches = read_batches(driver, *first, *last).await?;
-                store.append(epoch, &batches).await?;
+                let limit = driver.with_state(DriverState::apply_limit);
+                *applied = store.append(epoch, &batches, limit).await?;
                 return Ok(MemberResponse::Appended(first + batches.len() as Index - 1));
             }
             Request::Align { keep, history } => {
                 rollback::check_overwrite(driver, member, history).await?;
-                store.align(epoch, *keep, history.clone()).await?;
-                // Read the member's applied index now, before it can be nominated as leader.
-                let applied = store.applied(&*store.begin_read_only().await?).await?;
-                driver.update_state(|state| state.member_mut(member.id()).applied = applied.index);
+                let AppliedPosition { index, checkpoint } = store.align(epoch, *keep, history.clone()).await?;
+                // Record the position before the member can be nominated. A crash may have lowered it.
+                driver.update_state(|state| {
+                    let member_state = state.member_mut(member.id());
+                    (member_state.applied, member_state.checkpoint) = (index, checkpoint);
+                    if driver.uses_node_log {
+                        state.log.record_checkpoint(member.id(), checkpoint);
+                    }
+                });
             }
-            Request::Trim(through) => {
-                store
-                    .update_promise_and_commit(&*store.begin().await?, epoch, |promise| promise.trimmed = *through)
-                    .await?
-            }
-            Request::Admit => {
-                store
-                    .update_promise_and_commit(&*store.begin().await?, epoch, |promise| {
-                        promise.role = MemberRole::Voter
-                    })
-                    .await?
-            }
+            Request::Trim(through) => store.trim(epoch, *through).await?,
+            Request::Admit => store.set_role(epoch, MemberRole::Voter).await?,
             Request::Rebuild(history) => {
                 rollback::check_overwrite(driver, member, history).await?;
-                rebuild::run(driver, member, history).await?;
+                Box::pin(rebuild::run(driver, member, history)).await?;
             }
         }
         Ok(MemberResponse::Done)
@@ -195,7 +202,7 @@ pub(super) async fn read_batches(driver: &Driver, first: Index, last: Index) -> 
             return Ok(batches);
         }
         if let Some((source, session, matched)) = driver.with_state(source)
-            && let Some(read) = session.run_until_cancelled(source.store.batches(first, last.min(matched))).await
+            && let Some(read) = session.run_until_cancelled(source.log().batches(first, last.min(matched))).await
         {
             // Check the epoch of each batch, because a later driver may have rewritten the source's log.
             let has_expected_epoch = |batch: &Batch| {
@@ -252,6 +259,17 @@ fn stop_following(state: &mut DriverState, id: SiteId, cause: Option<&Error>) {
     }
 }
 
+/// Lets the protocol trim the batches that a member has applied. The member keeps them until its rows are durable.
+fn report_checkpoint(driver: &Driver, id: SiteId) {
+    let unreported = |state: &DriverState| {
+        let (checkpoint, progress) = (state.members[&id].checkpoint, state.log.progress(id)?);
+        (progress.follows() && checkpoint > progress.checkpoint).then_some(checkpoint)
+    };
+    if let Some(checkpoint) = driver.with_state(unreported) {
+        driver.update_state(|state| state.log.record_checkpoint(id, checkpoint));
+    }
+}
+
 /// Deletes trimmed batches in the background, so that appends do not wait for it. Never returns.
 async fn collect_garbage(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     let mut collected = 0;
@@ -260,6 +278,10 @@ async fn collect_garbage(driver: Arc<Driver>, member: Arc<Member>) -> Error {
         if driver.with_state(DriverState::has_obsolete_parts) {
             // This fails only if the driver has stopped.
             let _ = driver.barrier().await;
+        }
+        if driver.uses_node_log {
+            report_checkpoint(&driver, member.id());
+            continue;
         }
         let trimmed = driver.with_state(|state| state.log.progress(member.id()).map_or(0, |progress| progress.trimmed));
         while collected < trimmed {

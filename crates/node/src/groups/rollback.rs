@@ -9,11 +9,11 @@
 //! Invariant: if a member has applied a commit that is missing from the adopted log, the member is not changed until an
 //! operator accepts the data loss. Test: `restores_on_postgresql`.
 
-use super::Roster;
 use super::driver::Driver;
 use super::entry::Entry;
 use super::member::Member;
 use super::store::Inspection;
+use super::{Roster, switch};
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_protocol::election::nomination::Position;
 use atoll_protocol::group::{self, Epoch, History, Index, MemberLog, MemberRole};
@@ -79,8 +79,8 @@ fn raise_watermark(watermarks: &mut Watermarks, member: SiteId, position: Positi
 
 /// Seals a member (makes it promise to reject older epochs) and returns its log. A stale member is reported as blank.
 pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> {
-    let (store, id) = (&member.store, member.id());
-    let log = match store.seal(driver.epoch).await {
+    let (store, id) = (member.log(), member.id());
+    let (log, is_marked) = match store.seal(driver.epoch).await {
         Err(error) if error.kind() == ErrorKind::CoordinatorChanged => {
             let promised = store.inspect().await?.epoch;
             // While this host serves the group and has a lease, no later host exists, so the member's higher epoch must
@@ -93,7 +93,9 @@ pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
         sealed => sealed?,
     };
     driver.epochs.record_sealed(id);
-    let is_marked = store.is_marked_stale(&*store.begin_read_only().await?).await?;
+    if log.role == MemberRole::Blank {
+        switch::check_not_converted(driver, member).await?;
+    }
     // Save the watermarks first, because the state machine resets the member's acknowledged position when it receives
     // this log.
     driver.update_watermarks();
@@ -111,7 +113,7 @@ pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
 /// # Errors
 /// `DataCorrupted` if it would. The group then stops.
 pub(super) async fn check_overwrite(driver: &Driver, member: &Member, adopted: &History) -> Result<()> {
-    let inspection = member.store.inspect().await?;
+    let inspection = member.log().inspect().await?;
     // If the epoch differs, the member rejects the request anyway.
     if inspection.epoch != driver.epoch
         || inspection.log.role == MemberRole::Blank
@@ -131,7 +133,7 @@ async fn has_divergent_commit(
     inspection: &Inspection,
     adopted: &History,
 ) -> Result<bool> {
-    let (store, log) = (&member.store, &inspection.log);
+    let (store, log) = (member.log(), &inspection.log);
     let is_divergent = |index: Index| {
         adopted
             .epoch_of(index)
@@ -150,7 +152,7 @@ async fn has_divergent_commit(
     let Some(mut next) = (inspection.applied.index + 1..=log.last).find(|index| is_divergent(*index)) else {
         return Ok(false);
     };
-    let markers = store.markers(&*store.begin_read_only().await?).await?;
+    let markers = store.markers().await?;
     while !markers.is_empty() && next <= log.last {
         for batch in store.batches(next, log.last).await? {
             if batch

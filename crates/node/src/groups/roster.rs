@@ -61,6 +61,9 @@ pub(crate) struct Roster {
     /// True from the acceptance of data loss until the members' tables match the catalog.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) reconcile: bool,
+    /// True if the members keep the log in their node logs. It never becomes false again.
+    #[serde(default, rename = "node_log", skip_serializing_if = "is_default")]
+    pub(crate) uses_node_log: bool,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -70,7 +73,15 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 impl Roster {
     pub(super) fn new(quorum_config: QuorumConfig) -> Roster {
         let (former_members, watermarks) = (BTreeSet::new(), Watermarks::new());
-        Roster { quorum_config, former_members, watermarks, conflict: None, loss_accepted: 0, reconcile: false }
+        Roster {
+            quorum_config,
+            former_members,
+            watermarks,
+            conflict: None,
+            loss_accepted: 0,
+            reconcile: false,
+            uses_node_log: false,
+        }
     }
 
     /// Reads a group's roster. Returns `None` if the group has never started.
@@ -103,25 +114,28 @@ pub(super) async fn load(group: &SupervisedGroup, setup: &Arc<DriverSetup>, epoc
     if let Some(stored) = stored {
         return Ok(stored);
     }
-    let members = setup.members.iter().map(|id| setup.open_member(*id)).collect::<Result<Vec<_>>>()?;
+    let is_supported = setup.supports_node_log();
+    let members = setup.members.iter().map(|id| setup.open_member(*id, is_supported)).collect::<Result<Vec<_>>>()?;
     let lengths = try_join_all(members.iter().map(|member| log_length(member))).await?;
     // Create the missing logs only if no member has batches. Batches without a roster mean that the data directory was
     // restored, and a member without a log has then lost it.
-    if lengths.iter().flatten().all(|length| *length == 0) {
+    let is_new = lengths.iter().flatten().all(|length| *length == 0);
+    if is_new {
         let missing = members.iter().zip(&lengths).filter(|(_, length)| length.is_none());
         let creations: Vec<_> = missing.map(|(member, _)| create_log(member, epoch)).collect();
         try_join_all(creations).await?;
     }
-    store(group, setup, |_| ()).await
+    let uses_node_log = is_new && members.iter().all(|member| member.node_log.is_some());
+    store(group, setup, move |roster| roster.uses_node_log |= uses_node_log).await
 }
 
 /// Returns the index of a member's last batch, or `None` if it has no log.
 async fn log_length(member: &Member) -> Result<Option<Index>> {
-    if !member.store.exists().await.map_err(|error| member.annotate_error(&error))? {
+    if !member.log().exists().await.map_err(|error| member.annotate_error(&error))? {
         return Ok(None);
     }
     member
-        .store
+        .log()
         .inspect()
         .await
         .map(|inspection| Some(inspection.log.last))
@@ -129,8 +143,7 @@ async fn log_length(member: &Member) -> Result<Option<Index>> {
 }
 
 async fn create_log(member: &Member, epoch: Epoch) -> Result<()> {
-    let branch = member.store.create(epoch, MemberRole::Voter).await.map_err(|error| member.annotate_error(&error))?;
-    branch.commit().await.map(drop).map_err(|error| member.annotate_error(&error))
+    member.log().create(epoch, MemberRole::Voter).await.map_err(|error| member.annotate_error(&error))
 }
 
 /// Stores the watermarks periodically. If a member turns out to have commits that are missing from the log, records
@@ -203,7 +216,7 @@ pub(super) async fn change_quorum_config(group: Arc<SupervisedGroup>, driver: Ar
 /// Removes the tables of a former member if it is reachable, and deletes it from the roster.
 pub(super) async fn retire_member(group: Arc<SupervisedGroup>, driver: Arc<Driver>, id: SiteId) -> Result<()> {
     // The former member's site may have been dropped.
-    if let Ok(member) = driver.latest_setup().open_member(id) {
+    if let Ok(member) = driver.open_member(id) {
         rebuild::retire(&driver, &member).await;
     }
     store(&group, &driver.setup, move |roster| roster.former_members.retain(|site| *site != id)).await.map(drop)

@@ -6,11 +6,15 @@
 //! Invariant: nothing is written to the member. Test: `survivor_on_postgresql`.
 
 use super::entry::{CommitMarker, Entry, Image, Op, corruption_error};
+use super::log_store::LogStore as _;
 use super::member::Member;
+use super::node_log::NodeLog;
 use super::replay::{Key, MemberReplicas};
+use super::store::Inspection;
 use crate::rows::{self, Chunks};
 use atoll_model::{ClusterId, Column, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, Table, text};
-use atoll_ports::site::{Branch, PreparedName, Replica, Site};
+use atoll_ports::group::{LogEntry, LogHeader, PhysicalRequest, Pieces};
+use atoll_ports::site::{Branch, BranchOptions, PreparedName, Replica, Site};
 use atoll_protocol::group::{Epoch, Index, MemberRole};
 use futures::{StreamExt as _, stream};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -26,6 +30,8 @@ pub(crate) struct MemberImage {
     /// The prepared transactions that are not known to have committed. Their changes are left out.
     pub(crate) uncommitted: Vec<PreparedName>,
     pub(crate) fragments: BTreeMap<FragmentId, FragmentImage>,
+    /// For a node log, the fragments with an unapplied purge. Any other that `fragments` lacks counts as never written.
+    purged: Option<HashSet<FragmentId>>,
 }
 
 /// The stored rows of a replica, and the changes that are not applied to them.
@@ -36,6 +42,8 @@ pub(crate) struct FragmentImage {
     /// The latest definition.
     table: Arc<Table>,
     changes: Arc<HashMap<Key, Option<LoggedRow>>>,
+    /// For a node log, the branch that has the unapplied changes in place of `changes`.
+    overlay: Option<Arc<dyn Branch>>,
 }
 
 /// A row, with the definition under which it was written.
@@ -49,18 +57,24 @@ impl MemberImage {
         (definition, site): (&Definition, &Arc<dyn Site>),
         is_committed: &(dyn Fn(&PreparedName) -> bool + Sync),
     ) -> Result<MemberImage> {
-        let member = Member::open(cluster, group, definition, |_| Ok(site.clone()))?;
-        let (store, inspection) = (&member.store, member.store.inspect().await?);
+        let member = Member::open(cluster, group, definition, true, |_| Ok(site.clone()))?;
+        let inspection = member.log().inspect().await?;
         if inspection.log.role == MemberRole::Blank {
-            return Err(Error::new(ErrorKind::NotInPrerequisiteState, "the member is only partly rebuilt"));
+            return Err(Error::new(ErrorKind::NotInPrerequisiteState, "the member is empty or only partly rebuilt"));
         }
+        if let Some(log) = &member.node_log
+            && log.is_in_use().await?
+        {
+            return MemberImage::read_node_log(&member, log, &inspection, is_committed).await;
+        }
+        let store = &member.store;
         let branch = store.begin_read_only().await?;
         let markers: HashSet<CommitMarker> = store.markers(&*branch).await?.into_iter().collect();
         let replicas = MemberReplicas::read(&member, &*branch).await?.0;
         drop(branch);
         let fragments = replicas.into_iter().map(|(id, replica)| (id, FragmentImage::of(replica))).collect();
         let (_, epoch, index) = inspection.advancement();
-        let mut image = MemberImage { end: (epoch.unwrap_or(0), index), uncommitted: vec![], fragments };
+        let mut image = MemberImage { end: (epoch.unwrap_or(0), index), uncommitted: vec![], fragments, purged: None };
 
         let (mut prepared, mut next) = (BTreeMap::new(), inspection.applied.checkpoint + 1);
         while next <= inspection.log.last {
@@ -90,6 +104,64 @@ impl MemberImage {
             }
         }
         Ok(image)
+    }
+
+    async fn read_node_log(
+        member: &Member,
+        log: &NodeLog,
+        inspection: &Inspection,
+        is_committed: &(dyn Fn(&PreparedName) -> bool + Sync),
+    ) -> Result<MemberImage> {
+        let branch = member.site.begin(BranchOptions::default()).await?;
+        let markers: HashSet<CommitMarker> = log.markers().await?.into_iter().collect();
+        let (mut prepared, mut purged) = (BTreeMap::<PreparedName, Pieces>::new(), HashSet::<FragmentId>::new());
+        let mut next = inspection.applied.checkpoint + 1;
+        while next <= inspection.log.last {
+            for batch in log.batches(next, inspection.log.last).await? {
+                let is_applied = batch.index <= inspection.applied.index;
+                for entry in LogEntry::decode_batch(&batch.body)?.1 {
+                    let mut committed = None;
+                    match entry {
+                        LogEntry::Commit(commit, pieces) => committed = Some((commit, Some(pieces))),
+                        LogEntry::CommitPrepared { name, commit, .. } => {
+                            committed = Some((commit, prepared.remove(&name)))
+                        }
+                        LogEntry::Prepare { name, pieces, .. } => drop(prepared.insert(name, pieces)),
+                        LogEntry::Abort(name) => drop(prepared.remove(&name)),
+                        LogEntry::Purge(fragment) => purged.extend((!is_applied).then_some(fragment)),
+                    }
+                    if let Some((commit, pieces)) = committed
+                        && !is_applied
+                        && !markers.contains(&commit.marker)
+                    {
+                        let pieces = pieces.ok_or_else(|| corruption_error("a prepare entry is missing"))?;
+                        overlay(log, &*branch, pieces).await?;
+                    }
+                }
+                next = batch.index + 1;
+            }
+        }
+        let mut uncommitted = vec![];
+        for (name, pieces) in prepared {
+            if is_committed(&name) {
+                overlay(log, &*branch, pieces).await?;
+            } else {
+                uncommitted.push(name);
+            }
+        }
+        let mut replicas = MemberReplicas::from_definitions(member, &log.definitions_in(&*branch).await?)?.0;
+        replicas.retain(|fragment, _| !purged.contains(fragment));
+        let image = |replica| FragmentImage { overlay: Some(branch.clone()), ..FragmentImage::of(replica) };
+        let fragments = replicas.into_iter().map(|(id, replica)| (id, image(replica))).collect();
+        let (_, epoch, index) = inspection.advancement();
+        Ok(MemberImage { end: (epoch.unwrap_or(0), index), uncommitted, fragments, purged: Some(purged) })
+    }
+
+    /// Returns the image of a fragment that the catalog allocates to the group, if the member has it.
+    pub(crate) fn image_of(&self, fragment: FragmentId, table: &Arc<Table>) -> Option<FragmentImage> {
+        let is_unwritten = self.purged.as_ref().is_some_and(|purged| !purged.contains(&fragment));
+        let empty = || FragmentImage { stored: None, table: table.clone(), changes: Arc::default(), overlay: None };
+        self.fragments.get(&fragment).cloned().or_else(|| is_unwritten.then(empty))
     }
 
     async fn replay_transaction(&mut self, member: &Member, ops: &[Op]) -> Result<()> {
@@ -130,10 +202,19 @@ impl MemberImage {
     }
 }
 
+/// Adds a transaction's writes to a branch that never commits.
+async fn overlay(log: &NodeLog, branch: &dyn Branch, pieces: Pieces) -> Result<()> {
+    for index in pieces.parts {
+        let batches = log.batches(index, index).await?;
+        branch.physical(log.id, PhysicalRequest::Overlay(LogHeader::piece(&batches[0].body)?)).await?;
+    }
+    branch.physical(log.id, PhysicalRequest::Overlay(pieces.last)).await.map(drop)
+}
+
 impl FragmentImage {
     /// Returns the image of a replica without unapplied changes.
     pub(crate) fn of(replica: Replica) -> Self {
-        FragmentImage { table: replica.table.clone(), stored: Some(replica), changes: Arc::default() }
+        FragmentImage { table: replica.table.clone(), stored: Some(replica), changes: Arc::default(), overlay: None }
     }
 
     fn clear(&mut self) {
@@ -161,6 +242,10 @@ impl FragmentImage {
         let Some(replica) = &self.stored else { return Ok(changed.boxed()) };
         let (table, target, changes) = (replica.table.clone(), target.clone(), self.changes.clone());
         let positions: Vec<usize> = (0..table.columns.len()).collect();
+        let branch: &dyn Branch = match &self.overlay {
+            Some(overlay) => &**overlay,
+            None => branch,
+        };
         let stored = rows::scan_columns(branch, replica, None, &positions)?.map(move |chunk| -> Result<Vec<Row>> {
             let is_unchanged = |row: &Row| changes.is_empty() || !changes.contains_key(&Key(table.key_of(row)));
             chunk?.into_iter().filter(is_unchanged).map(|row| convert(row, &table, &target)).collect()

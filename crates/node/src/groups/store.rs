@@ -1,5 +1,6 @@
 //! The persistent state of a replica group's member, stored in one table. It is accessed through the `Site` port, so it
-//! works the same on every engine.
+//! works the same on every engine. Embedded members have it only until their group [switches](super::switch), and
+//! their special cases are to be removed in release 0.5.0.
 //!
 //! To *seal* a member is to make it promise to reject older epochs.
 //!
@@ -17,7 +18,7 @@ use crate::rows;
 use atoll_model::{
     ClusterId, Error, ErrorKind, FragmentId, RelationId, Result, Row, SiteEngine, SiteId, SqlType, Value,
 };
-use atoll_ports::group::RESTORE_COUNT;
+use atoll_ports::group::{RESTORE_COUNT, TRANSFER_BYTES};
 use atoll_ports::site::{
     Branch, BranchOptions, GuardedInsert, LockMode, LockWait, Replica, RowChange, ScanRequest, Site,
 };
@@ -34,7 +35,7 @@ use std::time::Duration;
 /// Maximum number of bytes of a batch per row, well within the servers' packet limits.
 const MAX_PIECE_BYTES: usize = 256 << 10;
 /// Number of bytes of batches read or stored at a time, unless a single batch is larger.
-pub(super) const MAX_TRANSFER_BYTES: usize = 4 << 20;
+pub(super) const MAX_TRANSFER_BYTES: usize = TRANSFER_BYTES;
 /// Lock timeout for a member's internal transactions, which are retried.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A sentinel restore count that never occurs in a store. It marks a member whose rollback was detected by a probe.

@@ -14,9 +14,10 @@ use super::leader::LeaderSlot;
 use super::member::Member;
 use super::repair::{self, LossRecovery, Resumption};
 use super::rollback::{RollbackDetector, Watermarks};
-use super::{MemberSites, Roster, election, reconfigure, roster};
+use super::{MemberSites, Roster, election, reconfigure, roster, switch};
 use crate::term::Term;
 use atoll_model::{Catalog, ClusterId, Error, GroupOptions, Result, Site as Definition, SiteEngine, SiteId};
+use atoll_ports::cluster::Release;
 use atoll_ports::site::{Branch, BranchOptions, Site};
 use atoll_protocol::election::nomination::Policy;
 use atoll_protocol::group::{self, Epoch, QuorumConfig};
@@ -100,13 +101,21 @@ impl DriverSetup {
     }
 
     /// Opens dedicated connections to a member.
-    pub(super) fn open_member(&self, member: SiteId) -> Result<Arc<Member>> {
+    pub(super) fn open_member(&self, member: SiteId, uses_node_log: bool) -> Result<Arc<Member>> {
         let missing_site = || unavailable(&self.group.name, format!("its member {member} is no longer a site"));
         let (definition, sites) = (
             self.catalog.sites.get(&member).ok_or_else(missing_site)?,
             self.node.sites.upgrade().ok_or_else(missing_site)?,
         );
-        Member::open(self.node.cluster, &self.group, definition, |definition| sites.open_member(definition))
+        Member::open(self.node.cluster, &self.group, definition, uses_node_log, |definition| {
+            sites.open_member(definition)
+        })
+    }
+
+    /// Returns true if all nodes accept requests to their node logs.
+    pub(super) fn supports_node_log(&self) -> bool {
+        self.node.term.as_ref().is_none_or(|term| term.all_nodes_run(Release::V0_4))
+            && self.node.sites.upgrade().is_some_and(|sites| sites.has_node_log())
     }
 
     /// Returns true if a member is in this process and therefore stops together with the driver.
@@ -246,6 +255,7 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, leader_slot: Arc<LeaderSlot
             let failure = tokio::select! {
                 error = drive(&group, setup.clone(), epoch, stop_token.clone(), watermarks.clone()) => Some(error),
                 () = changed => None,
+                () = switch::run(&group, epoch) => None,
             };
             stop_token.cancel();
             if let Some(driver) = group.current_driver().ok().filter(|driver| driver.epoch == epoch) {
@@ -376,7 +386,7 @@ async fn start(
         .quorum_config
         .members
         .union(&target_config.members)
-        .map(|member| setup.open_member(*member))
+        .map(|member| setup.open_member(*member, roster.uses_node_log))
         .collect::<Result<Vec<_>>>()?;
     let log = group::Driver::new(epoch, roster.quorum_config.clone(), target_config);
     let rollbacks = RollbackDetector::new(&roster, watermarks, survivor);

@@ -22,6 +22,8 @@ pub(crate) struct GroupDraft<'a> {
     pub(crate) cluster: ClusterId,
     pub(crate) catalog: &'a Catalog,
     pub(crate) group: &'a Definition,
+    /// True if all nodes accept requests to their node logs.
+    pub(crate) supports_node_log: bool,
     /// All replicas that exist on sites, including those waiting to be purged.
     pub(crate) stored_replicas: BTreeSet<Purge>,
 }
@@ -33,7 +35,7 @@ impl GroupDraft<'_> {
     /// `NotInPrerequisiteState` if too few members respond.
     pub(crate) async fn check_quorum(&self, quorum_config: &QuorumConfig) -> Result<()> {
         let members = self.open_members(&quorum_config.members)?;
-        let responses = join_all(members.iter().map(|member| timeout(CATCH_UP_TIMEOUT, member.store.exists()))).await;
+        let responses = join_all(members.iter().map(|member| timeout(CATCH_UP_TIMEOUT, member.log().exists()))).await;
         let reachable = responses.iter().filter(|response| matches!(response, Ok(Ok(true)))).count();
         let (group, needed) = (&self.group.name, quorum_config.seal_quorum().max(quorum_config.commit_quorum()));
         if reachable >= needed {
@@ -70,7 +72,7 @@ impl GroupDraft<'_> {
         let open = |id: &SiteId| {
             let site =
                 self.catalog.sites.get(id).ok_or_else(|| Error::internal(format!("site {id} does not exist")))?;
-            Member::open(self.cluster, self.group, site, |site| self.sites.open_member(site))
+            Member::open(self.cluster, self.group, site, self.supports_node_log, |site| self.sites.open_member(site))
         };
         members.iter().map(open).collect()
     }
@@ -82,13 +84,11 @@ impl GroupDraft<'_> {
         let is_other = |site: &SiteId| *site != group && catalog.storage_sites(*site).contains(&member.id());
         let mut group_fragments: BTreeSet<FragmentId> =
             self.stored_replicas.iter().filter(|(site, _)| *site == group).map(|(_, f)| *f).collect();
-        let has_log = member.store.exists().await?;
+        let has_log = member.log().exists().await?;
         if has_log {
             // When a former member rejoins, the fragments that it stored for the group are deleted, so they count as
             // the group's own.
-            group_fragments.extend(
-                member.store.definitions(&*member.store.begin_read_only().await?).await?.into_iter().map(|(f, _)| f),
-            );
+            group_fragments.extend(member.log().definitions().await?.into_iter().map(|(f, _)| f));
         }
         // A site stores a replica under its fragment ID, regardless of the group, so two replicas of one fragment would
         // collide.

@@ -7,6 +7,7 @@
 //! moves. A commit or prepare is never repeated.
 
 use super::router::{Destination, HOST_TIMEOUT, Router, Wait};
+use crate::groups::WriteTime;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, IndexId, Outcome, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
@@ -20,6 +21,7 @@ use atoll_ports::site::{
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The ID of every savepoint that is set before the branch is pinned.
 const INITIAL_SAVEPOINT: u64 = u64::MAX;
@@ -44,6 +46,7 @@ struct Shared {
     router: Arc<Router>,
     options: BranchOptions,
     state: Mutex<State>,
+    write_time: WriteTime,
 }
 
 async fn begin_attempt(router: &Router, options: BranchOptions) -> Result<Arc<Attempt>> {
@@ -156,7 +159,7 @@ impl RoutedBranch {
         // These branches have already taken their snapshot.
         let is_pinned = attempt.host.is_local() || (options.isolation == Isolation::Serializable && !options.read_only);
         let state = Mutex::new(State { attempt, is_pinned, initial_savepoint: None, changes: 0 });
-        Ok(Arc::new(RoutedBranch(Arc::new(Shared { router, options, state }))))
+        Ok(Arc::new(RoutedBranch(Arc::new(Shared { router, options, write_time: WriteTime::default(), state }))))
     }
 
     /// Returns the shared state for a request that changes what scans see.
@@ -261,6 +264,7 @@ impl Branch for RoutedBranch {
             let changes = if is_pinned { std::mem::take(&mut *changes.lock()) } else { changes.lock().clone() };
             async move { at.branch.apply(replica, changes).await }
         };
+        let _timer = self.0.write_time.start();
         self.changing().call(apply).await
     }
 
@@ -271,6 +275,7 @@ impl Branch for RoutedBranch {
             return self.apply(replica, changes).await;
         }
         let Attempt { host, branch } = &*self.changing().attempt();
+        let _timer = self.0.write_time.start();
         host.call(branch.apply_buffered(replica, changes))
             .await
             .map_err(|error| if host.is_host_failure(&error) { self.0.router.host_lost(&error) } else { error })
@@ -290,6 +295,7 @@ impl Branch for RoutedBranch {
     }
 
     async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
+        let _timer = self.0.write_time.start();
         self.changing().call(|at| async move { at.branch.build_index(replica, index).await }).await
     }
 
@@ -356,6 +362,10 @@ impl Branch for RoutedBranch {
 
     fn has_locks(&self) -> bool {
         self.0.attempt().branch.has_locks()
+    }
+
+    fn commit_allowance(&self) -> Duration {
+        self.0.write_time.commit_allowance()
     }
 
     async fn commit(&self) -> Result<Timestamp> {

@@ -139,7 +139,7 @@ impl<'a> Sources<'a> {
             let is_outdated = fragment.lost || !fragment.replicas.contains(&id);
             let members = self.groups.get(&id).map_or(&[][..], Vec::as_slice);
             for (member, found) in members {
-                let (site, image) = (self.sites[member].clone(), found.fragments.get(&fragment.id).cloned());
+                let (site, image) = (self.sites[member].clone(), found.image_of(fragment.id, table));
                 let ((epoch, index), roster) = (found.end, self.metadata.rosters.get(&id));
                 let is_behind = found.end < members[0].1.end || roster.is_some_and(|r| r.is_ahead_of(epoch, index));
                 let is_outdated = is_outdated || is_behind;

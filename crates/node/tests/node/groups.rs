@@ -10,12 +10,15 @@ use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_ports::verify::VerifyEvent;
 use futures::TryStreamExt as _;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// The engine of the members.
 #[derive(Clone, Copy, PartialEq)]
 enum MemberEngine {
     Embedded,
+    /// Embedded members that have not switched to the node log.
+    EmbeddedTable,
     External(Engine),
 }
 
@@ -27,9 +30,10 @@ fn rig_with_group(members: MemberEngine) -> TestResult<Rig> {
 
 fn rig_with_member_options(members: MemberEngine, member_options: &[(&str, &str)]) -> TestResult<Rig> {
     let rig = match members {
-        MemberEngine::Embedded => Rig::embedded()?,
+        MemberEngine::Embedded | MemberEngine::EmbeddedTable => Rig::embedded()?,
         MemberEngine::External(engine) => Rig::with_engines([engine; 2])?,
     };
+    rig.has_node_log.store(members != MemberEngine::EmbeddedTable, Ordering::SeqCst);
     for (name, server) in [("m1", 0), ("m2", 1), ("m3", 1)] {
         let mut command = create_site(name, rig.databases.get(server).map(|database| database.url()));
         if let (CatalogCommand::CreateSite { options, .. }, MemberEngine::External(_)) = (&mut command, members) {
@@ -66,15 +70,15 @@ fn assert_members_agree(incarnation: &NodeIncarnation) -> TestResult {
 
 fn crash_at_every_step(members: MemberEngine) -> TestResult {
     let mut rig = rig_with_group(members)?;
-    // Cover a commit within the group, one across two participants, and a serializable one, which is prepared on the
-    // leader.
+    // Cover a commit within the group, one across two participants, and a serializable one, which the leader
+    // validates first.
     let commits = [
         (Isolation::ReadCommitted, [(1, -1), (4, 1)], [0, -1, 1]),
         (Isolation::ReadCommitted, [(0, -1), (1, 1)], [-1, 1, 0]),
         (Isolation::Serializable, [(1, -1), (4, 1)], [0, -1, 1]),
     ];
     let commits = match members {
-        MemberEngine::Embedded => commits.to_vec(),
+        MemberEngine::Embedded | MemberEngine::EmbeddedTable => commits.to_vec(),
         MemberEngine::External(engine) => atoll_e2e::share(commits, engine as usize, 3),
     };
     for (isolation, moves, committed_deltas) in commits {
@@ -120,9 +124,8 @@ fn survives_crash_at_any_step_with_mariadb_members() -> TestResult {
 }
 
 /// The transaction is logged in parts and prepared in the group, so the next leader may have to recreate it from them.
-#[test]
-fn large_transaction_is_atomic_after_crash_at_any_step() -> TestResult {
-    let mut rig = rig_with_group(MemberEngine::Embedded)?;
+fn crash_at_every_step_of_large_transaction(members: MemberEngine) -> TestResult {
+    let mut rig = rig_with_group(members)?;
     let table = NewTable { sites: vec!["g".into()], ..fixture::table("wide", "id int key, body text") };
     rig.ddl(CatalogCommand::CreateTable(Box::new(table)))?;
     for step in 0_u16.. {
@@ -136,6 +139,11 @@ fn large_transaction_is_atomic_after_crash_at_any_step() -> TestResult {
             fixture::insert(&*txn, "wide", vec![row]).await?;
             txn.rollback_to(savepoint);
             transfer(&*txn, &[(4, 1)]).await?;
+            if members == MemberEngine::Embedded {
+                // The node log receives only the writes that remain.
+                let row = |id| vec![Value::Int4(2 * i32::from(step) + id), Value::Text("x".repeat(1 << 20))];
+                fixture::insert(&*txn, "wide", vec![row(100_i32), row(101)]).await?;
+            }
             incarnation.faults.crash_at(2 * usize::from(step));
             tokio::select! {
                 outcome = txn.commit() => outcome.map(|_| true),
@@ -151,6 +159,60 @@ fn large_transaction_is_atomic_after_crash_at_any_step() -> TestResult {
         }
     }
     rig.wait_until_resolved()
+}
+
+#[test]
+fn large_transaction_is_atomic_after_crash_at_any_step() -> TestResult {
+    crash_at_every_step_of_large_transaction(MemberEngine::Embedded)
+}
+
+#[test]
+fn large_transaction_in_the_log_table_is_atomic_after_crash_at_any_step() -> TestResult {
+    crash_at_every_step_of_large_transaction(MemberEngine::EmbeddedTable)
+}
+
+/// Creates a table in the group, and returns true if that has logged nothing.
+fn creates_table_without_logging(rig: &Rig, name: &str) -> TestResult<bool> {
+    let committed = || rig.incarnation().block_on(rig.node().views().groups())[0].committed;
+    let (before, table) = (committed(), NewTable { sites: vec!["g".into()], ..fixture::table(name, "id int key") });
+    rig.ddl(CatalogCommand::CreateTable(Box::new(table)))?;
+    Ok(committed() == before)
+}
+
+#[test]
+fn only_the_log_table_logs_new_tables() -> TestResult {
+    assert!(creates_table_without_logging(&rig_with_group(MemberEngine::Embedded)?, "t")?);
+    assert!(!creates_table_without_logging(&rig_with_group(MemberEngine::EmbeddedTable)?, "t")?);
+    Ok(())
+}
+
+/// The three members take each step at about the same time, so every fifth step covers each kind of them.
+#[test]
+fn switch_to_the_node_log_survives_crash_at_any_step() -> TestResult {
+    for step in [0, 1].into_iter().chain((5..45).step_by(5)) {
+        let mut rig = rig_with_group(MemberEngine::EmbeddedTable)?;
+        let deposit = |rig: &Rig| {
+            rig.incarnation().block_on(run_transfer(rig.node().clone(), Isolation::ReadCommitted, &[(0, -1), (1, 1)]))
+        };
+        deposit(&rig)?;
+        assert_members_agree(rig.incarnation())?;
+        rig.incarnation().faults.crash_at(step);
+        rig.has_node_log.store(true, Ordering::SeqCst);
+        rig.incarnation().block_on(rig.incarnation().faults.reached());
+        rig.restart_node()?;
+
+        // A driver with a node log probes its members there.
+        let (incarnation, deadline) = (rig.incarnation(), Instant::now() + Duration::from_secs(60));
+        incarnation.faults.crash_at(usize::MAX);
+        while !incarnation.faults.steps().iter().any(|name| name.starts_with("after log")) {
+            assert!(Instant::now() < deadline, "the group did not switch after a crash at step {step}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        deposit(&rig)?;
+        assert_eq!(rig.balances()?, [INITIAL_BALANCE - 2, INITIAL_BALANCE + 2, INITIAL_BALANCE], "at step {step}");
+        assert_members_agree(incarnation)?;
+    }
+    Ok(())
 }
 
 /// The first transaction loses its connection to the leader while its log entry is in flight. The second transaction
@@ -269,6 +331,7 @@ fn definition_never_commits_before_the_catalog() -> TestResult {
         let acknowledged = incarnation.block_on(async {
             let txn = incarnation.node.begin(long_lock_timeout());
             txn.apply(CatalogCommand::CreateTable(Box::new(table))).await?;
+            fixture::insert(&*txn, &format!("t{step}"), vec![vec![Value::Int4(1)]]).await?;
             incarnation.faults.crash_at(2 * usize::from(step));
             tokio::select! {
                 outcome = txn.commit() => outcome.map(|_| true),
@@ -454,7 +517,11 @@ fn rejects_replica_on_site_with_pending_purge_of_same_fragment() -> TestResult {
 
 #[test]
 fn equal_keys_with_different_bytes_are_one_key() -> TestResult {
-    let rig = rig_with_group(MemberEngine::Embedded)?;
+    [MemberEngine::Embedded, MemberEngine::EmbeddedTable].into_iter().try_for_each(check_equal_keys)
+}
+
+fn check_equal_keys(members: MemberEngine) -> TestResult {
+    let rig = rig_with_group(members)?;
     let mut table = fixture::table("f", "id int key");
     (table.sites, table.columns[0].ty) = (vec!["g".into()], SqlType::Float8);
     rig.ddl(CatalogCommand::CreateTable(Box::new(table)))?;

@@ -3,6 +3,7 @@
 use super::{PreparedName, Replica, RowStream, ScanFilter, scan_rows_in_batches};
 use crate::digest::{self, Digest};
 use crate::exchange::BranchViews;
+use crate::group::{MemberId, PhysicalRequest, PhysicalResponse};
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
 use atoll_macros::dyn_async;
@@ -10,6 +11,7 @@ use atoll_model::{Error, IndexId, Result, Row, Table, Timestamp, Value};
 use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
+use std::time::Duration;
 
 /// A range of primary key or index entries. Bounds are key prefixes: for a key `(a, b)`, `Included([1])` includes every
 /// `b`.
@@ -368,7 +370,7 @@ pub trait Branch: Send + Sync {
     }
 
     /// Compares the replica's physical schema with the table definition, on sites where it can be changed externally.
-    /// An embedded site compares its column segments with the rows instead, and discards those that differ.
+    /// An embedded site compares its indexes and column segments with the rows instead, and discards damaged segments.
     ///
     /// # Errors
     /// As [`Branch::get`].
@@ -422,6 +424,19 @@ pub trait Branch: Send + Sync {
     /// locks after a failed commit, until [`Branch::rollback`]. Unless the branch is serializable, the site also
     /// accepts its writes to rows that prepared transactions have read. Other sites ignore this call.
     fn protect_commit(&self) {}
+
+    /// Reads or writes the encoded keys and values of an embedded member of a replica group.
+    ///
+    /// # Errors
+    /// As [`Branch::apply`].
+    async fn physical(&self, _member: MemberId, _request: PhysicalRequest) -> Result<PhysicalResponse> {
+        Err(Error::unsupported("this site has no node log"))
+    }
+
+    /// Returns the time that a prepare or commit may need beyond the usual timeout, because the branch is large.
+    fn commit_allowance(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Commits in one phase, for use when this is the only participant with writes.
     ///

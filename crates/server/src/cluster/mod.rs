@@ -152,7 +152,9 @@ async fn start_without_listeners(
     let listen_address =
         config.cluster.addr.resolve().map_err(|reason| Error::new(ErrorKind::InvalidParameterValue, reason))?;
     let tls = wiring::peer_tls(config)?;
-    let engine = EmbeddedEngine::new(store.clone(), participant(me), MemorySizes::of(config).columns.0)?;
+    let statements = if event_loop.is_some() { statement_runtime::handle()? } else { Handle::current() };
+    let create_engine = || EmbeddedEngine::new(store.clone(), participant(me), MemorySizes::of(config).columns.0);
+    let engine = statement_runtime::create_on(&statements, create_engine)?;
     crate::gauges::watch_segments(Arc::downgrade(&engine));
     let options = tcp::Options {
         tls,
@@ -208,7 +210,7 @@ async fn start_without_listeners(
         set_cluster,
         process: process.clone(),
         availability,
-        statements: if event_loop.is_some() { statement_runtime::handle()? } else { Handle::current() },
+        statements,
         consensus: OnceLock::new(),
         started_at: tokio::time::Instant::now(),
     };

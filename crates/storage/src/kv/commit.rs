@@ -21,14 +21,16 @@
 use super::bulk::{self, DeferredLoads};
 use super::error::{lsm_error, panic_text};
 use super::ingest::relieve_level_0;
+use super::journal::SyncState;
 use super::locks::{coordinator_changed, is_superseded};
 use super::prepared::{Prepared, PreparedSet, PreparedSummary};
-use super::reads::{History, serialization_failure};
+use super::reads::{History, ReadSet, serialization_failure};
 use super::record;
-use super::request::{Request, Task, shutdown};
+use super::request::{Durability, Request, Task, shutdown};
 use super::stamped::finalize_key;
 use super::store::{CLOCK_KEY, EPOCH_KEY, Shared, size_prefix};
 use super::tracking::CLOCK_COPY_KEY;
+use super::writes::WriteSet;
 use atoll_model::{Error, ErrorKind, Result, invariant};
 use fjall::{Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
 use std::collections::HashSet;
@@ -84,6 +86,7 @@ pub(crate) struct Committer {
     loads: DeferredLoads,
     /// The time of the oldest commit that waits for the periodic sync.
     unsynced_since: Option<Instant>,
+    journal: SyncState,
     space_checked: Option<Instant>,
     /// The free disk space in bytes at the last check.
     space_left: u64,
@@ -101,6 +104,7 @@ impl Committer {
             prepared: PreparedSet::default(),
             loads: DeferredLoads::default(),
             unsynced_since: None,
+            journal: SyncState::default(),
             space_checked: None,
             space_left: u64::MAX,
             scratch: Vec::new(),
@@ -239,7 +243,8 @@ impl Committer {
         let mut previous = shared.published.load().timestamp;
         for (timestamp, request) in &round.accepted {
             invariant!(previous < *timestamp, "commit timestamps increase, but {timestamp} follows {previous}");
-            invariant!(!request.durable || self.unsynced_since.is_none(), "a commit is durable before it is visible");
+            let is_asynchronous = request.durability != Durability::Immediate;
+            invariant!(is_asynchronous || self.journal.is_synced(), "a commit is durable before it is visible");
             previous = *timestamp;
         }
         shared.published.store(shared.snapshots.take(&shared.db, self.clock));
@@ -282,6 +287,13 @@ impl Committer {
                 self.prepared.insert(name, prepared, shared.options.prepared_bytes)?;
                 round.prepared.push(name.clone());
             }
+            Task::Stage(staged) => {
+                self.validate_sets(round, &staged.writes, Some((staged.snapshot, &staged.reads)))?;
+                if self.prepared.conflicts_with_reads(&staged.reads) {
+                    return Err(serialization_failure());
+                }
+                self.prepared.stage(staged);
+            }
             Task::Finish { name, commit } => {
                 let stamp = self.tick();
                 if let Some(Prepared { writes, .. }) = self.prepared.get(name).filter(|_| *commit)
@@ -310,14 +322,18 @@ impl Committer {
 
     /// Checks that committing a transaction now preserves serializability.
     fn validate(&self, round: &Round, request: &Request) -> Result<()> {
-        if self.prepared.conflicts_with_writes(&request.writes) {
+        self.validate_sets(round, &request.writes, request.reads.as_ref().map(|(snapshot, reads)| (*snapshot, reads)))
+    }
+
+    fn validate_sets(&self, round: &Round, writes: &WriteSet, reads: Option<(u64, &ReadSet)>) -> Result<()> {
+        if self.prepared.conflicts_with_writes(writes) {
             return Err(serialization_failure());
         }
-        let Some((snapshot, reads)) = &request.reads else { return Ok(()) };
+        let Some((snapshot, reads)) = reads else { return Ok(()) };
         if round.accepted.iter().any(|(_, other)| reads.conflicts_with(&other.writes)) {
             return Err(serialization_failure());
         }
-        self.history.validate(*snapshot, reads)
+        self.history.validate(snapshot, reads)
     }
 
     fn refresh_free_space(&mut self, shared: &Shared) {
@@ -344,7 +360,7 @@ impl Committer {
                 let unwritten = self.prepared.get(name).filter(|prepared| prepared.writes.ingestion.get().is_none());
                 WRITE_AMPLIFICATION * unwritten.map_or(0, |prepared| prepared.bytes as u64 + prepared.writes.spilled())
             }
-            Task::Finish { commit: false, .. } | Task::BeginEpoch => 0,
+            Task::Finish { commit: false, .. } | Task::Stage(_) | Task::BeginEpoch => 0,
         };
         if self.space_left >= needed {
             return Ok(());
@@ -374,7 +390,7 @@ impl Committer {
             || !range_records.is_empty()
             || new_epoch
             || !(round.prepared.is_empty() && round.finished.is_empty())
-            || round.accepted.iter().any(|(_, request)| request.durable);
+            || round.accepted.iter().any(|(_, request)| request.durability == Durability::Immediate);
         let mut batch = self.write_ahead(shared, round, large, durable).map_err(|error| (true, error))?;
         range_records.add_to(&mut batch, &shared.metadata);
         if new_epoch {
@@ -382,11 +398,12 @@ impl Committer {
         }
         // The LSM engine reports an earlier failure (`Poisoned`) before it writes anything. Other errors come from the
         // write itself.
-        batch.commit().map_err(|error| (matches!(error, fjall::Error::Poisoned), error))?;
+        self.journal
+            .commit(shared, batch, durable)
+            .map_err(|error| (matches!(error, fjall::Error::Poisoned), error))?;
         if durable {
-            count_flush();
             self.unsynced_since = None;
-        } else if round.accepted.iter().any(|(_, request)| !request.defers_sync) {
+        } else if round.accepted.iter().any(|(_, request)| request.durability == Durability::Periodic) {
             self.unsynced_since.get_or_insert_with(Instant::now);
         }
         Ok(())
@@ -429,8 +446,7 @@ impl Committer {
             &mut intents,
         );
         self.renew_lease(shared, &mut intents);
-        intents.commit()?;
-        count_flush();
+        self.journal.commit(shared, intents, true)?;
         bulk::ingest(&large)?;
         let mut batch = self.batch(shared, accepted, true);
         bulk::end(shared, &large, &mut batch);
@@ -500,8 +516,7 @@ impl Committer {
         if shared.write_error.get().is_some() {
             return;
         }
-        count_flush();
-        if let Err(error) = shared.db.persist(PersistMode::SyncAll) {
+        if let Err(error) = self.journal.sync(shared) {
             reject_writes(shared, lsm_error("syncing the journal in", &shared.dir, &error));
         }
     }
@@ -516,10 +531,6 @@ impl Committer {
             reject_writes(shared, lsm_error("closing", &shared.dir, &error));
         }
     }
-}
-
-fn count_flush() {
-    metrics::counter!("atoll_storage_flushes_total", "file" => "journal").increment(1);
 }
 
 pub(crate) fn disk_full_error(shared: &Shared, needed: u64) -> Error {

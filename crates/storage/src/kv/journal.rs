@@ -1,21 +1,22 @@
 //! Validates the journals (write-ahead log files) of the LSM engine, fjall, before it opens them. A torn tail left by a
 //! crash is truncated, and damage anywhere else is an error.
 //!
-//! Each batch is synced before the next is written. A torn tail is therefore never followed by a complete batch,
-//! whereas damage in the middle is. Truncating in the middle would silently lose acknowledged commits. A journal is
-//! synced before the next one is started, so only the newest can be torn.
-//!
-//! Unsynced batches (`synchronous_commit = off`) can survive a power failure after an earlier batch was lost. This is
-//! indistinguishable from damage and is also an error.
+//! A power failure can lose any batch since the last sync, and keep later ones. A batch that follows an unsynced one
+//! therefore has a *sync mark*, which names the last synced batch ([`SyncState`]). Any other batch shows that all before
+//! it were synced. Truncating synced batches would silently lose acknowledged commits. A journal is synced before the
+//! next one is started, so only the newest can be torn.
 //!
 //! The LSM engine itself only truncates a tail that it cannot parse. A power failure can also lose a page inside a
 //! value, which only the batch checksum detects.
 //!
-//! Invariant: only data after the last complete batch is truncated. A journal with any other damage is left unchanged.
-//! Tests: `truncates_tail_torn_at_any_offset`, `rejects_corruption_before_complete_commits`.
+//! Invariant: a journal is left unchanged if a complete batch shows that its damaged part was synced.
+//! Tests: `truncates_tail_torn_at_any_offset`, `rejects_corruption_before_complete_commits`,
+//! `truncates_at_a_gap_among_unsynced_commits`.
 
 use super::error::io_error;
+use super::store::Shared;
 use atoll_model::{Error, ErrorKind, Result};
+use fjall::{OwnedWriteBatch, PersistMode, Slice};
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::Path;
@@ -27,6 +28,55 @@ const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
+
+/// The metadata key of a sync mark. It is read only from the journal.
+const SYNC_MARK_KEY: &[u8] = b"journal-synced";
+
+/// Tracks how much of the journal is synced. A batch is named by a sequence number that is at most its own, and above
+/// that of the batch before it.
+#[derive(Default)]
+pub(super) struct SyncState {
+    /// The last batch that is known to be synced.
+    synced: u64,
+    /// The last batch, unless it is synced.
+    unsynced: Option<u64>,
+}
+
+impl SyncState {
+    pub(super) fn is_synced(&self) -> bool {
+        self.unsynced.is_none()
+    }
+
+    /// Writes a batch. `durable` must be true if, and only if, the batch is set to sync the journal.
+    pub(super) fn commit(&mut self, shared: &Shared, mut batch: OwnedWriteBatch, durable: bool) -> fjall::Result<()> {
+        if batch.is_empty() {
+            return if durable { self.sync(shared) } else { Ok(()) };
+        }
+        if !self.is_synced() {
+            batch.insert(&shared.metadata, SYNC_MARK_KEY, Slice::new(&self.synced.to_le_bytes()));
+        }
+        self.unsynced = Some(shared.db.seqno());
+        batch.commit()?;
+        if durable {
+            self.record_sync();
+        }
+        Ok(())
+    }
+
+    /// Syncs the journal, unless it is synced.
+    pub(super) fn sync(&mut self, shared: &Shared) -> fjall::Result<()> {
+        if !self.is_synced() {
+            shared.db.persist(PersistMode::SyncAll)?;
+            self.record_sync();
+        }
+        Ok(())
+    }
+
+    fn record_sync(&mut self) {
+        self.synced = self.unsynced.take().unwrap_or(self.synced);
+        metrics::counter!("atoll_storage_flushes_total", "file" => "journal").increment(1);
+    }
+}
 
 /// Checks every journal in the LSM engine's directory and truncates a torn tail, so that the engine can open them.
 ///
@@ -79,9 +129,9 @@ fn truncate(path: &Path, offset: usize) -> io::Result<()> {
 enum TailState {
     /// The journal ends with a complete batch, optionally followed by unused space.
     Clean,
-    /// The data from this offset on is not a complete batch.
+    /// The batch at this offset is incomplete, and may not have been synced.
     Torn(usize),
-    /// The batch at this offset is damaged, and complete batches follow it.
+    /// The batch at this offset is damaged, although a later batch shows that it was synced.
     Damaged(usize),
 }
 
@@ -96,16 +146,19 @@ fn classify_tail(journal: &[u8]) -> TailState {
     }
     // A genuine later batch has a higher sequence number. This rules out user values that contain journal-formatted
     // bytes.
-    let has_later_batch = (valid_len + 1..journal.len()).filter(|offset| journal[*offset] == START).any(|offset| {
-        Batch::parse(&journal[offset..]).is_some_and(|batch| last.is_none_or(|last| batch.number > last))
-    });
-    if has_later_batch { TailState::Damaged(valid_len) } else { TailState::Torn(valid_len) }
+    let shows_sync = |batch: Batch| {
+        last.is_none_or(|last| batch.number > last && batch.sync_mark.is_none_or(|synced| synced > last))
+    };
+    let mut starts = (valid_len + 1..journal.len()).filter(|offset| journal[*offset] == START);
+    let was_synced = starts.any(|offset| Batch::parse(&journal[offset..]).is_some_and(shows_sync));
+    if was_synced { TailState::Damaged(valid_len) } else { TailState::Torn(valid_len) }
 }
 
 /// A complete batch.
 struct Batch {
     size: usize,
     number: u64,
+    sync_mark: Option<u64>,
 }
 
 impl Batch {
@@ -115,7 +168,7 @@ impl Batch {
         let [START] = take(&mut rest)? else { return None };
         let items = u32::from_le_bytes(take(&mut rest)?);
         let number = u64::from_le_bytes(take(&mut rest)?);
-        let content = rest;
+        let (content, mut sync_mark) = (rest, None);
         for _ in 0..items {
             match take(&mut rest)? {
                 [CLEAR] => {
@@ -127,7 +180,11 @@ impl Batch {
                     let key = u16::from_le_bytes(take(&mut rest)?);
                     let _: [u8; 4] = take(&mut rest)?;
                     let value = u32::from_le_bytes(take(&mut rest)?);
-                    rest = rest.get(usize::from(key) + value as usize..)?;
+                    let (item, remainder) = rest.split_at_checked(usize::from(key) + value as usize)?;
+                    if let (SYNC_MARK_KEY, value) = item.split_at(usize::from(key)) {
+                        sync_mark = value.try_into().ok().map(u64::from_le_bytes);
+                    }
+                    rest = remainder;
                 }
                 _ => return None,
             }
@@ -136,7 +193,7 @@ impl Batch {
         let [END] = take(&mut rest)? else { return None };
         let checksum = u64::from_le_bytes(take(&mut rest)?);
         let is_complete = take(&mut rest)? == TRAILER && checksum == xxh3_64(content);
-        is_complete.then_some(Batch { size: bytes.len() - rest.len(), number })
+        is_complete.then_some(Batch { size: bytes.len() - rest.len(), number, sync_mark })
     }
 }
 

@@ -7,12 +7,14 @@
 mod bulk;
 mod commit;
 mod error;
+mod export;
 mod ingest;
 mod journal;
 mod load;
 mod locks;
 mod memtables;
 mod options;
+mod piece;
 mod prepared;
 mod purge;
 mod reads;
@@ -34,6 +36,7 @@ mod view;
 mod writes;
 
 pub(crate) use error::io_error;
+pub use export::{CopiedRange, Export};
 pub use fjall::Slice;
 pub use locks::{LockMode, LockWait};
 pub use options::{SegmentOptions, StoreOptions};

@@ -16,7 +16,7 @@ use super::reads::ReadSet;
 use super::writes::WriteSet;
 use atoll_model::{Error, ErrorKind, Result};
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// The maximum length of a name, in bytes.
 const MAX_NAME_BYTES: usize = 200;
@@ -43,6 +43,15 @@ impl Prepared {
     }
 }
 
+/// A serializable transaction that is [staged](super::Txn::stage). It conflicts with others like a prepared one, but has
+/// no record, because a replica group's log makes it durable.
+pub(crate) struct Staged {
+    /// The timestamp of its snapshot.
+    pub(crate) snapshot: u64,
+    pub(crate) reads: ReadSet,
+    pub(crate) writes: WriteSet,
+}
+
 /// The summary of a prepared transaction that is shared with other threads.
 pub(crate) struct PreparedSummary {
     /// The time at which it was prepared, in microseconds since the Unix epoch.
@@ -66,6 +75,7 @@ pub(crate) struct PreparedSet {
     bytes: usize,
     spilled: u64,
     serializable: usize,
+    staged: Vec<Weak<Staged>>,
 }
 
 impl PreparedSet {
@@ -122,19 +132,23 @@ transactions.",
         Some(prepared)
     }
 
-    /// Returns true if a prepared transaction has read something that `writes` changes.
-    pub(crate) fn conflicts_with_writes(&self, writes: &WriteSet) -> bool {
-        self.serializable > 0
-            && self
-                .by_name
-                .values()
-                .filter_map(|prepared| prepared.reads.as_ref())
-                .any(|reads| reads.conflicts_with(writes))
+    /// Adds a staged transaction, which leaves the set when it is dropped.
+    pub(crate) fn stage(&mut self, staged: &Arc<Staged>) {
+        self.staged.retain(|other| other.strong_count() > 0);
+        self.staged.push(Arc::downgrade(staged));
     }
 
-    /// Returns true if a prepared transaction writes something in `reads`.
+    /// Returns true if a prepared or staged transaction has read something that `writes` changes.
+    pub(crate) fn conflicts_with_writes(&self, writes: &WriteSet) -> bool {
+        let mut read_sets = self.by_name.values().filter_map(|prepared| prepared.reads.as_ref());
+        (self.serializable > 0 && read_sets.any(|reads| reads.conflicts_with(writes)))
+            || self.staged.iter().filter_map(Weak::upgrade).any(|staged| staged.reads.conflicts_with(writes))
+    }
+
+    /// Returns true if a prepared or staged transaction writes something in `reads`.
     pub(crate) fn conflicts_with_reads(&self, reads: &ReadSet) -> bool {
         self.by_name.values().any(|prepared| reads.conflicts_with(&prepared.writes))
+            || self.staged.iter().filter_map(Weak::upgrade).any(|staged| reads.conflicts_with(&staged.writes))
     }
 
     /// Returns the IDs of the prepared transactions' lock owners.

@@ -22,7 +22,7 @@
 //! another prepared transaction P cannot be rejected, but it cannot conflict with T either: if P wrote something that T
 //! read, whichever of the two was prepared later would have failed. T's read set is part of its durable record, so this
 //! also holds after a crash. A [protected](super::Txn::protect_commit) commit at a lower isolation level is exempt. As
-//! in PostgreSQL, it has no place in the serial order.
+//! in PostgreSQL, it has no place in the serial order. A [staged](super::Txn::stage) transaction counts as prepared.
 //!
 //! The read set may be coarser than the actual reads, because a memory limit replaces many ranges with the whole site.
 //! This can only cause additional aborts. When the bounded [`History`] evicts old commits, transactions that would need
@@ -48,7 +48,7 @@ const MAX_HISTORY: usize = 1_000_000;
 /// A range of keys.
 pub(crate) type Range = (Bound<Slice>, Bound<Slice>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct SpaceReads {
     whole_site: bool,
     keys: HashSet<Slice>,
@@ -56,7 +56,7 @@ struct SpaceReads {
 }
 
 /// The read set of a serializable transaction.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct ReadSet {
     spaces: HashMap<u32, SpaceReads>,
 }

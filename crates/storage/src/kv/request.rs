@@ -9,6 +9,7 @@
 //!   `protected_commit_ignores_read_sets_and_keeps_locks_on_failure`.
 
 use super::locks::LockOwner;
+use super::prepared::Staged;
 use super::reads::ReadSet;
 use super::store::Shared;
 use super::writes::WriteSet;
@@ -23,11 +24,24 @@ pub(crate) enum Task {
     Commit,
     /// Prepares the transaction under this name, retaining its writes, reads and locks.
     Prepare(Arc<str>),
+    /// Validates a serializable transaction that stays open, and protects its reads while the value exists.
+    Stage(Arc<Staged>),
     /// Commits or rolls back the prepared transaction with this name.
     Finish { name: Arc<str>, commit: bool },
     /// Begins the epoch of the request's `locks`, which fences the transactions of earlier cluster coordinators. No
     /// transaction is involved.
     BeginEpoch,
+}
+
+/// When the writes of a request are synced.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Durability {
+    /// Before the reply, together with all earlier commits.
+    Immediate,
+    /// Within [`StoreOptions::sync_interval`](super::StoreOptions::sync_interval).
+    Periodic,
+    /// With the next sync that another request causes.
+    Deferred,
 }
 
 /// A task and the state of its transaction. The request's epoch is that of `locks`.
@@ -36,10 +50,8 @@ pub(crate) struct Request {
     pub(crate) writes: WriteSet,
     /// The snapshot timestamp and read set of a serializable transaction.
     pub(crate) reads: Option<(u64, ReadSet)>,
-    /// True if a commit must wait for fsync. All other tasks always wait.
-    pub(crate) durable: bool,
-    /// See [`Txn::defer_sync`](super::Txn::defer_sync).
-    pub(crate) defers_sync: bool,
+    /// A prepare, its end and a new epoch are always synced before the reply.
+    pub(crate) durability: Durability,
     /// True if the commit may use most of the disk reserve.
     pub(crate) uses_reserve: bool,
     pub(crate) locks: Arc<LockOwner>,
@@ -47,11 +59,17 @@ pub(crate) struct Request {
 }
 
 impl Request {
+    /// Creates a request without writes or reads.
+    pub(crate) fn empty(task: Task, locks: LockOwner, reply: oneshot::Sender<Result<u64>>) -> Request {
+        let (writes, locks) = (WriteSet::default(), Arc::new(locks));
+        Request { task, writes, reads: None, durability: Durability::Periodic, uses_reserve: false, locks, reply }
+    }
+
     /// Returns the name of the prepared transaction that the request creates or finishes.
     pub(crate) fn name(&self) -> Option<&Arc<str>> {
         match &self.task {
             Task::Prepare(name) | Task::Finish { name, .. } => Some(name),
-            Task::Commit | Task::BeginEpoch => None,
+            Task::Commit | Task::Stage(_) | Task::BeginEpoch => None,
         }
     }
 
@@ -89,41 +107,29 @@ impl Shared {
         receiver.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// Like [`Shared::execute`], for a task that does not belong to an open transaction.
+    /// Like [`Shared::execute`], for a task that does not end an open transaction.
     ///
     /// # Errors
     /// As [`Shared::execute`].
     pub(crate) async fn execute_standalone(&self, task: Task, epoch: u64) -> Result<u64> {
-        let (writes, locks) = (WriteSet::default(), Arc::new(self.locks.owner(epoch)));
-        self.execute(|reply| Request {
-            task,
-            writes,
-            reads: None,
-            durable: false,
-            defers_sync: false,
-            uses_reserve: false,
-            locks,
-            reply,
-        })
-        .await
+        self.execute(|reply| Request::empty(task, self.locks.owner(epoch), reply)).await
+    }
+
+    /// See [`Store::sync`](super::Store::sync).
+    pub(crate) async fn sync(&self) -> Result<()> {
+        self.execute(|reply| Request { durability: Durability::Immediate, ..self.no_op(reply) }).await.map(drop)
     }
 
     /// See [`Store::await_round`](super::Store::await_round).
     pub(crate) fn await_round(&self) -> Result<u64> {
         let (reply, receiver) = oneshot::channel();
-        // Beginning the local epoch has no effect.
-        let (task, writes, locks) = (Task::BeginEpoch, WriteSet::default(), Arc::new(self.locks.owner(0)));
-        self.submit(Request {
-            task,
-            writes,
-            reads: None,
-            durable: false,
-            defers_sync: false,
-            uses_reserve: false,
-            locks,
-            reply,
-        });
+        self.submit(self.no_op(reply));
         receiver.blocking_recv().unwrap_or_else(|_| Err(shutdown()))
+    }
+
+    fn no_op(&self, reply: oneshot::Sender<Result<u64>>) -> Request {
+        // Beginning the local epoch has no effect.
+        Request::empty(Task::BeginEpoch, self.locks.owner(0), reply)
     }
 
     fn submit(&self, request: Request) {

@@ -2,7 +2,7 @@
 //!
 //! The data directory contains `LOCK` (held by the process that has it open), `FORMAT` (the layout version) and `lsm/`
 //! (the files of the LSM engine, fjall). Each site is an LSM keyspace. The keyspace `atoll` holds the store's metadata,
-//! and `prepared` holds the records of prepared transactions.
+//! and `prepared` holds the records of prepared transactions. Members of replica groups add [`wal/`](crate::log).
 //!
 //! Invariants:
 //! * The committer thread is the LSM engine's only writer and takes the published snapshot between commits, so a
@@ -17,7 +17,7 @@ use super::bulk;
 use super::commit::Committer;
 use super::error::{io_error, lsm_error, panic_text};
 use super::journal;
-use super::locks::LockTable;
+use super::locks::{LockTable, coordinator_changed, is_superseded};
 use super::memtables::{self, Snapshots};
 use super::options::StoreOptions;
 use super::prepared::PreparedSummary;
@@ -30,6 +30,7 @@ use super::tracking::{self, Tracker};
 use super::tree_options;
 use super::txn::{Txn, TxnOptions};
 use super::writes::MAX_KEY;
+use crate::log::{self, LogOptions, NodeLog};
 use arc_swap::ArcSwap;
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::{Database, Keyspace, Readable, Slice, Snapshot};
@@ -46,6 +47,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 const FORMAT: &str = "atoll-storage 1\n";
+/// The format of a store whose replica groups may use the node log. Releases before 0.4.0 reject it.
+const NODE_LOG_FORMAT: &str = "atoll-storage 2\n";
 
 /// The number of retries, and the delay between them, when the data directory is locked.
 const LOCK_RETRIES: usize = 10;
@@ -162,6 +165,7 @@ pub struct Store {
     committer: Mutex<Option<JoinHandle<()>>>,
     shrink_cache: OnceLock<Box<dyn Fn(u64) + Send + Sync>>,
     pub(super) purge_locks: PurgeLocks,
+    log: NodeLog,
 }
 
 impl Store {
@@ -175,6 +179,7 @@ impl Store {
         create_private(&dir).map_err(|e| io_error("creating data directory", &dir, &e))?;
         let lock = lock(&dir)?;
         check_format(&dir)?;
+        let log = NodeLog::open(dir.join(log::DIRECTORY), LogOptions::new(options.disk_reserve))?;
         let lsm = dir.join("lsm");
         journal::check(&lsm)?;
         // A damaged file can trigger assertions in the LSM engine's recovery code.
@@ -226,7 +231,24 @@ impl Store {
             committer: Mutex::new(Some(thread)),
             shrink_cache: OnceLock::new(),
             purge_locks: PurgeLocks::default(),
+            log,
         })
+    }
+
+    /// Returns the node log. Call [`Store::raise_format`] before the first write to it.
+    pub fn log(&self) -> &NodeLog {
+        &self.log
+    }
+
+    /// Durably marks the data directory, so that releases without the node log refuse it. Blocks the calling thread.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn raise_format(&self) -> Result<()> {
+        let path = self.shared.dir.join("FORMAT");
+        // The formats differ in one byte, so the write is atomic.
+        let overwrite = |mut file: File| file.write_all(NODE_LOG_FORMAT.as_bytes()).and_then(|()| file.sync_data());
+        File::options().write(true).open(&path).and_then(overwrite).map_err(|e| io_error("writing", &path, &e))
     }
 
     /// Returns the key space of a site, creating it on first use.
@@ -278,6 +300,23 @@ impl Store {
         self.shared.execute_standalone(Task::BeginEpoch, epoch).await.map(drop)
     }
 
+    /// Checks that an epoch has not ended.
+    ///
+    /// # Errors
+    /// `CoordinatorChanged`.
+    pub fn check_epoch(&self, epoch: u64) -> Result<()> {
+        let newest = self.shared.locks.epoch();
+        if is_superseded(epoch, newest) { Err(coordinator_changed(epoch, newest)) } else { Ok(()) }
+    }
+
+    /// Makes all visible commits durable.
+    ///
+    /// # Errors
+    /// The error with which the store rejects writes.
+    pub async fn sync(&self) -> Result<()> {
+        self.shared.sync().await
+    }
+
     /// Blocks until a new commit round has been published. Returns a timestamp that is never issued again.
     pub(crate) fn await_round(&self) -> Result<u64> {
         self.shared.await_round()
@@ -326,7 +365,8 @@ impl Store {
     /// # Errors
     /// `Io`.
     pub fn disk_bytes(&self) -> Result<u64> {
-        self.shared.db.disk_space().map_err(|e| lsm_error("measuring", &self.shared.dir, &e))
+        let tree = self.shared.db.disk_space().map_err(|e| lsm_error("measuring", &self.shared.dir, &e))?;
+        Ok(tree + self.log.disk_bytes())
     }
 
     /// Returns true if the free disk space is below the reserve, so that ordinary commits fail with `DiskFull`.
@@ -370,7 +410,7 @@ impl Store {
 
     /// Returns the error with which the store rejects writes, if it has stopped accepting them.
     pub fn write_error(&self) -> Option<Error> {
-        self.shared.write_error.get().cloned()
+        self.shared.write_error.get().cloned().or_else(|| self.log.write_error())
     }
 
     /// Completes the pending commits, syncs everything and stops the committer. Open transactions can still read but
@@ -379,6 +419,7 @@ impl Store {
     /// # Errors
     /// The error that had made the store stop accepting writes, if any.
     pub fn close(&self) -> Result<()> {
+        self.log.close();
         self.shared.queue.lock().closing = true;
         self.shared.wake.notify_all();
         if let Some(thread) = self.committer.lock().take() {
@@ -387,7 +428,7 @@ impl Store {
         }
         match self.shared.write_error.get() {
             Some(error) if error.kind() != ErrorKind::AdminShutdown => Err(error.clone()),
-            _ => Ok(()),
+            _ => self.log.write_error().map_or(Ok(()), Err),
         }
     }
 }
@@ -470,11 +511,11 @@ fn create_private(dir: &Path) -> std::io::Result<()> {
 fn check_format(dir: &Path) -> Result<()> {
     let path = dir.join("FORMAT");
     match fs::read_to_string(&path) {
-        Ok(contents) if contents == FORMAT => Ok(()),
+        Ok(contents) if contents == FORMAT || contents == NODE_LOG_FORMAT => Ok(()),
         Ok(contents) if contents.starts_with("atoll-storage ") => Err(Error::new(
             ErrorKind::NotSupported,
             format!(
-                "{}: format {:?} is not supported by this version of Atoll (expected {FORMAT:?})",
+                "{}: format {:?} is not supported by this version of Atoll (expected at most {NODE_LOG_FORMAT:?})",
                 path.display(),
                 contents
             ),

@@ -10,11 +10,13 @@
 //!
 //! Tests: `lost_update_per_level`, `write_skew_per_level`.
 
+mod replication;
+
 use super::error::lsm_error;
 use super::locks::{LockMode, LockOwner, LockWait, finished_error};
-use super::prepared::check_name;
+use super::prepared::{Staged, check_name};
 use super::reads::ReadSet;
-use super::request::{Request, Task};
+use super::request::{Durability, Request, Task};
 use super::scan::Scan;
 use super::store::{Published, Shared, Space};
 use super::value::StoredValue;
@@ -66,9 +68,11 @@ struct State {
     savepoints: Vec<(u64, u32)>,
     /// The read set, shared with the transaction's views.
     reads: Option<Arc<Mutex<ReadSet>>>,
-    /// True if the commit waits until it is durable.
-    durable: bool,
-    defers_sync: bool,
+    /// See [`Txn::stage`].
+    staged: Option<Arc<Staged>>,
+    /// The memory limit for the writes and locks.
+    max_bytes: usize,
+    durability: Durability,
     /// True if the commit may use most of the disk reserve.
     uses_reserve: bool,
     finished: bool,
@@ -100,8 +104,9 @@ impl Txn {
                 writes: WriteSet::default(),
                 savepoints: vec![],
                 reads: tracks_reads.then(Arc::default),
-                durable: options.synchronous_commit,
-                defers_sync: false,
+                staged: None,
+                max_bytes: shared.options.transaction_bytes,
+                durability: if options.synchronous_commit { Durability::Immediate } else { Durability::Periodic },
                 uses_reserve: false,
                 finished: false,
                 awaits_rollback: false,
@@ -276,7 +281,7 @@ impl Txn {
                 state.writes.reserve(bytes)?;
             }
         }
-        if bytes <= limit {
+        if bytes <= limit || bytes <= self.state.lock().max_bytes {
             return Ok(());
         }
         Err(Error::new(ErrorKind::OutOfMemory, "transaction holds too many row locks")
@@ -328,7 +333,7 @@ impl Txn {
         if state.finished {
             return Err(finished_error());
         }
-        let limit = self.shared.options.transaction_bytes.saturating_sub(self.locks.bytes());
+        let limit = state.max_bytes.saturating_sub(self.locks.bytes());
         Ok(Writer { state, shared: &self.shared, space, limit })
     }
 
@@ -373,12 +378,15 @@ impl Txn {
 
     /// Makes the commit durable regardless of `synchronous_commit`.
     pub fn require_durable(&self) {
-        self.state.lock().durable = true;
+        self.state.lock().durability = Durability::Immediate;
     }
 
     /// Lets an asynchronous commit remain unsynced until another commit is synced. For writes that recovery repeats.
     pub fn defer_sync(&self) {
-        self.state.lock().defers_sync = true;
+        let mut state = self.state.lock();
+        if state.durability == Durability::Periodic {
+            state.durability = Durability::Deferred;
+        }
     }
 
     /// Allows the commit to use most of the disk reserve
@@ -426,7 +434,7 @@ impl Txn {
 
     async fn end(&self, task: Task) -> Result<u64> {
         let is_prepare = matches!(task, Task::Prepare(_));
-        let (writes, reads, durable, defers_sync, uses_reserve) = {
+        let (writes, reads, durability, uses_reserve) = {
             let mut state = self.state.lock();
             if state.finished {
                 return Err(finished_error());
@@ -434,6 +442,7 @@ impl Txn {
             state.finished = true;
             if state.writes.is_empty() && (!is_prepare || self.locks.is_empty() && state.reads.is_none()) {
                 let timestamp = state.snapshot.timestamp;
+                state.staged = None;
                 drop(state);
                 self.locks.release_all();
                 return Ok(timestamp);
@@ -442,8 +451,7 @@ impl Txn {
             (
                 std::mem::take(&mut state.writes),
                 state.reads.take().map(|reads| (snapshot, std::mem::take(&mut *reads.lock()))),
-                state.durable,
-                state.defers_sync,
+                state.durability,
                 state.uses_reserve,
             )
         };
@@ -454,12 +462,13 @@ impl Txn {
         // for validation may have been discarded. The committer then rejects the commit (see `History::clear`), which
         // is safe.
         let locks = self.locks.clone();
-        let result = self
-            .shared
-            .execute(|reply| Request { task, writes, reads, durable, defers_sync, uses_reserve, locks, reply })
-            .await;
+        let result =
+            self.shared.execute(|reply| Request { task, writes, reads, durability, uses_reserve, locks, reply }).await;
+        let mut state = self.state.lock();
         if result.is_err() && self.locks.is_protected() {
-            self.state.lock().awaits_rollback = true;
+            state.awaits_rollback = true;
+        } else {
+            state.staged = None;
         }
         result
     }
@@ -471,7 +480,7 @@ impl Txn {
             return;
         }
         state.writes = WriteSet::default();
-        state.reads = None;
+        (state.reads, state.staged) = (None, None);
         drop(state);
         self.locks.release_all();
     }

@@ -171,6 +171,11 @@ impl WriteSet {
         &self.parts
     }
 
+    /// Returns a copy of the keys and payloads that shares their memory, and does not reflect later writes.
+    pub(crate) fn frozen(&self) -> WriteSet {
+        WriteSet { parts: self.parts.clone(), ..WriteSet::default() }
+    }
+
     pub(crate) fn deltas(&self) -> &Deltas {
         &self.deltas
     }

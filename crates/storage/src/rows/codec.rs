@@ -39,7 +39,7 @@ pub(crate) struct IndexCodec {
     is_inverted: bool,
     pub(crate) columns: Vec<(usize, SqlType)>,
     /// The definition, if the index is invalid.
-    invalid: Option<Index>,
+    pub(super) invalid: Option<Index>,
     /// The positions of the values in the payload of a covering index. Empty for other indexes.
     pub(crate) covered: Vec<usize>,
 }

@@ -14,7 +14,6 @@ use super::write::WriteContext;
 use crate::kv::Scan;
 use atoll_model::{Error, ErrorKind, Result, Value};
 use std::collections::HashSet;
-use std::ops::Bound;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The number of entries to read before other tasks may run, and the build can be cancelled.
@@ -103,8 +102,7 @@ impl IndexBuild<'_> {
 
     fn scan(&self, index: u16) -> Result<Scan> {
         let WriteContext { txn, space, fragment, .. } = self.context;
-        let (lower, upper) = self.codec.range(fragment, index, &Bound::Unbounded, &Bound::Unbounded)?;
-        Ok(txn.newest_view(space).scan(lower.as_ref().map(|key| &**key), upper.as_ref().map(|key| &**key), false))
+        self.codec.scan_whole_index(&txn.newest_view(space), fragment, index)
     }
 
     fn duplicate_error(&self, row: &[Value]) -> Error {
@@ -118,7 +116,7 @@ impl IndexBuild<'_> {
 }
 
 /// Yields if the entry at `position` is the last of a step.
-async fn pause(position: usize) {
+pub(super) async fn pause(position: usize) {
     if position % STEP_ENTRIES == STEP_ENTRIES - 1 {
         tokio::task::yield_now().await;
     }

@@ -11,6 +11,7 @@ mod column;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod index_build;
+mod index_check;
 mod key;
 mod leaderless;
 mod read;

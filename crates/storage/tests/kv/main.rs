@@ -9,6 +9,7 @@ mod locking;
 mod model;
 mod prepared;
 mod prepared_model;
+mod replication;
 
 use atoll_storage::{Isolation, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
 use std::ops::Bound;

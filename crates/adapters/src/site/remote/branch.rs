@@ -12,6 +12,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
+use atoll_ports::group::{MemberId, PhysicalRequest, PhysicalResponse};
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
@@ -351,6 +352,11 @@ impl Branch for RemoteBranch {
 
     fn has_locks(&self) -> bool {
         self.state.lock().status.locks
+    }
+
+    async fn physical(&self, member: MemberId, request: PhysicalRequest) -> Result<PhysicalResponse> {
+        // A group uses the node log only once all nodes support this request.
+        self.call(Request::Physical(member, request)).await
     }
 
     async fn commit(&self) -> Result<Timestamp> {

@@ -31,6 +31,7 @@ use crate::site::postgres::display_query;
 use crate::site::statistics::StatisticsCache;
 use atoll_macros::dyn_async;
 use atoll_model::{ErrorKind, FragmentId, Result, Row, SiteEngine, SiteId, Value};
+use atoll_ports::group::{LogCommand, LogRequest, LogResponse, MemberId};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
     Branch, BranchOptions, CommitActivity, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, Isolation,
@@ -67,7 +68,7 @@ pub use server::{SiteHost, SiteServer};
 /// until its last stream ends.
 const SHARED_STREAM_LIFETIME: Duration = Duration::from_secs(10);
 
-/// The maximum size of an insert on the shared stream. A larger one would delay the other requests on that stream.
+/// The maximum size of an insert or append on the shared stream. A larger one would delay the other requests there.
 const MAX_SHARED_INSERT_BYTES: usize = 64 << 10;
 
 /// The interval between attempts to query the outcome of a commit.
@@ -336,6 +337,28 @@ impl Site for RemoteSite {
             outcome = self.node.call(request()).await;
         }
         outcome
+    }
+
+    async fn member_log(&self, group: SiteId, request: LogRequest) -> Result<LogResponse> {
+        let peer = &self.node.peer;
+        peer.check_ready().await?;
+        if peer.protocol_version() < wire::NODE_LOG_VERSION {
+            peer.request_probe();
+            return Err(peer.unavailable("its version of Atoll has no node log"));
+        }
+        let is_large = match &request {
+            LogRequest::Fenced(_, LogCommand::Append { batches, .. }) => {
+                batches.iter().map(|batch| batch.0.len()).sum::<usize>() > MAX_SHARED_INSERT_BYTES
+            }
+            LogRequest::Read { .. } | LogRequest::Fenced(_, LogCommand::Load(_) | LogCommand::Restart { .. }) => true,
+            _ => false,
+        };
+        let request = SiteRequest::MemberLog(MemberId { group, site: self.id }, request);
+        if !is_large {
+            return self.node.call(request).await;
+        }
+        let stream = BranchStream::new(peer.clone(), wire::NO_BRANCH, BranchOptions::default())?;
+        stream.call(Request::Site(request)).await?.outcome
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {

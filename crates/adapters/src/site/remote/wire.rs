@@ -16,6 +16,7 @@
 mod early;
 
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, SiteId, Table, Value};
+use atoll_ports::group::{LogRequest, MemberId, PhysicalRequest};
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::site::{
     BranchOptions, GuardedInsert, KeyRange, LockMode, LockWait, PreparedName, RowChange, ScanRequest,
@@ -26,10 +27,12 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
 /// The current protocol version. [`MIN_VERSION`] is the oldest supported one.
-pub(super) const VERSION: u16 = 10;
+pub(super) const VERSION: u16 = 11;
 pub(super) const MIN_VERSION: u16 = 2;
 /// The first version with [`Command::Write`].
 pub(super) const BUFFERED_WRITES_VERSION: u16 = 10;
+/// The first version with [`SiteRequest::MemberLog`].
+pub(super) const NODE_LOG_VERSION: u16 = 11;
 
 /// The flow control window: the number of a scan's batches that may be sent but not yet consumed.
 pub(super) const SCAN_WINDOW: u32 = 4;
@@ -143,6 +146,8 @@ pub(super) enum Request<'a> {
     /// `Option<(ParticipantId, Vec<ViewToken>)>`, for the given plan format. The tokens are valid until the request is
     /// cancelled, or until an error follows as a second response. Since version 9.
     ShareViews(Vec<ReplicaRef>, Cow<'a, str>),
+    /// `PhysicalResponse`. Since version 11.
+    Physical(MemberId, PhysicalRequest),
 }
 
 /// A request that belongs to no branch. Each variant documents the `Ok` type of its response.
@@ -168,6 +173,8 @@ pub(super) enum SiteRequest<'a> {
     Sample(ReplicaRef, SampleEffort),
     /// `Vec<SegmentUsage>`. Since version 9.
     SegmentUsage(SiteId),
+    /// `LogResponse`. Since version 11.
+    MemberLog(MemberId, LogRequest),
 }
 
 /// A request to read one committed row.

@@ -26,6 +26,7 @@ fn member_that_was_down_applies_large_transaction() -> TestResult {
     run(&mut client, "ROLLBACK TO s");
     run(&mut client, &load('b'));
     run(&mut client, "UPDATE t SET body = 'changed' WHERE id = 1; DELETE FROM t WHERE id = 2");
+    run(&mut client, "COMMIT");
 
     // The node is ready only once it has the parts.
     let mut observer = cluster.node(1).connect()?;
@@ -34,13 +35,20 @@ fn member_that_was_down_applies_large_transaction() -> TestResult {
     cluster.eventually("node 3 is ready", |_| Ok(cluster.node(3).get("/ready")?.0 == 200))?;
     let has_parts = format!("SELECT applied >= {last_batch} FROM atoll.group_members WHERE member = 'node3'");
     assert_eq!(rows(&mut observer, &has_parts), ["t"]);
+    let mut verify = || {
+        let findings = rows(&mut observer, "VERIFY ALL");
+        assert!(findings.iter().all(|row| row.contains(",summary,")), "{findings:#?}");
+    };
+    verify();
 
-    // Give all members the time and a reason to trim their logs, which must keep the parts.
+    // A member that has lost only its log is rebuilt.
+    cluster.stop(3)?;
+    std::fs::remove_dir_all(cluster.node(3).data().join("wal"))?;
+    cluster.restart(3)?;
+    cluster.wait_for_log_line(1, &["stale data", "node3"])?;
     let caught_up = "SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower') AND lag = 0";
-    run(&mut cluster.node(1).connect()?, "INSERT INTO other VALUES (1)");
-    cluster.eventually("all members have the parts", |client| Ok(client.query(caught_up)?.scalar() == Some("3")))?;
-    std::thread::sleep(std::time::Duration::from_secs(3));
-    run(&mut client, "COMMIT");
+    cluster.eventually("the member is rebuilt", |client| Ok(client.query(caught_up)?.scalar() == Some("3")))?;
+    verify();
 
     cluster.kill(1);
     let summary = "SELECT left(body, 1), count(*) FROM t GROUP BY 1 ORDER BY 1";

@@ -14,6 +14,7 @@ mod failover;
 mod healing;
 mod hosts;
 mod large_transactions;
+mod log_switch;
 mod readiness;
 mod removal;
 mod restarts;

@@ -6,6 +6,7 @@
 use super::groups::uncommitted_group_error;
 use super::visibility::check_sees_all_rows;
 use crate::context::NodeContext;
+use crate::groups::Roster;
 use crate::indexed_catalog::IndexedCatalog;
 use crate::route;
 use crate::rows::{Chunks, Describe, scan_columns};
@@ -15,7 +16,7 @@ use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentBounds, IndexId, Result, SiteEngine, SiteId, Table,
     Value,
 };
-use atoll_ports::site::LockMode;
+use atoll_ports::site::{BranchOptions, LockMode};
 use futures::TryStreamExt as _;
 use std::sync::Arc;
 
@@ -54,6 +55,9 @@ impl StorageChange<'_> {
                         )
                         .hint("Retry after older transactions have ended."));
                     }
+                    if old.is_none() && fragment.adopted.is_empty() && self.defines_on_first_write(next, site).await? {
+                        continue;
+                    }
                     let replica = route::replica(table, fragment_index, site)?;
                     let define = async {
                         self.branches.branch_at(site).await?.define(&replica, existing.map(|old| &**old)).await
@@ -63,6 +67,16 @@ impl StorageChange<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns true if the site is a replica group that needs no definition of an empty fragment.
+    async fn defines_on_first_write(&self, catalog: &Catalog, site: SiteId) -> Result<bool> {
+        if !catalog.is_group(site) {
+            return Ok(false);
+        }
+        // An outdated roster only causes a needless definition.
+        let home = self.node.home.site.begin(BranchOptions::default()).await?;
+        Ok(Roster::read(&*home, site)?.is_some_and(|roster| roster.uses_node_log))
     }
 
     /// Creates the storage for the target fragments of a split or merge that starts in `next`.

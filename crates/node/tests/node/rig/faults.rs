@@ -4,6 +4,7 @@
 use atoll_macros::dyn_async;
 use atoll_model::{FragmentId, IndexId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
+use atoll_ports::group::{LogRequest, LogResponse, MemberId, PhysicalRequest, PhysicalResponse};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 
 /// A fault injector that stops the node at a chosen step of the commit protocol. A step is the point before or after a
-/// call of `prepare`, `commit` or `finish`.
+/// call of `prepare`, `commit`, `finish` or `member_log`.
 #[derive(Default)]
 pub struct FaultInjector {
     state: Mutex<State>,
@@ -121,6 +122,16 @@ impl Site for FaultySite {
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
         let branch = self.site.begin(options).await?;
         Ok(Arc::new(FaultyBranch { branch, faults: self.faults.clone(), participant: self.participant() }))
+    }
+
+    async fn member_log(&self, group: SiteId, request: LogRequest) -> Result<LogResponse> {
+        if matches!(request, LogRequest::Inspect | LogRequest::Read { .. }) {
+            return self.site.member_log(group, request).await;
+        }
+        self.faults.step(format!("before log {}", self.id())).await;
+        let response = self.site.member_log(group, request).await;
+        self.faults.step(format!("after log {}", self.id())).await;
+        response
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
@@ -266,6 +277,14 @@ impl Branch for FaultyBranch {
 
     fn has_locks(&self) -> bool {
         self.branch.has_locks()
+    }
+
+    fn protect_commit(&self) {
+        self.branch.protect_commit();
+    }
+
+    async fn physical(&self, member: MemberId, request: PhysicalRequest) -> Result<PhysicalResponse> {
+        self.branch.physical(member, request).await
     }
 
     async fn commit(&self) -> Result<Timestamp> {

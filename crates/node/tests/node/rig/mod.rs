@@ -25,6 +25,7 @@ pub use database::Engine;
 use faults::{FaultInjector, FaultySite};
 use futures::TryStreamExt as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
@@ -58,12 +59,17 @@ pub const INITIAL_BALANCE: i32 = 1000;
 struct FaultyEnvironment {
     engine: Arc<EmbeddedEngine>,
     faults: Arc<FaultInjector>,
+    has_node_log: Arc<AtomicBool>,
 }
 
 impl Environment for FaultyEnvironment {
     fn open(&self, site: &Definition, _incarnation: u32) -> atoll_model::Result<Arc<dyn Site>> {
         let inner_site = atoll_adapters::site::open(&self.engine, site)?;
         Ok(Arc::new(FaultySite { site: inner_site, faults: self.faults.clone() }))
+    }
+
+    fn has_node_log(&self) -> bool {
+        self.has_node_log.load(Ordering::SeqCst)
     }
 }
 
@@ -76,7 +82,7 @@ pub struct NodeIncarnation {
 }
 
 impl NodeIncarnation {
-    fn start(dir: &TempDir, timeout: Duration) -> TestResult<Self> {
+    fn start(dir: &TempDir, timeout: Duration, has_node_log: &Arc<AtomicBool>) -> TestResult<Self> {
         let runtime = runtime()?;
         let faults = Arc::<FaultInjector>::default();
         let (store, node) = runtime.block_on(async {
@@ -87,7 +93,8 @@ impl NodeIncarnation {
                 retry: Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(500) },
                 ..TransactionOptions::default()
             };
-            let node = Node::open_with(Box::new(FaultyEnvironment { engine, faults: faults.clone() }), options).await?;
+            let environment = FaultyEnvironment { engine, faults: faults.clone(), has_node_log: has_node_log.clone() };
+            let node = Node::open_with(Box::new(environment), options).await?;
             Ok::<_, atoll_model::Error>((store, node))
         })?;
         Ok(NodeIncarnation { node, faults, store, runtime })
@@ -130,6 +137,8 @@ pub struct Rig {
     dir: TempDir,
     incarnation: Option<NodeIncarnation>,
     pub timeout: Duration,
+    /// While this is false, replica groups use the log table, as before an upgrade.
+    pub has_node_log: Arc<AtomicBool>,
 }
 
 impl Rig {
@@ -157,8 +166,9 @@ impl Rig {
 
     fn from_databases(control_runtime: Runtime, databases: Vec<Database>) -> TestResult<Self> {
         let (dir, timeout) = (tempfile::tempdir()?, Duration::from_secs(10));
-        let incarnation = NodeIncarnation::start(&dir, timeout)?;
-        let rig = Rig { databases, control_runtime, dir, incarnation: Some(incarnation), timeout };
+        let has_node_log = Arc::new(AtomicBool::new(true));
+        let incarnation = NodeIncarnation::start(&dir, timeout, &has_node_log)?;
+        let rig = Rig { databases, control_runtime, dir, incarnation: Some(incarnation), timeout, has_node_log };
         rig.ddl(create_site("home", None))?;
         for (database, name) in rig.databases.iter().zip(["pa", "pb"]) {
             rig.ddl(create_site(name, Some(database.url())))?;
@@ -190,7 +200,7 @@ impl Rig {
         if let Some(incarnation) = self.incarnation.take() {
             incarnation.crash();
         }
-        self.incarnation = Some(NodeIncarnation::start(&self.dir, self.timeout)?);
+        self.incarnation = Some(NodeIncarnation::start(&self.dir, self.timeout, &self.has_node_log)?);
         Ok(())
     }
 
@@ -200,7 +210,7 @@ impl Rig {
         let copy_status =
             std::process::Command::new("cp").arg("-R").arg(self.dir.path().join(".")).arg(dir.path()).status()?;
         assert!(copy_status.success());
-        let incarnation = NodeIncarnation::start(&dir, self.timeout)?;
+        let incarnation = NodeIncarnation::start(&dir, self.timeout, &self.has_node_log)?;
         Ok((dir, incarnation))
     }
 

@@ -1,7 +1,7 @@
-//! Pins the requests between nodes and the journal flushes that a transaction needs, in both layouts.
+//! Pins the requests between nodes and the flushes that a transaction needs, in both layouts.
 //!
 //! The counters are read around single transactions. Background work can only add to them, so the lowest increase is
-//! the transaction's own. It includes applying the log on the followers, which concurrent transactions would share.
+//! the transaction's own. Followers apply their logs without a flush, when a later append arrives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,11 +53,10 @@ const BUDGETS: [(&str, u16, &str, Cost); 21] = [
     ("spread", 1, FIRST_ROWS, Cost { requests: 6, flushes: 0 }),
     ("names", 1, UNIQUE_INSERT, Cost { requests: 3, flushes: 0 }),
     ("names", 1, UPSERT, Cost { requests: 5, flushes: 0 }),
-    ("together", 1, TRANSFER, Cost { requests: 12, flushes: 6 }),
-    ("together", 2, TRANSFER, Cost { requests: 15, flushes: 6 }),
-    ("spread", 1, UPDATE, Cost { requests: 14, flushes: 6 }),
-    // This cost varies, because followers defer some entries of a two-phase commit. The budget is a typical sample.
-    ("spread", 1, TRANSFER, Cost { requests: 23, flushes: 13 }),
+    ("together", 1, TRANSFER, Cost { requests: 2, flushes: 3 }),
+    ("together", 2, TRANSFER, Cost { requests: 5, flushes: 3 }),
+    ("spread", 1, UPDATE, Cost { requests: 4, flushes: 3 }),
+    ("spread", 1, TRANSFER, Cost { requests: 15, flushes: 10 }),
 ];
 
 /// The services with constant heartbeats. A transaction that wrote through Raft would show in the flushes.
@@ -65,9 +64,9 @@ const HEARTBEAT_SERVICES: [&str; 3] = ["consensus", "membership", "marks"];
 
 const MIN_SAMPLES: usize = 4;
 const MAX_SAMPLES: usize = 40;
-/// Time for the messages that follow the client's response, such as those that apply the log.
+/// Time for the messages that follow the client's response, such as the append to the slower follower.
 const TAIL: Duration = Duration::from_millis(15);
-/// Time after which followers apply the next write at once. It is prime, so that samples drift against periodic work.
+/// Time after which followers have applied the last write. It is prime, so that samples drift against periodic work.
 const APPLY_DELAY: Duration = Duration::from_millis(157);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -81,7 +80,7 @@ impl Cost {
     fn take(recorder: &CounterRecorder) -> Cost {
         Cost {
             requests: recorder.take(REQUESTS, |service| !HEARTBEAT_SERVICES.contains(&service)),
-            flushes: recorder.take(FLUSHES, |file| file == "journal"),
+            flushes: recorder.take(FLUSHES, |file| file == "journal" || file == "log"),
         }
     }
 

@@ -15,7 +15,7 @@ use super::node::{self, NODES, name};
 use super::{RECOVERY_TIMEOUT, child, tick};
 
 /// Time for the work that follows the last statement, such as trimming logs.
-const SETTLE_TIME: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(9);
 const PERIOD: Duration = Duration::from_secs(4);
 
 /// The highest number of requests to a service, or of flushes of a file, per second in the whole cluster.

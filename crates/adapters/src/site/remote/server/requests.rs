@@ -6,6 +6,7 @@ use crate::site::remote::wire::{Outcome, Request, RowRequest, SenderHeader, Site
 use atoll_model::{Error, ParticipantId, Result, Row, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::ViewToken;
+use atoll_ports::group::{LogResponse, PhysicalResponse};
 use atoll_ports::site::{
     Branch, BranchOptions, CommitActivity, Drift, FinishOutcome, FragmentStatistics, LockedRow, PlacementCheck,
     PreparedBranch,
@@ -38,6 +39,8 @@ pub(super) enum ResponseBody {
     Finished(FinishOutcome),
     Activity(CommitActivity),
     Outcome(Outcome),
+    Physical(PhysicalResponse),
+    Log(LogResponse),
     Views(Option<(ParticipantId, Vec<ViewToken>)>),
 }
 
@@ -83,6 +86,7 @@ pub(super) async fn handle_branch_request(
         Request::Drift(replica_ref) => ResponseBody::Drift(branch.drift(&replica(replica_ref)?).await?),
         Request::Version(replica_ref) => ResponseBody::Version(branch.version(&replica(replica_ref)?).await?),
         Request::Clear(replica_ref) => ResponseBody::Done(branch.clear(&replica(replica_ref)?).await?),
+        Request::Physical(member, request) => ResponseBody::Physical(branch.physical(member, request).await?),
         Request::Commit(number) => {
             let committing = async move { server.commits.run_commit(incarnation, number, branch.commit()).await };
             ResponseBody::Time(run_to_completion(committing).await?)
@@ -112,6 +116,9 @@ pub(super) async fn handle_site_request(
             ResponseBody::Sample(site(replica.site)?.sample(&replica, effort).await?)
         }
         SiteRequest::SegmentUsage(id) => ResponseBody::SegmentUsage(site(id)?.segment_usage().await?),
+        SiteRequest::MemberLog(member, request) => {
+            ResponseBody::Log(site(member.site)?.member_log(member.group, request).await?)
+        }
         SiteRequest::Purge(id, fragment) => {
             let (site, workers) = (site(id)?, server.workers.clone());
             let purging = workers.spawn(async move { site.purge(fragment).await });

@@ -1,0 +1,153 @@
+//! The background tasks of a member, which apply its committed batches and delete the released ones. They hold the
+//! member only while they work, so they end with the engine.
+//!
+//! Invariants:
+//! - Rows, markers and the applied position change in one transaction, so each entry is applied once.
+//!   Tests: `leader_skips_only_the_entries_that_it_has_committed`,
+//!   `store_that_lost_unflushed_writes_applies_them_again`.
+//! - A batch is deleted only after the store has synced a position that does not need it. Checked in `trim`.
+
+use super::progress::Progress;
+use super::step::Step;
+use super::{Member, blocking, mismatch_error};
+use atoll_model::{Error, ErrorKind, Result, invariant};
+use atoll_ports::group::{Applied, Blob, CommitMarker, LogHeader, Pieces};
+use atoll_ports::supervisor::spawn_essential;
+use atoll_storage::Txn;
+use atoll_storage::log::{LogChange, StoredLog};
+use std::collections::HashSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::watch::Receiver;
+use tokio::time::{sleep, timeout};
+
+/// The time for which batches accumulate while no caller waits for them.
+const ACCUMULATE_DELAY: Duration = Duration::from_millis(50);
+/// The time for which released batches accumulate. Deleting them costs a flush of the store and one of the log.
+const TRIM_DELAY: Duration = Duration::from_secs(5);
+
+/// What the applier keeps between steps.
+#[derive(Default)]
+pub(super) struct Applier {
+    /// The markers that existed at the first step. A member that was copied from a leader has some of its markers.
+    inherited_markers: Option<HashSet<CommitMarker>>,
+}
+
+pub(super) fn spawn(member: &Arc<Member>) {
+    let _runtime = member.workers.enter();
+    spawn_essential(apply_continually(Arc::downgrade(member), member.progress.subscribe()));
+    spawn_essential(trim_continually(Arc::downgrade(member), member.progress.subscribe()));
+}
+
+async fn apply_continually(member: Weak<Member>, mut receiver: Receiver<Progress>) {
+    while receiver.wait_for(Progress::can_apply).await.is_ok() {
+        let is_requested = |progress: &Progress| progress.position().index < progress.requested;
+        let _ = timeout(ACCUMULATE_DELAY, receiver.wait_for(is_requested)).await;
+        let Some(member) = member.upgrade() else { return };
+        let mut applier = member.applier.lock().await;
+        let progress = receiver.borrow().clone();
+        if !progress.can_apply() {
+            continue;
+        }
+        let outcome = applier.apply(&member, progress.position(), progress.committed).await;
+        member.progress.send_modify(|current| match outcome {
+            Ok(applied) => {
+                current.applied = Some(applied);
+                // The rest of a backlog follows without delay.
+                current.requested = current.requested.max(progress.committed).min(current.committed);
+            }
+            Err(_) if current.is_stopped => {}
+            Err(error) => current.error = Some(error),
+        });
+    }
+}
+
+impl Applier {
+    /// Applies at least one batch after `from`, and returns the new position.
+    async fn apply(&mut self, member: &Arc<Member>, from: Applied, last: u64) -> Result<Applied> {
+        let (keys, reader) = (&member.keys, member.clone());
+        let Step { commits, purge, end } = blocking(move || Step::read(&reader, from.index + 1, last)).await?;
+        invariant!(from.index < end.index && end.index <= last, "batch {} is committed and not applied", end.index);
+        if let Some(fragment) = purge {
+            member.purge_rows(fragment.0).await?;
+        }
+        let txn = Arc::new(member.begin());
+        if keys.applied(&txn)? != Some(from) {
+            return Err(mismatch_error(&format!("its rows are no longer at batch {}", from.index)));
+        }
+        if self.inherited_markers.is_none() {
+            self.inherited_markers = Some(keys.markers(&txn)?.into_iter().collect());
+        }
+        if commits.iter().all(|(_, pieces)| pieces.parts.is_empty()) {
+            // A full disk must not keep the log from being applied and trimmed.
+            txn.use_reserve();
+        }
+        let mut pending = vec![];
+        for (commit, Pieces { parts, last }) in commits {
+            let may_have_marker = commit.origin.0 == member.id.member
+                || self.inherited_markers.as_ref().is_some_and(|markers| markers.contains(&commit.marker));
+            if may_have_marker && keys.take_marker(&txn, commit.marker).await? {
+                continue;
+            }
+            for part in parts {
+                import(member, &txn, std::mem::take(&mut pending), Some(part)).await?;
+            }
+            pending.push(last);
+        }
+        if !pending.is_empty() {
+            import(member, &txn, pending, None).await?;
+        }
+        if let Some(fragment) = purge {
+            keys.set_definition(&txn, fragment, None)?;
+        }
+        keys.set_applied(&txn, Some(end))?;
+        txn.commit().await.map(|_| end)
+    }
+}
+
+/// Adds `pieces` to a transaction, and then the piece in the batch `part`.
+async fn import(member: &Arc<Member>, txn: &Arc<Txn>, mut pieces: Vec<Blob>, part: Option<u64>) -> Result<()> {
+    if member.progress.borrow().is_stopped {
+        return Err(Error::new(ErrorKind::SiteUnavailable, "the member has stopped applying its log"));
+    }
+    let (member, txn) = (member.clone(), txn.clone());
+    blocking(move || {
+        if let Some(index) = part {
+            pieces.push(LogHeader::piece(&member.read(index, index)?[0])?);
+        }
+        pieces.iter().try_for_each(|piece| txn.import(&member.keys.space, &piece.0))
+    })
+    .await
+}
+
+async fn trim_continually(member: Weak<Member>, mut receiver: Receiver<Progress>) {
+    while receiver.wait_for(|progress| progress.released > 0).await.is_ok() {
+        sleep(TRIM_DELAY).await;
+        let Some(member) = member.upgrade() else { return };
+        // The store and the log report their own failures.
+        if let Err(error) = trim(&member).await {
+            tracing::debug!(group = member.id.group, %error, "could not trim the log of a member");
+        }
+    }
+}
+
+/// Deletes the released batches.
+pub(super) async fn trim(member: &Member) -> Result<()> {
+    let _applier = member.applier.lock().await;
+    let Progress { released, applied, .. } = member.progress.borrow().clone();
+    if released > member.log().trimmed {
+        invariant!(applied.is_some_and(|at| released <= at.index), "batch {released} is applied");
+        member.store.sync().await?;
+        let trimmed = member.store.log().write(member.id, move |log| {
+            let log = log.ok_or_else(|| mismatch_error("it is missing"))?;
+            Ok(LogChange::Set(StoredLog { trimmed: released, ..log.clone() }))
+        });
+        trimmed.await?;
+    }
+    member.progress.send_modify(|progress| {
+        if progress.released == released {
+            progress.released = 0;
+        }
+    });
+    Ok(())
+}

@@ -1,0 +1,310 @@
+//! An embedded site as a member of a replica group. It stores the group's batches in the node log, and applies them.
+//!
+//! Invariant: a command takes effect before a later seal, or never. A write to the log checks its fence on the log's
+//! thread, which also performs seals. A write to the store holds a lock that seals need, even if its caller is
+//! cancelled. Test: `seal_fences_earlier_sessions`.
+
+mod applier;
+mod progress;
+mod promise;
+mod rebuild;
+mod step;
+#[cfg(test)]
+mod tests;
+
+use self::applier::Applier;
+use self::progress::Progress;
+use self::promise::Promise;
+use super::EmbeddedEngine;
+use super::member_keys::MemberKeys;
+use atoll_model::{Error, ErrorKind, FragmentId, Result, SiteId};
+use atoll_ports::group::{
+    Applied, Blob, Fence, LogCommand, LogRequest, LogResponse, LogState, MemberId, TRANSFER_BYTES,
+};
+use atoll_storage::log::{LogChange, LogId, StoredLog};
+use atoll_storage::{Store, Txn, TxnOptions};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex as AsyncMutex, watch};
+use tokio::task::JoinError;
+
+/// How long [`LogCommand::Apply`] waits for the applier.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Fragment IDs from this one on are derived from other IDs, so no group has them.
+const FIRST_DERIVED_ID: u32 = 1 << 30;
+
+/// The members that have been used since the engine was created, until they are purged.
+pub(super) struct Members {
+    open: Mutex<BTreeMap<MemberId, Arc<Member>>>,
+    /// The runtime for long work, which would stall the event loop that receives the requests.
+    workers: Option<Handle>,
+}
+
+impl Members {
+    pub(super) fn new() -> Members {
+        Members { open: Mutex::default(), workers: Handle::try_current().ok() }
+    }
+}
+
+struct Member {
+    store: Arc<Store>,
+    id: LogId,
+    keys: MemberKeys,
+    progress: watch::Sender<Progress>,
+    /// Held by seals, and by the commands that write to the store.
+    seal_lock: AsyncMutex<()>,
+    /// Held while the applied position or the start of the log changes. It is taken after `seal_lock`.
+    applier: AsyncMutex<Applier>,
+    workers: Handle,
+}
+
+impl EmbeddedEngine {
+    /// See [`Site::member_log`](atoll_ports::site::Site::member_log). `epoch` is that of the cluster's coordinator.
+    pub(super) async fn serve_log(
+        self: &Arc<Self>,
+        id: MemberId,
+        epoch: u64,
+        request: LogRequest,
+    ) -> Result<LogResponse> {
+        self.check_online()?;
+        if matches!(request, LogRequest::Seal(_) | LogRequest::Fenced(..)) {
+            self.store.check_epoch(epoch)?;
+        }
+        let member = self.member(id)?;
+        match request {
+            LogRequest::Inspect => self.inspect_member(member).await,
+            LogRequest::Read { first, last } => {
+                let batches = blocking(move || member.read(first, last)).await?;
+                Ok(LogResponse::Batches(batches.into_iter().map(Blob).collect()))
+            }
+            LogRequest::Seal(fence) => {
+                member.seal(fence).await?;
+                self.inspect_member(member).await
+            }
+            LogRequest::Fenced(fence, command) => member.execute(fence, command).await.map(LogResponse::Done),
+        }
+    }
+
+    /// Removes a member's log and its state in the store, if `fragment` has the ID of a group.
+    pub(super) async fn purge_member(&self, site: SiteId, fragment: FragmentId, epoch: u64) -> Result<()> {
+        if fragment.0 >= FIRST_DERIVED_ID {
+            return Ok(());
+        }
+        let id = MemberId { group: SiteId(fragment.0), site };
+        let is_open = self.members.open.lock().contains_key(&id);
+        if !is_open && self.store.log().state(log_id(id)).is_none() {
+            // The log may have been lost.
+            return MemberKeys::new(self, id)?.purge(&self.store, epoch).await;
+        }
+        self.member(id)?.remove(epoch).await?;
+        self.members.open.lock().retain(|other, member| *other != id || !member.is_unused());
+        Ok(())
+    }
+
+    fn member(&self, id: MemberId) -> Result<Arc<Member>> {
+        let mut open = self.members.open.lock();
+        if let Some(member) = open.get(&id) {
+            return Ok(member.clone());
+        }
+        let keys = MemberKeys::new(self, id)?;
+        let applied = keys.applied(&self.store.begin(TxnOptions::default()))?;
+        let member = Arc::new(Member {
+            store: self.store.clone(),
+            id: log_id(id),
+            keys,
+            progress: watch::Sender::new(Progress { applied, ..Progress::default() }),
+            seal_lock: AsyncMutex::default(),
+            applier: AsyncMutex::default(),
+            workers: self.members.workers.clone().unwrap_or_else(Handle::current),
+        });
+        applier::spawn(&member);
+        open.insert(id, member.clone());
+        Ok(member)
+    }
+
+    async fn inspect_member(self: &Arc<Self>, member: Arc<Member>) -> Result<LogResponse> {
+        let engine = self.clone();
+        blocking(move || member.inspect(&engine)).await.map(LogResponse::State)
+    }
+}
+
+impl Member {
+    fn log(&self) -> StoredLog {
+        self.store.log().state(self.id).unwrap_or_default()
+    }
+
+    fn is_unused(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) == 1 && self.progress.borrow().fence.is_none()
+    }
+
+    /// Begins a transaction that is not flushed, and that neither an epoch nor a read set rejects.
+    fn begin(&self) -> Txn {
+        let txn = self.store.begin(TxnOptions { synchronous_commit: false, ..TxnOptions::default() });
+        txn.defer_sync();
+        txn.protect_commit();
+        txn
+    }
+
+    /// Blocks the calling thread.
+    fn inspect(&self, engine: &EmbeddedEngine) -> Result<LogState> {
+        // The applier and appends may be running. In this order, the position lies between the two ends of the log.
+        let released = self.progress.borrow().released;
+        let trimmed = self.log().trimmed.max(released);
+        let txn = self.store.begin(TxnOptions::default());
+        let log = self.log();
+        let Promise { epoch, metadata } = Promise::of(&log);
+        let (lower, upper) = (self.id.group.to_be_bytes(), self.id.group.saturating_add(1).to_be_bytes());
+        let mut table = txn.scan(&self.keys.space, Bound::Included(&lower[..]), Bound::Excluded(&upper[..]), false);
+        Ok(LogState {
+            epoch,
+            metadata: metadata.to_vec().into(),
+            trimmed: trimmed.min(log.last),
+            last: log.last,
+            applied: self.keys.applied(&txn)?,
+            restore_count: engine.restore_count(&txn)?.map_or(0, i64::unsigned_abs),
+            has_table: table.next().transpose()?.is_some(),
+        })
+    }
+
+    /// Returns at least one batch. Blocks the calling thread.
+    fn read(&self, first: u64, last: u64) -> Result<Vec<Bytes>> {
+        let batches = self.store.log().read(self.id, first, last, TRANSFER_BYTES)?;
+        if batches.is_empty() { Err(mismatch_error(&format!("batch {first} is missing"))) } else { Ok(batches) }
+    }
+
+    async fn seal(&self, fence: Fence) -> Result<()> {
+        let _guard = self.seal_lock.lock().await;
+        let (store, is_first) = (self.store.clone(), self.progress.borrow().fence.is_none());
+        blocking(move || {
+            // The member stays out of its group for as long as appends would fail.
+            store.write_error().map_or(Ok(()), Err)?;
+            if store.is_disk_full() {
+                store.check_free_space(0)?;
+            }
+            if is_first { store.raise_format() } else { Ok(()) }
+        })
+        .await?;
+        let progress = self.progress.clone();
+        let sealed = self.store.log().write(self.id, move |log| {
+            let log = log.cloned().unwrap_or_default();
+            let promise = Promise::of(&log);
+            promise.check_not_later(fence)?;
+            progress.send_modify(|progress| progress.begin_session(fence));
+            Ok(LogChange::Set(StoredLog { metadata: Promise { epoch: fence.epoch, ..promise }.encode(), ..log }))
+        });
+        sealed.await.map(drop)
+    }
+
+    async fn execute(self: &Arc<Self>, fence: Fence, command: LogCommand) -> Result<Applied> {
+        let outcome = match command {
+            LogCommand::Probe => self.check_fence(fence),
+            LogCommand::Append { first, batches, committed } => {
+                self.append(fence, first, batches).await?;
+                self.update_progress(fence, |progress, log| progress.commit(committed.min(log.last)))
+            }
+            LogCommand::Apply { committed, sync } => return self.apply(fence, committed, sync).await,
+            LogCommand::Update { metadata, keep } => self.update(fence, metadata, keep).await,
+            LogCommand::Trim(index) => {
+                self.update_progress(fence, |progress, log| progress.release(index.min(log.last)))
+            }
+            LogCommand::Invalidate => self.exclusively(fence, self.clone().invalidate()).await,
+            LogCommand::Load(piece) => self.exclusively(fence, self.clone().load(piece)).await,
+            LogCommand::Restart { applied, definitions, metadata } => {
+                self.exclusively(fence, self.clone().restart(fence, applied, definitions, metadata)).await
+            }
+            LogCommand::DropTable => self.exclusively(fence, self.clone().drop_table()).await,
+        };
+        outcome.map(|()| self.progress.borrow().position())
+    }
+
+    async fn append(&self, fence: Fence, first: u64, batches: Vec<Blob>) -> Result<()> {
+        self.store.write_error().map_or(Ok(()), Err)?;
+        let append = move |log: &StoredLog, _: &Progress| {
+            if first != log.last + 1 {
+                return Err(mismatch_error(&format!("batch {first} does not follow batch {}", log.last)));
+            }
+            Ok(LogChange::Append(batches.into_iter().map(|batch| batch.0).collect()))
+        };
+        self.write_log(fence, append).await
+    }
+
+    async fn update(&self, fence: Fence, metadata: Blob, keep: Option<u64>) -> Result<()> {
+        let update = move |log: &StoredLog, progress: &Progress| {
+            let (last, needed) = (keep.unwrap_or(log.last), progress.committed.max(progress.released).max(log.trimmed));
+            if last < needed || last > log.last {
+                let reason = format!("it is committed up to batch {needed} of {}, and cannot end at {last}", log.last);
+                return Err(mismatch_error(&reason));
+            }
+            let metadata = Promise { epoch: fence.epoch, metadata: &metadata.0 }.encode();
+            Ok(LogChange::Set(StoredLog { trimmed: log.trimmed, last, metadata }))
+        };
+        self.write_log(fence, update).await
+    }
+
+    async fn apply(&self, fence: Fence, committed: u64, sync: bool) -> Result<Applied> {
+        let target = committed.min(self.log().last);
+        self.update_progress(fence, |progress, log| progress.request(target.min(log.last)))?;
+        let mut receiver = self.progress.subscribe();
+        let has_ended = |progress: &Progress| progress.error.is_some() || progress.position().index >= target;
+        let _ = tokio::time::timeout(APPLY_TIMEOUT, receiver.wait_for(has_ended)).await;
+        let Progress { applied, error, .. } = receiver.borrow().clone();
+        error.map_or(Ok(()), Err)?;
+        if sync {
+            self.store.sync().await?;
+        }
+        Ok(applied.unwrap_or_default())
+    }
+
+    fn check_fence(&self, fence: Fence) -> Result<()> {
+        self.progress.borrow().check_fence(fence, &self.log())
+    }
+
+    /// Changes the log if the fence is still current when the write has its turn.
+    async fn write_log<F>(&self, fence: Fence, decide: F) -> Result<()>
+    where
+        F: FnOnce(&StoredLog, &Progress) -> Result<LogChange> + Send + 'static,
+    {
+        // The closure must not own the store, which cannot be closed on the log's thread.
+        let progress = self.progress.clone();
+        let written = self.store.log().write(self.id, move |log| {
+            let (log, progress) = (log.cloned().unwrap_or_default(), progress.borrow());
+            progress.check_fence(fence, &log)?;
+            decide(&log, &progress)
+        });
+        written.await.map(drop)
+    }
+
+    /// Changes the progress if the fence is current. `change` returns true to wake the applier.
+    fn update_progress(&self, fence: Fence, change: impl FnOnce(&mut Progress, &StoredLog) -> bool) -> Result<()> {
+        let mut outcome = Ok(());
+        self.progress.send_if_modified(|progress| {
+            let log = self.log();
+            outcome = progress.check_fence(fence, &log);
+            outcome.is_ok() && !progress.is_stopped && change(progress, &log)
+        });
+        outcome
+    }
+}
+
+fn log_id(member: MemberId) -> LogId {
+    LogId { group: member.group.0, member: member.site.0 }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(task_error)?
+}
+
+fn task_error(error: JoinError) -> Error {
+    let kind = if error.is_cancelled() { ErrorKind::SiteUnavailable } else { ErrorKind::Internal };
+    Error::new(kind, format!("a task of a replica group member has ended: {error}"))
+}
+
+fn mismatch_error(reason: &str) -> Error {
+    Error::new(ErrorKind::DataCorrupted, format!("the log of a member does not match that of its group: {reason}"))
+}

@@ -1,0 +1,70 @@
+//! Serves the requests with which a replica group moves encoded keys and values into and out of a branch.
+//!
+//! Invariant: an export that has failed or was cancelled cannot be continued, so its pieces have no gap.
+
+use super::EmbeddedBranch;
+use super::member_keys::MemberKeys;
+use atoll_model::{Error, Result};
+use atoll_ports::group::{MemberId, PIECE_BYTES, PhysicalRequest, PhysicalResponse};
+use atoll_storage::kv::Export;
+
+/// The progress of the one export or copy that a branch can make.
+#[derive(Default)]
+pub(super) enum ExportState {
+    #[default]
+    NotStarted,
+    Open(Export),
+    Ended,
+}
+
+impl EmbeddedBranch {
+    pub(super) async fn serve_physical(&self, member: MemberId, request: PhysicalRequest) -> Result<PhysicalResponse> {
+        let (txn, keys) = (&self.txn, MemberKeys::new(&self.engine, member)?);
+        let done = |outcome: Result<()>| self.record_failure(outcome).map(|()| PhysicalResponse::Done);
+        match request {
+            PhysicalRequest::Export { marker, definitions, with_locks } => {
+                self.rollback_if_failed()?;
+                self.record_failure(txn.stage().await)?;
+                for (fragment, definition) in &definitions {
+                    keys.set_definition(txn, *fragment, Some(definition.as_str()))?;
+                }
+                let export = txn.export(&keys.space, with_locks);
+                // This fails if the branch has lost its writes or its locks, which the export would then lack.
+                keys.mark(txn, marker).await?;
+                self.next_piece(export).await
+            }
+            PhysicalRequest::ExportNext | PhysicalRequest::Copy => {
+                let state = std::mem::replace(&mut *self.export.lock(), ExportState::Ended);
+                let export = match (state, request) {
+                    (ExportState::Open(export), _) => export,
+                    (ExportState::NotStarted, PhysicalRequest::Copy) => keys.copy(txn)?,
+                    _ => return Err(Error::internal("the branch has no export in progress")),
+                };
+                self.next_piece(export).await
+            }
+            PhysicalRequest::Import(piece) => {
+                done(txn.import(&keys.space, &piece.0).and_then(|()| txn.import_locks(&piece.0)))
+            }
+            PhysicalRequest::Overlay(piece) => done(txn.import(&keys.space, &piece.0)),
+            PhysicalRequest::Mark(marker) => keys.mark(txn, marker).await.map(|()| PhysicalResponse::Done),
+            PhysicalRequest::Applied => keys.applied(txn).map(PhysicalResponse::Applied),
+            PhysicalRequest::Definitions => keys.definitions(txn).map(PhysicalResponse::Definitions),
+            PhysicalRequest::Markers => keys.markers(txn).map(PhysicalResponse::Markers),
+        }
+    }
+
+    async fn next_piece(&self, export: Export) -> Result<PhysicalResponse> {
+        let (piece, rest) = if export.has_load() {
+            let task = tokio::task::spawn_blocking(move || export.split_piece(PIECE_BYTES));
+            task.await.map_err(|error| Error::internal(format!("could not export a transaction: {error}")))??
+        } else {
+            export.split_piece(PIECE_BYTES)?
+        };
+        let is_last = rest.is_none();
+        *self.export.lock() = rest.map_or(ExportState::Ended, ExportState::Open);
+        Ok(PhysicalResponse::Piece { piece: piece.into(), is_last })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,152 @@
+//! Moves a transaction's encoded keys and values between the leader's branch and the node log.
+//!
+//! A fragment's definition is logged with its first write and with each change of its table. Members do not need it to
+//! apply entries. It shows which fragments belong to the group, and whether the catalog matches them.
+//!
+//! Invariants:
+//! - Every fragment that has rows has a definition.
+//!   Test: `interrupted_replacement_copies_all_rows_and_spares_other_tables`.
+//! - The log is pinned from before a transaction's first part until the transaction has ended.
+//!   Test: `large_transaction_is_atomic_after_crash_at_any_step`.
+
+use super::driver::run_to_completion;
+use super::entry::{self, CommitMarker, Entry, Extent, Op, TransactionWork};
+use super::footprint::Footprint;
+use super::leader::{Leader, MemberHandle};
+use super::member::encode_table;
+use super::node_log::NodeLog;
+use super::{decisions, replicate};
+use atoll_model::{FragmentId, Result};
+use atoll_ports::group::{Blob, LogEntry, LogHeader, LoggedCommit, PhysicalRequest, Pieces};
+use atoll_ports::site::{Branch, BranchOptions, LockMode, PreparedName};
+use atoll_protocol::group::Index;
+use futures::future::try_join;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl Leader {
+    /// Validates a branch, writes its marker, and completes `work` with its pieces. All but the last are logged now.
+    pub(super) async fn export(
+        &self,
+        log: &NodeLog,
+        branch: &dyn Branch,
+        work: &mut TransactionWork,
+        marker: CommitMarker,
+        with_locks: bool,
+    ) -> Result<()> {
+        let (handle, definitions) = (&self.handle, self.new_definitions(work)?);
+        work.defines = definitions.iter().map(|(fragment, _)| *fragment).collect();
+        let request = PhysicalRequest::Export { marker, definitions, with_locks };
+        let (mut piece, mut is_last) = handle.call(log.piece(branch, request)).await?;
+        let mut logged_bytes = 0;
+        while !is_last {
+            work.pin.get_or_insert_with(|| handle.driver.pin_log());
+            // The logged keys will need as much space again in the store.
+            logged_bytes += piece.0.len() as u64;
+            handle.member.site.check_free_space(logged_bytes)?;
+            let next = handle.call(log.piece(branch, PhysicalRequest::ExportNext));
+            let (index, next) = Box::pin(try_join(handle.clone().log_part(piece.0.into()), next)).await?;
+            Arc::make_mut(&mut work.ops).push(Op::Part(index, Extent::default()));
+            (piece, is_last) = next;
+        }
+        work.last_piece = piece;
+        Ok(())
+    }
+
+    /// The caller must have registered the footprint, which orders it after any change of these definitions.
+    fn new_definitions(&self, work: &TransactionWork) -> Result<Vec<(FragmentId, String)>> {
+        let (implicit, defined) = (decisions::replica(self.handle.member.group()).fragment, self.defined.lock());
+        let mut tables = BTreeMap::new();
+        for written in work.written.iter().filter(|written| written.fragment != implicit) {
+            if written.is_redefined || !defined.contains(&written.fragment) {
+                tables.insert(written.fragment, &written.table);
+            }
+        }
+        drop(defined);
+        tables.into_iter().map(|(fragment, table)| Ok((fragment, encode_table(table)?))).collect()
+    }
+
+    /// Repeats the writes and locks of a prepared transaction in a new branch, and writes its marker.
+    pub(super) async fn import(
+        &self,
+        log: &NodeLog,
+        branch: &dyn Branch,
+        work: &TransactionWork,
+        marker: CommitMarker,
+    ) -> Result<()> {
+        let Pieces { parts, last } = pieces(&work.ops, &work.last_piece);
+        for index in parts {
+            let batches = replicate::read_batches(&self.handle.driver, index, index).await?;
+            branch.physical(log.id, PhysicalRequest::Import(LogHeader::piece(&batches[0].body)?)).await?;
+        }
+        branch.physical(log.id, PhysicalRequest::Import(last)).await?;
+        branch.physical(log.id, PhysicalRequest::Mark(marker)).await?;
+        branch.protect_commit();
+        Ok(())
+    }
+
+    /// Logs the purge of a fragment that has a definition, and waits until the leader has applied it.
+    pub(super) async fn log_purge(self: Arc<Self>, fragment: FragmentId) -> Result<()> {
+        let mut footprint = Footprint::default();
+        footprint.add_fragment(fragment, LockMode::Exclusive);
+        let in_flight = self.wait_for_conflicts(footprint, BranchOptions::default()).await?;
+        if !self.defined.lock().contains(&fragment) {
+            return Ok(());
+        }
+        run_to_completion(async move {
+            let (MemberHandle { driver, member, .. }, _in_flight) = (&self.handle, in_flight);
+            let (marker, ops) = (driver.next_marker(), Arc::new(vec![Op::Purge(fragment)]));
+            let entry = Entry::Commit { marker, origin: member.id(), ops, resolves: None, last_piece: Blob::default() };
+            let index = self.handle.log(entry).await?;
+            self.defined.lock().remove(&fragment);
+            self.handle.call(driver.wait_for_apply(member.id(), index)).await
+        })
+        .await
+    }
+}
+
+fn pieces(ops: &[Op], last: &Blob) -> Pieces {
+    let parts = ops.iter().filter_map(|op| if let Op::Part(index, _) = op { Some(*index) } else { None });
+    Pieces { parts: parts.collect(), last: last.clone() }
+}
+
+/// Encodes an entry for the node log. `find_prepare` returns the batch in which a transaction was prepared.
+pub(super) fn encode(entry: &Entry, find_prepare: impl FnOnce(&PreparedName) -> Result<Index>) -> Result<Vec<u8>> {
+    let encoded = match entry {
+        Entry::Commit { marker, origin, ops, resolves, last_piece } => {
+            let commit = LoggedCommit { marker: *marker, origin: *origin, timestamp: None };
+            match (resolves, ops.as_slice()) {
+                (Some(name), _) => {
+                    LogEntry::CommitPrepared { name: name.clone(), prepared_in: find_prepare(name)?, commit }
+                }
+                (None, [Op::Purge(fragment)]) => LogEntry::Purge(*fragment),
+                (None, ops) => LogEntry::Commit(commit, pieces(ops, last_piece)),
+            }
+        }
+        Entry::Prepare(name, work) => LogEntry::Prepare {
+            name: name.clone(),
+            pieces: pieces(&work.ops, &work.last_piece),
+            context: entry::encode(&(&work.footprint, &work.defines))?.into(),
+            vote: None,
+        },
+        Entry::Abort(name) => LogEntry::Abort(name.clone()),
+    };
+    encoded.encode()
+}
+
+/// Returns what a driver needs of a logged entry. That excludes purges, and the writes of commits.
+pub(super) fn decode(logged: LogEntry) -> Result<Option<Entry>> {
+    let (LoggedCommit { marker, origin, .. }, resolves) = match logged {
+        LogEntry::Commit(commit, _) => (commit, None),
+        LogEntry::CommitPrepared { name, commit, .. } => (commit, Some(name)),
+        LogEntry::Prepare { name, pieces: Pieces { parts, last }, context, .. } => {
+            let (footprint, defines) = entry::decode::<(Footprint, Vec<FragmentId>)>(&context.0)?;
+            let ops = Arc::new(parts.into_iter().map(|index| Op::Part(index, Extent::default())).collect());
+            let work = TransactionWork { ops, footprint, defines, last_piece: last, ..TransactionWork::default() };
+            return Ok(Some(Entry::Prepare(name, Arc::new(work))));
+        }
+        LogEntry::Abort(name) => return Ok(Some(Entry::Abort(name))),
+        LogEntry::Purge(_) => return Ok(None),
+    };
+    Ok(Some(Entry::Commit { marker, origin, ops: Arc::default(), resolves, last_piece: Blob::default() }))
+}

@@ -1,0 +1,118 @@
+//! Turns a transaction, or key ranges of a snapshot, into [pieces](super::piece) that another store imports.
+//!
+//! A load is exported as one sorted run, which is merged from its spill files a piece at a time. The importing
+//! transaction appends the run to its own bulk-load buffer, so it sorts nothing and commits by ingestion.
+//!
+//! Invariant: a store that imports the exports of all commits in order has the same keys, payloads and sizes, however
+//! it groups them into transactions. Test: `imports_reproduce_random_transactions`.
+
+use super::locks::LockOwner;
+use super::piece::{Item, PieceWriter};
+use super::sorted::{Cursor, SortedMap};
+use super::stats::Delta;
+use super::store::Space;
+use super::view::View;
+use super::writes::{SiteWriteSet, WriteSet, spill_read_error};
+use atoll_model::Result;
+use fjall::Slice;
+use std::iter::{self, Peekable};
+use std::ops::{Bound, Range};
+use std::sync::Arc;
+
+type Items = Box<dyn Iterator<Item = Result<Item<Slice>>> + Send>;
+
+/// The remainder of an export. Later writes and commits do not change it.
+pub struct Export {
+    items: Peekable<Items>,
+    has_load: bool,
+}
+
+/// A part of a snapshot to export.
+pub struct CopiedRange {
+    /// The keys.
+    pub keys: Range<Vec<u8>>,
+    /// The fragment whose size the keys make up, if they are rows.
+    pub rows_of: Option<u32>,
+}
+
+impl Export {
+    pub(super) fn of_transaction(writes: &WriteSet, space: &Space, locks: Option<&LockOwner>) -> Export {
+        let deltas = writes.deltas().iter().filter(|((index, _), _)| *index == space.index);
+        let sizes: Vec<_> = deltas.map(|((_, fragment), delta)| Item::Size(*fragment, *delta)).collect();
+        let others = sizes.into_iter().chain(locks.map(lock_items).into_iter().flatten()).map(Ok);
+        let items: Items = Box::new(writes.for_site(space).cloned().into_iter().flat_map(write_items).chain(others));
+        Export { items: items.peekable(), has_load: writes.has_bulk_load() }
+    }
+
+    /// Exports ranges of a view, for a store in which they are empty.
+    pub fn of_ranges(view: View, ranges: Vec<CopiedRange>) -> Export {
+        let items: Items = Box::new(ranges.into_iter().flat_map(move |range| range_items(&view, range)));
+        Export { items: items.peekable(), has_load: false }
+    }
+
+    /// Returns true if [`Export::split_piece`] may have to sort the keys of a load, which blocks the thread.
+    pub fn has_load(&self) -> bool {
+        self.has_load
+    }
+
+    /// Returns the next piece and the remainder, if any. The piece exceeds `bytes` by at most one key and its value.
+    ///
+    /// # Errors
+    /// `DataCorrupted`, `Io`.
+    pub fn split_piece(mut self, bytes: usize) -> Result<(Vec<u8>, Option<Export>)> {
+        let mut writer = PieceWriter::new();
+        for item in &mut self.items {
+            writer.push(&item?);
+            if writer.size() >= bytes {
+                break;
+            }
+        }
+        let has_more = self.items.peek().is_some();
+        Ok((writer.finish(), has_more.then_some(self)))
+    }
+}
+
+fn entries(map: Arc<SortedMap>) -> Cursor {
+    Cursor::new(map, Bound::Unbounded, Bound::Unbounded)
+}
+
+/// Returns the new keys in order, and then the other writes, which take precedence.
+fn write_items(part: SiteWriteSet) -> impl Iterator<Item = Result<Item<Slice>>> {
+    let SiteWriteSet { space, map, fresh, bulk_load, .. } = part;
+    let (new, changed) = if fresh { (map, Arc::default()) } else { (Arc::default(), map) };
+    let inserts = bulk_load.range(new, Bound::Unbounded, Bound::Unbounded, false).map(move |write| match write {
+        Ok((key, Some(payload))) => Ok(Item::Insert(key, payload)),
+        Ok((key, None)) => Ok(Item::Delete(key)),
+        Err(error) => Err(spill_read_error(&space, &error)),
+    });
+    inserts.chain(entries(changed).map(|write| match write {
+        (key, Some(payload)) => Ok(Item::Put(key, payload)),
+        (key, None) => Ok(Item::Delete(key)),
+    }))
+}
+
+fn lock_items(locks: &LockOwner) -> impl Iterator<Item = Item<Slice>> + use<> {
+    let mut items: Vec<_> = locks.explicit_locks().map(|(space, key, mode)| Item::Lock(space, key, mode)).collect();
+    for range in locks.ranges() {
+        items.push(Item::RangeEnd(range.space, range.first, range.mode));
+        items.push(Item::RangeEnd(range.space, range.last, range.mode));
+    }
+    let run_items =
+        |(space, keys): (u64, SortedMap)| entries(Arc::new(keys)).map(move |(key, _)| Item::RunLock(space, key));
+    items.into_iter().chain(locks.runs().into_iter().flat_map(run_items))
+}
+
+fn range_items(view: &View, range: CopiedRange) -> impl Iterator<Item = Result<Item<Slice>>> + use<> {
+    let CopiedRange { keys, mut rows_of } = range;
+    let mut scan =
+        view.scan(Bound::Included(keys.start.as_slice()), Bound::Excluded(keys.end.as_slice()), false).fuse();
+    let mut size = Delta::default();
+    iter::from_fn(move || match scan.next() {
+        Some(Ok((key, stored))) => {
+            size = Delta { rows: size.rows + 1, bytes: size.bytes + stored.payload().len() as i64 };
+            Some(Ok(Item::Put(key, Slice::new(stored.payload()))))
+        }
+        Some(Err(error)) => Some(Err(error)),
+        None => rows_of.take().map(|fragment| Ok(Item::Size(fragment, size))),
+    })
+}

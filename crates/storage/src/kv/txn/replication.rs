@@ -1,0 +1,101 @@
+//! The operations with which a replica group repeats a transaction in other stores.
+//!
+//! Invariants:
+//! - No conflict can make the commit of a staged transaction fail. Test: `staged_transaction_protects_its_reads`.
+//! - An import is not subject to the memory limits, which the exporting store has already enforced.
+//!   Test: `imports_reproduce_random_transactions`.
+
+use super::Txn;
+use crate::kv::export::Export;
+use crate::kv::locks::finished_error;
+use crate::kv::piece::{self, Item};
+use crate::kv::prepared::Staged;
+use crate::kv::request::Task;
+use crate::kv::sorted::SortedMap;
+use crate::kv::store::Space;
+use crate::kv::writes::KeyState;
+use atoll_model::Result;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl Txn {
+    /// [Protects](Txn::protect_commit) the commit. Also validates a serializable transaction, and protects its reads
+    /// until it ends. Unlike [`Txn::prepare`], this writes nothing. Later reads and writes are not validated.
+    ///
+    /// # Errors
+    /// As [`Txn::commit`].
+    pub async fn stage(&self) -> Result<()> {
+        self.protect_commit();
+        let staged = {
+            let state = self.state.lock();
+            let Some(reads) = &state.reads else { return Ok(()) };
+            let reads = reads.lock().clone();
+            Arc::new(Staged { snapshot: state.snapshot.timestamp, reads, writes: state.writes.frozen() })
+        };
+        self.shared.execute_standalone(Task::Stage(staged.clone()), self.options.epoch).await?;
+        let mut state = self.state.lock();
+        if state.finished {
+            return Err(finished_error());
+        }
+        (state.staged, state.reads) = (Some(staged), None);
+        Ok(())
+    }
+
+    /// Exports the writes to a space, with their size changes, and optionally all locks.
+    pub fn export(&self, space: &Space, with_locks: bool) -> Export {
+        Export::of_transaction(&self.state.lock().writes, space, with_locks.then_some(&*self.locks))
+    }
+
+    /// Repeats the writes and size changes of an exported piece, without reading or locking anything. The caller must
+    /// exclude concurrent writers of its keys.
+    ///
+    /// # Errors
+    /// `DataCorrupted`, or `DiskFull` or `Io` if a load cannot spill. The transaction must then be rolled back.
+    pub fn import(&self, space: &Arc<Space>, piece: &[u8]) -> Result<()> {
+        let mut state = self.state.lock();
+        if state.finished {
+            return Err(finished_error());
+        }
+        state.max_bytes = usize::MAX;
+        let writes = &mut state.writes;
+        writes.is_essential = true;
+        piece::read(piece, |item| {
+            let (key, payload, known) = match item {
+                Item::Put(key, payload) => (key, Some(payload), KeyState::Unknown),
+                Item::Insert(key, payload) => (key, Some(payload), KeyState::Uncommitted),
+                Item::Delete(key) => (key, None, KeyState::Unknown),
+                Item::Size(fragment, delta) => {
+                    writes.record_size_change(space, fragment, delta.rows, delta.bytes);
+                    return Ok(());
+                }
+                Item::Lock(..) | Item::RunLock(..) | Item::RangeEnd(..) => return Ok(()),
+            };
+            writes.set(&self.shared, space, key, payload, known, usize::MAX)
+        })
+    }
+
+    /// Takes the locks of an exported piece without waiting. No transaction that holds a conflicting lock may be able
+    /// to commit.
+    ///
+    /// # Errors
+    /// `DataCorrupted`.
+    pub fn import_locks(&self, piece: &[u8]) -> Result<()> {
+        // The guard delays a concurrent rollback, which would otherwise miss some locks.
+        let state = self.state.lock();
+        if state.finished {
+            return Err(finished_error());
+        }
+        let mut runs = BTreeMap::<u64, SortedMap>::new();
+        piece::read(piece, |item| {
+            match item {
+                Item::Lock(space, key, mode) => self.locks.restore(space, key, mode),
+                Item::RunLock(space, key) => runs.entry(space).or_default().set(key, None),
+                Item::RangeEnd(space, key, mode) => self.locks.restore_range(space, key, mode),
+                Item::Put(..) | Item::Insert(..) | Item::Delete(_) | Item::Size(..) => {}
+            }
+            Ok(())
+        })?;
+        runs.into_iter().for_each(|(space, keys)| self.locks.restore_run(space, keys));
+        Ok(())
+    }
+}

@@ -1,0 +1,220 @@
+//! The node log: the logs of all replica group members of a node, in one sequence of files outside the LSM tree.
+//!
+//! A member's log consists of numbered batches and a small piece of metadata. Both are opaque here. One thread performs
+//! the waiting writes of all members in a *round*, with one write and one flush.
+//!
+//! Invariants:
+//! - A write is atomic, and is durable before it is visible. Test: `power_loss_keeps_all_or_none_of_the_last_round`.
+//! - Writes take effect in the order of their submission, even if their callers are cancelled.
+//!   Test: `waiting_writes_share_a_round_and_see_each_other`.
+
+mod file;
+mod format;
+mod index;
+mod recovery;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use self::index::LogIndex;
+use self::writer::{Request, Writer};
+use atoll_model::{Error, ErrorKind, Result};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use std::sync::mpsc::{self, SyncSender, TrySendError};
+use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
+use tokio::sync::oneshot;
+
+/// The log's directory in a data directory. It is not named `log`, where operators keep and delete server logs.
+pub const DIRECTORY: &str = "wal";
+
+/// The maximum number of waiting writes. Each member has only a few, unless the disk hangs.
+const MAX_WAITING_WRITES: usize = 4096;
+
+/// Identifies the log of one member of one group.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct LogId {
+    /// The group's site ID.
+    pub group: u32,
+    /// The member's site ID.
+    pub member: u32,
+}
+
+/// The state of a member's log.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct StoredLog {
+    /// The last trimmed batch. The log has the batches after it.
+    pub trimmed: u64,
+    /// The last batch, or `trimmed` if the log is empty.
+    pub last: u64,
+    /// The caller's data, such as the promised epoch.
+    pub metadata: Arc<[u8]>,
+}
+
+/// A change to a member's log.
+#[derive(Clone, Debug)]
+pub enum LogChange {
+    /// Adds batches at the end of an existing log. Without batches, nothing is written.
+    Append(Vec<Bytes>),
+    /// Creates the log or replaces its state. The new range of batches must be empty or within the old one.
+    Set(StoredLog),
+    /// Removes the log.
+    Remove,
+}
+
+/// The sizes of a node log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogOptions {
+    /// The size in bytes at which the next file is started.
+    pub(crate) file_bytes: u64,
+    /// The free disk space in bytes that appends must leave. Other changes may use it, because trimming frees space.
+    pub(crate) disk_reserve: u64,
+}
+
+impl LogOptions {
+    pub(crate) fn new(disk_reserve: u64) -> LogOptions {
+        LogOptions { file_bytes: 16 << 20, disk_reserve }
+    }
+}
+
+/// The state that readers share with the writer.
+struct Shared {
+    dir: PathBuf,
+    options: LogOptions,
+    /// It is never locked during I/O.
+    index: Mutex<LogIndex>,
+    write_error: OnceLock<Error>,
+}
+
+/// The thread starts with the first write, so a store without members has neither a thread nor a directory.
+enum WriterThread {
+    NotStarted(Box<Writer>),
+    Running(SyncSender<Request>, JoinHandle<()>),
+    Stopped,
+}
+
+/// An open node log.
+pub struct NodeLog {
+    shared: Arc<Shared>,
+    writer: Mutex<WriterThread>,
+}
+
+impl NodeLog {
+    /// Opens the log in `dir`. A missing directory is an empty log.
+    pub(crate) fn open(dir: PathBuf, options: LogOptions) -> Result<NodeLog> {
+        let (index, active) = recovery::recover(&dir)?;
+        let shared = Arc::new(Shared { dir, options, index: Mutex::new(index), write_error: OnceLock::new() });
+        let writer = WriterThread::NotStarted(Box::new(Writer::new(shared.clone(), active)));
+        Ok(NodeLog { shared, writer: Mutex::new(writer) })
+    }
+
+    /// Returns the durable state of a member's log, if it exists.
+    pub fn state(&self, id: LogId) -> Option<StoredLog> {
+        self.shared.index.lock().state(id)
+    }
+
+    /// Durably changes a member's log, and returns its new state. The write is submitted before this method returns.
+    ///
+    /// `decide` gets the state after all earlier writes. It runs on the log's thread, so it must not block.
+    ///
+    /// # Errors
+    /// The error of `decide`. `DiskFull` or `Io`, after which the change may still appear when the log is reopened.
+    pub fn write<F>(&self, id: LogId, decide: F) -> impl Future<Output = Result<Option<StoredLog>>> + Send + use<F>
+    where
+        F: FnOnce(Option<&StoredLog>) -> Result<LogChange> + Send + 'static,
+    {
+        let (reply, receiver) = oneshot::channel();
+        let submitted = self.submit(Request { id, decide: Box::new(decide), reply });
+        async move {
+            submitted?;
+            receiver.await.unwrap_or_else(|_| Err(closed_error()))
+        }
+    }
+
+    fn submit(&self, request: Request) -> Result<()> {
+        let mut thread = self.writer.lock();
+        *thread = match std::mem::replace(&mut *thread, WriterThread::Stopped) {
+            WriterThread::NotStarted(writer) => self.start(*writer),
+            other => other,
+        };
+        let stopped = || self.write_error().unwrap_or_else(closed_error);
+        let WriterThread::Running(queue, _) = &*thread else { return Err(stopped()) };
+        queue.try_send(request).map_err(|error| match error {
+            TrySendError::Full(_) => {
+                Error::new(ErrorKind::Io, format!("too many writes are waiting for {}", self.shared.dir.display()))
+            }
+            TrySendError::Disconnected(_) => stopped(),
+        })
+    }
+
+    fn start(&self, writer: Writer) -> WriterThread {
+        let (queue, requests) = mpsc::sync_channel(MAX_WAITING_WRITES);
+        match std::thread::Builder::new().name("atoll-log".into()).spawn(move || writer.run(&requests)) {
+            Ok(handle) => WriterThread::Running(queue, handle),
+            Err(e) => {
+                self.shared.reject_writes(&Error::new(ErrorKind::Io, format!("could not start the log's thread: {e}")));
+                WriterThread::Stopped
+            }
+        }
+    }
+
+    /// Reads the batches from `first` to `last`, and stops once it has `max_bytes`. The result is empty if the log does
+    /// not have `first`. Blocks the calling thread.
+    ///
+    /// # Errors
+    /// `DataCorrupted` or `Io`, with the file.
+    pub fn read(&self, id: LogId, first: u64, last: u64, max_bytes: usize) -> Result<Vec<Bytes>> {
+        loop {
+            let locations = self.shared.index.lock().locate(id, first, last, max_bytes);
+            let batches = file::read_batches(&self.shared.dir, &locations);
+            // The writer may have moved a batch and deleted its file meanwhile.
+            if batches.is_ok() || locations.iter().all(|location| self.shared.index.lock().has_file(location.file)) {
+                return batches;
+            }
+        }
+    }
+
+    /// Returns the size of the files in bytes, without preallocated space.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.shared.index.lock().usage().total
+    }
+
+    /// Returns the error with which the log rejects writes after a failure.
+    pub(crate) fn write_error(&self) -> Option<Error> {
+        self.shared.write_error.get().cloned()
+    }
+
+    /// Completes the waiting writes and rejects later ones. Blocks the calling thread.
+    pub(crate) fn close(&self) {
+        let thread = std::mem::replace(&mut *self.writer.lock(), WriterThread::Stopped);
+        if let WriterThread::Running(queue, handle) = thread {
+            drop(queue);
+            // The thread catches its own panics and records them as a write error.
+            let _ = handle.join();
+        }
+    }
+}
+
+impl Drop for NodeLog {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl Shared {
+    /// Rejects all further writes, because the state of the files is unknown.
+    fn reject_writes(&self, cause: &Error) {
+        tracing::error!(error = %cause, "node log no longer accepts writes");
+        self.write_error.get_or_init(|| {
+            Error::new(cause.kind(), format!("writes are disabled after an earlier write failure: {}", cause.message()))
+                .hint("Fix the cause and restart Atoll. Reads are not affected.")
+        });
+    }
+}
+
+fn closed_error() -> Error {
+    Error::new(ErrorKind::AdminShutdown, "the store is closing")
+}

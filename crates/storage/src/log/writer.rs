@@ -1,0 +1,249 @@
+//! The thread that writes the node log and reclaims its space.
+//!
+//! Files are deleted from the oldest on, so a record never outlives a later one that overrides it. If most of the log
+//! is garbage, the rounds also copy the remaining batches of the oldest file.
+//!
+//! Invariant: a log that is not trimmed keeps only about twice its own size on disk.
+//! Test: `untrimmed_log_does_not_pin_the_garbage_of_others`.
+
+use super::file::{self, ActiveFile, WriteFailure};
+use super::format::{FILE_HEADER_BYTES, Frame};
+use super::{LogChange, LogId, Shared, StoredLog};
+use atoll_model::{Error, ErrorKind, Result, invariant};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+/// The size of a frame above which further writes wait for the next round.
+const MAX_ROUND_BYTES: usize = 8 << 20;
+/// The bytes of old batches that a round copies. It copies more after a larger round, in order to keep up.
+const MIN_COPY_BYTES: usize = 256 << 10;
+/// The idle time after which the end marker is written.
+const END_MARKER_DELAY: Duration = Duration::from_millis(100);
+/// The pause in reclaiming space after an error.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The interval between checks of free disk space.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Each appended byte is written to the log, and later to the store's journal and to an SSTable.
+const WRITE_AMPLIFICATION: u64 = 3;
+
+type Decide = Box<dyn FnOnce(Option<&StoredLog>) -> Result<LogChange> + Send>;
+type Reply = oneshot::Sender<Result<Option<StoredLog>>>;
+
+/// See [`NodeLog::write`](super::NodeLog::write).
+pub(super) struct Request {
+    pub(super) id: LogId,
+    pub(super) decide: Decide,
+    pub(super) reply: Reply,
+}
+
+/// The writes that are flushed together.
+struct Round {
+    frame: Frame,
+    /// The states after the accepted writes.
+    states: BTreeMap<LogId, Option<StoredLog>>,
+}
+
+/// The state that the thread owns.
+pub(super) struct Writer {
+    shared: Arc<Shared>,
+    active: Option<ActiveFile>,
+    needs_end_marker: bool,
+    /// The bytes that the requests of the last round wrote.
+    last_round_bytes: usize,
+    /// A file that has left the index but may still exist.
+    obsolete_file: Option<u64>,
+    /// The time before which no space is reclaimed.
+    reclaim_at: Instant,
+    space_checked: Option<Instant>,
+    space_left: u64,
+}
+
+impl Writer {
+    pub(super) fn new(shared: Arc<Shared>, active: Option<ActiveFile>) -> Writer {
+        Writer {
+            shared,
+            active,
+            needs_end_marker: false,
+            last_round_bytes: 0,
+            obsolete_file: None,
+            reclaim_at: Instant::now(),
+            space_checked: None,
+            space_left: 0,
+        }
+    }
+
+    /// Performs requests until the queue is closed.
+    pub(super) fn run(mut self, requests: &Receiver<Request>) {
+        if catch_unwind(AssertUnwindSafe(|| self.serve(requests))).is_err() {
+            self.shared.reject_writes(&Error::internal("the log's thread failed"));
+        }
+        if let Some(error) = self.shared.write_error.get() {
+            for request in requests {
+                let _ = request.reply.send(Err(error.clone()));
+            }
+        }
+    }
+
+    fn serve(&mut self, requests: &Receiver<Request>) {
+        while self.shared.write_error.get().is_none() {
+            let reclaimable = self.reclaimable_file();
+            let reclaim_in = reclaimable.map(|_| self.reclaim_at.saturating_duration_since(Instant::now()));
+            let received = match reclaim_in.into_iter().chain(self.needs_end_marker.then_some(END_MARKER_DELAY)).min() {
+                Some(timeout) => requests.recv_timeout(timeout),
+                None => requests.recv().map_err(RecvTimeoutError::from),
+            };
+            if received.is_err()
+                && std::mem::take(&mut self.needs_end_marker)
+                && let Some(active) = &self.active
+            {
+                active.mark_end();
+            }
+            if matches!(received, Err(RecvTimeoutError::Disconnected)) {
+                return;
+            }
+            // Copies come first in the frame, because the round's requests may replace the copied batches.
+            let mut frame = Frame::new();
+            if let Some(file) = reclaimable.filter(|_| self.reclaim_at <= Instant::now())
+                && let Err(error) = self.reclaim(file, &mut frame)
+            {
+                tracing::warn!(%error, "could not reclaim space in the node log");
+                self.reclaim_at = Instant::now() + RETRY_DELAY;
+            }
+            self.round(frame, received.into_iter().chain(requests.try_iter()));
+        }
+    }
+
+    /// Returns the oldest file if it is unused, or if its batches should be copied.
+    fn reclaimable_file(&self) -> Option<u64> {
+        self.obsolete_file.or_else(|| {
+            let index = self.shared.index.lock();
+            let ((file, oldest), all) = (index.oldest_file()?, index.usage());
+            (oldest.live == 0 || all.total > 2 * (all.live + self.shared.options.file_bytes)).then_some(file)
+        })
+    }
+
+    /// Copies some batches of the oldest file into `frame`, or deletes the file if it has none.
+    fn reclaim(&mut self, file: u64, frame: &mut Frame) -> Result<()> {
+        let (names, locations) = self.shared.index.lock().batches_in(file, self.last_round_bytes.max(MIN_COPY_BYTES));
+        if locations.is_empty() {
+            self.shared.index.lock().remove_file(file);
+            self.obsolete_file = Some(file);
+            file::delete(&self.shared.dir, file)?;
+            (self.obsolete_file, self.space_checked) = (None, None);
+        }
+        for ((id, index), batch) in names.into_iter().zip(file::read_batches(&self.shared.dir, &locations)?) {
+            frame.push_batch(id, index, &batch);
+        }
+        Ok(())
+    }
+
+    fn round(&mut self, frame: Frame, requests: impl Iterator<Item = Request>) {
+        let copied_bytes = frame.payload().len();
+        let (mut round, mut replies) = (Round { frame, states: BTreeMap::new() }, vec![]);
+        for Request { id, decide, reply } in requests {
+            replies.push((reply, self.accept(&mut round, id, decide)));
+            self.last_round_bytes = round.frame.payload().len() - copied_bytes;
+            if self.last_round_bytes >= MAX_ROUND_BYTES {
+                break;
+            }
+        }
+        let written = self.write(&mut round.frame).map_err(|failure| match failure {
+            WriteFailure::Unchanged(error) => {
+                // The copies may be what does not fit on the disk.
+                if copied_bytes > 0 {
+                    self.reclaim_at = Instant::now() + RETRY_DELAY;
+                }
+                error
+            }
+            WriteFailure::Unknown(error) => {
+                self.shared.reject_writes(&error);
+                error
+            }
+        });
+        for (reply, outcome) in replies {
+            // The receiver is gone if the caller was cancelled.
+            let _ = reply.send(written.clone().and(outcome));
+        }
+    }
+
+    /// Adds a request's change to the round, and returns the resulting state.
+    fn accept(&mut self, round: &mut Round, id: LogId, decide: Decide) -> Result<Option<StoredLog>> {
+        let state = round.states.entry(id).or_insert_with(|| self.shared.index.lock().state(id));
+        match decide(state.as_ref())? {
+            LogChange::Append(batches) => {
+                let state = state.as_mut().ok_or_else(|| Error::internal("cannot append to a missing log"))?;
+                self.take_disk_space(batches.iter().map(Bytes::len).sum::<usize>() as u64)?;
+                for batch in &batches {
+                    state.last += 1;
+                    round.frame.push_batch(id, state.last, batch);
+                }
+            }
+            LogChange::Set(new) => {
+                let is_subset =
+                    |old: &StoredLog| (old.trimmed..new.last).contains(&new.trimmed) && new.last <= old.last;
+                if new.trimmed != new.last && !state.as_ref().is_some_and(is_subset) {
+                    return Err(Error::internal(format!("log lacks batches between {} and {}", new.trimmed, new.last)));
+                }
+                *state = Some(new);
+                round.frame.push_state(id, state.clone());
+            }
+            LogChange::Remove => {
+                if state.take().is_some() {
+                    round.frame.push_state(id, None);
+                }
+            }
+        }
+        Ok(state.clone())
+    }
+
+    fn take_disk_space(&mut self, bytes: u64) -> Result<()> {
+        let dir = &self.shared.dir;
+        if self.space_checked.is_none_or(|checked_at| checked_at.elapsed() > DISK_CHECK_INTERVAL) {
+            // If the file system does not report free space, assume that there is enough.
+            self.space_left = fs4::available_space(dir).unwrap_or(u64::MAX);
+            self.space_checked = Some(Instant::now());
+        }
+        let needed = self.shared.options.disk_reserve.saturating_add(WRITE_AMPLIFICATION * bytes);
+        if bytes > 0 && self.space_left < needed {
+            let message = format!("less than {} MB of disk space left for {}", needed >> 20, dir.display());
+            return Err(Error::new(ErrorKind::DiskFull, message).hint("Free some disk space and retry."));
+        }
+        self.space_left -= bytes;
+        Ok(())
+    }
+
+    /// Makes a frame durable and then visible.
+    fn write(&mut self, frame: &mut Frame) -> Result<(), WriteFailure> {
+        if frame.payload().is_empty() {
+            return Ok(());
+        }
+        if self.active.as_ref().is_none_or(|active| active.position.offset >= self.shared.options.file_bytes) {
+            self.start_file()?;
+        }
+        let active = self.active.as_mut().expect("a file was just started if there was none");
+        let position = active.position;
+        self.needs_end_marker = true;
+        active.append(frame)?;
+        self.publish(position.file, position.offset, frame);
+        Ok(())
+    }
+
+    fn start_file(&mut self) -> Result<(), WriteFailure> {
+        let number = self.active.as_ref().map_or(1, |active| active.position.frame);
+        let mut frame = self.shared.index.lock().first_frame();
+        self.active = Some(ActiveFile::create(&self.shared.dir, number, &mut frame)?);
+        self.publish(number, FILE_HEADER_BYTES as u64, &frame);
+        Ok(())
+    }
+
+    fn publish(&self, file: u64, offset: u64, frame: &Frame) {
+        let mut index = self.shared.index.lock();
+        let is_valid = index.apply(file, offset, frame.payload()).is_some() && index.is_complete();
+        invariant!(is_valid, "the frame at offset {offset} of log file {file} leaves no gap in any log");
+    }
+}

@@ -1,0 +1,62 @@
+//! Compares the indexes of a replica with its rows. The members of a replica group receive their index entries from the
+//! leader, so comparing them with each other would not reveal a wrong one.
+//!
+//! Invariant: the check needs constant memory, because it compares sums of hashes.
+
+use super::codec::{IndexCodec, TableCodec};
+use super::index_build::pause;
+use crate::kv::{Scan, View};
+use atoll_model::Result;
+use std::ops::Bound;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+impl TableCodec {
+    /// Returns the names of the indexes that have missing or extra entries. Skips invalid indexes, which may be
+    /// incomplete.
+    ///
+    /// # Errors
+    /// `DataCorrupted`, `Io`.
+    pub async fn find_damaged_indexes(&self, view: &View, fragment: u32) -> Result<Vec<String>> {
+        let mut expected: Vec<(&IndexCodec, u64)> =
+            self.indexes.iter().filter(|index| index.invalid.is_none()).map(|index| (index, 0)).collect();
+        if expected.is_empty() {
+            return Ok(vec![]);
+        }
+        let (mut hashes, mut damaged) = (Vec::<u64>::new(), vec![]);
+        for (position, stored) in self.scan_whole_index(view, fragment, 0)?.enumerate() {
+            let (key, stored) = stored?;
+            let row = self.decode(stored.payload())?;
+            for (index, sum) in &mut expected {
+                for entry in self.index_entries(index, fragment, &row, &key)? {
+                    hashes.push(hash_entry(index, &entry.key, &entry.payload));
+                }
+                // An inverted index stores a repeated term once.
+                hashes.sort_unstable();
+                hashes.dedup();
+                *sum = hashes.drain(..).fold(*sum, u64::wrapping_add);
+            }
+            pause(position).await;
+        }
+        for (index, mut sum) in expected {
+            for (position, entry) in self.scan_whole_index(view, fragment, index.id)?.enumerate() {
+                let (key, stored) = entry?;
+                sum = sum.wrapping_sub(hash_entry(index, &key, stored.payload()));
+                pause(position).await;
+            }
+            if sum != 0 {
+                damaged.push(index.name.clone());
+            }
+        }
+        Ok(damaged)
+    }
+
+    pub(super) fn scan_whole_index(&self, view: &View, fragment: u32, index: u16) -> Result<Scan> {
+        let (lower, upper) = self.range(fragment, index, &Bound::Unbounded, &Bound::Unbounded)?;
+        Ok(view.scan(lower.as_ref().map(|key| &**key), upper.as_ref().map(|key| &**key), false))
+    }
+}
+
+fn hash_entry(index: &IndexCodec, key: &[u8], payload: &[u8]) -> u64 {
+    // The encoding of covered values depends on the columns that the table had when they were written.
+    if index.covered.is_empty() { xxh3_64_with_seed(payload, xxh3_64(key)) } else { xxh3_64(key) }
+}
