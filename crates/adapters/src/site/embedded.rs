@@ -83,6 +83,8 @@ impl EmbeddedEngine {
         let stale_mark = AtomicU64::new(leaderless::stored_stale_mark(&store, &meta)?);
         let (segments, mut pacer) = (Segments::open(store.clone(), column_cache), Pacer::default());
         segments.set_pacer(move |worked| pacer.record_step(worked));
+        let mut pacer = Pacer::default();
+        store.set_compaction_pacer(move |worked| pacer.record_step(worked));
         Ok(Arc::new(EmbeddedEngine {
             segments,
             store,

@@ -6,6 +6,7 @@
 
 mod bulk;
 mod commit;
+mod compaction;
 mod error;
 mod export;
 mod ingest;

@@ -123,6 +123,7 @@ impl<'a> Purge<'a> {
         let task = tokio::task::spawn_blocking(move || {
             // The task outlives a purge that is cancelled.
             let _guard = guard;
+            let _hurry = shared.compactions.hurry();
             flush_and_drop(&keyspace, range).map_err(|error| lsm_error("purging", keyspace.path(), &error))?;
             // Publish a snapshot without the files.
             shared.await_round().map(|timestamp| shared.snapshots.row_cache.clear(timestamp))

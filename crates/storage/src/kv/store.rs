@@ -15,6 +15,7 @@
 
 use super::bulk;
 use super::commit::Committer;
+use super::compaction::Compactions;
 use super::error::{io_error, lsm_error, panic_text};
 use super::journal;
 use super::locks::{LockTable, coordinator_changed, is_superseded};
@@ -87,6 +88,8 @@ pub(crate) struct Published {
 
 /// The state shared by transactions, the committer and the store's handle.
 pub(crate) struct Shared {
+    // Declared first, so that the LSM engine does not wait for paced compactions when it closes.
+    pub(crate) compactions: Arc<Compactions>,
     pub(crate) db: Database,
     pub(crate) metadata: Keyspace,
     /// Records of prepared transactions.
@@ -128,6 +131,7 @@ impl Shared {
             .db
             .keyspace(&keyspace_name(name), || tree_options::for_new_tree(options.memtable_bytes))
             .map_err(|e| lsm_error("opening site in", &self.dir, &e))?;
+        self.compactions.register(&keyspace);
         let space = Arc::new(Space { index: spaces.len() as u32, name: name.to_string(), keyspace });
         self.load_sizes(&space)?;
         spaces.push(space.clone());
@@ -182,9 +186,10 @@ impl Store {
         let log = NodeLog::open(dir.join(log::DIRECTORY), LogOptions::new(options.disk_reserve))?;
         let lsm = dir.join("lsm");
         journal::check(&lsm)?;
+        let compactions = Compactions::new(options.workers);
         // A damaged file can trigger assertions in the LSM engine's recovery code.
-        let (db, metadata, records) =
-            catch_unwind(AssertUnwindSafe(|| open_lsm(&lsm, &options))).unwrap_or_else(|payload| {
+        let (db, metadata, records) = catch_unwind(AssertUnwindSafe(|| open_lsm(&lsm, &options, &compactions)))
+            .unwrap_or_else(|payload| {
                 let text = panic_text(payload.as_ref());
                 Err(Error::new(ErrorKind::DataCorrupted, format!("opening {}: {text}", lsm.display()))
                     .hint("A file in this directory is damaged or missing. Restore the directory from a backup."))
@@ -196,6 +201,7 @@ impl Store {
         let shared = Arc::new(Shared {
             published: ArcSwap::new(snapshots.take(&db, committer.now())),
             snapshots,
+            compactions,
             db,
             metadata,
             records,
@@ -548,7 +554,11 @@ fn read_u64(metadata: &Keyspace, key: &[u8], lsm: &Path) -> Result<u64> {
     Ok(u64::from_le_bytes(number))
 }
 
-fn open_lsm(lsm: &Path, options: &StoreOptions) -> Result<(Database, Keyspace, Keyspace)> {
+fn open_lsm(
+    lsm: &Path,
+    options: &StoreOptions,
+    compactions: &Arc<Compactions>,
+) -> Result<(Database, Keyspace, Keyspace)> {
     let open_error = |e| lsm_error("opening", lsm, &e);
     // The store also works with its old options, and the engine reports a damaged file itself.
     if let Err(error) = tree_options::update_stored(lsm) {
@@ -559,6 +569,7 @@ fn open_lsm(lsm: &Path, options: &StoreOptions) -> Result<(Database, Keyspace, K
         .worker_threads(options.workers.max(1))
         .max_journaling_size(options.journal_bytes.max(64 << 20))
         .manual_journal_persist(true)
+        .with_compaction_filter_factories(compactions.filters())
         .open()
         .map_err(open_error)?;
     let metadata = db.keyspace("atoll", || tree_options::for_new_tree(1 << 20)).map_err(open_error)?;

@@ -7,6 +7,7 @@ use atoll_model::{Error, ParticipantId, Result, Row, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::ViewToken;
 use atoll_ports::group::{LogResponse, PhysicalResponse};
+use atoll_ports::pacing;
 use atoll_ports::site::{
     Branch, BranchOptions, CommitActivity, Drift, FinishOutcome, FragmentStatistics, LockedRow, PlacementCheck,
     PreparedBranch,
@@ -15,6 +16,7 @@ use atoll_ports::statistics::{ReplicaSample, SegmentUsage};
 use serde::Serialize;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use tokio::task::JoinError;
 
 /// The body of a response. It is serialized without a tag, because the request determines its type.
@@ -178,6 +180,8 @@ async fn read_rows(
         });
         results.extend(reading.await.map_err(|panic| task_error(&panic))?);
     }
+    // Each of these reads is a statement of another node's client.
+    pacing::record_statement(Duration::from_micros(server.now().saturating_sub(start_micros)));
     Ok(results)
 }
 

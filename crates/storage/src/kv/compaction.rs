@@ -1,0 +1,204 @@
+//! Makes compactions yield to statements. The LSM engine has no rate limit, so a compaction filter that keeps every
+//! entry pauses its thread.
+//!
+//! Invariant: a compaction pauses only while nothing is about to wait for it: its tree has few runs in level 0, a
+//! worker is free, and no purge is dropping files. Test: `compactions_pause_unless_they_are_awaited`.
+
+use super::store::Store;
+use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
+use fjall::{AbstractTree as _, AnyTree, Keyspace};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant, SystemTime};
+
+/// The time for which a compaction works between two pauses.
+const STEP: Duration = Duration::from_millis(10);
+
+/// The number of entries between two readings of the clock.
+const ENTRIES_PER_CHECK: u64 = 64;
+
+/// The number of level-0 runs above which compactions run at full speed. Loads wait only at a higher number.
+const MAX_PACED_L0_RUNS: usize = 6;
+
+type PauseFn = Box<dyn FnMut(Duration) -> Duration + Send>;
+type FactoryFn = Arc<dyn Fn(&str) -> Option<Arc<dyn Factory>> + Send + Sync>;
+
+/// The pacing of one store's compactions. It ends when this is dropped.
+#[derive(Default)]
+pub(crate) struct Compactions {
+    workers: usize,
+    /// The trees of the sites and their directories, by keyspace name.
+    trees: Mutex<BTreeMap<String, (AnyTree, PathBuf)>>,
+    pacer: Mutex<Option<PauseFn>>,
+    /// Has a weak reference for each running compaction.
+    running: Arc<()>,
+    /// Has a weak reference for each caller that waits for compactions.
+    waiting: Arc<()>,
+}
+
+impl Compactions {
+    pub(super) fn new(workers: usize) -> Arc<Compactions> {
+        Arc::new(Compactions { workers, ..Compactions::default() })
+    }
+
+    /// Returns the function from which the engine gets each tree's filters.
+    pub(super) fn filters(self: &Arc<Self>) -> FactoryFn {
+        let all = Arc::downgrade(self);
+        Arc::new(move |name: &str| {
+            let factory: Arc<dyn Factory> =
+                Arc::new(FilterFactory { all: AssertUnwindSafe(all.clone()), keyspace: name.to_owned() });
+            Some(factory)
+        })
+    }
+
+    /// Starts to pace the compactions of a keyspace.
+    pub(super) fn register(&self, keyspace: &Keyspace) {
+        self.trees.lock().insert(keyspace.name().to_string(), (keyspace.tree.clone(), keyspace.path().to_path_buf()));
+    }
+
+    /// Suspends all pauses until the result is dropped.
+    pub(super) fn hurry(&self) -> Weak<()> {
+        Arc::downgrade(&self.waiting)
+    }
+
+    fn tree(&self, keyspace: &str) -> Option<(AnyTree, PathBuf)> {
+        self.trees.lock().get(keyspace).cloned()
+    }
+
+    /// Records a step of a compaction, and returns the pause that must follow it.
+    fn record_step(&self, keyspace: &str, worked: Duration) -> Duration {
+        let pause = self.pacer.lock().as_mut().map_or(Duration::ZERO, |pacer| pacer(worked));
+        // The first worker does not compact, and spins while no other one is free.
+        let may_pause = Arc::weak_count(&self.running) + 1 < self.workers
+            && Arc::weak_count(&self.waiting) == 0
+            && self.tree(keyspace).is_some_and(|(tree, _)| tree.l0_run_count() <= MAX_PACED_L0_RUNS);
+        if may_pause { pause } else { Duration::ZERO }
+    }
+}
+
+impl Store {
+    /// Makes compactions pause between their steps. `pacer` gets a step's duration and returns the pause.
+    pub fn set_compaction_pacer(&self, pacer: impl FnMut(Duration) -> Duration + Send + 'static) {
+        *self.shared.compactions.pacer.lock() = Some(Box::new(pacer));
+    }
+}
+
+struct FilterFactory {
+    all: AssertUnwindSafe<Weak<Compactions>>,
+    keyspace: String,
+}
+
+impl Factory for FilterFactory {
+    fn name(&self) -> &str {
+        "pacing"
+    }
+
+    // The engine holds the tree's locks during this call.
+    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
+        Box::new(Compaction {
+            all: self.all.0.clone(),
+            keyspace: self.keyspace.clone(),
+            entries: 0,
+            started_at: SystemTime::now(),
+            resumed_at: Instant::now(),
+            _running: self.all.0.upgrade().map(|all| Arc::downgrade(&all.running)),
+        })
+    }
+}
+
+/// One running compaction. The engine calls it without holding a lock that reads or writes need.
+struct Compaction {
+    all: Weak<Compactions>,
+    keyspace: String,
+    entries: u64,
+    started_at: SystemTime,
+    resumed_at: Instant,
+    _running: Option<Weak<()>>,
+}
+
+impl CompactionFilter for Compaction {
+    fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
+        self.entries += 1;
+        if self.entries.is_multiple_of(ENTRIES_PER_CHECK) && self.resumed_at.elapsed() >= STEP {
+            let pause = self.all.upgrade().map(|all| all.record_step(&self.keyspace, self.resumed_at.elapsed()));
+            std::thread::sleep(pause.unwrap_or_default());
+            self.resumed_at = Instant::now();
+        }
+        Ok(Verdict::Keep)
+    }
+
+    // The engine next syncs the last output file under a lock that every read needs. This leaves little to write then.
+    fn finish(self: Box<Self>) {
+        if let Some((_, directory)) = self.all.upgrade().and_then(|all| all.tree(&self.keyspace)) {
+            sync_files_written_since(&directory.join(lsm_tree::file::TABLES_FOLDER), self.started_at);
+        }
+    }
+}
+
+/// Errors are ignored, because the system also reports them to the engine's own descriptor of a file.
+fn sync_files_written_since(directory: &Path, since: SystemTime) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        if entry.metadata().and_then(|metadata| metadata.modified()).is_ok_and(|modified| modified >= since) {
+            let _ = File::open(entry.path()).and_then(|file| file.sync_data());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::StoreOptions;
+    use fjall::{Database, KeyspaceCreateOptions};
+    use std::sync::mpsc;
+
+    type TestResult = Result<(), Box<dyn std::error::Error>>;
+
+    fn add_run(keyspace: &Keyspace, keys: u32) -> fjall::Result<()> {
+        let mut run = keyspace.start_ingestion()?;
+        (0..keys).try_for_each(|key| run.write(key.to_be_bytes().as_slice(), "value"))?;
+        run.finish()
+    }
+
+    #[test]
+    fn compactions_pause_unless_they_are_awaited() -> TestResult {
+        let (dir, all) = (tempfile::tempdir()?, Compactions::new(4));
+        let db = Database::builder(dir.path()).worker_threads_unchecked(0).open()?;
+        let keyspace = db.keyspace("site", KeyspaceCreateOptions::default)?;
+        all.register(&keyspace);
+        *all.pacer.lock() = Some(Box::new(|worked| worked));
+        let pauses = || all.record_step("site", STEP) == STEP;
+
+        let purge = all.hurry();
+        assert!(!pauses());
+        drop(purge);
+        let mut running = Vec::from([&all.running; 3].map(Arc::downgrade));
+        assert!(!pauses());
+        running.pop();
+        for _ in 0..=MAX_PACED_L0_RUNS {
+            assert!(pauses());
+            add_run(&keyspace, 2)?;
+        }
+        assert!(!pauses());
+        Ok(())
+    }
+
+    #[test]
+    fn compactions_of_a_site_report_their_steps_and_keep_all_entries() -> TestResult {
+        let (dir, (steps, reported)) = (tempfile::tempdir()?, mpsc::channel());
+        let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        store.set_compaction_pacer(move |worked| steps.send(()).map_or(Duration::ZERO, |()| worked));
+        let (space, mut keys) = (store.space("site")?, 10_000);
+        while reported.try_recv().is_err() {
+            keys *= 2;
+            assert!(keys < 5_000_000, "no compaction has reported a step");
+            add_run(&space.keyspace, keys)?;
+            space.keyspace.major_compact()?;
+        }
+        assert_eq!(space.keyspace.len()?, keys as usize);
+        Ok(())
+    }
+}
