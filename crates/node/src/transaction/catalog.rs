@@ -119,6 +119,20 @@ impl CatalogView<'_> {
         })
     }
 
+    /// Checks that no table to which `table` refers has been repartitioned since the statement began. The lock on
+    /// `table` prevents that from then on.
+    pub(super) fn check_parents(&self, table: &Table) -> Result<()> {
+        for key in &table.foreign_keys {
+            let (own, newest) = (self.definitions(), self.node.catalog.current.load());
+            if let Some((known, parent)) = own.tables.get(&key.parent).zip(newest.tables.get(&key.parent))
+                && parent.repartitioning.generation > known.repartitioning.generation
+            {
+                return Err(definition_changed_error(parent));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that the child tables have not changed since the statement began. Only the parent rows were locked, so a
     /// concurrent change could have hidden children from the search.
     pub(super) fn check_children(&self, table: &Table, definitions: &IndexedCatalog) -> Result<()> {

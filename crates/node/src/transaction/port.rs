@@ -104,6 +104,10 @@ impl Transaction for Txn {
 
     async fn lock_table(&self, table: &Arc<Table>, lock: TableLock) -> Result<()> {
         self.locker().acquire_table_lock(table.id, lock).await?;
+        // The checks of foreign keys would notice this only after the statement can no longer start again.
+        if lock == TableLock::Write && self.options.isolation == atoll_ports::site::Isolation::ReadCommitted {
+            self.catalog_view().check_parents(table).map_err(Error::before_any_effect)?;
+        }
         self.catalog_view().check_current(table).map_err(Error::before_any_effect)
     }
 
