@@ -3,6 +3,7 @@
 use atoll_e2e::cluster::{Cluster, DEFAULT_LAYOUTS};
 use atoll_e2e::server::{Atoll, Server};
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
 use std::thread;
 use std::time::Duration;
 
@@ -45,8 +46,13 @@ fn open_snapshots_do_not_keep_later_writes_in_memory() {
     }
 }
 
-/// Loads four tables at once, and then updates half of each at once.
-fn load_and_update_in_parallel(layout: &str, budget_mib: u64, row_count: usize, row_bytes: usize) {
+/// Loads four tables at once. Returns each table's name with its client.
+fn load_in_parallel(
+    layout: &str,
+    budget_mib: u64,
+    row_count: usize,
+    row_bytes: usize,
+) -> (Cluster, Vec<(String, Client)>) {
     let cluster = start(3, budget_mib);
     cluster.set_default_layout(layout);
     let mut clients: Vec<_> = (0..4).map(|table| (format!("t{table}"), connect(cluster.node(1)))).collect();
@@ -54,15 +60,23 @@ fn load_and_update_in_parallel(layout: &str, budget_mib: u64, row_count: usize, 
         client.set_timeout(Duration::from_secs(1800)).expect("the socket should be open");
         run(client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, n int, pad text)"));
     }
-    let values =
-        &format!("SELECT g, 0, repeat(md5(g::text), {}) FROM generate_series(1, {row_count}) g", row_bytes / 32);
+    // The condition hides the size of the load, as COPY does. The tables would otherwise spread first.
+    let values = &format!(
+        "SELECT g, 0, repeat(md5(g::text), {}) FROM generate_series(1, {row_count}) g WHERE g > 0",
+        row_bytes / 32
+    );
     thread::scope(|scope| {
         for (table, client) in &mut clients {
             scope.spawn(move || run(client, &format!("INSERT INTO {table} {values}")));
         }
     });
     (1..=3).for_each(|id| assert_peak_below(cluster.node(id), budget_mib));
+    (cluster, clients)
+}
 
+/// Loads four tables at once, and then updates half of each at once.
+fn load_and_update_in_parallel(layout: &str, budget_mib: u64, row_count: usize, row_bytes: usize) {
+    let (cluster, mut clients) = load_in_parallel(layout, budget_mib, row_count, row_bytes);
     let half = row_count / 2;
     let results: Vec<_> = thread::scope(|scope| {
         let mut updates = Vec::new();
@@ -92,6 +106,19 @@ fn parallel_writes_stay_within_the_budget_of_three_nodes() {
 #[ignore = "long tier: writes 2.4 GB to each of three nodes"]
 fn parallel_writes_of_gigabytes_stay_within_the_budget_of_three_nodes() {
     DEFAULT_LAYOUTS.into_iter().for_each(|layout| load_and_update_in_parallel(layout, 2048, 400_000, 1024));
+}
+
+#[test]
+#[ignore = "long tier: writes 4 GB to each of three nodes"]
+fn four_loads_of_a_gigabyte_stay_within_the_budget_of_three_nodes() {
+    for layout in DEFAULT_LAYOUTS {
+        let (cluster, clients) = load_in_parallel(layout, 2048, 1_000_000, 1024);
+        for (table, mut client) in clients {
+            assert_eq!(rows(&mut client, &format!("SELECT count(*) FROM {table}")), ["1000000"]);
+        }
+        cluster.wait_for_default_groups().expect("all members should follow");
+        (1..=3).for_each(|id| assert_peak_below(cluster.node(id), 2048));
+    }
 }
 
 #[test]
