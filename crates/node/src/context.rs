@@ -19,6 +19,7 @@ use crate::sequences::Sequences;
 use crate::serving::ServingReplicas;
 use crate::sites::Sites;
 use crate::table_locks::TableLockManager;
+use crate::writer_gate::WriterGate;
 use atoll_model::{Error, Result};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -45,6 +46,7 @@ pub(crate) struct NodeContext {
     pub(crate) serving: ServingReplicas,
     pub(crate) commits: CommitOrder,
     pub(crate) meters: Meters,
+    pub(crate) writer_gate: WriterGate,
     pub(crate) notifications: NotificationHub,
     pub(crate) replicator: Option<Arc<Replicator>>,
     /// Set once, when the node opens.

@@ -21,7 +21,7 @@ use crate::coordinator::Coordinator;
 use crate::table_locks::TableLockManager;
 use crate::term::wire::DirectoryRequest;
 use crate::term::{NodeRequest, Resource, Term};
-use atoll_model::{Error, ErrorKind, NodeId, ParticipantId, Result};
+use atoll_model::{Error, ErrorKind, NodeId, ParticipantId, RelationId, Result};
 use futures::future::join_all;
 use futures::join;
 use graph::{LockOwner, WaitForGraph};
@@ -182,11 +182,13 @@ impl DeadlockDetector<'_> {
         }
     }
 
-    /// Returns the transactions on all nodes that hold a cluster-wide lock.
-    pub(crate) async fn holders(&self, resource: Resource) -> BTreeSet<ClusterTxnId> {
+    /// Returns the transactions on all nodes that hold a lock on any of `tables`.
+    pub(crate) async fn writers(&self, tables: &[RelationId]) -> BTreeSet<ClusterTxnId> {
         let mut graph = WaitForGraph { cluster_locks: self.local_cluster_locks(), ..WaitForGraph::default() };
         self.add_remote_waits(&mut graph, None).await;
-        let holds = |locks: &&TxnClusterLocks| locks.held.iter().any(|(own, _)| *own == resource);
+        let holds = |locks: &&TxnClusterLocks| {
+            locks.held.iter().any(|(own, _)| matches!(own, Resource::Table(id) if tables.contains(id)))
+        };
         graph.cluster_locks.iter().filter(holds).map(|locks| locks.txn).collect()
     }
 

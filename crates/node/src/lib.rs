@@ -68,6 +68,7 @@ mod time;
 mod transaction;
 mod verify;
 mod write_metrics;
+mod writer_gate;
 
 pub use coordinator::TransactionOptions;
 pub use leaderless::{Peers, Replicator};

@@ -106,9 +106,28 @@ pub(crate) async fn read_run(
     after: Option<Key>,
     limit: usize,
 ) -> Result<RowRun> {
-    let table = &replica.table;
     let range = KeyRange { lower: after.map_or(Bound::Unbounded, Bound::Excluded), upper: Bound::Unbounded };
-    let request = ScanRequest { limit: Some(limit), batch_size: RUN_BATCH_ROWS, ..whole_rows(replica, &range) };
+    read_run_in(branch, replica, &range, limit).await
+}
+
+/// Returns the greatest key of a replica.
+pub(crate) async fn last_key(branch: &dyn Branch, replica: &Replica) -> Result<Option<Key>> {
+    let request = ScanRequest { reverse: true, limit: Some(1), ..whole_rows(replica, &KeyRange::ALL) };
+    let batches: Vec<RecordBatch> = branch.scan(replica, request)?.try_collect().await?;
+    let Some(batch) = batches.iter().find(|batch| batch.num_rows() > 0) else { return Ok(None) };
+    let types: Vec<&SqlType> = replica.table.columns.iter().map(|c| &c.ty).collect();
+    Ok(from_batch(batch, &types)?.first().map(|row| replica.table.key_of(row)))
+}
+
+/// Reads the first `limit` rows of a key range.
+pub(crate) async fn read_run_in(
+    branch: &dyn Branch,
+    replica: &Replica,
+    range: &KeyRange,
+    limit: usize,
+) -> Result<RowRun> {
+    let table = &replica.table;
+    let request = ScanRequest { limit: Some(limit), batch_size: RUN_BATCH_ROWS, ..whole_rows(replica, range) };
     let types: Vec<&SqlType> = table.columns.iter().map(|c| &c.ty).collect();
     let mut batches = branch.scan(replica, request)?;
     let (mut run, mut bytes) = (RowRun { rows: Vec::new(), reaches_end: true }, 0);

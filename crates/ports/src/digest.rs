@@ -111,6 +111,8 @@ pub async fn of_scan(replica: &Replica, mut batches: BatchStream) -> Result<Dige
             write_canonical(types.iter().copied().zip(&values), &mut canonical);
             digest.add(&canonical);
         }
+        // The scan of an embedded site never waits, and a fragment can have gigabytes.
+        tokio::task::yield_now().await;
     }
     Ok(digest)
 }

@@ -16,6 +16,7 @@ pub mod change_log;
 pub mod changefeed;
 pub mod cluster;
 pub mod codec;
+pub mod cpu;
 pub mod digest;
 pub mod exchange;
 pub mod group;

@@ -5,7 +5,7 @@
 //! and they resume after a crash.
 
 use atoll_macros::dyn_async;
-use atoll_model::{FragmentId, LayoutRequest, RelationName, RepartitionOp, Result, Table, Value};
+use atoll_model::{FragmentId, LayoutRequest, RelationId, RelationName, RepartitionOp, Result, Table, Value};
 
 /// Repartitions tables.
 #[dyn_async]
@@ -37,6 +37,9 @@ pub trait Splitter: Send + Sync {
     /// # Errors
     /// `NotInPrerequisiteState` if there is none.
     async fn cancel_layout_change(&self, table: &RelationName) -> Result<()>;
+
+    /// Tries for a few seconds to spread an empty table before a large load. The caller must hold no lock.
+    async fn spread_before_load(&self, table: RelationId);
 
     /// Splits the currently hot fragments of a table and its co-located tables, or of all tables.
     ///

@@ -7,9 +7,11 @@
 //! Invariant: only this crate combines the concrete types of `adapters`, `node`, `peers`, `query` and `front`.
 
 mod allocator;
+mod cgroups;
 mod clock;
 mod cluster;
 pub mod config;
+mod cpu;
 mod directory;
 mod gauges;
 pub mod memory;

@@ -3,10 +3,10 @@
 //! Invariant: a configured size is used unchanged. The available memory is the minimum of the machine's memory and the
 //! limits of this process, of its cgroup and of all the cgroup's ancestors.
 
-use std::fs;
 use std::path::Path;
 use std::sync::OnceLock;
 
+use crate::cgroups::{self, number_after, read};
 use crate::config::ServeConfig;
 use crate::units::ByteSize;
 
@@ -63,9 +63,7 @@ fn available() -> ByteSize {
 /// Reads the available bytes from the `/proc` and cgroup file systems below `root`.
 fn detect(root: &Path) -> Option<u64> {
     let machine = number_after(&read(&root.join("proc/meminfo")), "MemTotal:").map(|kib| kib.saturating_mul(1024));
-    let cgroups = read(&root.join("proc/self/cgroup"));
-    let mounts = read(&root.join("proc/self/mountinfo"));
-    let limits = mounts.lines().filter_map(|mount| cgroup_limit(root, mount, &cgroups));
+    let limits = cgroups::directories(root, "memory").into_iter().filter_map(|group| cgroup_limit(&group));
     // Stacks and the allocator's arenas take address space that is never resident.
     let own_limits = read(&root.join("proc/self/limits"));
     let address_space = ["Max address space", "Max data size"].map(|name| Some(number_after(&own_limits, name)? / 4));
@@ -73,50 +71,18 @@ fn detect(root: &Path) -> Option<u64> {
     limits.filter(|bytes| *bytes < 1 << 62).chain(machine).chain(address_space.into_iter().flatten()).min()
 }
 
-/// Returns the lowest limit that applies to this process in one mounted hierarchy. `mount` is a line of `mountinfo`.
-fn cgroup_limit(root: &Path, mount: &str, cgroups: &str) -> Option<u64> {
-    let has_memory = |controllers: &str| controllers.split(',').any(|name| name == "memory");
-    let (location, file_system) = mount.split_once(" - ")?;
-    let is_v2 = match file_system.split(' ').collect::<Vec<_>>().as_slice() {
-        ["cgroup2", ..] => true,
-        ["cgroup", _, options] if has_memory(options) => false,
-        _ => return None,
-    };
-    let cgroup_path = cgroups.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        let is_match = if is_v2 { controllers.is_empty() } else { has_memory(controllers) };
-        is_match.then_some(path)
-    })?;
-    // In a container, the mount may show only a subtree of the hierarchy.
-    let mut fields = location.split(' ').skip(3);
-    let (subtree, mount_point) = (fields.next()?, root.join(fields.next()?.trim_start_matches('/')));
-    let directory = mount_point.join(Path::new(cgroup_path).strip_prefix(subtree).ok()?);
-    let groups = directory.ancestors().take_while(|group| group.starts_with(&mount_point));
-    let limits = groups.flat_map(|group| {
-        let limit = |file: &str| read(&group.join(file)).trim().parse::<u64>().ok();
-        if is_v2 {
-            [limit("memory.max"), limit("memory.high")]
-        } else {
-            // The hierarchical limit includes the ancestors that are not visible.
-            let inherited = number_after(&read(&group.join("memory.stat")), "hierarchical_memory_limit ");
-            [limit("memory.limit_in_bytes"), inherited]
-        }
-    });
-    limits.flatten().min()
-}
-
-/// Returns a file's content, or an empty string if it cannot be read.
-fn read(path: &Path) -> String {
-    fs::read_to_string(path).unwrap_or_default()
-}
-
-fn number_after(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
+/// Returns the lowest limit of a cgroup of either version.
+fn cgroup_limit(group: &Path) -> Option<u64> {
+    let limit = |file: &str| read(&group.join(file)).trim().parse::<u64>().ok();
+    // The hierarchical limit includes the ancestors that are not visible.
+    let inherited = number_after(&read(&group.join("memory.stat")), "hierarchical_memory_limit ");
+    [limit("memory.max"), limit("memory.high"), limit("memory.limit_in_bytes"), inherited].into_iter().flatten().min()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     const V1_UNLIMITED: &str = "9223372036854771712\n";
 

@@ -214,6 +214,7 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
     nix::sys::stat::umask(Mode::S_IRWXG | Mode::S_IRWXO);
     atoll_front::init_metrics();
     process::watch();
+    atoll_ports::cpu::set_source(crate::cpu::counters);
     let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(config);
     tracing::info!(%total, %queries, %columns, %blocks, "memory sizes");
     resources::lock().memory_total_bytes = Some(total.0);

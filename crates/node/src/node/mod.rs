@@ -37,6 +37,7 @@ use crate::start::StartupState;
 use crate::table_locks::TableLockManager;
 use crate::term::{Resource, member};
 use crate::transaction::Txn;
+use crate::writer_gate::WriterGate;
 use admin::Admin;
 use atoll_model::leaderless::Clock;
 use atoll_model::{Catalog, Error, FragmentId, NodeId, Result, SiteId};
@@ -146,6 +147,7 @@ impl Node {
             waiters: Default::default(),
             fragment_versions: FragmentVersions::default(),
             meters: Meters::default(),
+            writer_gate: WriterGate::default(),
             notifications: NotificationHub::default(),
             replicator,
             observers: OnceLock::new(),

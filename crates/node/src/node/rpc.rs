@@ -95,6 +95,11 @@ impl RpcHandler for Node {
             NodeRequest::ForCoordinator(request) => routing::respond(term, from, request).await,
             NodeRequest::ReloadCatalog => wire::encode(epoch, &reload_catalog(node).await?),
             NodeRequest::Loads(tables) => wire::encode(epoch, &node.meters.read(tables.as_deref())),
+            NodeRequest::StopWriters(tables) => {
+                node.writer_gate.close_for(tables);
+                wire::encode(epoch, &())
+            }
+            NodeRequest::CpuCounters => wire::encode(epoch, &crate::splits::cpu_counters(node)),
             NodeRequest::ResetLoads => {
                 node.meters.reset();
                 wire::encode(epoch, &())

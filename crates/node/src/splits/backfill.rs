@@ -7,6 +7,7 @@
 //! Invariants: a transaction that holds row locks never waits for another row. Transient errors are retried, and any
 //! other error aborts the repartition.
 
+use super::drain::Drain;
 use super::{RepartitionId, SplitManager, execute, layout, spread};
 use crate::context::NodeContext;
 use crate::replicas::BatchSizer;
@@ -18,9 +19,10 @@ use crate::transaction::Txn;
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, RepartitionStep, Result, SiteId, Table};
 use atoll_ports::cluster::{MoveInfo, SiteInfo, TableLock, Transaction as _};
 use atoll_ports::pacing::Pacer;
-use atoll_ports::site::{BranchOptions, Isolation, LockWait};
+use atoll_ports::site::{BranchOptions, Isolation, KeyRange, LockWait};
 use atoll_ports::supervisor::JobHandle;
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -33,6 +35,10 @@ const MAX_SITE_DOWNTIME: Duration = Duration::from_secs(3);
 
 /// The same time for a site that also stores some sources of a layout change. It is long enough for a restart.
 const MAX_SOURCE_DOWNTIME: Duration = Duration::from_secs(60);
+
+/// The smallest chunk of automatic spreading. On a busy cluster a chunk of any size takes long, so chunks that were
+/// sized by their duration alone would shrink to a few rows.
+const MIN_SPREAD_CHUNK_ROWS: usize = 4096;
 
 pub(super) fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
     if root.target_layout().is_some() {
@@ -70,11 +76,11 @@ pub(super) fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
 /// A remaining step of a repartition.
 #[derive(Clone)]
 enum TaskStep {
-    /// Copies the rows of a source fragment after a key to the targets.
+    /// Copies the rows of a source fragment in a key range to the targets.
     Copy {
         table: RelationId,
         fragment_index: usize,
-        after: Option<Key>,
+        range: KeyRange,
     },
     /// Copies rows that were skipped because other transactions had locked them.
     CopyLocked {
@@ -82,8 +88,6 @@ enum TaskStep {
         fragment_index: usize,
         keys: Vec<Key>,
     },
-    /// Waits for the transactions that an automatic switch would disturb.
-    AwaitClients,
     Verify(RelationId),
     Switch,
     /// Copies all rows and switches, while writers wait.
@@ -93,9 +97,8 @@ enum TaskStep {
 
 /// Returns the steps that follow the copy.
 fn final_steps(catalog: &Catalog, root: &Table) -> VecDeque<TaskStep> {
-    let wait = root.is_spreading_automatically().then_some(TaskStep::AwaitClients);
     let verify = catalog.changing_tables(root.id).into_iter().map(|table| TaskStep::Verify(table.id));
-    wait.into_iter().chain(verify).chain([TaskStep::Switch]).collect()
+    verify.chain([TaskStep::Switch]).collect()
 }
 
 #[derive(Clone)]
@@ -110,6 +113,7 @@ pub(super) struct RepartitionTask {
     down_since: Option<Instant>,
     /// The time at which the task first waited for clients.
     waiting_since: Option<Instant>,
+    drain: Drain,
 }
 
 impl RepartitionTask {
@@ -119,7 +123,7 @@ impl RepartitionTask {
             root.source_positions().into_iter().map(move |fragment_index| TaskStep::Copy {
                 table,
                 fragment_index,
-                after: None,
+                range: KeyRange::ALL,
             })
         };
         let mut steps: VecDeque<TaskStep> = tables.iter().copied().flat_map(copy).collect();
@@ -135,6 +139,7 @@ impl RepartitionTask {
             pacer: Pacer::default(),
             down_since: None,
             waiting_since: None,
+            drain: Drain::default(),
         }
     }
 
@@ -221,9 +226,9 @@ impl RepartitionTask {
     /// Runs the next step. A failed step stays at the front of the queue.
     async fn step(&mut self, manager: &SplitManager) -> Result<()> {
         let next_steps = match self.steps.front() {
-            Some(TaskStep::Copy { table, fragment_index, after }) => {
+            Some(TaskStep::Copy { table, fragment_index, range }) => {
                 let started_at = Instant::now();
-                let next_steps = self.copy(manager, *table, *fragment_index, after.clone()).await?;
+                let next_steps = self.copy(manager, *table, *fragment_index, range.clone()).await?;
                 self.sizer.record_duration(started_at.elapsed());
                 self.pacer.pause_after(started_at.elapsed()).await;
                 next_steps
@@ -235,15 +240,6 @@ impl RepartitionTask {
                     .await?
                     .into_iter()
                     .collect()
-            }
-            Some(TaskStep::AwaitClients) => {
-                self.set_phase(manager, "switching");
-                let since = *self.waiting_since.get_or_insert_with(Instant::now);
-                if spread::await_clients(&manager.node, self.root.id, since).await.is_err() {
-                    tokio::time::sleep(spread::CHECK_INTERVAL).await;
-                    return Ok(());
-                }
-                vec![]
             }
             Some(TaskStep::Verify(table)) => {
                 self.set_phase(manager, "verifying");
@@ -259,6 +255,9 @@ impl RepartitionTask {
             }
             Some(TaskStep::Switch) | None => {
                 self.set_phase(manager, "switching");
+                if self.root.is_spreading_automatically() {
+                    return self.try_switch_between_clients(&manager.node).await;
+                }
                 return self.switch(&manager.node).await;
             }
         };
@@ -279,19 +278,25 @@ impl RepartitionTask {
         manager: &SplitManager,
         id: RelationId,
         fragment_index: usize,
-        after: Option<Key>,
+        mut range: KeyRange,
     ) -> Result<Vec<TaskStep>> {
         let txn = Txn::begin(&manager.node, maintenance_options());
         let table = self.table(&txn, id)?;
         // This lock waits for all writers that started before the targets existed.
         txn.lock_table(&table, TableLock::Write).await?;
         let source = route::first_replica(&table, fragment_index)?;
-        let run =
-            rows::read_run(&*txn.branches().branch_at(source.site).await?, &source, after, self.sizer.rows()).await?;
+        let branch = txn.branches().branch_at(source.site).await?;
+        let min_rows = if self.root.is_spreading_automatically() { MIN_SPREAD_CHUNK_ROWS } else { 1 };
+        let run = rows::read_run_in(&*branch, &source, &range, self.sizer.rows().max(min_rows)).await?;
+        if !run.reaches_end && matches!(range.upper, Bound::Unbounded) {
+            // Writers copy the rows that they append from now on. The task might never catch up with them.
+            range.upper = rows::last_key(&*branch, &source).await?.map_or(Bound::Unbounded, Bound::Included);
+        }
+        drop(branch);
         txn.rollback();
         let keys: Vec<Key> = run.rows.iter().map(|row| table.key_of(row)).collect();
-        let rest =
-            (!run.reaches_end).then(|| TaskStep::Copy { table: id, fragment_index, after: keys.last().cloned() });
+        range.lower = keys.last().cloned().map_or(Bound::Unbounded, Bound::Excluded);
+        let rest = (!run.reaches_end).then_some(TaskStep::Copy { table: id, fragment_index, range });
         let skipped = self.copy_keys(&manager.node, id, fragment_index, keys, LockWait::SkipLocked).await?;
         manager.count_copied_rows(self.id, id, run.rows.len());
         Ok(skipped.into_iter().chain(rest).collect())
@@ -330,6 +335,23 @@ impl RepartitionTask {
         Ok(txn)
     }
 
+    /// Switches, or pauses if that would disturb clients.
+    async fn try_switch_between_clients(&mut self, node: &Arc<NodeContext>) -> Result<()> {
+        // An outage during the wait must repeat the verification.
+        layout::check_reachable(node, layout::target_sites(&self.root)).await?;
+        let since = *self.waiting_since.get_or_insert_with(Instant::now);
+        if spread::check_snapshots(node, since).await.is_ok() {
+            let tables = spread::tables_of_switch(&node.catalog.latest(), self.root.id);
+            let mut drain = std::mem::take(&mut self.drain);
+            if drain.try_run(node, &tables, Box::pin(self.switch(node))).await? {
+                return Ok(());
+            }
+            self.drain = drain;
+        }
+        tokio::time::sleep(spread::CHECK_INTERVAL).await;
+        Ok(())
+    }
+
     async fn switch(&self, node: &Arc<NodeContext>) -> Result<()> {
         if let Some(site) = self
             .root
@@ -343,7 +365,7 @@ impl RepartitionTask {
         }
         let txn = self.begin_with_catalog_lock(node).await?;
         if let Some(since) = self.waiting_since {
-            spread::await_clients(node, self.root.id, since).await?;
+            spread::check_snapshots(node, since).await?;
         }
         execute::switch(node, &txn, &self.root.name).await
     }

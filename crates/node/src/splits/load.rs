@@ -6,7 +6,8 @@ use crate::context::NodeContext;
 use crate::meter::{LoadReading, TOP_KEYS};
 use crate::rows::{Key, compare_keys, same_values};
 use crate::term::NodeRequest;
-use atoll_model::{FragmentId, Fragmentation, RelationId, Table, Value};
+use atoll_model::{FragmentId, Fragmentation, NodeId, RelationId, Table, Value};
+use atoll_ports::cpu::{self, CpuCounters};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -89,6 +90,11 @@ pub(super) fn weighted_median(keys: &[(Key, f64)]) -> Option<Key> {
         Some((pair[1].0, (*below - half).abs()))
     });
     candidates.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(key, _)| key.clone())
+}
+
+/// Returns this node's response to [`NodeRequest::CpuCounters`].
+pub(crate) fn cpu_counters(node: &NodeContext) -> Vec<(NodeId, CpuCounters)> {
+    Vec::from_iter(cpu::read().map(|counters| (node.coordinator.me().node, counters)))
 }
 
 /// Collects the load from all nodes: with samples for the given tables, or without samples for all tables.

@@ -12,7 +12,8 @@
 //! - [`load`] sums those counts over all nodes.
 //! - [`policy`] decides which fragments to split or merge, without I/O.
 //! - [`hot`] executes those decisions.
-//! - [`spread`] spreads the unspread tables that have grown large.
+//! - [`spread`] spreads the unspread tables that are large or busy. [`saturation`] decides which are busy, and
+//!   [`drain`] finds a gap between their writers.
 //!
 //! Invariants:
 //!
@@ -23,13 +24,17 @@
 
 mod backfill;
 mod converge;
+mod drain;
 mod hot;
 mod layout;
 mod load;
 
 mod execute;
 mod policy;
+mod saturation;
 mod spread;
+
+pub(crate) use load::cpu_counters;
 
 use crate::context::{CatalogObserver, NodeContext};
 use crate::meter;
@@ -235,6 +240,12 @@ impl Splitter for SplitManager {
 
     async fn cancel_layout_change(&self, table: &RelationName) -> Result<()> {
         layout::cancel(self, table).await
+    }
+
+    async fn spread_before_load(&self, table: RelationId) {
+        if let Err(error) = spread::before_load(self, table).await {
+            tracing::info!(%error, "could not spread a table before its load");
+        }
     }
 
     async fn split_hot(&self, table: Option<&RelationName>) -> Result<Vec<HotFragment>> {

@@ -1,15 +1,18 @@
-//! The coordinator's job that spreads the unspread tables that exceed `spread_threshold` or have `auto_split`.
+//! The coordinator's job that spreads the unspread tables that exceed `spread_threshold`, saturate their leader or have
+//! `auto_split`.
 //!
-//! Invariant: spreading yields to clients. It requests a table's lock only after the earlier writers have ended, so
-//! that no client queues behind a long load. DDL on the table aborts it, and the job tries again later.
+//! Invariant: spreading yields to clients. It requests a table's lock only while the table has no writers. DDL on the
+//! table aborts it, and the job tries again later.
 
-use super::{SplitManager, layout};
+use super::drain::Drain;
+use super::saturation::{self, Saturation};
+use super::{SplitManager, execute, layout, load};
 use crate::context::NodeContext;
 use crate::term::NodeRequest;
 use crate::time::wall_clock;
 use crate::transaction::Txn;
 use atoll_model::{Catalog, Error, ErrorKind, LayoutRequest, RelationId, Result, SiteId, SpreadCause, Table};
-use atoll_ports::cluster::{SiteInfo as _, Transaction as _, TransactionInfo};
+use atoll_ports::cluster::{SiteInfo as _, TransactionInfo};
 use atoll_ports::site::Isolation;
 use atoll_ports::supervisor::JobHandle;
 use std::collections::BTreeMap;
@@ -23,8 +26,11 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause after an aborted attempt. The pause doubles with each attempt.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// The longest pause after an attempt that could not get its locks.
-const MAX_BUSY_DELAY: Duration = Duration::from_secs(10);
+/// Interval between readings of the nodes' processor counters.
+const CPU_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The longest time for which a load waits for the switch of its empty table.
+const MAX_LOAD_DELAY: Duration = Duration::from_secs(5);
 
 /// The age in microseconds from which a transaction with a snapshot, such as that of a dump, delays a switch.
 const LONG_SNAPSHOT_MICROS: i64 = 1_000_000;
@@ -39,47 +45,104 @@ struct Backoff {
     since: Instant,
 }
 
+/// The state of the job.
+#[derive(Default)]
+struct Spreader {
+    backoffs: BTreeMap<RelationId, Backoff>,
+    /// The tables that are due, but have writers.
+    drains: BTreeMap<RelationId, Drain>,
+    saturation: Saturation,
+    measured_at: Option<Instant>,
+    /// The tables that saturated their leaders at that time.
+    busy_tables: Vec<RelationId>,
+}
+
 /// Runs the job until the node is dropped.
 pub(super) async fn run(manager: Weak<SplitManager>, job: JobHandle) {
-    let (mut backoffs, mut delay) = (BTreeMap::new(), CHECK_INTERVAL);
+    let (mut spreader, mut delay) = (Spreader::default(), CHECK_INTERVAL);
     loop {
         tokio::time::sleep(delay).await;
         let Some(manager) = manager.upgrade() else { return };
-        delay = job.record_round(start_due_tables(&manager.node, &mut backoffs).await, CHECK_INTERVAL);
+        if spreader.measured_at.is_none_or(|time| time.elapsed() >= CPU_INTERVAL) {
+            spreader.busy_tables = spreader.find_busy_tables(&manager.node).await;
+            spreader.measured_at = Some(Instant::now());
+        }
+        delay = job.record_round(spreader.start_due_tables(&manager.node).await, CHECK_INTERVAL);
     }
 }
 
-async fn start_due_tables(node: &Arc<NodeContext>, backoffs: &mut BTreeMap<RelationId, Backoff>) -> Result<()> {
-    let catalog = node.catalog.latest();
-    backoffs.retain(|id, _| catalog.tables.get(id).is_some_and(|table| catalog.is_unspread(table)));
-    let mut running = 0;
-    for table in catalog.tables.values().filter(|table| table.is_spreading_automatically()) {
-        backoffs.entry(table.id).and_modify(|backoff| backoff.since = Instant::now());
-        running += 1;
-    }
-    let mut outcome = Ok(());
-    for table in catalog.tables.values() {
-        let is_paused = backoffs.get(&table.id).is_some_and(|backoff| backoff.since.elapsed() < backoff.delay);
-        if running >= catalog.cluster_settings.max_concurrent_repairs || is_paused || !is_due(node, &catalog, table) {
-            continue;
+impl Spreader {
+    async fn start_due_tables(&mut self, node: &Arc<NodeContext>) -> Result<()> {
+        let catalog = node.catalog.latest();
+        self.backoffs.retain(|id, _| catalog.tables.get(id).is_some_and(|table| catalog.is_unspread(table)));
+        let mut running = 0;
+        for table in catalog.tables.values().filter(|table| table.is_spreading_automatically()) {
+            self.backoffs.entry(table.id).and_modify(|backoff| backoff.since = Instant::now());
+            running += 1;
         }
-        let mut max_delay = MAX_RETRY_DELAY;
-        match begin(node, table).await {
-            Ok(()) => running += 1,
-            Err(error) if error.kind() == ErrorKind::LockTimeout => max_delay = MAX_BUSY_DELAY,
-            Err(error) => outcome = Err(error),
+        let (mut drains, mut outcome) = (std::mem::take(&mut self.drains), Ok(()));
+        for table in catalog.tables.values() {
+            if running >= catalog.cluster_settings.max_concurrent_repairs || !self.is_due(node, &catalog, table) {
+                continue;
+            }
+            let mut drain = drains.remove(&table.id).unwrap_or_default();
+            let has_begun = drain.try_run(node, &[table.id], Box::pin(begin(node, table))).await;
+            match has_begun {
+                Ok(true) => running += 1,
+                Ok(false) => {
+                    self.drains.insert(table.id, drain);
+                    continue;
+                }
+                Err(error) => outcome = Err(error),
+            }
+            // The next table spreads only if this one has not relieved the node.
+            self.saturation = Saturation::default();
+            let delay = 2 * self.backoffs.get(&table.id).map_or(CHECK_INTERVAL, |backoff| backoff.delay);
+            self.backoffs.insert(table.id, Backoff { delay: delay.min(MAX_RETRY_DELAY), since: Instant::now() });
         }
-        let delay = 2 * backoffs.get(&table.id).map_or(CHECK_INTERVAL, |backoff| backoff.delay);
-        backoffs.insert(table.id, Backoff { delay: delay.min(max_delay), since: Instant::now() });
+        outcome
     }
-    outcome
+
+    fn is_due(&self, node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
+        let Some(group) = catalog.unspread_group(table) else { return false };
+        let is_large_or_busy = |threshold: u64| {
+            stored_bytes(node, catalog, table, group) > threshold || self.busy_tables.contains(&table.id)
+        };
+        (table.repartitioning.auto || catalog.cluster_settings.spread_threshold.is_some_and(is_large_or_busy))
+            && self.backoffs.get(&table.id).is_none_or(|backoff| backoff.since.elapsed() >= backoff.delay)
+            && can_begin(node, catalog, table)
+    }
+
+    /// Returns the table to spread for each saturated node.
+    async fn find_busy_tables(&mut self, node: &Arc<NodeContext>) -> Vec<RelationId> {
+        let catalog = node.catalog.latest();
+        // A copy in progress would count as load.
+        let is_needed = catalog.tables.values().any(|table| catalog.is_unspread(table))
+            && !catalog.tables.values().any(|table| table.is_spreading_automatically());
+        let mut counters = if is_needed { load::cpu_counters(node) } else { vec![] };
+        if !counters.is_empty() {
+            counters = node.role.gather_from_peers(counters, &NodeRequest::CpuCounters).await;
+        }
+        let saturated = self.saturation.step(counters.into_iter().collect());
+        if saturated.is_empty() {
+            return vec![];
+        }
+        let loads = load::gather(node, None).await;
+        let mut by_leader: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for table in catalog.tables.values() {
+            for fragment in &table.fragments {
+                let leader = fragment.replicas.first().and_then(|group| node.sites.hosts.routed_node(*group));
+                let Some((leader, load)) = leader.zip(loads.get(&fragment.id)) else { continue };
+                let is_divisible = load.dominant_key().is_none() && catalog.can_spread(table);
+                by_leader.entry(leader).or_default().push((is_divisible.then_some(table.id), load.per_second));
+            }
+        }
+        saturated.iter().filter_map(|leader| saturation::choose_table(by_leader.get(leader)?)).collect()
+    }
 }
 
-fn is_due(node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
-    let Some(group) = catalog.unspread_group(table) else { return false };
-    let is_large = |threshold: u64| stored_bytes(node, catalog, table, group) > threshold;
-    (table.repartitioning.auto || catalog.cluster_settings.spread_threshold.is_some_and(is_large))
-        && table.change_id().is_none()
+fn can_begin(node: &NodeContext, catalog: &Catalog, table: &Table) -> bool {
+    table.change_id().is_none()
         && catalog.can_spread(table)
         && catalog.default_groups().all(|group| !node.sites.is_down(group.id))
 }
@@ -94,31 +157,42 @@ fn stored_bytes(node: &NodeContext, catalog: &Catalog, table: &Table, group: Sit
 
 async fn begin(node: &Arc<NodeContext>, table: &Table) -> Result<()> {
     let txn = Txn::begin_yielding(node);
-    txn.wait_for_writers(table.id).await?;
-    txn.lock_definitions(&[]).await?;
-    // A load may have started during the wait for the catalog lock.
-    txn.wait_for_writers(table.id).await?;
     layout::begin_in(node, txn, table, LayoutRequest::spreading(SpreadCause::Automatic)).await?;
     tracing::info!(table = %table.name, "spreading a table over all nodes");
     Ok(())
 }
 
-/// Waits briefly for the writers that the switch of `table` must exclude. The switch has been ready `since` then.
+/// Implements [`atoll_ports::splits::Splitter::spread_before_load`] on any node.
+pub(super) async fn before_load(manager: &SplitManager, id: RelationId) -> Result<()> {
+    let (node, catalog, mut outcome) = (&manager.node, manager.node.catalog.latest(), Ok(()));
+    let Some(table) = catalog.tables.get(&id) else { return Ok(()) };
+    // If the switch had to wait, the load would write every row to both layouts.
+    check_snapshots(node, Instant::now()).await?;
+    if can_begin(node, &catalog, table) && node.deadlocks().writers(&tables_of_switch(&catalog, id)).await.is_empty() {
+        outcome = begin(node, table).await;
+    }
+    // A concurrent load may have begun the change instead.
+    let started = node.catalog.latest().tables.get(&id).filter(|table| table.is_spreading_automatically()).cloned();
+    let Some(started) = started else { return outcome };
+    tokio::time::timeout(MAX_LOAD_DELAY, execute::wait_for_change(manager, &started)).await.unwrap_or(Ok(()))
+}
+
+/// Returns the tables that the switch of `table` locks.
+pub(super) fn tables_of_switch(catalog: &Catalog, table: RelationId) -> Vec<RelationId> {
+    let all = catalog.tables.values();
+    let locked = all.filter(|other| other.id == table || other.foreign_keys.iter().any(|key| key.parent == table));
+    locked.map(|other| other.id).collect()
+}
+
+/// Checks that a switch, which has been ready `since` then, need not wait for a snapshot.
 ///
 /// # Errors
-/// `LockTimeout` if they continue, or if a long transaction has a snapshot, in which it could no longer read the table.
-pub(super) async fn await_clients(node: &Arc<NodeContext>, table: RelationId, since: Instant) -> Result<()> {
+/// `LockTimeout` if a long transaction has a snapshot, in which it could no longer read the table.
+pub(super) async fn check_snapshots(node: &Arc<NodeContext>, since: Instant) -> Result<()> {
     let local: Vec<TransactionInfo> = node.active.all().iter().map(|txn| txn.info()).collect();
     let transactions = node.role.gather_from_peers(local, &NodeRequest::Transactions).await;
     if since.elapsed() < MAX_SNAPSHOT_WAIT && transactions.iter().any(has_long_snapshot) {
         return Err(Error::new(ErrorKind::LockTimeout, "a long transaction may still read the table's fragment"));
-    }
-    let txn = Txn::begin_yielding(node);
-    let catalog = txn.catalog();
-    for other in catalog.tables.values() {
-        if other.id == table || other.foreign_keys.iter().any(|key| key.parent == table) {
-            txn.wait_for_writers(other.id).await?;
-        }
     }
     Ok(())
 }

@@ -206,6 +206,10 @@ pub(crate) enum NodeRequest {
     DiscardSequenceRange(RelationId),
     /// Uses the node's directory of waiting transactions. Response: `Vec<NodeId>`.
     Waiters(DirectoryRequest),
+    /// Closes the node's gate for new writers of these tables, and opens it for all others. Response: `()`.
+    StopWriters(Vec<RelationId>),
+    /// Requests the node's processor counters, if it has any. Response: `Vec<(NodeId, CpuCounters)>`.
+    CpuCounters,
 }
 
 /// A request to the directory of waiting transactions, about the IDs of lock owners at participants.
@@ -250,6 +254,7 @@ impl NodeRequest {
             NodeRequest::Ping | NodeRequest::ForCoordinator(_) => 11,
             NodeRequest::ReloadCatalog | NodeRequest::AdvisoryLocks(_) => 11,
             NodeRequest::Hosts(_) => 11,
+            NodeRequest::StopWriters(_) | NodeRequest::CpuCounters => 12,
             _ => FIRST_VERSION,
         }
     }

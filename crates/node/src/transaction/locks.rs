@@ -133,13 +133,13 @@ impl Locker<'_> {
     /// Waits until the current holders of a table's cluster-wide lock have ended.
     pub(super) async fn wait_for_writers(&self, table: RelationId) -> Result<()> {
         let (detector, timeout) = (self.node.deadlocks(), self.options.lock_timeout);
-        let (mut writers, started_at) = (detector.holders(Resource::Table(table)).await, Instant::now());
+        let (mut writers, started_at) = (detector.writers(&[table]).await, Instant::now());
         while !writers.is_empty() {
             if !timeout.is_zero() && started_at.elapsed() >= timeout {
                 return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout"));
             }
             tokio::time::sleep(WRITER_POLL_INTERVAL).await;
-            let current = detector.holders(Resource::Table(table)).await;
+            let current = detector.writers(&[table]).await;
             writers.retain(|writer| current.contains(writer));
         }
         Ok(())
@@ -150,6 +150,10 @@ impl Locker<'_> {
         let held = self.lock_set.table_locks.lock().iter().find(|h| h.table == table).map(|h| h.lock);
         if matches!((held, lock), (Some(TableLock::Exclusive), _) | (Some(TableLock::Write), TableLock::Write)) {
             return Ok(());
+        }
+        let has_locked = |id: RelationId| self.lock_set.table_locks.lock().iter().any(|h| h.table == id);
+        if lock == TableLock::Write && self.node.writer_gate.stops(table, has_locked) {
+            Box::pin(self.node.writer_gate.wait(table, has_locked)).await;
         }
         self.branches.admit_for(table).await?;
         let acquire = async {

@@ -37,8 +37,9 @@ impl TargetFiller<'_> {
         wait: LockWait,
     ) -> Result<Vec<Key>> {
         let source = route::first_replica(table, fragment_index)?;
+        // This mode excludes every writer of the row, but not the writers of rows that refer to it.
         let locked =
-            self.branches.branch_at(source.site).await?.lock(&source, &keys, LockMode::Exclusive, wait).await?;
+            self.branches.branch_at(source.site).await?.lock(&source, &keys, LockMode::NoKeyExclusive, wait).await?;
         let (mut skipped, mut changes) = (vec![], TargetWrites::default());
         for (locked, key) in locked.into_iter().zip(keys) {
             match (locked.locked, locked.row) {

@@ -69,7 +69,8 @@ async fn create_and_populate(
     let provisional = steps::bind_with(cx, text, define).await?;
     privileges::check_steps(&provisional.steps, &cx.catalog(), cx.identity())?;
     let rows = if query.with_data { cx.rows(plan, parameters).await? } else { vec![] };
-    let bound = steps::bind_with(cx, text, define).await?;
+    let mut bound = steps::bind_with(cx, text, define).await?;
+    super::large_load::choose_layout(&mut bound, &rows, &cx.catalog());
     steps::execute(cx, BoundDdl { tag: "CREATE TABLE", ..bound }).await?;
     if !query.with_data {
         return Ok(Execution::Done { tag, rows: None });

@@ -10,6 +10,7 @@ pub(crate) mod concurrent;
 pub(crate) mod copy;
 mod data_steps;
 mod deferred;
+pub(crate) mod large_load;
 pub(crate) mod materialized;
 mod namespaces;
 mod ownership;

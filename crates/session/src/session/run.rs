@@ -13,7 +13,7 @@ use super::bound::{Bound, Portal};
 use super::cursor::Cursors;
 use super::prepare::Preparer;
 use super::{caching, call, control, execute, utility};
-use crate::commands::concurrent;
+use crate::commands::{concurrent, large_load};
 use crate::privileges::{self, SuperuserCache};
 use crate::shared::CacheLookup;
 use crate::statement::StatementContext;
@@ -150,6 +150,12 @@ impl Runner<'_> {
             }
             return Box::pin(utility::run(&cx, self.block, self.cursors, portal)).await;
         };
+        if is_first
+            && self.block.is_clustered
+            && let Some(table) = large_load::table_to_spread(plan, &**txn, &*self.block.shared().cluster)
+        {
+            self.block.shared().cluster.splitter().spread_before_load(table).await;
+        }
         if let Some(lookup) = caching::lookup(self.block, &**txn, portal, plan)? {
             return Box::pin(self.run_cached(txn, portal, plan, lookup)).await;
         }

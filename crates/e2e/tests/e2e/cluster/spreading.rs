@@ -3,11 +3,15 @@
 use super::TestResult;
 use super::workload::run_with_fault;
 use atoll_e2e::bank::{self, Teller, wait_and_audit};
-use atoll_e2e::cluster::Cluster;
+use atoll_e2e::cluster::{CLUSTER_TIMEOUT, Cluster, Node};
 use atoll_e2e::server::Server;
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
-use std::io;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
 
 /// A table's numbers of fragments and of groups.
 const TOGETHER: &str = "1/1";
@@ -40,6 +44,49 @@ fn begin_dump(server: &dyn Server) -> Client {
     let mut client = connect(server);
     run(&mut client, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT pg_sleep(1.1)");
     client
+}
+
+/// Repeats each statement on a connection of its own until `wait` returns. None may fail. Returns the number of runs,
+/// without those of a COPY, which sends the value 2.
+fn repeat_during(cluster: &Cluster, statements: &[(usize, &str)], wait: impl FnOnce() -> TestResult) -> usize {
+    let stop = &AtomicBool::new(false);
+    thread::scope(|scope| {
+        let mut clients = Vec::new();
+        for &(node, sql) in statements {
+            clients.push(scope.spawn(move || {
+                let (mut client, mut runs) = (connect(cluster.node(node)), 0_usize);
+                while !stop.load(Ordering::Relaxed) {
+                    if sql.starts_with("COPY") {
+                        client.copy_in(sql, b"2\n").unwrap_or_else(|error| panic!("{sql}: {error}"));
+                        thread::sleep(Duration::from_millis(100));
+                    } else {
+                        run(&mut client, sql);
+                        runs += 1;
+                    }
+                }
+                runs
+            }));
+        }
+        let outcome = wait();
+        stop.store(true, Ordering::Relaxed);
+        outcome.expect("the table should spread under load");
+        clients.into_iter().map(|client| client.join().expect("no statement should fail")).sum()
+    })
+}
+
+/// Writes the `/proc` files of a machine with one processor, which its node has used for `percent` of the time.
+fn write_cpu_counters(root: &Path, seconds: u64, percent: u64) -> io::Result<()> {
+    fs::create_dir_all(root.join("proc/self"))?;
+    for (name, content) in [
+        ("self/status", "Cpus_allowed_list: 0".to_owned()),
+        ("self/stat", format!("1 (atoll) S 0 0 0 0 0 0 0 0 0 0 {} 0", seconds * percent)),
+        ("stat", format!("cpu0 0 0 0 {} 0", seconds * (100 - percent))),
+        ("uptime", seconds.to_string()),
+    ] {
+        fs::write(root.join("next"), content)?;
+        fs::rename(root.join("next"), root.join("proc").join(name))?;
+    }
+    Ok(())
 }
 
 #[test]
@@ -106,7 +153,7 @@ fn automatic_spreading_yields_to_loads_ddl_and_dumps() -> TestResult {
     // Like a long COPY, this transaction keeps the definitions with which it began.
     run(loader, "BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO child VALUES (1)");
     run(client, "ALTER CLUSTER SET spread_threshold = '500B'");
-    // The copy cannot finish while the loader locks a parent row.
+    // The switch must wait for the loader.
     let changes = "SELECT 1 FROM atoll.layout_changes WHERE table_name = 't'";
     cluster.eventually("the parent is spreading", |client| Ok(!client.query(changes)?.rows.is_empty()))?;
     run(loader, "INSERT INTO child VALUES (2); COMMIT");
@@ -120,6 +167,117 @@ fn automatic_spreading_yields_to_loads_ddl_and_dumps() -> TestResult {
     assert_eq!(rows(client, "SELECT sum(n) FROM t"), ["5151"]);
     assert_eq!(["pinned", "child"].map(|table| shape(client, table)), [TOGETHER; 2]);
     Ok(())
+}
+
+#[test]
+fn large_loads_spread_their_empty_tables_first() -> TestResult {
+    let cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(2));
+    run(client, "ALTER CLUSTER SET spread_threshold = '50kB'");
+    run(client, "CREATE TABLE a (n int, pad text); CREATE TABLE b (LIKE a); CREATE TABLE few (LIKE a)");
+    let values = "SELECT g, repeat(md5(g::text), 32) FROM generate_series(1, 100) g";
+    run(client, &format!("INSERT INTO few {values} WHERE g = 1"));
+    run(client, &format!("CREATE TABLE created AS {values}"));
+    assert_eq!(["few", "created"].map(|table| shape(client, table)), [TOGETHER, SPREAD]);
+    run(client, &format!("INSERT INTO a {values}"));
+    assert_eq!(rows(client, "SELECT sum(n) FROM a"), ["5050"]);
+    // This load fails, so the table's size cannot be the cause.
+    let failing = "INSERT INTO b SELECT 1 / (g - 1) FROM generate_series(1, 5000) g";
+    Ok(cluster.eventually("the empty table is spread", |client| {
+        assert_eq!(expect_sql_error(client, failing).0, "22012");
+        Ok(shape(client, "b") == SPREAD)
+    })?)
+}
+
+#[test]
+fn table_spreads_between_overlapping_writers_that_lock_in_both_orders() {
+    let cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(2));
+    create(client, "t");
+    run(client, "CREATE TABLE child (id int REFERENCES t) WITH (fragments = 1)");
+    let (parent, child) = ("INSERT INTO t VALUES (nextval('ids'))", "INSERT INTO child VALUES (1)");
+    run(client, "CREATE SEQUENCE ids START 101");
+    let parent_first = format!("DO $$ BEGIN {parent}; PERFORM pg_sleep(2.2); {child}; END $$");
+    let child_first = format!("DO $$ BEGIN {child}; PERFORM pg_sleep(0.3); {parent}; END $$");
+    let statements = [(1, "COPY child FROM STDIN"), (2, parent_first.as_str()), (3, child_first.as_str())];
+    let runs = repeat_during(&cluster, &statements, || {
+        client.query("SELECT pg_sleep(0.2)")?;
+        client.query("ALTER CLUSTER SET spread_threshold = '500B'")?;
+        Ok(await_spread(&cluster, "t")?)
+    });
+    let counts = rows(client, "SELECT count(*) - 100, (SELECT count(*) FROM child WHERE id = 1) FROM t");
+    assert_eq!(counts, [format!("{runs},{runs}")]);
+}
+
+#[test]
+fn busy_table_spreads_if_its_leader_reports_saturation() -> TestResult {
+    let machines = tempfile::tempdir()?;
+    let root = |id: usize| machines.path().join(id.to_string());
+    let settings = |node: &Node| vec![("ATOLL_TEST_CPU_ROOT", root(node.id).display().to_string())];
+    let cluster = Cluster::start_with(3, &settings);
+    let client = &mut connect(cluster.node(2));
+    run(client, "CREATE TABLE quiet (n int)");
+    create(client, "t");
+    let (started, mut updates) = (Instant::now(), 0);
+    while shape(client, "t") != SPREAD {
+        assert!(started.elapsed() < CLUSTER_TIMEOUT, "the table has not spread\n{}", cluster.logs());
+        // The clocks of these machines run ten times as fast.
+        for (id, percent) in [(1, 100), (2, 10), (3, 10)] {
+            write_cpu_counters(&root(id), (started.elapsed() * 10).as_secs(), percent)?;
+        }
+        run(client, "UPDATE t SET n = n + 100 WHERE id > 80");
+        updates += 1;
+        thread::sleep(Duration::from_millis(200));
+    }
+    assert_eq!(rows(client, "SELECT sum(n) FROM t"), [(5050 + 2000 * updates).to_string()]);
+    assert_eq!(shape(client, "quiet"), TOGETHER);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long tier: needs two idle processors"]
+fn busy_table_spreads_only_to_spare_processors() {
+    let cluster = Cluster::start(3);
+    let pin = |id: usize, processor: &str| -> io::Result<()> {
+        let process = cluster.node(id).process_id().unwrap_or_default().to_string();
+        let output = Command::new("taskset").args(["-apc", processor, process.as_str()]).output()?;
+        if output.status.success() { Ok(()) } else { Err(io::Error::other(format!("{output:?}"))) }
+    };
+    let client = &mut connect(cluster.node(2));
+    create(client, "t");
+    repeat_during(&cluster, &[(1, "SELECT max(md5(n::text)) FROM t"); 4], || {
+        (1..=3).try_for_each(|id| pin(id, "0"))?;
+        thread::sleep(Duration::from_secs(40));
+        if client.query(&shape_query("t"))?.scalar() != Some(TOGETHER) {
+            return Err("the table has spread although all nodes share a processor".into());
+        }
+        (2..=3).try_for_each(|id| pin(id, "1"))?;
+        Ok(await_spread(&cluster, "t")?)
+    });
+}
+
+#[test]
+#[ignore = "long tier: writes 2 GB to each of three nodes"]
+fn table_spreads_while_it_grows_to_gigabytes() {
+    let cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(2));
+    client.set_timeout(Duration::from_secs(600)).expect("the socket should be open");
+    run(client, "CREATE TABLE t (id bigserial PRIMARY KEY, n int, pad text); CREATE INDEX ON t (n)");
+    let insert = "INSERT INTO t (n, pad) SELECT g, repeat(md5(random()::text), 128) FROM generate_series(1, 200) g";
+    let runs = repeat_during(&cluster, &[(1, insert), (2, insert), (3, insert)], || {
+        let started = Instant::now();
+        while client.query("SELECT count(*) >= 2500 FROM t WHERE n = 1")?.scalar() != Some("t")
+            || client.query(&shape_query("t"))?.scalar() != Some(SPREAD)
+        {
+            if started.elapsed() > Duration::from_secs(3600) {
+                return Err(cluster.logs().into());
+            }
+            client.query("UPDATE t SET n = n WHERE id <= 10")?;
+            thread::sleep(Duration::from_secs(2));
+        }
+        Ok(())
+    });
+    assert_eq!(rows(client, "SELECT count(*), sum(n) FROM t"), [format!("{},{}", runs * 200, runs * 20_100)]);
 }
 
 #[test]

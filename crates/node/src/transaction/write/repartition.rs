@@ -8,12 +8,16 @@ use super::PlacedChange;
 use super::backfill::BackfillWriter;
 use crate::context::NodeContext;
 use crate::route;
-use crate::rows;
+use crate::rows::{self, AfterImage};
 use crate::transaction::branches::Branches;
-use atoll_model::{Error, ErrorKind, Fragment, Result, SiteId, Table, Value};
+use atoll_model::{Error, ErrorKind, Fragment, ParticipantId, Result, SiteId, Table, Value};
 use atoll_ports::site::{Replica, RowChange};
+use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// The rows to write to one replica of a target.
+type ImageBatch = (Replica, Arc<[AfterImage]>);
 
 /// Changes to the target fragments of one table.
 #[derive(Default)]
@@ -102,12 +106,24 @@ impl TargetWriter<'_> {
             // The previous holder of a row lock may not have committed on the target yet.
             self.node.coordinator.open_snapshots(participants.into_iter().collect(), |_| async { Ok(()) }).await?;
         }
+        let mut batches: BTreeMap<ParticipantId, Vec<ImageBatch>> = BTreeMap::new();
         for (target, changes) in written {
-            let images = rows::after_images(table, changes);
+            let images: Arc<[AfterImage]> = rows::after_images(table, changes).into();
             for replica in replicas_of(table, target) {
-                let outcome = self.backfill.write_images(&replica, false, &images).await;
-                self.branches.detect_site_failure(replica.site, outcome)?;
+                // Branches are opened one at a time, because that may wait for admission.
+                self.branches.branch_at(replica.site).await?;
+                batches.entry(self.node.sites.participant(replica.site)?).or_default().push((replica, images.clone()));
             }
+        }
+        // The locks on the sources order the writers of a row, so the order of the participants does not matter.
+        let concurrent: Vec<_> = batches.into_values().map(|batches| self.write_batches(batches)).collect();
+        join_all(concurrent).await.into_iter().collect()
+    }
+
+    async fn write_batches(&self, batches: Vec<ImageBatch>) -> Result<()> {
+        for (replica, images) in batches {
+            let outcome = self.backfill.write_images(&replica, false, &images).await;
+            self.branches.detect_site_failure(replica.site, outcome)?;
         }
         Ok(())
     }

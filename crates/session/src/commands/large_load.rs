@@ -1,0 +1,42 @@
+//! Recognizes the loads that exceed `spread_threshold`, so that their rows need not be copied a second time.
+//!
+//! Invariant: only the placement of the rows depends on this module, never the outcome of a statement.
+
+use crate::ddl::{BoundDdl, DdlStep};
+use atoll_model::{Catalog, CatalogCommand, RelationId};
+use atoll_ports::cluster::{Cluster, Transaction};
+use atoll_ports::site::Isolation;
+use atoll_query::row::{self, RowPlan};
+use atoll_sql::algebra::Command;
+use atoll_sql::types::Datum;
+
+/// The stored size of a value, without the contents of a long one.
+const VALUE_BYTES: usize = 8;
+
+/// Returns the empty table that should spread before the first statement of a transaction. The statement must then
+/// start again with the new definition, which it can only at READ COMMITTED.
+pub(crate) fn table_to_spread(plan: &RowPlan, txn: &dyn Transaction, cluster: &dyn Cluster) -> Option<RelationId> {
+    let ([table], Command::Insert, false) = (plan.targets.as_slice(), plan.algebra.command, plan.is_point()) else {
+        return None;
+    };
+    let (bytes, catalog) = (row::load_bytes(plan, cluster)?, txn.catalog());
+    let is_due = bytes > catalog.cluster_settings.spread_threshold?
+        && txn.options().isolation == Isolation::ReadCommitted
+        && !txn.options().read_only
+        && catalog.is_unspread(table)
+        && cluster.sites().statistics(table, table.fragments[0].id).rows == 0;
+    is_due.then_some(table.id)
+}
+
+/// Makes a new table start spread if its first rows are large.
+pub(super) fn choose_layout(create: &mut BoundDdl, rows: &[Vec<Datum>], catalog: &Catalog) {
+    let Some(threshold) = catalog.cluster_settings.spread_threshold else { return };
+    let bytes: usize = rows.iter().flatten().map(|value| value.memory_size() - size_of::<Datum>() + VALUE_BYTES).sum();
+    for step in &mut create.steps {
+        if let DdlStep::Apply(CatalogCommand::CreateTable(table) | CatalogCommand::CreateMaterialized { table, .. }) =
+            step
+        {
+            table.may_start_unspread &= bytes as u64 <= threshold;
+        }
+    }
+}
