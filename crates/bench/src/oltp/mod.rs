@@ -3,6 +3,7 @@
 //! Invariant: only one deployment runs at a time, so that its background work cannot slow down another. Its results
 //! are reported only if its data is consistent after the last run.
 
+mod after_load;
 mod dataset;
 mod deployment;
 mod results;
@@ -176,7 +177,7 @@ async fn measure(
     let deployment = Deployment::start(system, args.pg_bin.as_deref(), memory).await?;
     let idle = usage::idle_rate(&deployment, Duration::from_secs(args.seconds.min(MAX_IDLE_SECONDS).into())).await?;
     let version = deployment.version().await?;
-    let mut results = SystemResults { system, version, idle, loads: vec![], rounds: vec![] };
+    let mut results = SystemResults { system, version, idle, reads_after_load: None, loads: vec![], rounds: vec![] };
     let mut transfers = 0;
     for &workload in workloads {
         if results.loads.iter().all(|load| load.dataset != workload.dataset()) {
@@ -194,10 +195,13 @@ async fn measure(
             transfers = transactions;
         }
     }
-    // Verification comes last, because its scans can start background work.
+    // Verification follows the rounds, because its scans can start background work.
     term::eprint_line(format_args!("oltp, {}: verifying", system.title()));
     for load in &results.loads {
         load.dataset.verify(deployment.first(), args, transfers).await?;
+    }
+    if workloads.contains(&Workload::Select) {
+        results.reads_after_load = Some(after_load::measure(args, tools, &deployment, idle.cpu_seconds).await?);
     }
     Ok(results)
 }

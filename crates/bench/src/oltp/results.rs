@@ -7,6 +7,7 @@ use std::time::Duration;
 use atoll_cli::term;
 use clap::ValueEnum;
 
+use super::after_load::{self, ReadsAfterLoad};
 use super::dataset::Dataset;
 use super::deployment::System;
 use super::tools::Outcome;
@@ -46,6 +47,7 @@ pub(super) struct SystemResults {
     pub(super) version: String,
     /// The usage per second without tables and clients.
     pub(super) idle: Usage,
+    pub(super) reads_after_load: Option<ReadsAfterLoad>,
     pub(super) loads: Vec<Load>,
     pub(super) rounds: Vec<Round>,
 }
@@ -89,6 +91,7 @@ impl Report {
                 args.rounds, args.seconds
             ));
             parts.extend(workloads.iter().map(|workload| self.workload_table(args, *workload).markdown()));
+            parts.extend(after_load::markdown(&self.systems));
             parts.extend([self.load_table(args).markdown(), self.idle_table().markdown()]);
         }
         parts.join("\n")
@@ -164,6 +167,6 @@ fn median_of(rounds: &[&Round], value: impl Fn(&Round) -> f64) -> f64 {
     median(&rounds.iter().copied().map(value).collect::<Vec<_>>())
 }
 
-fn number(value: f64, decimals: usize) -> String {
+pub(super) fn number(value: f64, decimals: usize) -> String {
     if value.is_finite() { format!("{value:.decimals$}") } else { "-".to_owned() }
 }

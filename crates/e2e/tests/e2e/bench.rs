@@ -51,6 +51,7 @@ fn measures_every_target() -> io::Result<()> {
         // PostgreSQL, in the first two rows, does not report requests.
         assert!(rows[2..].iter().all(|row| !row.contains(&"-")), "{workload}");
     }
+    assert_eq!(table(&report, "Point reads after").len(), 5);
     let layouts: Vec<&str> = table(&report, "Loading").iter().map(|row| row[4]).collect();
     assert_eq!(layouts[6..], ["1 / 1", "1 / 1", "12 / 3", "12 / 3"]);
     assert_eq!(table(&report, "Idle").len(), 5);

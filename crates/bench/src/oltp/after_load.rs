@@ -1,0 +1,55 @@
+//! Measures point reads during the background work that follows `pgbench -i`.
+//!
+//! Invariant: the data is loaded again for this, after all other measurements, so the reads prolong no reported time.
+
+use std::time::Duration;
+
+use atoll_cli::term;
+
+use super::dataset::Dataset;
+use super::deployment::Deployment;
+use super::results::{SystemResults, number};
+use super::tools::Tools;
+use super::{Workload, usage};
+use crate::report::{Table, ratio};
+use crate::{BenchArgs, BenchError};
+
+/// The longest run. A longer one would mostly measure the time after the background work.
+const MAX_SECONDS: u32 = 5;
+
+/// Point reads per second.
+#[derive(Clone, Copy)]
+pub(super) struct ReadsAfterLoad {
+    at_once: f64,
+    when_quiet: f64,
+}
+
+pub(super) async fn measure(
+    args: &BenchArgs,
+    tools: &Tools<'_>,
+    deployment: &Deployment,
+    idle_cores: f64,
+) -> Result<ReadsAfterLoad, BenchError> {
+    term::eprint_line(format_args!("oltp, {}: reading after a load", deployment.system.title()));
+    let (server, seconds) = (deployment.first(), args.seconds.min(MAX_SECONDS));
+    tools.load(Dataset::Pgbench, server)?;
+    let at_once = tools.run(Workload::Select, server, seconds)?.tps;
+    let timeout = Duration::from_secs(args.oltp.settle_seconds.into());
+    let when_quiet = match usage::wait_until_quiet(deployment, idle_cores, timeout).await {
+        Some(_) => tools.run(Workload::Select, server, seconds)?.tps,
+        None => f64::NAN,
+    };
+    Ok(ReadsAfterLoad { at_once, when_quiet })
+}
+
+/// Returns the results as Markdown, if there are any.
+pub(super) fn markdown(systems: &[SystemResults]) -> Option<String> {
+    let mut table = Table::new("Point reads after pgbench -i", &["system", "tps at once", "tps when quiet", "ratio"]);
+    for results in systems {
+        let ReadsAfterLoad { at_once, when_quiet } = results.reads_after_load?;
+        let title = results.system.title().to_owned();
+        table.row([title, number(at_once, 0), number(when_quiet, 0), ratio(at_once, when_quiet)]);
+    }
+    table.note("The load replaces the earlier tables, so the background work includes their purge.");
+    Some(table.markdown())
+}
