@@ -33,6 +33,7 @@ pub mod rows;
 pub mod scram;
 pub mod services;
 pub mod session;
+pub mod shipping;
 pub mod site;
 pub mod splits;
 pub mod statistics;

@@ -32,7 +32,8 @@ mod row_stream;
 pub use activity::{ActivityGuard, ActivityTracker, CommitActivity};
 pub use atoll_model::ParticipantId;
 pub use branch::{
-    Branch, Drift, KeyRange, LockMode, LockWait, LockedRow, Meta, Misplaced, PlacementCheck, RowChange, ScanRequest,
+    Branch, Drift, KeyRange, LockMode, LockWait, LockedRow, Meta, Misplaced, ParentLookup, PlacementCheck, RowChange,
+    ScanRequest,
 };
 pub use filter::{Condition, RowTest, ScanAdvisor, ScanFilter};
 pub use guarded::GuardedInsert;

@@ -318,6 +318,31 @@ async fn reconnects_after_restart_between_requests() -> TestResult {
     Ok(())
 }
 
+/// Another client's definitions evict those of two tables, of which the branch has used only one.
+#[tokio::test]
+async fn buffered_writes_survive_the_eviction_of_definitions() -> TestResult {
+    let nodes = NodePair::new()?;
+    let (site, other_client) = (nodes.site(1), nodes.site(1));
+    let accounts = create_accounts(&site, 2).await?;
+    let mut log = table("log", vec![column(1, "id", SqlType::Int8, true)], 1, vec![]);
+    log.primary_key = None;
+    let log = replica(&Arc::new(log), 0, site.id());
+    assert_eq!(site.read(&log, &[Value::Int8(1)], &[0]).await?, None);
+    let branch = begin(&site, Isolation::ReadCommitted).await?;
+    lock(&*branch, &accounts, 1).await?;
+    for _ in 0..8192 {
+        let copy = replica(&Arc::new((*log.table).clone()), 0, site.id());
+        other_client.read(&copy, &[Value::Int8(1)], &[0]).await?;
+    }
+    let change = RowChange::Update { old: account(1, "1@x", 100), new: account(1, "1@x", 7) };
+    branch.apply_buffered(&accounts, vec![change]).await?;
+    branch.apply_buffered(&log, vec![RowChange::Insert(vec![Value::Int8(1)])]).await?;
+    branch.commit().await?;
+    assert!(other_client.read(&log, &[Value::Int8(1)], &[0]).await?.is_some());
+    assert_eq!(other_client.read(&accounts, &key(1), &[0, 1, 2]).await?, Some(account(1, "1@x", 7)));
+    Ok(())
+}
+
 /// Losing the connection to the node fails an open scan and an open transaction and releases their locks. The site is
 /// usable again once the node is reachable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

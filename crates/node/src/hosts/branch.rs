@@ -14,9 +14,10 @@ use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
+use atoll_ports::shipping::{ShippedQuery, ShippedResult};
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
-    PreparedName, Replica, RowChange, RowStream, ScanFilter, ScanRequest, scan_rows_in_batches,
+    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, ParentLookup,
+    PlacementCheck, PreparedName, Replica, RowChange, RowStream, ScanFilter, ScanRequest, scan_rows_in_batches,
 };
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
@@ -237,6 +238,14 @@ impl Branch for RoutedBranch {
         Ok(Some(BranchViews { holder, tokens, guard }))
     }
 
+    async fn run_shipped(&self, tables: &[Replica], query: &ShippedQuery) -> Result<ShippedResult> {
+        self.0.call(|at| async move { at.branch.run_shipped(tables, query).await }).await
+    }
+
+    fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {
+        self.0.attempt().branch.has_cached_lock(replica, key)
+    }
+
     async fn lock(
         &self,
         replica: &Replica,
@@ -279,6 +288,17 @@ impl Branch for RoutedBranch {
         host.call(branch.apply_buffered(replica, changes))
             .await
             .map_err(|error| if host.is_host_failure(&error) { self.0.router.host_lost(&error) } else { error })
+    }
+
+    async fn apply_and_lock_parents(
+        &self,
+        replica: &Replica,
+        changes: &[RowChange],
+        parents: &[ParentLookup],
+    ) -> Result<usize> {
+        self.changing()
+            .call(|at| async move { at.branch.apply_and_lock_parents(replica, changes, parents).await })
+            .await
     }
 
     async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {

@@ -36,7 +36,7 @@ pub(super) struct LockedParents {
 }
 
 impl LockedParents {
-    fn get(&self, table: RelationId, index: Option<IndexId>, values: &[&Value]) -> Option<usize> {
+    pub(super) fn get(&self, table: RelationId, index: Option<IndexId>, values: &[&Value]) -> Option<usize> {
         let bucket = self.rows.get(&(table, index, hash_values(values)))?;
         bucket
             .iter()
@@ -210,7 +210,7 @@ impl Placement<'_> {
 }
 
 /// Returns the columns of a unique index, or of the primary key.
-fn unique_columns(table: &Table, index: Option<IndexId>) -> Result<&[ColumnId]> {
+pub(super) fn unique_columns(table: &Table, index: Option<IndexId>) -> Result<&[ColumnId]> {
     match index.map(|id| table.index(id)) {
         None => Ok(&table.key),
         Some(Some(index)) => Ok(&index.columns),

@@ -6,6 +6,7 @@ use crate::exchange::BranchViews;
 use crate::group::{MemberId, PhysicalRequest, PhysicalResponse};
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
+use crate::shipping::{ShippedQuery, ShippedResult};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, IndexId, Result, Row, Table, Timestamp, Value};
 use futures::StreamExt as _;
@@ -117,6 +118,17 @@ pub enum RowChange {
     Delete(Row),
 }
 
+/// The unique values of a row to which a foreign key refers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ParentLookup<R = Replica> {
+    /// The replica of the parent table.
+    pub replica: R,
+    /// The unique index, or `None` for the primary key.
+    pub index: Option<IndexId>,
+    /// The values in that index.
+    pub values: Vec<Value>,
+}
+
 /// The result of a participant's check that a replica's rows belong to its fragment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PlacementCheck {
@@ -218,6 +230,20 @@ pub trait Branch: Send + Sync {
         Ok(None)
     }
 
+    /// Runs a [shipped query](crate::shipping), given one replica of each of its tables. Only a branch on another node
+    /// accepts one.
+    ///
+    /// # Errors
+    /// As [`Branch::lock`].
+    async fn run_shipped(&self, _tables: &[Replica], _query: &ShippedQuery) -> Result<ShippedResult> {
+        Ok(ShippedResult::default())
+    }
+
+    /// Returns true if a branch on another node needs no request to lock this row for an update.
+    fn has_cached_lock(&self, _replica: &Replica, _key: &[Value]) -> bool {
+        false
+    }
+
     /// Locks rows by key and returns their latest versions. One lock covers all replicas of a row at a participant.
     /// Keys without a row need not be locked; use [`Branch::find_unique`] for that.
     ///
@@ -266,6 +292,20 @@ pub trait Branch: Send + Sync {
     /// its later requests then fail with that error.
     async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
         self.apply(replica, changes).await
+    }
+
+    /// Like [`Branch::apply`]. A branch on another node then takes key share locks on `parents` in the same request,
+    /// until one is missing. Returns the number of parents that were found and locked.
+    ///
+    /// # Errors
+    /// As `apply` and [`Branch::find_unique`].
+    async fn apply_and_lock_parents(
+        &self,
+        replica: &Replica,
+        changes: &[RowChange],
+        _parents: &[ParentLookup],
+    ) -> Result<usize> {
+        self.apply(replica, changes.to_vec()).await.map(|()| 0)
     }
 
     /// Like [`Branch::apply`], for a request to a leaderless table that must take effect only once.

@@ -4,10 +4,13 @@
 
 use super::RemoteNode;
 use super::branch_stream::{BranchResponse, BranchStream};
-use super::buffering::{self, ExclusiveRow};
+use super::buffering;
 use super::definitions::{NumberedDefinition, is_unknown_definition};
+use super::locked_rows::LockedRowCache;
 use super::scan::Scan;
-use super::wire::{BUFFERED_WRITES_VERSION, BranchStatus, Command, Definition, Outcome, ReplicaRef, Request};
+use super::wire::{
+    BUFFERED_WRITES_VERSION, BranchStatus, Command, Definition, Outcome, ReplicaRef, Request, SHIPPING_VERSION,
+};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
@@ -15,13 +18,15 @@ use atoll_ports::exchange::BranchViews;
 use atoll_ports::group::{MemberId, PhysicalRequest, PhysicalResponse};
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
+use atoll_ports::shipping::{MAX_CACHED_ROWS, ShippedQuery, ShippedResult};
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
-    PreparedName, Replica, RowChange, ScanRequest,
+    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, ParentLookup,
+    PlacementCheck, PreparedName, Replica, RowChange, ScanRequest,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The lock owner id before the node's first response, when the branch holds no locks.
@@ -45,7 +50,9 @@ struct State {
     first_after_rollback: u64,
     /// The size of the changes that were offered for buffering.
     written_bytes: usize,
-    exclusive_row: Option<ExclusiveRow>,
+    locked_rows: LockedRowCache,
+    /// The numbers of the definitions that the node keeps for this stream.
+    pinned: BTreeSet<u64>,
 }
 
 impl RemoteBranch {
@@ -57,13 +64,24 @@ impl RemoteBranch {
             savepoints: vec![],
             first_after_rollback: 0,
             written_bytes: 0,
-            exclusive_row: None,
+            locked_rows: LockedRowCache::default(),
+            pinned: BTreeSet::new(),
         };
         RemoteBranch { node, stream, isolation: options.isolation, state: Mutex::new(state) }
     }
 
     async fn call<T: DeserializeOwned>(&self, request: Request<'_>) -> Result<T> {
-        self.record_response(self.stream.call(request).await?)
+        // A lock can be granted while a write is waiting, so a write clears the cache both before and after.
+        let may_write = request.may_write();
+        let invalidate = || {
+            if may_write {
+                self.state.lock().locked_rows.clear();
+            }
+        };
+        invalidate();
+        let response = self.stream.call(request).await;
+        invalidate();
+        self.record_response(response?)
     }
 
     /// Sends a request for a replica. Retries once with the table's definition if the node does not have it.
@@ -72,14 +90,43 @@ impl RemoteBranch {
         replica: &Replica,
         request: impl Fn(ReplicaRef) -> Request<'a>,
     ) -> Result<T> {
-        let (table, node) = (self.numbered_definition(replica), &self.node.peer);
+        self.call_with_definition(replica, &self.numbered_definition(replica), request).await
+    }
+
+    async fn call_with_definition<'a, T: DeserializeOwned>(
+        &self,
+        replica: &Replica,
+        table: &NumberedDefinition,
+        request: impl Fn(ReplicaRef) -> Request<'a>,
+    ) -> Result<T> {
+        let node = &self.node.peer;
         let mut outcome = self.call(request(table.replica_ref(replica, node))).await;
-        self.node.update_definition_state(&table, &outcome);
+        self.node.update_definition_state(table, &outcome);
         if outcome.as_ref().is_err_and(is_unknown_definition) {
             outcome = self.call(request(table.replica_ref(replica, node))).await;
-            self.node.update_definition_state(&table, &outcome);
+            self.node.update_definition_state(table, &outcome);
         }
         outcome
+    }
+
+    /// Like [`RemoteBranch::call_for_replica`], for several replicas. Also returns the numbers of their definitions.
+    async fn call_for_replicas<'a, T: DeserializeOwned>(
+        &self,
+        replicas: &[Replica],
+        request: impl Fn(Vec<ReplicaRef>) -> Request<'a>,
+    ) -> Result<(T, Vec<u64>)> {
+        let tables: Vec<_> = replicas.iter().map(|replica| self.numbered_definition(replica)).collect();
+        let mut is_retry = false;
+        loop {
+            let references: Vec<_> =
+                tables.iter().zip(replicas).map(|(table, own)| table.replica_ref(own, &self.node.peer)).collect();
+            let outcome: Result<T> = self.call(request(references)).await;
+            tables.iter().for_each(|table| self.node.update_definition_state(table, &outcome));
+            if is_retry || !outcome.as_ref().is_err_and(is_unknown_definition) {
+                return Ok((outcome?, tables.iter().map(|table| table.number).collect()));
+            }
+            is_retry = true;
+        }
     }
 
     fn numbered_definition(&self, replica: &Replica) -> Arc<NumberedDefinition> {
@@ -93,11 +140,10 @@ impl RemoteBranch {
         response.outcome
     }
 
-    /// Queues changes for the next request. Returns false if they need a response.
-    fn try_buffer(&self, replica: &Replica, changes: &[RowChange]) -> bool {
+    /// Takes changes and queues them for the next request. Leaves them and returns false if they need a response.
+    fn try_buffer(&self, replica: &Replica, changes: &mut Vec<RowChange>) -> bool {
         let (table, peer) = (self.numbered_definition(replica), &self.node.peer);
         let mut state = self.state.lock();
-        let exclusive_row = state.exclusive_row.take();
         if state.written_bytes <= buffering::MAX_BRANCH_BYTES {
             state.written_bytes += changes.iter().map(buffering::size).sum::<usize>();
         }
@@ -107,33 +153,29 @@ impl RemoteBranch {
             && state.savepoints.is_empty()
             && state.written_bytes <= buffering::MAX_BRANCH_BYTES
             && peer.protocol_version() >= BUFFERED_WRITES_VERSION
-            && table.is_sent()
             && self.stream.close_reason().is_none()
-            && changes.iter().all(|change| buffering::cannot_fail(replica, change, exclusive_row.as_ref()));
-        if can_buffer {
-            self.stream.send_command(&Command::Write(table.replica_ref(replica, peer), Cow::Borrowed(changes)));
+            && changes.iter().all(|change| buffering::cannot_fail(replica, change, &state.locked_rows));
+        if can_buffer && let Some(reference) = table.reliable_ref(replica, peer, state.pinned.contains(&table.number)) {
+            self.stream.send_command(&Command::Write(reference, Cow::Borrowed(changes.as_slice())));
+            state.pinned.insert(table.number);
             state.status.writes |= !changes.is_empty();
+            changes.drain(..).for_each(|change| state.locked_rows.apply(replica, change));
+            return true;
         }
-        can_buffer
+        false
     }
 
-    /// Returns the row with a key, if the latest request has locked it exclusively.
-    fn exclusive_row(&self, replica: &Replica, key: &[Value]) -> Option<LockedRow> {
-        let state = self.state.lock();
-        let row = state.exclusive_row.as_ref()?;
-        (row.has_key(replica, key) && self.stream.is_latest_request(row.request)).then(|| row.result.clone())
+    /// Reads the cache of locked rows, unless the locks were lost with the stream.
+    fn cached<T>(&self, read: impl FnOnce(&LockedRowCache) -> Option<T>) -> Option<T> {
+        let found = read(&self.state.lock().locked_rows);
+        found.filter(|_| self.stream.close_reason().is_none())
     }
 
     /// Ends the transaction with a request and closes the stream. The outer error means that no response arrived.
     async fn end<T: DeserializeOwned>(&self, request: Request<'_>) -> Result<Result<T>> {
         let response = self.stream.call(request).await;
         self.stream.close(ended());
-        let outcome = response?.outcome;
-        // A buffered write may have used a definition that the node has evicted.
-        if outcome.as_ref().is_err_and(is_unknown_definition) {
-            self.node.peer.definition_numbers.mark_all_unsent();
-        }
-        Ok(outcome)
+        Ok(response?.outcome)
     }
 
     /// Returns true if no request has been sent, so that the node has nothing to end. Fails if the stream is closed.
@@ -167,10 +209,7 @@ impl Branch for RemoteBranch {
             self.stream.send_command(&Command::BeginStatement);
             let mut state = self.state.lock();
             state.snapshot = self.node.peer.clock.now();
-            if let Some(row) = &mut state.exclusive_row {
-                // The new snapshot has the version that is locked.
-                row.result.changed = false;
-            }
+            state.locked_rows.begin_statement();
         }
     }
 
@@ -179,6 +218,9 @@ impl Branch for RemoteBranch {
     }
 
     async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
+        if let Some(row) = self.cached(|rows| rows.written(replica, key).cloned()) {
+            return Ok(Some(row));
+        }
         self.call_for_replica(replica, |replica| Request::Get(replica, Cow::Borrowed(key))).await
     }
 
@@ -206,6 +248,30 @@ impl Branch for RemoteBranch {
         super::views::share(&self.node, &self.stream, replicas, plan_format).await
     }
 
+    async fn run_shipped(&self, tables: &[Replica], query: &ShippedQuery) -> Result<ShippedResult> {
+        if self.node.peer.protocol_version() < SHIPPING_VERSION {
+            return Ok(ShippedResult::default());
+        }
+        self.node.peer.rollbacks.wait_before_locking(query.lock_wait.unwrap_or(LockWait::Wait)).await;
+        let generation = self.state.lock().locked_rows.generation();
+        let (result, numbers): (ShippedResult, _) =
+            self.call_for_replicas(tables, |tables| Request::Shipped(tables, Cow::Borrowed(query))).await?;
+        let mut state = self.state.lock();
+        if query.lock_wait.is_some() {
+            state.pinned.extend(numbers);
+        }
+        for lock in &result.locks {
+            let Some(table) = tables.get(lock.table) else { continue };
+            let replica = Replica { fragment: lock.fragment, ..table.clone() };
+            state.locked_rows.insert(generation, &replica, lock.mode, &lock.row);
+        }
+        Ok(result)
+    }
+
+    fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {
+        self.state.lock().locked_rows.locked(replica, key, LockMode::NoKeyExclusive).is_some()
+    }
+
     async fn lock(
         &self,
         replica: &Replica,
@@ -213,26 +279,19 @@ impl Branch for RemoteBranch {
         mode: LockMode,
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
-        // An UPDATE often follows a SELECT FOR UPDATE of its row.
-        if let ([key], LockMode::NoKeyExclusive) = (keys, mode)
-            && let Some(row) = self.exclusive_row(replica, key)
-        {
-            return Ok(vec![row]);
+        let cached: Option<Vec<LockedRow>> =
+            self.cached(|rows| keys.iter().map(|key| rows.locked(replica, key, mode).cloned()).collect());
+        if let Some(rows) = cached.filter(|rows| !rows.is_empty()) {
+            return Ok(rows);
         }
         self.node.peer.rollbacks.wait_before_locking(wait).await;
-        let request = self.stream.next_request_number();
-        let rows: Vec<LockedRow> =
-            self.call_for_replica(replica, |replica| Request::Lock(replica, Cow::Borrowed(keys), mode, wait)).await?;
-        if let ([key], [result], LockMode::Exclusive) = (keys, rows.as_slice(), mode)
-            && result.locked
-            && result
-                .row
-                .as_ref()
-                .is_some_and(|row| row.iter().map(Value::size).sum::<usize>() <= buffering::MAX_BRANCH_BYTES)
-            && replica.table.leaderless().is_none()
-        {
-            let row = ExclusiveRow { request, replica: replica.clone(), key: key.clone(), result: result.clone() };
-            self.state.lock().exclusive_row = Some(row);
+        let (table, generation) = (self.numbered_definition(replica), self.state.lock().locked_rows.generation());
+        let request = |replica| Request::Lock(replica, Cow::Borrowed(keys), mode, wait);
+        let rows: Vec<LockedRow> = self.call_with_definition(replica, &table, request).await?;
+        let mut state = self.state.lock();
+        state.pinned.insert(table.number);
+        if rows.len() < MAX_CACHED_ROWS {
+            rows.iter().for_each(|row| state.locked_rows.insert(generation, replica, mode, row));
         }
         Ok(rows)
     }
@@ -252,7 +311,30 @@ impl Branch for RemoteBranch {
     }
 
     async fn apply_buffered(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
-        if self.try_buffer(replica, &changes) { Ok(()) } else { self.apply(replica, changes).await }
+        let mut changes = changes;
+        if self.try_buffer(replica, &mut changes) { Ok(()) } else { self.apply(replica, changes).await }
+    }
+
+    async fn apply_and_lock_parents(
+        &self,
+        replica: &Replica,
+        changes: &[RowChange],
+        parents: &[ParentLookup],
+    ) -> Result<usize> {
+        if self.node.peer.protocol_version() < SHIPPING_VERSION {
+            return self.apply(replica, changes.to_vec()).await.map(|()| 0);
+        }
+        let replicas: Vec<Replica> = parents.iter().map(|parent| &parent.replica).chain([replica]).cloned().collect();
+        let request = |mut references: Vec<ReplicaRef>| {
+            let written = references.swap_remove(parents.len());
+            let lookups = references.into_iter().zip(parents).map(|(replica, parent)| ParentLookup {
+                replica,
+                index: parent.index,
+                values: parent.values.clone(),
+            });
+            Request::ApplyAndLockParents(written, Cow::Borrowed(changes), lookups.collect())
+        };
+        self.call_for_replicas(&replicas, request).await.map(|(found, _)| found)
     }
 
     async fn apply_once(&self, replica: &Replica, changes: Vec<RowChange>, request: &str) -> Result<()> {
@@ -334,7 +416,7 @@ impl Branch for RemoteBranch {
 
     fn rollback_to(&self, savepoint: u64) {
         let mut state = self.state.lock();
-        state.exclusive_row = None;
+        state.locked_rows.clear();
         state.first_after_rollback = self.stream.send_command(&Command::RollbackTo(savepoint));
         // An unknown savepoint was created by another branch.
         let had_writes = usize::try_from(savepoint).ok().and_then(|index| state.savepoints.get(index).copied());

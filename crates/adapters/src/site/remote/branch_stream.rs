@@ -250,17 +250,6 @@ impl BranchStream {
         self.state.lock().next_request_number == wire::NOTIFICATION_NUMBER + 1
     }
 
-    /// Returns true if the stream is open, and no request has been queued after the given one.
-    pub(super) fn is_latest_request(&self, number: u64) -> bool {
-        let state = self.state.lock();
-        state.next_request_number == number + 1 && !matches!(state.stream_state, StreamState::Closed(_))
-    }
-
-    /// Returns the number that the next request will get.
-    pub(super) fn next_request_number(&self) -> u64 {
-        self.state.lock().next_request_number
-    }
-
     /// Returns the server's greeting, which holds its process id and the branch's lock owner id, if it has arrived.
     pub(super) fn greeting(&self) -> Option<Greeting> {
         self.state.lock().greeting

@@ -3,34 +3,15 @@
 //! Invariant: a buffered write takes no new lock, checks no unique value, and is far below the size limits of keys and
 //! transactions. Only a failure of the site, or its lack of disk space or memory, can make the write fail.
 
+use super::locked_rows::LockedRowCache;
 use atoll_model::{ColumnId, Row, Table, Value};
-use atoll_ports::site::{LockedRow, Replica, RowChange};
-use std::sync::Arc;
+use atoll_ports::site::{LockMode, Replica, RowChange};
 
 /// The size of a branch's changes beyond which it buffers no more of them.
 pub(super) const MAX_BRANCH_BYTES: usize = 128 << 10;
 
 /// The maximum size of the values in one index entry of a buffered row.
 const MAX_ENTRY_BYTES: usize = 4 << 10;
-
-/// A row that a branch has locked in `Exclusive` mode. It is up to date until the branch's next request, write or
-/// rollback.
-pub(super) struct ExclusiveRow {
-    /// The number of the request that has locked the row.
-    pub(super) request: u64,
-    pub(super) replica: Replica,
-    pub(super) key: Vec<Value>,
-    pub(super) result: LockedRow,
-}
-
-impl ExclusiveRow {
-    pub(super) fn has_key(&self, replica: &Replica, key: &[Value]) -> bool {
-        let own = &self.replica;
-        Arc::ptr_eq(&own.table, &replica.table)
-            && (own.site, own.fragment) == (replica.site, replica.fragment)
-            && self.key == key
-    }
-}
 
 /// Returns the approximate size of a change.
 pub(super) fn size(change: &RowChange) -> usize {
@@ -41,7 +22,7 @@ pub(super) fn size(change: &RowChange) -> usize {
 }
 
 /// Returns true if neither the values of a change nor another transaction can make it fail or wait.
-pub(super) fn cannot_fail(replica: &Replica, change: &RowChange, exclusive: Option<&ExclusiveRow>) -> bool {
+pub(super) fn cannot_fail(replica: &Replica, change: &RowChange, locked: &LockedRowCache) -> bool {
     let table = &*replica.table;
     // During an index build, a row can enter the index although its indexed values stay.
     if table.leaderless().is_some() || table.indexes.iter().any(|index| index.invalid) {
@@ -55,7 +36,7 @@ pub(super) fn cannot_fail(replica: &Replica, change: &RowChange, exclusive: Opti
             keeps(&table.key) && unique.all(|index| keeps(&index.columns)) && has_short_entries(table, new)
         }
         RowChange::Delete(old) => {
-            unique.next().is_none() && exclusive.is_some_and(|row| row.has_key(replica, &table.key_of(old)))
+            unique.next().is_none() && locked.locked(replica, &table.key_of(old), LockMode::Exclusive).is_some()
         }
     }
 }

@@ -3,19 +3,26 @@
 //! Invariants: a number identifies the same definition forever, regardless of which client generated it. The server
 //! caches twice as many definitions as a client uses. An unknown number, for example after a restart, is an error and
 //! never resolves to another table.
+//!
+//! A buffered write cannot be repeated. A stream therefore *pins* the definitions of the tables whose rows it locks or
+//! writes, and a buffered write to any other table carries its definition.
 
 use super::peer::Peer;
-use super::wire::{Definition, ReplicaRef};
+use super::wire::{Definition, ReplicaRef, Request};
 use atoll_model::{Error, ErrorKind, Result, Table};
 use atoll_ports::site::Replica;
 use parking_lot::RwLock;
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// The maximum number of definitions that a client has numbered. The client clears its map when it is full.
 const MAX_DEFINITIONS: usize = 4096;
+
+/// The maximum size of a definition that a buffered write carries. A request costs less than a larger one.
+const MAX_ATTACHED_BYTES: usize = 16 << 10;
 
 /// Generates a random, practically unique number from the random keys of `RandomState`.
 pub(super) fn random_id() -> u64 {
@@ -30,7 +37,9 @@ pub(super) struct DefinitionNumbers(RwLock<HashMap<usize, Arc<NumberedDefinition
 pub(super) struct NumberedDefinition {
     /// The definition. Holding this `Arc` prevents another definition from being allocated at the same address.
     table: Arc<Table>,
-    number: u64,
+    pub(super) number: u64,
+    /// The definition for buffered writes, unless it is too large.
+    json: OnceLock<Option<String>>,
     /// True if the node has received the definition.
     is_sent: AtomicBool,
 }
@@ -47,7 +56,12 @@ impl DefinitionNumbers {
             entries.clear();
         }
         let new_entry = || {
-            Arc::new(NumberedDefinition { table: table.clone(), number: random_id(), is_sent: AtomicBool::new(false) })
+            Arc::new(NumberedDefinition {
+                table: table.clone(),
+                number: random_id(),
+                json: OnceLock::new(),
+                is_sent: AtomicBool::new(false),
+            })
         };
         entries.entry(address).or_insert_with(new_entry).clone()
     }
@@ -61,18 +75,39 @@ impl DefinitionNumbers {
 impl NumberedDefinition {
     /// Returns the wire reference to a replica. It includes the definition unless the node already has it.
     pub(super) fn replica_ref(&self, replica: &Replica, node: &Peer) -> ReplicaRef {
-        let definition = match self.is_sent() {
-            true => Definition::None,
-            // The members of a replica group may be external databases, which need the names of adopted tables and the
-            // fragment bounds, so send the complete definition as JSON.
-            false if node.is_for_groups() => Definition::Json(Box::new((*self.table).clone())),
-            false => Definition::new(&self.table, node.protocol_version()),
-        };
+        self.reference(
+            replica,
+            if self.is_sent.load(Ordering::Relaxed) { Definition::None } else { self.definition(node) },
+        )
+    }
+
+    /// Returns a reference that the node can resolve whatever its cache has evicted.
+    pub(super) fn reliable_ref(&self, replica: &Replica, node: &Peer, is_pinned: bool) -> Option<ReplicaRef> {
+        if is_pinned {
+            return Some(self.reference(replica, Definition::None));
+        }
+        let json = self.json.get_or_init(|| {
+            serde_json::to_string(&self.definition(node).table()?).ok().filter(|json| json.len() <= MAX_ATTACHED_BYTES)
+        });
+        Some(self.reference(replica, Definition::Unparsed(json.clone()?)))
+    }
+
+    fn reference(&self, replica: &Replica, definition: Definition) -> ReplicaRef {
         ReplicaRef { site: replica.site, fragment: replica.fragment, table: self.number, definition }
     }
 
-    pub(super) fn is_sent(&self) -> bool {
-        self.is_sent.load(Ordering::Relaxed)
+    fn definition(&self, node: &Peer) -> Definition {
+        // Shipped queries and the external members of a replica group need the list of fragments.
+        if node.is_for_groups() {
+            Definition::Json(Box::new((*self.table).clone()))
+        } else {
+            Definition::new(&self.table, node.protocol_version())
+        }
+    }
+
+    /// Records that the node may have evicted this definition.
+    pub(super) fn mark_unsent(&self) {
+        self.is_sent.store(false, Ordering::Relaxed);
     }
 
     /// Records that the node has responded to a request that used this definition.
@@ -90,6 +125,32 @@ const UNKNOWN_DEFINITION_MESSAGE: &str = "the node was started anew";
 /// Returns true if a request had no effect and must be repeated with the table's definition.
 pub(super) fn is_unknown_definition(error: &Error) -> bool {
     error.kind() == ErrorKind::SiteUnavailable && error.message() == UNKNOWN_DEFINITION_MESSAGE
+}
+
+/// The definitions that one stream keeps until it ends.
+#[derive(Default)]
+pub(super) struct PinnedDefinitions(HashMap<u64, Arc<Table>>);
+
+impl PinnedDefinitions {
+    /// Like [`DefinitionCache::replica`], and pins the definition.
+    pub(super) fn replica(&mut self, cache: &DefinitionCache, replica_ref: ReplicaRef) -> Result<Replica> {
+        let ReplicaRef { site, fragment, table: number, .. } = replica_ref;
+        let table = match self.0.entry(number) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(cache.replica(replica_ref)?.table),
+        };
+        Ok(Replica { site, fragment, table: table.clone() })
+    }
+
+    /// Pins the definitions of a request that locks rows.
+    pub(super) fn add(&mut self, cache: &DefinitionCache, request: &Request<'_>) -> Result<()> {
+        let locked = match request {
+            Request::Lock(replica_ref, ..) => std::slice::from_ref(replica_ref),
+            Request::Shipped(tables, query) if query.lock_wait.is_some() => tables.as_slice(),
+            _ => return Ok(()),
+        };
+        locked.iter().try_for_each(|replica_ref| self.replica(cache, replica_ref.clone()).map(drop))
+    }
 }
 
 /// The server's cache of the most recently received definitions.
@@ -112,13 +173,9 @@ impl DefinitionCache {
     /// process.
     pub(super) fn replica(&self, replica_ref: ReplicaRef) -> Result<Replica> {
         let entry = self.0.read().tables.get(&replica_ref.table).cloned();
-        let table = match (entry, replica_ref.definition.table()) {
-            (Some(table), _) => table,
-            (None, Some(definition)) => self.insert(replica_ref.table, *definition),
-            (None, None) => {
-                return Err(Error::new(ErrorKind::SiteUnavailable, UNKNOWN_DEFINITION_MESSAGE));
-            }
-        };
+        let table = entry
+            .or_else(|| Some(self.insert(replica_ref.table, *replica_ref.definition.table()?)))
+            .ok_or_else(|| Error::new(ErrorKind::SiteUnavailable, UNKNOWN_DEFINITION_MESSAGE))?;
         Ok(Replica { site: replica_ref.site, fragment: replica_ref.fragment, table })
     }
 

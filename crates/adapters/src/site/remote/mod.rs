@@ -7,7 +7,7 @@
 //! | `peer` | the connection to a node, and failure detection |
 //! | `incarnations` | the node incarnations whose requests are rejected |
 //! | `branch_stream`, `branch`, `scan`, `views` | the client side of a branch's RPC stream |
-//! | `buffering` | the writes that need no response |
+//! | `buffering`, `locked_rows` | the writes that need no response, and the locks that need no request |
 //! | `server` | the server side |
 //!
 //! A read by key, a lock, a write and a commit each take one round trip. Beginning a branch, buffered writes,
@@ -54,6 +54,7 @@ mod buffering;
 mod definitions;
 mod frames;
 mod incarnations;
+mod locked_rows;
 mod peer;
 mod scan;
 mod server;

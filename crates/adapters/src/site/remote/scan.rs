@@ -1,7 +1,7 @@
 //! The client side of a scan or query. Batches arrive as an Arrow IPC stream, with credit-based flow control.
 
 use super::branch_stream::{BranchStream, gather_requests};
-use super::definitions::NumberedDefinition;
+use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::wire::{self, Command, SCAN_WINDOW, ScanFrameKind};
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
@@ -65,6 +65,9 @@ impl Scan {
         let mut rest = &response[..];
         let part: Result<ScanFrameKind> = wire::read(&mut rest)?;
         self.is_finished = !matches!(part, Ok(ScanFrameKind::Batch));
+        if part.as_ref().is_err_and(is_unknown_definition) {
+            self.tables.iter().for_each(|table| table.mark_unsent());
+        }
         let part = part?;
         self.tables.iter().for_each(|table| table.mark_sent());
         if part == ScanFrameKind::End {

@@ -18,8 +18,9 @@ mod early;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, SiteId, Table, Value};
 use atoll_ports::group::{LogRequest, MemberId, PhysicalRequest};
 use atoll_ports::query::{SiteExpr, SiteQuery};
+use atoll_ports::shipping::ShippedQuery;
 use atoll_ports::site::{
-    BranchOptions, GuardedInsert, KeyRange, LockMode, LockWait, PreparedName, RowChange, ScanRequest,
+    BranchOptions, GuardedInsert, KeyRange, LockMode, LockWait, ParentLookup, PreparedName, RowChange, ScanRequest,
 };
 use atoll_ports::statistics::SampleEffort;
 use serde::de::DeserializeOwned;
@@ -29,10 +30,12 @@ use std::borrow::Cow;
 /// The current protocol version. [`MIN_VERSION`] is the oldest supported one.
 pub(super) const VERSION: u16 = 11;
 pub(super) const MIN_VERSION: u16 = 2;
-/// The first version with [`Command::Write`].
-pub(super) const BUFFERED_WRITES_VERSION: u16 = 10;
 /// The first version with [`SiteRequest::MemberLog`].
 pub(super) const NODE_LOG_VERSION: u16 = 11;
+/// The first version in which a [`Command::Write`] cannot fail for lack of a table definition.
+pub(super) const BUFFERED_WRITES_VERSION: u16 = 11;
+/// The first version with [`Request::Shipped`] and [`Request::ApplyAndLockParents`].
+pub(super) const SHIPPING_VERSION: u16 = 11;
 
 /// The flow control window: the number of a scan's batches that may be sent but not yet consumed.
 pub(super) const SCAN_WINDOW: u32 = 4;
@@ -148,6 +151,24 @@ pub(super) enum Request<'a> {
     ShareViews(Vec<ReplicaRef>, Cow<'a, str>),
     /// `PhysicalResponse`. Since version 11.
     Physical(MemberId, PhysicalRequest),
+    /// `ShippedResult`. Since version 11.
+    Shipped(Vec<ReplicaRef>, Cow<'a, ShippedQuery>),
+    /// `usize`. Since version 11.
+    ApplyAndLockParents(ReplicaRef, Cow<'a, [RowChange]>, Vec<ParentLookup<ReplicaRef>>),
+}
+
+impl Request<'_> {
+    /// Returns false if the request certainly leaves all rows as they are.
+    pub(super) fn may_write(&self) -> bool {
+        !matches!(
+            self,
+            Request::TakeSnapshot
+                | Request::Get(..)
+                | Request::Lock(..)
+                | Request::FindUnique(..)
+                | Request::Shipped(..)
+        )
+    }
 }
 
 /// A request that belongs to no branch. Each variant documents the `Ok` type of its response.
@@ -220,6 +241,8 @@ pub(super) enum Definition {
     V2(#[serde(with = "early")] Box<Table>),
     /// The catalog's JSON storage format, which tolerates added and missing fields.
     Json(#[serde(with = "stored")] Box<Table>),
+    /// The same JSON, which the node parses only if it lacks the definition. Since version 11.
+    Unparsed(String),
 }
 
 impl Definition {
@@ -234,6 +257,7 @@ impl Definition {
         match self {
             Definition::None => None,
             Definition::V2(table) | Definition::Json(table) => Some(table),
+            Definition::Unparsed(json) => serde_json::from_str(&json).ok(),
         }
     }
 }

@@ -53,6 +53,9 @@ impl GlobalUniqueIndex<'_> {
     }
 }
 
+/// A parent table, one of its unique indexes, and the values to find there.
+type ParentValues<'a> = (&'a Arc<Table>, Option<IndexId>, Vec<&'a Value>);
+
 /// The checks that a batch of writes to one table requires.
 pub(super) struct PendingChecks<'t> {
     table: &'t Arc<Table>,
@@ -82,6 +85,23 @@ impl<'t> PendingChecks<'t> {
             exclusions,
             builds_index,
         })
+    }
+
+    /// Returns the parent rows to lock. Returns `None` if there are none or more than `limit`, if a check may be
+    /// deferred, or if another check comes first.
+    pub(super) fn immediate_parents(&self, limit: usize) -> Option<Vec<ParentValues<'_>>> {
+        if !(1..=limit).contains(&self.parent_keys.len()) || !self.exclusions.is_empty() {
+            return None;
+        }
+        let mut parents = Vec::with_capacity(self.parent_keys.len());
+        for Lookup { constraint, values, .. } in &self.parent_keys {
+            let ForeignKeyReference { foreign_key_index, parent, parent_index, .. } = &self.references[*constraint];
+            if !self.table.foreign_keys[*foreign_key_index].deferral.is_never() || values.iter().any(Value::is_null) {
+                return None;
+            }
+            parents.push((parent, parent_index.index, parent_index.permutation.iter().map(|i| &values[*i]).collect()));
+        }
+        Some(parents)
     }
 
     /// Adds the checks for a row that is written to the fragment at `fragment_index`.

@@ -6,6 +6,7 @@
 pub(super) mod backfill;
 mod cascade;
 pub(super) mod event_buffer;
+mod parents;
 pub(super) mod repartition;
 
 use super::branches::Branches;
@@ -165,6 +166,11 @@ impl<'w> Writer<'w> {
         {
             return Ok(None);
         }
+        // The update of a row that is already locked can be buffered instead.
+        let open_branch = self.branches.existing_branch(self.node.sites.participant(replica.site)?)?;
+        if open_branch.is_some_and(|branch| branch.has_cached_lock(&replica, key)) {
+            return Ok(None);
+        }
         self.check_writes(table)?;
         self.check_updates(table)?;
         self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
@@ -280,7 +286,10 @@ impl<'w> Writer<'w> {
         let events = if queues.is_empty() { vec![] } else { new_keys(table, &placed) };
         let target_changes = target_writes(table, &placed)?;
         let captured = self.capture.encode(table, &placed)?;
-        self.apply_placed(table, placed).await?;
+        match self.parents_to_lock(table, &placed, &checks) {
+            Some(lookups) => Box::pin(self.insert_with_parents(table, placed, lookups)).await?,
+            None => self.apply_placed(table, placed).await?,
+        }
         if !captured.is_empty() {
             Box::pin(self.capture.record(table, captured)).await?;
         }

@@ -24,7 +24,8 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, Site};
+use atoll_ports::shipping::{ShippedQuery, ShippedResult};
+use atoll_ports::site::{Branch, Replica, Site};
 use atoll_ports::transport::{RpcHandler, RpcStream};
 use bytes::Bytes;
 use std::fmt;
@@ -43,6 +44,19 @@ pub trait SiteHost: Send + Sync {
     /// # Errors
     /// The errors of [`Branch::query`].
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream>;
+
+    /// Runs a shipped query in this branch, or declines it. Dropping the future cancels the query.
+    ///
+    /// # Errors
+    /// The errors of [`Branch::run_shipped`].
+    async fn run_shipped(
+        &self,
+        _branch: &Arc<dyn Branch>,
+        _tables: Vec<Replica>,
+        _query: &ShippedQuery,
+    ) -> Result<ShippedResult> {
+        Ok(ShippedResult::default())
+    }
 
     /// Admits a coordinator's epoch. When this returns, older epochs are durably fenced, including their operations in
     /// progress.

@@ -8,9 +8,10 @@ use atoll_ports::digest::Digest;
 use atoll_ports::exchange::ViewToken;
 use atoll_ports::group::{LogResponse, PhysicalResponse};
 use atoll_ports::pacing;
+use atoll_ports::shipping::ShippedResult;
 use atoll_ports::site::{
-    Branch, BranchOptions, CommitActivity, Drift, FinishOutcome, FragmentStatistics, LockedRow, PlacementCheck,
-    PreparedBranch,
+    Branch, BranchOptions, CommitActivity, Drift, FinishOutcome, FragmentStatistics, LockMode, LockedRow, ParentLookup,
+    PlacementCheck, PreparedBranch,
 };
 use atoll_ports::statistics::{ReplicaSample, SegmentUsage};
 use serde::Serialize;
@@ -25,6 +26,8 @@ use tokio::task::JoinError;
 pub(super) enum ResponseBody {
     Done(()),
     Flag(bool),
+    Count(usize),
+    Shipped(ShippedResult),
     Change(Option<atoll_ports::site::RowChange>),
     Row(Option<Row>),
     Rows(Vec<Result<Option<Row>>>),
@@ -66,6 +69,19 @@ pub(super) async fn handle_branch_request(
         Request::Apply(replica_ref, changes) => {
             ResponseBody::Done(branch.apply(&replica(replica_ref)?, changes.into_owned()).await?)
         }
+        Request::ApplyAndLockParents(replica_ref, changes, parents) => {
+            // An unknown definition must fail the request before it has any effect.
+            let mut lookups = Vec::with_capacity(parents.len());
+            for ParentLookup { replica: parent, index, values } in parents {
+                lookups.push(ParentLookup { replica: replica(parent)?, index, values });
+            }
+            branch.apply(&replica(replica_ref)?, changes.into_owned()).await?;
+            ResponseBody::Count(lock_parents(&*branch, &lookups).await?)
+        }
+        Request::Shipped(tables, query) => {
+            let tables = tables.into_iter().map(replica).collect::<Result<Vec<_>>>()?;
+            ResponseBody::Shipped(server.host.run_shipped(&branch, tables, &query).await?)
+        }
         Request::ApplyOnce(replica_ref, changes, request) => {
             ResponseBody::Done(branch.apply_once(&replica(replica_ref)?, changes.into_owned(), &request).await?)
         }
@@ -100,6 +116,16 @@ pub(super) async fn handle_branch_request(
             return Err(Error::internal("unexpected request type for a branch call"));
         }
     })
+}
+
+/// Locks parent rows until one is missing, and returns the number that exist.
+async fn lock_parents(branch: &dyn Branch, parents: &[ParentLookup]) -> Result<usize> {
+    for (found, ParentLookup { replica, index, values }) in parents.iter().enumerate() {
+        if branch.find_unique(replica, *index, values, LockMode::KeyShared).await?.is_none() {
+            return Ok(found);
+        }
+    }
+    Ok(parents.len())
 }
 
 /// Executes a request that belongs to no branch.

@@ -10,6 +10,7 @@
 use super::SharedState;
 use super::requests::{self, ResponseBody};
 use super::scan::{self, ScanChunk, ScanTask};
+use crate::site::remote::definitions::PinnedDefinitions;
 use crate::site::remote::frames::{Inbox, Outbox};
 use crate::site::remote::wire::{
     self, BranchStatus, Command, Greeting, NO_BRANCH, Notification, ReplicaRef, Request, SenderHeader, StreamHeader,
@@ -48,6 +49,7 @@ pub(super) struct StreamSession {
     savepoints: Vec<u64>,
     /// The error of a buffered write. No rollback to a savepoint clears it, because the write's statement has succeeded.
     write_failure: Option<Error>,
+    pinned: PinnedDefinitions,
     calls: FuturesUnordered<Call>,
     /// The guards of shared views. Unlike calls, they never wait for locks.
     view_guards: FuturesUnordered<Call>,
@@ -80,6 +82,7 @@ impl StreamSession {
             branch: None,
             savepoints: vec![],
             write_failure: None,
+            pinned: PinnedDefinitions::default(),
             calls: FuturesUnordered::new(),
             view_guards: FuturesUnordered::new(),
             abort_handles: HashMap::new(),
@@ -151,7 +154,7 @@ impl StreamSession {
         match command {
             Command::Write(replica_ref, changes) => {
                 let branch = self.branch().await?;
-                let outcome = match self.server.definitions.replica(replica_ref) {
+                let outcome = match self.pinned.replica(&self.server.definitions, replica_ref) {
                     Ok(replica) => branch.apply(&replica, changes.into_owned()).await,
                     Err(error) => Err(error),
                 };
@@ -211,12 +214,12 @@ impl StreamSession {
                 self.call(number, response.map(move |response| (number, response)).boxed())?;
             }
             Command::Request(number, request) => {
-                let response = requests::handle_branch_request(
-                    self.server.clone(),
-                    self.sender.incarnation,
-                    self.branch().await?,
-                    request,
-                );
+                let branch = self.branch().await?;
+                if let Err(error) = self.pinned.add(&self.server.definitions, &request) {
+                    return self.respond(number, &Err(error));
+                }
+                let response =
+                    requests::handle_branch_request(self.server.clone(), self.sender.incarnation, branch, request);
                 self.call(number, response.map(move |response| (number, response)).boxed())?;
             }
         }
