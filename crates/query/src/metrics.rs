@@ -74,3 +74,14 @@ pub(crate) fn record_small_plan(completed: bool) {
     });
     counters[usize::from(completed)].increment(1);
 }
+
+/// Counts a statement that was sent to the host of its replica group.
+pub(crate) fn record_shipped(completed: bool) {
+    const NAME: &str = "atoll_shipped_statements_total";
+    static COUNTERS: OnceLock<[Counter; 2]> = OnceLock::new();
+    let counters = COUNTERS.get_or_init(|| {
+        describe_counter!(NAME, "Statements sent to the node that has all their tables, by whether they ran there");
+        ["declined", "answered"].map(|outcome| counter!(NAME, "outcome" => outcome))
+    });
+    counters[usize::from(completed)].increment(1);
+}

@@ -16,6 +16,11 @@ pub(crate) fn encode(position: usize, key: &[Value]) -> Result<RowId> {
     bytes.map(RowId::from).map_err(|error| Error::internal(format!("could not encode a row ID: {error}")))
 }
 
+/// The inverse of [`encode`].
+pub(crate) fn decode(id: &[u8]) -> Result<(usize, Vec<Value>)> {
+    postcard::from_bytes(id).map_err(|error| Error::internal(format!("could not decode a row ID: {error}")))
+}
+
 /// Returns the part of an ID from [`encode`] that holds the key.
 pub(crate) fn key_bytes(id: &[u8]) -> Result<&[u8]> {
     let invalid = |_| Error::new(ErrorKind::InvalidParameterValue, "invalid row ID");
@@ -39,7 +44,7 @@ pub(crate) fn unplaced(values: &[Value]) -> Result<RowId> {
 
 /// Returns the fragment position and the key of a stored row.
 pub(crate) async fn locate(id: &RowId, table: &Arc<Table>, txn: &dyn Transaction) -> Result<(usize, Vec<Value>)> {
-    match postcard::from_bytes::<(usize, Vec<Value>)>(id) {
+    match decode(id) {
         Err(_) | Ok((UNWRITTEN, _)) => Err(Error::internal("a row ID refers to no stored row")),
         Ok((UNPLACED, values)) => {
             let mut row = vec![Value::Null; table.columns.len()];

@@ -6,7 +6,7 @@
 //! | responsibility | modules |
 //! |---|---|
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
-//! | reads | `snapshots`, `reader`, `views`, `usage` |
+//! | reads | `snapshots`, `reader`, `views`, `shipping`, `usage` |
 //! | writes | `placement`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `temporary_ddl` |
 //! | commit and change log | `commit`, `capture` |
@@ -33,6 +33,7 @@ mod port;
 mod reader;
 mod row_locks;
 mod schema;
+mod shipping;
 mod snapshots;
 mod statement;
 mod target_backfill;

@@ -24,6 +24,7 @@ use atoll_ports::leaderless::SessionClock;
 use atoll_ports::mailbox::ChannelCommand;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
+use atoll_ports::shipping::{ShippedQuery, ShippedResult, ShippedTable};
 use atoll_ports::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, RowStream, ScanFilter, ScanRequest};
 use atoll_protocol::locks::Mode;
 use std::pin::pin;
@@ -151,6 +152,10 @@ impl Transaction for Txn {
 
     async fn share_views(&self, fragments: &[FragmentRef], plan_format: &str) -> Result<Arc<dyn SharedViews>> {
         views::share(&self.reader(), fragments, plan_format).await
+    }
+
+    async fn run_shipped(&self, site: SiteId, tables: &[ShippedTable], query: &ShippedQuery) -> Result<ShippedResult> {
+        super::shipping::run(self, site, tables, query).await
     }
 
     fn take_replica_accesses(&self) -> Vec<ReplicaAccess> {

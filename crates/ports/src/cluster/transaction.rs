@@ -9,6 +9,7 @@ use crate::leaderless::SessionClock;
 use crate::mailbox::ChannelCommand;
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
+use crate::shipping::{ShippedQuery, ShippedResult, ShippedTable};
 use crate::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, RowStream, ScanFilter, ScanRequest};
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogCommand, IndexId, NodeId, Result, Row, SiteId, Table, Timestamp, Value};
@@ -174,6 +175,12 @@ pub trait Transaction: Send + Sync {
     /// # Errors
     /// As a scan of the fragments.
     async fn share_views(&self, fragments: &[FragmentRef], plan_format: &str) -> Result<Arc<dyn SharedViews>>;
+
+    /// Runs a [shipped query](crate::shipping) at the replica group that stores all of its tables.
+    ///
+    /// # Errors
+    /// As its scans and locks.
+    async fn run_shipped(&self, site: SiteId, tables: &[ShippedTable], query: &ShippedQuery) -> Result<ShippedResult>;
 
     /// Returns and clears the sorted list of replicas that the statement has accessed.
     fn take_replica_accesses(&self) -> Vec<ReplicaAccess>;

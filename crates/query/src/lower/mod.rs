@@ -22,7 +22,7 @@ mod source;
 mod subquery;
 mod value;
 mod window;
-mod wire;
+pub(crate) mod wire;
 
 use codec::Codec;
 pub(crate) use context::Inputs;

@@ -47,6 +47,7 @@ pub use engine::Engine;
 pub(crate) use engine::PhysicalPlan;
 pub(crate) use error::{external, map_error};
 pub use exchange::DistributionMode;
+pub(crate) use exchange::codec::plan_format;
 pub use explain::ExplainOptions;
 pub(crate) use explain::{Report, Step};
 pub use function_codec::FunctionCodec;

@@ -91,9 +91,10 @@ async fn repeat(
     let (mut batch_error, mut sorts_groups) = (None, false);
     for _ in 0..MAX_ATTEMPTS {
         let (mut backend, writes) = (TransactionBackend::new(plan, cx, false), cx.nesting.writes());
-        let uses_batches = may_use_batches && batch_error.is_none();
-        let mut may_have_had_effects = false;
+        let (mut uses_batches, mut may_have_had_effects) = (false, false);
         let attempt = async {
+            let is_shipped = backend.ship(parameters, max_rows).await?;
+            uses_batches = !is_shipped && may_use_batches && batch_error.is_none();
             if uses_batches {
                 backend.set_parts(Box::pin(Parts::prepare(plan, cx, parameters, sorts_groups)).await?);
             }

@@ -12,6 +12,7 @@ use super::lookup::KeyLookup;
 use super::nested::{Frame, LockedRows};
 use super::plan::{RowPlan, WriteTiming};
 use super::scan::{self, TableScan};
+use super::shipping::{self, Shipped, ShippedRows, Shipper};
 use super::virtual_tables::{self, SystemTables};
 use super::{RunContext, Usage};
 use crate::schema::Source;
@@ -48,6 +49,8 @@ pub(super) struct TransactionBackend<'a> {
     is_abandoned: bool,
     /// Present for a large query.
     parts: Option<Parts>,
+    /// The result of the part that has run on another node, until the evaluator reads it.
+    shipped: Option<Box<ShippedRows>>,
     /// Present for the query of a [`LockingCursor`](super::LockingCursor).
     pub(super) lock_filter: Option<LockFilter>,
     /// True if the statement has failed because a row has changed since its snapshot.
@@ -75,6 +78,7 @@ impl<'a> TransactionBackend<'a> {
             fragments_read: 0,
             is_abandoned: false,
             parts: None,
+            shipped: None,
             lock_filter: None,
             has_stale_snapshot: false,
             has_flushed: false,
@@ -92,6 +96,20 @@ impl<'a> TransactionBackend<'a> {
     pub(super) fn set_parts(&mut self, parts: Parts) {
         self.fragments_read += parts.fragments();
         self.parts = Some(parts);
+    }
+
+    /// Runs a part of the statement on the node that has its tables, if possible, and returns true if so.
+    pub(super) async fn ship(&mut self, parameters: &[Datum], max_rows: Option<usize>) -> Result<bool> {
+        let Some(shipper) = Shipper::new(self.plan, self.cx, parameters) else { return Ok(false) };
+        match Box::pin(shipper.run(max_rows)).await? {
+            Shipped::Rows(rows) => {
+                self.fragments_read += rows.fragments;
+                self.shipped = Some(Box::new(rows));
+                Ok(true)
+            }
+            Shipped::StaleSnapshot => Err(self.stale_snapshot()),
+            Shipped::Declined => Ok(false),
+        }
     }
 
     /// Leaves this attempt out of the metrics.
@@ -162,6 +180,22 @@ impl<'a> TransactionBackend<'a> {
     }
 }
 
+/// Returns the lock that a site takes for a locking clause.
+pub(super) fn lock_options(request: LockRequest) -> (LockMode, LockWait) {
+    let mode = match request.strength {
+        LockStrength::KeyShare => LockMode::KeyShared,
+        LockStrength::Share => LockMode::Shared,
+        LockStrength::NoKeyUpdate => LockMode::NoKeyExclusive,
+        LockStrength::Update => LockMode::Exclusive,
+    };
+    let wait = match request.wait {
+        algebra::LockWait::Block => LockWait::Wait,
+        algebra::LockWait::SkipLocked => LockWait::SkipLocked,
+        algebra::LockWait::NoWait => LockWait::NoWait,
+    };
+    (mode, wait)
+}
+
 impl Drop for TransactionBackend<'_> {
     fn drop(&mut self) {
         if !self.is_abandoned {
@@ -188,7 +222,7 @@ impl Backend for TransactionBackend<'_> {
 
     fn size(&self, table: &algebra::Table) -> TableSize {
         match self.plan.source(table) {
-            Ok(Source::Table(table) | Source::Fragment(table, _)) => scan::size(&*self.cx.cluster, table),
+            Ok(Source::Table(table) | Source::Fragment(table, _)) => scan::size(self.cx, table),
             _ => TableSize::default(),
         }
     }
@@ -207,21 +241,25 @@ impl Backend for TransactionBackend<'_> {
         }
         if let Some(originals) = cx.nesting.hidden_writes(self.scanning_frame(), &table.table)? {
             let request = ScanRequest { identifies_rows: true, order: Vec::new(), ..request };
-            let scan = TableScan::start(&cx.txn, &*cx.cluster, table, &request, false);
+            let scan = TableScan::start(cx, table, &request, false);
             let rows = originals.restore(scan, &cx.txn, table, &request);
             return Ok(self.registered(block_range::checked(rows, plan, cx, table, &request.restrictions), false));
         }
-        if let Some(lookup) = KeyLookup::start(&cx.txn, table, &request) {
+        if let Some(lookup) = KeyLookup::start(cx, table, &request) {
             self.fragments_read += 1;
             return Ok(self.registered(Box::new(lookup), false));
         }
         let is_eager = self.is_cursor && plan.reads_before_locking();
-        let scan = TableScan::start(&cx.txn, &*cx.cluster, table, &request, is_eager);
+        let scan = TableScan::start(cx, table, &request, is_eager);
         self.fragments_read += scan.fragments;
         Ok(self.registered(block_range::checked(Box::new(scan), plan, cx, table, &request.restrictions), false))
     }
 
     fn compute(&mut self, relation: &Relation) -> Option<(Vec<algebra::ColumnId>, Box<dyn TableRows>)> {
+        if let Some(mut rows) = self.shipped.take_if(|_| shipping::is_shipped_part(self.plan, relation)) {
+            let columns = std::mem::take(&mut rows.columns);
+            return Some((columns, self.registered(rows, false)));
+        }
         let (columns, rows) = self.parts.as_mut()?.start(relation, self.cx)?;
         Some((columns, self.registered(rows, true)))
     }
@@ -358,17 +396,7 @@ impl Backend for TransactionBackend<'_> {
             return Ok(Locked::Skipped);
         }
         let (position, key) = row_id::locate(id, &table.table, &*self.cx.txn).await?;
-        let mode = match request.strength {
-            LockStrength::KeyShare => LockMode::KeyShared,
-            LockStrength::Share => LockMode::Shared,
-            LockStrength::NoKeyUpdate => LockMode::NoKeyExclusive,
-            LockStrength::Update => LockMode::Exclusive,
-        };
-        let wait = match request.wait {
-            algebra::LockWait::Block => LockWait::Wait,
-            algebra::LockWait::SkipLocked => LockWait::SkipLocked,
-            algebra::LockWait::NoWait => LockWait::NoWait,
-        };
+        let (mode, wait) = lock_options(request);
         let locked = self.cx.txn.lock(&table.fragment(position), &[key], mode, wait).await?.pop();
         let Some(locked) = locked.filter(|locked| locked.locked) else { return Ok(Locked::Skipped) };
         // Later statements have renewed the snapshot that `changed` refers to.

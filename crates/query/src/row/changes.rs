@@ -60,6 +60,11 @@ impl Change {
     }
 }
 
+/// Returns the order in which rows are locked.
+pub(super) fn compare_keys(a: &[Value], b: &[Value]) -> Ordering {
+    a.iter().zip(b).filter_map(|(a, b)| a.compare(b)).fold(Ordering::Equal, Ordering::then)
+}
+
 fn row_bytes(row: &[Value]) -> usize {
     row.iter().map(Value::size).sum()
 }
@@ -102,9 +107,7 @@ impl TableChanges {
         let mut is_unchanged = true;
         for (position, mut changes) in by_fragment {
             // Lock in key order, so that two statements on the same rows do not deadlock.
-            changes.sort_by(|(a, _), (b, _)| {
-                a.iter().zip(b).filter_map(|(a, b)| a.compare(b)).fold(Ordering::Equal, Ordering::then)
-            });
+            changes.sort_by(|(a, _), (b, _)| compare_keys(a, b));
             let fragment = FragmentRef { table: self.table.clone(), position };
             let mut changes = changes.into_iter();
             while changes.len() > 0 {

@@ -2,16 +2,17 @@
 //!
 //! Invariant: a lookup returns the same row as a [`TableScan`](super::scan::TableScan) would.
 
+use super::row_source::{RowSource, ScanContext};
 use super::stored_table::StoredTable;
 use crate::{datums, schema};
 use atoll_macros::dyn_async;
 use atoll_model::{Result, Value};
-use atoll_ports::cluster::{FragmentRef, Transaction};
+use atoll_ports::cluster::FragmentRef;
 use atoll_sql::eval::{Restriction, ScanRequest, StoredRow, TableRows};
 use std::sync::Arc;
 
 pub(super) struct KeyLookup {
-    txn: Arc<dyn Transaction>,
+    source: RowSource,
     table: Arc<StoredTable>,
     fragment: FragmentRef,
     /// `None` once the row has been read.
@@ -21,11 +22,7 @@ pub(super) struct KeyLookup {
 
 impl KeyLookup {
     /// Starts a lookup, if the request determines a key and its fragment.
-    pub(super) fn start(
-        txn: &Arc<dyn Transaction>,
-        table: &Arc<StoredTable>,
-        request: &ScanRequest<'_>,
-    ) -> Option<Self> {
+    pub(super) fn start(cx: &dyn ScanContext, table: &Arc<StoredTable>, request: &ScanRequest<'_>) -> Option<Self> {
         // A lock reports a concurrent change only for a row that was scanned.
         if request.identifies_rows || !table.is_placed_by_key() {
             return None;
@@ -41,9 +38,9 @@ impl KeyLookup {
         };
         let key: Vec<Value> = table.key.iter().map(value_at).collect::<Option<_>>()?;
         let fragment = table.fragment(table.fragments_of(&key).next()?);
-        txn.site_for_read(&fragment);
+        cx.announce(&fragment);
         let columns = request.columns.to_vec();
-        Some(KeyLookup { txn: txn.clone(), table: table.clone(), fragment, key: Some(key), columns })
+        Some(KeyLookup { source: cx.source(), table: table.clone(), fragment, key: Some(key), columns })
     }
 }
 
@@ -59,7 +56,7 @@ impl TableRows for KeyLookup {
 
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
         let Some(key) = self.key.take() else { return Ok(Vec::new()) };
-        let Some(row) = self.txn.get(&self.fragment, &key).await? else { return Ok(Vec::new()) };
+        let Some(row) = self.source.get(&self.fragment, &key).await? else { return Ok(Vec::new()) };
         Ok(vec![StoredRow { id: None, values: self.table.project(row, self.columns.iter().copied())? }])
     }
 }

@@ -35,8 +35,10 @@ mod plan;
 mod point;
 mod query;
 mod rounding;
+mod row_source;
 mod scalar;
 mod scan;
+mod shipping;
 mod sources;
 mod stored_table;
 mod suitability;
@@ -58,6 +60,7 @@ pub use plan::{BindOptions, RowPlan};
 pub use point::{PointContext, run_point};
 pub use query::query_rows;
 pub use scalar::evaluate_scalar;
+pub use shipping::ShippedPlans;
 pub use tracking::{RowTracker, RowTrackers};
 pub use triggers::{BUILT_IN_TRIGGER_FUNCTIONS, TriggeredCopy, fire_deferred_triggers, fire_truncate_triggers};
 pub use violations::redact_violation;
@@ -80,6 +83,7 @@ use environment::StatementEnvironment;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use output::Chunk;
 use query::{Mode, chunks, run_large};
+use shipping::Shipper;
 use std::pin::pin;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -169,6 +173,11 @@ async fn run_in_evaluator(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<D
             None => Execution::Done { tag, rows: Some(count) },
         });
     }
+    if let Some(shipper) = Shipper::new(plan, &cx, &parameters)
+        && let Some(rows) = Box::pin(shipper.query()).await?
+    {
+        return Ok(Execution::Rows { columns, rows, tag });
+    }
     let mut chunks = chunks(plan.clone(), cx, parameters, Mode::Statement);
     match chunks.try_next().await?.unwrap_or_default() {
         Chunk { rows, is_last: true } => Ok(Execution::Rows { columns, rows, tag }),
@@ -183,6 +192,14 @@ async fn run_in_evaluator(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<D
 async fn run_query(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
     let is_inline = plan.is_likely_short();
     let (columns, tag) = (plan.columns.clone(), tag(Command::Select));
+    if let Some(shipper) = Shipper::new(plan, &cx, &parameters) {
+        let (result, duration) = history::measure(Box::pin(shipper.query()).as_mut(), false).await;
+        if let Some(rows) = result? {
+            crate::metrics::record_small_plan(true);
+            plan.history.record_duration(duration);
+            return Ok(Execution::Rows { columns, rows, tag });
+        }
+    }
     if let Some(budget) = query::Budget::of(plan, &cx)
         && plan.history.begin_run()
         && (is_inline || !full_scan::is_required(plan, &*cx.cluster, &parameters))

@@ -5,6 +5,7 @@
 use super::history::History;
 use super::nested::Summary;
 use super::point::{self, Point};
+use super::shipping::Shipment;
 use super::sources::Sources;
 use super::stored_table::StoredTable;
 use super::triggers::RuleCache;
@@ -21,7 +22,7 @@ use atoll_sql::catalog::{TypeId, Volatility};
 use atoll_sql::syntax::tree;
 use atoll_sql::types::{Datum, Settings, Type};
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// How a statement is bound.
 #[derive(Clone, Default)]
@@ -91,6 +92,8 @@ pub struct RowPlan {
     pub(super) write_timing: WriteTiming,
     pub(super) point: Option<Point>,
     pub(super) history: History,
+    /// Set when the tables are first found on another node.
+    pub(super) shipment: OnceLock<Option<Box<Shipment>>>,
     /// True if the statement computes little, whatever its parameters are.
     is_always_short: bool,
 }
@@ -190,6 +193,7 @@ impl RowPlan {
             writes_in_with: changes > usize::from(algebra.command != Command::Select),
             write_timing: WriteTiming::AtEnd,
             history: History::default(),
+            shipment: OnceLock::new(),
             is_always_short: point.is_some() || (is_plain && point::is_short_insert(&algebra.root)),
             summary,
             point,

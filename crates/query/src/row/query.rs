@@ -23,7 +23,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
 
 /// The maximum size of a small query's result.
-const SMALL_RESULT_BYTES: usize = 4 << 20;
+pub(super) const SMALL_RESULT_BYTES: usize = 4 << 20;
 
 /// The work after which a query is no longer small.
 #[derive(Clone, Copy)]

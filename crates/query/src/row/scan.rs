@@ -6,6 +6,7 @@ use super::Usage;
 pub(super) use super::access_plan::domains;
 use super::access_plan::{AccessPlan, Domains, index_columns};
 use super::mixed_order::{self, Run, Runs, SortKey};
+use super::row_source::{RowSource, ScanContext};
 use super::stored_table::StoredTable;
 use super::terms::Cover;
 use crate::read::AccessPath;
@@ -13,7 +14,7 @@ use crate::row_id;
 use crate::rows;
 use atoll_macros::dyn_async;
 use atoll_model::{Domain, IndexId, Result, Row, Table};
-use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
+use atoll_ports::cluster::FragmentRef;
 use atoll_ports::site::{self, KeyRange, RowChunk, RowStream};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows, TableSize};
 use futures::TryStreamExt;
@@ -34,8 +35,8 @@ const ROWS_PER_LOOKUP: u64 = 16;
 const MIN_RANGE_LIMIT: u64 = 512;
 const MAX_RANGE_LIMIT: u64 = 1 << 20;
 
-pub(super) fn size(cluster: &dyn Cluster, table: &Table) -> TableSize {
-    let fragments = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id));
+pub(super) fn size(cx: &dyn ScanContext, table: &Table) -> TableSize {
+    let fragments = (0..table.fragments.len()).map(|position| cx.statistics(table, position));
     fragments
         .fold(TableSize::default(), |sum, next| TableSize { rows: sum.rows + next.rows, bytes: sum.bytes + next.bytes })
 }
@@ -60,7 +61,7 @@ pub(super) struct TableScan {
 
 /// What the parts of a scan have in common.
 struct Reader {
-    txn: Arc<dyn Transaction>,
+    source: RowSource,
     stored: Arc<StoredTable>,
     /// The positions that are read: the requested columns, then the key if rows need an ID, then the sort columns.
     positions: Vec<usize>,
@@ -101,17 +102,16 @@ enum PartState {
 
 impl TableScan {
     pub(super) fn start(
-        txn: &Arc<dyn Transaction>,
-        cluster: &dyn Cluster,
+        cx: &dyn ScanContext,
         stored: &Arc<StoredTable>,
         request: &ScanRequest<'_>,
         is_eager: bool,
     ) -> TableScan {
         let (table, visible, mut domains) = (&stored.table, &stored.visible, domains(stored, &request.restrictions));
-        let is_external = || !crate::schema::is_embedded(&txn.catalog(), table);
+        let is_external = || cx.is_external(table);
         domains.retain(|(column, _)| !(crate::schema::needs_embedded_index(table, *column) && is_external()));
         let has_long_list = domains.iter().any(|(_, domain)| matches!(domain, Domain::Values(list) if list.len() > 1));
-        let lookups = if has_long_list { size(cluster, table).rows / ROWS_PER_LOOKUP } else { 0 };
+        let lookups = if has_long_list { size(cx, table).rows / ROWS_PER_LOOKUP } else { 0 };
         let max_ranges = lookups.clamp(MIN_RANGE_LIMIT, MAX_RANGE_LIMIT) as usize;
         let AccessPlan { path: access, order, fixed_keys, covers } =
             AccessPlan::choose(stored, request, &domains, max_ranges, &is_external);
@@ -124,8 +124,9 @@ impl TableScan {
         let reads_all_parts = !sort_keys.is_empty() || (access.is_bounded() && request.expected_rows.is_none());
         let mut is_concurrent = false;
         for position in &touched {
-            let site = txn.site_for_read(&FragmentRef { table: table.clone(), position: *position });
-            is_concurrent |= parts.len() > 1 && reads_all_parts && cluster.sites().supports_query_pushdown(site);
+            let fragment = stored.fragment(*position);
+            cx.announce(&fragment);
+            is_concurrent |= parts.len() > 1 && reads_all_parts && cx.is_remote(&fragment);
         }
         // The scans of an external database share one connection.
         let is_concurrent = is_concurrent && !is_external();
@@ -139,7 +140,7 @@ impl TableScan {
         let reverse = order.first().is_some_and(|(_, order)| order.descending);
         let is_mixed = !order.iter().all(|(_, order)| mixed_order::follows(*order, reverse));
         let reader = Reader {
-            txn: txn.clone(),
+            source: cx.source(),
             stored: stored.clone(),
             positions,
             requested: request.columns.to_vec(),
@@ -153,7 +154,7 @@ impl TableScan {
             batch_size: request.expected_rows.map_or(max_batch_rows, |rows| rows.clamp(MIN_BATCH_ROWS, max_batch_rows)),
         };
         let sample = touched.first().filter(|_| !covers.is_empty() && access.equality_columns == 0);
-        let other_rows = sample.map(|at| cluster.sites().statistics(table, table.fragments[*at].id).rows as usize);
+        let other_rows = sample.map(|at| cx.statistics(table, *at).rows as usize);
         TableScan {
             reader,
             parts,
@@ -172,7 +173,7 @@ impl TableScan {
         fragments.dedup();
         let covers = std::mem::take(&mut self.covers);
         let Some(sample) = fragments.first().map(|first| self.reader.stored.fragment(*first)) else { return Ok(()) };
-        if let Some(cover) = Cover::choose(covers, &*self.reader.txn, &sample, self.other_rows).await? {
+        if let Some(cover) = Cover::choose(covers, &self.reader.source, &sample, self.other_rows).await? {
             (self.reader.index, self.returned) = (Some(cover.index), (!cover.is_one_term()).then(Default::default));
             self.parts =
                 fragments.iter().flat_map(|at| cover.ranges.iter().map(|range| Part::new(*at, range))).collect();
@@ -275,7 +276,7 @@ impl Reader {
             let fragment = self.stored.fragment(part.fragment);
             match std::mem::replace(&mut part.state, PartState::Finished) {
                 PartState::Unopened(KeyRange { lower: Bound::Included(key), .. }) if self.gets_rows => {
-                    let row = self.txn.get(&fragment, &key).await?;
+                    let row = self.source.get(&fragment, &key).await?;
                     part.rows.extend(row.map(|row| self.positions.iter().map(|at| row[*at].clone()).collect()));
                 }
                 PartState::Unopened(range) => match self.mixed {
@@ -300,7 +301,7 @@ impl Reader {
 
     fn open(&self, fragment: &FragmentRef, range: KeyRange, reverse: bool, limit: Option<usize>) -> Result<RowStream> {
         let (columns, &Reader { index, batch_size, .. }) = (self.positions.clone(), self);
-        self.txn.scan_rows(fragment, site::ScanRequest { columns, index, range, reverse, limit, batch_size })
+        self.source.scan_rows(fragment, site::ScanRequest { columns, index, range, reverse, limit, batch_size })
     }
 
     async fn read_run(&self, fragment: &FragmentRef, part: &mut Part, run: Run) -> Result<()> {

@@ -2,9 +2,10 @@
 //!
 //! Invariant: every row that has the required terms has an entry in one of the chosen ranges. It can have several.
 
+use super::row_source::RowSource;
 use atoll_model::{IndexId, Result, Value, packed};
-use atoll_ports::cluster::{FragmentRef, Transaction};
-use atoll_ports::site::{KeyRange, ScanRequest};
+use atoll_ports::cluster::FragmentRef;
+use atoll_ports::site::{KeyRange, RowChunk, ScanRequest};
 use atoll_sql::functions::index_terms;
 use atoll_sql::functions::terms::Terms;
 use atoll_sql::types::Datum;
@@ -51,7 +52,7 @@ impl Cover {
     /// the number of rows that it then reads in that fragment, or `None` if it has an equality on another index.
     pub(super) async fn choose(
         mut covers: Vec<Cover>,
-        txn: &dyn Transaction,
+        source: &RowSource,
         fragment: &FragmentRef,
         other_rows: Option<usize>,
     ) -> Result<Option<Cover>> {
@@ -59,14 +60,14 @@ impl Cover {
             return Ok(covers.pop());
         }
         covers.truncate(MAX_COVERS);
-        let counts: Vec<_> = covers.iter().map(|cover| cover.count(txn, fragment, MAX_COUNTED_ENTRIES)).collect();
+        let counts: Vec<_> = covers.iter().map(|cover| cover.count(source, fragment, MAX_COUNTED_ENTRIES)).collect();
         let counts = join_all(counts).await.into_iter().collect::<Result<Vec<_>>>()?;
         let Some((best, count)) = covers.into_iter().zip(counts).min_by_key(|(_, count)| *count) else {
             return Ok(None);
         };
         let is_cheaper = match other_rows {
             _ if count < MAX_COUNTED_ENTRIES => true,
-            Some(rows) => best.is_one_term() || best.count(txn, fragment, rows / 2).await? < rows / 2,
+            Some(rows) => best.is_one_term() || best.count(source, fragment, rows / 2).await? < rows / 2,
             None => false,
         };
         Ok(is_cheaper.then_some(best))
@@ -77,7 +78,7 @@ impl Cover {
         matches!(self.ranges.as_slice(), [only] if only.lower == only.upper)
     }
 
-    async fn count(&self, txn: &dyn Transaction, fragment: &FragmentRef, limit: usize) -> Result<usize> {
+    async fn count(&self, source: &RowSource, fragment: &FragmentRef, limit: usize) -> Result<usize> {
         let (mut count, mut ranges) = (0, self.ranges.iter());
         while count < limit
             && let Some(range) = ranges.next()
@@ -90,9 +91,12 @@ impl Cover {
                 limit: Some(limit - count),
                 batch_size: MAX_COUNTED_ENTRIES,
             };
-            let (_, mut batches) = txn.scan(fragment, request)?;
-            while let Some(batch) = batches.try_next().await? {
-                count += batch.num_rows();
+            let mut chunks = source.scan_rows(fragment, request)?;
+            while let Some(chunk) = chunks.try_next().await? {
+                count += match chunk {
+                    RowChunk::Decoded { rows, .. } => rows.len(),
+                    RowChunk::Batch(batch) => batch.num_rows(),
+                };
             }
         }
         Ok(count)

@@ -10,8 +10,10 @@ use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_node::Node;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, Site};
+use atoll_ports::shipping::{ShippedQuery, ShippedResult};
+use atoll_ports::site::{Branch, Replica, Site};
 use atoll_query::Workspace;
+use atoll_query::row::ShippedPlans;
 use parking_lot::RwLock;
 
 /// The host of this node's replica groups.
@@ -19,11 +21,12 @@ pub struct GroupHost {
     /// The epoch of the last term that this node joined, and its `Node` in that term.
     term: RwLock<(u64, Weak<Node>)>,
     workspace: Workspace,
+    plans: ShippedPlans,
 }
 
 impl GroupHost {
     pub fn new(workspace: Workspace) -> Arc<GroupHost> {
-        Arc::new(GroupHost { term: RwLock::default(), workspace })
+        Arc::new(GroupHost { term: RwLock::default(), workspace, plans: ShippedPlans::default() })
     }
 
     /// Records that a new term has begun.
@@ -44,6 +47,20 @@ impl SiteHost for GroupHost {
         let (current_epoch, node) = &*self.term.read();
         let term_ended = || Error::new(ErrorKind::CoordinatorChanged, "replica groups are now served by another node");
         node.upgrade().filter(|_| *current_epoch == epoch).ok_or_else(term_ended)?.group(id)
+    }
+
+    async fn run_shipped(
+        &self,
+        branch: &Arc<dyn Branch>,
+        tables: Vec<Replica>,
+        query: &ShippedQuery,
+    ) -> Result<ShippedResult> {
+        let epoch = self.term.read().0;
+        // A group that has left this node reports that through the branch, when the caller runs the query itself.
+        match tables.first().and_then(|replica| self.site(replica.site, epoch).ok()) {
+            Some(group) => self.plans.run(group, branch.clone(), tables, query).await,
+            None => Ok(ShippedResult::default()),
+        }
     }
 
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {

@@ -258,7 +258,7 @@ impl Expr {
     }
 
     /// Makes [`Expr::may_wait`] exact, also within subqueries. Call this again after replacing an operand.
-    pub(crate) fn mark_waiting(&mut self) {
+    pub fn mark_waiting(&mut self) {
         let mut may_wait = match &mut self.kind {
             ExprKind::Subquery(subquery) => {
                 subquery.relation.walk_exprs_mut(&mut Expr::mark_waiting);

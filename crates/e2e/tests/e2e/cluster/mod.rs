@@ -20,6 +20,7 @@ mod removal;
 mod restarts;
 mod serializable;
 mod shared_state;
+mod shipping;
 mod slow_disks;
 mod spreading;
 mod version_gate;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct WireEnvironment {
+pub(crate) struct WireEnvironment {
     zone: String,
     date_style: String,
     interval_style: String,
@@ -38,8 +38,8 @@ impl WireEnvironment {
         }
     }
 
-    pub fn decode(&self, interrupt: &Interrupt) -> Result<SharedEnvironment> {
-        let settings = Settings {
+    pub fn settings(&self) -> Result<Settings> {
+        Ok(Settings {
             zone: TimeZone::parse_setting(&self.zone)?,
             date_style: DateStyle::parse_setting(&self.date_style, DateStyle::default())?,
             interval_style: IntervalStyle::parse_setting(&self.interval_style)?,
@@ -47,8 +47,11 @@ impl WireEnvironment {
             escape_bytea: self.escape_bytea,
             stored_form: self.stored_form,
             now: TimestampTz::from_micros(self.transaction_time)?,
-        };
-        let statement_time = TimestampTz::from_micros(self.statement_time)?;
+        })
+    }
+
+    pub(super) fn decode(&self, interrupt: &Interrupt) -> Result<SharedEnvironment> {
+        let (settings, statement_time) = (self.settings()?, TimestampTz::from_micros(self.statement_time)?);
         Ok(Arc::new(TaskEnvironment { settings, statement_time, interrupt: interrupt.clone() }))
     }
 }

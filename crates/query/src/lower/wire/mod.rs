@@ -1,15 +1,21 @@
-//! Encodes the functions of lowered plans for the tasks of a distributed query.
+//! Encodes the functions of lowered plans for the tasks of a distributed query, and the plans of shipped queries.
 //!
-//! Expressions and types are encoded as flat lists, so a message has a fixed nesting depth. Any change here needs a new
-//! plan format.
+//! Expressions and types are encoded as flat lists, so a task's message has a fixed nesting depth. Any change here
+//! needs a new plan format.
 //!
 //! Invariant: a function is sent only if decoding it yields an equal function. Any other stays on the session's node.
 
 mod environment;
 mod expr;
+mod relation;
 #[cfg(test)]
 mod tests;
 mod types;
+mod values;
+
+pub(crate) use environment::WireEnvironment;
+pub(crate) use relation::{DecodedRelation, References, read_relation, write_relation};
+pub(crate) use values::{read_item, read_value, write_item, write_value};
 
 use super::codec::{Codec, Digits, DisplayScale, Form};
 use super::context::SharedEnvironment;
@@ -19,7 +25,6 @@ use crate::read::{FunctionCodec, Interrupt};
 use atoll_model::{Error, ErrorKind, Result, SqlType};
 use atoll_sql::types::Type;
 use datafusion::logical_expr::ScalarUDF;
-use environment::WireEnvironment;
 use expr::WireExpr;
 use serde::{Deserialize, Serialize};
 use types::{TypeTable, WireType};

@@ -213,13 +213,14 @@ async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Op
         return attempts::run(plan, cx, parameters, max_rows).await;
     }
     let mut environment = StatementEnvironment::new(plan, cx);
+    let mut backend = TransactionBackend::new(plan, cx, false);
+    let is_shipped = backend.ship(parameters, max_rows).await?;
     // The batch executor cannot hide writes.
     let mut scanned = plan.summary.scanned.iter().filter_map(|id| plan.catalog.tables.get(id));
     let is_current = |table: &Arc<Table>| matches!(cx.nesting.hidden_writes(None, table), Ok(None));
-    if plan.may_be_large && cx.allows_batches && !plan.has_effects && scanned.all(is_current) {
+    if !is_shipped && plan.may_be_large && cx.allows_batches && !plan.has_effects && scanned.all(is_current) {
         environment = environment.with_budget(ROW_EXECUTOR_CHECKS);
     }
-    let mut backend = TransactionBackend::new(plan, cx, false);
     let result = attempts::evaluate(plan, parameters, &mut backend, &environment, max_rows).await;
     backend.abandon();
     if !environment.is_over_budget() {

@@ -25,17 +25,27 @@ const RANGE_SUM: &str = "SELECT sum(n) FROM $t WHERE id BETWEEN 1 AND 100";
 const KEY_LIST: &str = "SELECT n FROM $t WHERE id IN (1, 2, 3, 4, 5, 6, 7, 8, 9, 10)";
 const FIRST_ROWS: &str = "SELECT id FROM $t ORDER BY k LIMIT 3";
 const KEY_JOIN: &str = "SELECT b.n FROM $t a JOIN $t b ON b.id = a.k WHERE a.id = 1";
+const CORRELATED: &str = "SELECT (SELECT max(b.n) FROM $t b WHERE b.k = a.id) FROM $t a WHERE a.id <= 20";
+const LATERAL: &str = "SELECT b.n FROM $t a, LATERAL (SELECT n FROM $t WHERE k = a.id LIMIT 1) b WHERE a.id <= 20";
+const RECURSIVE: &str = "WITH RECURSIVE r AS (SELECT 80 i UNION SELECT k + 1 FROM r JOIN $t ON id = i) TABLE r";
 
 // These roll back, so that only their statements are counted. A site cannot compute a division itself.
 const BUFFERED_WRITES: &str =
     "BEGIN; UPDATE $t SET n = n / 2 WHERE id = 1; DELETE FROM $t WHERE id = 2; INSERT INTO log VALUES (1); ROLLBACK";
 const LOCK_AND_UPDATE: &str =
     "BEGIN; SELECT n FROM $t WHERE id = 1 FOR UPDATE; UPDATE $t SET n = n / 2 WHERE id = 1; ROLLBACK";
+const TAKE_FIRST: &str =
+    "BEGIN; SELECT id FROM $t ORDER BY id LIMIT 1 FOR UPDATE; DELETE FROM $t WHERE id = 1; ROLLBACK";
+const LOCK_AND_COUNT: &str =
+    "BEGIN; SELECT n FROM $t WHERE id = 1 FOR UPDATE; UPDATE $t SET n = n + 1 WHERE id = 1; ROLLBACK";
+const UPDATE_AND_READ: &str = "BEGIN; UPDATE $t SET n = n / 2 WHERE id = 1; SELECT n FROM $t WHERE id = 1; ROLLBACK";
+const UPDATE_BY_INDEX: &str = "BEGIN; UPDATE $t SET n = 1 WHERE k BETWEEN 1 AND 10; ROLLBACK";
+const DELETE_BY_INDEX: &str = "BEGIN; DELETE FROM $t WHERE k IN (1, 2, 3); ROLLBACK";
 const UNIQUE_INSERT: &str = "BEGIN; INSERT INTO $t VALUES (1, 1); ROLLBACK";
 const UPSERT: &str = "BEGIN; INSERT INTO $t VALUES (1, 1) ON CONFLICT (name) DO NOTHING; ROLLBACK";
 
 /// The table, the client's node, the transaction and its highest cost. Node 1 leads the table `together`.
-const BUDGETS: [(&str, u16, &str, Cost); 21] = [
+const BUDGETS: [(&str, u16, &str, Cost); 30] = [
     ("together", 1, POINT_READ, Cost { requests: 0, flushes: 0 }),
     ("together", 1, INDEX_LOOKUP, Cost { requests: 0, flushes: 0 }),
     ("together", 2, POINT_READ, Cost { requests: 1, flushes: 0 }),
@@ -45,9 +55,18 @@ const BUDGETS: [(&str, u16, &str, Cost); 21] = [
     ("together", 2, RANGE_SUM, Cost { requests: 1, flushes: 0 }),
     ("together", 2, KEY_LIST, Cost { requests: 1, flushes: 0 }),
     ("together", 2, FIRST_ROWS, Cost { requests: 1, flushes: 0 }),
-    ("together", 2, KEY_JOIN, Cost { requests: 2, flushes: 0 }),
+    ("together", 2, KEY_JOIN, Cost { requests: 1, flushes: 0 }),
     ("together", 2, BUFFERED_WRITES, Cost { requests: 2, flushes: 0 }),
-    ("together", 2, LOCK_AND_UPDATE, Cost { requests: 2, flushes: 0 }),
+    ("together", 2, CORRELATED, Cost { requests: 1, flushes: 0 }),
+    ("together", 2, LATERAL, Cost { requests: 1, flushes: 0 }),
+    ("together", 2, RECURSIVE, Cost { requests: 1, flushes: 0 }),
+    ("together", 2, LOCK_AND_UPDATE, Cost { requests: 1, flushes: 0 }),
+    ("together", 2, LOCK_AND_COUNT, Cost { requests: 1, flushes: 0 }),
+    ("together", 2, TAKE_FIRST, Cost { requests: 1, flushes: 0 }),
+    ("together", 2, UPDATE_AND_READ, Cost { requests: 1, flushes: 0 }),
+    ("together", 2, UPDATE_BY_INDEX, Cost { requests: 1, flushes: 0 }),
+    ("together", 2, DELETE_BY_INDEX, Cost { requests: 1, flushes: 0 }),
+    ("children", 2, UNIQUE_INSERT, Cost { requests: 1, flushes: 0 }),
     ("spread", 1, RANGE_SUM, Cost { requests: 6, flushes: 0 }),
     ("spread", 1, KEY_LIST, Cost { requests: 6, flushes: 0 }),
     ("spread", 1, FIRST_ROWS, Cost { requests: 6, flushes: 0 }),
@@ -106,6 +125,8 @@ async fn set_up(client: &mut Client) -> atoll_model::Result<()> {
         client.query(&format!("CREATE INDEX ON {layout} (k)")).await?;
         client.query(&format!("INSERT INTO {layout} SELECT g, g, 0 FROM generate_series(1, 100) g")).await?;
     }
+    client.query("CREATE TABLE parents (id int PRIMARY KEY); INSERT INTO parents VALUES (1)").await?;
+    client.query("CREATE TABLE children (id int PRIMARY KEY, parent int UNIQUE REFERENCES parents)").await?;
     client.query("CREATE TABLE log (n int)").await?;
     client.query("CREATE TABLE names (id int PRIMARY KEY, name int UNIQUE) WITH (fragments = 12)").await?;
     // Let the followers apply the setup.

@@ -18,6 +18,6 @@ pub(super) use encoder::{can_encode, encode};
 const VERSION: u32 = 1;
 
 /// Returns the text that two nodes must share to run each other's plans. Hashes can depend on the architecture.
-pub(super) fn plan_format() -> String {
+pub(crate) fn plan_format() -> String {
     format!("{VERSION}/{}/{}/{}", env!("CARGO_PKG_VERSION"), datafusion::DATAFUSION_VERSION, std::env::consts::ARCH)
 }

@@ -1,0 +1,147 @@
+//! Tests of the statements that run on the node that leads their tables.
+
+use super::TestResult;
+use atoll_e2e::cluster::{Cluster, Node};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
+use std::io;
+
+const SETUP: &str = "
+    CREATE TYPE mood AS ENUM ('sad', 'glad');
+    CREATE TABLE users (id int PRIMARY KEY, boss int, name text, mood mood, seen timestamptz, data jsonb);
+    CREATE INDEX ON users (lower(name)) WHERE boss > 0;
+    CREATE INDEX ON users USING gin (data);
+    CREATE TABLE orders (id int PRIMARY KEY, owner int REFERENCES users, total numeric(8, 2), code char(4));
+    CREATE INDEX ON orders (owner);
+    INSERT INTO users SELECT g, g / 2, 'U' || g, 'glad', '2024-01-01 20:00Z', jsonb_build_object('n', g)
+      FROM generate_series(1, 9) g;
+    INSERT INTO orders SELECT g, g % 5 + 1, g * 1.5, 'c' || g FROM generate_series(1, 20) g;
+    CREATE ROLE tenant;
+    GRANT SELECT ON orders TO tenant;
+    ALTER TABLE orders ENABLE ROW LEVEL SECURITY;
+    CREATE POLICY own ON orders USING (owner = current_setting('app.owner')::int AND current_user = 'tenant');
+    CREATE FUNCTION spent(who int) RETURNS numeric LANGUAGE plpgsql
+      AS 'BEGIN RETURN (SELECT sum(total) FROM orders WHERE owner = who); END'";
+
+/// Statements that are shipped, each after what precedes it in its transaction.
+const SHIPPED: [(&str, &str); 17] = [
+    ("", "SELECT u.*, o.* FROM users u LEFT JOIN orders o ON owner = u.id ORDER BY u.id, o.id"),
+    ("", "SELECT id, (SELECT avg(total) FROM orders WHERE owner = u.id) FROM users u ORDER BY 1"),
+    ("", "SELECT u.id, o.id FROM users u, LATERAL (SELECT * FROM orders WHERE owner = u.id ORDER BY id LIMIT 2) o"),
+    ("", "WITH RECURSIVE r AS (SELECT 9 n UNION SELECT boss FROM users JOIN r ON id = n) TABLE r"),
+    ("", "SELECT owner, array_agg(code ORDER BY id DESC) FROM orders GROUP BY ROLLUP (owner) ORDER BY 1"),
+    ("", "SELECT rank() OVER (ORDER BY id), sum(total) OVER (ORDER BY id RANGE 2 PRECEDING) FROM orders ORDER BY 1"),
+    ("", "SELECT id FROM users WHERE mood > 'sad' EXCEPT SELECT owner FROM orders ORDER BY 1"),
+    ("", "SELECT id FROM users WHERE lower(name) = 'u4' AND boss > 0"),
+    ("", "SELECT id FROM users WHERE data @> '{\"n\": 3}'"),
+    ("", "SELECT spent(2)"),
+    ("", "SELECT id FROM orders WHERE owner = 2 ORDER BY id LIMIT 2 FOR UPDATE"),
+    ("", "UPDATE orders o SET total = total + boss FROM users u WHERE u.id = owner AND u.id = 4 RETURNING o.*"),
+    ("", "DELETE FROM orders WHERE owner = 3 RETURNING *"),
+    ("SET LOCAL TimeZone = 'Asia/Tokyo'", "SELECT seen::text, seen::date, seen < now() FROM users WHERE id < 3"),
+    ("SET LOCAL ROLE tenant; SET LOCAL app.owner = 2", "SELECT sum(id) FROM orders"),
+    ("SET LOCAL ROLE tenant; SET LOCAL app.owner = 3", "SELECT sum(id) FROM orders"),
+    ("ALTER TABLE orders ADD n int DEFAULT 2; DELETE FROM orders WHERE id = 1", "SELECT sum(n) FROM orders"),
+];
+
+/// Statements that fail, or that the session's node must run.
+const OTHERS: [(&str, &str); 9] = [
+    ("", "SELECT 1 / (id - 3) FROM users"),
+    ("", "SELECT repeat(name, 300000) FROM users ORDER BY id"),
+    ("", "SELECT (id, name), 'users'::regclass FROM users ORDER BY id"),
+    ("", "SELECT current_setting('app.missing') FROM users WHERE id > 100"),
+    ("", "INSERT INTO orders VALUES (1, 99)"),
+    ("", "INSERT INTO orders VALUES (98, 1), (99, 99)"),
+    ("SELECT setseed(0.5)", "SELECT random() FROM users"),
+    ("SET LOCAL ROLE tenant", "SELECT count(*) FROM users"),
+    ("UPDATE orders SET total = total / 7, code = 'x' WHERE id = 1", "SELECT * FROM orders WHERE id = 1"),
+];
+
+fn shipped_count(node: &Node) -> io::Result<u64> {
+    let (_, metrics) = node.get("/metrics")?;
+    let series = "atoll_shipped_statements_total{outcome=\"answered\"} ";
+    Ok(metrics.lines().find_map(|line| line.strip_prefix(series)?.parse().ok()).unwrap_or(0))
+}
+
+fn outcome(client: &mut Client, (before, sql): (&str, &str)) -> String {
+    run(client, &format!("BEGIN; {before}"));
+    let outcome = match client.query(sql) {
+        Ok(reply) => format!("{:?}", reply.rows),
+        Err(error) => format!("{error:?} {}", client.detail_and_hint()),
+    };
+    run(client, "ROLLBACK");
+    outcome
+}
+
+#[test]
+fn shipped_statements_behave_as_at_the_leader() -> TestResult {
+    let cluster = Cluster::start(3);
+    let first = &mut connect(cluster.node(1));
+    run(first, SETUP);
+    let leader = "SELECT s.node FROM atoll.replicas r JOIN atoll.groups g ON g.name = r.site
+                  JOIN atoll.sites s ON s.name = g.leader WHERE r.table_name = 'users'";
+    let leader: usize = rows(first, leader).concat().parse()?;
+    let other = cluster.node(leader % 3 + 1);
+    let (local, remote) = (&mut connect(cluster.node(leader)), &mut connect(other));
+    for case in SHIPPED {
+        let (before, expected) = (shipped_count(other)?, outcome(local, case));
+        // The second run sends only the identity of the plan.
+        for _ in 0..2 {
+            assert_eq!(outcome(remote, case), expected, "{case:?}");
+        }
+        assert!(shipped_count(other)? > before, "{case:?} was not shipped");
+    }
+    for case in OTHERS {
+        assert!(outcome(remote, case) == outcome(local, case), "{case:?}");
+    }
+    check_snapshot_and_read_set(local, remote);
+    check_locks(local, remote);
+    check_timeout(remote);
+    Ok(())
+}
+
+fn check_snapshot_and_read_set(local: &mut Client, remote: &mut Client) {
+    let count = "SELECT count(*) FROM users u JOIN orders ON owner = u.id WHERE u.id = 6";
+    run(remote, &format!("BEGIN ISOLATION LEVEL SERIALIZABLE; {count}"));
+    run(local, &format!("BEGIN ISOLATION LEVEL SERIALIZABLE; {count}; INSERT INTO orders VALUES (30, 6); COMMIT"));
+    assert_eq!(rows(remote, count), ["0"]);
+    assert_eq!(expect_sql_error(remote, "INSERT INTO orders VALUES (31, 6); COMMIT").0, "40001");
+    run(remote, "ROLLBACK");
+}
+
+fn check_locks(local: &mut Client, remote: &mut Client) {
+    let first = "SELECT id FROM orders WHERE owner = 2 ORDER BY id LIMIT 1 FOR UPDATE";
+    run(local, &format!("BEGIN; {first}"));
+    assert_eq!(rows(remote, &format!("{first} SKIP LOCKED")), ["6"]);
+    assert_eq!(expect_sql_error(remote, &format!("{first} NOWAIT")).0, "55P03");
+    run(local, "ROLLBACK");
+    // Each statement waits for a row that then no longer matches.
+    for (id, sql, expected) in [
+        (1, first, "6"),
+        (
+            6,
+            "SELECT o.id FROM orders o LEFT JOIN users u ON u.id = o.id WHERE owner = 2 AND o.id < 12 FOR UPDATE OF o",
+            "11",
+        ),
+        (11, "UPDATE orders SET total = 0 WHERE owner = 2 RETURNING id", "16"),
+    ] {
+        run(local, &format!("BEGIN; UPDATE orders SET owner = 7 WHERE id = {id}"));
+        std::thread::scope(|scope| {
+            scope.spawn(|| assert_eq!(rows(remote, sql), [expected], "{sql}"));
+            let waiting = "SELECT count(*) FROM pg_stat_activity WHERE cardinality(pg_blocking_pids(pid)) > 0";
+            await_query_result(local, waiting, &["1"]);
+            run(local, "COMMIT");
+        });
+    }
+}
+
+fn check_timeout(remote: &mut Client) {
+    let endless =
+        "WITH RECURSIVE r AS (SELECT 1 n UNION ALL SELECT id FROM users JOIN r ON id = n) SELECT max(n) FROM r";
+    run(remote, "BEGIN; SAVEPOINT s");
+    let (sqlstate, _) = expect_sql_error(remote, &format!("SET LOCAL statement_timeout = 200; {endless}"));
+    assert_eq!(sqlstate, "57014");
+    run(remote, "ROLLBACK TO s");
+    assert_eq!(rows(remote, "SELECT count(*) FROM users"), ["9"]);
+    run(remote, "COMMIT");
+}

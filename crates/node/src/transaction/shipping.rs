@@ -1,0 +1,64 @@
+//! Sends a query to the host of its replica group (see [`atoll_ports::shipping`]).
+//!
+//! Invariant: a shipped query holds the table locks, and passes the checks, of the reads and locks that it replaces.
+
+use super::Txn;
+use crate::route::{self, missing_fragment_error};
+use atoll_model::{Error, Result, SiteId};
+use atoll_ports::cluster::{FragmentRef, TableLock};
+use atoll_ports::shipping::{ReadAccess, ShippedQuery, ShippedRead, ShippedResult, ShippedTable};
+use atoll_ports::site::Branch;
+use futures::future::{poll_immediate, try_join};
+use std::pin::pin;
+
+pub(super) async fn run(
+    txn: &Txn,
+    site: SiteId,
+    tables: &[ShippedTable],
+    query: &ShippedQuery,
+) -> Result<ShippedResult> {
+    let replicas = tables.iter().map(|own| route::replica(&own.table, 0, site)).collect::<Result<Vec<_>>>()?;
+    txn.snapshots().announce(site);
+    let branch = txn.snapshots().branch_for_read(site).await?;
+    let result = if query.lock_wait.is_some() {
+        Box::pin(lock_tables(txn, site, &*branch, tables)).await?;
+        txn.node.deadlocks().with_deadlock_detection(txn.id, branch.run_shipped(&replicas, query)).await
+    } else {
+        branch.run_shipped(&replicas, query).await
+    };
+    let result = txn.branches().detect_site_failure(site, result)?;
+    // The branch takes its snapshot with the request, so the replicas are checked afterwards.
+    txn.node.role.confirm_term().await?;
+    result.reads.iter().try_for_each(|read| check_read(txn, site, tables, read))?;
+    Ok(result)
+}
+
+/// Keeps the replicas in place on which the query will lock rows.
+async fn lock_tables(txn: &Txn, site: SiteId, branch: &dyn Branch, tables: &[ShippedTable]) -> Result<()> {
+    let locker = txn.locker();
+    for ShippedTable { table, is_locked } in tables {
+        if !is_locked {
+            continue;
+        }
+        let mut acquire = pin!(locker.acquire_table_lock(table.id, TableLock::Write));
+        if poll_immediate(acquire.as_mut()).await.transpose()?.is_none() {
+            // The holder of the lock may replace the fragments that the plan reads, so take the snapshot now.
+            let snapshot = async { txn.branches().detect_site_failure(site, branch.take_snapshot().await) };
+            try_join(acquire, snapshot).await?;
+        }
+        (0..table.fragments.len()).try_for_each(|position| txn.catalog_view().check_locks(table, position))?;
+    }
+    Ok(())
+}
+
+fn check_read(txn: &Txn, site: SiteId, tables: &[ShippedTable], read: &ShippedRead) -> Result<()> {
+    let unknown = || Error::internal("a shipped query has read an unknown table");
+    let (table, position) = (&tables.get(read.table).ok_or_else(unknown)?.table, read.position);
+    table.check_not_lost(table.fragments.get(position).ok_or_else(|| missing_fragment_error(table, position))?)?;
+    txn.reader().record_read(&FragmentRef { table: table.clone(), position });
+    match &read.access {
+        ReadAccess::Key(key) => txn.node.meters.count_key(table, position, key),
+        ReadAccess::Scan(request) => txn.node.meters.count_scan(table, position, Some(request)),
+    }
+    txn.catalog_view().check_serves(table, position, site)
+}

@@ -1,0 +1,117 @@
+//! What scans and lookups read from: a transaction, or the bare branch of a [shipped query](super::shipping).
+//!
+//! Invariant: both return the same rows for the same request.
+
+use super::RunContext;
+use atoll_model::{Result, Row, Table, Value};
+use atoll_ports::cluster::{FragmentRef, Transaction};
+use atoll_ports::shipping::{ReadAccess, ShippedRead};
+use atoll_ports::site::{Branch, FragmentStatistics, Replica, RowStream, ScanRequest, Site};
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// What a scan needs in order to start.
+pub(super) trait ScanContext {
+    fn source(&self) -> RowSource;
+    fn statistics(&self, table: &Table, position: usize) -> FragmentStatistics;
+    /// Returns true if a replica of the table is in an external database.
+    fn is_external(&self, table: &Table) -> bool;
+    /// Declares that the statement will read a fragment.
+    fn announce(&self, fragment: &FragmentRef);
+    /// Returns true if each read of a fragment takes a round trip.
+    fn is_remote(&self, fragment: &FragmentRef) -> bool;
+}
+
+/// What a running scan reads.
+pub(super) enum RowSource {
+    Transaction(Arc<dyn Transaction>),
+    Branch(Arc<BranchReader>),
+}
+
+impl RowSource {
+    pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>> {
+        match self {
+            RowSource::Transaction(txn) => txn.get(fragment, key).await,
+            RowSource::Branch(reader) => {
+                reader.record(fragment, || ReadAccess::Key(key.to_vec()));
+                reader.branch.get(&reader.replica(fragment), key).await
+            }
+        }
+    }
+
+    pub(super) fn scan_rows(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<RowStream> {
+        match self {
+            RowSource::Transaction(txn) => txn.scan_rows(fragment, request),
+            RowSource::Branch(reader) => {
+                reader.record(fragment, || ReadAccess::Scan(request.clone()));
+                reader.branch.scan_rows(&reader.replica(fragment), request)
+            }
+        }
+    }
+}
+
+impl ScanContext for RunContext {
+    fn source(&self) -> RowSource {
+        RowSource::Transaction(self.txn.clone())
+    }
+
+    fn statistics(&self, table: &Table, position: usize) -> FragmentStatistics {
+        self.cluster.sites().statistics(table, table.fragments[position].id)
+    }
+
+    fn is_external(&self, table: &Table) -> bool {
+        !crate::schema::is_embedded(&self.txn.catalog(), table)
+    }
+
+    fn announce(&self, fragment: &FragmentRef) {
+        self.txn.site_for_read(fragment);
+    }
+
+    fn is_remote(&self, fragment: &FragmentRef) -> bool {
+        self.cluster.sites().supports_query_pushdown(self.txn.site_for_read(fragment))
+    }
+}
+
+/// A branch at a replica group on this node, and the fragments that a shipped query has read there.
+pub(super) struct BranchReader {
+    pub(super) group: Arc<dyn Site>,
+    pub(super) branch: Arc<dyn Branch>,
+    /// One replica of each table of the query.
+    pub(super) tables: Vec<Replica>,
+    pub(super) reads: Mutex<Vec<ShippedRead>>,
+}
+
+impl BranchReader {
+    pub(super) fn replica(&self, FragmentRef { table, position }: &FragmentRef) -> Replica {
+        Replica { site: self.group.id(), fragment: table.fragments[*position].id, table: table.clone() }
+    }
+
+    fn record(&self, fragment: &FragmentRef, access: impl FnOnce() -> ReadAccess) {
+        // The caller rejects a result that names no table of the query.
+        let table = self.tables.iter().take_while(|own| own.table.id != fragment.table.id).count();
+        let (position, mut reads) = (fragment.position, self.reads.lock());
+        if let Err(index) = reads.binary_search_by_key(&(table, position), |read| (read.table, read.position)) {
+            reads.insert(index, ShippedRead { table, position, access: access() });
+        }
+    }
+}
+
+impl ScanContext for Arc<BranchReader> {
+    fn source(&self) -> RowSource {
+        RowSource::Branch(self.clone())
+    }
+
+    fn statistics(&self, table: &Table, position: usize) -> FragmentStatistics {
+        self.group.statistics(table.fragments[position].id)
+    }
+
+    fn is_external(&self, _: &Table) -> bool {
+        false
+    }
+
+    fn announce(&self, _: &FragmentRef) {}
+
+    fn is_remote(&self, _: &FragmentRef) -> bool {
+        false
+    }
+}

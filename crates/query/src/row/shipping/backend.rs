@@ -1,0 +1,160 @@
+//! The evaluator's backend for a shipped query.
+//!
+//! Invariant: it reads and locks the same rows, in the same order and modes, as the backend over a transaction.
+
+use super::plan::{HostedPlan, Target};
+use crate::row::backend::lock_options;
+use crate::row::changes::compare_keys;
+use crate::row::lookup::KeyLookup;
+use crate::row::row_source::BranchReader;
+use crate::row::scan::{self, TableScan};
+use crate::row_id;
+use atoll_macros::dyn_async;
+use atoll_model::{Error, Result, Value};
+use atoll_ports::shipping::{MAX_CACHED_BYTES, MAX_CACHED_ROWS, ShippedLock, ShippedOutcome, ShippedResult};
+use atoll_ports::site::{LockMode, LockWait, LockedRow};
+use atoll_sql::algebra::{Table, UniqueKey};
+use atoll_sql::catalog::Function;
+use atoll_sql::eval::{Backend, LockRequest, Locked, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize};
+use atoll_sql::types::Datum;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub(super) struct BranchBackend<'a> {
+    plan: &'a HostedPlan,
+    reader: Arc<BranchReader>,
+    /// The locked rows that the session's node will cache.
+    locks: Vec<ShippedLock>,
+    locked_bytes: usize,
+    pub(super) has_stale_snapshot: bool,
+    pub(super) has_failed_lock: bool,
+}
+
+impl<'a> BranchBackend<'a> {
+    pub(super) fn new(plan: &'a HostedPlan, reader: BranchReader) -> Self {
+        BranchBackend {
+            plan,
+            reader: Arc::new(reader),
+            locks: Vec::new(),
+            locked_bytes: 0,
+            has_stale_snapshot: false,
+            has_failed_lock: false,
+        }
+    }
+
+    pub(super) fn into_result(self, outcome: ShippedOutcome) -> ShippedResult {
+        let reads = std::mem::take(&mut *self.reader.reads.lock());
+        ShippedResult { outcome, reads, locks: self.locks }
+    }
+
+    /// Locks the rows of a change in key order. The session's node finds out whether they have changed.
+    pub(super) async fn lock_targets(&mut self, target: Target, ids: &[RowId]) -> Result<()> {
+        let mut by_fragment: BTreeMap<usize, Vec<Vec<Value>>> = BTreeMap::new();
+        for id in ids {
+            let (position, key) = row_id::decode(id)?;
+            by_fragment.entry(position).or_default().push(key);
+        }
+        for (position, mut keys) in by_fragment {
+            keys.sort_by(|a, b| compare_keys(a, b));
+            keys.dedup();
+            self.lock_rows(target.table, position, &keys, target.mode, LockWait::Wait).await?;
+        }
+        Ok(())
+    }
+
+    async fn lock_rows(
+        &mut self,
+        table: usize,
+        position: usize,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Vec<LockedRow>> {
+        let replica = self.reader.replica(&self.plan.tables[table].fragment(position));
+        let result = self.reader.branch.lock(&replica, keys, mode, wait).await;
+        self.has_failed_lock |= result.is_err();
+        let rows = result?;
+        for row in rows.iter().filter(|row| row.locked && !mode.is_shared()) {
+            self.locked_bytes += row.row.iter().flatten().map(Value::size).sum::<usize>();
+            if self.locks.len() < MAX_CACHED_ROWS && self.locked_bytes <= MAX_CACHED_BYTES {
+                self.locks.push(ShippedLock { table, fragment: replica.fragment, mode, row: row.clone() });
+            }
+        }
+        Ok(rows)
+    }
+}
+
+fn not_shipped<T>() -> Result<T> {
+    Err(Error::internal("a shipped query can neither write nor use its session"))
+}
+
+#[dyn_async]
+impl Backend for BranchBackend<'_> {
+    fn needs_announcements(&self) -> bool {
+        false
+    }
+
+    fn announce(&mut self, _: &Table, _: &[(usize, Restriction)]) -> Result<()> {
+        Ok(())
+    }
+
+    fn size(&self, table: &Table) -> TableSize {
+        scan::size(&self.reader, &self.plan.tables[table.oid as usize].table)
+    }
+
+    fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {
+        let table = &self.plan.tables[request.table.oid as usize];
+        if let Some(lookup) = KeyLookup::start(&self.reader, table, &request) {
+            return Ok(Box::new(lookup));
+        }
+        Ok(Box::new(TableScan::start(&self.reader, table, &request, false)))
+    }
+
+    async fn yield_now(&mut self) {
+        tokio::task::yield_now().await;
+    }
+
+    async fn lock(&mut self, table: &Table, id: &RowId, request: LockRequest) -> Result<Locked> {
+        let (number, (position, key), (mode, wait)) = (table.oid as usize, row_id::decode(id)?, lock_options(request));
+        let locked = self.lock_rows(number, position, &[key], mode, wait).await?.pop();
+        let Some(locked) = locked.filter(|locked| locked.locked) else { return Ok(Locked::Skipped) };
+        match locked.row {
+            Some(_) if !locked.changed => Ok(Locked::Unchanged),
+            Some(row) if request.accepts_change => self.plan.tables[number].to_datums(row).map(Locked::Changed),
+            None if wait == LockWait::SkipLocked => Ok(Locked::Skipped),
+            _ => {
+                self.has_stale_snapshot = true;
+                Err(Error::internal("a row of a shipped query has changed"))
+            }
+        }
+    }
+
+    async fn find_conflict(&mut self, _table: &Table, _key: &UniqueKey, _row: &[Datum]) -> Result<Option<StoredRow>> {
+        not_shipped()
+    }
+
+    fn insert(&mut self, _: &Table, _: Vec<Datum>) -> Result<RowId> {
+        not_shipped()
+    }
+
+    fn update(&mut self, _: &Table, _: &RowId, _: Vec<Datum>, _: &[usize]) -> Result<()> {
+        not_shipped()
+    }
+
+    fn delete(&mut self, _: &Table, _: &RowId) -> Result<()> {
+        not_shipped()
+    }
+
+    async fn next_identity(&mut self, _sequence: u32) -> Result<i64> {
+        not_shipped()
+    }
+
+    async fn call_session_function(
+        &mut self,
+        _function: &Function,
+        _arguments: &[Datum],
+        _is_implicit: bool,
+    ) -> Result<Datum> {
+        not_shipped()
+    }
+}

@@ -1,0 +1,134 @@
+//! Runs the queries that other nodes ship to this node's replica groups.
+//!
+//! Invariant: only the errors of locks and of the site are returned. Any other declines the query, because a message
+//! does not carry all fields of an error.
+
+use super::backend::BranchBackend;
+use super::environment::HostEnvironment;
+use super::plan::{Arguments, HostedPlan};
+use crate::lower::wire::{DecodedRelation, read_item, read_value, write_value};
+use crate::row::Usage;
+use crate::row::query::SMALL_RESULT_BYTES;
+use crate::row::row_source::BranchReader;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::pacing;
+use atoll_ports::shipping::{Encoded, MAX_CACHED_ROWS, PlanId, ShippedOutcome, ShippedQuery, ShippedResult};
+use atoll_ports::site::{Branch, Replica, Site};
+use atoll_sql::eval::Execution;
+use atoll_sql::types::Datum;
+use parking_lot::{Mutex, RwLock};
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// The maximum encoded size of the cached plans. A decoded plan is tens of times larger.
+const MAX_CACHE_BYTES: usize = 1 << 20;
+
+/// The plans that other nodes have shipped most recently.
+#[derive(Default)]
+pub struct ShippedPlans(RwLock<PlanCache>);
+
+#[derive(Default)]
+struct PlanCache {
+    plans: BTreeMap<PlanId, Arc<HostedPlan>>,
+    /// The identities and sizes, oldest first.
+    order: VecDeque<(PlanId, usize)>,
+    bytes: usize,
+}
+
+impl ShippedPlans {
+    /// Runs a query in a branch at `group`. See [`Branch::run_shipped`].
+    ///
+    /// # Errors
+    /// Those of the query's locks, and the loss of the group's leader.
+    pub async fn run(
+        &self,
+        group: Arc<dyn Site>,
+        branch: Arc<dyn Branch>,
+        tables: Vec<Replica>,
+        query: &ShippedQuery,
+    ) -> Result<ShippedResult> {
+        let Some(plan) = self.find_or_decode(query, &tables) else {
+            return Ok(ShippedResult { outcome: ShippedOutcome::UnknownPlan, ..ShippedResult::default() });
+        };
+        let Some((arguments, parameters)) = read_arguments(&plan, &query.arguments.0) else {
+            return Ok(ShippedResult::default());
+        };
+        let (started_at, environment) = (Instant::now(), HostEnvironment::new(&plan.settings, &arguments));
+        let mut backend = BranchBackend::new(&plan, BranchReader { group, branch, tables, reads: Mutex::default() });
+        let result = {
+            let mut evaluation = pin!(evaluate(&plan, &parameters, &mut backend, &environment, arguments.max_rows));
+            poll_fn(|context| {
+                environment.begin_poll();
+                evaluation.as_mut().poll(context)
+            })
+            .await
+        };
+        pacing::record_statement(started_at.elapsed());
+        let outcome = match result {
+            Ok(rows) => rows,
+            Err(_) if backend.has_stale_snapshot => ShippedOutcome::StaleSnapshot,
+            Err(error) if backend.has_failed_lock || is_site_failure(&error) => return Err(error),
+            Err(_) => return Ok(ShippedResult::default()),
+        };
+        Ok(backend.into_result(outcome))
+    }
+
+    fn find_or_decode(&self, query: &ShippedQuery, tables: &[Replica]) -> Option<Arc<HostedPlan>> {
+        let Some(Encoded(bytes)) = &query.plan else { return self.0.read().plans.get(&query.plan_id).cloned() };
+        let plan = Arc::new(HostedPlan::decode(bytes, tables)?);
+        let mut cache = self.0.write();
+        if cache.plans.insert(query.plan_id, plan.clone()).is_none() {
+            cache.order.push_back((query.plan_id, bytes.len()));
+            cache.bytes += bytes.len();
+        }
+        while cache.bytes > MAX_CACHE_BYTES
+            && let Some((oldest, size)) = cache.order.pop_front()
+        {
+            cache.plans.remove(&oldest);
+            cache.bytes -= size;
+        }
+        Some(plan)
+    }
+}
+
+fn is_site_failure(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::SiteUnavailable | ErrorKind::CoordinatorChanged | ErrorKind::SerializationFailure)
+}
+
+fn read_arguments(plan: &HostedPlan, mut bytes: &[u8]) -> Option<(Arguments, Vec<Datum>)> {
+    let arguments: Arguments = read_item(&mut bytes)?;
+    let parameters = plan.relation.parameters.iter().map(|ty| read_value(&mut bytes, ty, &plan.settings));
+    Some((arguments, parameters.collect::<Option<_>>()?))
+}
+
+async fn evaluate(
+    plan: &HostedPlan,
+    parameters: &[Datum],
+    backend: &mut BranchBackend<'_>,
+    environment: &HostEnvironment,
+    max_rows: Option<usize>,
+) -> Result<ShippedOutcome> {
+    let DecodedRelation { root, output, columns, .. } = &plan.relation;
+    let (mut count, mut bytes, mut ids, mut usage) = (0, Vec::new(), Vec::new(), Usage::up_to(SMALL_RESULT_BYTES));
+    let mut execution = Execution::of_relation(root, *columns, parameters, &mut *backend, environment)?;
+    while max_rows.is_none_or(|limit| count < limit) && execution.advance().await? {
+        count += 1;
+        usage.add_bytes(execution.values().map(Datum::memory_size).sum())?;
+        for (value, ty) in execution.values().zip(output) {
+            write_value(value, ty, &plan.settings, &mut bytes)
+                .ok_or_else(|| Error::internal("a value of a shipped query has no encoding"))?;
+        }
+        if let Some(Datum::Bytea(id)) = plan.target.and_then(|target| execution.values().nth(target.column)) {
+            ids.push(id.clone());
+        }
+    }
+    drop(execution);
+    // The session locks more rows itself, in chunks of bounded size.
+    if let Some(target) = plan.target.filter(|_| count <= MAX_CACHED_ROWS) {
+        backend.lock_targets(target, &ids).await?;
+    }
+    Ok(ShippedOutcome::Rows(count, Encoded(bytes)))
+}

@@ -1,0 +1,177 @@
+//! Statement shipping: runs a query, or the search of an UPDATE or DELETE, on the node that hosts all its tables.
+//!
+//! This file is the session's side, `plan` decides what is sent, and `host` runs it.
+//!
+//! Invariant: shipping changes neither a result nor an error. The host declines whatever it cannot finish, including
+//! a query with an error in its data, and the session then runs the statement itself in the same snapshot.
+
+mod backend;
+mod environment;
+mod host;
+mod plan;
+
+pub use host::ShippedPlans;
+pub(super) use plan::Shipment;
+
+use super::backend::TransactionBackend;
+use super::environment::StatementEnvironment;
+use super::plan::RowPlan;
+use super::{RunContext, full_scan, output};
+use crate::lower::wire::{read_value, write_item, write_value};
+use crate::metrics;
+use crate::read::DistributionMode;
+use atoll_macros::dyn_async;
+use atoll_model::{Error, ErrorKind, Result, Row, SiteId};
+use atoll_ports::shipping::{Encoded, ShippedOutcome, ShippedQuery, ShippedResult, ShippedTable};
+use atoll_sql::algebra::{ColumnId, Relation};
+use atoll_sql::eval::{Evaluator, StoredRow, TableRows};
+use atoll_sql::types::Datum;
+use plan::Arguments;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// The checks for an interrupt, one every 1,024 steps, after which the batch executor is likely to be faster.
+const SMALL_QUERY_CHECKS: u32 = 16;
+/// The same limit for a query whose lookups the batch executor cannot take over.
+const LOOKUP_QUERY_CHECKS: u32 = 4096;
+
+/// A statement that can be shipped now.
+pub(super) struct Shipper<'a> {
+    plan: &'a RowPlan,
+    cx: &'a RunContext,
+    parameters: &'a [Datum],
+    shipment: &'a Shipment,
+    group: SiteId,
+    max_checks: Option<u32>,
+}
+
+/// The outcome of [`Shipper::run`].
+pub(super) enum Shipped {
+    Rows(ShippedRows),
+    StaleSnapshot,
+    Declined,
+}
+
+/// The rows of the shipped part of a plan.
+pub(super) struct ShippedRows {
+    rows: Vec<Vec<Datum>>,
+    pub(super) columns: Vec<ColumnId>,
+    /// The number of fragments that were read.
+    pub(super) fragments: usize,
+}
+
+/// Returns true if `relation` is the part of a plan that is shipped.
+pub(super) fn is_shipped_part(plan: &RowPlan, relation: &Relation) -> bool {
+    plan::shipped_part(plan).is_some_and(|(part, _)| std::ptr::eq(part, relation))
+}
+
+impl<'a> Shipper<'a> {
+    /// Returns `None` if the statement must run on the session's node.
+    pub(super) fn new(plan: &'a RowPlan, cx: &'a RunContext, parameters: &'a [Datum]) -> Option<Self> {
+        let group = *plan.sources.sites.first().filter(|_| plan.sources.sites.len() == 1 && cx.small_plans)?;
+        if !plan.catalog.is_group(group)
+            || !plan.reads_remote_site(&*cx.cluster)
+            || matches!(cx.distribution, DistributionMode::On | DistributionMode::Shuffle)
+        {
+            return None;
+        }
+        let shipment = plan.shipment.get_or_init(|| Shipment::of(plan, group).map(Box::new)).as_deref()?;
+        let max_checks = if !(plan.may_be_large && cx.allows_batches) {
+            None
+        } else if shipment.repeats_lookups {
+            Some(LOOKUP_QUERY_CHECKS)
+        } else if plan.is_likely_short() || !full_scan::is_required(plan, &*cx.cluster, parameters) {
+            Some(SMALL_QUERY_CHECKS)
+        } else {
+            return None;
+        };
+        let sees_all_writes = |own: &ShippedTable| matches!(cx.nesting.hidden_writes(None, &own.table), Ok(None));
+        let is_ready = shipment.tables.iter().all(sees_all_writes) && shipment.history.begin_run();
+        is_ready.then_some(Shipper { plan, cx, parameters, shipment, group, max_checks })
+    }
+
+    /// Runs a client's query that does not lock. Returns `None` if the host declines it.
+    pub(super) async fn query(self) -> Result<Option<Vec<Row>>> {
+        let plan = self.plan;
+        let Shipped::Rows(ShippedRows { rows, fragments, .. }) = self.run(None).await? else { return Ok(None) };
+        metrics::record_statement(fragments);
+        rows.iter().map(|row| output::row(plan, row, &plan.settings)).collect::<Result<_>>().map(Some)
+    }
+
+    /// Runs the shipped part, which stops after `max_rows`.
+    pub(super) async fn run(self, max_rows: Option<usize>) -> Result<Shipped> {
+        let Some(arguments) = self.arguments(max_rows).await else { return Ok(Shipped::Declined) };
+        let ShippedResult { outcome, reads, .. } = self.send(arguments).await?;
+        let shipped = match outcome {
+            ShippedOutcome::Rows(count, values) => {
+                let invalid = || Error::new(ErrorKind::ProtocolViolation, "invalid result of a shipped query");
+                let rows = self.decode(count, &values.0).ok_or_else(invalid)?;
+                Shipped::Rows(ShippedRows { rows, columns: self.shipment.columns.clone(), fragments: reads.len() })
+            }
+            ShippedOutcome::StaleSnapshot => Shipped::StaleSnapshot,
+            ShippedOutcome::Declined | ShippedOutcome::UnknownPlan => {
+                self.shipment.history.record_large();
+                // The shipped runs say nothing about the work that now happens on this node.
+                self.plan.history.record_duration(Duration::MAX);
+                Shipped::Declined
+            }
+        };
+        metrics::record_shipped(!matches!(shipped, Shipped::Declined));
+        Ok(shipped)
+    }
+
+    /// Returns `None` if a value has no encoding or cannot be computed. The statement might never need that value.
+    async fn arguments(&self, max_rows: Option<usize>) -> Option<Encoded> {
+        let Shipper { plan, cx, parameters, shipment, max_checks, .. } = *self;
+        let (transaction_start, mut bytes) = (cx.session.transaction_start(), Vec::with_capacity(64));
+        write_item(&Arguments { transaction_start, statement_start: cx.started_at, max_checks, max_rows }, &mut bytes)?;
+        for (value, ty) in parameters.iter().zip(&plan.algebra.parameters) {
+            write_value(value, ty, &plan.settings, &mut bytes)?;
+        }
+        for call in &shipment.session_calls {
+            let environment = StatementEnvironment::new(plan, cx);
+            let mut backend = TransactionBackend::for_expressions(plan, cx);
+            let mut evaluator = Evaluator::new(&plan.algebra, parameters, &mut backend, &environment);
+            let value = evaluator.evaluate(call).await.ok()?;
+            write_value(&value, &call.ty, &plan.settings, &mut bytes)?;
+        }
+        Some(Encoded(bytes))
+    }
+
+    async fn send(&self, arguments: Encoded) -> Result<ShippedResult> {
+        let Shipment { id, encoded, tables, lock_wait, is_sent, .. } = self.shipment;
+        let mut query = ShippedQuery { plan_id: *id, plan: None, arguments, lock_wait: *lock_wait };
+        if is_sent.load(Ordering::Relaxed) {
+            let result = self.cx.txn.run_shipped(self.group, tables, &query).await?;
+            if !matches!(result.outcome, ShippedOutcome::UnknownPlan) {
+                return Ok(result);
+            }
+        }
+        query.plan = Some(encoded.clone());
+        is_sent.store(true, Ordering::Relaxed);
+        self.cx.txn.run_shipped(self.group, tables, &query).await
+    }
+
+    fn decode(&self, count: usize, mut bytes: &[u8]) -> Option<Vec<Vec<Datum>>> {
+        let (types, mut rows) = (&self.plan.algebra.column_types, Vec::with_capacity(count.min(bytes.len())));
+        for _ in 0..count {
+            let mut row = Vec::with_capacity(self.shipment.columns.len());
+            for column in &self.shipment.columns {
+                row.push(read_value(&mut bytes, &types[column.index()], &self.plan.settings)?);
+            }
+            rows.push(row);
+        }
+        bytes.is_empty().then_some(rows)
+    }
+}
+
+#[dyn_async]
+impl TableRows for ShippedRows {
+    fn is_finished(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
+        Ok(self.rows.drain(..).map(|values| StoredRow { id: None, values }).collect())
+    }
+}

@@ -1,0 +1,181 @@
+//! Chooses and encodes the part of a plan that is shipped.
+//!
+//! Invariant: the host needs neither a catalog nor a session. The plan already has its views, policies and settings,
+//! and the session's node checks the privileges.
+
+use crate::lower::wire::{
+    DecodedRelation, References, WireEnvironment, read_item, read_relation, write_item, write_relation,
+};
+use crate::read::plan_format;
+use crate::row::environment::StatementEnvironment;
+use crate::row::history::History;
+use crate::row::plan::RowPlan;
+use crate::row::stored_table::StoredTable;
+use crate::schema::Source;
+use atoll_model::SiteId;
+use atoll_ports::shipping::{Encoded, PlanId, ShippedTable};
+use atoll_ports::site::{LockMode, LockWait, Replica};
+use atoll_sql::algebra::{self, Action, ColumnId, Expr, Modify, Relation, RowLock};
+use atoll_sql::types::Settings;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+/// The shipped part of a plan, on the session's node.
+pub(in crate::row) struct Shipment {
+    pub(super) id: PlanId,
+    /// The plan format, a [`Header`] and the relation.
+    pub(super) encoded: Encoded,
+    pub(super) tables: Vec<ShippedTable>,
+    pub(super) columns: Vec<ColumnId>,
+    /// See [`References::session_calls`].
+    pub(super) session_calls: Vec<Expr>,
+    pub(super) lock_wait: Option<LockWait>,
+    /// True if a lateral join or a recursion reads tables.
+    pub(super) repeats_lookups: bool,
+    pub(super) is_sent: AtomicBool,
+    /// A declined run counts as a large one.
+    pub(super) history: History,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    environment: WireEnvironment,
+    /// For each table, the fragment that the statement names instead of it.
+    fragments: Vec<Option<usize>>,
+    target: Option<Target>,
+}
+
+/// The rows that an UPDATE or DELETE will lock. The host locks them in advance.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Target {
+    pub(super) table: usize,
+    /// The position of the row ID among the result's columns.
+    pub(super) column: usize,
+    pub(super) mode: LockMode,
+}
+
+/// What precedes the parameters of an execution.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Arguments {
+    /// In microseconds since the Unix epoch, as is `statement_start`.
+    pub(super) transaction_start: i64,
+    pub(super) statement_start: i64,
+    /// The number of checks for an interrupt after which the host declines the query.
+    pub(super) max_checks: Option<u32>,
+    pub(super) max_rows: Option<usize>,
+}
+
+/// Returns a whole query, or the input of a change together with that change.
+pub(super) fn shipped_part(plan: &RowPlan) -> Option<(&Relation, Option<&Modify>)> {
+    let mut relation = &plan.algebra.root;
+    if !plan.writes() {
+        return Some((relation, None));
+    }
+    while let Relation::Project(input, _) | Relation::Map(input, _) = relation {
+        relation = input;
+    }
+    match relation {
+        Relation::Modify(input, modify) if !plan.locks_rows => Some((&**input, Some(&**modify))),
+        _ => None,
+    }
+}
+
+impl Shipment {
+    /// Encodes a plan that reads only from `group`. Returns `None` if it cannot be shipped.
+    pub(super) fn of(plan: &RowPlan, group: SiteId) -> Option<Shipment> {
+        let needs_session = plan.has_effects || plan.summary.locks_ahead();
+        if needs_session || plan.is_point() || !plan.catalog.is_stored_embedded(group) {
+            return None;
+        }
+        let ((relation, change), mut body) = (shipped_part(plan)?, Vec::new());
+        let References { tables: bound, session_calls } = write_relation(relation, &plan.algebra, &mut body)?;
+        let (columns, operators) = (relation.columns(), relation.operators());
+        let target = match change {
+            Some(modify) => Some(Target::of(modify, &bound, &columns)?),
+            None => None,
+        };
+        let locks: Vec<&RowLock> = operators.iter().copied().flat_map(row_locks).collect();
+        let (mut tables, mut fragments) = (Vec::new(), Vec::new());
+        for own in &bound {
+            let (table, fragment) = match plan.source(own).ok()? {
+                Source::Table(table) if !table.fragments.is_empty() => (table.clone(), None),
+                Source::Fragment(table, position) => (table.clone(), Some(*position)),
+                _ => return None,
+            };
+            let is_target = change.is_some_and(|modify| modify.table.oid == own.oid);
+            let is_locked = is_target || locks.iter().any(|lock| lock.table.oid == own.oid);
+            tables.push(ShippedTable { table, is_locked });
+            fragments.push(fragment);
+        }
+        let environment = WireEnvironment::new(&StatementEnvironment::detached(plan.settings.clone()));
+        let mut encoded = Vec::new();
+        write_item(&(plan_format(), Header { environment, fragments, target }), &mut encoded)?;
+        encoded.append(&mut body);
+        let always_waits = locks.iter().all(|lock| lock.wait == algebra::LockWait::Block);
+        let wait = if always_waits { LockWait::Wait } else { LockWait::NoWait };
+        (!tables.is_empty()).then(|| Shipment {
+            id: rand::random(),
+            encoded: Encoded(encoded),
+            lock_wait: tables.iter().any(|own| own.is_locked).then_some(wait),
+            tables,
+            columns,
+            session_calls,
+            repeats_lookups: operators.into_iter().any(repeats_lookups),
+            is_sent: AtomicBool::new(false),
+            history: History::default(),
+        })
+    }
+}
+
+fn row_locks(operator: &Relation) -> &[RowLock] {
+    match operator {
+        Relation::Lock(_, locks) => locks,
+        _ => &[],
+    }
+}
+
+fn repeats_lookups(operator: &Relation) -> bool {
+    match operator {
+        Relation::Join(join) => join.lateral && !algebra::scans(&join.right).is_empty(),
+        Relation::Recursion(recursion) => !algebra::scans(&recursion.step).is_empty(),
+        _ => false,
+    }
+}
+
+impl Target {
+    /// Returns `None` unless the change locks every row of its input.
+    fn of(modify: &Modify, tables: &[Arc<algebra::Table>], columns: &[ColumnId]) -> Option<Target> {
+        let mode = match modify.actions.as_slice() {
+            [(None, Action::Update(_))] => LockMode::NoKeyExclusive,
+            [(None, Action::Delete)] => LockMode::Exclusive,
+            _ => return None,
+        };
+        let row_id = modify.old_row.as_ref()?.row_id;
+        let table = tables.iter().position(|table| table.oid == modify.table.oid)?;
+        Some(Target { table, column: columns.iter().position(|column| *column == row_id)?, mode })
+    }
+}
+
+/// The shipped part of a plan, on the host.
+pub(super) struct HostedPlan {
+    pub(super) relation: DecodedRelation,
+    pub(super) tables: Vec<Arc<StoredTable>>,
+    pub(super) settings: Settings,
+    pub(super) target: Option<Target>,
+}
+
+impl HostedPlan {
+    /// Returns `None` for a plan from another release.
+    pub(super) fn decode(mut bytes: &[u8], replicas: &[Replica]) -> Option<HostedPlan> {
+        if read_item::<String>(&mut bytes)? != plan_format() {
+            return None;
+        }
+        let Header { environment, fragments, target } = read_item::<Header>(&mut bytes)?;
+        let (relation, mut tables) = (read_relation(bytes)?, Vec::new());
+        for (number, bound) in relation.tables.iter().enumerate() {
+            tables.push(Arc::new(StoredTable::new(bound, &replicas.get(number)?.table, *fragments.get(number)?)));
+        }
+        Some(HostedPlan { relation, tables, settings: environment.settings().ok()?, target })
+    }
+}
