@@ -227,6 +227,16 @@ impl Backend for TransactionBackend<'_> {
         }
     }
 
+    fn batches_lookups(&self, table: &algebra::Table) -> bool {
+        let plan = self.plan;
+        let Ok(Source::Table(table)) = plan.source(table) else { return false };
+        let may_read_ahead = !(self.is_cursor || plan.locks_rows || plan.has_effects || plan.summary.locks_ahead());
+        table.fragments.len() > 1
+            && may_read_ahead
+            && plan.reads_remote_site(&*self.cx.cluster)
+            && crate::schema::is_embedded(&plan.catalog, table)
+    }
+
     fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {
         let (plan, cx) = (self.plan, self.cx);
         let table = match plan.source(request.table)? {

@@ -142,6 +142,11 @@ pub trait Backend: Send {
     /// Returns the approximate size of a table.
     fn size(&self, table: &Table) -> TableSize;
 
+    /// Returns true if a join should read its left rows ahead, and look up their keys in this table together.
+    fn batches_lookups(&self, _table: &Table) -> bool {
+        false
+    }
+
     /// Starts to read the rows that the table had at the start of the statement.
     fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>>;
 

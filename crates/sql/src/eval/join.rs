@@ -1,4 +1,5 @@
 //! Joins, as nested loops. The right rows come from a lookup in their table, or from a hash table of all of them.
+//! Where a lookup takes a round trip, the matches of several left rows are read into a hash table together.
 //!
 //! Invariant: both only narrow the candidates. The whole condition is evaluated for each of them.
 
@@ -8,19 +9,24 @@ use super::cursor::{Cursor, Operator, Step};
 use super::expression::{evaluate, is_true};
 use super::machine::Machine;
 use super::operators::{self, Hints};
-use crate::algebra::{self, ColumnId, Expr, Join, JoinKind};
+use crate::algebra::{self, ColumnId, Expr, Join, JoinKind, Relation};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::Result;
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 
 /// The cost of one lookup, in rows that are read sequentially.
 const ROWS_PER_LOOKUP: u64 = 16;
 /// The number of lookups that are always made, because row counts can be outdated.
 const MIN_LOOKUPS: u64 = 64;
+/// The maximum number of left rows whose matches are looked up together.
+const MAX_BATCH_ROWS: usize = 64;
+/// The maximum size of those rows, and that of their matches.
+const MAX_BATCH_BYTES: usize = 4 << 20;
 
 pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'a>) -> Result<Cursor<'a>> {
     let keeps_order = matches!(join.kind, JoinKind::Inner | JoinKind::Left);
+    let batch = if keeps_order && hints.expected_rows.is_none() { Batch::new(m, join) } else { None };
     let left = operators::open(m, &join.left, if keeps_order { hints.approximate() } else { Hints::default() }).await?;
     let (sorted_keys, columns) = (left.sorted_keys, join.right.columns());
     let (indexed, key) = match join.lookup.then(|| algebra::filtered_scan(&join.right)) {
@@ -35,6 +41,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
         left,
         columns,
         lookups: 0,
+        batch,
         table: None,
         candidates: Candidates::None,
         pads: false,
@@ -52,10 +59,38 @@ struct Joined<'a> {
     /// If that table is within a view or a subquery, the right column and the value to look up.
     key: Option<(ColumnId, &'a Expr)>,
     lookups: u64,
+    batch: Option<Batch<'a>>,
     table: Option<HashTable<'a>>,
     candidates: Candidates<'a>,
     /// True if the current left row is returned with NULLs unless it finds a match.
     pads: bool,
+}
+
+/// The left rows that a join has read ahead.
+struct Batch<'a> {
+    /// The right column and the value to look up. `None` once the join starts no further batches.
+    key: Option<(ColumnId, &'a Expr)>,
+    columns: Vec<ColumnId>,
+    rows: VecDeque<Vec<Datum>>,
+}
+
+impl<'a> Batch<'a> {
+    /// Returns `None` unless the join's condition is one equality, and reading ahead only reads tables.
+    fn new(m: &Machine<'a>, join: &'a Join) -> Option<Self> {
+        let (scan, _) = (join.lookup && !join.lateral).then(|| algebra::filtered_scan(&join.right))??;
+        let is_plain = |operator: &Relation| {
+            matches!(operator, Relation::Scan(_) | Relation::Filter(..) | Relation::Project(..) | Relation::Join(_))
+        };
+        if !m.backend.batches_lookups(&scan.table)
+            || join.condition.conjuncts().len() != 1
+            || !join.left.operators().into_iter().all(is_plain)
+        {
+            return None;
+        }
+        let (values, keys) = equalities(join, &scan.columns);
+        let key = (keys.first()?.as_column()?, *values.first()?);
+        Some(Batch { key: Some(key), columns: join.left.columns(), rows: VecDeque::new() })
+    }
 }
 
 /// The right rows that remain for the current left row.
@@ -84,7 +119,11 @@ impl<'a> Operator<'a> for Joined<'a> {
                 }
                 return Ok(true);
             }
-            self.candidates = if self.left.advance(m).await? {
+            let has_left_row = match self.batch.take() {
+                Some(batch) => Box::pin(self.advance_in_batch(m, batch)).await?,
+                None => self.left.advance(m).await?,
+            };
+            self.candidates = if has_left_row {
                 self.pads = matches!(self.join.kind, JoinKind::Left | JoinKind::Full);
                 self.candidates(m).await?
             } else {
@@ -95,13 +134,46 @@ impl<'a> Operator<'a> for Joined<'a> {
 }
 
 impl<'a> Joined<'a> {
+    /// Moves to the next left row. At the start of a batch, replaces the hash table with the matches of its rows.
+    async fn advance_in_batch(&mut self, m: &mut Machine<'a>, mut batch: Batch<'a>) -> Result<bool> {
+        if batch.rows.is_empty() {
+            self.table = None;
+            let Some((column, value)) = batch.key.filter(|_| self.prefers_lookup(m)) else {
+                return self.left.advance(m).await;
+            };
+            let (mut values, mut bytes) = (Vec::new(), 0);
+            while values.len() < MAX_BATCH_ROWS && bytes < MAX_BATCH_BYTES && self.left.advance(m).await? {
+                let row = m.row(&batch.columns);
+                bytes += row.iter().map(Datum::memory_size).sum::<usize>();
+                batch.rows.push_back(row);
+                values.push(evaluate(m, value).await?);
+            }
+            if values.len() > 1 {
+                self.lookups += values.len() as u64;
+                let hints = Hints { keys: vec![(column, values)], ..Hints::default() };
+                let table = HashTable::build(m, self.join, &self.columns, hints, Some(MAX_BATCH_BYTES)).await?;
+                if table.is_complete {
+                    self.table = Some(table);
+                } else {
+                    // With so many matches, the round trips do not matter.
+                    batch.key = None;
+                }
+            }
+        }
+        // The last row leaves the registers as the left input expects them.
+        let Some(row) = batch.rows.pop_front() else { return Ok(false) };
+        m.set_row(&batch.columns, &row);
+        self.batch = (!batch.rows.is_empty() || batch.key.is_some()).then_some(batch);
+        Ok(true)
+    }
+
     async fn candidates(&mut self, m: &mut Machine<'a>) -> Result<Candidates<'a>> {
         let join = self.join;
         if join.lateral || (self.table.is_none() && self.prefers_lookup(m)) {
             self.lookups += 1;
             let mut hints = Hints { conditions: vec![&join.condition], ..Hints::default() };
             if let Some((column, value)) = self.key {
-                hints.keys.push((column, evaluate(m, value).await?));
+                hints.keys.push((column, vec![evaluate(m, value).await?]));
             }
             let rows = operators::open(m, &join.right, hints).await?;
             return Ok(Candidates::Matching(rows.then(Step::Filter(&join.condition))));
@@ -125,7 +197,7 @@ impl<'a> Joined<'a> {
     async fn table(&mut self, m: &mut Machine<'a>) -> Result<&HashTable<'a>> {
         let table = match self.table.take() {
             Some(table) => table,
-            None => Box::pin(HashTable::build(m, self.join, &self.columns)).await?,
+            None => Box::pin(HashTable::build(m, self.join, &self.columns, Hints::default(), None)).await?,
         };
         Ok(self.table.insert(table))
     }
@@ -141,13 +213,15 @@ impl<'a> Joined<'a> {
     }
 }
 
-/// All right rows, by the operands of the equalities that compare the left input with the right one.
+/// The right rows, by the operands of the equalities that compare the left input with the right one.
 struct HashTable<'a> {
     left_keys: Vec<&'a Expr>,
     rows: Vec<HashedRow>,
     /// The indexes of the first and last row for each key.
     chains: HashMap<Vec<u8>, (usize, usize)>,
     usage: Usage,
+    /// False if the rows have exceeded the requested size.
+    is_complete: bool,
 }
 
 struct HashedRow {
@@ -158,13 +232,24 @@ struct HashedRow {
 }
 
 impl<'a> HashTable<'a> {
-    async fn build(m: &mut Machine<'a>, join: &'a Join, columns: &[ColumnId]) -> Result<HashTable<'a>> {
+    async fn build(
+        m: &mut Machine<'a>,
+        join: &'a Join,
+        columns: &[ColumnId],
+        hints: Hints<'a>,
+        mut max_bytes: Option<usize>,
+    ) -> Result<HashTable<'a>> {
         let (left_keys, right_keys) = equalities(join, columns);
-        let mut table = HashTable { left_keys, rows: Vec::new(), chains: HashMap::new(), usage: m.usage() };
-        let mut input = operators::open(m, &join.right, Hints::default()).await?;
-        while input.advance(m).await? {
+        let mut table =
+            HashTable { left_keys, rows: Vec::new(), chains: HashMap::new(), usage: m.usage(), is_complete: true };
+        let mut input = operators::open(m, &join.right, hints).await?;
+        while table.is_complete && input.advance(m).await? {
             let (index, key, values) = (table.rows.len(), key(m, &right_keys).await?, m.row(columns));
             table.usage.add(key.as_deref().unwrap_or_default(), &values)?;
+            if let Some(remaining) = &mut max_bytes {
+                *remaining = remaining.saturating_sub(values.iter().map(Datum::memory_size).sum());
+                table.is_complete = *remaining > 0;
+            }
             if let Some(key) = key {
                 let (_, last) = table.chains.entry(key).or_insert((index, index));
                 if let Some(previous) = table.rows.get_mut(std::mem::replace(last, index)) {

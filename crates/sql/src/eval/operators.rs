@@ -19,7 +19,7 @@ pub(super) struct Hints<'a> {
     /// The conditions by which the rows will be filtered.
     pub conditions: Vec<&'a Expr>,
     /// The values that a join looks up in these columns. Unlike conditions, they pass through views and grouping.
-    pub keys: Vec<(ColumnId, Datum)>,
+    pub keys: Vec<(ColumnId, Vec<Datum>)>,
     /// The columns by which the rows will be sorted.
     pub order: Vec<(ColumnId, Order)>,
     /// The expressions that compute some of those columns.

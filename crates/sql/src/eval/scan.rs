@@ -40,7 +40,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
     let may_hash = hints.keys.is_empty() && rescan::is_worthwhile(scan, &bounds);
     let hashed = if may_hash { rescan::look_up(m, scan, &bounds, &restrictions).await? } else { None };
     let index_of = |column: &ColumnId| scan.columns.iter().position(|own| own == column);
-    let keys = hints.keys.into_iter().filter_map(|(column, value)| Some((index_of(&column)?, one_of(vec![value]))));
+    let keys = hints.keys.into_iter().filter_map(|(column, values)| Some((index_of(&column)?, one_of(values))));
     restrictions.extend(keys);
     let computed = |column: &ColumnId| {
         let (_, expr) = hints.sort_exprs.iter().find(|(own, _)| own == column)?;

@@ -97,6 +97,7 @@ fn shipped_statements_behave_as_at_the_leader() -> TestResult {
     check_snapshot_and_read_set(local, remote);
     check_locks(local, remote);
     check_timeout(remote);
+    check_batched_lookups(remote);
     Ok(())
 }
 
@@ -144,4 +145,15 @@ fn check_timeout(remote: &mut Client) {
     run(remote, "ROLLBACK TO s");
     assert_eq!(rows(remote, "SELECT count(*) FROM users"), ["9"]);
     run(remote, "COMMIT");
+}
+
+/// Joins a table that cannot be shipped, with repeated, missing and NULL keys, and more rows than one batch has.
+fn check_batched_lookups(client: &mut Client) {
+    run(client, "CREATE TABLE spread (id int PRIMARY KEY, k bigint) WITH (fragments = 3); CREATE INDEX ON spread (k)");
+    run(client, "INSERT INTO spread SELECT g, nullif(g % 50, 7) FROM generate_series(1, 150) g");
+    let sql = "SELECT a.id, b.id, c.id FROM spread a LEFT JOIN spread b ON b.k = a.id LEFT JOIN spread c ON c.id = a.k
+               ORDER BY 1, 2";
+    let expected = rows(client, sql);
+    run(client, "SET atoll.executor = 'rows'");
+    assert_eq!(rows(client, sql), expected);
 }

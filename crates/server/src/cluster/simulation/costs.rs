@@ -25,6 +25,9 @@ const RANGE_SUM: &str = "SELECT sum(n) FROM $t WHERE id BETWEEN 1 AND 100";
 const KEY_LIST: &str = "SELECT n FROM $t WHERE id IN (1, 2, 3, 4, 5, 6, 7, 8, 9, 10)";
 const FIRST_ROWS: &str = "SELECT id FROM $t ORDER BY k LIMIT 3";
 const KEY_JOIN: &str = "SELECT b.n FROM $t a JOIN $t b ON b.id = a.k WHERE a.id = 1";
+/// A join in the row executor, as in routines and small changes.
+const ROW_JOIN: &str =
+    "BEGIN; SET LOCAL atoll.executor = 'rows'; SELECT b.n FROM $t a JOIN $t b ON b.id = a.k WHERE a.id <= 48; END";
 const CORRELATED: &str = "SELECT (SELECT max(b.n) FROM $t b WHERE b.k = a.id) FROM $t a WHERE a.id <= 20";
 const LATERAL: &str = "SELECT b.n FROM $t a, LATERAL (SELECT n FROM $t WHERE k = a.id LIMIT 1) b WHERE a.id <= 20";
 const RECURSIVE: &str = "WITH RECURSIVE r AS (SELECT 80 i UNION SELECT k + 1 FROM r JOIN $t ON id = i) TABLE r";
@@ -45,7 +48,7 @@ const UNIQUE_INSERT: &str = "BEGIN; INSERT INTO $t VALUES (1, 1); ROLLBACK";
 const UPSERT: &str = "BEGIN; INSERT INTO $t VALUES (1, 1) ON CONFLICT (name) DO NOTHING; ROLLBACK";
 
 /// The table, the client's node, the transaction and its highest cost. Node 1 leads the table `together`.
-const BUDGETS: [(&str, u16, &str, Cost); 30] = [
+const BUDGETS: [(&str, u16, &str, Cost); 31] = [
     ("together", 1, POINT_READ, Cost { requests: 0, flushes: 0 }),
     ("together", 1, INDEX_LOOKUP, Cost { requests: 0, flushes: 0 }),
     ("together", 2, POINT_READ, Cost { requests: 1, flushes: 0 }),
@@ -70,6 +73,7 @@ const BUDGETS: [(&str, u16, &str, Cost); 30] = [
     ("spread", 1, RANGE_SUM, Cost { requests: 6, flushes: 0 }),
     ("spread", 1, KEY_LIST, Cost { requests: 6, flushes: 0 }),
     ("spread", 1, FIRST_ROWS, Cost { requests: 6, flushes: 0 }),
+    ("spread", 1, ROW_JOIN, Cost { requests: 12, flushes: 0 }),
     ("names", 1, UNIQUE_INSERT, Cost { requests: 3, flushes: 0 }),
     ("names", 1, UPSERT, Cost { requests: 5, flushes: 0 }),
     ("together", 1, TRANSFER, Cost { requests: 2, flushes: 3 }),
