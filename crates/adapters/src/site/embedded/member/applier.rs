@@ -99,6 +99,8 @@ impl Applier {
         }
         if let Some(fragment) = purge {
             keys.set_definition(&txn, fragment, None)?;
+            // The site may get a new replica of the fragment, onto which these batches must never be applied again.
+            txn.require_durable();
         }
         keys.set_applied(&txn, Some(end))?;
         txn.commit().await.map(|_| end)
