@@ -352,6 +352,8 @@ impl Committer {
         let needed = match &request.task {
             // The load has already taken its space.
             Task::Commit if request.writes.ingestion.get().is_some() => reserve / ESSENTIAL_RESERVE_DIVISOR,
+            // A decided commit must not fail for lack of a margin. A load bypasses the journal, so it is written once.
+            Task::Commit if request.locks.is_protected() => reserved.saturating_add(request.writes.spilled()),
             Task::Commit => reserved.saturating_add(WRITE_AMPLIFICATION * request.writes.spilled()),
             // Space for both the prepare record and the later commit.
             Task::Prepare(_) => reserved

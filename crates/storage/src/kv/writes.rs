@@ -150,7 +150,7 @@ impl WriteSet {
         Ok(())
     }
 
-    fn bytes_without_bulk_loads(&self) -> usize {
+    pub(crate) fn bytes_without_bulk_loads(&self) -> usize {
         self.undo_bytes + self.sum(|part| part.map.bytes())
     }
 

@@ -45,7 +45,11 @@ impl EmbeddedBranch {
             PhysicalRequest::Import(piece) => {
                 done(txn.import(&keys.space, &piece.0).and_then(|()| txn.import_locks(&piece.0)))
             }
-            PhysicalRequest::Overlay(piece) => done(txn.import(&keys.space, &piece.0)),
+            PhysicalRequest::Overlay(piece) => {
+                // Salvage cannot wait for memory.
+                txn.use_reserve();
+                done(txn.import(&keys.space, &piece.0))
+            }
             PhysicalRequest::Mark(marker) => keys.mark(txn, marker).await.map(|()| PhysicalResponse::Done),
             PhysicalRequest::Applied => keys.applied(txn).map(PhysicalResponse::Applied),
             PhysicalRequest::Definitions => keys.definitions(txn).map(PhysicalResponse::Definitions),

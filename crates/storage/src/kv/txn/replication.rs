@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - No conflict can make the commit of a staged transaction fail. Test: `staged_transaction_protects_its_reads`.
-//! - An import is not subject to the memory limits, which the exporting store has already enforced.
+//! - An import is not subject to a transaction's memory limit, which the exporting store has already enforced.
 //!   Test: `imports_reproduce_random_transactions`.
 
 use super::Txn;
@@ -50,15 +50,19 @@ impl Txn {
     /// exclude concurrent writers of its keys.
     ///
     /// # Errors
-    /// `DataCorrupted`, or `DiskFull` or `Io` if a load cannot spill. The transaction must then be rolled back.
+    /// `DataCorrupted`, `OutOfMemory` if the node is short of memory, or `DiskFull` or `Io` if a load cannot spill. The
+    /// transaction must then be rolled back.
     pub fn import(&self, space: &Arc<Space>, piece: &[u8]) -> Result<()> {
         let mut state = self.state.lock();
         if state.finished {
             return Err(finished_error());
         }
         state.max_bytes = usize::MAX;
+        // A load spills, so only large changes to committed keys must wait until the node has the memory.
+        let is_essential =
+            state.uses_reserve || state.writes.bytes_without_bulk_loads() <= state.writes.share(&self.shared);
         let writes = &mut state.writes;
-        writes.is_essential = true;
+        writes.is_essential = is_essential;
         piece::read(piece, |item| {
             let (key, payload, known) = match item {
                 Item::Put(key, payload) => (key, Some(payload), KeyState::Unknown),
