@@ -34,7 +34,7 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 
 /// The usual number of groups with a member on one node. A large load writes about as much to each of them.
-const GROUPS_PER_NODE: u64 = 3;
+pub(super) const GROUPS_PER_NODE: u64 = 3;
 
 /// A branch at a replica group.
 pub(super) struct GroupBranch {

@@ -136,15 +136,7 @@ impl Leader {
         let staged = if let Some(log) = &member.node_log {
             let (handle, marker) = (self.handle.clone(), driver.next_marker());
             handle.call(Box::pin(self.import(log, &*branch, &work, marker))).await?;
-            StagedCommit {
-                handle,
-                branch,
-                work,
-                marker,
-                prepared_name: None,
-                _in_flight: in_flight,
-                _serializable: None,
-            }
+            StagedCommit::new(handle, branch, work, marker, in_flight, None)
         } else {
             let replayed = async {
                 let mut replicas = MemberReplicas::read(member, &*member.store.begin_read_only().await?).await?;
@@ -177,15 +169,7 @@ impl Leader {
             serializable = Some(handle.call(Box::pin(confirmation)).await?);
         }
         let work = Arc::new(work);
-        Ok(StagedCommit {
-            handle,
-            branch,
-            work,
-            marker,
-            prepared_name: None,
-            _in_flight: in_flight,
-            _serializable: serializable,
-        })
+        Ok(StagedCommit::new(handle, branch, work, marker, in_flight, serializable))
     }
 
     async fn stage_in_table(
@@ -198,15 +182,7 @@ impl Leader {
         let (handle, marker) = (self.handle.clone(), self.handle.driver.next_marker());
         branch.protect_commit();
         handle.call(handle.member.store.insert_markers(&*branch, &[marker])).await?;
-        let mut staged = StagedCommit {
-            handle,
-            branch,
-            work,
-            marker,
-            prepared_name: None,
-            _in_flight: in_flight,
-            _serializable: None,
-        };
+        let mut staged = StagedCommit::new(handle, branch, work, marker, in_flight, None);
         if options.isolation == Isolation::Serializable {
             let name = PreparedName::new(format!(
                 "{}{}_{}",
@@ -284,6 +260,17 @@ impl MemberHandle {
 }
 
 impl StagedCommit {
+    fn new(
+        handle: MemberHandle,
+        branch: BranchGuard,
+        work: Arc<TransactionWork>,
+        marker: CommitMarker,
+        _in_flight: InFlightGuard,
+        _serializable: Option<DropGuard>,
+    ) -> Self {
+        StagedCommit { handle, branch, work, marker, prepared_name: None, _in_flight, _serializable }
+    }
+
     async fn commit(&mut self, leader: &Leader, resolves: Option<PreparedName>) -> Result<Timestamp> {
         let StagedCommit { handle, branch, work, marker, prepared_name, .. } = self;
         handle.admit().await?;

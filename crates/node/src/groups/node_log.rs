@@ -137,7 +137,9 @@ impl NodeLog {
 
     /// Returns true if the log table still describes the member's rows.
     async fn needs_conversion(&self, state: &LogState) -> Result<bool> {
-        Ok(state.has_table && (state.applied.is_none() || state.metadata.0.is_empty()) && self.table.exists().await?)
+        // An interrupted creation of the group can leave an empty node log beside a table that is then used.
+        let is_unused = state.applied.is_none() || state.metadata.0.is_empty() || state.last == 0;
+        Ok(state.has_table && is_unused && self.table.exists().await?)
     }
 
     /// Starts the node log where the rows are. To be removed in release 0.5.0.

@@ -9,6 +9,7 @@
 //! - The log is pinned from before a transaction's first part until the transaction has ended.
 //!   Test: `large_transaction_is_atomic_after_crash_at_any_step`.
 
+use super::branch::GROUPS_PER_NODE;
 use super::driver::run_to_completion;
 use super::entry::{self, CommitMarker, Entry, Extent, Op, TransactionWork};
 use super::footprint::Footprint;
@@ -41,9 +42,9 @@ impl Leader {
         let mut logged_bytes = 0;
         while !is_last {
             work.pin.get_or_insert_with(|| handle.driver.pin_log());
-            // The logged keys will need as much space again in the store.
+            // The logged keys will need as much space again in the store, as will those of the other groups.
             logged_bytes += piece.0.len() as u64;
-            handle.member.site.check_free_space(logged_bytes)?;
+            handle.member.site.check_free_space(GROUPS_PER_NODE * logged_bytes)?;
             let next = handle.call(log.piece(branch, PhysicalRequest::ExportNext));
             let (index, next) = Box::pin(try_join(handle.clone().log_part(piece.0.into()), next)).await?;
             Arc::make_mut(&mut work.ops).push(Op::Part(index, Extent::default()));

@@ -14,9 +14,11 @@ use super::member::Member;
 use super::supervise::SupervisedGroup;
 use super::{drain, roster};
 use atoll_model::{Result, SiteId, invariant};
+use atoll_ports::group::LogRequest;
 use atoll_protocol::Backoff;
 use atoll_protocol::group::{Epoch, Index, Progress};
 use futures::future::try_join_all;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -43,6 +45,7 @@ pub(super) async fn run(group: &SupervisedGroup, epoch: Epoch) {
             && drain::serving_member(group).is_some()
             && Handover(group).wait_for_open_branches(STEP_TIMEOUT).await
             && catch_up(&driver, driver.with_state(|state| state.log.committed())).await
+            && all_have_node_logs(&driver).await
         {
             if attempt(group, &driver).await {
                 return;
@@ -65,6 +68,19 @@ pub(super) async fn check_not_converted(driver: &Driver, member: &Member) -> Res
         return Err(driver.unavailable("it is switching to the node log"));
     }
     Ok(())
+}
+
+/// Returns true if every member accepts requests to its node log, which early builds of release 0.4.0 do not.
+async fn all_have_node_logs(driver: &Driver) -> bool {
+    let members: Vec<Arc<Member>> =
+        driver.with_state(|state| state.members_where(|_| true).map(|other| other.member.clone()).collect());
+    for member in members {
+        let inspection = member.site.member_log(member.group(), LogRequest::Inspect);
+        if !matches!(timeout(STEP_TIMEOUT, inspection).await, Ok(Ok(_))) {
+            return false;
+        }
+    }
+    true
 }
 
 /// Returns true if all members vote, and apply the log up to `index` in time.
