@@ -10,7 +10,7 @@
 //!   referenced.
 
 use super::{Catalog, DefaultPrivileges, NamedObject, Privileges};
-use crate::{ColumnId, DatabaseId, RelationId, RelationName, SchemaId};
+use crate::{ColumnId, DatabaseId, PersistentMap, RelationId, RelationName, SchemaId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -182,17 +182,17 @@ pub struct Membership {
 pub struct AccessControl {
     /// The owners of objects not owned by [`BOOTSTRAP_ROLE`]. A sequence owned by a column belongs to the table's
     /// owner.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub owners: BTreeMap<RelationId, String>,
+    #[serde(skip_serializing_if = "PersistentMap::is_empty")]
+    pub owners: PersistentMap<RelationId, String>,
     /// The access control lists of objects that do not use the default list.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub lists: BTreeMap<RelationId, Vec<AccessEntry>>,
+    #[serde(skip_serializing_if = "PersistentMap::is_empty")]
+    pub lists: PersistentMap<RelationId, Vec<AccessEntry>>,
     /// The access control list of [`SchemaId::PUBLIC`], unless it uses the default list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema: Option<Vec<AccessEntry>>,
     /// The access control lists of columns. They add to the privileges on the relation.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub columns: BTreeMap<RelationId, BTreeMap<ColumnId, Vec<AccessEntry>>>,
+    #[serde(skip_serializing_if = "PersistentMap::is_empty")]
+    pub columns: PersistentMap<RelationId, BTreeMap<ColumnId, Vec<AccessEntry>>>,
     /// The privileges on future objects.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub defaults: Vec<DefaultPrivileges>,

@@ -4,6 +4,7 @@
 //! - [`Catalog::apply`] is a pure function of the catalog and the command. Nodes that apply the same commands have
 //!   identical catalogs, including IDs.
 //! - A rejected command changes nothing.
+//! - The checks after a command visit only the changed objects and those that refer to them.
 //! - Every collection that can grow has a size limit (see [`limits`]).
 //! - DDL that PostgreSQL rejects fails with PostgreSQL's SQLSTATE and message. Restrictions that come from
 //!   fragmentation, such as those on cross-fragment foreign keys and derived tables, are reported with a reason and an
@@ -65,10 +66,15 @@ impl Catalog {
     /// # Errors
     /// Fails with the SQLSTATE that PostgreSQL reports for the same DDL. The catalog is unchanged.
     pub fn apply(&self, command: &CatalogCommand) -> Result<Catalog> {
+        self.apply_and_check(command, self)
+    }
+
+    /// Applies a command. The checks skip the objects that the result shares with `checked`, which has passed them.
+    fn apply_and_check(&self, command: &CatalogCommand, checked: &Catalog) -> Result<Catalog> {
         let mut next = self.clone();
         next.apply_in_place(command)?;
-        next.make_needed_keys_immediate()?;
-        key_comparison::link(&mut next)?;
+        next.make_needed_keys_immediate(checked)?;
+        key_comparison::link(&mut next, checked)?;
         if !matches!(command, CatalogCommand::Repartition { .. }) {
             next.abort_invalidated_repartitions(self);
         }
@@ -76,16 +82,16 @@ impl Catalog {
         next.check_lost_unchanged(self, command)?;
         next.check_replicas_up_to_date(self)?;
         next.check_broker_topics(self)?;
-        next.check_groups(self)?;
+        next.check_groups(self, checked)?;
         changefeeds::check(&next, self)?;
         next.check_leaderless(self)?;
-        extensions::check_collations(&next)?;
-        next.check_computed_columns()?;
-        type_rules::check(&next, self)?;
-        next.remove_orphaned_comments();
-        next.check_namespaces()?;
-        rules::normalize(&mut next)?;
-        next.remove_orphaned_access();
+        extensions::check_collations(&next, checked)?;
+        next.check_computed_columns(checked)?;
+        type_rules::check(&next, self, checked)?;
+        next.remove_orphaned_comments(checked);
+        next.check_namespaces(checked)?;
+        rules::normalize(&mut next, checked)?;
+        next.remove_orphaned_access(checked);
         next.unlogged.retain(|id| next.tables.contains_key(id) || next.sequences.contains_key(id));
         change_log::update(&mut next)?;
         next.format = next.written_format();

@@ -133,12 +133,10 @@ impl Catalog {
     }
 
     /// Returns true if a reader of format 7 would enforce a constraint differently.
-    pub(super) fn uses_constraint_clauses(&self) -> bool {
-        self.tables.values().any(|table| {
-            !table.partition_members.is_empty()
-                || table.checks.iter().any(|check| check.not_valid)
-                || table.foreign_keys.iter().any(|key| has_clauses(key) || self.converts_numbers(table, key))
-        })
+    pub(super) fn has_constraint_clauses(&self, table: &Table) -> bool {
+        !table.partition_members.is_empty()
+            || table.checks.iter().any(|check| check.not_valid)
+            || table.foreign_keys.iter().any(|key| has_clauses(key) || self.converts_numbers(table, key))
     }
 
     /// Returns true if a foreign key connects columns that represent numbers differently, other than by exact types.

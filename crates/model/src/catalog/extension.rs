@@ -4,7 +4,7 @@
 //! because they are built into the `sql` crate.
 
 use super::Catalog;
-use crate::{DatabaseId, RelationId, RelationName, SchemaId};
+use crate::{DatabaseId, RelationId, RelationName, SchemaId, Tag};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -74,9 +74,8 @@ impl Catalog {
     pub(super) fn uses_extensions_or_collations(&self) -> bool {
         let is_preloaded =
             |name: &RelationName| name.schema() == SchemaId::PUBLIC && PRELOADED_EXTENSIONS.contains(&name.as_str());
-        let mut columns = self.tables.values().flat_map(|table| &table.columns);
         !self.collations.is_empty()
             || self.extensions.values().any(|extension| !is_preloaded(&extension.name))
-            || columns.any(|column| !self.is_bytewise(column.collation.as_ref()))
+            || self.has_tagged(Tag::Collated)
     }
 }

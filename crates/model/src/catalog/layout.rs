@@ -175,11 +175,6 @@ impl Table {
 }
 
 impl Catalog {
-    /// Returns true if a layout change is in progress, which older releases would misread.
-    pub(super) fn uses_layout_changes(&self) -> bool {
-        self.tables.values().any(|table| table.target_layout().is_some())
-    }
-
     /// Returns the tables co-located with `table` that record a repartition or replica change, parents first.
     pub fn changing_tables(&self, table: RelationId) -> Vec<Arc<Table>> {
         let mut tables = self.co_located_tables(table);

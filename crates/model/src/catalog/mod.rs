@@ -19,10 +19,12 @@ mod default_groups;
 mod endpoint;
 mod exclusion;
 mod extension;
+mod format;
 mod group;
 mod index;
 mod layout;
 mod leaderless;
+mod lookups;
 mod materialized;
 mod namespace;
 mod object;
@@ -37,6 +39,7 @@ mod securable;
 mod site;
 mod spreading;
 mod table;
+mod tags;
 mod texts;
 mod topic;
 mod trigger;
@@ -58,6 +61,7 @@ pub use group::*;
 pub use index::*;
 pub use layout::*;
 pub use leaderless::*;
+pub use lookups::{Dependents, LookupCache, Lookups};
 pub use materialized::*;
 pub use namespace::*;
 pub use object::*;
@@ -72,12 +76,13 @@ pub use securable::{DefaultKind, DefaultPrivileges};
 pub use site::{Site, SiteEngine};
 pub use spreading::SpreadCause;
 pub use table::*;
+pub use tags::Tag;
 pub use texts::*;
 pub use topic::*;
 pub use trigger::*;
 pub use user_type::*;
 
-use crate::{CatalogVersion, DatabaseId, FragmentId, RelationId, SchemaId, SiteId};
+use crate::{CatalogVersion, DatabaseId, FragmentId, PersistentMap, RelationId, Revision, SchemaId, SiteId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -119,8 +124,8 @@ pub struct Catalog {
     /// like the OIDs of user objects in PostgreSQL.
     pub next_id: u32,
     /// The functions, procedures and aggregates.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub routines: BTreeMap<RelationId, Arc<Routine>>,
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub routines: PersistentMap<RelationId, Arc<Routine>>,
     /// The settings of the cluster.
     #[serde(default, skip_serializing_if = "ClusterSettings::are_unset")]
     pub cluster_settings: ClusterSettings,
@@ -137,7 +142,7 @@ pub struct Catalog {
     pub databases: BTreeMap<DatabaseId, Arc<Database>>,
     /// The schemas of all databases, by id.
     #[serde(default = "initial_schemas", skip_serializing_if = "are_initial_schemas")]
-    pub schemas: BTreeMap<SchemaId, Arc<Schema>>,
+    pub schemas: PersistentMap<SchemaId, Arc<Schema>>,
     /// The initial settings of the sessions of roles and databases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub session_defaults: Vec<SessionDefault>,
@@ -145,23 +150,23 @@ pub struct Catalog {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unlogged: BTreeSet<RelationId>,
     /// Tables by id.
-    pub tables: BTreeMap<RelationId, Arc<Table>>,
+    pub tables: PersistentMap<RelationId, Arc<Table>>,
     /// Views by id.
-    pub views: BTreeMap<RelationId, Arc<View>>,
+    pub views: PersistentMap<RelationId, Arc<View>>,
     /// Sequences by id.
-    pub sequences: BTreeMap<RelationId, Arc<Sequence>>,
+    pub sequences: PersistentMap<RelationId, Arc<Sequence>>,
     /// User-defined types by id.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub types: BTreeMap<RelationId, Arc<UserType>>,
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub types: PersistentMap<RelationId, Arc<UserType>>,
     /// Installed extensions by id.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub extensions: BTreeMap<RelationId, Arc<Extension>>,
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub extensions: PersistentMap<RelationId, Arc<Extension>>,
     /// User-defined collations by id.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub collations: BTreeMap<RelationId, Arc<Collation>>,
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub collations: PersistentMap<RelationId, Arc<Collation>>,
     /// Endpoints by id.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub endpoints: BTreeMap<RelationId, Arc<Endpoint>>,
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub endpoints: PersistentMap<RelationId, Arc<Endpoint>>,
     /// Topics, by the ID of the underlying table.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub topics: BTreeMap<RelationId, Topic>,
@@ -169,36 +174,36 @@ pub struct Catalog {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub changefeeds: BTreeMap<RelationId, Arc<Changefeed>>,
     /// Consumers by id.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub consumers: BTreeMap<RelationId, Arc<Consumer>>,
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub consumers: PersistentMap<RelationId, Arc<Consumer>>,
     /// Materialized views, by the ID of the underlying table.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub materialized: BTreeMap<RelationId, Arc<MaterializedView>>,
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub materialized: PersistentMap<RelationId, Arc<MaterializedView>>,
     /// The result cache TTL of each table, in seconds. Results that read a table without an entry are not cached.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cache_ttls: BTreeMap<RelationId, u64>,
     /// The triggers of each table and view.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub triggers: BTreeMap<RelationId, Vec<Arc<Trigger>>>,
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub triggers: PersistentMap<RelationId, Vec<Arc<Trigger>>>,
     /// The tables whose foreign key checks and actions DISABLE TRIGGER ALL has turned off.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unchecked_tables: BTreeSet<RelationId>,
     /// The row-level security of each table.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub row_security: BTreeMap<RelationId, RowSecurity>,
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub row_security: PersistentMap<RelationId, RowSecurity>,
     /// The options of each view.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub view_options: BTreeMap<RelationId, ViewOptions>,
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub view_options: PersistentMap<RelationId, ViewOptions>,
     /// The change log, if it is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change_log: Option<Arc<ChangeLog>>,
     /// Roles by name.
     pub roles: BTreeMap<String, Arc<Role>>,
     /// The default placement of each table's new fragments.
-    pub allocations: BTreeMap<RelationId, Allocation>,
+    pub allocations: PersistentMap<RelationId, Allocation>,
     /// `COMMENT ON` texts, by relation and column ID. Column 0 stands for the relation itself.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub comments: BTreeMap<RelationId, BTreeMap<u32, String>>,
+    #[serde(default, skip_serializing_if = "PersistentMap::is_empty")]
+    pub comments: PersistentMap<RelationId, BTreeMap<u32, String>>,
     /// Other comments, and storage parameters.
     #[serde(default, skip_serializing_if = "Annotations::is_empty")]
     pub annotations: Annotations,
@@ -206,8 +211,16 @@ pub struct Catalog {
     #[serde(default, skip_serializing_if = "AccessControl::is_empty")]
     pub access: AccessControl,
     /// An index of objects by name, derived from the other fields and maintained by `apply`.
-    pub names: BTreeMap<RelationName, NamedObject>,
+    pub names: PersistentMap<RelationName, NamedObject>,
+    /// The cached index of the objects by their [tags](Tag).
+    #[serde(skip)]
+    pub lookups: LookupCache,
 }
+
+impl Revision for Allocation {}
+impl Revision for NamedObject {}
+impl Revision for RowSecurity {}
+impl Revision for ViewOptions {}
 
 /// The object that a name in a schema refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -303,7 +316,7 @@ impl Catalog {
             format: 2,
             version: CatalogVersion(0),
             next_id: 16384,
-            routines: BTreeMap::new(),
+            routines: PersistentMap::new(),
             cluster_settings: ClusterSettings::default(),
             sites: [(main.id, Arc::new(main))].into(),
             services: BTreeMap::new(),
@@ -312,100 +325,31 @@ impl Catalog {
             schemas: initial_schemas(),
             session_defaults: vec![],
             unlogged: BTreeSet::new(),
-            tables: BTreeMap::new(),
-            views: BTreeMap::new(),
-            sequences: BTreeMap::new(),
-            types: BTreeMap::new(),
-            extensions: BTreeMap::new(),
-            collations: BTreeMap::new(),
-            endpoints: BTreeMap::new(),
+            tables: PersistentMap::new(),
+            views: PersistentMap::new(),
+            sequences: PersistentMap::new(),
+            types: PersistentMap::new(),
+            extensions: PersistentMap::new(),
+            collations: PersistentMap::new(),
+            endpoints: PersistentMap::new(),
             topics: BTreeMap::new(),
             changefeeds: BTreeMap::new(),
-            consumers: BTreeMap::new(),
-            materialized: BTreeMap::new(),
+            consumers: PersistentMap::new(),
+            materialized: PersistentMap::new(),
             cache_ttls: BTreeMap::new(),
-            triggers: BTreeMap::new(),
+            triggers: PersistentMap::new(),
             unchecked_tables: BTreeSet::new(),
-            row_security: BTreeMap::new(),
-            view_options: BTreeMap::new(),
+            row_security: PersistentMap::new(),
+            view_options: PersistentMap::new(),
             change_log: None,
             roles: [(atoll.name.clone(), Arc::new(atoll))].into(),
-            allocations: BTreeMap::new(),
-            comments: BTreeMap::new(),
+            allocations: PersistentMap::new(),
+            comments: PersistentMap::new(),
             annotations: Annotations::default(),
             access: AccessControl::default(),
-            names: BTreeMap::new(),
+            names: PersistentMap::new(),
+            lookups: LookupCache::default(),
         }
-    }
-
-    /// Returns the oldest [format](CATALOG_FORMAT) that can represent this catalog. Older releases can therefore open a
-    /// catalog that uses no newer features.
-    pub fn written_format(&self) -> u32 {
-        if self.cluster_settings.need_format_11() || self.allocations.values().any(|allocation| allocation.may_spread) {
-            return 11;
-        }
-        if self.needs_format_10() {
-            return CLUSTER_SETTINGS_FORMAT;
-        }
-        if self.needs_format_9() {
-            return 9;
-        }
-        if self.needs_format_8() {
-            return 8;
-        }
-        if self.uses_exact_types() {
-            return EXACT_TYPES_FORMAT;
-        }
-        if self.lost_fragments().next().is_some() {
-            return 6;
-        }
-        if self.uses_repartitioning() || self.tables.values().any(|table| table.leaderless().is_some()) {
-            return 5;
-        }
-        if self.groups().next().is_some() || self.tables.values().any(|t| t.replication == Replication::Quorum) {
-            return 4;
-        }
-        let fits_format_2 = self.endpoints.is_empty()
-            && self.topics.is_empty()
-            && self.materialized.is_empty()
-            && self.cache_ttls.is_empty()
-            && self.services.is_empty()
-            && self.table(BLOBS_TABLE).is_none();
-        if fits_format_2 { 2 } else { 3 }
-    }
-
-    fn needs_format_10(&self) -> bool {
-        !self.cluster_settings.are_unset()
-            || self.default_groups().next().is_some()
-            || self.tables.values().any(|table| table.is_moving_by_repartition())
-            || self.allocations.values().any(|allocation| allocation.on_default_groups)
-    }
-
-    fn needs_format_9(&self) -> bool {
-        !self.repositories.is_empty()
-            || self.uses_layout_changes()
-            || self.tables.values().flat_map(|table| &table.indexes).any(Index::needs_format_9)
-            || self
-                .session_defaults
-                .iter()
-                .any(|default| matches!(default.name.as_str(), "idle_session_timeout" | "log_min_duration_statement"))
-    }
-
-    fn needs_format_8(&self) -> bool {
-        self.uses_namespaces()
-            || self.uses_rules()
-            || self.uses_extensions_or_collations()
-            || self.uses_computed_columns()
-            || self.uses_namespace_privileges()
-            || !self.session_defaults.is_empty()
-            || self.uses_declared_types()
-            || self.uses_constraint_clauses()
-            || !self.routines.is_empty()
-    }
-
-    /// Returns true if any column has an [exact type](crate::ExactType).
-    pub fn uses_exact_types(&self) -> bool {
-        self.tables.values().flat_map(|table| &table.columns).any(|column| column.ty.is_exact())
     }
 
     /// Looks up a service by name.
@@ -463,7 +407,7 @@ impl Catalog {
 
     /// Looks up a fragment by ID and returns its table and its position in that table.
     pub fn fragment_by_id(&self, fragment: FragmentId) -> Option<(&Arc<Table>, usize)> {
-        self.tables.values().find_map(|table| Some((table, table.fragment_position(fragment)?)))
+        self.tables_tagged(Tag::Fragment(fragment)).find_map(|table| Some((table, table.fragment_position(fragment)?)))
     }
 
     /// Returns the name of a site, or its ID if the site does not exist.

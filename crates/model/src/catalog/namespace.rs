@@ -6,7 +6,7 @@
 //! - The system schemas are not stored.
 
 use super::{Catalog, RelationName};
-use crate::{DatabaseId, NodeId, RelationId, SchemaId};
+use crate::{DatabaseId, NodeId, PersistentMap, RelationId, SchemaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -125,7 +125,7 @@ pub(super) fn initial_databases() -> BTreeMap<DatabaseId, Arc<Database>> {
     [(id, Arc::new(Database { id, name: DEFAULT_DATABASE.into(), allows_connections: true }))].into()
 }
 
-pub(super) fn initial_schemas() -> BTreeMap<SchemaId, Arc<Schema>> {
+pub(super) fn initial_schemas() -> PersistentMap<SchemaId, Arc<Schema>> {
     let id = SchemaId::PUBLIC;
     [(id, Arc::new(Schema { id, database: DatabaseId::DEFAULT, name: PUBLIC_SCHEMA.into(), temporary: None }))].into()
 }
@@ -134,7 +134,7 @@ pub(super) fn are_initial_databases(databases: &BTreeMap<DatabaseId, Arc<Databas
     *databases == initial_databases()
 }
 
-pub(super) fn are_initial_schemas(schemas: &BTreeMap<SchemaId, Arc<Schema>>) -> bool {
+pub(super) fn are_initial_schemas(schemas: &PersistentMap<SchemaId, Arc<Schema>>) -> bool {
     *schemas == initial_schemas()
 }
 

@@ -56,6 +56,16 @@ impl Catalog {
             && self.unchecked_tables.is_empty())
     }
 
+    /// Returns the relations for which [`Catalog::has_same_rules`] is false, possibly with duplicates.
+    pub fn relations_with_changed_rules(&self, other: &Catalog) -> std::vec::IntoIter<RelationId> {
+        let changed = self
+            .triggers
+            .keys_changed_since(&other.triggers)
+            .chain(self.row_security.keys_changed_since(&other.row_security))
+            .chain(self.unchecked_tables.symmetric_difference(&other.unchecked_tables));
+        Vec::from_iter(changed.copied()).into_iter()
+    }
+
     /// Returns true if a table has the same rules in both catalogs.
     pub fn has_same_rules(&self, other: &Catalog, table: RelationId) -> bool {
         std::ptr::eq(self, other)

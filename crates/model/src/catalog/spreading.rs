@@ -4,7 +4,7 @@
 //! Invariant: a table spreads at most once, and never after a statement has chosen its layout.
 
 use super::{Catalog, DefaultLayout, LayoutRequest, RelationName, Table};
-use crate::{DatabaseId, Result, SiteId};
+use crate::{DatabaseId, Result, SiteId, Tag};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -58,8 +58,12 @@ impl Catalog {
 
     /// Returns the group that stores a table, if the table is unspread.
     pub fn unspread_group(&self, table: &Table) -> Option<SiteId> {
+        self.site_before_spreading(table).filter(|site| self.is_default_group(*site))
+    }
+
+    pub(super) fn site_before_spreading(&self, table: &Table) -> Option<SiteId> {
         let may_spread = self.allocations.get(&table.id)?.may_spread && table.fragments.len() == 1;
-        table.fragments.first()?.replicas.first().copied().filter(|site| may_spread && self.is_default_group(*site))
+        table.fragments.first()?.replicas.first().copied().filter(|_| may_spread)
     }
 
     /// Returns true for an unspread table whose indexes and co-located tables allow a layout change.
@@ -86,15 +90,9 @@ impl Catalog {
     /// `NotInPrerequisiteState` if there is no default group.
     pub fn home_groups(&self) -> Result<BTreeMap<DatabaseId, SiteId>> {
         let groups = self.groups_for_new_fragments()?;
-        let mut counts: BTreeMap<(DatabaseId, SiteId), usize> = BTreeMap::new();
-        for table in self.tables.values() {
-            if let Some(group) = self.unspread_group(table) {
-                *counts.entry((self.database_of(table.name.schema()), group)).or_default() += 1;
-            }
-        }
         let home = |(position, database): (usize, DatabaseId)| {
             let in_turn = groups.iter().copied().cycle().skip(position).take(groups.len());
-            Some((database, in_turn.min_by_key(|group| Reverse(counts.get(&(database, *group)).copied()))?))
+            Some((database, in_turn.min_by_key(|group| Reverse(self.count_tagged(Tag::Unspread(database, *group))))?))
         };
         Ok(self.databases.keys().copied().enumerate().filter_map(home).collect())
     }

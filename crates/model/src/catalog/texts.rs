@@ -2,8 +2,9 @@
 //!
 //! Invariant: an object's texts have a fixed order, in which they are both listed and replaced.
 
-use super::{Catalog, ObjectId, RoutineBody, Table, TypeKind};
-use crate::{ColumnId, Error, Result};
+use super::{Catalog, ObjectId, RoutineBody, Table, TypeKind, tags};
+use crate::{ColumnId, Error, RelationId, Result};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// An object with its texts.
@@ -13,42 +14,62 @@ impl Catalog {
     /// Returns the objects that have texts whose names are resolved when the object is created. That excludes the body
     /// of a routine if it is a string.
     pub fn stored_texts(&self) -> Vec<StoredTexts<'_>> {
+        let ids: BTreeSet<&RelationId> = (self.tables.keys().chain(self.views.keys()).chain(self.types.keys()))
+            .chain(self.routines.keys().chain(self.endpoints.keys()).chain(self.consumers.keys()))
+            .collect();
+        ids.into_iter().flat_map(|id| self.texts_of(*id)).collect()
+    }
+
+    /// Returns at least those [stored texts](Catalog::stored_texts) that have one of `names` as a sequence of whole
+    /// words. Underscores separate words, and ASCII case is ignored.
+    pub fn texts_mentioning(&self, names: &[String]) -> Vec<StoredTexts<'_>> {
+        let mut ids: BTreeSet<RelationId> = BTreeSet::new();
+        for name in names {
+            match tags::words(name).min_by_key(|word| self.count_tagged(*word)) {
+                Some(rarest) => ids.extend(self.tagged(rarest)),
+                None => return self.stored_texts(),
+            }
+        }
+        ids.into_iter().flat_map(|id| self.texts_of(id)).collect()
+    }
+
+    /// Returns the [stored texts](Catalog::stored_texts) of one object and of its parts.
+    pub fn texts_of(&self, id: RelationId) -> Vec<StoredTexts<'_>> {
         let mut all: Vec<StoredTexts<'_>> = vec![];
-        self.tables.values().for_each(|table| table_texts(table, &mut all));
-        all.extend(self.views.values().map(|view| (ObjectId::Relation(view.id), vec![&view.query])));
-        all.extend(self.materialized.iter().map(|(id, view)| (ObjectId::Relation(*id), vec![&view.query])));
-        for (id, options) in &self.view_options {
-            let column = |index: &usize| ObjectId::Default(*id, ColumnId(*index as u16 + 1));
+        if let Some(table) = self.tables.get(&id) {
+            table_texts(table, &mut all);
+        }
+        all.extend(self.views.get(&id).map(|view| (ObjectId::Relation(id), vec![&view.query])));
+        all.extend(self.materialized.get(&id).map(|view| (ObjectId::Relation(id), vec![&view.query])));
+        if let Some(options) = self.view_options.get(&id) {
+            let column = |index: &usize| ObjectId::Default(id, ColumnId(*index as u16 + 1));
             all.extend(options.defaults.iter().map(|(index, text)| (column(index), vec![text])));
         }
-        for (id, triggers) in &self.triggers {
-            for trigger in triggers {
-                all.push((ObjectId::Trigger(*id, trigger.name.clone()), trigger.condition.iter().collect()));
-            }
+        for trigger in self.triggers_of(id) {
+            all.push((ObjectId::Trigger(id, trigger.name.clone()), trigger.condition.iter().collect()));
         }
-        for (id, security) in &self.row_security {
-            for policy in &security.policies {
-                let texts = policy.using.iter().chain(&policy.check);
-                all.push((ObjectId::Policy(*id, policy.name.clone()), texts.collect()));
-            }
+        for policy in self.row_security.get(&id).into_iter().flat_map(|security| &security.policies) {
+            let texts = policy.using.iter().chain(&policy.check);
+            all.push((ObjectId::Policy(id, policy.name.clone()), texts.collect()));
         }
-        for ty in self.types.values() {
-            let TypeKind::Domain(domain) = &ty.kind else { continue };
+        if let Some(ty) = self.types.get(&id)
+            && let TypeKind::Domain(domain) = &ty.kind
+        {
             all.push((ObjectId::Type(ty.id), domain.default.iter().collect()));
             for check in &domain.checks {
                 all.push((ObjectId::Constraint(ty.id, check.name.clone()), vec![&check.expression]));
             }
         }
-        for routine in self.routines.values() {
+        if let Some(routine) = self.routines.get(&id) {
             let defaults = routine.parameters.iter().filter_map(|parameter| parameter.default.as_ref());
             let body = if let RoutineBody::Standard(text) = &routine.body { Some(text) } else { None };
             all.push((ObjectId::Routine(routine.id), defaults.chain(body).collect()));
         }
-        for endpoint in self.endpoints.values() {
+        if let Some(endpoint) = self.endpoints.get(&id) {
             let statements = endpoint.definition.statements.iter().map(|statement| &statement.sql);
             all.push((ObjectId::Relation(endpoint.id), statements.collect()));
         }
-        for consumer in self.consumers.values() {
+        if let Some(consumer) = self.consumers.get(&id) {
             all.push((ObjectId::Consumer(consumer.id), consumer.definition.statements.iter().collect()));
         }
         all.retain(|(_, texts)| !texts.is_empty());

@@ -4,7 +4,7 @@
 //! values, so no change of a type rewrites a row.
 
 use super::{Catalog, Column, RelationName};
-use crate::RelationId;
+use crate::{RelationId, Tag};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -260,7 +260,6 @@ impl Catalog {
     }
 
     pub(super) fn uses_declared_types(&self) -> bool {
-        let mut declared = self.tables.values().flat_map(|table| &table.columns).filter_map(|column| column.declared);
-        !self.types.is_empty() || declared.any(|declared| declared.is_required())
+        !self.types.is_empty() || self.has_tagged(Tag::DeclaredType)
     }
 }

@@ -148,7 +148,8 @@ impl Catalog {
         table
             .foreign_keys
             .retain(|k| !(k.columns.contains(&id) || k.parent == table.id && k.parent_columns.contains(&id)));
-        let owned: Vec<_> = self.sequences.values().filter(|s| s.owned_by == Some((table.id, id))).cloned().collect();
+        let owned: Vec<_> =
+            self.owned_sequences(table.id).filter(|s| s.owned_by == Some((table.id, id))).cloned().collect();
         for sequence in owned {
             self.remove_sequence_entries(&sequence);
         }

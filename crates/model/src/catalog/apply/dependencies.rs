@@ -1,7 +1,7 @@
 //! Finds, drops and reports the objects that depend on a relation.
 
 use crate::catalog::{Catalog, Consumer, Endpoint, NamedObject, View};
-use crate::{Error, ErrorKind, RelationId, RelationName, Result};
+use crate::{Error, ErrorKind, RelationId, RelationName, Result, Tag};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -72,7 +72,7 @@ impl Catalog {
         let mut seen = BTreeSet::from([relation]);
         let mut pending = vec![relation];
         while let Some(relation) = pending.pop() {
-            for view in self.views.values().filter(|v| v.depends_on.contains(&relation)) {
+            for view in self.tagged(Tag::Reads(relation)).iter().filter_map(|id| self.views.get(id)) {
                 if seen.insert(view.id) {
                     pending.push(view.id);
                     dependents.push(view.clone());

@@ -4,7 +4,7 @@
 
 use crate::{
     Catalog, Collation, CollationRef, ColumnId, Error, ErrorKind, Extension, Fragmentation, RelationId, RelationName,
-    Result, Table,
+    Result, Table, Tag,
 };
 use std::sync::Arc;
 
@@ -26,8 +26,12 @@ pub(super) fn create_collation(catalog: &mut Catalog, new: &Collation) -> Result
     Ok(())
 }
 
-pub(super) fn check_collations(catalog: &Catalog) -> Result<()> {
-    for table in catalog.tables.values() {
+pub(super) fn check_collations(catalog: &Catalog, checked: &Catalog) -> Result<()> {
+    let mut affected: Vec<_> = catalog.tables.updated_since(&checked.tables).map(|(_, table)| table).collect();
+    if catalog.collations != checked.collations {
+        affected.extend(catalog.tables_tagged(Tag::Collated));
+    }
+    for table in affected {
         for column in &table.columns {
             let collation = column.collation.as_ref();
             if matches!(collation, Some(CollationRef::Defined(id)) if !catalog.collations.contains_key(id)) {

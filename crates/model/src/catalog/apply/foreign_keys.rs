@@ -7,7 +7,6 @@ use super::create::duplicate_constraint_error;
 use super::{limits, names};
 use crate::catalog::{Catalog, ForeignKey, NewForeignKey, NewIndex, ReferentialAction, Table};
 use crate::{ColumnId, Error, ErrorKind, Fragmentation, RelationId, Result, SqlType};
-use std::sync::Arc;
 
 /// The rule that determines a row's fragment from its columns. Rows with equal locations are co-located.
 #[derive(PartialEq)]
@@ -148,13 +147,6 @@ impl Catalog {
                 _ => RowLocation::SingleFragment(*parent),
             },
         }
-    }
-
-    /// Returns the foreign keys that reference `parent`, each with its referencing table.
-    pub(super) fn references_to(&self, parent: RelationId) -> impl Iterator<Item = (&Arc<Table>, &ForeignKey)> {
-        self.tables
-            .values()
-            .flat_map(move |t| t.foreign_keys.iter().filter(move |k| k.parent == parent).map(move |k| (t, k)))
     }
 
     /// Adds the index and foreign key that an indirectly derived table needs, unless they are already declared. In such

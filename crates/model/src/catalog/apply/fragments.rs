@@ -12,7 +12,7 @@ use super::{limits, names};
 use crate::catalog::{Allocation, Catalog, Fragment, NamedObject, NewFragment, NewFragmentation, NewTable, Table};
 use crate::{
     ColumnId, Error, ErrorKind, FragmentBounds, FragmentId, Fragmentation, RangeBound, RelationId, RelationName,
-    Result, SiteId, Value, compare_bounds,
+    Result, SiteId, Tag, Value, compare_bounds,
 };
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -260,10 +260,8 @@ impl Catalog {
     }
 
     /// Returns the tables that are directly derived from `parent`.
-    pub(super) fn derived_from(&self, parent: RelationId) -> Vec<Arc<Table>> {
-        let derived =
-            |t: &&Arc<Table>| matches!(t.fragmentation, Fragmentation::Derived { parent: p, .. } if p == parent);
-        self.tables.values().filter(derived).cloned().collect()
+    pub fn derived_from(&self, parent: RelationId) -> Vec<Arc<Table>> {
+        self.tables_tagged(Tag::DerivedFrom(parent)).cloned().collect()
     }
 
     /// Drops a declared fragment (`DROP TABLE` on a partition).

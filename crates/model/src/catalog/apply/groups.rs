@@ -10,7 +10,7 @@ use super::names;
 use crate::catalog::{
     Allocation, Catalog, CatalogCommand, GroupOptions, NewFragmentation, NewTable, Replication, Site,
 };
-use crate::{Error, ErrorKind, Result, SiteEngine, SiteId};
+use crate::{Error, ErrorKind, PersistentMap, Result, SiteEngine, SiteId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The default number of replicas of a quorum table.
@@ -49,14 +49,15 @@ impl Catalog {
     }
 
     /// Checks the invariants of this module.
-    pub(super) fn check_groups(&self, before: &Catalog) -> Result<()> {
+    pub(super) fn check_groups(&self, before: &Catalog, checked: &Catalog) -> Result<()> {
         // Check only new or altered groups. An existing group may legitimately fail the check: when a standalone server
         // becomes a cluster, the embedded members of its groups are all on one node.
         let is_changed = |group: &&Site| before.sites.get(&group.id).is_none_or(|old| old.options != group.options);
         self.groups().filter(is_changed).try_for_each(|group| self.check_members(group))?;
         let group_members: BTreeMap<SiteId, Vec<SiteId>> =
             self.groups().map(|g| (g.id, self.storage_sites(g.id))).collect();
-        for table in self.tables.values() {
+        let checked_tables = if self.sites == checked.sites { checked.tables.clone() } else { PersistentMap::new() };
+        for (_, table) in self.tables.updated_since(&checked_tables) {
             for fragment in &table.fragments {
                 let non_group_site = fragment.all_replicas().find(|site| !group_members.contains_key(site));
                 if let (Replication::Quorum, Some(site)) = (&table.replication, non_group_site) {

@@ -5,7 +5,8 @@
 use super::create::{check_indexable, duplicate_constraint_error, missing_key_column_error};
 use super::{limits, names};
 use crate::catalog::{Catalog, Column, HiddenValue, Index, IndexDefinition, KeyEncoding, KeySource, NewIndex, Table};
-use crate::{ColumnId, Error, ErrorKind, IndexId, RelationName, Result, SiteEngine, Value};
+use crate::{ColumnId, Error, ErrorKind, IndexId, RelationId, RelationName, Result, SiteEngine, Value};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Catalog {
@@ -95,9 +96,13 @@ impl Catalog {
 
     /// Removes DEFERRABLE from the initially immediate unique constraints that a foreign key needs, and from those of
     /// adopted tables. Both require a unique B-tree on the columns themselves.
-    pub(super) fn make_needed_keys_immediate(&mut self) -> Result<()> {
+    pub(super) fn make_needed_keys_immediate(&mut self, checked: &Catalog) -> Result<()> {
+        let mut affected: BTreeSet<RelationId> = BTreeSet::new();
+        for (id, table) in self.tables.updated_since(&checked.tables) {
+            affected.extend(table.foreign_keys.iter().map(|key| key.parent).chain([*id]));
+        }
         let mut needed = vec![];
-        for table in self.tables.values() {
+        for table in affected.iter().filter_map(|id| self.tables.get(id)) {
             for (index, columns) in table.indexes.iter().filter_map(|own| Some((own, table.immediate_key(own)?))) {
                 let mut references = self.references_to(table.id);
                 if references.any(|(_, key)| table.keys_on(&key.parent_columns).next() == Some(&index.name))
@@ -115,14 +120,9 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns true if a table has computed columns, or an index without a B-tree.
-    pub(in crate::catalog) fn uses_computed_columns(&self) -> bool {
-        self.tables.values().any(|table| table.has_computed_columns() || !table.indexes.iter().all(Index::is_btree))
-    }
-
     /// Rejects computed columns in the tables whose rows can change without a statement of Atoll computing them.
-    pub(super) fn check_computed_columns(&self) -> Result<()> {
-        for table in self.tables.values() {
+    pub(super) fn check_computed_columns(&self, checked: &Catalog) -> Result<()> {
+        for (_, table) in self.tables.updated_since(&checked.tables) {
             let reason = if table.leaderless().is_some() {
                 "Its replicas merge concurrent versions of a row, and cannot compute values from the result."
             } else if self.topics.contains_key(&table.id) {

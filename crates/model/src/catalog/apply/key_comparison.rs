@@ -5,7 +5,7 @@
 //! of its own table.
 
 use crate::catalog::{Catalog, Column, ForeignKey, HiddenValue, Index, Table};
-use crate::{ColumnId, Error, Result};
+use crate::{ColumnId, Error, Result, Tag};
 use std::sync::Arc;
 
 impl Catalog {
@@ -25,9 +25,9 @@ impl Index {
 }
 
 /// Brings the compared columns of all foreign keys up to date.
-pub(super) fn link(catalog: &mut Catalog) -> Result<()> {
+pub(super) fn link(catalog: &mut Catalog, checked: &Catalog) -> Result<()> {
     let mut changed = vec![];
-    for child in catalog.tables.values() {
+    for child in catalog.affected_since(checked, Tag::References).iter().filter_map(|id| catalog.tables.get(id)) {
         for (position, key) in child.foreign_keys.iter().enumerate() {
             let Some(parent) = catalog.tables.get(&key.parent) else { continue };
             let compared = compared_columns(catalog, child, parent, key)?;

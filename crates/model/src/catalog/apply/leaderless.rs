@@ -32,11 +32,8 @@ impl Catalog {
 
     /// Checks the invariant of this module for every table that has changed since `before`.
     pub(super) fn check_leaderless(&self, before: &Catalog) -> Result<()> {
-        for (id, table) in &self.tables {
-            let old = before.tables.get(id);
-            if old.is_some_and(|old| Arc::ptr_eq(old, table)) {
-                continue;
-            }
+        for (id, old, new) in self.tables.changes_since(&before.tables) {
+            let Some(table) = new else { continue };
             let leaderless = |id| self.tables.get(id).filter(|parent| parent.leaderless().is_some());
             if let Some(parent) = table.foreign_keys.iter().find_map(|key| leaderless(&key.parent)) {
                 return Err(foreign_key_error(parent));

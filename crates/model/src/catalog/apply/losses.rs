@@ -7,7 +7,7 @@
 
 use super::replica_moves::{mark_stale, prerequisite_error, promote};
 use crate::catalog::{Catalog, CatalogCommand, Fragment, Table};
-use crate::{CatalogVersion, Error, ErrorKind, Fragmentation, RelationId, RelationName, Result, SiteId};
+use crate::{CatalogVersion, Error, ErrorKind, Fragmentation, RelationId, RelationName, Result, SiteId, Tag};
 use std::sync::Arc;
 
 impl Table {
@@ -55,7 +55,8 @@ atoll.replicas lists all lost fragments."
 impl Catalog {
     /// Returns the fragments that have no up-to-date replica.
     pub fn lost_fragments(&self) -> impl Iterator<Item = (&Arc<Table>, &Fragment)> {
-        self.tables.values().flat_map(|table| table.fragments.iter().filter(|f| f.lost).map(move |f| (table, f)))
+        self.tables_tagged(Tag::Lost)
+            .flat_map(|table| table.fragments.iter().filter(|f| f.lost).map(move |f| (table, f)))
     }
 
     pub(super) fn mark_site_data_lost(&mut self, site: &str) -> Result<()> {

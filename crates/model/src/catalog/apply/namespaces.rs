@@ -8,7 +8,7 @@
 use super::{limits, names};
 use crate::{
     AccessEntry, Catalog, Database, DatabaseId, Error, ErrorKind, NamedObject, NamespaceCommand, PUBLIC_SCHEMA,
-    Privileges, RelationId, Result, Schema, SchemaId, Securable, SessionDefault, SessionKey, Table,
+    Privileges, RelationId, Result, Schema, SchemaId, Securable, SessionDefault, SessionKey, Table, Tag,
 };
 use std::sync::Arc;
 
@@ -135,19 +135,25 @@ impl Catalog {
     }
 
     /// Checks the invariants of this module after any command.
-    pub(super) fn check_namespaces(&self) -> Result<()> {
+    pub(super) fn check_namespaces(&self, checked: &Catalog) -> Result<()> {
         if !self.uses_namespaces() {
             return Ok(());
         }
-        if self.schemas.values().any(|schema| !self.databases.contains_key(&schema.database)) {
+        let has_dropped = checked.schemas.added_since(&self.schemas).next().is_some()
+            || checked.databases.keys().any(|id| !self.databases.contains_key(id));
+        // Any object could have been left in a dropped schema or database.
+        let empty = has_dropped.then(Catalog::initial);
+        let placed = empty.as_ref().unwrap_or(checked);
+        if self.schemas.updated_since(&placed.schemas).any(|(_, own)| !self.databases.contains_key(&own.database)) {
             return Err(dropped_database());
         }
-        let relations = self.names.keys().filter(|name| name.system_name().is_none());
+        let relations = self.names.added_since(&placed.names).map(|(name, _)| name);
         let mut members = relations
-            .chain(self.types.values().map(|ty| &ty.name))
-            .chain(self.routines.values().map(|routine| &routine.name))
-            .chain(self.collations.values().map(|collation| &collation.name))
-            .chain(self.extensions.values().map(|extension| &extension.name));
+            .filter(|name| name.system_name().is_none())
+            .chain(self.types.updated_since(&placed.types).map(|(_, ty)| &ty.name))
+            .chain(self.routines.updated_since(&placed.routines).map(|(_, routine)| &routine.name))
+            .chain(self.collations.updated_since(&placed.collations).map(|(_, collation)| &collation.name))
+            .chain(self.extensions.updated_since(&placed.extensions).map(|(_, extension)| &extension.name));
         if members.any(|name| !self.schemas.contains_key(&name.schema())) {
             return Err(dropped_schema());
         }
@@ -157,8 +163,10 @@ impl Catalog {
         {
             return Err(Error::unsupported("topics and endpoints must be in the initial schema \"public\""));
         }
-        self.tables.values().try_for_each(|table| self.check_parent_schemas(table))?;
-        self.check_temporary_readers()
+        for table in self.affected_since(checked, Tag::References).iter().filter_map(|id| self.tables.get(id)) {
+            self.check_parent_schemas(table)?;
+        }
+        self.affected_since(checked, Tag::Reads).into_iter().try_for_each(|id| self.check_temporary_reader(id))
     }
 
     fn check_parent_schemas(&self, table: &Table) -> Result<()> {
@@ -179,16 +187,16 @@ impl Catalog {
         Ok(())
     }
 
-    fn check_temporary_readers(&self) -> Result<()> {
+    fn check_temporary_reader(&self, reader: RelationId) -> Result<()> {
         let is_temporary =
             |id: &RelationId| self.relation_name(*id).is_some_and(|name| self.is_temporary(name.schema()));
-        let views = self.views.values().filter(|view| !is_temporary(&view.id));
-        let mut readers = views
+        let view = self.views.get(&reader).filter(|view| !is_temporary(&view.id));
+        let reads = view
             .map(|view| ("permanent views", &view.depends_on))
-            .chain(self.materialized.values().map(|view| ("materialized views", &view.depends_on)))
-            .chain(self.endpoints.values().map(|endpoint| ("endpoints", &endpoint.depends_on)))
-            .chain(self.consumers.values().map(|consumer| ("consumers", &consumer.depends_on)));
-        match readers.find(|(_, relations)| relations.iter().any(is_temporary)) {
+            .or(self.materialized.get(&reader).map(|view| ("materialized views", &view.depends_on)))
+            .or(self.endpoints.get(&reader).map(|endpoint| ("endpoints", &endpoint.depends_on)))
+            .or(self.consumers.get(&reader).map(|consumer| ("consumers", &consumer.depends_on)));
+        match reads.filter(|(_, relations)| relations.iter().any(is_temporary)) {
             Some((kind, _)) => Err(Error::unsupported(format!("{kind} must not use temporary tables or views"))),
             None => Ok(()),
         }

@@ -69,7 +69,7 @@ impl Catalog {
 
     pub(super) fn set_comment(&mut self, object: &ObjectId, text: Option<String>) {
         if let Some((id, column)) = comment_keys(object) {
-            let comments = self.comments.entry(id).or_default();
+            let comments = self.comments.get_or_default(id);
             comments.remove(&column);
             comments.extend(text.map(|text| (column, text)));
         } else {
@@ -97,17 +97,21 @@ impl Catalog {
     }
 
     /// Removes the comments and storage parameters of dropped objects.
-    pub(super) fn remove_orphaned_comments(&mut self) {
+    pub(super) fn remove_orphaned_comments(&mut self, checked: &Catalog) {
+        let mut changed = self.relations_changed_since(checked);
+        changed.extend(self.comments.keys_changed_since(&checked.comments));
         let (mut comments, mut annotations) =
             (std::mem::take(&mut self.comments), std::mem::take(&mut self.annotations));
-        comments.retain(|id, comments| {
-            let columns = self.columns_of(*id);
-            comments.retain(|number, _| match number {
-                0 => self.has_relation(*id),
-                _ => columns.iter().any(|(column, _)| u32::from(column.0) == *number),
+        for id in &changed {
+            comments.retain_entry(id, |comments| {
+                let columns = self.columns_of(*id);
+                comments.retain(|number, _| match number {
+                    0 => self.has_relation(*id),
+                    _ => columns.iter().any(|(column, _)| u32::from(column.0) == *number),
+                });
+                !comments.is_empty()
             });
-            !comments.is_empty()
-        });
+        }
         annotations.comments.retain(|(object, _)| self.has_object(object));
         annotations.parameters.retain(|id, parameters| self.tables.contains_key(id) && !parameters.is_empty());
         (self.comments, self.annotations) = (comments, annotations);

@@ -5,7 +5,7 @@
 
 use super::limits;
 use crate::catalog::{AccessEntry, Catalog, Grant, Privileges, Securable};
-use crate::{DatabaseId, DefaultKind, DefaultPrivileges, Error, ErrorKind, GrantObject, Result, SchemaId};
+use crate::{DatabaseId, DefaultKind, DefaultPrivileges, Error, ErrorKind, GrantObject, RelationId, Result, SchemaId};
 
 impl Catalog {
     /// Returns the owner and the access control list of a grant's object.
@@ -143,23 +143,32 @@ impl Catalog {
     pub(super) fn store_acl(&mut self, object: Securable, list: Vec<AccessEntry>) {
         match object {
             Securable::Schema(SchemaId::PUBLIC) => self.access.schema.replace(list),
-            Securable::Column(relation, column) => {
-                self.access.columns.entry(relation).or_default().insert(column, list)
-            }
+            Securable::Column(relation, column) => self.access.columns.get_or_default(relation).insert(column, list),
             _ => self.access.lists.insert(object.key(), list),
         };
     }
 
     /// Removes the owners and access control lists of dropped objects, and the lists that have no effect.
-    pub(super) fn remove_orphaned_access(&mut self) {
+    pub(super) fn remove_orphaned_access(&mut self, checked: &Catalog) {
+        let mut changed = self.relations_changed_since(checked);
+        changed.extend(self.schemas.keys_changed_since(&checked.schemas).map(|id| RelationId(id.0)));
+        let dropped_databases = checked.databases.keys().filter(|id| !self.databases.contains_key(id));
+        changed.extend(dropped_databases.map(|id| RelationId(id.0)));
         let mut access = std::mem::take(&mut self.access);
-        access.owners.retain(|id, _| self.securable(*id).is_some());
-        access.lists.retain(|id, _| self.securable(*id).is_some());
-        access.columns.retain(|id, lists| {
-            let columns = self.securable_columns(*id);
-            lists.retain(|column, list| !list.is_empty() && columns.iter().any(|(other, _)| other == column));
-            !lists.is_empty()
-        });
+        changed.extend(access.owners.keys_changed_since(&checked.access.owners));
+        changed.extend(access.lists.keys_changed_since(&checked.access.lists));
+        changed.extend(access.columns.keys_changed_since(&checked.access.columns));
+        for id in changed {
+            if self.securable(id).is_none() {
+                access.owners.remove(&id);
+                access.lists.remove(&id);
+            }
+            access.columns.retain_entry(&id, |lists| {
+                let columns = self.securable_columns(id);
+                lists.retain(|column, list| !list.is_empty() && columns.iter().any(|(other, _)| other == column));
+                !lists.is_empty()
+            });
+        }
         access.defaults.retain(|stored| stored.entries != built_in_defaults(&stored.role, stored.schema, stored.kind));
         self.access = access;
     }

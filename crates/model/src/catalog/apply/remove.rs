@@ -1,8 +1,8 @@
 //! DROP and TRUNCATE of tables, indexes and sequences.
 
 use super::dependencies::{dependent_objects_error, format_dependents};
-use crate::catalog::{Catalog, Generated, NamedObject, Sequence, Table};
-use crate::{Error, ErrorKind, FragmentBounds, FragmentId, RelationId, RelationName, Result};
+use crate::catalog::{Catalog, NamedObject, Sequence, Table};
+use crate::{Error, ErrorKind, FragmentBounds, FragmentId, RelationId, RelationName, Result, Tag};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -68,8 +68,7 @@ impl Catalog {
                 self.names.remove(&table.name.sibling(&fragment.name));
             }
         }
-        let owned: Vec<_> =
-            self.sequences.values().filter(|s| s.owned_by.is_some_and(|(t, _)| t == table.id)).cloned().collect();
+        let owned: Vec<_> = self.owned_sequences(table.id).cloned().collect();
         for sequence in owned {
             self.remove_sequence_entries(&sequence);
         }
@@ -94,10 +93,9 @@ impl Catalog {
         .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("sequence \"{name}\" does not exist")))?;
         let object = format!("sequence {name}");
         let dependents: Vec<String> = self
-            .tables
-            .values()
+            .tables_tagged(Tag::UsesSequence(sequence.id))
             .flat_map(|t| t.columns.iter().map(move |c| (t, c)))
-            .filter(|(_, c)| matches!(c.generated, Some(Generated::ByDefault(s) | Generated::Always(s)) if s == sequence.id))
+            .filter(|(_, c)| self.sequence_of(c).is_some_and(|used| used.id == sequence.id))
             .map(|(t, c)| format!("default value for column {} of table {} depends on {object}", c.name, t.name))
             .collect();
         if !dependents.is_empty() {
@@ -193,7 +191,9 @@ impl Catalog {
                 self.restart_owned_sequences(*id)?;
             }
         }
-        for table in self.tables.values_mut() {
+        let derived: Vec<RelationId> = truncated.iter().flat_map(|id| self.tagged(Tag::DerivedFrom(*id))).collect();
+        for id in derived {
+            let Some(table) = self.tables.get_mut(&id) else { continue };
             let stale =
                 |f: &crate::Fragment| matches!(f.bounds, FragmentBounds::Derived(p) if new_ids.contains_key(&p));
             if !table.fragments.iter().any(stale) {

@@ -24,7 +24,7 @@ impl Catalog {
                     &ObjectId::Trigger(*id, to.into()),
                     &format!("trigger \"{to}\" for relation"),
                 )?;
-                let triggers = self.triggers.entry(*id).or_default();
+                let triggers = self.triggers.get_or_default(*id);
                 triggers.iter_mut().filter(|t| t.name == *from).for_each(|t| Arc::make_mut(t).name = to.into());
                 triggers.sort_by(|a, b| a.name.cmp(&b.name));
                 Ok(())
@@ -54,8 +54,7 @@ impl Catalog {
         for part in parts.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.move_name(&part, RelationName::new(schema, &part))?;
         }
-        let owned = self.sequences.values().filter(|s| s.owned_by.is_some_and(|(table, _)| table == id));
-        let owned: Vec<_> = owned.map(|sequence| ObjectId::Relation(sequence.id)).collect();
+        let owned: Vec<_> = self.owned_sequences(id).map(|sequence| ObjectId::Relation(sequence.id)).collect();
         owned.iter().try_for_each(|sequence| self.move_object(sequence, schema))
     }
 

@@ -6,7 +6,7 @@
 use super::repartition_plan::{RepartitionPlan, prerequisite_error};
 use super::{layout, limits};
 use crate::catalog::{Catalog, Fragment, NamedObject, Repartition, RepartitionOp, RepartitionStep, Table};
-use crate::{Error, FragmentBounds, FragmentId, Fragmentation, RelationId, RelationName, Result, SYSTEM_SCHEMA};
+use crate::{Error, FragmentBounds, FragmentId, Fragmentation, RelationId, RelationName, Result, SYSTEM_SCHEMA, Tag};
 use std::sync::Arc;
 
 impl Catalog {
@@ -24,14 +24,6 @@ impl Catalog {
     /// Returns the tables identified by [`Catalog::co_located`], with each parent before its children.
     pub fn co_located_tables(&self, table: RelationId) -> Vec<Arc<Table>> {
         self.co_located(table).iter().filter_map(|id| self.tables.get(id)).cloned().collect()
-    }
-
-    /// Returns true if the catalog uses `auto_split`, a salted key or an ongoing repartition, which older releases
-    /// would misread.
-    pub fn uses_repartitioning(&self) -> bool {
-        self.tables
-            .values()
-            .any(|t| t.repartitioning.auto || t.repartitioning.in_progress.is_some() || t.fragments.are_salted())
     }
 
     pub(super) fn apply_repartition_step(&mut self, table: &RelationName, step: &RepartitionStep) -> Result<()> {
@@ -160,7 +152,7 @@ impl Catalog {
     /// Aborts every repartition whose tables, or whose set of co-located tables, have changed since `before`, and
     /// every move whose target site was dropped.
     pub(super) fn abort_invalidated_repartitions(&mut self, before: &Catalog) {
-        for table in before.tables.values().filter(|table| table.repartitioning.in_progress.is_some()) {
+        for table in before.tables_tagged(Tag::Changing).filter(|table| table.repartitioning.in_progress.is_some()) {
             let co_located = before.co_located(table.id);
             let is_same = |id| self.tables.get(id).zip(before.tables.get(id)).is_some_and(|(a, b)| Arc::ptr_eq(a, b));
             let mut sites = table.target_fragments().iter().flat_map(|target| &target.replicas);

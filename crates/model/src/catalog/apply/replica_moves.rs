@@ -214,8 +214,8 @@ impl Catalog {
     /// Rejects changes to the definition of a table that has stale replicas, or an adopted fragment that is being
     /// moved.
     pub(super) fn check_replicas_up_to_date(&self, before: &Catalog) -> Result<()> {
-        for (id, table) in &self.tables {
-            let Some(old) = before.tables.get(id).filter(|old| !Arc::ptr_eq(old, table)) else { continue };
+        for (_, old, new) in self.tables.changes_since(&before.tables) {
+            let (Some(old), Some(table)) = (old, new) else { continue };
             let is_moving_adopted = |f: &Fragment| !f.adopted.is_empty() && !f.joining.is_empty();
             if old.fragments.iter().any(Fragment::has_stale_replicas) && !old.eq_ignoring_replicas(table) {
                 return Err(prerequisite_error(format!("a replica of table \"{}\" is not up to date", table.name))

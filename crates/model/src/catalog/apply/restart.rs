@@ -6,9 +6,8 @@
 //! Invariant: after a restart, nothing in the catalog refers to the old ID.
 
 use super::names::no_relation;
-use crate::catalog::{Catalog, Column, Generated, NamedObject, Sequence};
-use crate::{RelationId, RelationName, Result};
-use std::collections::BTreeMap;
+use crate::catalog::{Catalog, Generated, NamedObject, Sequence};
+use crate::{PersistentMap, RelationId, RelationName, Result, Tag};
 use std::sync::Arc;
 
 impl Catalog {
@@ -20,8 +19,7 @@ impl Catalog {
 
     /// TRUNCATE … RESTART IDENTITY
     pub(super) fn restart_owned_sequences(&mut self, table: RelationId) -> Result<()> {
-        let owned = self.sequences.values().filter(|s| s.owned_by.is_some_and(|(owner, _)| owner == table));
-        let owned: Vec<Arc<Sequence>> = owned.cloned().collect();
+        let owned: Vec<Arc<Sequence>> = self.owned_sequences(table).cloned().collect();
         owned.iter().try_for_each(|sequence| self.renumber_sequence(sequence))
     }
 
@@ -36,9 +34,8 @@ impl Catalog {
 
         // Copy only the objects that refer to the sequence. A copied table counts as changed, so it stays locked until
         // the commit.
-        let generators = [Some(Generated::ByDefault(old)), Some(Generated::Always(old))];
-        let uses = |column: &Column| generators.contains(&column.generated);
-        for table in self.tables.values_mut().filter(|table| table.columns.iter().any(uses)) {
+        for user in self.tagged(Tag::UsesSequence(old)) {
+            let Some(table) = self.tables.get_mut(&user) else { continue };
             for column in &mut Arc::make_mut(table).columns {
                 if let Some(Generated::ByDefault(id) | Generated::Always(id)) = &mut column.generated
                     && *id == old
@@ -47,23 +44,25 @@ impl Catalog {
                 }
             }
         }
-        for view in self.views.values_mut().filter(|view| view.depends_on.contains(&old)) {
-            replace_id(&mut Arc::make_mut(view).depends_on, old, new);
-        }
-        for view in self.materialized.values_mut().filter(|view| view.depends_on.contains(&old)) {
-            replace_id(&mut Arc::make_mut(view).depends_on, old, new);
-        }
-        for endpoint in self.endpoints.values_mut().filter(|endpoint| endpoint.depends_on.contains(&old)) {
-            replace_id(&mut Arc::make_mut(endpoint).depends_on, old, new);
-        }
-        for consumer in self.consumers.values_mut().filter(|consumer| consumer.depends_on.contains(&old)) {
-            replace_id(&mut Arc::make_mut(consumer).depends_on, old, new);
+        for reader in self.tagged(Tag::Reads(old)) {
+            if let Some(view) = self.views.get_mut(&reader) {
+                replace_id(&mut Arc::make_mut(view).depends_on, old, new);
+            }
+            if let Some(view) = self.materialized.get_mut(&reader) {
+                replace_id(&mut Arc::make_mut(view).depends_on, old, new);
+            }
+            if let Some(endpoint) = self.endpoints.get_mut(&reader) {
+                replace_id(&mut Arc::make_mut(endpoint).depends_on, old, new);
+            }
+            if let Some(consumer) = self.consumers.get_mut(&reader) {
+                replace_id(&mut Arc::make_mut(consumer).depends_on, old, new);
+            }
         }
         Ok(())
     }
 }
 
-fn move_entry<T>(map: &mut BTreeMap<RelationId, T>, old: RelationId, new: RelationId) {
+fn move_entry<T: Clone>(map: &mut PersistentMap<RelationId, T>, old: RelationId, new: RelationId) {
     if let Some(value) = map.remove(&old) {
         map.insert(new, value);
     }

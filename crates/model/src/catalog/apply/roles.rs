@@ -195,7 +195,7 @@ impl Catalog {
         } else {
             self.access.owners.insert(id, owner.into());
         }
-        let sequences = self.sequences.values().filter(|s| s.owned_by.is_some_and(|(table, _)| table == id));
+        let sequences = self.owned_sequences(id);
         let parts: Vec<_> = sequences.map(|s| Securable::Relation(s.id)).chain(self.granted_columns(id)).collect();
         for part in parts.into_iter().chain([object]) {
             if let Some(mut list) = self.stored_acl(part).cloned() {

@@ -5,7 +5,7 @@
 use super::{limits, names};
 use crate::{
     Catalog, DatabaseId, Error, ErrorKind, NamedObject, Policy, RelationId, RelationName, Result, RowSecurity,
-    RuleChange, Trigger, ViewOptions,
+    RuleChange, Tag, Trigger, ViewOptions,
 };
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ pub(super) fn change(catalog: &mut Catalog, name: &RelationName, change: &RuleCh
         RuleChange::PutPolicy(policy) => put_policy(catalog, relation, name, policy)?,
         RuleChange::EnableForeignKeys(true) => _ = catalog.unchecked_tables.remove(&relation),
         RuleChange::EnableForeignKeys(false) => _ = catalog.unchecked_tables.insert(relation),
-        RuleChange::EnableRowSecurity(enabled) => catalog.row_security.entry(relation).or_default().enabled = *enabled,
-        RuleChange::ForceRowSecurity(forced) => catalog.row_security.entry(relation).or_default().forced = *forced,
+        RuleChange::EnableRowSecurity(enabled) => catalog.row_security.get_or_default(relation).enabled = *enabled,
+        RuleChange::ForceRowSecurity(forced) => catalog.row_security.get_or_default(relation).forced = *forced,
         RuleChange::SetViewOptions(options) => _ = catalog.view_options.insert(relation, options.clone()),
     }
     Ok(())
@@ -65,29 +65,34 @@ fn put_policy(catalog: &mut Catalog, table: RelationId, table_name: &str, policy
 pub(super) fn remove_role(catalog: &mut Catalog, database: DatabaseId, role: &str) {
     let tables = catalog.tables.values().filter(|table| catalog.database_of(table.name.schema()) == database);
     let tables: Vec<RelationId> = tables.map(|table| table.id).collect();
-    for (_, security) in catalog.row_security.iter_mut().filter(|(table, _)| tables.contains(table)) {
+    for table in tables {
+        let Some(security) = catalog.row_security.get_mut(&table) else { continue };
         security.policies.retain(|policy| policy.roles != [role]);
         security.policies.iter_mut().for_each(|policy| Arc::make_mut(policy).roles.retain(|other| other != role));
     }
 }
 
 /// Restores the invariants after any command, or rejects the command.
-pub(super) fn normalize(catalog: &mut Catalog) -> Result<()> {
+pub(super) fn normalize(catalog: &mut Catalog, checked: &Catalog) -> Result<()> {
+    let affected = catalog.affected_since(checked, Tag::TriggerFrom);
     let Catalog { tables, views, triggers, row_security, view_options, unchecked_tables, .. } = catalog;
     let exists = |id: &RelationId| tables.contains_key(id) || views.contains_key(id);
-    triggers.retain(|relation, triggers| {
-        triggers.retain(|trigger| trigger.referenced_table.iter().all(exists));
-        triggers.sort_by(|a, b| a.name.cmp(&b.name));
-        exists(relation) && !triggers.is_empty()
-    });
-    row_security.retain(|table, security| {
-        security.policies.sort_by(|a, b| a.name.cmp(&b.name));
-        exists(table) && *security != RowSecurity::default()
-    });
-    view_options.retain(|view, options| exists(view) && *options != ViewOptions::default());
+    for id in &affected {
+        triggers.retain_entry(id, |triggers| {
+            triggers.retain(|trigger| trigger.referenced_table.iter().all(exists));
+            triggers.sort_by(|a, b| a.name.cmp(&b.name));
+            exists(id) && !triggers.is_empty()
+        });
+        row_security.retain_entry(id, |security| {
+            security.policies.sort_by(|a, b| a.name.cmp(&b.name));
+            exists(id) && *security != RowSecurity::default()
+        });
+        view_options.retain_entry(id, |options| exists(id) && *options != ViewOptions::default());
+    }
     unchecked_tables.retain(exists);
 
-    if let Some(table) = triggers.keys().filter_map(|id| tables.get(id)).find(|table| table.leaderless().is_some()) {
+    let mut with_triggers = affected.iter().filter(|id| triggers.contains_key(id)).filter_map(|id| tables.get(id));
+    if let Some(table) = with_triggers.find(|table| table.leaderless().is_some()) {
         return Err(Error::unsupported(format!("leaderless table \"{}\" cannot have triggers", table.name))
             .detail("Its replicas merge concurrent changes later, without a statement that could fire a trigger."));
     }

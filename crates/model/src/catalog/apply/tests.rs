@@ -8,6 +8,7 @@ mod default_groups;
 mod default_sites;
 mod exact_types;
 mod groups;
+mod incremental;
 mod losses;
 mod repartition;
 mod replica_moves;
@@ -33,7 +34,7 @@ impl Script {
 
     #[track_caller]
     fn ok(&mut self, command: CatalogCommand) {
-        match self.catalog.apply(&command) {
+        match incremental::apply_and_compare(&self.catalog, &command) {
             Ok(next) => {
                 assert_eq!(next.version.0, self.catalog.version.0 + 1);
                 assert_eq!(self.catalog.apply(&command).ok().as_ref(), Some(&next), "deterministic");
@@ -47,7 +48,7 @@ impl Script {
     /// Applies a command that must fail and returns its SQLSTATE and message.
     #[track_caller]
     fn error_of(&self, command: CatalogCommand) -> String {
-        match self.catalog.apply(&command) {
+        match incremental::apply_and_compare(&self.catalog, &command) {
             Ok(_) => panic!("accepted: {command:?}"),
             Err(e) => format!("{} {}", e.kind().sqlstate(), e.message()),
         }

@@ -7,7 +7,7 @@
 
 use super::user_types::undefined;
 use crate::{
-    Catalog, Column, ColumnId, Error, ErrorKind, Fragmentation, NamedObject, RelationId, Result, Table, TypeKind,
+    Catalog, Column, ColumnId, Error, ErrorKind, Fragmentation, NamedObject, RelationId, Result, Table, Tag, TypeKind,
     TypeRef,
 };
 use std::collections::BTreeSet;
@@ -17,29 +17,41 @@ const MAX_DEPTH: usize = 32;
 /// Maximum number of fields in a type, including those of the types within it.
 const MAX_NESTED_FIELDS: usize = 16_000;
 
-pub(super) fn check(catalog: &Catalog, previous: &Catalog) -> Result<()> {
+pub(super) fn check(catalog: &Catalog, previous: &Catalog, checked: &Catalog) -> Result<()> {
     if !catalog.uses_declared_types() {
         return Ok(());
     }
-    check_names(catalog)?;
+    let is_type_name = |name: &str| catalog.types.values().any(|ty| ty.names().any(|(own, _)| own == name));
+    if catalog.types != checked.types
+        || catalog.names.updated_since(&checked.names).any(|(name, _)| is_type_name(name.as_str()))
+    {
+        check_names(catalog)?;
+    }
+    let affected = with_containers(catalog, catalog.relations_changed_since(checked));
     let declared = |table: &&Arc<Table>| table.columns.iter().any(|column| column.declared.is_some());
-    for id in catalog.types.keys().copied().chain(catalog.tables.values().filter(declared).map(|table| table.id)) {
+    let tables = affected.iter().filter_map(|id| catalog.tables.get(id)).filter(declared).map(|table| table.id);
+    for id in affected.iter().copied().filter(|id| catalog.types.contains_key(id)).chain(tables) {
         check_nesting(catalog, &mut vec![id], &mut { MAX_NESTED_FIELDS })?;
     }
-    for (id, ty) in &catalog.types {
-        if !previous.types.get(id).is_some_and(|old| Arc::ptr_eq(old, ty)) {
-            check_components(catalog, previous, *id)?;
-        }
+    for (id, _) in catalog.types.updated_since(&previous.types) {
+        check_components(catalog, previous, *id)?;
     }
-    for (id, table) in &catalog.tables {
-        if !previous.tables.get(id).is_some_and(|old| Arc::ptr_eq(old, table)) {
-            check_components(catalog, previous, *id)?;
-            check_broker_topic(catalog, table)?;
-            check_fragmentation(table)?;
-            check_foreign_keys(catalog, table)?;
-        }
+    for (id, table) in catalog.tables.updated_since(&previous.tables) {
+        check_components(catalog, previous, *id)?;
+        check_broker_topic(catalog, table)?;
+        check_fragmentation(table)?;
+        check_foreign_keys(catalog, table)?;
     }
     Ok(())
+}
+
+/// Adds the objects that contain one of the given types or row types, at any depth.
+fn with_containers(catalog: &Catalog, mut ids: BTreeSet<RelationId>) -> BTreeSet<RelationId> {
+    let mut pending: Vec<RelationId> = ids.iter().copied().collect();
+    while let Some(id) = pending.pop() {
+        pending.extend(catalog.tagged(Tag::UsesType(id)).into_iter().filter(|user| ids.insert(*user)));
+    }
+    ids
 }
 
 fn name_of(catalog: &Catalog, id: RelationId) -> Option<&str> {
@@ -91,7 +103,8 @@ fn check_components(catalog: &Catalog, previous: &Catalog, id: RelationId) -> Re
         return Ok(());
     }
     let stores = |column: &&Column| column.declared.is_some_and(|declared| catalog.type_contains(declared.ty, id));
-    let user = catalog.tables.values().find_map(|table| Some((&table.name, &table.columns.iter().find(stores)?.name)));
+    let mut tables = with_containers(catalog, [id].into()).into_iter().filter_map(|user| catalog.tables.get(&user));
+    let user = tables.find_map(|table| Some((&table.name, &table.columns.iter().find(stores)?.name)));
     let Some((table, column)) = user else { return Ok(()) };
     let (kind, usage) = if catalog.types.contains_key(&id) { ("type", "it") } else { ("table", "its row type") };
     let name = name_of(catalog, id).unwrap_or_default();

@@ -13,7 +13,7 @@ use super::replica_moves::prerequisite_error;
 use crate::{
     Allocation, Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentId, Fragmentation, LayoutRequest,
     LayoutStep, NamedObject, PendingReplica, RelationName, Repartition, RepartitionStep, ReplicaChange, Result,
-    SIBLINGS_COLUMN, SiteId, SpreadCause, Table, TargetLayout,
+    SIBLINGS_COLUMN, SiteId, SpreadCause, Table, Tag, TargetLayout,
 };
 pub(super) use plan::plan;
 use std::sync::Arc;
@@ -224,7 +224,7 @@ fn abandon(catalog: &mut Catalog, table: &Table) {
 
 /// Abandons the layout changes whose plan `command` has invalidated, and protects the sites of the others.
 pub(super) fn reconcile(catalog: &mut Catalog, before: &Catalog, command: &CatalogCommand) -> Result<()> {
-    for old in before.tables.values() {
+    for old in before.tables_tagged(Tag::Changing) {
         let Some(layout) = old.target_layout() else { continue };
         let Some(table) = catalog.tables.get(&old.id).filter(|new| new.change_id().is_some()).cloned() else {
             continue;

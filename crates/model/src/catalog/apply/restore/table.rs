@@ -87,7 +87,7 @@ pub(super) fn install(
     catalog.allocations.extend(source.allocations.get(&old_id).map(|allocation| (id, allocation.clone())));
     catalog.comments.extend(source.comments.get(&old_id).map(|comments| (id, comments.clone())));
     // Without policies, row-level security hides all rows, so that a later GRANT exposes none by accident.
-    catalog.row_security.entry(id).or_default().enabled = source.row_security.get(&old_id).is_some_and(|s| s.enabled);
+    catalog.row_security.get_or_default(id).enabled = source.row_security.get(&old_id).is_some_and(|s| s.enabled);
     catalog.tables.insert(id, Arc::new(table));
     Ok(())
 }
@@ -219,7 +219,10 @@ impl Importer<'_> {
             None => RelationId(self.catalog.fresh_id()?),
         };
         let new = Arc::new(Collation { id, name, ..old });
-        let is_same = *self.catalog.collations.entry(id).or_insert_with(|| new.clone()) == new;
+        if !self.catalog.collations.contains_key(&id) {
+            self.catalog.collations.insert(id, new.clone());
+        }
+        let is_same = self.catalog.collations[&id] == new;
         if is_same { Ok(id) } else { Err(self.mismatch("collation", &new.name)) }
     }
 

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Creates a cluster that replicates by default. Its nodes have the sites `n1`, `n2` and so on.
-fn cluster(nodes: u16) -> Script {
+pub(super) fn cluster(nodes: u16) -> Script {
     let mut script = Script { catalog: Catalog::initial() };
     for node in 1..=nodes {
         let options = BTreeMap::from([(Site::NODE.to_owned(), node.to_string())]);
