@@ -3,7 +3,9 @@
 //! Invariant: applying a delta to the catalog from which it was computed gives exactly the later catalog. A field that
 //! is not listed here is carried whole, so a new field of the catalog is never lost.
 
-use atoll_model::{Catalog, CatalogVersion, DatabaseId, RelationId, RelationName, SchemaId, SiteId};
+use atoll_model::{
+    Catalog, CatalogVersion, DatabaseId, PersistentMap, RelationId, RelationName, Revision, SchemaId, SiteId,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -33,6 +35,7 @@ impl CatalogDelta {
         if base.version != self.base || self.version() <= self.base {
             return None;
         }
+        self.changed.lookups = base.lookups.clone();
         self.removed.merge(base, &mut self.changed);
         Some(self.changed)
     }
@@ -50,11 +53,11 @@ macro_rules! compared_maps {
 
         impl RemovedKeys {
             fn subtract(base: &Catalog, next: &mut Catalog) -> RemovedKeys {
-                RemovedKeys { $($name: subtract(&base$(.$parent)?.$name, &mut next$(.$parent)?.$name),)* }
+                RemovedKeys { $($name: next$(.$parent)?.$name.subtract(&base$(.$parent)?.$name),)* }
             }
 
             fn merge(&self, base: Catalog, changed: &mut Catalog) {
-                $(merge(base$(.$parent)?.$name, &self.$name, &mut changed$(.$parent)?.$name);)*
+                $(changed$(.$parent)?.$name.add_base(base$(.$parent)?.$name, &self.$name);)*
             }
         }
     };
@@ -85,20 +88,50 @@ compared_maps! {
     members in access: String,
 }
 
-/// Removes the unchanged entries from `next`, and returns the keys that only `base` has.
-fn subtract<K: Ord + Clone, V: PartialEq>(base: &BTreeMap<K, V>, next: &mut BTreeMap<K, V>) -> Vec<K> {
-    let removed = base.keys().filter(|key| !next.contains_key(*key)).cloned().collect();
-    next.retain(|key, value| base.get(key) != Some(&*value));
-    removed
+/// A map of the catalog that is compared entry by entry.
+trait ComparedMap<K> {
+    /// Removes the unchanged entries, and returns the keys that only `base` has.
+    fn subtract(&mut self, base: &Self) -> Vec<K>;
+
+    /// The inverse of [`ComparedMap::subtract`].
+    fn add_base(&mut self, base: Self, removed: &[K]);
 }
 
-/// The inverse of [`subtract`].
-fn merge<K: Ord, V>(mut base: BTreeMap<K, V>, removed: &[K], changed: &mut BTreeMap<K, V>) {
-    for key in removed {
-        base.remove(key);
+impl<K: Ord + Clone, V: PartialEq> ComparedMap<K> for BTreeMap<K, V> {
+    fn subtract(&mut self, base: &Self) -> Vec<K> {
+        let removed = base.keys().filter(|key| !self.contains_key(*key)).cloned().collect();
+        self.retain(|key, value| base.get(key) != Some(&*value));
+        removed
     }
-    base.extend(std::mem::take(changed));
-    *changed = base;
+
+    fn add_base(&mut self, base: Self, removed: &[K]) {
+        let changed = std::mem::replace(self, base);
+        for key in removed {
+            self.remove(key);
+        }
+        self.extend(changed);
+    }
+}
+
+impl<K: Ord + Clone, V: Revision + Clone> ComparedMap<K> for PersistentMap<K, V> {
+    fn subtract(&mut self, base: &Self) -> Vec<K> {
+        let (next, mut removed) = (std::mem::take(self), vec![]);
+        for (key, _, new) in next.changes_since(base).filter(|(_, old, new)| old != new) {
+            match new {
+                Some(value) => _ = self.insert(key.clone(), value.clone()),
+                None => removed.push(key.clone()),
+            }
+        }
+        removed
+    }
+
+    fn add_base(&mut self, base: Self, removed: &[K]) {
+        let changed = std::mem::replace(self, base);
+        for key in removed {
+            self.remove(key);
+        }
+        self.extend(changed.iter().map(|(key, value)| (key.clone(), value.clone())));
+    }
 }
 
 #[cfg(test)]

@@ -44,6 +44,7 @@ pub async fn bootstrap_state(home: &dyn Site, node: NodeId, default: DefaultRepl
     };
     let mut values = persist::all(&*branch)?;
     values.retain(|(key, _)| ![CATALOG, CLUSTER, MEMBER].contains(&key.as_slice()));
+    values.retain(|(key, _)| !key.starts_with(persist::CATALOG_DELTAS));
     values.push((CATALOG.to_vec(), persist::encode(catalog.written_format(), &catalog)?));
     values.push((CLUSTER.to_vec(), persist::encode(1, &cluster)?));
     Ok(BootstrapState { cluster, values })

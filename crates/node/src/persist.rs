@@ -28,9 +28,13 @@ pub(crate) const CHECKPOINTS: &[u8] = b"copy/";
 pub(crate) const HISTORY: &[u8] = b"history/";
 
 /// Key prefix of the changes since the catalog was last stored whole.
-const CATALOG_DELTAS: &[u8] = b"catalog/";
-/// The number of deltas after which the catalog is stored whole again.
-const MAX_CATALOG_DELTAS: usize = 64;
+pub(crate) const CATALOG_DELTAS: &[u8] = b"catalog/";
+/// Key of a catalog version, and of the bytes of deltas that may follow it before the catalog is stored whole again.
+/// Release 0.3.0 does not update it, so it counts only if it has the latest version.
+const DELTA_ALLOWANCE: &[u8] = b"catalog/allowance";
+const DELTA_ALLOWANCE_FORMAT: u32 = 1;
+/// The deltas may be as large as the whole catalog, and at least this large.
+const MIN_DELTA_ALLOWANCE_BYTES: usize = 128 << 10;
 /// The oldest catalog format whose readers apply deltas.
 const CATALOG_DELTA_FORMAT: u32 = 10;
 
@@ -131,17 +135,47 @@ pub(crate) fn assemble_catalog(get: Lookup<'_>) -> Result<Option<Catalog>> {
     Ok(None)
 }
 
-/// Stores the successor of `base`, which must be the latest stored catalog.
-pub(crate) fn write_catalog_change(branch: &dyn Branch, base: &Catalog, next: &Catalog) -> Result<()> {
-    let deltas = keys(branch, CATALOG_DELTAS)?;
-    // An older release must reject the whole catalog, because it would ignore the deltas.
-    let format = meta(branch)?.get(CATALOG)?.and_then(|whole| whole.get(MAGIC.len()..)?.first_chunk().copied());
-    if deltas.len() < MAX_CATALOG_DELTAS && format.map(u32::from_le_bytes) >= Some(CATALOG_DELTA_FORMAT) {
-        meta(branch)?.put(&catalog_delta_key(base.version), Some(encode_catalog_delta(base, next)?));
-        return Ok(());
+/// Stores the successor of `base` in `target`. `base` must be the latest stored catalog, which `stored` shows.
+///
+/// The whole catalog is written only after deltas of the same size, so the average cost does not depend on that size.
+pub(crate) fn write_catalog_change(stored: &dyn Meta, target: &dyn Meta, base: &Catalog, next: &Catalog) -> Result<()> {
+    let delta = encode_catalog_delta(base, next)?;
+    let allowance: Option<(CatalogVersion, usize)> = stored
+        .get(DELTA_ALLOWANCE)?
+        .map(|bytes| decode("catalog change allowance", DELTA_ALLOWANCE_FORMAT, &bytes))
+        .transpose()?;
+    let remaining = match allowance {
+        Some((version, bytes)) if version == base.version && delta.len() <= bytes => {
+            let remaining = bytes - delta.len();
+            target.put(&catalog_delta_key(base.version), Some(delta));
+            remaining
+        }
+        // An older release must reject the whole catalog, because it would ignore the deltas.
+        _ => write_whole_catalog(stored, target, next, CATALOG_DELTA_FORMAT)?.max(MIN_DELTA_ALLOWANCE_BYTES),
+    };
+    target.put(DELTA_ALLOWANCE, Some(encode(DELTA_ALLOWANCE_FORMAT, &(next.version, remaining))?));
+    Ok(())
+}
+
+/// Stores the catalog without deltas, in the oldest possible format. The caller must hold the catalog lock.
+pub(crate) fn compact_catalog(store: &dyn Meta) -> Result<()> {
+    if store.get(DELTA_ALLOWANCE)?.is_some()
+        && let Some(catalog) = assemble_catalog(&|key| store.get(key))?
+    {
+        write_whole_catalog(store, store, &catalog, 0)?;
     }
-    deltas.iter().try_for_each(|key| remove(branch, key))?;
-    write(branch, CATALOG, next.written_format().max(CATALOG_DELTA_FORMAT), next)
+    Ok(())
+}
+
+/// Replaces the stored catalog and its deltas. Returns the number of bytes written.
+fn write_whole_catalog(stored: &dyn Meta, target: &dyn Meta, catalog: &Catalog, min_format: u32) -> Result<usize> {
+    for (key, _) in stored.list(CATALOG_DELTAS)? {
+        target.put(&key, None);
+    }
+    let whole = encode(catalog.written_format().max(min_format), catalog)?;
+    let size = whole.len();
+    target.put(CATALOG, Some(whole));
+    Ok(size)
 }
 
 fn catalog_delta_key(base: CatalogVersion) -> Vec<u8> {
@@ -209,7 +243,82 @@ pub(crate) fn meta(branch: &dyn Branch) -> Result<&dyn Meta> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use atoll_model::{Column, SqlType};
+    use atoll_model::{CatalogCommand, Column, NewColumn, NewTable, RelationName, SqlType};
+    use std::cell::{Cell, RefCell};
+    use std::collections::BTreeMap;
+
+    /// A store that counts the bytes that are read and written.
+    #[derive(Default)]
+    struct CountingStore {
+        values: RefCell<BTreeMap<Vec<u8>, Vec<u8>>>,
+        bytes: Cell<usize>,
+    }
+
+    impl CountingStore {
+        fn counted(&self, value: Vec<u8>) -> Vec<u8> {
+            self.bytes.set(self.bytes.get() + value.len());
+            value
+        }
+    }
+
+    impl Meta for CountingStore {
+        fn put(&self, key: &[u8], value: Option<Vec<u8>>) {
+            match value {
+                Some(value) => self.values.borrow_mut().insert(key.to_vec(), self.counted(value)),
+                None => self.values.borrow_mut().remove(key),
+            };
+        }
+
+        fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+            Ok(self.values.borrow().get(key).map(|value| self.counted(value.clone())))
+        }
+
+        fn list(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+            let matching = self.values.borrow().clone().into_iter().filter(|(key, _)| key.starts_with(prefix));
+            Ok(matching.map(|(key, value)| (key, self.counted(value))).collect())
+        }
+
+        fn require_durable(&self) {}
+    }
+
+    fn with_new_table(catalog: &Catalog) -> Result<Catalog> {
+        let name = RelationName::public(&format!("t{}", catalog.version));
+        let table = NewTable::new(name, vec![NewColumn::new("a", SqlType::Int4)]);
+        catalog.apply(&CatalogCommand::CreateTable(Box::new(table)))
+    }
+
+    #[test]
+    fn storing_a_change_costs_a_few_times_its_size() -> Result<()> {
+        let (store, mut latest, mut changed_bytes) = (CountingStore::default(), Catalog::initial(), 0);
+        for _ in 0..2000 {
+            let next = with_new_table(&latest)?;
+            changed_bytes += encode_catalog_delta(&latest, &next)?.len();
+            write_catalog_change(&store, &store, &latest, &next)?;
+            latest = next;
+        }
+        assert!(store.bytes.get() < 5 * changed_bytes, "{} bytes for {changed_bytes}", store.bytes.get());
+        assert!(store.list(CATALOG_DELTAS)?.len() < 1100);
+        assert!(assemble_catalog(&|key| store.get(key))? == Some(latest));
+        Ok(())
+    }
+
+    #[test]
+    fn a_release_without_deltas_opens_only_a_compacted_catalog() -> Result<()> {
+        let (store, mut latest) = (CountingStore::default(), Catalog::initial());
+        let open_as_format_2 = || decode::<Catalog>("catalog", 2, &store.get(CATALOG)?.unwrap_or_default());
+        for changes in [3, 1] {
+            for _ in 0..changes {
+                let next = with_new_table(&latest)?;
+                write_catalog_change(&store, &store, &latest, &next)?;
+                latest = next;
+            }
+            assert_eq!(open_as_format_2().map_err(|error| error.kind()), Err(ErrorKind::NotSupported));
+            compact_catalog(&store)?;
+            assert_eq!(open_as_format_2()?, latest);
+            assert!(store.list(CATALOG_DELTAS)?.is_empty());
+        }
+        Ok(())
+    }
 
     /// Checks that a catalog from before time types had a precision can be read, and that a column without a precision
     /// is written in the old form.
@@ -244,7 +353,7 @@ mod tests {
         }
         let after = vec![(CATALOG.to_vec(), encode(CATALOG_FORMAT, &version(4))?)];
         for (lookups_before, expected) in [(1, 4), (2, 4), (100, 3)] {
-            let lookups = std::cell::Cell::new(0);
+            let lookups = Cell::new(0);
             let catalog = assemble_catalog(&|key| {
                 let values = if lookups.replace(lookups.get() + 1) < lookups_before { &before } else { &after };
                 Ok(values.iter().find(|entry| entry.0 == key).map(|entry| entry.1.clone()))

@@ -8,8 +8,7 @@ use crate::groups::{DriverContext, MemberSites};
 use crate::hosts::{HostContext, HostSites};
 use crate::indexed_catalog::IndexedCatalog;
 use crate::persist::{self, Purge};
-use atoll_model::{Catalog, Result, SiteId};
-use std::collections::BTreeSet;
+use atoll_model::{Catalog, Result, Tag};
 use std::sync::{Arc, Weak};
 
 /// Applies the catalog that the node opened with.
@@ -53,7 +52,7 @@ pub(crate) fn apply_received(node: &NodeContext, catalog: Catalog, dropped: Vec<
     if catalog.version <= previous.version {
         return;
     }
-    for dropped_id in previous.sequences.keys().filter(|id| !catalog.sequences.contains_key(id)) {
+    for (dropped_id, _) in previous.sequences.added_since(&catalog.sequences) {
         node.sequences.remove_counter(*dropped_id);
     }
     for site in catalog.sites.values() {
@@ -102,9 +101,8 @@ fn update_replicator(node: &NodeContext, catalog: &Arc<Catalog>) {
 }
 
 fn resize_admission(node: &NodeContext, definitions: &IndexedCatalog) {
-    let fragments = definitions.tables.values().flat_map(|table| &table.fragments);
-    let used: BTreeSet<SiteId> = fragments.flat_map(|fragment| &fragment.replicas).copied().collect();
-    node.admission.resize(used.into_iter().filter_map(|id| node.sites.get(id).ok().map(|open| open.site)));
+    let used = definitions.sites.keys().copied().filter(|site| definitions.has_tagged(Tag::ServedBy(*site)));
+    node.admission.resize(used.filter_map(|id| node.sites.get(id).ok().map(|open| open.site)));
 }
 
 /// Starts or updates the group drivers to match a committed catalog.

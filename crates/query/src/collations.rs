@@ -2,7 +2,7 @@
 //!
 //! Invariant: to the binder, a column whose collation compares bytewise has none.
 
-use atoll_model::{Catalog, CollationRef, Column};
+use atoll_model::{Catalog, CollationRef, Column, Tag};
 use atoll_sql::bind::ColumnCollations;
 use atoll_sql::types::Collation;
 
@@ -32,7 +32,7 @@ pub fn of_column(catalog: &Catalog, column: &Column) -> Option<Collation> {
 
 /// Returns the ICU collations of all table columns.
 pub(crate) fn of_all_columns(catalog: &Catalog) -> ColumnCollations {
-    let all = catalog.tables.values().flat_map(|table| {
+    let all = catalog.tables_tagged(Tag::Collated).flat_map(|table| {
         let visible = table.columns.iter().filter(|column| !column.hidden).enumerate();
         visible.filter_map(move |(index, column)| Some(((table.id.0, index), of_column(catalog, column)?)))
     });

@@ -83,7 +83,8 @@ fn stored_reader<'a>(definitions: &'a Definitions, path: &SearchPath) -> Reader<
 
 /// Returns the objects that the texts of `object` refer to.
 pub fn dependencies(definitions: &Definitions, object: &ObjectId) -> Vec<ObjectId> {
-    let stored = definitions.catalog().stored_texts().into_iter().find(|(own, _)| own == object);
+    let stored =
+        object.root().into_iter().flat_map(|id| definitions.catalog().texts_of(id)).find(|(own, _)| own == object);
     stored.map(|(_, texts)| texts::dependencies(definitions, object, &texts)).unwrap_or_default()
 }
 
@@ -237,7 +238,8 @@ fn candidates<'c>(catalog: &'c Catalog, object: &ObjectId) -> Vec<StoredTexts<'c
         let text = text.to_ascii_lowercase();
         words.iter().any(|word| text.contains(word)) || (matches!(object, ObjectId::Type(_)) && text.contains('\''))
     };
-    let mut all = catalog.stored_texts();
+    let mut all =
+        if matches!(object, ObjectId::Type(_)) { catalog.stored_texts() } else { catalog.texts_mentioning(&words) };
     all.retain(|(_, texts)| texts.iter().any(mentions));
     all
 }

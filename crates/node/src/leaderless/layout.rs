@@ -7,7 +7,7 @@
 use super::links::PeerLink;
 use super::{LeaderlessReplicaId, unavailable};
 use atoll_model::leaderless::ReplicaProgress;
-use atoll_model::{Catalog, Fragment, FragmentId, LeaderlessOptions, NodeId, Result, SiteEngine, SiteId, Table};
+use atoll_model::{Catalog, Fragment, FragmentId, LeaderlessOptions, NodeId, Result, SiteEngine, SiteId, Table, Tag};
 use atoll_ports::site::Replica;
 use atoll_protocol::leaderless::{AllocationStatus, GcTracker};
 use parking_lot::Mutex;
@@ -70,7 +70,7 @@ impl Layout {
         let nodes =
             embedded.map(|site| (site.id, site.node().filter(|node| me.is_some_and(|me| me != *node)))).collect();
         let mut next = Layout { catalog: Some(catalog.clone()), nodes, ..Layout::default() };
-        for table in catalog.tables.values() {
+        for table in catalog.tables_tagged(Tag::Leaderless) {
             let Some(options) = table.leaderless().cloned().map(Arc::new) else { continue };
             for (position, fragment) in table.fragments.iter().enumerate() {
                 next.fragments.insert(

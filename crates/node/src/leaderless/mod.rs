@@ -30,7 +30,7 @@ mod wire;
 
 use arc_swap::ArcSwap;
 use atoll_model::leaderless::{ReplicaProgress, ReplicaRole};
-use atoll_model::{Catalog, Error, ErrorKind, FragmentId, NodeId, Result, SiteId};
+use atoll_model::{Catalog, Error, ErrorKind, FragmentId, NodeId, Result, SiteId, Tag};
 use atoll_ports::leaderless::LeaderlessStore;
 use atoll_ports::supervisor::supervise;
 use atoll_ports::transport::Transport;
@@ -99,7 +99,7 @@ impl Replicator {
     pub fn apply_catalog(&self, catalog: &Arc<Catalog>) {
         let _guard = self.layout_lock.lock();
         let previous = self.layout.load_full();
-        let is_needed = previous.catalog.is_some() || catalog.tables.values().any(|table| table.leaderless().is_some());
+        let is_needed = previous.catalog.is_some() || catalog.has_tagged(Tag::Leaderless);
         if !is_needed || previous.catalog.as_ref().is_some_and(|current| current.version >= catalog.version) {
             return;
         }

@@ -9,12 +9,11 @@ pub(crate) use sketch::TOP_KEYS;
 
 use crate::rows::{Key, same_values};
 use arc_swap::ArcSwap;
-use atoll_model::{Catalog, ColumnId, FragmentId, RelationId, Table, Value};
+use atoll_model::{Catalog, ColumnId, FragmentId, PersistentMap, RelationId, Table, Value};
 use atoll_ports::site::{RowChange, ScanRequest};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sketch::{HeavyHitters, MAX_KEY_BYTES, Sample};
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,7 +28,11 @@ const MIN_RATE_WINDOW: Duration = Duration::from_secs(1);
 
 /// A node's load meters, by fragment.
 #[derive(Default)]
-pub(crate) struct Meters(ArcSwap<BTreeMap<FragmentId, Arc<Meter>>>);
+pub(crate) struct Meters {
+    by_fragment: ArcSwap<PersistentMap<FragmentId, Arc<Meter>>>,
+    /// The tables whose fragments have meters.
+    tables: Mutex<PersistentMap<RelationId, Arc<Table>>>,
+}
 
 /// One node's load statistics for a fragment.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -134,35 +137,44 @@ impl Meter {
 impl Meters {
     /// Creates and removes meters to match the fragments of `catalog`.
     pub(crate) fn apply_catalog(&self, catalog: &Catalog) {
-        self.0.rcu(|existing| {
-            let fragments = catalog.tables.values().flat_map(|table| table.fragments.iter().map(|f| (table.id, f.id)));
-            let meter = |(table, id)| (id, existing.get(&id).cloned().unwrap_or_else(|| Meter::new(table)));
-            fragments.map(meter).collect::<BTreeMap<_, _>>()
+        let mut tables = self.tables.lock();
+        let previous = std::mem::replace(&mut *tables, catalog.tables.clone());
+        self.by_fragment.rcu(|existing| {
+            let mut meters = existing.as_ref().clone();
+            for fragment in previous.updated_since(&catalog.tables).flat_map(|(_, old)| &old.fragments) {
+                meters.remove(&fragment.id);
+            }
+            for (id, table) in catalog.tables.updated_since(&previous) {
+                for fragment in &table.fragments {
+                    meters.insert(fragment.id, existing.get(&fragment.id).cloned().unwrap_or_else(|| Meter::new(*id)));
+                }
+            }
+            meters
         });
     }
 
     /// Starts a new measurement period in every meter.
     pub(crate) fn begin_period(&self) {
-        self.0.load().values().for_each(|meter| meter.begin_period());
+        self.by_fragment.load().values().for_each(|meter| meter.begin_period());
     }
 
     /// Resets all counters.
     pub(crate) fn reset(&self) {
-        self.0.rcu(|existing| {
-            existing.iter().map(|(id, meter)| (*id, Meter::new(meter.table))).collect::<BTreeMap<_, _>>()
+        self.by_fragment.rcu(|existing| {
+            existing.iter().map(|(id, meter)| (*id, Meter::new(meter.table))).collect::<PersistentMap<_, _>>()
         });
     }
 
     /// Returns the readings of the fragments that have been accessed. If `tables` is given, returns only those of these
     /// tables, with key samples. Otherwise returns all, without samples.
     pub(crate) fn read(&self, tables: Option<&[RelationId]>) -> Vec<LoadReading> {
-        let meters = self.0.load();
+        let meters = self.by_fragment.load();
         let selected = meters.iter().filter(|(_, meter)| tables.is_none_or(|tables| tables.contains(&meter.table)));
         selected.filter_map(|(id, meter)| meter.read(*id, tables.is_some())).collect()
     }
 
     fn count(&self, table: &Table, position: usize, operations: usize, key_of: impl Fn(usize) -> Option<Key>) {
-        let meters = self.0.load();
+        let meters = self.by_fragment.load();
         if let Some(meter) = table.fragments.get(position).and_then(|fragment| meters.get(&fragment.id)) {
             meter.count(operations, key_of);
         }

@@ -25,6 +25,7 @@ use crate::job_store::HomeJobStore;
 use crate::meter::Meters;
 use crate::minority::MinorityState;
 use crate::notifications::NotificationHub;
+use crate::persist;
 use crate::publish;
 use crate::purge;
 use crate::replicas::{self, ReplicaManager};
@@ -65,6 +66,9 @@ use views::Views;
 
 /// The node ID of a standalone server.
 const STANDALONE_NODE_ID: NodeId = NodeId(1);
+
+/// The longest wait for the catalog lock during a shutdown.
+const COMPACTION_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The runtime of one server: a standalone server or a node of a cluster.
 pub struct Node {
@@ -215,7 +219,24 @@ impl Node {
         if let Some(term) = self.context.role.follower_term().filter(|term| term.coordinator_node() != term.me().node) {
             term.leave().await;
         }
+        if self.context.role.term.is_none()
+            && self.context.role.minority.is_none()
+            && let Err(error) = self.compact_catalog().await
+        {
+            tracing::warn!(%error, "could not store the catalog in its oldest format");
+        }
         Ok(())
+    }
+
+    /// Merges the stored catalog with its deltas, so that the releases that support its objects can open it.
+    async fn compact_catalog(&self) -> Result<()> {
+        let Ok(locked) = tokio::time::timeout(COMPACTION_LOCK_TIMEOUT, self.context.catalog.lock()).await else {
+            return Ok(());
+        };
+        let _lock = locked?;
+        let branch = self.context.home.branch().await?;
+        persist::compact_catalog(persist::meta(&*branch)?)?;
+        branch.commit().await.map(drop)
     }
 
     /// Starts a job each time that this node becomes the coordinator, and cancels it when the node steps down.

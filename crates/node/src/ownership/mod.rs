@@ -16,7 +16,7 @@ use crate::persist;
 use crate::term::Links;
 use crate::time::wall_clock;
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, ClusterId, ErrorKind, Result, Site as Definition, SiteEngine, SiteId};
+use atoll_model::{Catalog, ClusterId, ErrorKind, Result, Site as Definition, SiteEngine, SiteId, Tag};
 use atoll_ports::cluster::DataDirectory;
 use atoll_ports::site::{Branch, BranchOptions, ParticipantId, Site};
 use atoll_ports::supervisor;
@@ -247,19 +247,13 @@ impl Ownership {
         if guards.is_empty() {
             return;
         }
-        let mut used = BTreeSet::new();
-        let mut needs_marker: BTreeSet<SiteId> =
-            catalog.groups().flat_map(|group| catalog.storage_sites(group.id)).collect();
-        for fragment in catalog.tables.values().flat_map(|table| table.fragments.iter().chain(table.target_fragments()))
-        {
-            used.extend(fragment.all_replicas());
-            needs_marker.extend(fragment.all_replicas().filter(|site| !fragment.adopted.contains_key(site)));
-        }
+        let members: BTreeSet<SiteId> = catalog.groups().flat_map(|group| catalog.storage_sites(group.id)).collect();
         for guard in guards {
             let id = guard.definition.id;
-            guard.has_replicas.store(used.contains(&id), Ordering::Relaxed);
-            guard.has_tables.store(needs_marker.contains(&id), Ordering::Relaxed);
-            if needs_marker.contains(&id) {
+            let needs_marker = members.contains(&id) || catalog.has_tagged(Tag::CreatedAt(id));
+            guard.has_replicas.store(catalog.has_tagged(Tag::StoredAt(id)), Ordering::Relaxed);
+            guard.has_tables.store(needs_marker, Ordering::Relaxed);
+            if needs_marker {
                 guard.require_marker();
             }
         }

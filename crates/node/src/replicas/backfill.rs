@@ -13,7 +13,7 @@ use crate::serving::maintenance_options;
 use crate::term::term_ended;
 use crate::time::wall_clock;
 use crate::transaction::Txn;
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, PendingReplica, Result, Table};
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, PendingReplica, Result, Table, Tag};
 use atoll_ports::cluster::{MoveInfo, Transaction as _};
 use atoll_ports::pacing::Pacer;
 use atoll_ports::site::BranchOptions;
@@ -31,7 +31,9 @@ const LEADERLESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the pending backfills. Co-located fragments are represented by the fragment of their root table.
 pub(super) fn pending_backfills(definitions: &IndexedCatalog) -> Vec<(ReplicaKey, PendingReplica)> {
-    let roots = definitions.tables.values().filter(|t| !matches!(t.fragmentation, Fragmentation::Derived { .. }));
+    let roots = definitions
+        .tables_tagged(Tag::PendingReplica)
+        .filter(|t| !matches!(t.fragmentation, Fragmentation::Derived { .. }));
     let backfills = roots.flat_map(|t| &t.fragments).flat_map(|f| f.joining.iter().map(|(s, b)| ((f.id, *s), *b)));
     backfills.collect()
 }
@@ -305,7 +307,7 @@ fn finish_task(manager: &ReplicaManager, replica: ReplicaKey) {
 /// Removes checkpoints of finished backfills that a crash left behind.
 pub(super) async fn remove_obsolete_checkpoints(node: &Arc<NodeContext>) -> Result<()> {
     let definitions = node.catalog.current.load_full();
-    let fragments = definitions.tables.values().flat_map(|t| &t.fragments);
+    let fragments = definitions.tables_tagged(Tag::PendingReplica).flat_map(|t| &t.fragments);
     let active_keys: BTreeSet<Vec<u8>> =
         fragments.flat_map(|f| f.joining.keys().map(|site| persist::checkpoint_key(*site, f.id))).collect();
     let branch = node.home.branch().await?;

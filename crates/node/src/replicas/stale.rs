@@ -6,7 +6,7 @@
 use crate::context::NodeContext;
 use crate::serving::maintenance_options;
 use crate::transaction::Txn;
-use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, SiteId};
+use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, SiteId, Tag};
 use atoll_ports::cluster::{NodeInfo, Transaction as _};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(super) async fn check_sites(node: &Arc<NodeContext>, warned: &mut BTreeSet<S
         node.serving.step_finished.notify_waiters();
     }
     let definitions = node.catalog.current.load_full();
-    let fragments = definitions.tables.values().flat_map(|t| &t.fragments);
+    let fragments = definitions.tables_tagged(Tag::PendingReplica).flat_map(|t| &t.fragments);
     let stale_sites = fragments.filter(|f| !f.lost).flat_map(|f| f.stale_replicas.keys().copied());
     for site in stale_sites.collect::<BTreeSet<_>>() {
         let Ok(open) = node.sites.get(site) else { continue };

@@ -42,7 +42,7 @@ use crate::replicas::{ReplicaManager, is_transient};
 use crate::term::NodeRequest;
 use atoll_macros::dyn_async;
 use atoll_model::{
-    Catalog, Error, ErrorKind, FragmentId, LayoutRequest, RelationId, RelationName, RepartitionOp, Result, Table,
+    Catalog, Error, ErrorKind, FragmentId, LayoutRequest, RelationId, RelationName, RepartitionOp, Result, Table, Tag,
 };
 use atoll_ports::cluster::{MoveInfo, SiteInfo as _};
 use atoll_ports::splits::{FragmentLoad, HotFragment, Splitter};
@@ -132,7 +132,7 @@ impl SplitManager {
         if std::mem::replace(&mut *task_epoch, epoch) != epoch {
             self.in_progress.lock().clear();
         }
-        for (head, id) in catalog.tables.values().filter_map(|table| Some((table, table.change_id()?))) {
+        for (head, id) in catalog.tables_tagged(Tag::Changing).filter_map(|table| Some((table, table.change_id()?))) {
             if catalog.changing_tables(head.id).first().is_some_and(|first| first.id == head.id)
                 && let Entry::Vacant(entry) = self.in_progress.lock().entry(id)
             {

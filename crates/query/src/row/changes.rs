@@ -168,8 +168,7 @@ impl TableChanges {
         if self.references(self) || (!self.changed.is_empty() && table.leaderless().is_some()) {
             return false;
         }
-        let mut foreign_keys = plan.catalog.tables.values().flat_map(|child| &child.foreign_keys);
-        if self.deletes() && foreign_keys.any(|key| key.parent == table.id) {
+        if self.deletes() && plan.catalog.has_tagged(atoll_model::Tag::References(table.id)) {
             return false;
         }
         // An update may take a unique value that a later one gives up.

@@ -5,9 +5,11 @@
 
 use super::Definitions;
 use crate::access::Identity;
-use atoll_model::{Catalog, DatabaseId, ObjectId, Privileges, RelationId, RelationName, SchemaId, Securable};
+use atoll_model::{
+    Catalog, DatabaseId, ObjectId, PersistentMap, Privileges, RelationId, RelationName, SchemaId, Securable,
+};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// Maximum number of entries in a [`VisibilityCache`].
@@ -83,7 +85,11 @@ fn without_contents(catalog: &Catalog, databases: &BTreeSet<DatabaseId>) -> Cata
 }
 
 /// Keeps the selected objects, and adds the IDs of the others to `removed`.
-fn retain<T>(objects: &mut BTreeMap<RelationId, T>, removed: &mut BTreeSet<RelationId>, keeps: impl Fn(&T) -> bool) {
+fn retain<T: Clone>(
+    objects: &mut PersistentMap<RelationId, T>,
+    removed: &mut BTreeSet<RelationId>,
+    keeps: impl Fn(&T) -> bool,
+) {
     removed.extend(objects.iter().filter(|(_, object)| !keeps(object)).map(|(id, _)| *id));
     objects.retain(|id, _| !removed.contains(id));
 }

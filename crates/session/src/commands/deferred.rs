@@ -41,10 +41,7 @@ pub(super) fn warn_of_immediate_keys(cx: &StatementContext, before: &Catalog, co
         }
         _ => false,
     };
-    for table in cx.catalog().tables.values() {
-        if before.tables.get(&table.id).is_some_and(|old| std::sync::Arc::ptr_eq(old, table)) {
-            continue;
-        }
+    for (_, table) in cx.catalog().tables.updated_since(&before.tables) {
         let immediate = table.indexes.iter().filter(|index| index.constraint && index.declared().deferral.is_never());
         for index in immediate.filter(|index| was_deferrable(table, index)) {
             let message = format!("constraint \"{}\" of relation \"{}\" is not deferrable", index.name, table.name);

@@ -10,7 +10,7 @@ use super::{
 };
 use atoll_model::{
     Catalog, Column, Error, ErrorKind, Fragmentation, NewColumn, ObjectId, Result, SiteEngine, SqlType, Table,
-    TableChange,
+    TableChange, Tag,
 };
 use atoll_query::schema::CatalogSchema;
 use atoll_query::user_types::ColumnType;
@@ -103,7 +103,7 @@ impl TypeChange {
         let are_integers = [old, new].iter().all(|ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8));
         let keeps_values = self.is_cast && (are_integers || old == new || is_widening(old, new));
         let places_rows = table.placement_positions().iter().any(|position| table.columns[*position].id == self.old.id);
-        let child = catalog.tables.values().find(|child| match child.fragmentation {
+        let child = catalog.tables_tagged(Tag::DerivedFrom(table.id)).find(|child| match child.fragmentation {
             Fragmentation::Derived { parent, parent_column, direct: false, .. } => {
                 parent == table.id && (places_rows || parent_column == self.old.id)
             }

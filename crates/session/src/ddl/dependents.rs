@@ -5,7 +5,7 @@
 use super::Binder;
 use atoll_model::{
     Catalog, CollationRef, Column, ColumnId, ForeignKey, IndexKey, NamedObject, ObjectId, RelationId, RelationName,
-    SchemaId, Table, Trigger, TriggerFunction, TypeKind, TypeRef,
+    SchemaId, Table, Tag, Trigger, TriggerFunction, TypeKind, TypeRef,
 };
 use atoll_query::references;
 use atoll_sql::catalog::extension_of;
@@ -22,21 +22,29 @@ pub(super) fn of(binder: &Binder<'_>, object: &ObjectId) -> Vec<ObjectId> {
         ObjectId::Index(id, name) | ObjectId::Constraint(id, name) => {
             let needs_key =
                 |key: &ForeignKey, table: &Table| table.keys_on(&key.parent_columns).all(|other| other == name);
-            foreign_keys(catalog, |key| key.parent == *id && catalog.tables.get(id).is_some_and(|t| needs_key(key, t)))
+            foreign_keys(catalog, *id, |key| catalog.tables.get(id).is_some_and(|t| needs_key(key, t)))
         }
         ObjectId::Fragment(id, name) => catalog.tables.get(id).map_or(vec![], |table| partition_members(table, name)),
-        ObjectId::Type(id) => type_users(catalog, |ty, _| ty.object() == Some(*id)),
+        ObjectId::Type(id) => users_of_type(catalog, *id),
         ObjectId::Routine(id) => {
             let aggregates = catalog.routines.values().filter(|routine| routine.support_functions().any(|f| f == *id));
-            let calls = |_, trigger: &Trigger| trigger.function == TriggerFunction::Routine(*id);
-            aggregates.map(|routine| ObjectId::Routine(routine.id)).chain(triggers(catalog, calls)).collect()
+            let calls = |trigger: &Trigger| trigger.function == TriggerFunction::Routine(*id);
+            aggregates
+                .map(|routine| ObjectId::Routine(routine.id))
+                .chain(triggers(catalog, catalog.triggers.keys().copied(), calls))
+                .collect()
         }
-        ObjectId::Collation(id) => columns(catalog, |_, column| column.collation == Some(CollationRef::Defined(*id))),
-        ObjectId::Extension(id) => type_users(catalog, |ty, user| {
-            let database = catalog.database_of(user.schema());
-            let installed = extension_of(ty.oid).and_then(|extension| catalog.extension(database, extension.name));
-            installed.is_some_and(|extension| extension.id == *id)
+        ObjectId::Collation(id) => columns(catalog, &catalog.tagged(Tag::Collated), |_, column| {
+            column.collation == Some(CollationRef::Defined(*id))
         }),
+        ObjectId::Extension(id) => {
+            let all = catalog.tables.keys().chain(catalog.types.keys()).chain(catalog.routines.keys());
+            type_users(catalog, &Vec::from_iter(all.copied()), |ty, user| {
+                let database = catalog.database_of(user.schema());
+                let installed = extension_of(ty.oid).and_then(|extension| catalog.extension(database, extension.name));
+                installed.is_some_and(|extension| extension.id == *id)
+            })
+        }
         _ => vec![],
     };
     found.extend(index_users(catalog, object));
@@ -96,17 +104,16 @@ fn schema_members(catalog: &Catalog, schema: SchemaId) -> Vec<ObjectId> {
 }
 
 fn of_relation(catalog: &Catalog, id: RelationId) -> Vec<ObjectId> {
-    // These lists also cover stored statements that can no longer be bound.
-    let readers = (catalog.views.iter().map(|(id, view)| (ObjectId::Relation(*id), &view.depends_on)))
-        .chain(catalog.materialized.iter().map(|(id, view)| (ObjectId::Relation(*id), &view.depends_on)))
-        .chain(catalog.endpoints.iter().map(|(id, endpoint)| (ObjectId::Relation(*id), &endpoint.depends_on)))
-        .chain(catalog.consumers.iter().map(|(id, consumer)| (ObjectId::Consumer(*id), &consumer.depends_on)));
-    let mut found: Vec<_> = readers.filter(|(_, read)| read.contains(&id)).map(|(reader, _)| reader).collect();
-    found.extend(sequences(catalog, |(table, _)| table == id));
-    found.extend(foreign_keys(catalog, |key| key.parent == id));
-    found.extend(triggers(catalog, |_, trigger| trigger.referenced_table == Some(id)));
-    found.extend(type_users(catalog, |ty, _| ty.object() == Some(id)));
-    for table in catalog.tables.values().filter(|_| catalog.sequences.contains_key(&id)) {
+    let reader = |id: RelationId| {
+        if catalog.consumers.contains_key(&id) { ObjectId::Consumer(id) } else { ObjectId::Relation(id) }
+    };
+    // This also covers stored statements that can no longer be bound.
+    let mut found: Vec<_> = catalog.tagged(Tag::Reads(id)).into_iter().map(reader).collect();
+    found.extend(catalog.tagged(Tag::OwnedBy(id)).into_iter().map(ObjectId::Relation));
+    found.extend(foreign_keys(catalog, id, |_| true));
+    found.extend(triggers(catalog, catalog.tagged(Tag::TriggerFrom(id)), |own| own.referenced_table == Some(id)));
+    found.extend(users_of_type(catalog, id));
+    for table in catalog.tables_tagged(Tag::UsesSequence(id)) {
         let generated = table.columns.iter().filter(|column| catalog.sequence_of(column).is_some_and(|s| s.id == id));
         found.extend(generated.map(|column| ObjectId::Default(table.id, column.id)));
     }
@@ -115,9 +122,10 @@ fn of_relation(catalog: &Catalog, id: RelationId) -> Vec<ObjectId> {
 
 fn of_column(catalog: &Catalog, id: RelationId, column: ColumnId) -> Vec<ObjectId> {
     let Some(table) = catalog.tables.get(&id) else { return vec![] };
-    let mut found = foreign_keys(catalog, |key| key.parent == id && key.parent_columns.contains(&column));
-    found.extend(sequences(catalog, |owner| owner == (id, column)));
-    found.extend(triggers(catalog, |table, trigger| table == id && trigger.columns.contains(&column)));
+    let mut found = foreign_keys(catalog, id, |key| key.parent_columns.contains(&column));
+    let owned = catalog.owned_sequences(id).filter(|sequence| sequence.owned_by == Some((id, column)));
+    found.extend(owned.map(|sequence| ObjectId::Relation(sequence.id)));
+    found.extend(triggers(catalog, [id], |trigger| trigger.columns.contains(&column)));
     let indexes = table.declared_indexes().filter(|index| index.declared().columns().any(|own| *own == column));
     found.extend(indexes.map(|index| ObjectId::Index(id, index.name.clone())));
     let keys = table.foreign_keys.iter().filter(|key| key.columns.contains(&column)).map(|key| &key.name);
@@ -151,24 +159,35 @@ fn partition_members(table: &Table, fragment: &str) -> Vec<ObjectId> {
     members.map(|member| ObjectId::Index(table.id, member.name.clone())).collect()
 }
 
+fn users_of_type(catalog: &Catalog, id: RelationId) -> Vec<ObjectId> {
+    type_users(catalog, &catalog.tagged(Tag::UsesType(id)), |ty, _| ty.object() == Some(id))
+}
+
 /// Returns the columns, types and routines that are declared with a type. `is_used` also gets the user's name.
-pub(super) fn type_users(catalog: &Catalog, is_used: impl Fn(&TypeRef, &RelationName) -> bool) -> Vec<ObjectId> {
-    let mut found = columns(catalog, |table, column| column.declared.is_some_and(|own| is_used(&own.ty, &table.name)));
-    for ty in catalog.types.values() {
+fn type_users(
+    catalog: &Catalog,
+    among: &[RelationId],
+    is_used: impl Fn(&TypeRef, &RelationName) -> bool,
+) -> Vec<ObjectId> {
+    let mut found =
+        columns(catalog, among, |table, column| column.declared.is_some_and(|own| is_used(&own.ty, &table.name)));
+    for ty in among.iter().filter_map(|id| catalog.types.get(id)) {
         let used = (1..).zip(ty.components()).filter(|(_, component)| is_used(component, &ty.name));
         found.extend(used.map(|(number, _)| match ty.kind {
             TypeKind::Composite(_) => ObjectId::Column(ty.id, ColumnId(number)),
             _ => ObjectId::Type(ty.id),
         }));
     }
-    let routines = catalog.routines.values().filter(|routine| routine.types().any(|ty| is_used(ty, &routine.name)));
+    let routines = among.iter().filter_map(|id| catalog.routines.get(id));
+    let routines = routines.filter(|routine| routine.types().any(|ty| is_used(ty, &routine.name)));
     found.extend(routines.map(|routine| ObjectId::Routine(routine.id)));
     found
 }
 
 /// Returns the matching columns. A materialized view stands for its columns, which cannot be dropped separately.
-fn columns(catalog: &Catalog, matches: impl Fn(&Table, &Column) -> bool) -> Vec<ObjectId> {
-    let all = catalog.tables.values().flat_map(|table| table.columns.iter().map(move |column| (table, column)));
+fn columns(catalog: &Catalog, tables: &[RelationId], matches: impl Fn(&Table, &Column) -> bool) -> Vec<ObjectId> {
+    let tables = tables.iter().filter_map(|id| catalog.tables.get(id));
+    let all = tables.flat_map(|table| table.columns.iter().map(move |column| (table, column)));
     all.filter(|(table, column)| matches(table, column))
         .map(|(table, column)| match catalog.materialized.get(&table.id) {
             Some(_) => ObjectId::Relation(table.id),
@@ -177,17 +196,16 @@ fn columns(catalog: &Catalog, matches: impl Fn(&Table, &Column) -> bool) -> Vec<
         .collect()
 }
 
-fn foreign_keys(catalog: &Catalog, matches: impl Fn(&ForeignKey) -> bool) -> Vec<ObjectId> {
-    let all = catalog.tables.values().flat_map(|table| table.foreign_keys.iter().map(|key| (table.id, key)));
-    all.filter(|(_, key)| matches(key)).map(|(id, key)| ObjectId::Constraint(id, key.name.clone())).collect()
+fn foreign_keys(catalog: &Catalog, parent: RelationId, matches: impl Fn(&ForeignKey) -> bool) -> Vec<ObjectId> {
+    let found = catalog.references_to(parent).filter(|(_, key)| matches(key));
+    found.map(|(table, key)| ObjectId::Constraint(table.id, key.name.clone())).collect()
 }
 
-fn triggers(catalog: &Catalog, matches: impl Fn(RelationId, &Trigger) -> bool) -> Vec<ObjectId> {
-    let all = catalog.triggers.iter().flat_map(|(id, triggers)| triggers.iter().map(|trigger| (*id, trigger)));
-    all.filter(|(id, trigger)| matches(*id, trigger)).map(|(id, t)| ObjectId::Trigger(id, t.name.clone())).collect()
-}
-
-fn sequences(catalog: &Catalog, is_owner: impl Fn((RelationId, ColumnId)) -> bool) -> Vec<ObjectId> {
-    let owned = catalog.sequences.values().filter(|sequence| sequence.owned_by.is_some_and(&is_owner));
-    owned.map(|sequence| ObjectId::Relation(sequence.id)).collect()
+fn triggers(
+    catalog: &Catalog,
+    relations: impl IntoIterator<Item = RelationId>,
+    matches: impl Fn(&Trigger) -> bool,
+) -> Vec<ObjectId> {
+    let all = relations.into_iter().flat_map(|id| catalog.triggers_of(id).iter().map(move |trigger| (id, trigger)));
+    all.filter(|(_, trigger)| matches(trigger)).map(|(id, t)| ObjectId::Trigger(id, t.name.clone())).collect()
 }

@@ -5,7 +5,7 @@
 
 use super::names::wrong_kind;
 use super::{Binder, BoundDdl, DdlStep, cascade, object, plain_name, table_name, undefined_table};
-use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, ObjectId, RelationName, Result, Securable};
+use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, ObjectId, RelationName, Result, Securable, Tag};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{DropObjects, ObjectKind, ObjectName, Phrase, TableReference};
 
@@ -94,7 +94,7 @@ pub(super) fn truncate(
         match catalog.names.get(&name).ok_or_else(|| undefined_table(&name))? {
             NamedObject::Table(_) if catalog.materialized(&name).is_none() => {}
             NamedObject::Fragment(id) => {
-                if catalog.tables.values().flat_map(|table| &table.foreign_keys).any(|key| key.parent == *id) {
+                if catalog.has_tagged(Tag::References(*id)) {
                     return Err(Error::unsupported("cannot truncate a table referenced in a foreign key constraint")
                         .hint("Use DELETE to remove the rows of one fragment."));
                 }
@@ -109,8 +109,8 @@ pub(super) fn truncate(
     }
     let mut next = 0;
     while let Some(parent) = tables.get(next).and_then(|name| catalog.table(name)) {
-        for child in catalog.tables.values() {
-            if child.foreign_keys.iter().all(|key| key.parent != parent.id) || tables.contains(&child.name) {
+        for child in catalog.tables_tagged(Tag::References(parent.id)) {
+            if tables.contains(&child.name) {
                 continue;
             }
             if !cascade {

@@ -354,7 +354,5 @@ fn owned_sequences<'c>(catalog: &'c Catalog, table: &RelationName) -> impl Itera
         Some(NamedObject::Table(id)) => Some(*id),
         _ => None,
     };
-    let is_owned_by_table =
-        move |s: &&std::sync::Arc<atoll_model::Sequence>| s.owned_by.is_some_and(|(t, _)| Some(t) == table);
-    catalog.sequences.values().filter(is_owned_by_table).map(|s| &s.name)
+    table.map(|table| catalog.owned_sequences(table)).unwrap_or_default().map(|s| &s.name)
 }

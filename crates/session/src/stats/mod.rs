@@ -18,7 +18,7 @@ use calls::{Call, CallStats};
 use futures::{Stream, StreamExt};
 use history::History;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -102,10 +102,10 @@ impl StatementStats {
 
     /// Removes the statistics of replicas and endpoints that are not in `catalog`.
     pub(crate) fn retain(&self, catalog: &Catalog) {
-        let fragments = catalog.tables.values().flat_map(|table| &table.fragments);
-        let replicas: HashSet<_> =
-            fragments.flat_map(|fragment| fragment.all_replicas().map(|site| (fragment.id, site))).collect();
-        self.replica_counts.lock().retain(|replica, _| replicas.contains(replica));
+        self.replica_counts.lock().retain(|(fragment, site), _| {
+            let found = catalog.fragment_by_id(*fragment);
+            found.is_some_and(|(table, position)| table.fragments[position].all_replicas().any(|own| own == *site))
+        });
         self.endpoints.lock().retain(|id, _| catalog.endpoints.contains_key(id));
     }
 

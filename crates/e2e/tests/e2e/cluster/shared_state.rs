@@ -31,11 +31,13 @@ fn catalog_changes_reach_running_and_restarted_nodes() -> TestResult {
     let mut cluster = Cluster::start(2);
     let mut clients = [cluster.node(1).connect()?, cluster.node(2).connect()?];
     clients[0].query("CREATE VIEW kept AS SELECT 1; CREATE VIEW v0 AS SELECT 0")?;
-    for number in 1..=70 {
-        clients[number % 2].query(&format!("DROP VIEW v{}; CREATE VIEW v{number} AS SELECT 0", number - 1))?;
+    let padding = "x".repeat(8000);
+    for number in 1..=24 {
+        let replace = format!("DROP VIEW v{}; CREATE VIEW v{number} AS SELECT '{padding}'::text", number - 1);
+        clients[number % 2].query(&replace)?;
     }
     (1..=2).for_each(|id| cluster.kill(id));
     (1..=2).try_for_each(|id| cluster.launch(id))?;
     let views = "SELECT string_agg(viewname::text, ' ' ORDER BY viewname) FROM pg_views WHERE schemaname = 'public'";
-    Ok(cluster.eventually("the views are back", |client| Ok(client.query(views)?.scalar() == Some("kept v70")))?)
+    Ok(cluster.eventually("the views are back", |client| Ok(client.query(views)?.scalar() == Some("kept v24")))?)
 }

@@ -10,7 +10,6 @@ use atoll_model::{
 };
 use atoll_ports::cluster::TableLock;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use std::sync::Arc;
 
 /// Number of fragments whose replicas are synchronized concurrently.
 const MAX_CONCURRENT_SYNCS: usize = 16;
@@ -32,9 +31,10 @@ impl ReplicaSync<'_> {
         let is_unreachable = |fragment: &Fragment| {
             fragment.replicas.iter().all(|site| self.check_site_in_term(previous, *site).is_err())
         };
-        let changed =
-            previous.tables.iter().filter(|(id, table)| !next.tables.get(id).is_some_and(|t| Arc::ptr_eq(t, table)));
-        for table in changed.map(|(_, table)| table).filter(|table| table.leaderless().is_some()) {
+        for (_, table) in previous.tables.updated_since(&next.tables) {
+            if table.leaderless().is_none() {
+                continue;
+            }
             match command {
                 // These changes are safe even if a replica behind a network partition continues with the old
                 // definition.

@@ -29,7 +29,7 @@ pub(crate) struct StorageChange<'a> {
 impl StorageChange<'_> {
     /// Creates the storage of new replicas, and applies definition changes to existing ones.
     pub(super) async fn define_replicas(&self, previous: &IndexedCatalog, next: &Arc<Catalog>) -> Result<()> {
-        for (id, table) in &next.tables {
+        for (id, table) in next.tables.updated_since(&previous.tables) {
             let old = earlier_definition(previous, *id, table);
             if old.is_some_and(|old| Arc::ptr_eq(old, table)) {
                 continue;
@@ -96,7 +96,7 @@ impl StorageChange<'_> {
 
     /// Builds the new indexes of existing tables.
     pub(super) async fn build_new_indexes(&self, previous: &IndexedCatalog, next: &Arc<Catalog>) -> Result<()> {
-        for (id, table) in &next.tables {
+        for (id, table) in next.tables.updated_since(&previous.tables) {
             let Some(old) = earlier_definition(previous, *id, table).filter(|old| !Arc::ptr_eq(old, table)) else {
                 continue;
             };

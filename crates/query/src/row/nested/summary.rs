@@ -119,8 +119,7 @@ impl Summary {
     fn add_referential_actions(&mut self, catalog: &Catalog, table: RelationId, event: TriggerEvent) {
         let (mut pending, mut seen) = (vec![(table, event == TriggerEvent::Delete)], BTreeSet::new());
         while let Some((parent, deletes_parent)) = pending.pop() {
-            let keys = catalog.tables.values().flat_map(|child| child.foreign_keys.iter().map(move |key| (child, key)));
-            for (child, key) in keys.filter(|(_, key)| key.parent == parent) {
+            for (child, key) in catalog.references_to(parent) {
                 self.referencing.insert(child.id);
                 let action = if deletes_parent { key.on_delete } else { key.on_update };
                 if action == ReferentialAction::NoAction {

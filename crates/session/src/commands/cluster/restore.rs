@@ -134,7 +134,7 @@ fn superuser_in(database: DatabaseId) -> Identity {
 
 /// Drops the temporary schemas of a backup and what depends on them, as the end of their sessions would.
 fn without_temporary_objects(mut catalog: Catalog) -> Result<Catalog> {
-    for schema in catalog.schemas.clone().into_values().filter(|schema| schema.temporary.is_some()) {
+    for schema in catalog.schemas.clone().values().filter(|schema| schema.temporary.is_some()) {
         let (definitions, identity) = (definitions_of(&catalog), superuser_in(schema.database));
         let binder = Binder::new(&definitions, &identity, "");
         let bound = ddl::drop_silently(&binder, &[ObjectId::Schema(schema.id)], "RESTORE")?;
