@@ -5,6 +5,7 @@
 
 mod after_load;
 mod dataset;
+mod ddl;
 mod deployment;
 mod results;
 mod tools;
@@ -39,6 +40,9 @@ pub struct OltpArgs {
     /// The workloads to run [default: all]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAMES")]
     workloads: Vec<Workload>,
+    /// Measure DDL with 10 and 2,000 tables, even if --workloads is given
+    #[arg(long)]
+    ddl: bool,
     /// The rows in each of sysbench's two tables
     #[arg(long, default_value_t = 50_000, value_name = "N", value_parser = clap::value_parser!(u32).range(100..))]
     sysbench_rows: u32,
@@ -177,7 +181,7 @@ async fn measure(
     let deployment = Deployment::start(system, args.pg_bin.as_deref(), memory).await?;
     let idle = usage::idle_rate(&deployment, Duration::from_secs(args.seconds.min(MAX_IDLE_SECONDS).into())).await?;
     let version = deployment.version().await?;
-    let mut results = SystemResults { system, version, idle, reads_after_load: None, loads: vec![], rounds: vec![] };
+    let mut results = SystemResults { system, version, idle, reads_after_load: None, loads: vec![], rounds: vec![], ddl: None };
     let mut transfers = 0;
     for &workload in workloads {
         if results.loads.iter().all(|load| load.dataset != workload.dataset()) {
@@ -202,6 +206,12 @@ async fn measure(
     }
     if workloads.contains(&Workload::Select) {
         results.reads_after_load = Some(after_load::measure(args, tools, &deployment, idle.cpu_seconds).await?);
+    }
+    drop(deployment);
+    if (args.oltp.ddl || args.oltp.workloads.is_empty()) && system != System::ShardedCluster {
+        term::eprint_line(format_args!("oltp, {}: DDL", system.title()));
+        let empty = Deployment::start(system, args.pg_bin.as_deref(), memory).await?;
+        results.ddl = Some(ddl::measure(empty.first(), args.rounds).await?);
     }
     Ok(results)
 }

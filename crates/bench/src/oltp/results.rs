@@ -9,6 +9,7 @@ use clap::ValueEnum;
 
 use super::after_load::{self, ReadsAfterLoad};
 use super::dataset::Dataset;
+use super::ddl::{Latencies, STATEMENTS};
 use super::deployment::System;
 use super::tools::Outcome;
 use super::usage::Usage;
@@ -50,6 +51,7 @@ pub(super) struct SystemResults {
     pub(super) reads_after_load: Option<ReadsAfterLoad>,
     pub(super) loads: Vec<Load>,
     pub(super) rounds: Vec<Round>,
+    pub(super) ddl: Option<Latencies>,
 }
 
 /// The results of all systems.
@@ -92,6 +94,9 @@ impl Report {
             ));
             parts.extend(workloads.iter().map(|workload| self.workload_table(args, *workload).markdown()));
             parts.extend(after_load::markdown(&self.systems));
+            if self.systems.iter().any(|results| results.ddl.is_some()) {
+                parts.push(self.ddl_table().markdown());
+            }
             parts.extend([self.load_table(args).markdown(), self.idle_table().markdown()]);
         }
         parts.join("\n")
@@ -128,6 +133,21 @@ impl Report {
                 table.note(format!("**The leader changed during a round:** {}.", target.title()));
             }
         }
+        table
+    }
+
+    fn ddl_table(&self) -> Table {
+        let mut table =
+            Table::new("DDL, one client", &["statement", "system", "10 tables, ms", "2,000 tables, ms", "growth"]);
+        for (position, (title, _)) in STATEMENTS.into_iter().enumerate() {
+            for results in &self.systems {
+                let Some(latencies) = results.ddl else { continue };
+                let [small, large] = latencies.map(|means| means[position]);
+                let system = results.system.title().to_owned();
+                table.row([title.to_owned(), system, number(small, 2), number(large, 2), ratio(large, small)]);
+            }
+        }
+        table.note("Times are means. Each table has a sequence, a primary key, a foreign key and a default.");
         table
     }
 

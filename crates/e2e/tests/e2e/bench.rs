@@ -54,6 +54,7 @@ fn measures_every_target() -> io::Result<()> {
     assert_eq!(table(&report, "Point reads after").len(), 5);
     let layouts: Vec<&str> = table(&report, "Loading").iter().map(|row| row[4]).collect();
     assert_eq!(layouts[6..], ["1 / 1", "1 / 1", "12 / 3", "12 / 3"]);
+    assert_eq!(table(&report, "DDL").len(), 20);
     assert_eq!(table(&report, "Idle").len(), 5);
     Ok(())
 }
