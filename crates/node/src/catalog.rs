@@ -7,13 +7,18 @@ use crate::persist::{self, Purge};
 use crate::role::ClusterRole;
 use crate::term::{ClusterLockGuard, NodeRequest, Resource};
 use arc_swap::ArcSwap;
-use atoll_model::{Catalog, CatalogVersion, FragmentId, Result, SiteId};
+use atoll_model::{Catalog, CatalogVersion, FragmentId, RelationId, Result, SiteId};
 use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
+
+/// Number of IDs in a node's first range for private objects. The size doubles up to `MAX_PRIVATE_IDS`.
+const MIN_PRIVATE_IDS: u32 = 256;
+const MAX_PRIVATE_IDS: u32 = 16_384;
 
 /// The exclusive catalog lock, held both locally and cluster-wide.
 pub(crate) struct CatalogLockGuard {
@@ -42,7 +47,9 @@ pub(crate) struct CatalogManager {
     /// The local part of the catalog lock.
     local_lock: Arc<tokio::sync::Mutex<()>>,
     /// The lowest ID available for a new object. IDs from rolled-back DDL are never reused.
-    pub(crate) next_object_id: AtomicU32,
+    next_object_id: AtomicU32,
+    /// The unused IDs for private objects, and the initial size of that range.
+    private_ids: Mutex<(Range<u32>, u32)>,
     /// The dropped replicas whose rows are still stored.
     pub(crate) purges: Mutex<Vec<PendingPurge>>,
 }
@@ -54,6 +61,7 @@ impl CatalogManager {
             role,
             next_object_id: AtomicU32::new(catalog.next_id),
             current: ArcSwap::new(IndexedCatalog::new(Arc::new(catalog))),
+            private_ids: Mutex::default(),
             receiving: Mutex::default(),
             local_lock: Arc::default(),
             purges: Mutex::new(purges.into_iter().map(pending).collect()),
@@ -83,6 +91,45 @@ impl CatalogManager {
             }
         };
         Ok(CatalogLockGuard { _local: local_guard, _cluster: cluster_guard })
+    }
+
+    /// Returns the ID that the next object gets, unless another node has allocated it.
+    pub(crate) fn next_id(&self) -> u32 {
+        self.next_object_id.load(Ordering::Relaxed).max(self.current.load().next_id)
+    }
+
+    /// Allocates consecutive IDs, and returns the first. The caller must hold the catalog lock.
+    pub(crate) fn allocate_ids(&self, count: u32) -> u32 {
+        let first = self.next_id();
+        let end = first.saturating_add(count);
+        self.next_object_id.fetch_max(end, Ordering::Relaxed);
+        if let Some(term) = &self.role.term {
+            term.set_lock_value(Resource::Catalog, u64::from(end));
+        }
+        first
+    }
+
+    /// Like [`CatalogManager::allocate_ids`], for a range of at least `count` IDs for private objects.
+    pub(crate) fn allocate_private_range(&self, count: u32) -> Range<u32> {
+        let size = (2 * self.private_ids.lock().1).clamp(MIN_PRIVATE_IDS, MAX_PRIVATE_IDS).max(count);
+        let first = self.allocate_ids(size);
+        first..first.saturating_add(size)
+    }
+
+    /// Starts to use a range that the committed catalog has skipped.
+    pub(crate) fn set_private_range(&self, range: Range<u32>) {
+        let size = range.end - range.start;
+        *self.private_ids.lock() = (range, size);
+    }
+
+    /// Takes consecutive IDs for private objects, and returns the first.
+    pub(crate) fn take_private_ids(&self, count: u32) -> Option<u32> {
+        let (range, _) = &mut *self.private_ids.lock();
+        let end = range.start.checked_add(count).filter(|end| *end <= range.end)?;
+        // A restored cluster keeps the IDs of its backup.
+        let catalog = self.current.load();
+        let are_free = (range.start..end).all(|id| catalog.securable(RelationId(id)).is_none());
+        are_free.then(|| std::mem::replace(&mut range.start, end))
     }
 
     /// Sends a committed change of the catalog to the other nodes, and waits until it is current on all of them.

@@ -47,6 +47,7 @@ mod notifications;
 mod outbox;
 mod ownership;
 mod persist;
+mod private_storage;
 mod publish;
 mod purge;
 mod references;

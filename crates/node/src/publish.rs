@@ -36,7 +36,8 @@ pub(crate) fn apply_committed(node: &NodeContext, definitions: Arc<IndexedCatalo
     update_group_drivers(node, &definitions.catalog);
     resize_admission(node, &definitions);
     node.coordinator.apply_catalog(&definitions);
-    node.table_locks.retain(|id| definitions.tables.contains_key(&id));
+    node.table_locks.remove_unused(previous.tables.added_since(&definitions.tables).map(|(id, _)| *id));
+    node.table_locks.remove_unused(previous.sequences.added_since(&definitions.sequences).map(|(id, _)| *id));
     if !dropped.is_empty() {
         let (boundary, version) = (node.active.boundary(), definitions.version);
         node.catalog.purges.lock().extend(dropped.into_iter().map(|purge| PendingPurge { purge, boundary, version }));

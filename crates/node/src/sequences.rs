@@ -7,11 +7,11 @@
 //! new one, because other nodes may have advanced the sequence in between.
 //!
 //! A sequence whose CREATE is not committed yet needs no lease, because a crash discards the sequence together with its
-//! values. Its position is written when the CREATE commits.
+//! values. Its position is written when the CREATE commits. A private temporary sequence stays in that state.
 
 use crate::persist;
 use crate::time::wall_clock;
-use atoll_model::{Error, ErrorKind, RelationId, Result, Sequence};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Sequence};
 use atoll_ports::site::Branch;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -119,6 +119,16 @@ impl Sequences {
         let position = Position::initial(sequence);
         let counter = Counter::new(position, None);
         self.counters.write().insert(sequence.id, (sequence.clone(), Arc::new(Mutex::new(counter))));
+    }
+
+    /// Takes over the counters of an earlier term whose sequences were never committed.
+    pub(crate) fn inherit_private(&self, previous: &Sequences, catalog: &Catalog) {
+        let mut counters = previous.counters.read().clone();
+        counters.retain(|id, (sequence, _)| {
+            let schema = catalog.schemas.get(&sequence.name.schema());
+            !catalog.sequences.contains_key(id) && schema.is_none_or(|schema| schema.temporary.is_some())
+        });
+        self.counters.write().extend(counters);
     }
 
     /// Writes the position of a new sequence to the branch that commits its creation. `serves_locally` is true if this

@@ -1,4 +1,5 @@
-//! Table locks: a table has either many row writers or one transaction that changes its definition.
+//! Table locks: a table has either many row writers or one transaction that changes its definition. The locks of DDL
+//! on objects and names are kept here too, under IDs that no table has.
 //!
 //! Invariants:
 //!
@@ -8,7 +9,7 @@
 //! - Every wait is registered, so that waiters can detect longer cycles, including those through row locks
 //!   (`deadlocks.rs`). The waiter that finds itself in a cycle aborts.
 
-use atoll_model::{Error, ErrorKind, RelationId, Result};
+use atoll_model::{DdlLock, Error, ErrorKind, RelationId, Result, Value, hash_values};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::monitor::{LockInfo, LockTarget};
 use parking_lot::{Mutex, RwLock};
@@ -22,6 +23,24 @@ use tokio::time::Instant;
 /// Time that a transaction waits before the first deadlock check.
 const FIRST_CHECK_DELAY: Duration = Duration::from_millis(50);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The lock that all DDL holds, most of it in shared mode. The other locks of DDL have higher IDs.
+pub(crate) const DDL_LOCK: RelationId = RelationId(1 << 30);
+
+/// Returns the ID of a lock, which must be the same in all releases. Two names rarely share one.
+pub(crate) fn ddl_lock_id(lock: &DdlLock) -> RelationId {
+    let (kind, number) = match lock {
+        DdlLock::Object(id) => (1, id.0),
+        DdlLock::Access(id) => (2, id.0),
+        DdlLock::Roles => (2, 0),
+        DdlLock::Name(within, name) => (3, hash_values(&[&Value::Text(format!("{within}.{name}"))]) as u32),
+    };
+    RelationId(kind * DDL_LOCK.0 + number % DDL_LOCK.0)
+}
+
+pub(crate) fn is_ddl_lock(id: RelationId) -> bool {
+    id >= DDL_LOCK
+}
 
 /// A transaction's number.
 type Owner = u64;
@@ -86,14 +105,20 @@ impl TableLockManager {
         self.entries.write().entry(table).or_default().clone()
     }
 
-    /// Removes the unused entries of dropped tables.
-    pub(crate) fn retain(&self, exists: impl Fn(RelationId) -> bool) {
-        self.entries.write().retain(|id, entry| exists(*id) || Arc::strong_count(entry) > 1);
+    /// Removes the entries of these IDs, unless they are in use.
+    pub(crate) fn remove_unused(&self, ids: impl IntoIterator<Item = RelationId>) {
+        for id in ids {
+            let mut entries = self.entries.write();
+            if entries.get(&id).is_some_and(|entry| Arc::strong_count(entry) == 1) {
+                entries.remove(&id);
+            }
+        }
     }
 
     /// Returns the table locks that each transaction holds or waits for.
     pub(crate) fn list(&self) -> HashMap<Owner, Vec<LockInfo>> {
-        let entries = self.entries.read().clone();
+        let mut entries = self.entries.read().clone();
+        entries.retain(|id, _| !is_ddl_lock(*id));
         let mut locks: HashMap<Owner, Vec<LockInfo>> = HashMap::new();
         let mut add = |owner, table, is_exclusive, is_granted| {
             locks.entry(owner).or_default().push(LockInfo {

@@ -1,9 +1,11 @@
 //! The query layer's interface to the node: the catalog, cluster state and [`Transaction`]s.
 
+mod private;
 mod rules;
 mod services;
 mod transaction;
 
+pub use private::PrivateObjects;
 pub use rules::{DeferredTrigger, ParentChange, ParentChanges, RowRules};
 pub use services::{AdvisoryLocks, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use transaction::{FragmentRef, FragmentVersion, TableLock, Transaction};

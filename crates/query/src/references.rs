@@ -88,6 +88,11 @@ pub fn dependencies(definitions: &Definitions, object: &ObjectId) -> Vec<ObjectI
     stored.map(|(_, texts)| texts::dependencies(definitions, object, &texts)).unwrap_or_default()
 }
 
+/// Like [`dependencies`], for a caller that has the object's texts.
+pub fn dependencies_of_texts(definitions: &Definitions, object: &ObjectId, stored: &[String]) -> Vec<ObjectId> {
+    texts::dependencies(definitions, object, &Vec::from_iter(stored))
+}
+
 /// Returns the objects whose texts refer directly to `object`.
 pub fn dependents(definitions: &Definitions, object: &ObjectId) -> Vec<ObjectId> {
     if matches!(object, ObjectId::Schema(_)) {

@@ -299,6 +299,7 @@ impl Site for EmbeddedSite {
         let space = self.engine.space(self.id)?;
         self.engine.store.purge_fragment(&space, fragment.0, self.epoch).await?;
         self.engine.store.reset_size(&space, fragment.0);
+        self.engine.codecs.write().retain(|_, codec| codec.table().fragment_position(fragment).is_none());
         self.engine.purge_member(self.id, fragment, self.epoch).await
     }
 
@@ -585,6 +586,10 @@ impl Branch for EmbeddedBranch {
     fn rollback_to(&self, savepoint: u64) {
         self.txn.rollback_to(savepoint);
         self.has_failed.store(false, Ordering::Relaxed);
+    }
+
+    fn skip_sync(&self) {
+        self.txn.skip_sync();
     }
 
     fn has_writes(&self) -> bool {

@@ -181,7 +181,8 @@ async fn measure(
     let deployment = Deployment::start(system, args.pg_bin.as_deref(), memory).await?;
     let idle = usage::idle_rate(&deployment, Duration::from_secs(args.seconds.min(MAX_IDLE_SECONDS).into())).await?;
     let version = deployment.version().await?;
-    let mut results = SystemResults { system, version, idle, reads_after_load: None, loads: vec![], rounds: vec![], ddl: None };
+    let mut results =
+        SystemResults { system, version, idle, reads_after_load: None, loads: vec![], rounds: vec![], ddl: None };
     let mut transfers = 0;
     for &workload in workloads {
         if results.loads.iter().all(|load| load.dataset != workload.dataset()) {

@@ -159,7 +159,7 @@ fn waiting_backup_can_be_canceled() -> TestResult {
     let (directory, atoll) = (tempfile::tempdir()?, Atoll::start());
     let (mut client, mut blocker) = (connect(&atoll), connect(&atoll));
     create_repository(&mut client, directory.path(), "");
-    run(&mut blocker, "BEGIN; CREATE TABLE t (id int)");
+    run(&mut blocker, "BEGIN; CREATE SITE other; CREATE TABLE t (id int) TABLESPACE main");
     run(&mut client, "SET statement_timeout = '300ms'");
     assert_eq!(expect_sql_error(&mut client, "BACKUP TO r").0, "57014");
     let mut client = connect(&atoll);

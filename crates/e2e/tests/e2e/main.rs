@@ -12,6 +12,7 @@ mod clients;
 mod cluster;
 mod colocated_joins;
 mod command_line;
+mod concurrent_ddl;
 mod consumer_batches;
 mod consumers;
 mod cors;

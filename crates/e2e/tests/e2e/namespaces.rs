@@ -42,8 +42,10 @@ fn temporary_tables_end_with_their_session_or_node() {
     let mut cluster = Cluster::start(3);
     let [mut kept, mut closed, mut crashed] = [1, 2, 3].map(|node| connect(cluster.node(node)));
     run(&mut kept, "CREATE TEMP TABLE kept AS SELECT 1 AS id");
-    run(&mut closed, "CREATE TEMP TABLE closed (id serial PRIMARY KEY)");
-    run(&mut crashed, "CREATE TEMP TABLE crashed AS SELECT 1 AS id");
+    // The dependency on the domain puts these tables in the shared catalog.
+    run(&mut kept, "CREATE DOMAIN amount AS int");
+    run(&mut closed, "CREATE TEMP TABLE closed (id serial PRIMARY KEY, n amount)");
+    run(&mut crashed, "CREATE TEMP TABLE crashed AS SELECT 1::amount AS id");
     drop(closed);
     await_query_result(&mut kept, TEMPORARY_TABLES, &["crashed", "kept"]);
     cluster.kill(3);

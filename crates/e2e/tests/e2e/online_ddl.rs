@@ -141,7 +141,6 @@ fn temporary_tables_block_no_ddl(first: &dyn Server, second: &dyn Server) {
     }
     assert_eq!(rows(&mut client, "INSERT INTO p (c8) SELECT id + n FROM a, b RETURNING c8"), ["2"]);
     run(&mut client, "ROLLBACK TO s; INSERT INTO a DEFAULT VALUES; INSERT INTO p SELECT id FROM a");
-    // The commit needs the lock that this statement holds while it waits for the commit.
     thread::scope(|scope| {
         scope.spawn(|| run(&mut other, "ALTER TABLE p ADD last int"));
         await_query_result(&mut connect(second), "SELECT count(*) > 0 FROM atoll.waits", &["t"]);
@@ -149,11 +148,10 @@ fn temporary_tables_block_no_ddl(first: &dyn Server, second: &dyn Server) {
     });
     assert_eq!(rows(&mut client, "SELECT n FROM p JOIN a ON n = id WHERE last IS NULL ORDER BY 1"), ["1", "2"]);
     assert_eq!(expect_sql_error(&mut client, "TABLE b").0, "42P01");
-    assert_eq!(rows(&mut other, "SELECT tablename FROM pg_tables WHERE tableowner = 'app'"), ["a"]);
+    assert_eq!(rows(&mut client, "SELECT tablename FROM pg_tables WHERE tableowner = 'app'"), ["a"]);
 
-    run(&mut client, "BEGIN; CREATE TEMP TABLE c AS SELECT 'ok'::mood");
-    run(&mut other, "DROP TYPE mood");
-    assert_eq!(expect_sql_error(&mut client, "COMMIT").0, "40001");
+    run(&mut client, "CREATE TEMP TABLE c AS SELECT 'ok'::mood");
+    assert_eq!(expect_sql_error(&mut other, "DROP TYPE mood").0, "2BP01");
 }
 
 #[test]

@@ -103,7 +103,8 @@ impl WaitForGraph {
     /// holder of the catalog lock is chosen before a waiter for it, which may be committing.
     fn rank(&self, id: ClusterTxnId) -> (bool, bool, ClusterTxnId) {
         let requested = self.cluster_locks.iter().find(|s| s.txn == id).and_then(|s| s.requested);
-        let waits_for_catalog = matches!(requested, Some((Resource::Catalog, _)));
+        let waits_for_catalog =
+            matches!(requested, Some((Resource::Catalog | Resource::Table(crate::table_locks::DDL_LOCK), _)));
         (!matches!(requested, Some((_, Mode::Exclusive))), !waits_for_catalog, id)
     }
 

@@ -33,6 +33,10 @@ impl Maintenance for Admin {
         self.node.role.all_nodes_run(release)
     }
 
+    async fn purge_private(&self, is_open: Box<dyn Fn(u64) -> bool + Send + Sync>) -> Result<()> {
+        crate::private_storage::purge(&self.node, &*is_open).await
+    }
+
     async fn cancel_move(&self, table: &RelationName, fragment: &str) -> Result<()> {
         replicas::cancel_move(&self.node, table, fragment).await
     }

@@ -298,9 +298,10 @@ impl Node {
         Ok(())
     }
 
-    /// Continues to report the sessions that the node of an earlier term reported.
+    /// Continues to report the sessions that the node of an earlier term reported, and keeps their private sequences.
     pub fn inherit_sessions(&self, previous: &Node) {
         self.monitor.inherit(&previous.monitor);
+        self.context.sequences.inherit_private(&previous.context.sequences, &self.catalog());
     }
 
     /// Returns the number of open transactions on this node.

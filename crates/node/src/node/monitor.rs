@@ -75,7 +75,9 @@ impl ClusterMonitor {
                 is_exclusive: true,
                 is_granted: true,
             });
-            if let (_, Some((Resource::Table(table), mode))) = txn.cluster_locks() {
+            if let (_, Some((Resource::Table(table), mode))) = txn.cluster_locks()
+                && !crate::table_locks::is_ddl_lock(table)
+            {
                 let is_exclusive = mode == Mode::Exclusive;
                 locks.push(LockInfo { target: LockTarget::Table(table), is_exclusive, is_granted: false });
             }

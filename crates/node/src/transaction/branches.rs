@@ -271,11 +271,14 @@ impl Branches<'_> {
 
     /// Returns the options for a branch on `site`.
     pub(super) fn options_at(&self, site: &dyn Site) -> BranchOptions {
-        match self.options.read_consistency {
+        let mut options = *self.options;
+        // A read-only transaction can write to temporary tables.
+        options.read_only &= self.catalog.private_objects.get().is_none() || site.engine() != SiteEngine::Embedded;
+        match options.read_consistency {
             ReadConsistency::Follower if !self.reads_at_followers() || site.engine() != SiteEngine::Quorum => {
-                BranchOptions { read_consistency: ReadConsistency::Cluster, ..*self.options }
+                BranchOptions { read_consistency: ReadConsistency::Cluster, ..options }
             }
-            _ => *self.options,
+            _ => options,
         }
     }
 

@@ -6,26 +6,45 @@ use super::locks::LockSet;
 use super::pending_catalog::CatalogOverlay;
 use crate::context::NodeContext;
 use crate::indexed_catalog::{Dependents, IndexedCatalog};
+use crate::private_storage;
 use crate::route::{self, Route};
-use atoll_model::{Error, ErrorKind, Result, SiteId, Table};
+use atoll_model::{Error, ErrorKind, Footprint, RelationId, Result, SiteId, Table};
+use atoll_ports::cluster::PrivateObjects;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The catalog that a transaction sees.
 #[derive(Clone)]
 pub(super) struct CatalogState {
     pub(super) definitions: Arc<IndexedCatalog>,
-    /// Uncommitted catalog changes. Set once the transaction has taken the catalog lock.
+    /// Uncommitted catalog changes. Set once the transaction runs DDL or has private objects.
     pub(super) ddl: Option<CatalogOverlay>,
 }
 
 impl CatalogState {
+    /// Returns the overlay, and starts one if there is none.
+    pub(super) fn overlay(&mut self) -> &mut CatalogOverlay {
+        self.ddl.get_or_insert_with(|| CatalogOverlay::new(self.definitions.clone()))
+    }
+
+    /// Adds a session's private objects to a catalog without changes.
+    pub(super) fn add_private(&mut self, objects: &PrivateObjects) {
+        let own = objects.add_to(self.definitions.catalog.clone());
+        if !Arc::ptr_eq(&own, &self.definitions.catalog) {
+            let own = IndexedCatalog::new(own);
+            self.overlay().current = own.clone();
+            self.definitions = own;
+        }
+    }
+
     /// Undoes the catalog changes made since `savepoint`. Like table locks, the catalog lock stays held.
     pub(super) fn rollback_to(&mut self, savepoint: &CatalogState, node: &NodeContext) {
         let Some(rolled_back) = self.ddl.take() else { return };
         rolled_back.unregister_sequences_created_since(savepoint.ddl.as_ref(), node);
-        // A savepoint that predates the lock may lack the DDL that other transactions have committed since.
-        let ddl = savepoint.ddl.clone().unwrap_or_else(|| rolled_back.without_changes());
+        let base = rolled_back.base.clone();
+        let mut ddl = savepoint.ddl.clone().unwrap_or_else(|| rolled_back.without_changes());
+        // The savepoint may predate DDL that the locks have waited for. If that conflicts, so does the commit.
+        let _ = ddl.rebase(base);
         *self = CatalogState { definitions: ddl.current.clone(), ddl: Some(ddl) };
     }
 
@@ -40,26 +59,24 @@ impl CatalogState {
 
     /// Returns the version of the committed catalog that the transaction sees.
     pub(super) fn committed_version(&self) -> atoll_model::CatalogVersion {
-        self.ddl.as_ref().map_or(self.definitions.version, CatalogOverlay::base_version)
-    }
-
-    /// Returns the overlay, if it has the newest definition of a table.
-    fn overlay_for(&self, table: &Table, latest: &IndexedCatalog) -> Option<&CatalogOverlay> {
-        self.ddl.as_ref().filter(|ddl| !ddl.is_behind(latest) || ddl.has_changed(table.id))
+        self.ddl.as_ref().map_or(self.definitions.version, |ddl| ddl.base.version)
     }
 
     /// Returns true if a transaction can switch to a newer catalog and keep its snapshot, because no site, type or
     /// table has changed. Temporary tables may have been created or dropped.
     pub(super) fn can_adopt(&self, newer: &IndexedCatalog) -> bool {
-        let own = &*self.definitions;
+        let own = &**self.ddl.as_ref().map_or(&self.definitions, |ddl| &ddl.base);
         let is_kept = |from: &IndexedCatalog, to: &IndexedCatalog| {
-            from.tables.values().all(|table| match to.tables.get(&table.id) {
-                Some(other) => Arc::ptr_eq(table, other) && from.has_same_rules(to, table.id),
-                None => from.is_temporary(table.name.schema()),
-            })
+            let mut changed = from.tables.updated_since(&to.tables);
+            changed.all(|(id, table)| !to.tables.contains_key(id) && from.is_temporary(table.name.schema()))
         };
+        let is_in_both = |id: RelationId| own.tables.contains_key(&id) && newer.tables.contains_key(&id);
         own.version == newer.version
-            || (is_kept(own, newer) && is_kept(newer, own) && own.sites == newer.sites && own.types == newer.types)
+            || (is_kept(own, newer)
+                && is_kept(newer, own)
+                && !newer.relations_with_changed_rules(own).any(is_in_both)
+                && own.sites == newer.sites
+                && newer.types.changes_since(&own.types).all(|(_, old, new)| old == new))
     }
 }
 
@@ -68,6 +85,7 @@ pub(super) struct CatalogView<'a> {
     pub(super) node: &'a NodeContext,
     pub(super) catalog_state: &'a Mutex<CatalogState>,
     pub(super) lock_set: &'a LockSet,
+    pub(super) private_objects: &'a OnceLock<Arc<PrivateObjects>>,
 }
 
 impl CatalogView<'_> {
@@ -80,28 +98,38 @@ impl CatalogView<'_> {
         self.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::is_locked)
     }
 
+    pub(super) fn is_private(&self, id: RelationId) -> bool {
+        self.private_objects.get().is_some()
+            && self.catalog_state.lock().ddl.as_ref().is_some_and(|ddl| ddl.is_private(id))
+    }
+
+    /// Returns the session's number and the site of its private tables, if the transaction can have any.
+    pub(super) fn private_storage(&self) -> Option<(u64, SiteId)> {
+        Some((self.private_objects.get()?.session(), private_storage::site(self.node, &self.definitions())?))
+    }
+
+    /// Returns true if no other session needs to know of a change.
+    pub(super) fn is_private_change(&self, footprint: &Footprint) -> bool {
+        let Some((_, site)) = self.private_storage() else { return false };
+        self.catalog_state.lock().overlay().is_private_change(footprint, site)
+    }
+
     /// Returns the latest committed catalog with the uncommitted changes. A conflict is left to the next statement.
     pub(super) fn latest(&self) -> Arc<IndexedCatalog> {
-        let mut state = self.catalog_state.lock().clone();
-        let refreshed = state.refresh(self.node.catalog.current.load_full());
-        refreshed.map_or_else(|_| self.definitions(), |()| state.definitions)
+        let (mut state, latest) = (self.catalog_state.lock(), self.node.catalog.current.load_full());
+        let Some(ddl) = &mut state.ddl else { return latest };
+        ddl.layers_on(latest.clone()).map_or(latest, |[.., current]| current)
     }
 
     /// Checks that `table` is still the current definition. Under the table's lock, it then remains current.
     pub(super) fn check_current(&self, table: &Arc<Table>) -> Result<()> {
+        let newest = self.latest();
         let state = self.catalog_state.lock();
         // If the table belongs to a topic, compare the topic's definition too, because events are also written for each
         // of its consumers.
-        let is_current_in = |newest: &IndexedCatalog| {
-            newest.tables.get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table))
-                && newest.topics.get(&table.id) == state.definitions.topics.get(&table.id)
-                && newest.has_same_rules(&state.definitions, table.id)
-        };
-        let latest = self.node.catalog.current.load();
-        let current = match state.overlay_for(table, &latest) {
-            Some(ddl) => is_current_in(&ddl.current),
-            None => is_current_in(&latest),
-        };
+        let current = newest.tables.get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table))
+            && newest.topics.get(&table.id) == state.definitions.topics.get(&table.id)
+            && newest.has_same_rules(&state.definitions, table.id);
         if current { Ok(()) } else { Err(definition_changed_error(table)) }
     }
 
@@ -139,7 +167,7 @@ impl CatalogView<'_> {
         if self.sees_newest_catalog() || definitions.is_temporary(table.name.schema()) {
             return Ok(());
         }
-        let newest = self.node.catalog.current.load();
+        let newest = self.latest();
         let (previous, current) = (definitions.children(table), newest.children(table));
         if previous != current {
             return Err(definition_changed_error(table));
@@ -183,8 +211,8 @@ impl CatalogView<'_> {
         if self.sees_newest_catalog() {
             return Ok(());
         }
-        let definitions = self.definitions();
-        for table in definitions.tables.values() {
+        let (definitions, latest) = (self.definitions(), self.node.catalog.latest());
+        for (_, table) in definitions.tables.updated_since(&latest.tables) {
             for fragment_index in 0..table.fragments.len() {
                 let reads = route::of_fragment(table, fragment_index)?.reads;
                 self.check_route(table, fragment_index, |current| current.reads == reads)?;
@@ -202,8 +230,8 @@ impl CatalogView<'_> {
     /// an older definition than the one that the transaction now sees.
     fn is_newest_definition(&self, table: &Arc<Table>) -> bool {
         self.node.catalog.current.load().tables.get(&table.id).is_some_and(|current| Arc::ptr_eq(current, table))
-            // The holder of the catalog lock always has the newest catalog.
-            || self.holds_catalog_lock()
+            // The locks of DDL keep the transaction's own definition current.
+            || self.catalog_state.lock().ddl.as_ref().is_some_and(|ddl| ddl.is_locked() || ddl.has_changed(table.id))
     }
 
     /// Checks the fragment's current route with `is_valid`. A dropped or truncated fragment can still be read as it

@@ -126,8 +126,8 @@ impl Committer<'_> {
         let serving = self.lock_serving_replicas(ddl).await?;
         let ddl = ddl.filter(|ddl| ddl.has_changes());
         let has_logged_rows = self.capture.state.lock().has_rows();
-        let ticket = if has_logged_rows || ddl.is_some_and(|ddl| ddl.current.change_log.is_some()) {
-            let catalog = ddl.map_or_else(|| self.node.catalog.latest(), |ddl| ddl.current.catalog.clone());
+        let ticket = if has_logged_rows || ddl.is_some_and(|ddl| ddl.shared.change_log.is_some()) {
+            let catalog = ddl.map_or_else(|| self.node.catalog.latest(), |ddl| ddl.shared.catalog.clone());
             Some(Box::pin(self.capture.begin_commit(branches, &catalog)).await?)
         } else {
             drop(self.node.commits.lock_shared().await?);
@@ -175,11 +175,11 @@ impl Committer<'_> {
             }
         };
         if let Some(agents) = &self.node.coordinator.agents {
-            Box::pin(agents.preserve(&self.node.catalog.latest(), &ddl.current, &*branch)).await?;
+            Box::pin(agents.preserve(&self.node.catalog.latest(), &ddl.shared, &*branch)).await?;
         }
         let effects = std::mem::take(&mut self.capture.state.lock().effects);
         let stamp = ticket.map(|ticket| ticket.stamp);
-        Box::pin(records::write_change(self.node, &*branch, &ddl.current, stamp, effects)).await?;
+        Box::pin(records::write_change(self.node, &*branch, &ddl.shared, stamp, effects)).await?;
         ddl.write(self.node, &*branch).await
     }
 

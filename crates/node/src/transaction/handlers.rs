@@ -30,11 +30,17 @@ use super::write::repartition::TargetWriter;
 
 impl Txn {
     pub(super) fn catalog_view(&self) -> CatalogView<'_> {
-        CatalogView { node: &self.node, catalog_state: &self.catalog_state, lock_set: &self.lock_set }
+        CatalogView {
+            node: &self.node,
+            catalog_state: &self.catalog_state,
+            lock_set: &self.lock_set,
+            private_objects: &self.private_objects,
+        }
     }
 
     pub(super) fn locker(&self) -> Locker<'_> {
         Locker {
+            is_yielding: &self.is_yielding,
             node: &self.node,
             id: self.id,
             options: &self.options,

@@ -1,28 +1,24 @@
-//! A transaction's table locks and its catalog lock, on this node and across the cluster.
+//! A transaction's table locks, on this node and across the cluster.
 //!
 //! Invariant: the cluster-wide lock is taken before the local one, and both are held until the transaction ends. Only
-//! the catalog lock can be released earlier, after changes to temporary objects.
+//! the shared DDL lock can be released earlier.
 
 use super::branches::Branches;
 use super::catalog::CatalogState;
-use super::pending_catalog::CatalogOverlay;
-use super::temporary_ddl::concurrent_change_error;
-use crate::admission::BYPASS_TIMEOUT;
-use crate::catalog::CatalogLockGuard;
+use super::ddl_locks::DdlLockState;
 use crate::context::NodeContext;
-use crate::table_locks::{TableLockGuard, TableLockRequest};
+use crate::table_locks::{TableLockGuard, TableLockManager, TableLockRequest, is_ddl_lock};
 use crate::term::{self, Resource};
 use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
 use atoll_ports::cluster::TableLock;
-use atoll_ports::site::{BranchOptions, Isolation};
+use atoll_ports::site::BranchOptions;
 use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time for which a transaction that needs the catalog lock again leaves it to the holder to resolve a deadlock.
-const RELOCK_DEADLOCK_DELAY: Duration = Duration::from_secs(3);
 /// Interval between checks for whether a table's writers have ended.
 const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -33,6 +29,9 @@ pub(super) struct LockSet {
     table_locks: Mutex<Vec<TableLockGuard>>,
     /// The cluster-wide locks that correspond to the table locks.
     cluster_locks: Mutex<Vec<term::ClusterLockGuard>>,
+    /// The locks whose entries are removed when the transaction ends, because it may be their last user.
+    transient: Mutex<Vec<RelationId>>,
+    pub(super) ddl: Mutex<DdlLockState>,
     /// The cluster-wide lock that the transaction is waiting for.
     awaited: Mutex<Option<term::ClusterLock>>,
     /// For replicas of exclusively locked tables, true if the snapshot has their latest rows.
@@ -42,7 +41,24 @@ pub(super) struct LockSet {
 impl LockSet {
     /// Returns true if no table is locked.
     pub(super) fn is_empty(&self) -> bool {
-        self.table_locks.lock().is_empty()
+        self.table_locks.lock().iter().all(|held| is_ddl_lock(held.table))
+    }
+
+    pub(super) fn locked_tables(&self) -> Vec<RelationId> {
+        self.table_locks.lock().iter().map(|held| held.table).collect()
+    }
+
+    pub(super) fn mode(&self, id: RelationId) -> Option<TableLock> {
+        self.table_locks.lock().iter().find(|held| held.table == id).map(|held| held.lock)
+    }
+
+    fn holds(&self, id: RelationId, lock: TableLock) -> bool {
+        self.mode(id).is_some_and(|held| held == TableLock::Exclusive || held == lock)
+    }
+
+    pub(super) fn unlock(&self, id: RelationId) {
+        self.table_locks.lock().retain(|held| held.table != id);
+        self.cluster_locks.lock().retain(|held| held.lock().0 != Resource::Table(id));
     }
 
     /// Returns the cluster-wide table locks that are held, and the lock that is awaited.
@@ -51,16 +67,18 @@ impl LockSet {
         (held, *self.awaited.lock())
     }
 
-    pub(super) fn release(&self) {
+    pub(super) fn release(&self, manager: &TableLockManager) {
         self.table_locks.lock().clear();
         self.cluster_locks.lock().clear();
+        manager.remove_unused(self.transient.lock().drain(..));
     }
 }
 
-/// Acquires table locks and the catalog lock, with deadlock detection.
+/// Acquires table locks and the locks of DDL, with deadlock detection.
 pub(super) struct Locker<'a> {
     pub(super) node: &'a NodeContext,
     pub(super) id: u64,
+    pub(super) is_yielding: &'a AtomicBool,
     pub(super) options: &'a BranchOptions,
     pub(super) catalog_state: &'a Mutex<CatalogState>,
     pub(super) lock_set: &'a LockSet,
@@ -68,68 +86,6 @@ pub(super) struct Locker<'a> {
 }
 
 impl Locker<'_> {
-    /// Acquires the catalog lock until the transaction ends.
-    pub(super) async fn lock_catalog(&self) -> Result<()> {
-        self.catalog_overlay().await.map(|_| ())
-    }
-
-    /// Releases the catalog lock if the transaction has changed only temporary objects, and has locked no others.
-    pub(super) fn unlock_after_temporary_ddl(&self) {
-        let Some(ddl) = self.catalog_state.lock().ddl.clone() else { return };
-        let is_permanent =
-            |id| ddl.current.relation_name(id).is_some_and(|own| !ddl.current.is_temporary(own.schema()));
-        let excludes_others = |held: &TableLockGuard| held.lock == TableLock::Exclusive && is_permanent(held.table);
-        if ddl.is_temporary()
-            && self.options.isolation == Isolation::ReadCommitted
-            && !self.lock_set.table_locks.lock().iter().any(excludes_others)
-        {
-            self.node.table_locks.forget_catalog_holder(self.id);
-            ddl.lock.lock().take();
-        }
-    }
-
-    /// Acquires the catalog lock again if the commit needs it.
-    pub(super) async fn lock_for_commit(&self) -> Result<()> {
-        let is_temporary = self.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::is_temporary);
-        if is_temporary { Box::pin(self.lock_catalog()).await } else { Ok(()) }
-    }
-
-    /// Returns the transaction's catalog overlay, which then holds the catalog lock and has the latest catalog.
-    pub(super) async fn catalog_overlay(&self) -> Result<CatalogOverlay> {
-        let existing = self.catalog_state.lock().ddl.clone();
-        let ddl = if let Some(mut ddl) = existing {
-            if !ddl.is_locked() {
-                let lock = self.acquire_catalog_lock(RELOCK_DEADLOCK_DELAY).await?;
-                *ddl.lock.lock() = Some(lock);
-            }
-            ddl.rebase(self.node.catalog.current.load_full())?;
-            ddl
-        } else {
-            let lock = self.acquire_catalog_lock(Duration::ZERO).await?;
-            let base = self.node.catalog.current.load_full();
-            if self.options.isolation != Isolation::ReadCommitted && !self.catalog_state.lock().can_adopt(&base) {
-                return Err(concurrent_change_error());
-            }
-            CatalogOverlay::new(base, lock)
-        };
-        *self.catalog_state.lock() = CatalogState { definitions: ddl.current.clone(), ddl: Some(ddl.clone()) };
-        Ok(ddl)
-    }
-
-    async fn acquire_catalog_lock(&self, deadlock_delay: Duration) -> Result<CatalogLockGuard> {
-        // Wait only briefly for an admission permit, because the change may not involve external databases. Idle
-        // transactions on those databases must not block DDL.
-        self.branches.admit(BYPASS_TIMEOUT, true).await?;
-        let started_at = Instant::now();
-        let is_deadlocked =
-            || started_at.elapsed() >= deadlock_delay && self.node.deadlocks().detect_local_deadlock(self.id);
-        let request =
-            TableLockRequest { owner: self.id, timeout: self.options.lock_timeout, is_deadlocked: &is_deadlocked };
-        let catalog_lock = self.wait_registered(Resource::Catalog, Mode::Exclusive, self.node.catalog.lock());
-        let acquire = async { self.node.table_locks.lock_catalog(catalog_lock, &request).await? };
-        self.node.deadlocks().with_deadlock_detection(self.id, acquire).await
-    }
-
     /// Waits until the current holders of a table's cluster-wide lock have ended.
     pub(super) async fn wait_for_writers(&self, table: RelationId) -> Result<()> {
         let (detector, timeout) = (self.node.deadlocks(), self.options.lock_timeout);
@@ -147,8 +103,7 @@ impl Locker<'_> {
 
     /// Acquires a table lock unless it is already held.
     pub(super) async fn acquire_table_lock(&self, table: RelationId, lock: TableLock) -> Result<()> {
-        let held = self.lock_set.table_locks.lock().iter().find(|h| h.table == table).map(|h| h.lock);
-        if matches!((held, lock), (Some(TableLock::Exclusive), _) | (Some(TableLock::Write), TableLock::Write)) {
+        if self.lock_set.holds(table, lock) {
             return Ok(());
         }
         let has_locked = |id: RelationId| self.lock_set.table_locks.lock().iter().any(|h| h.table == id);
@@ -156,8 +111,23 @@ impl Locker<'_> {
             Box::pin(self.node.writer_gate.wait(table, has_locked)).await;
         }
         self.branches.admit_for(table).await?;
+        self.acquire(table, lock).await
+    }
+
+    /// Like [`Locker::acquire_table_lock`], without admission control.
+    pub(super) async fn acquire(&self, table: RelationId, lock: TableLock) -> Result<()> {
+        if self.lock_set.holds(table, lock) {
+            return Ok(());
+        }
+        let held = self.lock_set.mode(table);
+        let is_own = self.catalog_state.lock().ddl.as_ref().is_some_and(|ddl| ddl.has_created(table));
+        if is_own || is_ddl_lock(table) || lock == TableLock::Exclusive {
+            self.lock_set.transient.lock().push(table);
+        }
         let acquire = async {
-            self.acquire_cluster_lock(table, lock).await?;
+            if !self.branches.catalog.is_private(table) {
+                self.acquire_cluster_lock(table, lock).await?;
+            }
             let is_deadlocked = || self.node.deadlocks().detect_local_deadlock(self.id);
             let request =
                 TableLockRequest { owner: self.id, timeout: self.options.lock_timeout, is_deadlocked: &is_deadlocked };
@@ -191,7 +161,12 @@ impl Locker<'_> {
 
     /// Awaits `acquire`, and meanwhile reports the transaction to the deadlock detector as waiting for a cluster-wide
     /// lock.
-    async fn wait_registered<T>(&self, resource: Resource, mode: Mode, acquire: impl Future<Output = T>) -> T {
+    pub(super) async fn wait_registered<T>(
+        &self,
+        resource: Resource,
+        mode: Mode,
+        acquire: impl Future<Output = T>,
+    ) -> T {
         /// Clears the awaited lock on drop.
         struct AwaitedLockGuard<'a>(&'a LockSet);
         impl Drop for AwaitedLockGuard<'_> {

@@ -8,7 +8,7 @@
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
 //! | reads | `snapshots`, `reader`, `views`, `shipping`, `usage` |
 //! | writes | `placement`, `write`, `constraints`, `leaderless`, `target_backfill` |
-//! | schema changes | `schema`, `temporary_ddl` |
+//! | schema changes | `schema`, `ddl_locks`, `private` |
 //! | commit and change log | `commit`, `capture` |
 //!
 //! Invariants:
@@ -23,6 +23,7 @@ mod capture;
 mod catalog;
 mod commit;
 mod constraints;
+mod ddl_locks;
 mod formats;
 mod handlers;
 mod leaderless;
@@ -30,6 +31,7 @@ mod locks;
 mod pending_catalog;
 mod placement;
 mod port;
+mod private;
 mod reader;
 mod row_locks;
 mod schema;
@@ -37,7 +39,6 @@ mod shipping;
 mod snapshots;
 mod statement;
 mod target_backfill;
-mod temporary_ddl;
 mod trigger_events;
 mod usage;
 mod views;
@@ -45,7 +46,7 @@ mod write;
 
 use crate::context::NodeContext;
 use crate::notifications::PendingCommands;
-use atoll_ports::cluster::Transaction as _;
+use atoll_ports::cluster::{PrivateObjects, Transaction as _};
 use atoll_ports::site::BranchOptions;
 use branches::{BranchList, BranchSet};
 use capture::CaptureState;
@@ -59,7 +60,7 @@ use placement::LockedParents;
 use reader::ReplicaChoices;
 use snapshots::SnapshotState;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use tokio::time::Instant;
 use trigger_events::{TriggerEvents, TriggerSavepoint};
 use usage::UsageLog;
@@ -73,6 +74,7 @@ pub(crate) struct Txn {
     options: BranchOptions,
     started_at: Instant,
     catalog_state: Mutex<CatalogState>,
+    private_objects: OnceLock<Arc<PrivateObjects>>,
     branch_set: BranchSet,
     lock_set: LockSet,
     snapshot_state: SnapshotState,
@@ -123,6 +125,7 @@ impl Txn {
                 options,
                 started_at: Instant::now(),
                 catalog_state: Mutex::new(CatalogState { definitions: node.catalog.current.load_full(), ddl: None }),
+                private_objects: OnceLock::new(),
                 branch_set: BranchSet::default(),
                 lock_set: LockSet::default(),
                 snapshot_state: SnapshotState::default(),
@@ -162,7 +165,7 @@ impl Txn {
         }
         self.usage().end_changes();
         self.leaderless().update_session_clock();
-        self.lock_set.release();
+        self.lock_set.release(&self.node.table_locks);
         self.parent_cache.lock().clear();
         self.branch_set.release_admission();
         self.node.active.end(self.id);

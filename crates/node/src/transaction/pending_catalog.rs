@@ -1,16 +1,18 @@
 //! Uncommitted catalog changes: an overlay on the committed catalog that the commit stores and publishes.
 //!
-//! Invariant: an overlay changes and commits only under the catalog lock, and on top of the latest committed catalog. It
-//! keeps the lock in between, unless all its changes are [temporary](super::temporary_ddl).
+//! Invariant: an overlay commits only under the catalog lock, and on top of the latest committed catalog. The session's
+//! private objects form a second layer, which is neither stored nor published.
 
-use super::temporary_ddl::TemporaryDdl;
 use crate::catalog::CatalogLockGuard;
 use crate::context::NodeContext;
 use crate::groups::{decisions, log_fragment};
 use crate::indexed_catalog::IndexedCatalog;
-use crate::persist::{self, CATALOG, PURGES, Purge};
+use crate::persist::{self, PURGES, Purge};
 use crate::publish;
-use atoll_model::{Catalog, CatalogCommand, CatalogVersion, Fragment, Result, Table};
+use atoll_model::{
+    Catalog, CatalogVersion, DdlLock, DdlScope, Error, ErrorKind, Footprint, Fragment, RelationId, Result, SiteId,
+    Table,
+};
 use atoll_ports::site::Branch;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -20,99 +22,192 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub(super) struct CatalogOverlay {
     /// The committed catalog on which the changes are based.
-    base: Arc<IndexedCatalog>,
+    pub(super) base: Arc<IndexedCatalog>,
+    /// `base` with the changes that the commit publishes.
+    pub(super) shared: Arc<IndexedCatalog>,
+    /// `shared` with the session's private objects.
     pub(super) current: Arc<IndexedCatalog>,
-    /// The replicas that the transaction has both created and dropped.
+    /// The three catalogs above for a newer base, once they have been computed.
+    rebased: Option<[Arc<IndexedCatalog>; 3]>,
+    /// The shared replicas that the transaction has dropped, and that `base` lacks.
     discarded: Vec<Purge>,
+    created_sequences: Vec<RelationId>,
+    has_private_changes: bool,
+    /// True once a temporary object has had to be shared. The transaction's later ones are then shared too.
+    shares_temporary: bool,
     /// The catalog lock, shared with the clones in savepoints.
-    pub(super) lock: Arc<Mutex<Option<CatalogLockGuard>>>,
-    /// The changes, if they can be replayed.
-    temporary: Option<TemporaryDdl>,
+    lock: Arc<Mutex<Option<CatalogLockGuard>>>,
 }
 
 impl CatalogOverlay {
     /// Starts an overlay without changes.
-    pub(super) fn new(base: Arc<IndexedCatalog>, lock: CatalogLockGuard) -> Self {
-        let (lock, temporary) = (Arc::new(Mutex::new(Some(lock))), Some(TemporaryDdl::default()));
-        CatalogOverlay { current: base.clone(), base, discarded: vec![], lock, temporary }
+    pub(super) fn new(base: Arc<IndexedCatalog>) -> Self {
+        CatalogOverlay {
+            shared: base.clone(),
+            current: base.clone(),
+            base,
+            rebased: None,
+            discarded: vec![],
+            created_sequences: vec![],
+            has_private_changes: false,
+            shares_temporary: false,
+            lock: Arc::default(),
+        }
+    }
+
+    /// Keeps the catalog lock until the transaction ends.
+    pub(super) fn hold(&self, lock: CatalogLockGuard) {
+        *self.lock.lock() = Some(lock);
     }
 
     pub(super) fn is_locked(&self) -> bool {
         self.lock.lock().is_some()
     }
 
-    /// Returns true if there are changes, and they do not need the lock.
-    pub(super) fn is_temporary(&self) -> bool {
-        self.temporary.is_some() && self.has_changes()
+    /// Returns true if there are changes to publish.
+    pub(super) fn has_changes(&self) -> bool {
+        self.shared.version != self.base.version
     }
 
-    pub(super) fn has_changed(&self, table: atoll_model::RelationId) -> bool {
+    /// Returns true if there are shared or private changes.
+    pub(super) fn has_run_ddl(&self) -> bool {
+        self.has_changes() || self.has_private_changes
+    }
+
+    pub(super) fn has_changed(&self, table: RelationId) -> bool {
         self.base.tables.get(&table).map(Arc::as_ptr) != self.current.tables.get(&table).map(Arc::as_ptr)
     }
 
-    pub(super) fn base_version(&self) -> CatalogVersion {
-        self.base.version
+    /// Returns true if an object is private or uncommitted.
+    pub(super) fn has_created(&self, id: RelationId) -> bool {
+        self.base.securable(id).is_none() && self.current.securable(id).is_some()
     }
 
-    /// Returns true if other transactions have changed the catalog while the overlay did not hold the lock.
+    pub(super) fn is_private(&self, id: RelationId) -> bool {
+        self.has_created(id) && self.shared.securable(id).is_none()
+    }
+
+    /// Returns true if no other transaction can request a lock.
+    pub(super) fn is_invisible_to_others(&self, lock: &DdlLock) -> bool {
+        match lock {
+            DdlLock::Object(id) | DdlLock::Access(id) => self.has_created(*id),
+            DdlLock::Name(within, _) => self.has_created(RelationId(*within)),
+            DdlLock::Roles => false,
+        }
+    }
+
+    /// Returns true if a change concerns only objects that are private, or can be. `site` stores the private tables.
+    pub(super) fn is_private_change(&self, footprint: &Footprint, site: SiteId) -> bool {
+        let is_shared = |lock: &DdlLock| match lock {
+            DdlLock::Object(id) | DdlLock::Access(id) => self.shared.has_relation(*id),
+            DdlLock::Name(..) => false,
+            DdlLock::Roles => true,
+        };
+        !(self.shares_temporary || footprint.has_shared || footprint.locks.keys().any(is_shared))
+            && footprint.scope == DdlScope::Objects
+            && footprint.sites.iter().all(|own| *own == site)
+            && footprint.changed.iter().all(|id| self.shared.securable(*id).is_none())
+    }
+
+    /// Shares the private objects if a shared change involves a temporary object, so that other sessions see all
+    /// dependencies.
+    pub(super) fn share_if_needed(&mut self, footprint: &Footprint) {
+        let is_private = |lock: &DdlLock| matches!(lock, DdlLock::Object(id) if self.is_private(*id));
+        if footprint.has_temporary || footprint.locks.keys().any(is_private) {
+            (self.shared, self.rebased, self.shares_temporary) = (self.current.clone(), None, true);
+        }
+    }
+
+    /// Returns true if other transactions have changed the catalog since the base.
     pub(super) fn is_behind(&self, latest: &Catalog) -> bool {
-        self.temporary.is_some() && self.base.version < latest.version
+        self.base.version < latest.version
+    }
+
+    /// Returns `base`, `shared` and `current` as they would be on top of the latest committed catalog.
+    pub(super) fn layers_on(&mut self, latest: Arc<IndexedCatalog>) -> Result<[Arc<IndexedCatalog>; 3]> {
+        if !self.is_behind(&latest) {
+            return Ok([self.base.clone(), self.shared.clone(), self.current.clone()]);
+        }
+        if let Some(layers) = self.rebased.as_ref().filter(|layers| layers[0].version == latest.version) {
+            return Ok(layers.clone());
+        }
+        let shared = if self.has_changes() { merged(latest.merge(&self.base, &self.shared))? } else { latest.clone() };
+        let current = if Arc::ptr_eq(&self.shared, &self.current) {
+            shared.clone()
+        } else {
+            merged(shared.merge_private(&self.shared, &self.current))?
+        };
+        Ok(self.rebased.insert([latest, shared, current]).clone())
     }
 
     /// Moves the changes on top of the latest committed catalog.
     pub(super) fn rebase(&mut self, latest: Arc<IndexedCatalog>) -> Result<()> {
-        if let Some(commands) = self.temporary.as_ref().filter(|_| self.is_behind(&latest)) {
-            self.current = commands.replay(&self.base, &self.current, &latest)?;
-            self.base = latest;
-        }
+        [self.base, self.shared, self.current] = self.layers_on(latest)?;
         Ok(())
     }
 
-    /// Makes `next` the current catalog. It is the result of a command whose new objects start at `first_id`.
-    pub(super) fn advance(&mut self, command: CatalogCommand, first_id: u32, next: Arc<IndexedCatalog>) {
-        self.temporary = self.temporary.take().and_then(|commands| commands.with(command, first_id, &next));
-        let is_changed = |table: &&Arc<Table>| next.tables.get(&table.id).is_none_or(|new| !Arc::ptr_eq(new, table));
-        for table in self.current.tables.values().filter(is_changed) {
-            let remains =
-                |f: &Fragment| next.tables.get(&table.id).is_some_and(|t| t.fragment_position(f.id).is_some());
-            let committed = self.base.tables.get(&table.id);
-            let is_created = |f: &Fragment| committed.is_none_or(|old| old.fragment_position(f.id).is_none());
-            for fragment in table.fragments.iter().filter(|f| !remains(f) && is_created(f) && f.adopted.is_empty()) {
+    /// Makes the result of a command the current catalog.
+    pub(super) fn advance(&mut self, next: Arc<IndexedCatalog>, is_private: bool, node: &NodeContext) -> Result<()> {
+        if is_private {
+            self.has_private_changes = true;
+        } else {
+            self.shared = if Arc::ptr_eq(&self.shared, &self.current) {
+                next.clone()
+            } else {
+                merged(self.shared.merge(&self.current, &next))?
+            };
+            self.record_discarded(&next);
+        }
+        for (id, sequence) in next.sequences.added_since(&self.current.sequences) {
+            node.sequences.register_created(sequence);
+            self.created_sequences.push(*id);
+        }
+        (self.current, self.rebased) = (next, None);
+        Ok(())
+    }
+
+    fn record_discarded(&mut self, next: &Catalog) {
+        for (id, table) in self.current.tables.updated_since(&next.tables) {
+            let (committed, new) = (self.base.tables.get(id), next.tables.get(id));
+            let is_gone = |f: &Fragment| committed.into_iter().chain(new).all(|t| t.fragment_position(f.id).is_none());
+            for fragment in table.fragments.iter().filter(|f| is_gone(f) && f.adopted.is_empty()) {
                 self.discarded.extend(fragment.all_replicas().map(|site| (site, fragment.id)));
             }
         }
-        self.current = next;
     }
 
-    pub(super) fn has_changes(&self) -> bool {
-        self.current.version != self.base.version
+    /// Turns an overlay without changes into one that only skips the IDs below `end`.
+    pub(super) fn skip_ids(&mut self, end: u32, lock: CatalogLockGuard) {
+        let mut next = (*self.base.catalog).clone();
+        (next.next_id, next.version) = (end, CatalogVersion(next.version.0 + 1));
+        self.shared = IndexedCatalog::new(Arc::new(next));
+        self.current = self.shared.clone();
+        self.hold(lock);
     }
 
     /// Returns an overlay that has no changes but retains the lock.
     pub(super) fn without_changes(self) -> Self {
-        let temporary = Some(TemporaryDdl::default());
-        CatalogOverlay { current: self.base.clone(), discarded: vec![], temporary, ..self }
+        CatalogOverlay { lock: self.lock, ..CatalogOverlay::new(self.base) }
     }
 
     /// Returns true if the transaction has created a table and spread another, as co-location does.
     pub(super) fn spreads_parent(&self) -> bool {
-        let (base, current) = (&self.base, &self.current);
-        let is_spread = |id| current.tables.get(id).is_some_and(|table| table.fragments.len() > 1);
-        current.tables.keys().any(|id| !base.tables.contains_key(id))
-            && base.tables.iter().any(|(id, table)| base.is_unspread(table) && is_spread(id))
+        let changes = || self.shared.tables.changes_since(&self.base.tables);
+        let mut altered = changes().filter_map(|(_, old, new)| old.zip(new));
+        changes().any(|(_, old, _)| old.is_none())
+            && altered.any(|(old, new)| self.base.is_unspread(old) && new.fragments.len() > 1)
     }
 
     /// Writes the new catalog, the replicas to purge and the positions of new sequences to the committing branch.
     pub(super) async fn write(&self, node: &NodeContext, branch: &dyn Branch) -> Result<Vec<Purge>> {
-        let catalog = &self.current.catalog;
-        if node.role.term.is_some() {
-            persist::write_catalog_change(branch, &self.base, catalog)?;
-        } else {
-            persist::write(branch, CATALOG, catalog.written_format(), &**catalog)?;
-        }
-        let replicas: BTreeSet<Purge> = purgeable_replicas(&self.current).collect();
-        let mut dropped: Vec<Purge> =
-            purgeable_replicas(&self.base).filter(|replica| !replicas.contains(replica)).collect();
+        let catalog = &self.shared.catalog;
+        // On a standalone server, `branch` may have an older snapshot, and may validate its reads.
+        let newest = if node.role.term.is_none() { Some(node.home.branch().await?) } else { None };
+        let stored = newest.as_deref().unwrap_or(branch);
+        persist::write_catalog_change(persist::meta(stored)?, persist::meta(branch)?, &self.base, catalog)?;
+        drop(newest);
+        let replicas = changed_replicas(catalog, &self.base);
+        let mut dropped: Vec<Purge> = changed_replicas(&self.base, catalog).difference(&replicas).copied().collect();
         // The fragments of a staging table live on in the rebuilt table.
         let is_gone = |replica: &&Purge| !replicas.contains(*replica) && catalog.sites.contains_key(&replica.0);
         dropped.extend(self.discarded.iter().filter(is_gone).collect::<BTreeSet<_>>());
@@ -129,32 +224,30 @@ impl CatalogOverlay {
             list.extend(&dropped);
             persist::write(branch, PURGES, persist::PURGES_FORMAT, &list)?;
         }
-        for (id, sequence) in &self.current.sequences {
-            if !self.base.sequences.contains_key(id) {
-                // In a cluster, the coordinator loads the position when it is first needed.
-                let serves_locally = node.role.term.is_none();
-                node.sequences.write_created(sequence, branch, serves_locally).await?;
-            }
+        for sequence in sequences_only_in(catalog, &self.base) {
+            // In a cluster, the coordinator loads the position when it is first needed.
+            let serves_locally = node.role.term.is_none();
+            node.sequences.write_created(&sequence, branch, serves_locally).await?;
         }
-        for id in self.base.sequences.keys().filter(|id| !self.current.sequences.contains_key(id)) {
-            persist::remove(branch, &persist::sequence_key(*id))?;
+        for sequence in sequences_only_in(&self.base, catalog) {
+            persist::remove(branch, &persist::sequence_key(sequence.id))?;
         }
         Ok(dropped)
     }
 
     /// Publishes the committed catalog on all nodes.
     pub(super) async fn publish(&self, node: &NodeContext, dropped: Vec<Purge>) {
-        for id in self.current.sequences.keys().filter(|id| !self.base.sequences.contains_key(id)) {
+        for sequence in sequences_only_in(&self.shared, &self.base) {
             match &node.role.term {
-                Some(_) => node.sequences.remove_counter(*id),
-                None => node.sequences.mark_committed(*id).await,
+                Some(_) => node.sequences.remove_counter(sequence.id),
+                None => node.sequences.mark_committed(sequence.id).await,
             }
         }
-        for id in self.base.sequences.keys().filter(|id| !self.current.sequences.contains_key(id)) {
-            node.sequences.remove_counter(*id);
+        for sequence in sequences_only_in(&self.base, &self.shared) {
+            node.sequences.remove_counter(sequence.id);
         }
-        publish::apply_committed(node, self.current.clone(), dropped.clone());
-        node.catalog.broadcast_change(&self.base, &self.current, dropped).await;
+        publish::apply_committed(node, self.shared.clone(), dropped.clone());
+        node.catalog.broadcast_change(&self.base, &self.shared, dropped).await;
     }
 
     /// Unregisters the sequences whose creation is rolled back.
@@ -163,26 +256,45 @@ impl CatalogOverlay {
     }
 
     pub(super) fn unregister_sequences_created_since(&self, before: Option<&CatalogOverlay>, node: &NodeContext) {
-        let retained = before.map_or(&self.base, |b| &b.current);
-        for id in self.current.sequences.keys() {
-            if !retained.sequences.contains_key(id) && !self.base.sequences.contains_key(id) {
-                node.sequences.remove_counter(*id);
-            }
-        }
+        let retained = before.map_or(0, |before| before.created_sequences.len());
+        self.created_sequences.iter().skip(retained).for_each(|id| node.sequences.remove_counter(*id));
     }
+}
+
+fn merged(catalog: Option<Catalog>) -> Result<Arc<IndexedCatalog>> {
+    catalog.map(|catalog| IndexedCatalog::new(Arc::new(catalog))).ok_or_else(concurrent_change_error)
+}
+
+/// Returns the error for a transaction that cannot switch to the latest catalog.
+pub(super) fn concurrent_change_error() -> Error {
+    Error::new(ErrorKind::SerializationFailure, "could not serialize access due to a concurrent catalog change")
+        .hint("The transaction might succeed if retried.")
+}
+
+fn sequences_only_in(catalog: &Catalog, other: &Catalog) -> Vec<Arc<atoll_model::Sequence>> {
+    catalog.sequences.added_since(&other.sequences).map(|(_, sequence)| sequence.clone()).collect()
 }
 
 /// Returns all replicas that must be purged when they are dropped. Adopted tables (existing tables of an external
 /// database) are never purged. They are included only if their site is a replica group, which must remove its record of
 /// them.
 pub(super) fn purgeable_replicas(catalog: &Catalog) -> impl Iterator<Item = Purge> {
-    let replicas_of = move |f: &Fragment| {
-        let (id, sites) =
-            (f.id, f.all_replicas().filter(|site| !f.adopted.contains_key(site) || catalog.is_group(*site)));
-        sites.map(|site| (site, id)).collect::<Vec<_>>()
-    };
-    let fragments = catalog.tables.values().flat_map(|t| t.fragments.iter().chain(t.target_fragments()));
-    fragments.flat_map(replicas_of).chain(catalog.outboxes())
+    catalog.tables.values().flat_map(move |table| replicas_of(catalog, table)).chain(catalog.outboxes())
+}
+
+/// Like [`purgeable_replicas`], without the tables that are the same in `other`.
+fn changed_replicas(catalog: &Catalog, other: &Catalog) -> BTreeSet<Purge> {
+    let tables = catalog.tables.updated_since(&other.tables);
+    tables.flat_map(|(_, table)| replicas_of(catalog, table)).chain(catalog.outboxes()).collect()
+}
+
+fn replicas_of(catalog: &Catalog, table: &Table) -> Vec<Purge> {
+    let mut replicas = vec![];
+    for fragment in table.fragments.iter().chain(table.target_fragments()) {
+        let is_purged = |site: &SiteId| !fragment.adopted.contains_key(site) || catalog.is_group(*site);
+        replicas.extend(fragment.all_replicas().filter(is_purged).map(|site| (site, fragment.id)));
+    }
+    replicas
 }
 
 /// Returns the purges to run on the members of dropped groups, because a dropped group cannot purge anything itself.

@@ -4,6 +4,7 @@
 
 use super::branches::{BranchList, transaction_ended_error};
 use super::pending_catalog::CatalogOverlay;
+use super::private::PrivateCommit;
 use super::schema::spread;
 use super::{Savepoint, Txn, views};
 use crate::active_transactions::ActiveTransaction;
@@ -61,7 +62,29 @@ impl Transaction for Txn {
         self.statements().begin().await
     }
 
+    fn attach_private(&self, objects: &Arc<atoll_ports::cluster::PrivateObjects>) {
+        if self.private_objects.set(objects.clone()).is_ok() {
+            self.catalog_state.lock().add_private(objects);
+        }
+    }
+
+    async fn preview(&self, commands: Vec<CatalogCommand>) -> Result<Option<Catalog>> {
+        self.schema().preview(&commands).await
+    }
+
+    async fn lock_footprint(&self, footprint: &atoll_model::Footprint) -> Result<bool> {
+        let has_switched = self.locker().lock_statement(footprint).await?;
+        if has_switched {
+            self.statements().begin().await?;
+        }
+        Ok(has_switched)
+    }
+
     async fn apply(&self, command: CatalogCommand) -> Result<()> {
+        self.apply_as(command, None).await
+    }
+
+    async fn apply_as(&self, command: CatalogCommand, owner: Option<String>) -> Result<()> {
         let spreads_parent = spread::unspread_parent(&self.catalog(), &command).is_some();
         // Pending checks refer to their constraints by name and to fragments, and hold values of the current types.
         if spreads_parent || super::schema::invalidates_deferred_checks(&command) {
@@ -70,20 +93,16 @@ impl Transaction for Txn {
         if spreads_parent {
             Box::pin(spread::spread_parent(self.schema(), self.target_fill(), &command)).await?;
         }
-        self.schema().change_catalog(command).await
+        self.schema().change_catalog_as(command, owner.as_deref()).await
     }
 
     async fn lock_definitions(&self, tables: &[Arc<Table>]) -> Result<()> {
-        self.locker().lock_catalog().await?;
+        self.locker().lock_undeclared().await?;
         for table in tables {
             self.locker().acquire_table_lock(table.id, TableLock::Exclusive).await?;
             self.replica_sync().converge_replicas(table, None).await?;
         }
         self.statements().begin().await
-    }
-
-    fn end_definitions(&self) {
-        self.locker().unlock_after_temporary_ddl();
     }
 
     async fn build_external_index(&self, table: &Arc<Table>, index: IndexId) -> Result<()> {
@@ -314,7 +333,7 @@ impl Transaction for Txn {
     }
 
     fn has_writes(&self) -> bool {
-        self.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::has_changes) || self.branch_set.has_writes()
+        self.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::has_run_ddl) || self.branch_set.has_writes()
     }
 
     fn take_broker_rows(&self) -> Option<(Arc<Table>, Vec<Row>)> {
@@ -364,7 +383,9 @@ impl Transaction for Txn {
 impl Txn {
     /// Commits a transaction that has passed its deferred checks.
     async fn commit_checked(&self) -> Result<Timestamp> {
-        let (branches, ddl) = self.finish().ok_or_else(transaction_ended_error)?;
+        let (mut branches, ddl) = self.finish().ok_or_else(transaction_ended_error)?;
+        let private =
+            PrivateCommit::split_off(&self.catalog_view(), self.options.isolation, &mut branches, ddl.as_ref());
         let has_writes =
             ddl.as_ref().is_some_and(CatalogOverlay::has_changes) || branches.iter().any(|(_, b)| b.has_writes());
         let commands = self.channel_commands.lock().take();
@@ -379,6 +400,9 @@ impl Txn {
             });
             task.await.map_err(|error| Error::internal(format!("commit task failed: {error}")).indeterminate())??
         };
+        if let Some(private) = private {
+            Box::pin(private.complete()).await?;
+        }
         self.leaderless().await_write_quorums(has_writes).await.map(|()| timestamp)
     }
 }

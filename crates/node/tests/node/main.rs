@@ -9,6 +9,7 @@ mod groups;
 mod leaderless;
 mod money;
 mod moves;
+mod private;
 mod rig;
 mod site_ddl;
 mod transactions;

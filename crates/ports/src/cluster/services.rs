@@ -118,6 +118,12 @@ pub trait Maintenance: Send + Sync {
     /// Returns true if no node can run an earlier release than `release`, now or later.
     fn all_nodes_run(&self, release: Release) -> bool;
 
+    /// Deletes the rows of this node's private tables that were dropped, or whose session is no longer open.
+    ///
+    /// # Errors
+    /// Any error from the node's store.
+    async fn purge_private(&self, is_open: Box<dyn Fn(u64) -> bool + Send + Sync>) -> Result<()>;
+
     /// Cancels a move and drops the new replica.
     ///
     /// # Errors

@@ -71,13 +71,37 @@ pub trait Transaction: Send + Sync {
     /// Also sets the request ID for subsequent writes to leaderless tables.
     fn attach_session(&self, session: &Arc<SessionClock>, request: Option<&str>);
 
-    /// Applies DDL within the transaction and builds any new indexes. Acquires the cluster's DDL lock and exclusive
-    /// locks on the affected tables, and holds them until the transaction ends. The change becomes visible at commit,
-    /// atomically with the data.
+    /// Adds a session's private objects to the transaction's catalog, and lets its DDL change them. If there are any,
+    /// call this before the first statement. Further calls have no effect.
+    fn attach_private(&self, objects: &Arc<super::PrivateObjects>);
+
+    /// Returns the catalog that a statement's commands would produce, or `None` if only running them can tell. First
+    /// creates the replica groups that they need.
+    ///
+    /// # Errors
+    /// Any error from [`Catalog::apply`] for the first command.
+    async fn preview(&self, commands: Vec<CatalogCommand>) -> Result<Option<Catalog>>;
+
+    /// Locks the footprint of a DDL statement until the transaction ends. Returns true if the transaction has switched
+    /// to a newer catalog, against which the caller must bind and lock the statement again.
+    ///
+    /// # Errors
+    /// As [`lock_definitions`](Transaction::lock_definitions).
+    async fn lock_footprint(&self, footprint: &atoll_model::Footprint) -> Result<bool>;
+
+    /// Applies DDL within the transaction and builds any new indexes. Locks the affected tables exclusively until the
+    /// transaction ends. Unless the transaction has [locked a footprint](Transaction::lock_footprint), it also excludes
+    /// all other DDL. The change becomes visible at commit, atomically with the data.
     ///
     /// # Errors
     /// Any error from [`Catalog::apply`], `LockTimeout`, or `UniqueViolation` from a new index.
     async fn apply(&self, command: CatalogCommand) -> Result<()>;
+
+    /// Like [`apply`](Transaction::apply), and gives the new objects an owner and that role's default privileges.
+    ///
+    /// # Errors
+    /// As `apply`.
+    async fn apply_as(&self, command: CatalogCommand, owner: Option<String>) -> Result<()>;
 
     /// Acquires the locks that [`apply`](Transaction::apply) would need to alter these tables, so that their rows
     /// cannot change between validation and the DDL. In `ReadCommitted`, subsequent reads see everything committed up
@@ -87,10 +111,6 @@ pub trait Transaction: Send + Sync {
     /// `LockTimeout`, `Deadlock`, or `SerializationFailure` if the catalog has changed since the start of a transaction
     /// with a stricter isolation level.
     async fn lock_definitions(&self, tables: &[Arc<Table>]) -> Result<()>;
-
-    /// Ends a DDL statement. A `ReadCommitted` transaction that has changed only temporary objects gives up the DDL lock
-    /// until its next change or its commit.
-    fn end_definitions(&self);
 
     /// Makes the external databases build an [invalid](atoll_model::Index::invalid) index while writes continue.
     ///

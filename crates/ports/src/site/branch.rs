@@ -478,6 +478,9 @@ pub trait Branch: Send + Sync {
         Duration::ZERO
     }
 
+    /// Lets a one-phase commit return before it is durable. Only a site in this process does so.
+    fn skip_sync(&self) {}
+
     /// Commits in one phase, for use when this is the only participant with writes.
     ///
     /// # Errors

@@ -28,7 +28,7 @@ impl Analyzer<'_> {
     pub(crate) async fn analyze(self, arguments: &Maintenance) -> Result<()> {
         let sites = self.shared.cluster.sites();
         for id in self.tables(arguments)? {
-            let committed = self.shared.cluster.catalog();
+            let committed = self.session.committed_catalog();
             let Some(table) = committed.tables.get(&id) else { continue };
             let name = &table.name;
             if !self.may_analyze(id) {

@@ -21,10 +21,13 @@ pub(super) async fn backfill(cx: &StatementContext, before: &Catalog, command: &
 
 /// Evaluates the expressions of indexes again. Entries need no other maintenance.
 pub(super) async fn reindex(cx: &StatementContext, reindex: &Reindex) -> Result<Execution> {
-    // The lock on the catalog keeps the definitions current.
-    cx.with_binder(|binder| ddl::reindex_targets(binder, reindex))?;
-    cx.txn.lock_definitions(&[]).await?;
-    let mut targets = cx.with_binder(|binder| ddl::reindex_targets(binder, reindex))?;
+    let mut targets = loop {
+        let targets = cx.with_binder(|binder| ddl::reindex_targets(binder, reindex))?;
+        let tables: Vec<_> = targets.iter().map(|(table, _)| table.id).collect();
+        if !super::locks::lock_relations(cx, &tables).await? {
+            break targets;
+        }
+    };
     // Replacing an index changes its table's definition.
     targets.sort_by_key(|(_, index)| index.invalid);
     for (table, index) in targets {

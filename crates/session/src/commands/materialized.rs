@@ -66,20 +66,22 @@ async fn create_and_populate(
         ddl::create_table(binder, create, Some(columns))
     };
     // An invalid statement must fail before its query runs. The catalog can change in the meantime.
-    let provisional = steps::bind_with(cx, text, define).await?;
+    let provisional = steps::bind_once(cx, text, &define)?;
     privileges::check_steps(&provisional.steps, &cx.catalog(), cx.identity())?;
     let rows = if query.with_data { cx.rows(plan, parameters).await? } else { vec![] };
     let mut bound = steps::bind_with(cx, text, define).await?;
     super::large_load::choose_layout(&mut bound, &rows, &cx.catalog());
+    // With IF NOT EXISTS, the table may be one that another transaction has just created.
+    let is_skipped = bound.steps.is_empty();
     steps::execute(cx, BoundDdl { tag: "CREATE TABLE", ..bound }).await?;
-    if !query.with_data {
+    if is_skipped || !query.with_data {
         return Ok(Execution::Done { tag, rows: None });
     }
     Ok(Execution::Done { tag: "SELECT", rows: Some(populate(cx, &name, output(plan), rows).await?) })
 }
 
-/// Executes REFRESH MATERIALIZED VIEW. Readers see the old rows until it commits. DDL is blocked only while the new
-/// rows are written.
+/// Executes REFRESH MATERIALIZED VIEW. Readers see the old rows until it commits. The view is locked only while the
+/// new rows are written.
 pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_data: bool) -> Result<Execution> {
     let (name, catalog) = (cx.with_binder(|binder| binder.relation_name(name))?, cx.catalog());
     let (Some(table), Some(view)) = (catalog.table(&name), catalog.materialized(&name)) else {
@@ -90,7 +92,10 @@ pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_da
     };
     let command = CatalogCommand::Refresh { name: name.clone(), as_of: with_data.then(clock::now) };
     privileges::check_steps(&[DdlStep::Apply(command.clone())], &catalog, cx.identity())?;
-    let truncate = cx.txn.apply(command);
+    let truncate = async {
+        super::locks::lock_relations(cx, &[table.id]).await?;
+        cx.txn.apply(command).await
+    };
     if with_data {
         let (owner_cx, plan) = bind_view(cx, catalog.owner_of(table.id), view)?;
         owner_cx.authorize(&plan)?;

@@ -11,6 +11,7 @@ pub(crate) mod copy;
 mod data_steps;
 mod deferred;
 pub(crate) mod large_load;
+mod locks;
 pub(crate) mod materialized;
 mod namespaces;
 mod ownership;
@@ -33,7 +34,12 @@ use atoll_sql::syntax::tree::{ImportForeignSchema, Statement};
 
 /// Binds and runs a DDL statement that was parsed from `text`.
 async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) -> Result<Execution> {
-    cx.with_binder(|binder| privileges::check_before_binding(statement, &cx.authorization(), binder))?;
+    loop {
+        cx.with_binder(|binder| privileges::check_before_binding(statement, &cx.authorization(), binder))?;
+        if !locks::lock_target(cx, statement).await? {
+            break;
+        }
+    }
     concurrent::warn_in_block(cx, statement);
     let bound = match statement {
         // A refresh never blocks readers, with or without CONCURRENTLY.

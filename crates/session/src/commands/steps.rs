@@ -1,45 +1,41 @@
 //! Execution of the steps of a bound DDL statement.
 //!
-//! Invariant: privileges are checked before the first step, and again once the catalog is locked. The generated queries
+//! Invariant: privileges are checked before any lock is taken, and again before the first step. The generated queries
 //! and changes are not checked separately, because the role need not be able to read a table that it owns.
 
-use super::{computed, data_steps, deferred, ownership, unreplicated};
+use super::{computed, data_steps, deferred, locks, ownership, unreplicated};
 use crate::ddl::{Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
 use atoll_model::{Catalog, CatalogCommand, Result};
 use atoll_ports::session::Notice;
 
-/// Binds a statement and takes the catalog lock. Binds it again if other DDL has committed in the meantime, because the
-/// steps depend on the whole catalog.
+/// Binds a statement and locks its footprint. Binds it again if other DDL has committed in the meantime.
 pub(super) async fn bind_with(
     cx: &StatementContext,
     text: &str,
     bind: impl Fn(&Binder<'_>) -> Result<BoundDdl> + Sync,
 ) -> Result<BoundDdl> {
-    let catalog = cx.catalog();
-    let bound = bind_once(cx, text, &bind)?;
-    // The replica groups for new fragments are created by another transaction, which needs the lock.
-    let may_create_groups = bound.steps.iter().any(creates_fragments)
-        && !bound.steps.iter().any(|step| matches!(step, DdlStep::Copy { .. }));
-    if bound.steps.is_empty() || may_create_groups || cx.txn.options().read_only {
-        return Ok(bound);
+    loop {
+        let bound = bind_once(cx, text, &bind)?;
+        if bound.steps.is_empty() || cx.txn.options().read_only {
+            return Ok(bound);
+        }
+        let catalog = cx.catalog();
+        privileges::check_steps(&bound.steps, &catalog, cx.identity())?;
+        recheck_privileges(cx, &bound.steps, &catalog)?;
+        if !Box::pin(locks::lock_steps(cx, &bound.steps)).await? {
+            return Ok(bound);
+        }
     }
-    privileges::check_steps(&bound.steps, &catalog, cx.identity())?;
-    cx.txn.lock_definitions(&[]).await?;
-    if cx.catalog().version == catalog.version { Ok(bound) } else { bind_once(cx, text, &bind) }
-}
-
-fn creates_fragments(step: &DdlStep) -> bool {
-    use CatalogCommand::{CreateFragment, CreateMaterialized, CreateTable, CreateTopic};
-    matches!(
-        step.command(),
-        Some(CreateTable(_) | CreateTopic { .. } | CreateMaterialized { .. } | CreateFragment { .. })
-    )
 }
 
 /// Binds a statement against the transaction's current catalog.
-fn bind_once(cx: &StatementContext, text: &str, bind: &dyn Fn(&Binder<'_>) -> Result<BoundDdl>) -> Result<BoundDdl> {
+pub(super) fn bind_once(
+    cx: &StatementContext,
+    text: &str,
+    bind: &dyn Fn(&Binder<'_>) -> Result<BoundDdl>,
+) -> Result<BoundDdl> {
     let definitions = cx.definitions();
     bind(&Binder { session: Some(&*cx.view), exact_types: true, ..Binder::new(&definitions, cx.identity(), text) })
 }
@@ -49,14 +45,12 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     let BoundDdl { steps, notices, tag } = bound;
     let initial_catalog = cx.catalog();
     privileges::check_steps(&steps, &initial_catalog, cx.identity())?;
-    // Some DDL statements have no catalog command, but must still be checked against the latest catalog.
     recheck_privileges(cx, &steps, &initial_catalog)?;
     notices.into_iter().for_each(|notice| cx.notice(notice));
     let enforced = data_steps::enforced_checks(&initial_catalog, &cx.shared.cluster.catalog(), &steps);
     for position in &enforced {
         Box::pin(data_steps::check_enforced(cx, &steps[*position])).await?;
     }
-    let mut is_first_command = true;
     for (position, step) in steps.iter().enumerate() {
         match step {
             DdlStep::Check { .. } if enforced.contains(&position) => {}
@@ -65,9 +59,6 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::Before).await?;
                 let before = cx.catalog();
                 ownership::apply_as_owner(&cx.txn, command.clone(), &cx.identity().current_user).await?;
-                if std::mem::take(&mut is_first_command) {
-                    recheck_privileges(cx, &steps, &initial_catalog)?;
-                }
                 cx.shared.external.prepare(&cx.catalog(), command).await?;
                 Box::pin(warn_of_foreign_repository(cx, command)).await;
                 cx.view.session.nesting.check_unused(&before, &cx.catalog(), tag)?;
@@ -98,14 +89,12 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
     for message in cx.catalog().newly_disabled_endpoints(&initial_catalog) {
         cx.notice(Notice::new("WARNING", "01000", message));
     }
-    cx.txn.end_definitions();
     Ok(())
 }
 
-/// Rechecks privileges if the catalog has changed since `checked`. The first command acquires the catalog lock, and may
-/// have waited for other DDL that changed the privileges.
+/// Rechecks privileges if the catalog has changed since `checked`.
 fn recheck_privileges(cx: &StatementContext, steps: &[DdlStep], checked: &Catalog) -> Result<()> {
-    let latest = cx.shared.cluster.catalog();
+    let latest = cx.txn.latest_catalog();
     if latest.version <= checked.version { Ok(()) } else { privileges::check_steps(steps, &latest, cx.identity()) }
 }
 

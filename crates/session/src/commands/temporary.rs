@@ -1,7 +1,8 @@
 //! TEMPORARY, UNLOGGED and ON COMMIT.
 //!
 //! Invariant: a temporary object is an ordinary object in its session's schema. This module removes those clauses from
-//! a statement before it is bound, and qualifies the object's name instead.
+//! a statement before it is bound, and qualifies the object's name instead. The transaction decides whether the object
+//! stays private to the session.
 
 use super::steps;
 use crate::ddl;
@@ -73,8 +74,6 @@ pub(super) async fn prepare_table(cx: &mut StatementContext, create: &mut Create
     }
     let has_placement = !create.options.is_empty() || create.partition_by.is_some() || create.partition_of.is_some();
     if is_temporary && !has_placement && create.tablespace.is_none() {
-        // Only the transaction's own catalog may have the schema, so the privileges are checked against that one.
-        cx.txn.lock_definitions(&[]).await?;
         let (catalog, node) = (cx.catalog(), cx.view.session.temporary.get().and_then(|schema| schema.key.node));
         let mut embedded = catalog.sites.values().filter(|site| site.engine == atoll_model::SiteEngine::Embedded);
         create.tablespace = embedded.find(|site| site.node() == node).map(|site| site.name.as_str().into());
@@ -153,12 +152,15 @@ async fn create_schema(cx: &mut StatementContext) -> Result<()> {
     let node = || cx.shared.cluster.nodes().into_iter().find(|node| node.is_local).map(|node| node.node);
     let schema = cx.view.session.temporary.get_or_init(|| cx.shared.temporary_schemas.register(node()));
     let (name, temporary) = (schema.name.to_string(), Some(schema.key));
+    cx.txn.attach_private(&schema.objects);
     // A new context has the schema in its identity.
     *cx = cx.with_settings(cx.settings().clone());
     if own_schema(cx).is_some() {
         return Ok(());
     }
     let command = NamespaceCommand::CreateSchema { database, name, owner: BOOTSTRAP_ROLE.into(), temporary };
+    // No other session uses the name, so there is nothing to lock.
+    super::locks::lock_relations(cx, &[]).await?;
     cx.txn.apply(CatalogCommand::Namespace(command)).await
 }
 
@@ -174,8 +176,7 @@ pub(crate) async fn drop_schema(cx: &StatementContext, schema: SchemaId) -> Resu
 }
 
 async fn drop_objects(cx: &StatementContext, objects: &[ObjectId]) -> Result<()> {
-    cx.txn.lock_definitions(&[]).await?;
-    let bound = cx.with_binder(|binder| ddl::drop_silently(binder, objects, "DROP TABLE"))?;
+    let bound = steps::bind_with(cx, "", |binder| ddl::drop_silently(binder, objects, "DROP TABLE")).await?;
     Box::pin(steps::execute(cx, bound)).await
 }
 
@@ -183,7 +184,7 @@ async fn drop_objects(cx: &StatementContext, objects: &[ObjectId]) -> Result<()>
 pub(crate) async fn before_commit(cx: &StatementContext) -> Result<()> {
     let Some(schema) = cx.view.session.temporary.get() else { return Ok(()) };
     // A table that this transaction has dropped returns if the commit fails.
-    let (catalog, committed) = (cx.catalog(), cx.shared.cluster.catalog());
+    let (catalog, committed) = (cx.catalog(), cx.view.session.committed_catalog());
     let exists = |id: &RelationId| catalog.tables.contains_key(id) || committed.tables.contains_key(id);
     schema.on_commit.lock().retain(|(id, _)| exists(id));
     let (mut actions, mut dropped) = (schema.on_commit.lock().clone(), vec![]);

@@ -1,4 +1,4 @@
-//! Drops the temporary schemas of sessions that have ended, also by a crash.
+//! Drops the temporary schemas of sessions that have ended, also by a crash, and purges private tables.
 //!
 //! Invariant: each node drops the schemas of its own sessions. The coordinator also drops those of removed nodes.
 
@@ -16,9 +16,15 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until the engine is dropped.
 pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
+    let mut needs_purge = true;
     while let Some(engine) = engine.upgrade() {
         let (catalog, registry) = (engine.cluster.catalog(), engine.temporary_schemas.clone());
         let mut result = Ok(());
+        if needs_purge || !registry.is_empty() {
+            let open = registry.clone();
+            result = engine.cluster.maintenance().purge_private(Box::new(move |number| open.contains(number))).await;
+            needs_purge = result.is_err();
+        }
         for schema in catalog.schemas.values() {
             if schema.temporary.is_some_and(|key| is_abandoned(&engine, key)) {
                 result = Box::pin(drop_schema(&engine, schema)).await.and(result);
@@ -27,7 +33,7 @@ pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
         drop((catalog, engine));
         let delay = job.record_round(result, SEARCH_INTERVAL);
         tokio::select! {
-            () = registry.abandoned.notified() => {}
+            () = registry.abandoned.notified() => needs_purge = true,
             () = tokio::time::sleep(delay) => {}
         }
     }
@@ -35,7 +41,7 @@ pub(super) async fn run(engine: Weak<EngineShared>, job: JobHandle) {
 
 fn is_abandoned(engine: &EngineShared, key: SessionKey) -> bool {
     let node = || engine.cluster.nodes().into_iter().find(|node| Some(node.node) == key.node);
-    !engine.temporary_schemas.contains(key)
+    !engine.temporary_schemas.contains(key.number)
         && node().map_or_else(|| engine.cluster.is_cluster_coordinator(), |node| node.is_local)
 }
 

@@ -46,8 +46,7 @@ pub(crate) struct AuthorizationContext {
 impl AuthorizationContext {
     /// Creates the context from the transaction's catalog and the latest committed one.
     pub(crate) fn new(snapshot: Arc<Catalog>, latest: Arc<Catalog>) -> Self {
-        // The transaction's catalog is newer only if the transaction has changed it. The transaction then holds the
-        // catalog lock, so no newer catalog can be committed.
+        // `latest` lacks the transaction's own changes only if they conflict with it, or if the transaction has ended.
         let current = if latest.version < snapshot.version { snapshot.clone() } else { latest };
         AuthorizationContext { snapshot, current, keeps_snapshot: true }
     }

@@ -107,10 +107,9 @@ impl TransactionBlock {
         if own.version < latest.version && txn.options().isolation == Isolation::ReadCommitted { latest } else { own }
     }
 
-    /// Returns the latest committed catalog, with the transaction's temporary objects.
+    /// Returns the latest committed catalog, with the session's private objects and the transaction's changes.
     fn latest_catalog(&self) -> Arc<Catalog> {
-        let txn = self.current.txn().filter(|_| self.state.temporary.get().is_some());
-        txn.map_or_else(|| self.shared().cluster.catalog(), |txn| txn.latest_catalog())
+        self.current.txn().map_or_else(|| self.state.committed_catalog(), |txn| txn.latest_catalog())
     }
 
     /// Returns the authorization context for a transaction that sees `catalog`.
@@ -177,7 +176,7 @@ impl TransactionBlock {
         self.replay = None;
         self.apply_clock_changes();
         let options = self.options();
-        let txn = self.current.get_or_begin(|| self.state.shared.cluster.begin(options))?;
+        let txn = self.current.get_or_begin(|| self.state.begin(options))?;
         txn.attach_session(&self.state.clock, self.settings.request_id());
         self.activity.set_transaction(txn.id());
         Ok(txn.clone())
@@ -202,7 +201,7 @@ impl TransactionBlock {
     pub(super) fn begin(&mut self, options: BranchOptions) {
         self.save_settings();
         self.options = Some(options);
-        self.current.begin_block(|| self.state.shared.cluster.begin(options));
+        self.current.begin_block(|| self.state.begin(options));
     }
 
     /// Commits or rolls back the transaction. Returns true if it has committed, which a failed one does not.

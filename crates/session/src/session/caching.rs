@@ -9,6 +9,7 @@ use atoll_model::{Catalog, Result, SiteEngine, SiteId, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::site::{Isolation, ReadConsistency};
 use atoll_query::row::RowPlan;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The caching policy that a query's tables imply.
@@ -46,6 +47,8 @@ pub(super) fn lookup(
         // With site-level read consistency, a committed write may not be visible at every site yet.
         || txn.options().read_consistency == ReadConsistency::Site
         || txn.has_writes()
+        // Only a committed catalog is identified by its version.
+        || (block.identity().temporary_schema.is_some() && !Arc::ptr_eq(catalog, &block.shared().cluster.catalog()))
         || portal.values.iter().any(|value| matches!(value, Value::Text(text) if is_relative_time(text)))
     {
         return Ok(None);

@@ -4,6 +4,7 @@
 //! that is in the catalog but not in the registry is therefore abandoned.
 
 use atoll_model::{NodeId, RelationId, SessionKey};
+use atoll_ports::cluster::PrivateObjects;
 use atoll_query::uuids;
 use atoll_sql::syntax::tree::OnCommit;
 use parking_lot::Mutex;
@@ -24,6 +25,7 @@ pub(crate) struct TemporarySchema {
     registry: Arc<TemporarySchemas>,
     pub(crate) key: SessionKey,
     pub(crate) name: Arc<str>,
+    pub(crate) objects: Arc<PrivateObjects>,
     /// The tables with an ON COMMIT action, in the order of their creation.
     pub(crate) on_commit: Mutex<Vec<(RelationId, OnCommit)>>,
 }
@@ -34,11 +36,16 @@ impl TemporarySchemas {
         let number = time ^ random;
         self.numbers.lock().insert(number);
         let (key, name) = (SessionKey { node, number }, format!("pg_temp_{number}").into());
-        TemporarySchema { registry: self.clone(), key, name, on_commit: Mutex::default() }
+        let objects = Arc::new(PrivateObjects::new(number));
+        TemporarySchema { registry: self.clone(), key, name, objects, on_commit: Mutex::default() }
     }
 
-    pub(crate) fn contains(&self, key: SessionKey) -> bool {
-        self.numbers.lock().contains(&key.number)
+    pub(crate) fn contains(&self, number: u64) -> bool {
+        self.numbers.lock().contains(&number)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.numbers.lock().is_empty()
     }
 }
 

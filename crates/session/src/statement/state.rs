@@ -10,9 +10,11 @@ use super::routines::{RoutineCache, RoutineRunner};
 use crate::shared::EngineShared;
 use crate::shared::temporary::TemporarySchema;
 use atoll_model::RelationId;
+use atoll_ports::cluster::Transaction;
 use atoll_ports::leaderless::SessionClock;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::session::{Canceller, Notice};
+use atoll_ports::site::BranchOptions;
 use atoll_query::access::RandomGenerator;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -90,6 +92,21 @@ impl SessionState {
         if let Some(schema) = self.temporary.get().filter(|_| settings.identity().temporary_schema.is_none()) {
             Arc::make_mut(settings).set_temporary_schema(schema.name.clone());
         }
+    }
+
+    /// Returns the latest committed catalog, with the session's private objects.
+    pub(crate) fn committed_catalog(&self) -> Arc<atoll_model::Catalog> {
+        let catalog = self.shared.cluster.catalog();
+        if let Some(schema) = self.temporary.get() { schema.objects.add_to(catalog) } else { catalog }
+    }
+
+    /// Begins a transaction that can use the session's private objects.
+    pub(crate) fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction> {
+        let txn = self.shared.cluster.begin(options);
+        if let Some(schema) = self.temporary.get() {
+            txn.attach_private(&schema.objects);
+        }
+        txn
     }
 
     /// Forgets the values of `currval` and `lastval`.

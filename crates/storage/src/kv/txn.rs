@@ -376,6 +376,11 @@ impl Txn {
         !self.state.lock().writes.is_empty()
     }
 
+    /// Makes the commit asynchronous regardless of `synchronous_commit`.
+    pub fn skip_sync(&self) {
+        self.state.lock().durability = Durability::Deferred;
+    }
+
     /// Makes the commit durable regardless of `synchronous_commit`.
     pub fn require_durable(&self) {
         self.state.lock().durability = Durability::Immediate;

@@ -152,8 +152,7 @@ impl Capture<'_> {
     }
 
     fn newest_catalog(&self) -> Arc<Catalog> {
-        let view = &self.branches.catalog;
-        if view.holds_catalog_lock() { view.definitions().catalog.clone() } else { self.node.catalog.latest() }
+        self.branches.catalog.latest().catalog.clone()
     }
 
     /// Creates the outboxes that a command adds, and records its effects on rows.

@@ -6,6 +6,7 @@
 use crate::context::NodeContext;
 use crate::groups::{GroupDraft, Roster};
 use crate::persist::Purge;
+use crate::table_locks::DDL_LOCK;
 use crate::transaction::catalog::CatalogView;
 use crate::transaction::{Txn, pending_catalog};
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, SiteEngine};
@@ -23,18 +24,21 @@ pub(crate) struct GroupChange<'a> {
 }
 
 impl GroupChange<'_> {
-    /// Creates the missing groups that a command needs, in a separate transaction.
-    pub(super) async fn create_missing_groups(&self, command: &CatalogCommand) -> Result<()> {
+    /// Creates the missing groups that a command needs, in a separate transaction. Returns true if any was missing.
+    pub(super) async fn create_missing_groups(&self, command: &CatalogCommand) -> Result<bool> {
         let missing = |catalog: &Catalog| {
             let mut command = self.node.sites.resolve_placement(command.clone(), catalog)?;
             let groups = catalog.allocate_to_groups(&mut command)?;
             Ok::<_, Error>((groups, command))
         };
-        // If this transaction holds the catalog lock, the separate transaction would deadlock on it.
-        if self.catalog.holds_catalog_lock() || missing(&self.node.catalog.current.load())?.0.is_empty() {
-            return Ok(());
+        // The separate transaction would deadlock on this one's DDL lock, and would not see its changes.
+        let has_run_ddl = self.catalog.lock_set.mode(DDL_LOCK).is_some()
+            || self.catalog.catalog_state.lock().ddl.as_ref().is_some_and(pending_catalog::CatalogOverlay::has_run_ddl);
+        if has_run_ddl || missing(&self.catalog.latest())?.0.is_empty() {
+            return Ok(false);
         }
         let group_txn = Txn::begin(self.node, BranchOptions { isolation: Isolation::ReadCommitted, ..*self.options });
+        self.catalog.private_objects.get().into_iter().for_each(|objects| group_txn.attach_private(objects));
         group_txn.locker().lock_catalog().await?;
         let (groups, command) = missing(&group_txn.catalog())?;
         for group in groups {
@@ -42,7 +46,7 @@ impl GroupChange<'_> {
         }
         // Validate the command first, so that no group is created for an invalid table.
         group_txn.catalog().apply(&command)?;
-        group_txn.commit().await.map(drop)
+        group_txn.commit().await.map(|_| true)
     }
 
     /// Validates the members of a group that a command creates or alters. Also rejects the use of a site that is

@@ -1,8 +1,8 @@
 //! Schema changes: applies a catalog command to the transaction's uncommitted copy of the catalog, and prepares the
 //! sites for it.
 //!
-//! Invariants: one transaction at a time changes the catalog. It locks the affected tables exclusively, so no row is
-//! written with an outdated definition.
+//! Invariants: a command takes effect only under the locks of its footprint. It also locks the affected tables
+//! exclusively, so no row is written with an outdated definition.
 
 pub(super) mod adopt;
 mod connection_test;
@@ -14,16 +14,17 @@ pub(super) mod visibility;
 
 use super::capture::Capture;
 use super::catalog::CatalogState;
-use super::formats;
 use super::locks::Locker;
+use super::pending_catalog::{CatalogOverlay, concurrent_change_error};
 use super::placement::LockedParents;
+use super::{formats, private};
 use crate::context::NodeContext;
 use crate::indexed_catalog::IndexedCatalog;
-use crate::term::Resource;
+use crate::private_storage;
 use adopt::Adoption;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, LayoutStep, NewForeignKey, ObjectCommand, ObjectId, RelationId,
-    RepartitionStep, Result, Table, TableChange,
+    Catalog, CatalogCommand, DdlScope, Error, ErrorKind, Footprint, LayoutStep, NewForeignKey, ObjectCommand, ObjectId,
+    RelationId, RepartitionStep, Result, TableChange,
 };
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::BranchOptions;
@@ -32,12 +33,11 @@ use parking_lot::Mutex;
 use replica_sync::ReplicaSync;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use storage::StorageChange;
 
 /// Applies catalog commands.
 pub(super) struct SchemaChange<'a> {
-    pub(super) node: &'a NodeContext,
+    pub(super) node: &'a Arc<NodeContext>,
     pub(super) options: &'a BranchOptions,
     pub(super) catalog_state: &'a Mutex<CatalogState>,
     pub(super) parent_cache: &'a Mutex<LockedParents>,
@@ -49,8 +49,102 @@ pub(super) struct SchemaChange<'a> {
     pub(super) replica_sync: ReplicaSync<'a>,
 }
 
+/// A command that has its locks and IDs.
+struct PlannedChange {
+    /// The overlay to which the command applies.
+    ddl: CatalogOverlay,
+    /// The command with its placement.
+    command: CatalogCommand,
+    next: Catalog,
+    is_private: bool,
+}
+
 impl SchemaChange<'_> {
+    /// See [`Transaction::preview`](atoll_ports::cluster::Transaction::preview).
+    pub(super) async fn preview(&self, commands: &[CatalogCommand]) -> Result<Option<Catalog>> {
+        let mut catalog = (*self.groups.catalog.definitions().catalog).clone();
+        if let Some(first) = commands.first()
+            && self.groups.create_missing_groups(first).await?
+        {
+            return Ok(None);
+        }
+        for (position, command) in commands.iter().enumerate() {
+            if spread::unspread_parent(&catalog, command).is_some() {
+                return Ok(None);
+            }
+            catalog = match self.evaluate(&catalog, command, None, catalog.next_id) {
+                Ok((_, next)) => next,
+                Err(error) if position == 0 => return Err(error),
+                // The command may need the owner that an earlier command assigns.
+                Err(_) => return Ok(None),
+            };
+        }
+        Ok(Some(catalog))
+    }
+
+    /// Returns a command with its placement, and its result if new objects get the IDs from `first_id`.
+    fn evaluate(
+        &self,
+        catalog: &Catalog,
+        command: &CatalogCommand,
+        owner: Option<&str>,
+        first_id: u32,
+    ) -> Result<(CatalogCommand, Catalog)> {
+        let mut base = catalog.clone();
+        base.next_id = first_id;
+        let mut command = self.node.sites.resolve_placement(command.clone(), &base)?;
+        if !base.allocate_to_groups(&mut command)?.is_empty() {
+            return Err(groups::uncommitted_group_error());
+        }
+        let mut next = base.apply(&command)?;
+        if let Some(owner) = owner {
+            next = next.apply(&CatalogCommand::InitializeAccess { first_id, owner: owner.into() })?;
+        }
+        Ok((command, formats::restrict_catalog(&self.node.role, &base, next)?))
+    }
+
+    /// Locks a command's footprint, and allocates its IDs.
+    async fn plan(&self, original: &CatalogCommand, owner: Option<&str>) -> Result<PlannedChange> {
+        self.locks.lock_undeclared().await?;
+        loop {
+            let (mut ddl, expected_id) = (self.catalog_state.lock().overlay().clone(), self.node.catalog.next_id());
+            let (mut command, mut next) = self.evaluate(&ddl.current, original, owner, expected_id)?;
+            let (footprint, count) = (Footprint::between(&ddl.current, &next), next.next_id - expected_id);
+            let private_id = match self.groups.catalog.is_private_change(&footprint) {
+                true if count > 0 => private::allocate_ids(self.node, &self.locks, count).await?,
+                is_private => is_private.then_some(expected_id),
+            };
+            if private_id.is_none() && !ddl.is_locked() {
+                if footprint.scope != DdlScope::Objects || !self.locks.shares_ddl_lock() {
+                    self.locks.lock_catalog().await?;
+                    continue;
+                }
+                self.locks.lock_command(&footprint).await?;
+            }
+            let first_id = if let Some(id) = private_id {
+                id
+            } else {
+                ddl.share_if_needed(&footprint);
+                if count > 0 { self.locks.allocate_ids(count).await? } else { expected_id }
+            };
+            if first_id != expected_id {
+                (command, next) = self.evaluate(&ddl.current, original, owner, first_id)?;
+                // The placement can depend on the IDs, and decides whether the change log needs another outbox.
+                if next.next_id - first_id > count {
+                    return Err(concurrent_change_error());
+                }
+                next.next_id = next.next_id.max(expected_id);
+            }
+            return Ok(PlannedChange { ddl, command, next, is_private: private_id.is_some() });
+        }
+    }
+
     pub(super) async fn change_catalog(&self, command: CatalogCommand) -> Result<()> {
+        self.change_catalog_as(command, None).await
+    }
+
+    /// Applies a command, and gives its new objects to `owner`.
+    pub(super) async fn change_catalog_as(&self, command: CatalogCommand, owner: Option<&str>) -> Result<()> {
         if self.options.read_only {
             return Err(Error::new(
                 ErrorKind::ReadOnlyTransaction,
@@ -58,18 +152,7 @@ impl SchemaChange<'_> {
             ));
         }
         self.groups.create_missing_groups(&command).await?;
-        let mut ddl = self.locks.catalog_overlay().await?;
-        let mut base = (*ddl.current.catalog).clone();
-        base.next_id = base.next_id.max(self.node.catalog.next_object_id.load(Ordering::Relaxed));
-        let mut command = self.node.sites.resolve_placement(command, &base)?;
-        if !base.allocate_to_groups(&mut command)?.is_empty() {
-            return Err(groups::uncommitted_group_error());
-        }
-        let next = formats::restrict_catalog(&self.node.role, &base, base.apply(&command)?)?;
-        self.node.catalog.next_object_id.fetch_max(next.next_id, Ordering::Relaxed);
-        if let Some(term) = &self.node.role.term {
-            term.set_lock_value(Resource::Catalog, u64::from(next.next_id));
-        }
+        let PlannedChange { mut ddl, command, next, is_private } = Box::pin(self.plan(&command, owner)).await?;
         for id in changed_tables(&ddl.current, &next, &command) {
             self.locks.acquire_table_lock(id, TableLock::Exclusive).await?;
             if let Some(table) = next.tables.get(&id) {
@@ -95,14 +178,13 @@ impl SchemaChange<'_> {
         self.storage.build_new_indexes(&ddl.current, &next).await?;
         self.storage.check_default_fragment(&ddl.current, &next, &command).await?;
         self.capture.record_command(&ddl.current, &next, &command).await?;
-        for (id, sequence) in &next.sequences {
-            if !ddl.current.sequences.contains_key(id) {
-                self.node.sequences.register_created(sequence);
-            }
+        if is_private && let Some((session, site)) = self.groups.catalog.private_storage() {
+            let branch = self.storage.branches.branch_at(site).await?;
+            private_storage::record_change(&*branch, session, &ddl.current, &next)?;
         }
         let definitions = IndexedCatalog::new(next);
         self.parent_cache.lock().clear();
-        ddl.advance(command, base.next_id, definitions.clone());
+        ddl.advance(definitions.clone(), is_private, self.node)?;
         *self.catalog_state.lock() = CatalogState { definitions, ddl: Some(ddl) };
         Ok(())
     }
@@ -145,12 +227,7 @@ pub(super) fn invalidates_deferred_checks(command: &CatalogCommand) -> bool {
 
 /// Returns the tables that must not be written to until a command is committed.
 fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCommand) -> BTreeSet<RelationId> {
-    let mut changed: BTreeSet<RelationId> = previous
-        .tables
-        .iter()
-        .filter(|(id, table)| !next.tables.get(id).is_some_and(|t| Arc::ptr_eq(t, table)))
-        .map(|(id, _)| *id)
-        .collect();
+    let mut changed: BTreeSet<RelationId> = previous.tables.updated_since(&next.tables).map(|(id, _)| *id).collect();
     // Include child tables, because their writers lock parent rows on the parent's first replica.
     if matches!(
         command,
@@ -163,15 +240,15 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
             | CatalogCommand::Object(ObjectCommand::FinishRebuild { .. })
             | CatalogCommand::Repartition { step: RepartitionStep::Switch, .. }
     ) {
-        let references_changed = |t: &&Arc<Table>| t.foreign_keys.iter().any(|key| changed.contains(&key.parent));
-        let children: Vec<RelationId> = next.tables.values().filter(references_changed).map(|t| t.id).collect();
+        let references = changed.iter().flat_map(|parent| next.references_to(*parent));
+        let children: Vec<RelationId> = references.map(|(child, _)| child.id).collect();
         changed.extend(children);
     }
     // No values may be allocated while the position is carried over to a new counter.
     if let CatalogCommand::Object(ObjectCommand::AlterSequence(new)) = command {
         changed.extend(previous.sequence(&new.name).map(|sequence| sequence.id));
     }
-    changed.extend(previous.tables.keys().filter(|id| !next.has_same_rules(previous, **id)));
+    changed.extend(next.relations_with_changed_rules(previous).filter(|id| previous.tables.contains_key(id)));
     // No events may be written until a new consumer is visible everywhere.
     let topics = next.topics.iter().filter(|(id, topic)| previous.topics.get(id).is_some_and(|old| old != *topic));
     changed.extend(topics.map(|(id, _)| *id));

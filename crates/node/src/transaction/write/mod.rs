@@ -128,6 +128,7 @@ impl<'w> Writer<'w> {
     /// Inserts rows that are already placed, and known to satisfy all constraints.
     pub(super) async fn load_rows(&self, fragment: &FragmentRef, rows: Vec<Vec<Value>>) -> Result<()> {
         let FragmentRef { table, position } = fragment;
+        self.check_writes(table)?;
         self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
         self.catalog.check_current(table)?;
         let changes: Vec<RowChange> = rows.into_iter().map(RowChange::Insert).collect();
@@ -206,7 +207,7 @@ impl<'w> Writer<'w> {
     }
 
     fn check_writes(&self, table: &Table) -> Result<()> {
-        if !self.options.read_only {
+        if !self.options.read_only || self.catalog.definitions().is_temporary(table.name.schema()) {
             return self.leaderless.check_supports_request_id(table);
         }
         Err(Error::new(

@@ -31,6 +31,8 @@ const ROW_JOIN: &str =
 const CORRELATED: &str = "SELECT (SELECT max(b.n) FROM $t b WHERE b.k = a.id) FROM $t a WHERE a.id <= 20";
 const LATERAL: &str = "SELECT b.n FROM $t a, LATERAL (SELECT n FROM $t WHERE k = a.id LIMIT 1) b WHERE a.id <= 20";
 const RECURSIVE: &str = "WITH RECURSIVE r AS (SELECT 80 i UNION SELECT k + 1 FROM r JOIN $t ON id = i) TABLE r";
+const TEMPORARY_TABLE: &str = "BEGIN; CREATE TEMP TABLE $t (id serial PRIMARY KEY); COMMIT; \
+                               BEGIN; INSERT INTO $t DEFAULT VALUES; COMMIT; BEGIN; DROP TABLE $t; COMMIT";
 
 // These roll back, so that only their statements are counted. A site cannot compute a division itself.
 const BUFFERED_WRITES: &str =
@@ -48,7 +50,7 @@ const UNIQUE_INSERT: &str = "BEGIN; INSERT INTO $t VALUES (1, 1); ROLLBACK";
 const UPSERT: &str = "BEGIN; INSERT INTO $t VALUES (1, 1) ON CONFLICT (name) DO NOTHING; ROLLBACK";
 
 /// The table, the client's node, the transaction and its highest cost. Node 1 leads the table `together`.
-const BUDGETS: [(&str, u16, &str, Cost); 31] = [
+const BUDGETS: [(&str, u16, &str, Cost); 32] = [
     ("together", 1, POINT_READ, Cost { requests: 0, flushes: 0 }),
     ("together", 1, INDEX_LOOKUP, Cost { requests: 0, flushes: 0 }),
     ("together", 2, POINT_READ, Cost { requests: 1, flushes: 0 }),
@@ -74,6 +76,7 @@ const BUDGETS: [(&str, u16, &str, Cost); 31] = [
     ("spread", 1, KEY_LIST, Cost { requests: 6, flushes: 0 }),
     ("spread", 1, FIRST_ROWS, Cost { requests: 6, flushes: 0 }),
     ("spread", 1, ROW_JOIN, Cost { requests: 12, flushes: 0 }),
+    ("scratch", 3, TEMPORARY_TABLE, Cost { requests: 0, flushes: 0 }),
     ("names", 1, UNIQUE_INSERT, Cost { requests: 3, flushes: 0 }),
     ("names", 1, UPSERT, Cost { requests: 5, flushes: 0 }),
     ("together", 1, TRANSFER, Cost { requests: 2, flushes: 3 }),

@@ -53,7 +53,7 @@ impl Target {
     async fn advance(self, cx: &StatementContext, is_ready: bool) -> Result<()> {
         let advance = |cx: StatementContext| async move {
             cx.txn.wait_for_writers(self.table).await?;
-            cx.txn.lock_definitions(&[]).await?;
+            crate::commands::locks::lock_relations(&cx, &[self.table]).await?;
             let (table, index) = self.resolve(&cx.catalog())?;
             if !index.invalid || index.is_ready() != is_ready {
                 return Ok(());
@@ -68,7 +68,7 @@ impl Target {
     pub(super) async fn update_rows(self, cx: &StatementContext) -> Result<()> {
         let mut last = None;
         loop {
-            let (table, _) = self.resolve(&cx.shared.cluster.catalog())?;
+            let (table, _) = self.resolve(&cx.view.session.committed_catalog())?;
             last = table.fragments.iter().map(|fragment| fragment.id).filter(|id| Some(*id) > last).min();
             let Some(fragment) = last else { return Ok(()) };
             self.update_fragment(cx, fragment).await?;

@@ -56,7 +56,7 @@ pub(crate) async fn run(cx: &StatementContext, statement: &Statement, text: &str
 
 type Bind<'a> = &'a (dyn Fn(&Binder<'_>) -> Result<BoundDdl> + Sync);
 
-/// Binds a statement under the catalog lock, and waits for the current writers of its table.
+/// Binds a statement under its locks, and waits for the current writers of its table.
 async fn bind_after_writers(cx: &StatementContext, text: &str, bind: Bind<'_>) -> Result<BoundDdl> {
     let (bound, catalog) = (steps::bind_with(cx, text, bind).await?, cx.catalog());
     let command = bound.steps.iter().find_map(DdlStep::command);

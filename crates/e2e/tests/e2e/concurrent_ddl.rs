@@ -1,0 +1,168 @@
+//! Tests which DDL waits for an open transaction, and that temporary objects stay within their session.
+
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::{Atoll, PostgreSql, Server};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
+use std::thread;
+
+/// Two sessions, and a third that watches their locks.
+struct Sessions {
+    first: Client,
+    second: Client,
+    observer: Client,
+}
+
+impl Sessions {
+    fn open(first: &dyn Server, second: &dyn Server) -> Self {
+        let [first, second, observer] = [first, second, second].map(|server| {
+            let mut client = connect(server);
+            run(&mut client, "SET lock_timeout = '30s'");
+            client
+        });
+        Sessions { first, second, observer }
+    }
+
+    /// Checks that `waiting` waits for the commit of `held`, and then fails with `sqlstate` or succeeds.
+    fn check_waits(&mut self, held: &str, waiting: &str, sqlstate: Option<&str>) {
+        self.check_waits_for(held, waiting, "COMMIT", sqlstate);
+    }
+
+    fn check_waits_for(&mut self, held: &str, waiting: &str, end: &str, sqlstate: Option<&str>) {
+        println!("{held}; {waiting}");
+        let Sessions { first, second, observer } = self;
+        run(first, &format!("BEGIN; {held}"));
+        thread::scope(|scope| {
+            scope.spawn(|| match sqlstate {
+                Some(sqlstate) => assert_eq!(expect_sql_error(second, waiting).0, sqlstate),
+                None => run(second, waiting),
+            });
+            await_query_result(observer, "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted", &["t"]);
+            run(first, end);
+        });
+    }
+}
+
+fn unrelated_ddl_does_not_wait(Sessions { first, second, .. }: &mut Sessions) {
+    run(first, "CREATE ROLE ann; CREATE SCHEMA u AUTHORIZATION ann; CREATE TYPE u.size AS ENUM ('small')");
+    run(second, "SET search_path = u");
+    run(first, "SET search_path = u; SET ROLE ann");
+    for isolation in ["READ COMMITTED", "REPEATABLE READ"] {
+        run(first, "CREATE TABLE a AS SELECT 1 AS n");
+        run(first, &format!("BEGIN ISOLATION LEVEL {isolation}; CREATE INDEX ON a (n); SAVEPOINT s"));
+        run(first, "CREATE TABLE undone (s size)");
+        run(second, "CREATE TABLE b (id serial PRIMARY KEY, s size); COMMENT ON INDEX b_pkey IS 'second'");
+        run(second, "BEGIN; ALTER TABLE b ADD n int DEFAULT 2; INSERT INTO b DEFAULT VALUES");
+        run(first, "ROLLBACK TO s; CREATE TABLE c (id serial PRIMARY KEY); COMMENT ON INDEX c_pkey IS 'first'");
+        run(second, "GRANT SELECT ON b TO ann; COMMIT");
+        run(first, "INSERT INTO c DEFAULT VALUES; INSERT INTO a VALUES (3); COMMIT");
+        for client in [&mut *first, &mut *second] {
+            assert_eq!(rows(client, "SELECT a.n + b.n FROM a, b JOIN c USING (id) WHERE a.n = 3"), ["5"]);
+            assert_eq!(rows(client, "SELECT tablename FROM pg_tables WHERE tableowner = 'ann' ORDER BY 1"), ["a", "c"]);
+            assert_eq!(
+                rows(client, "SELECT count(*) FROM pg_description WHERE description IN ('first', 'second')"),
+                ["2"]
+            );
+        }
+        run(second, "DROP TABLE a, b, c");
+    }
+    run(first, "RESET ROLE");
+}
+
+fn related_ddl_waits(sessions: &mut Sessions) {
+    run(&mut sessions.first, "CREATE TABLE a (n int); CREATE TABLE b (); CREATE TABLE p (id int PRIMARY KEY)");
+    run(&mut sessions.first, "CREATE SCHEMA s");
+    sessions.check_waits("CREATE VIEW v AS TABLE a", "DROP TABLE a", Some("2BP01"));
+    sessions.check_waits("DROP TABLE b", "CREATE VIEW w AS SELECT 1 AS n FROM b", Some("42P01"));
+    sessions.check_waits("ALTER TABLE a ADD x int", "CREATE INDEX ON a (x)", None);
+    sessions.check_waits("ALTER TABLE a ADD y int", "ALTER TABLE a ADD y int", Some("42701"));
+    sessions.check_waits("CREATE TABLE c (id int REFERENCES p)", "DROP TABLE p", Some("2BP01"));
+    sessions.check_waits("CREATE TABLE s.t ()", "DROP SCHEMA s", Some("2BP01"));
+    sessions.check_waits_for("CREATE TABLE d ()", "CREATE TABLE d ()", "ROLLBACK", None);
+    sessions.check_waits("CREATE VIEW w AS SELECT y FROM a", "ALTER TABLE a RENAME y TO z", None);
+    assert_eq!(rows(&mut sessions.first, "SELECT count(y) FROM w"), ["0"]);
+}
+
+/// In these cases, PostgreSQL 15 leaves a dangling dependency or reports a violation of a catalog's index.
+fn names_types_and_routines_are_locked(sessions: &mut Sessions) {
+    run(&mut sessions.first, "CREATE FUNCTION one() RETURNS int RETURN 1; CREATE DOMAIN small AS int; CREATE ROLE bob");
+    sessions.check_waits("ALTER TABLE a ALTER n SET DEFAULT one()", "DROP FUNCTION one", Some("2BP01"));
+    sessions.check_waits("DROP TYPE size", "CREATE TABLE e (s size)", Some("42704"));
+    sessions.check_waits(
+        "CREATE TABLE e AS SELECT 9::small",
+        "ALTER DOMAIN small ADD CHECK (VALUE < 5)",
+        Some("23514"),
+    );
+    sessions.check_waits("CREATE TABLE f ()", "CREATE SEQUENCE f", Some("42P07"));
+    sessions.check_waits("CREATE TABLE g (n int)", "CREATE TABLE IF NOT EXISTS g AS SELECT 1", None);
+    assert_eq!(rows(&mut sessions.first, "SELECT count(*) FROM g"), ["0"]);
+    sessions.check_waits("GRANT SELECT ON g TO bob", "DROP ROLE bob", Some("2BP01"));
+    // A waiter does not keep the holder from locking the whole catalog.
+    sessions.check_waits_for(
+        "CREATE TABLE h ()",
+        "CREATE TABLE h ()",
+        "ALTER SCHEMA s RENAME TO r; COMMIT",
+        Some("42P07"),
+    );
+}
+
+fn temporary_tables_are_transactional(Sessions { first, second, .. }: &mut Sessions) {
+    run(first, "CREATE TEMP TABLE t (id serial PRIMARY KEY, n int); INSERT INTO t (n) VALUES (1)");
+    run(first, "BEGIN; DROP TABLE t; ROLLBACK");
+    run(second, "CREATE TABLE kept (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)");
+    run(first, "CREATE INDEX CONCURRENTLY ON t (n)");
+    run(first, "ALTER TABLE t ALTER id TYPE bigint USING id + 10; ANALYZE t");
+    run(first, "BEGIN READ ONLY; INSERT INTO t (n) VALUES (2); UPDATE t SET n = 3 WHERE id = 11; COMMIT");
+    assert_eq!(expect_sql_error(first, "SET TRANSACTION READ ONLY; INSERT INTO kept VALUES (1)").0, "25006");
+    assert_eq!(expect_sql_error(first, "TRUNCATE t; INSERT INTO kept VALUES (1), (1)").0, "23505");
+    run(first, "INSERT INTO kept SELECT n FROM t; INSERT INTO t (n) VALUES (4)");
+
+    // Other sessions must respect this dependency.
+    run(first, "CREATE TEMP VIEW unkept AS SELECT id FROM t WHERE n NOT IN (TABLE kept)");
+    assert_eq!(expect_sql_error(second, "DROP TABLE kept").0, "2BP01");
+    run(second, "ALTER TABLE kept RENAME TO renamed");
+    run(first, "INSERT INTO t (n) VALUES (5)");
+    assert_eq!(rows(first, "TABLE unkept ORDER BY 1"), ["3", "4"]);
+    run(first, "DISCARD TEMP");
+    run(second, "DROP TABLE renamed");
+}
+
+fn private_tables_need_no_catalog_lock(Sessions { first, second, .. }: &mut Sessions) {
+    run(second, "BEGIN; ALTER SCHEMA r RENAME TO s");
+    run(first, "CREATE TEMP TABLE t AS SELECT 1 AS n; CREATE TEMP TABLE gone (id serial) ON COMMIT DROP");
+    run(second, "COMMIT");
+    assert_eq!(rows(first, "TABLE t"), ["1"]);
+    assert_eq!(rows(second, "SELECT count(*) FROM pg_class WHERE relpersistence = 't'"), ["0"]);
+}
+
+fn check_like_postgresql(first: &dyn Server, second: &dyn Server) -> Sessions {
+    let mut sessions = Sessions::open(first, second);
+    unrelated_ddl_does_not_wait(&mut sessions);
+    related_ddl_waits(&mut sessions);
+    temporary_tables_are_transactional(&mut sessions);
+    sessions
+}
+
+fn check_atoll(first: &dyn Server, second: &dyn Server) {
+    let mut sessions = check_like_postgresql(first, second);
+    names_types_and_routines_are_locked(&mut sessions);
+    private_tables_need_no_catalog_lock(&mut sessions);
+}
+
+#[test]
+fn expectations_hold_in_postgresql() {
+    let postgres = PostgreSql::start();
+    check_like_postgresql(&postgres, &postgres);
+}
+
+#[test]
+fn works_in_a_standalone_server() {
+    let atoll = Atoll::start();
+    check_atoll(&atoll, &atoll);
+}
+
+#[test]
+fn works_across_nodes() {
+    let cluster = Cluster::start(3);
+    check_atoll(cluster.node(2), cluster.node(3));
+}

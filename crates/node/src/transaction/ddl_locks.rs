@@ -1,0 +1,237 @@
+//! The locks that order DDL.
+//!
+//! Most DDL locks its [`Footprint`] and shares the *DDL lock*. It takes the catalog lock only to allocate IDs and to
+//! commit. Other DDL holds both the DDL lock and the catalog lock exclusively until it ends.
+//!
+//! Invariants:
+//!
+//! - A catalog is published before its transaction's locks are released, so the next holder sees it.
+//! - Until all nodes run release 0.4.0, all shared changes hold the catalog lock, the only one that 0.3.0 takes.
+
+use super::locks::Locker;
+use super::pending_catalog::{CatalogOverlay, concurrent_change_error};
+use crate::admission::BYPASS_TIMEOUT;
+use crate::catalog::CatalogLockGuard;
+use crate::table_locks::{DDL_LOCK, TableLockRequest, ddl_lock_id};
+use crate::term::Resource;
+use atoll_model::{Catalog, DdlScope, Footprint, Result, SiteId};
+use atoll_ports::cluster::{Release, TableLock};
+use atoll_ports::site::Isolation;
+use atoll_protocol::Incarnation;
+use atoll_protocol::locks::Mode;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// What a transaction has locked for its DDL.
+#[derive(Default)]
+pub(super) struct DdlLockState {
+    /// True if the transaction's statements declare their footprints.
+    declares_footprints: bool,
+    held: Footprint,
+    /// The committed catalog at the time when the transaction gave up the shared DDL lock.
+    unguarded_since: Option<Arc<Catalog>>,
+    /// The other nodes at the time when the transaction first shared the DDL lock.
+    members: Option<Vec<Incarnation>>,
+}
+
+impl Locker<'_> {
+    /// Excludes all other DDL until the transaction ends.
+    pub(super) async fn lock_catalog(&self) -> Result<()> {
+        self.catalog_overlay().await.map(drop)
+    }
+
+    /// Like [`Locker::lock_catalog`], unless the transaction locks single objects.
+    pub(super) async fn lock_undeclared(&self) -> Result<()> {
+        if self.lock_set.ddl.lock().declares_footprints { Ok(()) } else { self.lock_catalog().await }
+    }
+
+    /// Like [`Locker::lock_catalog`], and returns the transaction's overlay, which then has the latest catalog.
+    pub(super) async fn catalog_overlay(&self) -> Result<CatalogOverlay> {
+        if !self.branches.catalog.holds_catalog_lock() {
+            Box::pin(self.acquire_ddl_lock(TableLock::Exclusive)).await?;
+            let lock = self.acquire_catalog_lock(self.options.lock_timeout).await?;
+            if !self.adopt_latest()? {
+                return Err(concurrent_change_error());
+            }
+            self.catalog_state.lock().overlay().hold(lock);
+        }
+        Ok(self.catalog_state.lock().overlay().clone())
+    }
+
+    /// Locks the footprint of a statement. Returns true if the statement must be bound again.
+    pub(super) async fn lock_statement(&self, footprint: &Footprint) -> Result<bool> {
+        self.lock_set.ddl.lock().declares_footprints = true;
+        let view = &self.branches.catalog;
+        if view.is_private_change(footprint) {
+            return Ok(false);
+        }
+        let version = view.definitions().version;
+        if footprint.scope != DdlScope::Objects || !self.node.role.all_nodes_run(Release::V0_4) {
+            self.lock_catalog().await?;
+        } else if !view.holds_catalog_lock() {
+            let had_ddl_lock = self.shares_ddl_lock();
+            let acquired = self.acquire_objects(footprint).await?;
+            // This comes last, so that a waiter does not keep the holder of an object from locking the whole catalog.
+            self.acquire_ddl_lock(TableLock::Write).await?;
+            self.record_members().await?;
+            let is_unprotected = !had_ddl_lock || !acquired.locks.is_empty();
+            if is_unprotected && !self.adopt_latest()? {
+                self.check_unaffected(if had_ddl_lock { &acquired } else { footprint })?;
+            }
+            self.record_held(acquired);
+        }
+        self.catalog_state.lock().overlay().share_if_needed(footprint);
+        Ok(view.definitions().version != version)
+    }
+
+    /// Locks what a command needs beyond its statement's footprint, such as the name of a staging table.
+    pub(super) async fn lock_command(&self, footprint: &Footprint) -> Result<()> {
+        let acquired = self.acquire_objects(footprint).await?;
+        if !acquired.locks.is_empty() {
+            self.check_unaffected(&acquired)?;
+            self.record_held(acquired);
+        }
+        Ok(())
+    }
+
+    pub(super) fn shares_ddl_lock(&self) -> bool {
+        self.lock_set.mode(DDL_LOCK) == Some(TableLock::Write)
+    }
+
+    /// Acquires the catalog lock if the commit needs it, and moves the changes to the latest catalog.
+    pub(super) async fn lock_for_commit(&self) -> Result<()> {
+        let has_changes = self.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::has_changes);
+        if has_changes { Box::pin(self.lock_and_merge()).await } else { Ok(()) }
+    }
+
+    async fn lock_and_merge(&self) -> Result<()> {
+        if !self.branches.catalog.holds_catalog_lock() {
+            self.acquire_ddl_lock(TableLock::Write).await?;
+            let lock = self.lock_catalog_briefly().await?;
+            self.catalog_state.lock().overlay().hold(lock);
+        }
+        self.catalog_state.lock().overlay().rebase(self.node.catalog.current.load_full())?;
+        self.check_nodes_stayed()
+    }
+
+    /// Records the other nodes for [`Locker::check_nodes_stayed`].
+    async fn record_members(&self) -> Result<()> {
+        let is_recorded = self.lock_set.ddl.lock().members.is_some();
+        let Some(term) = self.node.role.term.as_ref().filter(|_| !is_recorded) else { return Ok(()) };
+        // The lock is granted once a node that has already failed is removed.
+        let _lock = self.lock_catalog_briefly().await?;
+        self.lock_set.ddl.lock().members = Some(term.other_members());
+        Ok(())
+    }
+
+    /// Checks that no node with a replica of an altered table has left the term. It may have written to the table in
+    /// minority mode, which only the catalog lock prevents.
+    fn check_nodes_stayed(&self) -> Result<()> {
+        let Some(term) = &self.node.role.term else { return Ok(()) };
+        let (mut left, members) = (self.lock_set.ddl.lock().members.clone().unwrap_or_default(), term.other_members());
+        left.retain(|member| !members.contains(member));
+        let ddl = self.catalog_state.lock().overlay().clone();
+        let has_left = |id: SiteId| {
+            ddl.base.sites.get(&id).is_some_and(|site| left.iter().any(|member| site.node() == Some(member.node)))
+        };
+        let mut altered = ddl.base.tables.updated_since(&ddl.shared.tables).flat_map(|(_, table)| &table.fragments);
+        if altered.any(|fragment| fragment.all_replicas().any(has_left)) {
+            return Err(concurrent_change_error().detail("A node that stores an altered table has left the cluster."));
+        }
+        Ok(())
+    }
+
+    /// Allocates consecutive IDs for shared objects, and returns the first. The caller must hold the DDL lock.
+    pub(super) async fn allocate_ids(&self, count: u32) -> Result<u32> {
+        if self.branches.catalog.holds_catalog_lock() {
+            return Ok(self.node.catalog.allocate_ids(count));
+        }
+        let _lock = self.lock_catalog_briefly().await?;
+        Ok(self.node.catalog.allocate_ids(count))
+    }
+
+    /// Acquires the catalog lock under the shared DDL lock. No holder then waits for a client, so there is no timeout.
+    async fn lock_catalog_briefly(&self) -> Result<CatalogLockGuard> {
+        let lock = self.acquire_catalog_lock(Duration::ZERO).await?;
+        self.node.table_locks.forget_catalog_holder(self.id);
+        Ok(lock)
+    }
+
+    pub(super) async fn acquire_catalog_lock(&self, timeout: Duration) -> Result<CatalogLockGuard> {
+        let is_deadlocked = || self.node.deadlocks().detect_local_deadlock(self.id);
+        let request = TableLockRequest { owner: self.id, timeout, is_deadlocked: &is_deadlocked };
+        let catalog_lock = self.wait_registered(Resource::Catalog, Mode::Exclusive, self.node.catalog.lock());
+        let acquire = async { self.node.table_locks.lock_catalog(catalog_lock, &request).await? };
+        Box::pin(self.node.deadlocks().with_deadlock_detection(self.id, acquire)).await
+    }
+
+    async fn acquire_ddl_lock(&self, lock: TableLock) -> Result<()> {
+        self.node.role.check_majority()?;
+        if lock == TableLock::Exclusive {
+            // Wait only briefly for an admission permit, because the change may not involve external databases. Idle
+            // transactions on those databases must not block DDL.
+            self.branches.admit(BYPASS_TIMEOUT, true).await?;
+            if self.shares_ddl_lock() {
+                // An upgrade would deadlock with every other request for the exclusive lock.
+                self.lock_set.ddl.lock().unguarded_since = Some(self.node.catalog.latest());
+                self.lock_set.unlock(DDL_LOCK);
+            } else if self.is_yielding.load(Ordering::Relaxed) {
+                // The request would outlive its timeout, and all new DDL would queue behind it.
+                self.wait_for_writers(DDL_LOCK).await?;
+            }
+        }
+        Box::pin(self.acquire(DDL_LOCK, lock)).await?;
+        let has_changes = self.catalog_state.lock().overlay().has_changes();
+        let mut state = self.lock_set.ddl.lock();
+        if let Some(since) = state.unguarded_since.as_ref().filter(|_| has_changes) {
+            self.check_unaffected_since(since, &state.held).inspect_err(|_| self.lock_set.unlock(DDL_LOCK))?;
+        }
+        state.unguarded_since = None;
+        Ok(())
+    }
+
+    /// Acquires the locks of a footprint, and returns those that are new.
+    async fn acquire_objects(&self, footprint: &Footprint) -> Result<Footprint> {
+        self.node.role.check_majority()?;
+        let mut acquired = Footprint::default();
+        for (lock, is_exclusive) in &footprint.locks {
+            let is_held = self.lock_set.ddl.lock().held.has_lock(lock, *is_exclusive);
+            if is_held || self.catalog_state.lock().overlay().is_invisible_to_others(lock) {
+                continue;
+            }
+            let mode = if *is_exclusive { TableLock::Exclusive } else { TableLock::Write };
+            Box::pin(self.acquire(ddl_lock_id(lock), mode)).await?;
+            acquired.lock(lock.clone(), *is_exclusive);
+        }
+        Ok(acquired)
+    }
+
+    /// Records locks under which the transaction's catalog is known to be current.
+    fn record_held(&self, acquired: Footprint) {
+        self.lock_set.ddl.lock().held.locks.extend(acquired.locks);
+    }
+
+    /// Switches to the latest catalog. Returns false if the transaction's snapshot does not allow that.
+    fn adopt_latest(&self) -> Result<bool> {
+        let (mut state, latest) = (self.catalog_state.lock(), self.node.catalog.current.load_full());
+        if self.options.isolation != Isolation::ReadCommitted && !state.can_adopt(&latest) {
+            return Ok(false);
+        }
+        state.refresh(latest).map(|()| true)
+    }
+
+    /// Checks that the commits which the transaction's catalog lacks are unrelated to a footprint.
+    fn check_unaffected(&self, footprint: &Footprint) -> Result<()> {
+        let base = self.catalog_state.lock().overlay().base.clone();
+        self.check_unaffected_since(&base, footprint)
+    }
+
+    fn check_unaffected_since(&self, since: &Catalog, footprint: &Footprint) -> Result<()> {
+        let committed = Footprint::between(since, &self.node.catalog.latest());
+        if footprint.locks.iter().any(|(lock, is_exclusive)| committed.conflicts_with(lock, *is_exclusive)) {
+            return Err(concurrent_change_error());
+        }
+        Ok(())
+    }
+}
