@@ -4,9 +4,10 @@
 //! Invariant: a shipped query reads and locks rows, but never writes. The caller can therefore run a declined query
 //! itself, in the same snapshot.
 
+use crate::group::Blob;
 use crate::site::{LockMode, LockWait, LockedRow, ScanRequest};
 use atoll_model::{FragmentId, Table, Value};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 /// The maximum number of locked rows that a result reports, and that a remote branch caches.
@@ -16,22 +17,6 @@ pub const MAX_CACHED_BYTES: usize = 128 << 10;
 
 /// The random identity of an encoded plan.
 pub type PlanId = [u8; 16];
-
-/// Bytes that are copied to and from a message as a whole.
-#[derive(Clone, Debug)]
-pub struct Encoded(pub Vec<u8>);
-
-impl Serialize for Encoded {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.0)
-    }
-}
-
-impl<'de> Deserialize<'de> for Encoded {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        <&'de [u8]>::deserialize(deserializer).map(|bytes| Encoded(bytes.to_vec()))
-    }
-}
 
 /// A table of a shipped query. Plans and results refer to it by its position in the query's list.
 #[derive(Clone, Debug)]
@@ -48,9 +33,9 @@ pub struct ShippedQuery {
     /// The identity under which the host caches the plan.
     pub plan_id: PlanId,
     /// The plan, unless the host probably has it.
-    pub plan: Option<Encoded>,
+    pub plan: Option<Blob>,
     /// The parameters, times and limits.
-    pub arguments: Encoded,
+    pub arguments: Blob,
     /// Present if the query locks rows. It is `Wait` only if all its locks wait.
     pub lock_wait: Option<LockWait>,
 }
@@ -66,7 +51,7 @@ pub enum ShippedOutcome {
     /// A locked row has changed, so the statement must start again in a new snapshot.
     StaleSnapshot,
     /// The number of rows, and their values.
-    Rows(usize, Encoded),
+    Rows(usize, Blob),
 }
 
 /// The response to a [`ShippedQuery`].

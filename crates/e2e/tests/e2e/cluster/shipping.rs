@@ -94,6 +94,10 @@ fn shipped_statements_behave_as_at_the_leader() -> TestResult {
     for case in OTHERS {
         assert!(outcome(remote, case) == outcome(local, case), "{case:?}");
     }
+    // Only the session's node checks that a range of blocks covers its table.
+    let (before, blocks) = (shipped_count(other)?, ("", "SELECT id FROM users WHERE ctid BETWEEN '(0,0)' AND '(1,0)'"));
+    assert_eq!(outcome(remote, blocks), outcome(local, blocks));
+    assert_eq!(shipped_count(other)?, before);
     check_snapshot_and_read_set(local, remote);
     check_locks(local, remote);
     check_timeout(remote);

@@ -103,6 +103,7 @@ impl Backend for BranchBackend<'_> {
     }
 
     fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {
+        // A range of `ctid` needs a check by the session, but the function that computes `ctid` has no encoding.
         let table = &self.plan.tables[request.table.oid as usize];
         if let Some(lookup) = KeyLookup::start(&self.reader, table, &request) {
             return Ok(Box::new(lookup));

@@ -1,5 +1,7 @@
 //! Runs the queries that other nodes ship to this node's replica groups.
 //!
+//! A query runs in the task of its branch's stream, which is on the runtime for statements.
+//!
 //! Invariant: only the errors of locks and of the site are returned. Any other declines the query, because a message
 //! does not carry all fields of an error.
 
@@ -11,8 +13,9 @@ use crate::row::Usage;
 use crate::row::query::SMALL_RESULT_BYTES;
 use crate::row::row_source::BranchReader;
 use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::group::Blob;
 use atoll_ports::pacing;
-use atoll_ports::shipping::{Encoded, MAX_CACHED_ROWS, PlanId, ShippedOutcome, ShippedQuery, ShippedResult};
+use atoll_ports::shipping::{MAX_CACHED_ROWS, PlanId, ShippedOutcome, ShippedQuery, ShippedResult};
 use atoll_ports::site::{Branch, Replica, Site};
 use atoll_sql::eval::Execution;
 use atoll_sql::types::Datum;
@@ -25,6 +28,8 @@ use tokio::time::Instant;
 
 /// The maximum encoded size of the cached plans. A decoded plan is tens of times larger.
 const MAX_CACHE_BYTES: usize = 1 << 20;
+/// What each column and fragment adds to that size, because a plan keeps the definitions of its tables.
+const DEFINITION_ITEM_BYTES: usize = 8;
 
 /// The plans that other nodes have shipped most recently.
 #[derive(Default)]
@@ -77,12 +82,13 @@ impl ShippedPlans {
     }
 
     fn find_or_decode(&self, query: &ShippedQuery, tables: &[Replica]) -> Option<Arc<HostedPlan>> {
-        let Some(Encoded(bytes)) = &query.plan else { return self.0.read().plans.get(&query.plan_id).cloned() };
+        let Some(Blob(bytes)) = &query.plan else { return self.0.read().plans.get(&query.plan_id).cloned() };
         let plan = Arc::new(HostedPlan::decode(bytes, tables)?);
-        let mut cache = self.0.write();
+        let items: usize = tables.iter().map(|own| own.table.columns.len() + own.table.fragments.len()).sum();
+        let (size, mut cache) = (bytes.len() + items * DEFINITION_ITEM_BYTES, self.0.write());
         if cache.plans.insert(query.plan_id, plan.clone()).is_none() {
-            cache.order.push_back((query.plan_id, bytes.len()));
-            cache.bytes += bytes.len();
+            cache.order.push_back((query.plan_id, size));
+            cache.bytes += size;
         }
         while cache.bytes > MAX_CACHE_BYTES
             && let Some((oldest, size)) = cache.order.pop_front()
@@ -130,5 +136,5 @@ async fn evaluate(
     if let Some(target) = plan.target.filter(|_| count <= MAX_CACHED_ROWS) {
         backend.lock_targets(target, &ids).await?;
     }
-    Ok(ShippedOutcome::Rows(count, Encoded(bytes)))
+    Ok(ShippedOutcome::Rows(count, Blob(bytes.into())))
 }

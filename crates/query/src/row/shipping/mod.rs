@@ -22,7 +22,8 @@ use crate::metrics;
 use crate::read::DistributionMode;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Row, SiteId};
-use atoll_ports::shipping::{Encoded, ShippedOutcome, ShippedQuery, ShippedResult, ShippedTable};
+use atoll_ports::group::Blob;
+use atoll_ports::shipping::{ShippedOutcome, ShippedQuery, ShippedResult, ShippedTable};
 use atoll_sql::algebra::{ColumnId, Relation};
 use atoll_sql::eval::{Evaluator, StoredRow, TableRows};
 use atoll_sql::types::Datum;
@@ -121,7 +122,7 @@ impl<'a> Shipper<'a> {
     }
 
     /// Returns `None` if a value has no encoding or cannot be computed. The statement might never need that value.
-    async fn arguments(&self, max_rows: Option<usize>) -> Option<Encoded> {
+    async fn arguments(&self, max_rows: Option<usize>) -> Option<Blob> {
         let Shipper { plan, cx, parameters, shipment, max_checks, .. } = *self;
         let (transaction_start, mut bytes) = (cx.session.transaction_start(), Vec::with_capacity(64));
         write_item(&Arguments { transaction_start, statement_start: cx.started_at, max_checks, max_rows }, &mut bytes)?;
@@ -135,10 +136,10 @@ impl<'a> Shipper<'a> {
             let value = evaluator.evaluate(call).await.ok()?;
             write_value(&value, &call.ty, &plan.settings, &mut bytes)?;
         }
-        Some(Encoded(bytes))
+        Some(Blob(bytes.into()))
     }
 
-    async fn send(&self, arguments: Encoded) -> Result<ShippedResult> {
+    async fn send(&self, arguments: Blob) -> Result<ShippedResult> {
         let Shipment { id, encoded, tables, lock_wait, is_sent, .. } = self.shipment;
         let mut query = ShippedQuery { plan_id: *id, plan: None, arguments, lock_wait: *lock_wait };
         if is_sent.load(Ordering::Relaxed) {

@@ -13,7 +13,8 @@ use crate::row::plan::RowPlan;
 use crate::row::stored_table::StoredTable;
 use crate::schema::Source;
 use atoll_model::SiteId;
-use atoll_ports::shipping::{Encoded, PlanId, ShippedTable};
+use atoll_ports::group::Blob;
+use atoll_ports::shipping::{PlanId, ShippedTable};
 use atoll_ports::site::{LockMode, LockWait, Replica};
 use atoll_sql::algebra::{self, Action, ColumnId, Expr, Modify, Relation, RowLock};
 use atoll_sql::types::Settings;
@@ -25,7 +26,7 @@ use std::sync::atomic::AtomicBool;
 pub(in crate::row) struct Shipment {
     pub(super) id: PlanId,
     /// The plan format, a [`Header`] and the relation.
-    pub(super) encoded: Encoded,
+    pub(super) encoded: Blob,
     pub(super) tables: Vec<ShippedTable>,
     pub(super) columns: Vec<ColumnId>,
     /// See [`References::session_calls`].
@@ -116,7 +117,7 @@ impl Shipment {
         let wait = if always_waits { LockWait::Wait } else { LockWait::NoWait };
         (!tables.is_empty()).then(|| Shipment {
             id: rand::random(),
-            encoded: Encoded(encoded),
+            encoded: Blob(encoded.into()),
             lock_wait: tables.iter().any(|own| own.is_locked).then_some(wait),
             tables,
             columns,
