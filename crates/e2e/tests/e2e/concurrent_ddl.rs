@@ -135,6 +135,21 @@ fn private_tables_need_no_catalog_lock(Sessions { first, second, .. }: &mut Sess
     assert_eq!(rows(second, "SELECT count(*) FROM pg_class WHERE relpersistence = 't'"), ["0"]);
 }
 
+fn layout_changes_find_private_tables(Sessions { first, .. }: &mut Sessions) {
+    run(first, "CREATE TABLE shadowed (id int PRIMARY KEY); CREATE TEMP TABLE shadowed (id int PRIMARY KEY)");
+    run(first, "ALTER TABLE shadowed SET (fragments = 5)");
+    let changed = "SELECT table_name LIKE 'pg_temp%' FROM atoll.fragments GROUP BY table_name HAVING count(*) = 5";
+    assert_eq!(rows(first, changed), ["t"]);
+}
+
+fn revoke_sees_a_grant_after_its_snapshot(Sessions { first, second, .. }: &mut Sessions) {
+    run(first, "CREATE TEMP TABLE own ()");
+    run(first, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1");
+    run(second, "GRANT INSERT ON g TO bob");
+    run(first, "REVOKE INSERT ON g FROM bob; COMMIT");
+    assert_eq!(rows(second, "SELECT has_table_privilege('bob', 'g', 'INSERT')"), ["f"]);
+}
+
 fn check_like_postgresql(first: &dyn Server, second: &dyn Server) -> Sessions {
     let mut sessions = Sessions::open(first, second);
     unrelated_ddl_does_not_wait(&mut sessions);
@@ -147,6 +162,8 @@ fn check_atoll(first: &dyn Server, second: &dyn Server) {
     let mut sessions = check_like_postgresql(first, second);
     names_types_and_routines_are_locked(&mut sessions);
     private_tables_need_no_catalog_lock(&mut sessions);
+    revoke_sees_a_grant_after_its_snapshot(&mut sessions);
+    layout_changes_find_private_tables(&mut sessions);
 }
 
 #[test]

@@ -5,7 +5,8 @@
 
 use crate::ddl::DdlStep;
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, DdlScope, Footprint, ObjectId, RelationId, Result};
+use atoll_model::{Catalog, DdlLock, DdlScope, Footprint, ObjectId, RelationId, Result};
+use atoll_ports::site::Isolation;
 use atoll_query::references;
 use atoll_query::schema::Definitions;
 use atoll_sql::catalog::extension_of;
@@ -15,11 +16,17 @@ use std::sync::Arc;
 /// Locks the footprint of a statement. Returns true if it must be bound again.
 pub(super) async fn lock_steps(cx: &StatementContext, steps: &[DdlStep]) -> Result<bool> {
     let commands = steps.iter().filter_map(DdlStep::command).cloned().collect();
-    let footprint = match cx.txn.preview(commands).await? {
+    let mut footprint = match cx.txn.preview(commands).await? {
         Some(after) => footprint_of(&cx.catalog(), after, steps),
         // The statement may depend on any object, including a private one.
         None => Footprint { scope: DdlScope::Catalog, has_temporary: true, ..Footprint::default() },
     };
+    // In an old catalog, REVOKE would do nothing about a later GRANT, and its footprint would not show that.
+    let may_be_incomplete = footprint.changed.is_empty()
+        || footprint.locks.keys().any(|lock| matches!(lock, DdlLock::Access(_) | DdlLock::Roles));
+    if may_be_incomplete && cx.txn.options().isolation != Isolation::ReadCommitted {
+        footprint.scope = footprint.scope.max(DdlScope::Placement);
+    }
     cx.txn.lock_footprint(&footprint).await
 }
 

@@ -6,16 +6,18 @@
 
 use super::steps;
 use crate::ddl;
-use crate::statement::StatementContext;
+use crate::statement::{SessionState, StatementContext};
 use atoll_model::{
-    BOOTSTRAP_ROLE, CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectId, Privileges, RelationId, RelationName,
-    Result, SchemaId, Securable,
+    BOOTSTRAP_ROLE, CatalogCommand, Error, ErrorKind, Footprint, NamespaceCommand, ObjectId, Privileges, RelationId,
+    RelationName, Result, SchemaId, Securable,
 };
 use atoll_ports::session::Notice;
+use atoll_ports::site::BranchOptions;
 use atoll_query::names::{PG_TEMP, SearchPath, split_identifiers};
 use atoll_query::row::BindOptions;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{CreateTable, CreateView, ObjectKind, OnCommit, Persistence, QualifiedName, Statement};
+use std::time::Duration;
 
 /// The clauses that take effect once a relation has been created.
 #[derive(Default)]
@@ -162,6 +164,17 @@ async fn create_schema(cx: &mut StatementContext) -> Result<()> {
     // No other session uses the name, so there is nothing to lock.
     super::locks::lock_relations(cx, &[]).await?;
     cx.txn.apply(CatalogCommand::Namespace(command)).await
+}
+
+/// Moves the session's private objects to the shared catalog, in a transaction of its own.
+pub(crate) async fn share(session: &SessionState, lock_timeout: Duration) -> Result<()> {
+    let (Some(schema), shared) = (session.temporary.get(), session.shared.cluster.catalog()) else { return Ok(()) };
+    if schema.objects.add_to(shared.clone()).names.len() == shared.names.len() {
+        return Ok(());
+    }
+    let txn = session.begin(BranchOptions { lock_timeout, ..BranchOptions::default() });
+    txn.lock_footprint(&Footprint { has_temporary: true, has_shared: true, ..Footprint::default() }).await?;
+    txn.commit().await.map(drop)
 }
 
 /// Drops the session's temporary objects.

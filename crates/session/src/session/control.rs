@@ -187,6 +187,9 @@ async fn control_cluster(block: &TransactionBlock, operation: &ClusterOperation)
         is_in_block: block.current.is_explicit(),
         txn: block.current.txn().map(|txn| &**txn),
     };
+    if cluster::resolves_tables(&cx, operation) {
+        crate::commands::temporary::share(&block.state, block.options().lock_timeout).await?;
+    }
     let mut notices = vec![];
     let result = cluster::run(&cx, operation, &mut notices).await;
     block.state.notices.lock().append(&mut notices);

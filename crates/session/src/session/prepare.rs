@@ -216,6 +216,9 @@ impl<'a> Preparer<'a> {
     }
 
     fn key(&self, sql: &Arc<str>, declared: &[Option<ParameterType>]) -> Option<PlanKey> {
+        if !Arc::ptr_eq(&self.catalog, &self.block.state.committed_catalog()) {
+            return None;
+        }
         let shared = self.block.shared();
         shared.plans.key(&self.catalog, &shared.cluster.catalog(), self.block.identity(), sql, declared)
     }

@@ -57,7 +57,8 @@ impl PlanCache {
         }
     }
 
-    /// Returns the cache key for a statement, or `None` if it cannot be shared.
+    /// Returns the cache key for a statement, or `None` if it is too long. `catalog` is the `published` one with the
+    /// session's private objects.
     pub(crate) fn key(
         &self,
         catalog: &Arc<Catalog>,
@@ -66,16 +67,16 @@ impl PlanCache {
         sql: &Arc<str>,
         declared: &[Option<ParameterType>],
     ) -> Option<PlanKey> {
-        if !Arc::ptr_eq(catalog, published) || sql.len() > MAX_STATEMENT_BYTES {
+        if sql.len() > MAX_STATEMENT_BYTES {
             return None;
         }
-        let address = Arc::as_ptr(catalog) as usize;
+        let address = Arc::as_ptr(published) as usize;
         if self.catalog.load(Ordering::Relaxed) != address {
             self.catalog.store(address, Ordering::Relaxed);
             self.entries.invalidate_all();
         }
         Some(PlanKey {
-            catalog: address,
+            catalog: Arc::as_ptr(catalog) as usize,
             identity: identity.clone(),
             sql: sql.clone(),
             declared_types: declared.to_vec(),

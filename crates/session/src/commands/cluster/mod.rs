@@ -58,6 +58,24 @@ pub(crate) fn columns(operation: &ClusterOperation) -> Vec<ResultColumn> {
     }
 }
 
+/// Returns true if an operation will look up tables or fragments. It finds only those of the shared catalog.
+pub(crate) fn resolves_tables(cx: &ClusterContext<'_>, operation: &ClusterOperation) -> bool {
+    use ClusterOperation as Op;
+    let names_no_table = matches!(
+        operation,
+        Op::ReopenSite { .. }
+            | Op::SetSetting(..)
+            | Op::ResetSetting(_)
+            | Op::AddNode(_)
+            | Op::DrainNode { .. }
+            | Op::RemoveNode { .. }
+            | Op::Rebalance { .. }
+            | Op::ResetFragmentStatistics
+            | Op::Backup(..)
+    );
+    !names_no_table && check_not_in_block(cx, operation, "").is_ok()
+}
+
 /// Runs an operation. The caller must make a streamed result cancellable.
 ///
 /// # Errors
