@@ -150,6 +150,14 @@ fn revoke_sees_a_grant_after_its_snapshot(Sessions { first, second, .. }: &mut S
     assert_eq!(rows(second, "SELECT has_table_privilege('bob', 'g', 'INSERT')"), ["f"]);
 }
 
+fn losing_a_private_table_ends_the_session(Sessions { first, second, .. }: &mut Sessions) {
+    run(second, "CREATE ROLE leaving; INSERT INTO g VALUES (1)");
+    run(first, "SET ROLE leaving; CREATE TEMP TABLE g (n int); RESET ROLE");
+    run(second, "DROP ROLE leaving");
+    assert_eq!(first.query("DELETE FROM g").expect_err("the session should end").sqlstate(), Some("57P01"));
+    assert_eq!(rows(second, "TABLE g"), ["1"]);
+}
+
 fn check_like_postgresql(first: &dyn Server, second: &dyn Server) -> Sessions {
     let mut sessions = Sessions::open(first, second);
     unrelated_ddl_does_not_wait(&mut sessions);
@@ -164,6 +172,7 @@ fn check_atoll(first: &dyn Server, second: &dyn Server) {
     private_tables_need_no_catalog_lock(&mut sessions);
     revoke_sees_a_grant_after_its_snapshot(&mut sessions);
     layout_changes_find_private_tables(&mut sessions);
+    losing_a_private_table_ends_the_session(&mut sessions);
 }
 
 #[test]

@@ -77,8 +77,8 @@ impl PrivateCommit {
                 return Err(error);
             }
             // The transaction has committed, so the session must not see its tables without these rows.
-            tracing::warn!(%error, "could not write to a session's temporary tables; dropping them");
-            self.objects.clear();
+            tracing::warn!(%error, "could not write to a session's temporary tables; ending the session");
+            self.objects.mark_lost();
         } else if let Some((shared, own)) = self.catalogs {
             self.objects.replace(shared, own);
         }

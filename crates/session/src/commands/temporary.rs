@@ -170,9 +170,10 @@ async fn create_schema(cx: &mut StatementContext) -> Result<()> {
 pub(crate) async fn share(session: &SessionState, lock_timeout: Duration) -> Result<()> {
     let (Some(schema), shared) = (session.temporary.get(), session.shared.cluster.catalog()) else { return Ok(()) };
     if schema.objects.add_to(shared.clone()).names.len() == shared.names.len() {
-        return Ok(());
+        return session.check_private();
     }
     let txn = session.begin(BranchOptions { lock_timeout, ..BranchOptions::default() });
+    session.check_private()?;
     txn.lock_footprint(&Footprint { has_temporary: true, has_shared: true, ..Footprint::default() }).await?;
     txn.commit().await.map(drop)
 }

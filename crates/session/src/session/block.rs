@@ -177,6 +177,7 @@ impl TransactionBlock {
         self.apply_clock_changes();
         let options = self.options();
         let txn = self.current.get_or_begin(|| self.state.begin(options))?;
+        self.state.check_private()?;
         txn.attach_session(&self.state.clock, self.settings.request_id());
         self.activity.set_transaction(txn.id());
         Ok(txn.clone())

@@ -9,7 +9,7 @@ use super::routine_cursors::RoutineCursors;
 use super::routines::{RoutineCache, RoutineRunner};
 use crate::shared::EngineShared;
 use crate::shared::temporary::TemporarySchema;
-use atoll_model::RelationId;
+use atoll_model::{Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::leaderless::SessionClock;
 use atoll_ports::mailbox::Mailbox;
@@ -98,6 +98,18 @@ impl SessionState {
     pub(crate) fn committed_catalog(&self) -> Arc<atoll_model::Catalog> {
         let catalog = self.shared.cluster.catalog();
         if let Some(schema) = self.temporary.get() { schema.objects.add_to(catalog) } else { catalog }
+    }
+
+    /// Ends the session if it has lost its private objects. Call it between loading a catalog and using it.
+    pub(crate) fn check_private(&self) -> Result<()> {
+        if !self.temporary.get().is_some_and(|schema| schema.objects.are_lost()) {
+            return Ok(());
+        }
+        let error =
+            Error::new(ErrorKind::AdminShutdown, "terminating connection because its temporary objects were lost")
+                .detail("Their owner, schema or site no longer exists, or a commit of their changes has failed.");
+        self.mailbox.close(error.clone());
+        Err(error)
     }
 
     /// Begins a transaction that can use the session's private objects.

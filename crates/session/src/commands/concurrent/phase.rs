@@ -41,6 +41,7 @@ async fn retry<T, F: Future<Output = Result<T>>>(
         let wait = (started_at.elapsed() / 10).clamp(MIN_LOCK_WAIT, MAX_LOCK_WAIT);
         let lock_timeout = if is_exclusive { wait } else { timeout };
         let txn = cx.view.session.begin(BranchOptions { lock_timeout, ..BranchOptions::default() });
+        cx.view.session.check_private()?;
         let attempt = async {
             txn.begin_statement().await?;
             let value = work(StatementContext::new(SessionView { txn: txn.clone(), ..(*cx.view).clone() })).await?;
