@@ -2,7 +2,7 @@
 //! members. A driver runs for one epoch. The state consists of the protocol state machine, the batches and the status
 //! of the members.
 //!
-//! Invariant: every change that a task may wait for wakes all waiters.
+//! Invariant: every change that a task may wait for wakes that task.
 //! Test: `open_transaction_survives_changes_of_members`.
 
 pub(super) use super::driver_state::{DriverState, LeaderState, MemberState};
@@ -42,6 +42,8 @@ pub(super) struct Driver {
     pub(super) rollbacks: RollbackDetector,
     state: Mutex<DriverState>,
     changed: Notify,
+    /// Like `changed`, but only during a conflict or a joint phase, so that commits do not wake its waiters.
+    roster_outdated: Notify,
     marker_counter: AtomicU64,
 }
 
@@ -76,6 +78,7 @@ impl Driver {
             rollbacks,
             state: Mutex::new(state),
             changed: Notify::new(),
+            roster_outdated: Notify::new(),
             marker_counter: AtomicU64::new(0),
         })
     }
@@ -127,17 +130,30 @@ impl Driver {
         if state.log.is_terminated() {
             self.stopped.cancel();
         }
+        let is_roster_outdated = state.conflict.is_some() || state.log.is_joint();
         drop(state);
+        if is_roster_outdated {
+            self.roster_outdated.notify_waiters();
+        }
         self.changed.notify_waiters();
         outcome
     }
 
     /// Waits until `find` returns a value for the state.
-    pub(super) async fn wait_until<T>(&self, mut find: impl FnMut(&DriverState) -> Option<T>) -> T {
+    pub(super) async fn wait_until<T>(&self, find: impl FnMut(&DriverState) -> Option<T>) -> T {
+        self.wait_on(&self.changed, find).await
+    }
+
+    /// Like [`Driver::wait_until`], for a value that exists only during a conflict or a joint phase.
+    pub(super) async fn wait_for_roster_change<T>(&self, find: impl FnMut(&DriverState) -> Option<T>) -> T {
+        self.wait_on(&self.roster_outdated, find).await
+    }
+
+    async fn wait_on<T>(&self, signal: &Notify, mut find: impl FnMut(&DriverState) -> Option<T>) -> T {
         // A task that calls this in a loop must yield even if it never has to wait, or it could not be aborted.
         tokio::task::coop::consume_budget().await;
         loop {
-            let changed = self.changed.notified();
+            let changed = signal.notified();
             if let Some(value) = self.with_state(&mut find) {
                 return value;
             }

@@ -155,7 +155,7 @@ pub(super) async fn persist_watermarks(
 ) -> Result<()> {
     loop {
         let interval = watermark_interval(&driver.setup);
-        if let Ok(member) = timeout(interval, driver.wait_until(|state| state.conflict)).await {
+        if let Ok(member) = timeout(interval, driver.wait_for_roster_change(|state| state.conflict)).await {
             store(&group, &driver.setup, move |roster| roster.conflict = Some(member)).await?;
             return Err(group.conflict_error(&driver.setup.group, member));
         }
@@ -191,7 +191,7 @@ pub(super) async fn change_quorum_config(group: Arc<SupervisedGroup>, driver: Ar
         None => (state.log.needs_batch() && state.log.committed() > 0).then_some(None),
     };
     let quorum_config = loop {
-        match driver.wait_until(pending_config).await {
+        match driver.wait_for_roster_change(pending_config).await {
             Some(quorum_config) => break quorum_config,
             None => driver.barrier().await?,
         };
