@@ -25,6 +25,8 @@ impl EmbeddedBranch {
             PhysicalRequest::Export { marker, definitions, with_locks } => {
                 self.rollback_if_failed()?;
                 self.record_failure(txn.stage().await)?;
+                // The log restores an asynchronous commit, so it needs no periodic sync.
+                txn.defer_sync();
                 for (fragment, definition) in &definitions {
                     keys.set_definition(txn, *fragment, Some(definition.as_str()))?;
                 }
