@@ -46,6 +46,27 @@ fn run_until_released(server: &dyn Server, sql: &str, waits: &str, release: impl
     });
 }
 
+#[test]
+fn lock_timeout_applies_if_set_before_the_first_query() {
+    let server = Atoll::start();
+    create_tables(&server, "");
+    let (mut holder, mut other, sql) = (connect(&server), connect(&server), lock(1, "UPDATE"));
+    run(&mut holder, &format!("BEGIN; {sql}"));
+    run(&mut other, "SET lock_timeout = 0; SET statement_timeout = '20s'");
+    for (before, sqlstate) in [
+        ("BEGIN; SET LOCAL lock_timeout = 1", "55P03"),
+        ("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; SET LOCAL lock_timeout = 1", "55P03"),
+        ("BEGIN; SET LOCAL lock_timeout = 1; COMMIT AND CHAIN; SET LOCAL statement_timeout = 200", "57014"),
+    ] {
+        assert_eq!(expect_sql_error(&mut other, &format!("{before}; {sql}")).0, sqlstate, "{before}");
+        run(&mut other, "ROLLBACK");
+    }
+    run(&mut other, "BEGIN; SET LOCAL synchronous_commit = off; SELECT 1");
+    assert!(other.notices().is_empty());
+    run(&mut other, "SET LOCAL synchronous_commit = on");
+    assert!(other.notices().concat().starts_with("synchronous_commit affects"), "{:?}", other.notices());
+}
+
 fn statements_take_their_modes(server: &dyn Server) {
     let (mut holder, mut other) = (connect(server), connect(server));
     let writes = [

@@ -138,9 +138,36 @@ impl TransactionBlock {
         if self.current.is_failed() && !ends_failure { Err(transaction::failed()) } else { Ok(()) }
     }
 
-    /// Returns the options of the block, or else those of a new transaction.
+    /// Returns the options of a new transaction, with the modes of the block if there is one.
     pub(super) fn options(&self) -> BranchOptions {
-        self.options.unwrap_or_else(|| self.settings.transaction_options())
+        let defaults = self.settings.transaction_options();
+        let BranchOptions { lock_timeout, synchronous_commit, .. } = defaults;
+        BranchOptions { lock_timeout, synchronous_commit, ..self.options.unwrap_or(defaults) }
+    }
+
+    /// Runs SET or RESET. A transaction gets its `lock_timeout` and `synchronous_commit` when it begins, so one that
+    /// has done nothing yet begins again if they change.
+    pub(super) fn change_settings(&mut self, change: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+        let before = self.options();
+        change(self)?;
+        let (after, Some(active)) = (self.options(), self.current.txn().map(|txn| txn.options())) else {
+            return Ok(());
+        };
+        let name = if ![before.synchronous_commit, active.synchronous_commit].contains(&after.synchronous_commit) {
+            "synchronous_commit"
+        } else if ![before.lock_timeout, active.lock_timeout].contains(&after.lock_timeout) {
+            "lock_timeout"
+        } else {
+            return Ok(());
+        };
+        if self.current.is_used() || self.current.savepoints() > 0 {
+            let message = format!("{name} affects a transaction only if it is set before any query or savepoint");
+            self.state.notice("WARNING", "25001", message);
+        } else {
+            self.current.rollback();
+            self.begin(after);
+        }
+        Ok(())
     }
 
     /// Changes the options of a block that has not run a statement yet.
@@ -202,6 +229,8 @@ impl TransactionBlock {
     pub(super) fn begin(&mut self, options: BranchOptions) {
         self.save_settings();
         self.options = Some(options);
+        // AND CHAIN keeps the modes of the previous transaction, but not its local settings.
+        let options = self.options();
         self.current.begin_block(|| self.state.begin(options));
     }
 

@@ -31,8 +31,12 @@ pub(super) async fn run(
 ) -> Result<Option<Execution>> {
     let tag = match &portal.bound.syntax.statement {
         Statement::Transaction(control) => control_transaction(block, cursors, control).await?,
-        Statement::Set { local, setting } => set::set(block, setting, *local).map(|()| "SET")?,
-        Statement::Reset(name) => set::reset(block, name.as_deref()).map(|()| "RESET")?,
+        Statement::Set { local, setting } => {
+            block.change_settings(|block| set::set(block, setting, *local)).map(|()| "SET")?
+        }
+        Statement::Reset(name) => {
+            block.change_settings(|block| set::reset(block, name.as_deref())).map(|()| "RESET")?
+        }
         Statement::Show(name) => return show::show(block, name.as_deref()).map(Some),
         Statement::Discard(target) => Box::pin(discard(block, cursors, *target)).await?,
         Statement::Prepare(prepare) => {
