@@ -69,6 +69,11 @@ fn check_switch(step: (&str, usize), victims: Victims) -> TestResult {
     assert!(!cluster.wait_for_exit(2)?, "the last release must refuse the data directory");
     cluster.wait_for_log_line(2, &["FORMAT", "is not supported"])?;
     // A former follower now serves the rows and index entries that it has applied from its log.
+    cluster.eventually("the bank is audited without node 2", |client| {
+        assert_eq!(bank::audit(client, &tellers)?, Vec::<String>::new());
+        Ok(true)
+    })?;
+    cluster.upgrade(2)?;
     Ok(wait_and_audit(&cluster, &tellers)?)
 }
 
