@@ -76,6 +76,14 @@ impl Slot {
         *self.handler.write() = Some(handler);
     }
 
+    /// Starts a handler that sends messages at once. Their replies wait until it is set, instead of being rejected.
+    pub(super) fn start<H: RpcHandler + 'static>(&self, start: impl FnOnce() -> Arc<H>) -> Arc<H> {
+        let mut slot = self.handler.write();
+        let handler = start();
+        *slot = Some(handler.clone());
+        handler
+    }
+
     pub(super) fn clear(&self) {
         *self.handler.write() = None;
     }

@@ -197,9 +197,9 @@ impl Startup {
         let seeds = consensus.members().into_iter().map(|member| member.address).chain(config.join.iter().cloned());
         let membership_options = membership::Options::new(config.cluster.heartbeat.0, config.cluster.timeout.0)
             .map_err(|error| Error::new(ErrorKind::InvalidParameterValue, error.to_string()))?;
-        let members = Members::begin(membership_options, transport.clone(), identity, seeds);
+        let members =
+            services.membership.start(|| Members::begin(membership_options, transport.clone(), identity, seeds));
         consensus::maintain_voters(&consensus, members.clone());
-        services.membership.set(members.clone());
         members.start_measuring(store)?;
         let options = coordinator::Options { policy: policy(config.cluster.election), ..Default::default() };
         let coordination = Coordination::start(options, consensus.clone(), members.clone());
