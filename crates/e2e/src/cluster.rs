@@ -244,7 +244,10 @@ impl Cluster {
         let directory = tempfile::Builder::new().prefix("atoll-cluster-").tempdir()?;
         let (nodes, next_node) = (vec![], AtomicUsize::new(0));
         let mut cluster = Cluster { nodes, next_node, network, starts_earlier_version, _directory: directory };
-        (0..count).try_for_each(|_| cluster.start_node(settings))?;
+        // Node 1 serves first. Otherwise another node can briefly host its group, which no view shows.
+        cluster.start_node(settings)?;
+        cluster.wait_for_connections(1)?;
+        (1..count).try_for_each(|_| cluster.start_node(settings))?;
         cluster.wait_for_sites()?;
         (1..=count).try_for_each(|id| cluster.wait_for_connections(id))?;
         if !unreplicated().iter().all(|setting| cluster.node(1).settings.contains(setting)) {
