@@ -37,9 +37,9 @@ impl TargetFiller<'_> {
         wait: LockWait,
     ) -> Result<Vec<Key>> {
         let source = route::first_replica(table, fragment_index)?;
-        // This mode excludes every writer of the row, but not the writers of rows that refer to it.
-        let locked =
-            self.branches.branch_at(source.site).await?.lock(&source, &keys, LockMode::NoKeyExclusive, wait).await?;
+        // A change that no one has asked for must not wait for the writers of rows that only refer to this one.
+        let mode = if table.is_spreading_automatically() { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
+        let locked = self.branches.branch_at(source.site).await?.lock(&source, &keys, mode, wait).await?;
         let (mut skipped, mut changes) = (vec![], TargetWrites::default());
         for (locked, key) in locked.into_iter().zip(keys) {
             match (locked.locked, locked.row) {
