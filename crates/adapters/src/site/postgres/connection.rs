@@ -20,6 +20,7 @@ use crate::site::name::SiteName;
 use crate::site::rollbacks::{PendingRollbacks, RollbackGuard};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use bytes::Bytes;
+use futures::channel::oneshot;
 use futures::future::{BoxFuture, MaybeDone, OptionFuture, Shared, join, maybe_done};
 use futures::{FutureExt as _, TryStreamExt as _};
 use parking_lot::{Mutex, RwLock};
@@ -30,6 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
+use tokio::task::JoinHandle;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, CopyInSink, Row, SimpleQueryStream, Statement};
 
@@ -90,6 +92,19 @@ struct SentInsert<F: Future> {
 /// The pending response to a `BEGIN`.
 type PendingBegin = Shared<BoxFuture<'static, Result<()>>>;
 
+/// The end of a request in [`SiteConnection::prefetch`], with its error.
+type Prefetch = Shared<oneshot::Receiver<Option<Error>>>;
+
+/// Replaces `InFailedTransaction` with the error of `prefetch`.
+async fn with_cause<T>(outcome: Result<T>, prefetch: Option<Prefetch>) -> Result<T> {
+    match (outcome, prefetch) {
+        (Err(error), Some(prefetch)) if error.kind() == ErrorKind::InFailedTransaction => {
+            Err(prefetch.await.ok().flatten().unwrap_or(error))
+        }
+        (outcome, _) => outcome,
+    }
+}
+
 /// A connection and the transaction that is open on it.
 pub(super) struct SiteConnection {
     /// The pooled connection. `None` only during drop.
@@ -110,6 +125,8 @@ pub(super) struct SiteConnection {
     /// The number of those events that a later successful statement has ruled out.
     ruled_out_failures: AtomicUsize,
     deferred_insert: Mutex<Option<DeferredInsert>>,
+    /// The latest request whose response a task reads. It yields the error that has aborted the transaction, if known.
+    last_prefetch: Mutex<Option<Prefetch>>,
     /// The guard that marks the rollback as pending. It is held until the server has completed the rollback.
     rollback: Mutex<Option<RollbackGuard>>,
 }
@@ -151,6 +168,7 @@ impl SiteConnection {
             possible_failures: AtomicUsize::new(0),
             ruled_out_failures: AtomicUsize::new(0),
             deferred_insert: Mutex::default(),
+            last_prefetch: Mutex::default(),
             rollback: Mutex::default(),
         }
     }
@@ -316,7 +334,9 @@ impl SiteConnection {
             };
             response.map_err(|e| self.handle_error(&e))
         });
-        let response = self.await_response(response).await??;
+        let outcome = self.await_response(response).await?;
+        let prefetch = outcome.is_err().then(|| self.last_prefetch.lock().clone()).flatten();
+        let response = with_cause(outcome, prefetch).await?;
         self.ruled_out_failures.fetch_max(possible_failures, Ordering::Relaxed);
         Ok(response)
     }
@@ -364,6 +384,28 @@ impl SiteConnection {
         let response = self.pool.with_liveness_probe(within_transaction).await??;
         guard.completed = true;
         Ok(response)
+    }
+
+    /// Sends a request immediately, ahead of any later CLOSE or rollback to a savepoint, and spawns a task to read its
+    /// response. If it fails only because an earlier one has aborted the transaction, it returns that one's error.
+    pub(super) fn prefetch<T: Send + 'static>(
+        &self,
+        request: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> JoinHandle<Result<T>> {
+        let (mut request, (ended, end)) = (request.boxed(), oneshot::channel());
+        // The lock keeps the chain in the order in which the requests are sent.
+        let mut last = self.last_prefetch.lock();
+        let (ready, previous) = ((&mut request).now_or_never(), last.replace(end.shared()));
+        tokio::spawn(async move {
+            let outcome = match ready {
+                Some(outcome) => outcome,
+                None => request.await,
+            };
+            let outcome = with_cause(outcome, previous).await;
+            // The receiver is gone if a later request has succeeded.
+            let _ = ended.send(outcome.as_ref().err().cloned());
+            outcome
+        })
     }
 
     /// Converts a driver error, and records that the transaction may have failed.

@@ -21,9 +21,8 @@ use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::ScanRequest;
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, future, stream};
+use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 use std::collections::VecDeque;
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::JoinHandle;
@@ -201,7 +200,7 @@ impl Cursor {
         static NEXT_CURSOR_ID: AtomicU64 = AtomicU64::new(0);
         let name = format!("atoll_{}", NEXT_CURSOR_ID.fetch_add(1, Ordering::Relaxed));
         let plan = Arc::new(plan);
-        let prefetch = send_and_spawn(declare_and_fetch(conn.clone(), plan.clone(), name.clone()));
+        let prefetch = conn.prefetch(declare_and_fetch(conn.clone(), plan.clone(), name.clone()));
         let savepoint_rollbacks = inner.savepoint_rollbacks();
         Cursor {
             inner,
@@ -228,7 +227,7 @@ impl Cursor {
                 self.requested_rows = (PAGE_BYTES / size).clamp(1, MAX_PAGE_ROWS);
                 let (conn, plan, name) = (self.conn.clone(), self.plan.clone(), self.name.clone());
                 let count = self.requested_rows;
-                self.prefetch = Some(send_and_spawn(async move { fetch(&conn, &plan, &name, count).await }));
+                self.prefetch = Some(self.conn.prefetch(async move { fetch(&conn, &plan, &name, count).await }));
             } else {
                 self.inner.close_cursor(&self.conn, &self.name, self.savepoint_rollbacks);
             }
@@ -243,16 +242,6 @@ impl Drop for Cursor {
             // The fetching task still reads its page to the end, which frees the connection.
             self.inner.close_cursor(&self.conn, &self.name, self.savepoint_rollbacks);
         }
-    }
-}
-
-/// Sends a request immediately, ahead of any later CLOSE or rollback to a savepoint, and spawns a task to read its
-/// response.
-fn send_and_spawn(request: impl Future<Output = Result<Page>> + Send + 'static) -> JoinHandle<Result<Page>> {
-    let mut request = request.boxed();
-    match (&mut request).now_or_never() {
-        Some(done) => tokio::spawn(future::ready(done)),
-        None => tokio::spawn(request),
     }
 }
 
