@@ -121,7 +121,6 @@ fn start_hosting(node: &NodeContext) {
         cluster: node.coordinator.cluster(),
         me: node.coordinator.me(),
         writer_pause: node.sites.hosts.writer_pause.clone(),
-        runtime: node.sites.statement_runtime(),
     };
     let sites = Arc::downgrade(&node.sites) as Weak<dyn HostSites>;
     node.sites.hosts.start(HostContext { driver, role: node.role.clone(), sites });

@@ -60,8 +60,9 @@ pub trait Environment: Send + Sync {
         true
     }
 
-    /// Returns the runtime for statements and other CPU-heavy work, if it is not the one that opens the node.
-    fn statement_runtime(&self) -> Option<tokio::runtime::Handle> {
+    /// Returns the runtime for a replica group's driver, if it is not the one that opens the node. The driver of a
+    /// group of embedded members mostly forwards batches. Any other driver also replays their rows.
+    fn group_runtime(&self, _is_embedded: bool) -> Option<tokio::runtime::Handle> {
         None
     }
 
@@ -171,10 +172,6 @@ impl Sites {
     /// `default_site`.
     pub(crate) fn home(&self, default_site: &Definition) -> Result<Arc<dyn Site>> {
         self.environment.home().map_or_else(|| self.ensure_open(default_site), Ok)
-    }
-
-    pub(crate) fn statement_runtime(&self) -> Option<tokio::runtime::Handle> {
-        self.environment.statement_runtime()
     }
 
     pub(crate) fn links(&self) -> Option<Arc<dyn Links>> {
@@ -474,6 +471,10 @@ impl HostSites for Sites {
 }
 
 impl MemberSites for Sites {
+    fn group_runtime(&self, is_embedded: bool) -> Option<tokio::runtime::Handle> {
+        self.environment.group_runtime(is_embedded)
+    }
+
     fn open_member(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
         self.open_dedicated(definition)
     }

@@ -170,6 +170,9 @@ fn table_id(owner: LogOwner, is_per_member: bool, table: RelationId) -> Relation
 
 /// The node's sites, as needed to open them as members of a group.
 pub(crate) trait MemberSites: Send + Sync {
+    /// See [`Environment::group_runtime`](crate::Environment::group_runtime).
+    fn group_runtime(&self, is_embedded: bool) -> Option<tokio::runtime::Handle>;
+
     /// Opens a site with its own connection pool.
     fn open_member(&self, definition: &Definition) -> Result<Arc<dyn Site>>;
 

@@ -43,8 +43,6 @@ pub(crate) struct DriverContext {
     pub(crate) cluster: ClusterId,
     pub(crate) me: Incarnation,
     pub(crate) writer_pause: Arc<WriterPause>,
-    /// The runtime for the driver's tasks, if it is not the caller's.
-    pub(crate) runtime: Option<tokio::runtime::Handle>,
 }
 
 /// The immutable configuration of a driver.

@@ -89,8 +89,10 @@ impl Environment for ClusterEnvironment {
         Ok(stream::once(async move { groups.query(&branch, query).await }).try_flatten().boxed())
     }
 
-    fn statement_runtime(&self) -> Option<tokio::runtime::Handle> {
-        Some(self.links.terms.statements.clone())
+    fn group_runtime(&self, is_embedded: bool) -> Option<tokio::runtime::Handle> {
+        // On the event loop, a commit from another node reaches the followers' sockets without changing threads.
+        let terms = &self.links.terms;
+        Some(if is_embedded { &terms.event_loop } else { &terms.statements }.clone())
     }
 
     fn validate_site(&self, site: &Definition) -> Result<()> {

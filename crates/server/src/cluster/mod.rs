@@ -211,6 +211,7 @@ async fn start_without_listeners(
         process: process.clone(),
         availability,
         statements,
+        event_loop: event_loop.as_ref().map_or_else(Handle::current, |event_loop| event_loop.handle().clone()),
         consensus: OnceLock::new(),
         started_at: tokio::time::Instant::now(),
     };

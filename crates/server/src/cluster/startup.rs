@@ -46,6 +46,8 @@ pub(super) struct Startup {
     pub(super) config: ServeConfig,
     /// The runtime for statements.
     pub(super) statements: tokio::runtime::Handle,
+    /// The runtime that serves the requests of other nodes.
+    pub(super) event_loop: tokio::runtime::Handle,
     pub(super) me: NodeId,
     pub(super) address: String,
     pub(super) engine: Arc<EmbeddedEngine>,
@@ -221,6 +223,7 @@ impl Startup {
             replicator,
             workspace,
             statements: self.statements.clone(),
+            event_loop: self.event_loop.clone(),
             transport: transport.clone(),
             consensus,
             marks: marks.clone(),

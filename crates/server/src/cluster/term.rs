@@ -68,6 +68,8 @@ pub struct TermManager {
     pub(super) workspace: Workspace,
     /// The runtime for statements.
     pub(super) statements: tokio::runtime::Handle,
+    /// The runtime that serves the requests of other nodes.
+    pub(super) event_loop: tokio::runtime::Handle,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) consensus: Arc<Consensus>,
     pub(super) marks: Arc<HighWaterMarks>,
