@@ -7,7 +7,9 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 /// The distance between the times at which pauses end.
-pub const TICK: Duration = Duration::from_millis(50);
+pub const TICK: Duration = Duration::from_millis(150);
+/// Replaces [`TICK`] for a job that it would make run much more often.
+const SHORT_TICK: Duration = Duration::from_millis(50);
 
 static FIRST_TICK: OnceLock<Instant> = OnceLock::new();
 
@@ -27,8 +29,9 @@ pub fn end_of_pause(start: Instant, period: Duration) -> Instant {
 }
 
 fn shorten(period: Duration, since_first_tick: Duration) -> Duration {
-    let past_tick = Duration::from_nanos(((since_first_tick + period).as_nanos() % TICK.as_nanos()) as u64);
-    if past_tick <= period / 2 { period - past_tick } else { period }
+    let past = |time: Duration, tick: Duration| Duration::from_nanos((time.as_nanos() % tick.as_nanos()) as u64);
+    let tick = if past(period, TICK) <= period / 8 { TICK } else { SHORT_TICK };
+    if period < tick { period } else { period - past(since_first_tick + period, tick).min(period / 2) }
 }
 
 #[cfg(test)]
@@ -38,7 +41,8 @@ mod tests {
     #[test]
     fn pause_ends_on_a_tick_unless_it_is_short() {
         let shortened = |period, now| shorten(Duration::from_millis(period), Duration::from_millis(now)).as_millis();
-        assert_eq!([shortened(150, 1000), shortened(150, 1001), shortened(100, 1049)], [150, 149, 51]);
+        assert_eq!([shortened(150, 900), shortened(150, 901), shortened(100, 1049)], [150, 149, 51]);
+        assert_eq!([shortened(150, 1000), shortened(200, 900), shortened(500, 900)], [75, 200, 450]);
         assert_eq!([shortened(10, 1001), shortened(0, 1001)], [10, 0]);
     }
 }

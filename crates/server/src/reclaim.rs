@@ -41,7 +41,8 @@ async fn run(store: Weak<Store>) {
 }
 
 fn reclaim(store: &Store) -> atoll_model::Result<u64> {
-    allocator::adapt(resident_bytes().is_some_and(|resident| resident > BUDGET.total() / 2));
-    let resident = resident_bytes().unwrap_or(0);
+    let is_scarce = resident_bytes().is_some_and(|resident| resident > BUDGET.total() / 2);
+    allocator::adapt(is_scarce);
+    let resident = is_scarce.then(resident_bytes).flatten().unwrap_or(0);
     store.trim_memory(resident.saturating_sub(BUDGET.limit()) as u64)
 }

@@ -13,10 +13,11 @@ use super::driver::{Driver, DriverState};
 use super::member::Member;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::group::LogCommand;
+use atoll_ports::ticks;
 use atoll_protocol::group::Progress;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// Number of probes per failure timeout of the group.
 const PROBES_PER_TIMEOUT: u32 = 4;
@@ -49,7 +50,7 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
             member_state.latency = Some(member_state.latency.map_or(elapsed, |previous| (previous * 7 + elapsed) / 8));
         });
         let interval = driver.setup.options.failure_timeout / PROBES_PER_TIMEOUT + delay;
-        let _ = timeout(interval, member.probe_requested.notified()).await;
+        let _ = timeout_at(ticks::end_of_pause(Instant::now(), interval), member.probe_requested.notified()).await;
     }
 }
 

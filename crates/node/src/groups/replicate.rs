@@ -15,6 +15,7 @@ use super::member::Member;
 use super::store::AppliedPosition;
 use super::{apply, probe, rebuild, rollback, row_limit};
 use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
+use atoll_ports::ticks;
 use atoll_protocol::Backoff;
 use atoll_protocol::group::{Index, MemberResponse, MemberRole, Progress, Request};
 use std::sync::Arc;
@@ -274,7 +275,7 @@ fn report_checkpoint(driver: &Driver, id: SiteId) {
 async fn collect_garbage(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     let mut collected = 0;
     loop {
-        sleep(GC_INTERVAL).await;
+        ticks::pause(GC_INTERVAL).await;
         if driver.with_state(DriverState::has_obsolete_parts) {
             // This fails only if the driver has stopped.
             let _ = driver.barrier().await;

@@ -52,6 +52,7 @@ use atoll_ports::monitor::Monitor;
 use atoll_ports::site::{BranchOptions, Site};
 use atoll_ports::splits::Splitter;
 use atoll_ports::supervisor::{self, JobHandle};
+use atoll_ports::ticks;
 use atoll_ports::transport::{RpcHandler, RpcStream};
 use atoll_protocol::locks::Mode;
 use futures::future::BoxFuture;
@@ -415,6 +416,6 @@ async fn hold_catalog_lock(node: Weak<NodeContext>) {
             return;
         }
         drop(term);
-        tokio::time::sleep(CATALOG_LOCK_CHECK_INTERVAL).await;
+        ticks::pause(CATALOG_LOCK_CHECK_INTERVAL).await;
     }
 }

@@ -10,6 +10,7 @@ use super::{SplitManager, execute};
 use crate::rows::Describe;
 use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, RelationName, RepartitionOp, Result, Table};
 use atoll_ports::splits::HotFragment;
+use atoll_ports::ticks;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -27,7 +28,7 @@ const MIN_HOT_OPERATIONS: f64 = 20.0;
 pub(super) async fn run(manager: Weak<SplitManager>) {
     let (started_at, mut policies) = (Instant::now(), BTreeMap::<RelationId, Policy>::new());
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        ticks::pause(CHECK_INTERVAL).await;
         let Some(manager) = manager.upgrade() else { return };
         let catalog = manager.node.catalog.latest();
         policies.retain(|id, _| catalog.tables.get(id).is_some_and(|table| table.repartitioning.auto));

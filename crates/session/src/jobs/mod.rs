@@ -22,6 +22,7 @@ use crate::shared::EngineShared;
 use atoll_model::Catalog;
 use atoll_ports::monitor::LocalMonitor as _;
 use atoll_ports::supervisor::{self, JobHandle, JobId};
+use atoll_ports::ticks;
 use atoll_query::clock;
 use metrics::describe_counter;
 use std::collections::BTreeMap;
@@ -133,6 +134,6 @@ async fn schedule(engine: Weak<EngineShared>) {
             }
             running.start_missing(&catalog, engine.cluster.is_cluster_coordinator());
         }
-        sleep(POLL_INTERVAL).await;
+        ticks::pause(POLL_INTERVAL).await;
     }
 }
