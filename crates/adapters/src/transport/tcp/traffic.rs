@@ -24,7 +24,7 @@ pub(super) enum CallKind {
 pub(super) enum TrafficClass {
     /// Heartbeats, leases, Raft, probes and all other calls.
     Control,
-    /// The streams of sites and of distributed queries.
+    /// The streams of sites and of distributed queries, and the timestamp requests of their transactions.
     Data,
     /// Relayed streams. Their rows must not delay the relay's own leases, and some must not wait for the event loop.
     Relayed,
@@ -34,6 +34,7 @@ impl TrafficClass {
     pub fn of(service: Service, call: CallKind) -> TrafficClass {
         match (service, call) {
             (Service::Sites | Service::Groups | Service::Exchange, CallKind::Streaming) => TrafficClass::Data,
+            (Service::Timestamps, CallKind::Unary) => TrafficClass::Data,
             (Service::Detours, CallKind::Streaming) => TrafficClass::Relayed,
             _ => TrafficClass::Control,
         }

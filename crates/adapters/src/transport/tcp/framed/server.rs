@@ -1,7 +1,7 @@
 //! The server's end of a framed connection: starts a handler for each channel.
 //!
-//! The handlers of sites and replica groups run on the runtime that received the request, because most of their work
-//! takes less time than a handoff to another thread. All other handlers run on the worker runtime.
+//! The handlers of sites, replica groups and timestamps run on the runtime that received the request, because most of
+//! their work takes less time than a handoff to another thread. All other handlers run on the worker runtime.
 //!
 //! Invariant: a handler is never cancelled. It runs to completion even if the client times out or is disconnected.
 
@@ -84,6 +84,7 @@ impl Acceptor {
         };
         let workers = &self.dispatcher.node.workers;
         match (call, service) {
+            (CallKind::Unary, Service::Timestamps) => drop(tokio::spawn(serve_call(endpoint, handler, from, service))),
             (CallKind::Unary, _) => drop(workers.spawn(serve_call(endpoint, handler, from, service))),
             (CallKind::Streaming, Service::Sites | Service::Groups) => {
                 drop(tokio::spawn(serve_stream(endpoint, handler, from)))
