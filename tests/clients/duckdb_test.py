@@ -46,6 +46,11 @@ for setting in ["pg_pages_per_task = 1000", f"pg_pages_per_task = {pages // 2 + 
     duck.execute(f"SET {setting}")
     assert rows("SELECT count(*), count(DISTINCT id) FROM db.named") == [(2000, 2000)]
 
+# With more ranges, several connections read the same snapshot.
+duck.execute(f"SET pg_use_ctid_scan = true; SET threads = 4; SET pg_pages_per_task = {max(pages // 4, 2)}")
+assert rows("SELECT count(*), count(DISTINCT id) FROM db.named") == [(2000, 2000)]
+duck.execute("SET pg_use_ctid_scan = false")
+
 # Atoll cannot fit a uuid into a ctid.
 try:
     duck.execute("DELETE FROM db.named WHERE v = 1")

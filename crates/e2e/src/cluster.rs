@@ -24,6 +24,9 @@ pub const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The values of the cluster setting `default_layout`.
 pub const DEFAULT_LAYOUTS: [&str; 2] = ["together", "spread"];
 
+/// The clause that gives a table fragments in all default groups.
+pub const SHARDED: &str = "WITH (fragments = 12)";
+
 /// The environment variables of one process.
 pub type Settings = Vec<(&'static str, String)>;
 
@@ -616,6 +619,21 @@ pub fn clock_offset(offset: &str) -> io::Result<Settings> {
         // Leave the monotonic clock unchanged.
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
     ])
+}
+
+/// Like [`clock_offset`], but the process reads the offset from a file every second, so that its clock can jump.
+///
+/// # Errors
+/// Fails if faketime is not installed.
+pub fn clock_offset_in(file: &std::path::Path) -> io::Result<Settings> {
+    let mut settings = clock_offset("")?;
+    settings.retain(|(name, _)| !["FAKETIME", "LD_PRELOAD"].contains(name));
+    settings.extend([
+        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1".to_owned()),
+        ("FAKETIME_TIMESTAMP_FILE", file.display().to_string()),
+        ("FAKETIME_CACHE_DURATION", "1".to_owned()),
+    ]);
+    Ok(settings)
 }
 
 impl Drop for Cluster {

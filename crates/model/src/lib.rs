@@ -4,6 +4,7 @@
 //! construct directly. Terminology follows Özsu & Valduriez, *Principles of Distributed Database Systems*.
 
 mod catalog;
+mod commit_time;
 mod error;
 mod exact;
 mod fragmentation;
@@ -18,9 +19,11 @@ mod size;
 pub mod text;
 mod types;
 mod value;
+mod votes;
 mod zone;
 
 pub use catalog::*;
+pub use commit_time::CommitTime;
 pub use error::{DetailValues, Error, ErrorKind, Outcome, Result};
 pub use exact::{ExactType, ExactValue};
 pub use fragmentation::*;
@@ -31,4 +34,5 @@ pub use rounding::{round_seconds, round_time, round_timestamp};
 pub use size::{MAX_VALUE_BYTES, TextBudget, check_value_size};
 pub use types::{MAX_SECOND_DIGITS, SqlType, TYPE_METADATA_KEY, UNCONSTRAINED_SCALE};
 pub use value::{Row, Value};
+pub use votes::{CommitId, CommitOutcome, VoteStatus};
 pub use zone::{OutputFormats, Zone};

@@ -1,8 +1,9 @@
 //! Registry of open transactions. It feeds the system views and determines when data that DDL has made obsolete is no
 //! longer needed.
 
+use crate::snapshot_registry::ExportedSnapshot;
 use crate::term;
-use atoll_model::{CatalogVersion, RelationId};
+use atoll_model::{CatalogVersion, CommitTime, RelationId};
 use atoll_ports::cluster::TransactionInfo;
 use atoll_ports::site::{Branch, ParticipantId};
 use parking_lot::Mutex;
@@ -29,6 +30,19 @@ pub(crate) trait ActiveTransaction: Send + Sync {
 
     /// Returns true if the transaction began to write before this change log was turned on.
     fn bypasses_log(&self, log: RelationId) -> bool;
+
+    /// Returns the timestamp of the oldest snapshot that the transaction may still read.
+    fn oldest_snapshot(&self) -> Option<CommitTime>;
+
+    /// On a standalone server, makes a long transaction read from the undo log. A snapshot of the store itself keeps
+    /// old versions without a limit, and slows down the scans of other transactions.
+    fn release_store_snapshot(&self);
+
+    /// Returns one of the transaction's exported snapshots.
+    fn exported_snapshot(&self, number: u32) -> Option<ExportedSnapshot>;
+
+    /// Returns true if the transaction began to commit before the cluster used timestamps.
+    fn is_committing_untimed(&self) -> bool;
 
     fn info(&self) -> TransactionInfo;
 }
@@ -61,6 +75,10 @@ impl ActiveTransactions {
         let txn = make(id);
         self.shard(id).lock().insert(id, Some(Arc::downgrade(&txn) as Weak<dyn ActiveTransaction>));
         txn
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<dyn ActiveTransaction>> {
+        self.shard(id).lock().get(&id)?.as_ref()?.upgrade()
     }
 
     pub(crate) fn end(&self, id: u64) {

@@ -1,7 +1,8 @@
 //! The snapshot of all sites that a backup reads.
 //!
-//! The snapshots are opened under the catalog lock while commits are paused, so they show one moment and match the
-//! catalog. The scans take no table locks. The open transaction delays the purge of replicas that are dropped or moved.
+//! The snapshot is taken under the catalog lock, so it matches the catalog. Commits are paused meanwhile, unless a
+//! timestamp alone defines the moment. The scans take no table locks. The open transaction delays the purge of replicas
+//! that are dropped or moved.
 //!
 //! Invariant: DDL at an external database ignores snapshots, so a backup is valid only if the columns that it has read
 //! there are unchanged.
@@ -24,7 +25,8 @@ use atoll_ports::site::{Branch, BranchOptions, Isolation, KeyRange, Replica};
 use atoll_protocol::locks::Mode;
 use futures::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -112,16 +114,19 @@ impl BackupSource for BackupService {
         let txn = Txn::begin(node, options);
         let catalog = txn.catalog();
         let replicas = self.choose_replicas(&catalog).await?;
-        let sites: BTreeSet<SiteId> = replicas.iter().map(|replica| replica.site).collect();
         let earlier_peaks = self.peaks(&catalog).await?;
-        let paused_at = Instant::now();
-        let ((branches, opened_at), log) = pause_commits(node, Box::pin(open_branches(&txn, &sites))).await?;
-        let pause = paused_at.elapsed();
+        let (open, paused_at) = (Box::pin(open_branches(&txn, &replicas)), Instant::now());
+        let ((branches, opened_at), log, pause) = if needs_pause(node, &catalog, &replicas) {
+            let (opened, log) = pause_commits(node, open).await?;
+            (opened, log, paused_at.elapsed())
+        } else {
+            (open.await?, None, Duration::ZERO)
+        };
         let mut sequences = BTreeMap::new();
         for id in catalog.sequences.keys() {
             sequences.insert(*id, self.sequences.sequence_position(*id).await?);
         }
-        // A `setval` since the pause may have moved a sequence behind the rows of the snapshot.
+        // A `setval` since the snapshot may have moved a sequence behind the rows of the snapshot.
         for ((sequence, peak), earlier) in
             catalog.sequences.values().zip(self.peaks(&catalog).await?).zip(earlier_peaks)
         {
@@ -130,7 +135,7 @@ impl BackupSource for BackupService {
             }
         }
         let (mut state, mut estimated_rows) = (ScanState::default(), 0);
-        for replica in replicas {
+        for (replica, branch) in replicas.iter().zip(branches) {
             if replica.table.leaderless().is_some() {
                 node.replicator()?.check_not_stale((replica.fragment, replica.site))?;
             }
@@ -138,7 +143,7 @@ impl BackupSource for BackupService {
             if is_external(&catalog, replica.site) {
                 state.external_tables.insert(replica.table.id, replica.table.clone());
             }
-            state.unread.insert(replica.fragment, (replica.site, branches[&replica.site].clone()));
+            state.unread.insert(replica.fragment, (replica.site, branch));
         }
         let taken_at = log.map_or(opened_at, |position| position.stamp.time);
         let moment = BackupMoment { cluster: self.cluster(), taken_at, catalog, sequences, log, pause };
@@ -146,16 +151,39 @@ impl BackupSource for BackupService {
     }
 }
 
-/// Opens mutually consistent snapshots. Returns the branch of each site, and the time.
-async fn open_branches(txn: &Txn, sites: &BTreeSet<SiteId>) -> Result<(BTreeMap<SiteId, Arc<dyn Branch>>, i64)> {
-    sites.iter().for_each(|site| txn.snapshots().announce(*site));
-    let mut branches = BTreeMap::new();
-    for site in sites {
-        let branch = txn.snapshots().branch_for_read(*site).await?;
-        branch.take_snapshot().await?;
-        branches.insert(*site, branch);
+/// Returns false if a timestamp defines the moment of a backup. It does not define a position in the change log.
+fn needs_pause(node: &NodeContext, catalog: &Catalog, replicas: &[Replica]) -> bool {
+    !node.role.uses_timestamps()
+        || catalog.change_log_id().is_some()
+        || replicas.iter().any(|replica| replica.table.leaderless().is_some() || is_external(catalog, replica.site))
+}
+
+/// Opens mutually consistent snapshots. Returns the branch of each replica, and the time.
+async fn open_branches(txn: &Txn, replicas: &[Replica]) -> Result<(Vec<Arc<dyn Branch>>, i64)> {
+    let (node, mut opened, mut branches) = (txn.node(), BTreeMap::<_, Arc<dyn Branch>>::new(), vec![]);
+    replicas.iter().for_each(|replica| txn.snapshots().announce(replica.site));
+    txn.fix_snapshot().await?;
+    let time = wall_clock();
+    for replica in replicas {
+        // A branch that reads at a timestamp sees the latest leaderless rows, even while their replica is rebuilt.
+        let needs_own_branch = replica.table.leaderless().is_some() && node.role.uses_timestamps();
+        let branch = match opened.entry((replica.site, needs_own_branch)) {
+            Entry::Occupied(entry) => Arc::clone(entry.get()),
+            Entry::Vacant(entry) => {
+                let branch = if needs_own_branch {
+                    let site = node.sites.get(replica.site)?.site;
+                    site.begin(txn.options()).await?
+                } else {
+                    txn.snapshots().branch_for_read(replica.site).await?
+                };
+                branch.take_snapshot().await?;
+                entry.insert(branch.clone());
+                branch
+            }
+        };
+        branches.push(branch);
     }
-    Ok((branches, wall_clock()))
+    Ok((branches, time))
 }
 
 /// Returns true if a site is an external database, or a replica group with such a member.

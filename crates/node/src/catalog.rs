@@ -56,7 +56,8 @@ pub(crate) struct CatalogManager {
 
 impl CatalogManager {
     pub(crate) fn new(role: Arc<ClusterRole>, catalog: Catalog, purges: Vec<Purge>) -> Self {
-        let pending = |purge| PendingPurge { purge, boundary: 0, version: CatalogVersion(0) };
+        let version = catalog.version;
+        let pending = |purge| PendingPurge { purge, boundary: 0, version };
         CatalogManager {
             role,
             next_object_id: AtomicU32::new(catalog.next_id),

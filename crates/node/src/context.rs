@@ -18,6 +18,7 @@ use crate::sequence_ranges::SequenceRanges;
 use crate::sequences::Sequences;
 use crate::serving::ServingReplicas;
 use crate::sites::Sites;
+use crate::snapshot_registry::SnapshotRegistry;
 use crate::table_locks::TableLockManager;
 use crate::writer_gate::WriterGate;
 use atoll_model::{Error, Result};
@@ -38,6 +39,7 @@ pub(crate) struct NodeContext {
     pub(crate) coordinator: Arc<Coordinator>,
     pub(crate) table_locks: TableLockManager,
     pub(crate) active: ActiveTransactions,
+    pub(crate) snapshots: SnapshotRegistry,
     pub(crate) admission: Admission,
     pub(crate) sequences: Sequences,
     pub(crate) sequence_ranges: SequenceRanges,

@@ -7,6 +7,7 @@
 //! | entry point | `node`: opens all components and implements [`atoll_ports::cluster`] |
 //! | background work | `allocator`, `replicas`, `splits`, `purge`, `verify`, `cluster_coordinator` |
 //! | transactions | `transaction` |
+//! | snapshots | `snapshots`, with `snapshot_registry` below the shared components |
 //! | change log | `change_log`, with `commit_order` and `outbox` below the shared components |
 //! | shared components | `context`, `publish`, `catalog`, `home`, `role`, `table_locks`, `deadlocks`, `sequences` |
 //! | atomic commit | `coordinator` |
@@ -60,6 +61,8 @@ mod sequence_ranges;
 mod sequences;
 mod serving;
 mod sites;
+mod snapshot_registry;
+mod snapshots;
 mod splits;
 mod start;
 mod statistics;

@@ -25,6 +25,7 @@ pub(crate) fn apply_initial(node: &NodeContext) {
 /// Makes a committed catalog the current one.
 pub(crate) fn apply_committed(node: &NodeContext, definitions: Arc<IndexedCatalog>, dropped: Vec<Purge>) {
     update_replicator(node, &definitions.catalog);
+    node.sites.record_timestamped(&definitions);
     let previous = node.catalog.current.swap(definitions.clone());
     node.sequence_ranges.discard_altered(&previous, &definitions);
     for site in definitions.sites.values() {

@@ -36,6 +36,10 @@ async fn purge_ready(node: &Arc<NodeContext>) -> Result<()> {
     if ready.is_empty() {
         return Ok(());
     }
+    // A later transaction may have imported the snapshot of an earlier one.
+    let transactions = node.active.all();
+    ready.retain(|pending| transactions.iter().all(|txn| txn.catalog_version() >= pending.version));
+    drop(transactions);
     if let Some(term) = &node.role.term {
         let requests = term
             .other_members()

@@ -37,6 +37,16 @@ impl ClusterRole {
         self.term.as_ref().is_none_or(|term| term.all_nodes_run(release))
     }
 
+    /// See [`Term::uses_timestamps`]. False on a standalone server, whose store assigns the timestamps.
+    pub(crate) fn uses_timestamps(&self) -> bool {
+        self.term.as_ref().is_some_and(|term| term.uses_timestamps())
+    }
+
+    /// Returns the time that the cluster's clocks show, in microseconds since the Unix epoch.
+    pub(crate) fn cluster_time(&self) -> u64 {
+        self.term.as_ref().map_or_else(|| crate::time::wall_clock().unsigned_abs(), |term| term.links().cluster_time())
+    }
+
     /// Starts a job with the coordinator's epoch each time that this node becomes the coordinator, and cancels it when
     /// the node steps down. It never runs in minority mode.
     pub(crate) fn spawn_while_coordinator<F>(

@@ -125,6 +125,8 @@ pub(crate) struct Sites {
     /// This node's incarnation number, once it is known.
     incarnation: AtomicU32,
     open: RwLock<HashMap<SiteId, OpenSite>>,
+    /// The engine of each participant that stores its rows in the embedded engine.
+    timestamped: RwLock<HashMap<ParticipantId, SiteEngine>>,
     pub(crate) hosts: Arc<GroupHosts>,
     pub(crate) ownership: Ownership,
     /// Round-robin counter for choosing a replica to read.
@@ -138,6 +140,7 @@ impl Sites {
             environment,
             incarnation: AtomicU32::new(0),
             open: RwLock::default(),
+            timestamped: RwLock::default(),
             hosts: Arc::default(),
             ownership: Ownership::default(),
             round_robin_counter: AtomicUsize::new(0),
@@ -382,6 +385,25 @@ impl Sites {
         Ok(self.get(site)?.site.participant())
     }
 
+    /// Records the timestamped participants of a catalog whose sites are open.
+    pub(crate) fn record_timestamped(&self, catalog: &Catalog) {
+        for site in catalog.sites.values().filter(|site| catalog.is_stored_embedded(site.id)) {
+            if let Ok(participant) = self.participant(site.id) {
+                self.timestamped.write().insert(participant, site.engine);
+            }
+        }
+    }
+
+    /// Returns true if a participant consists of a node's embedded sites, or is a group of embedded members.
+    pub(crate) fn is_timestamped(&self, participant: ParticipantId) -> bool {
+        self.timestamped.read().contains_key(&participant)
+    }
+
+    /// Returns true if a participant is a group of embedded members.
+    pub(crate) fn is_timestamped_group(&self, participant: ParticipantId) -> bool {
+        self.timestamped.read().get(&participant) == Some(&SiteEngine::Quorum)
+    }
+
     /// Chooses one of `replicas` according to the table's read balancing policy.
     pub(crate) fn balance_read(&self, table: &Table, replicas: &[SiteId]) -> Option<SiteId> {
         match table.read_balance {
@@ -477,6 +499,10 @@ impl MemberSites for Sites {
 
     fn open_member(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
         self.open_dedicated(definition)
+    }
+
+    fn participant_site(&self, participant: ParticipantId) -> Option<Arc<dyn Site>> {
+        self.of_participant(participant)
     }
 
     fn capacity(&self, site: SiteId) -> Option<Capacity> {

@@ -3,11 +3,13 @@
 mod private;
 mod rules;
 mod services;
+mod snapshot;
 mod transaction;
 
 pub use private::PrivateObjects;
 pub use rules::{DeferredTrigger, ParentChange, ParentChanges, RowRules};
 pub use services::{AdvisoryLocks, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
+pub use snapshot::{SnapshotAt, SnapshotId};
 pub use transaction::{FragmentRef, FragmentVersion, TableLock, Transaction};
 
 use crate::backup::{BackupSource, JobStore};

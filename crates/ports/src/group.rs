@@ -4,12 +4,14 @@
 
 mod batch;
 mod log;
+mod votes;
 
-pub use batch::{BATCH_FORMAT, Blob, CommitMarker, LogEntry, LogHeader, LogTimestamp, LoggedCommit, Pieces, Vote};
+pub use batch::{BATCH_FORMAT, Blob, CommitMarker, LogEntry, LogHeader, LoggedCommit, Pieces, Vote};
 pub use log::{
     Applied, Fence, LogCommand, LogRequest, LogResponse, LogState, MemberId, PIECE_BYTES, PhysicalRequest,
     PhysicalResponse, TRANSFER_BYTES,
 };
+pub use votes::{ResolveRequest, ResolveResponse, VoteRequest};
 
 use atoll_model::{FragmentId, SiteId};
 use serde::{Deserialize, Serialize};

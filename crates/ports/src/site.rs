@@ -23,27 +23,27 @@
 //! * An unreachable site fails immediately with `SiteUnavailable`, and resumes working automatically when it is
 //!   reachable again.
 
-mod activity;
 mod branch;
 mod filter;
 mod guarded;
 mod row_stream;
 
-pub use activity::{ActivityGuard, ActivityTracker, CommitActivity};
 pub use atoll_model::ParticipantId;
 pub use branch::{
-    Branch, Drift, KeyRange, LockMode, LockWait, LockedRow, Meta, Misplaced, ParentLookup, PlacementCheck, RowChange,
-    ScanRequest,
+    Branch, CommitTiming, Drift, KeyRange, LockMode, LockWait, LockedRow, Meta, Misplaced, ParentLookup,
+    PlacementCheck, RowChange, ScanRequest,
 };
 pub use filter::{Condition, RowTest, ScanAdvisor, ScanFilter};
 pub use guarded::GuardedInsert;
 pub use row_stream::{RowChunk, RowStream, scan_rows_in_batches};
 
-use crate::group::{LogRequest, LogResponse};
+use crate::group::{LogRequest, LogResponse, ResolveRequest, ResolveResponse};
 use crate::query::SiteQuery;
 use crate::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_macros::dyn_async;
-use atoll_model::{ClusterId, Error, FragmentId, NewSequence, Result, Row, SiteEngine, SiteId, SqlType, Table, Value};
+use atoll_model::{
+    ClusterId, CommitTime, Error, FragmentId, NewSequence, Result, Row, SiteEngine, SiteId, SqlType, Table, Value,
+};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
@@ -139,6 +139,30 @@ pub trait Site: Send + Sync + fmt::Debug {
     /// # Errors
     /// `SiteUnavailable`.
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>>;
+
+    /// Begins a branch that [reads at](Branch::read_at) a timestamp. With [`ReadConsistency::Follower`], any member of
+    /// a replica group may serve it.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`.
+    async fn begin_at(&self, options: BranchOptions, at: CommitTime) -> Result<Arc<dyn Branch>> {
+        let branch = self.begin(options).await?;
+        branch.read_at(at);
+        Ok(branch)
+    }
+
+    /// On a standalone server, returns a timestamp whose snapshot has all acknowledged commits and no future ones. It
+    /// is not before the wall clock.
+    ///
+    /// # Errors
+    /// `NotSupported` unless the site is embedded in this process.
+    async fn now(&self) -> Result<CommitTime> {
+        Err(Error::unsupported("this site has no commit timestamps"))
+    }
+
+    /// Lets the store of an embedded site in this process discard the row versions that only snapshots before `horizon`
+    /// need, and the oldest ones beyond `disk_limit` bytes. A later call may lower the horizon.
+    fn retain(&self, _horizon: CommitTime, _disk_limit: Option<u64>) {}
 
     /// Reads the committed row with `key` in a transaction of its own. Columns whose positions are not in the
     /// projection may be returned as NULL.
@@ -263,20 +287,27 @@ pub trait Site: Send + Sync + fmt::Debug {
         Ok(names.into_iter().map(|name| PreparedBranch { name, prepared_at: None }).collect())
     }
 
-    /// Reports the transaction coordinators that have a prepared branch at this site's participant, or have committed
-    /// one within `max_age`.
-    ///
-    /// # Errors
-    /// `SiteUnavailable`.
-    async fn commit_activity(&self, _max_age: Duration) -> Result<CommitActivity> {
-        Ok(CommitActivity::default())
-    }
-
     /// Durably commits or rolls back a prepared branch. All later snapshots include its committed writes.
     ///
     /// # Errors
     /// After any error the outcome is unknown, and the caller must retry.
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome>;
+
+    /// Commits a prepared branch at a timestamp that was chosen after the prepare. External databases ignore it.
+    ///
+    /// # Errors
+    /// As [`Site::finish`].
+    async fn finish_at(&self, name: &PreparedName, _at: CommitTime) -> Result<FinishOutcome> {
+        self.finish(name, true).await
+    }
+
+    /// Asks a group of embedded members about its commits.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`.
+    async fn resolve(&self, _request: ResolveRequest) -> Result<ResolveResponse> {
+        Err(Error::unsupported("this site keeps no commit outcomes"))
+    }
 
     /// Checks that the site can be a member of a replica group. It must be writable, commit durably, and not be the
     /// target of the database's own replication.

@@ -14,7 +14,7 @@
 //! - A full name fits PostgreSQL's limit (199 bytes), and its `gtrid` and `bqual` parts fit XA's (64 bytes each).
 //!   Test: `names_fit_postgres_and_xa_limits`.
 
-use atoll_model::{ClusterId, NodeId, ParticipantId};
+use atoll_model::{ClusterId, CommitId, NodeId, ParticipantId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
@@ -43,6 +43,17 @@ pub struct TransactionId {
 }
 
 impl TransactionId {
+    /// Returns the transaction of a commit in `cluster`.
+    pub fn of(cluster: ClusterId, id: CommitId) -> TransactionId {
+        let CommitId { coordinator: (node, number), sequence } = id;
+        TransactionId { cluster, coordinator: Incarnation { node, number }, sequence }
+    }
+
+    /// Returns the ID without the cluster.
+    pub fn commit_id(self) -> CommitId {
+        CommitId { coordinator: (self.coordinator.node, self.coordinator.number), sequence: self.sequence }
+    }
+
     /// Returns the name of the transaction's branch at `participant`. `ledger` is the participant that stores the
     /// decision, if it is not in the coordinator's log.
     pub fn branch(self, participant: ParticipantId, ledger: Option<ParticipantId>) -> Gid {
@@ -62,6 +73,14 @@ pub struct Gid {
 }
 
 impl Gid {
+    /// The ledger in the names of a [parallel commit](crate::parallel), which stores no decision. It is no group's ID.
+    pub const PARALLEL: Option<ParticipantId> = Some(ParticipantId(0));
+
+    /// Returns true if the branch belongs to a parallel commit.
+    pub fn is_parallel(&self) -> bool {
+        self.ledger == Gid::PARALLEL
+    }
+
     /// Returns the XA branch qualifier (`bqual`). The `gtrid` is the transaction name.
     pub fn qualifier(&self) -> String {
         match self.ledger {

@@ -6,6 +6,7 @@
 //!   Obermarck, *Transaction Management in the R\* Distributed Database Management System*, TODS 11(4), 1986), and with
 //!   the one-phase and *last agent* optimizations (Samaras, Britton, Citron, Mohan, *Two-Phase Commit Optimizations and
 //!   Tradeoffs in the Commercial Environment*, ICDE 1993).
+//! * [`parallel`]: commit timestamps in replica groups, and commits across groups in one round of replication.
 //! * [`recovery`]: finds and resolves in-doubt transactions after a failure of the coordinator, a participant or the
 //!   network.
 //! * [`snapshot`]: ensures that a read across several sites sees either all or none of each commit.
@@ -103,6 +104,7 @@ pub mod locks;
 pub mod marks;
 pub mod membership;
 mod names;
+pub mod parallel;
 pub mod recovery;
 pub mod snapshot;
 mod time;

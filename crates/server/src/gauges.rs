@@ -36,6 +36,7 @@ pub fn watch_store(store: Weak<Store>, directory: PathBuf, open_transactions: Tr
 
 async fn update_store(store: Weak<Store>, directory: PathBuf, open_transactions: Arc<TransactionCounter>) {
     describe_gauge!("atoll_storage_disk_bytes", Unit::Bytes, "Disk space used by the embedded sites");
+    describe_gauge!("atoll_storage_undo_bytes", "Size of the old row versions that are kept for snapshots");
     describe_counter!("atoll_storage_flushes_total", "Flushes of the journal, node log and disk probe, by file");
     describe_gauge!("atoll_storage_locked_keys", "Number of keys locked by transactions");
     describe_gauge!("atoll_storage_refuses_writes", "1 if the store is rejecting writes");

@@ -85,7 +85,7 @@ async fn unsupported_session_statements_are_rejected() -> TestResult {
     for sql in [
         "EXECUTE p((SELECT max(id) FROM t))",
         "SET work_mem FROM CURRENT",
-        "SET TRANSACTION SNAPSHOT 'x'",
+        "SET SESSION CHARACTERISTICS AS TRANSACTION AS OF SYSTEM TIME '-1s'",
         "SHOW CREATE INDEX t",
     ] {
         assert_eq!(client.error_sqlstate(sql).await, "0A000", "{sql}");

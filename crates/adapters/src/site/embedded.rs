@@ -12,6 +12,7 @@ mod leaderless;
 mod member;
 mod member_keys;
 mod physical;
+mod reads;
 mod segments;
 mod views;
 
@@ -21,7 +22,8 @@ use self::segments::ReplicaSegments;
 use self::views::{EmbeddedView, EmbeddedViewRegistry};
 use atoll_macros::dyn_async;
 use atoll_model::{
-    Error, ErrorKind, FragmentId, IndexId, RelationId, Result, Row, SiteEngine, SiteId, Table, Timestamp, Value,
+    CommitTime, Error, ErrorKind, FragmentId, IndexId, RelationId, Result, Row, SiteEngine, SiteId, Table, Timestamp,
+    Value,
 };
 use atoll_ports::exchange::{BranchViews, ViewRegistry};
 use atoll_ports::group::{
@@ -30,9 +32,9 @@ use atoll_ports::group::{
 use atoll_ports::pacing::Pacer;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    ActivityTracker, Branch, BranchOptions, CommitActivity, Drift, FinishOutcome, FragmentStatistics, Isolation,
-    LockMode, LockWait, LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Replica, RowChange, RowChunk,
-    RowStream, ScanAdvisor, ScanFilter, ScanRequest, Site,
+    Branch, BranchOptions, CommitTiming, Drift, FinishOutcome, FragmentStatistics, Isolation, LockMode, LockWait,
+    LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Replica, RowChange, RowChunk, RowStream, ScanAdvisor,
+    ScanFilter, ScanRequest, Site,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_storage::kv;
@@ -52,6 +54,9 @@ use std::time::Duration;
 /// The name of the key space for node metadata.
 const META: &str = "meta";
 
+/// The participant of a standalone server, whose store gives commits their timestamps itself.
+const STANDALONE: ParticipantId = ParticipantId(0);
+
 /// All embedded sites of one process.
 pub struct EmbeddedEngine {
     store: Arc<Store>,
@@ -68,7 +73,6 @@ pub struct EmbeddedEngine {
     /// The timestamp at which all leaderless replicas were last marked stale, or 0 if they never were. See
     /// [`EmbeddedEngine::mark_leaderless_replicas_stale`].
     stale_mark: AtomicU64,
-    activity: ActivityTracker,
     members: Members,
 }
 
@@ -79,6 +83,7 @@ impl EmbeddedEngine {
     /// # Errors
     /// Any I/O error from the store.
     pub fn new(store: Arc<Store>, participant: ParticipantId, column_cache: u64) -> Result<Arc<Self>> {
+        store.use_local_clock(participant == STANDALONE);
         let meta = store.space(META)?;
         let stale_mark = AtomicU64::new(leaderless::stored_stale_mark(&store, &meta)?);
         let (segments, mut pacer) = (Segments::open(store.clone(), column_cache), Pacer::default());
@@ -94,7 +99,6 @@ impl EmbeddedEngine {
             spaces: RwLock::default(),
             codecs: RwLock::default(),
             is_offline: AtomicBool::new(false),
-            activity: ActivityTracker::default(),
             stale_mark,
             members: Members::new(),
         }))
@@ -255,6 +259,14 @@ impl Site for EmbeddedSite {
         Ok(self.engine.begin(options, self.epoch))
     }
 
+    async fn now(&self) -> Result<CommitTime> {
+        self.engine.store.now().await
+    }
+
+    fn retain(&self, horizon: CommitTime, disk_limit: Option<u64>) {
+        self.engine.store.retain(horizon, disk_limit);
+    }
+
     async fn read(&self, replica: &Replica, key: &[Value], _projection: &[usize]) -> Result<Option<Row>> {
         self.engine.check_online()?;
         // These reads also consult metadata, for which they need a transaction.
@@ -321,13 +333,12 @@ impl Site for EmbeddedSite {
             .collect()
     }
 
-    async fn commit_activity(&self, max_age: Duration) -> Result<CommitActivity> {
-        let prepared = self.in_doubt().await?;
-        Ok(self.engine.activity.report(prepared, max_age))
+    async fn finish_at(&self, name: &PreparedName, at: CommitTime) -> Result<FinishOutcome> {
+        let was_prepared = self.engine.store.finish_at(name.as_str(), at, self.epoch).await?;
+        Ok(if was_prepared { FinishOutcome::Resolved } else { FinishOutcome::Missing })
     }
 
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
-        let _activity = commit.then(|| self.engine.activity.commit(name));
         let was_prepared = self.engine.store.finish(name.as_str(), commit, self.epoch).await?;
         Ok(if was_prepared { FinishOutcome::Resolved } else { FinishOutcome::Missing })
     }
@@ -439,6 +450,10 @@ impl Branch for EmbeddedBranch {
         self.txn.begin_statement();
     }
 
+    fn read_at(&self, at: CommitTime) {
+        self.txn.read_at(at);
+    }
+
     async fn take_snapshot(&self) -> Result<()> {
         // The snapshot was taken when the branch or the statement began.
         Ok(())
@@ -449,35 +464,43 @@ impl Branch for EmbeddedBranch {
             return Ok(self.engine.restore_count(&self.txn)?.map(|count| vec![Value::Int8(count)]));
         }
         let (space, codec) = self.space_and_codec_for_read(replica)?;
-        codec.get(&self.txn, &space, replica.fragment.0, key)
+        let Some(past) = self.past_view(&space, replica) else {
+            return codec.get(&self.txn, &space, replica.fragment.0, key);
+        };
+        let view = past.open().await?;
+        codec.get_in_view(&view, replica.fragment.0, key)
     }
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        let (space, codec) = self.space_and_codec_for_read(replica)?;
-        Ok(stream::iter(codec.scan(&self.txn, &space, replica.fragment.0, &segments::scan_plan(request))?).boxed())
+        let (fragment, plan) = (replica.fragment.0, segments::scan_plan(request));
+        self.start_scan(replica, move |codec, view| Ok(stream::iter(codec.scan_view(&view, fragment, &plan)?).boxed()))
     }
 
     fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
-        let (space, codec) = self.space_and_codec_for_read(replica)?;
-        let mut scan = codec.scan_rows(&self.txn.view(&space), replica.fragment.0, &segments::scan_plan(request))?;
-        let chunks = std::iter::from_fn(move || {
-            let rows = scan.next()?;
-            Some(rows.map(|rows| RowChunk::Decoded { rows, is_last: scan.is_finished() }))
-        });
-        Ok(stream::iter(chunks).boxed())
+        let (fragment, plan) = (replica.fragment.0, segments::scan_plan(request));
+        self.start_scan(replica, move |codec, view| {
+            let mut scan = codec.scan_rows(&view, fragment, &plan)?;
+            let chunks = std::iter::from_fn(move || {
+                let rows = scan.next()?;
+                Some(rows.map(|rows| RowChunk::Decoded { rows, is_last: scan.is_finished() }))
+            });
+            Ok(stream::iter(chunks).boxed())
+        })
     }
 
     fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
-        let (space, _) = self.space_and_codec_for_read(replica)?;
-        ReplicaSegments::new(&self.engine, replica)?.scan(self.txn.view(&space), request, filter)
+        let segments = ReplicaSegments::new(&self.engine, replica)?;
+        self.start_scan(replica, move |_, view| segments.scan(view, request, filter))
     }
 
     async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
-        let freeze = |replica: &Replica| {
+        let mut views = Vec::with_capacity(replicas.len());
+        for replica in replicas {
             let (space, _) = self.space_and_codec_for_read(replica)?;
-            EmbeddedView::new(&self.engine, replica, self.txn.view(&space))
-        };
-        Ok(self.engine.views.register(replicas.iter().map(freeze).collect::<Result<_>>()?, plan_format))
+            let view = self.view(&space, replica).await?;
+            views.push(EmbeddedView::new(&self.engine, replica, view)?);
+        }
+        Ok(self.engine.views.register(views, plan_format))
     }
 
     async fn lock(
@@ -551,8 +574,9 @@ impl Branch for EmbeddedBranch {
         // Read the version after the snapshot was taken. If it is newer than the snapshot, the version that the
         // snapshot sees is unknown.
         let space = self.engine.space(replica.site)?;
+        let complete_through = self.view(&space, replica).await?.complete_through();
         let version = self.engine.store.fragment_version(&space, replica.fragment.0);
-        Ok((version <= self.txn.snapshot()).then_some(version))
+        Ok((version <= complete_through).then_some(version))
     }
 
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
@@ -607,6 +631,13 @@ impl Branch for EmbeddedBranch {
 
     async fn physical(&self, member: MemberId, request: PhysicalRequest) -> Result<PhysicalResponse> {
         self.serve_physical(member, request).await
+    }
+
+    fn set_commit_timing(&self, timing: CommitTiming) {
+        self.txn.set_timing(match timing {
+            CommitTiming::At(time) => kv::Timing::At(time),
+            CommitTiming::After(floor) => kv::Timing::After(floor),
+        });
     }
 
     async fn commit(&self) -> Result<Timestamp> {

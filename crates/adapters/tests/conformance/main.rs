@@ -26,6 +26,7 @@ mod queries_mysql;
 mod reads;
 mod remote;
 mod server;
+mod timestamps;
 mod transactions;
 mod two_phase;
 mod views;

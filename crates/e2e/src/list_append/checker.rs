@@ -1,6 +1,7 @@
 //! Finds the anomalies of a history in the dependencies between its transactions.
 //!
-//! Invariant: every dependency follows from values that a client has seen, so a correct history has no anomaly.
+//! Invariant: every dependency follows from values that a client has seen, or from a commit that was acknowledged
+//! before another transaction began (real-time order). A strictly serializable history therefore has no anomaly.
 
 use super::{History, Operation, Outcome, Transaction};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -14,17 +15,19 @@ pub enum Anomaly {
     ExtraWrite,
     /// A read returned something other than a committed version plus the reader's own appends (G1a, G1b).
     InvalidRead,
+    /// A read has missed a commit that was acknowledged before the reader began.
+    StaleRead,
     /// Transactions have seen or overwritten each other's writes in a cycle (G0, G1c).
     CircularFlow,
     /// One statement has seen only a part of a commit.
     FracturedStatement,
     /// A transaction has seen or overwritten only a part of a commit.
     FracturedTransaction,
-    /// A cycle that snapshot isolation forbids, because it has no two consecutive anti-dependencies.
+    /// A [`Anomaly::Cycle`] that snapshot isolation forbids, because it has no two consecutive anti-dependencies.
     SnapshotCycle,
     /// Any cycle among transactions that write, such as write skew (G2).
     WriterCycle,
-    /// Any cycle (G2).
+    /// Any cycle of dependencies and real-time order (G2).
     Cycle,
 }
 
@@ -87,7 +90,7 @@ impl Checker<'_> {
 
     fn check_reads(&mut self, id: usize) -> Dependencies {
         let history = self.history;
-        let Transaction { operations, statements, .. } = &history.transactions[id];
+        let Transaction { operations, statements, began_at, .. } = &history.transactions[id];
         let (mut seen, mut missed, mut own_last) = (BTreeSet::new(), BTreeSet::new(), HashMap::new());
         for operation in operations {
             let writer = |element: &usize| self.writers[element];
@@ -116,6 +119,11 @@ impl Checker<'_> {
         }
         seen.remove(&id);
         missed.remove(&id);
+        let is_earlier =
+            |other: &usize| history.transactions[*other].acknowledged_at().is_some_and(|at| at < *began_at);
+        if let Some(other) = missed.iter().copied().find(is_earlier) {
+            self.report(Anomaly::StaleRead, [id, other]);
+        }
         if let Some(other) = seen.intersection(&missed).next() {
             let anomaly =
                 if statements.len() == 1 { Anomaly::FracturedStatement } else { Anomaly::FracturedTransaction };
@@ -134,18 +142,34 @@ impl Checker<'_> {
             .iter()
             .map(|own| (snapshot(own.id), commit(own.id)))
             .chain(flows().map(|(writer, reader)| (commit(writer), snapshot(reader))))
-            .chain(misses().map(|(reader, writer)| (snapshot(reader), commit(writer))));
+            .chain(misses().map(|(reader, writer)| (snapshot(reader), commit(writer))))
+            .chain(self.real_time_order(snapshot, commit));
         let cycles = [
             (Anomaly::CircularFlow, find_cycle(flows())),
             (Anomaly::SnapshotCycle, find_cycle(events).map(|cycle| cycle.iter().map(|event| event / 2).collect())),
             (Anomaly::WriterCycle, find_cycle(flows().chain(misses().filter(|(reader, _)| writes(*reader))))),
-            (Anomaly::Cycle, find_cycle(flows().chain(misses()))),
+            (Anomaly::Cycle, find_cycle(flows().chain(misses()).chain(self.real_time_order(|id| id, |id| id)))),
         ];
+        let count = self.history.transactions.len();
         for (anomaly, cycle) in cycles {
             if let Some(cycle) = cycle {
-                self.report(anomaly, cycle);
+                self.report(anomaly, cycle.into_iter().filter(|id| *id < count));
             }
         }
+    }
+
+    /// Returns edges that lead from the `end` of each acknowledged transaction to the `start` of all later ones. They
+    /// pass through one node for each instant, so that their number is linear.
+    fn real_time_order(&self, start: fn(usize) -> usize, end: fn(usize) -> usize) -> Vec<(usize, usize)> {
+        let transactions = &self.history.transactions;
+        let instant = |at: usize| 2 * transactions.len() + at;
+        let last = transactions.iter().map(|transaction| transaction.began_at).max().unwrap_or(0);
+        let mut edges: Vec<_> = (0..last).map(|at| (instant(at), instant(at + 1))).collect();
+        for (id, transaction) in transactions.iter().enumerate() {
+            edges.push((instant(transaction.began_at), start(id)));
+            edges.extend(transaction.acknowledged_at().map(|at| (end(id), instant(at + 1))));
+        }
+        edges
     }
 }
 
@@ -177,16 +201,38 @@ mod tests {
     use super::Operation::{Append, Read};
     use super::*;
 
-    /// Checks transactions of which the first has `outcome`, and the others have committed.
+    /// Checks concurrent transactions of which the first has `outcome`, and the others have committed.
     fn anomalies(outcome: Outcome, transactions: &[&[Operation]], lists: [&[usize]; 2]) -> Vec<Anomaly> {
+        check(&history(outcome, transactions, lists)).into_keys().collect()
+    }
+
+    fn history(outcome: Outcome, transactions: &[&[Operation]], lists: [&[usize]; 2]) -> History {
         let transaction = |(id, operations): (usize, &&[Operation])| Transaction {
-            statements: vec![],
             operations: operations.to_vec(),
             outcome: if id == 0 { outcome } else { Outcome::Committed },
+            ..Transaction::default()
         };
         let lists = lists.into_iter().map(<[usize]>::to_vec).enumerate().collect();
-        let history = History { transactions: transactions.iter().enumerate().map(transaction).collect(), lists };
-        check(&history).into_keys().collect()
+        History { transactions: transactions.iter().enumerate().map(transaction).collect(), lists }
+    }
+
+    #[test]
+    fn order_must_agree_with_real_time() {
+        // The second transaction begins after the first has ended. The third overlaps both.
+        let in_sequence = |outcome: Outcome, transactions: [&[Operation]; 3]| -> Vec<Anomaly> {
+            let mut history = history(outcome, &transactions, [&[1], &[2]]);
+            for (transaction, period) in history.transactions.iter_mut().zip([(1, 2), (3, 4), (0, 5)]) {
+                (transaction.began_at, transaction.ended_at) = period;
+            }
+            check(&history).into_keys().collect()
+        };
+        let stale: [&[Operation]; 3] = [&[Append(0, 1)], &[Read(0, vec![])], &[Append(1, 2)]];
+        assert_eq!(in_sequence(Outcome::Committed, stale), [StaleRead, SnapshotCycle, Cycle]);
+        assert_eq!(in_sequence(Outcome::Unknown, stale), []);
+        let reversed: [&[Operation]; 3] = [&[Append(0, 1)], &[Append(1, 2)], &[Read(0, vec![]), Read(1, vec![2])]];
+        assert_eq!(in_sequence(Outcome::Committed, reversed), [SnapshotCycle, Cycle]);
+        let skewed: [&[Operation]; 3] = [&[Append(0, 1)], &[Read(1, vec![])], &[Read(0, vec![]), Append(1, 2)]];
+        assert_eq!(in_sequence(Outcome::Committed, skewed), [Cycle]);
     }
 
     #[test]

@@ -21,21 +21,32 @@ enum Operation {
 }
 
 /// What the client was told about a transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Outcome {
     Committed,
     Aborted,
+    #[default]
     Unknown,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Transaction {
     statements: Vec<String>,
     operations: Vec<Operation>,
     outcome: Outcome,
+    /// The positions of the first request and the last response among those of all clients.
+    began_at: usize,
+    ended_at: usize,
+    /// The message of error 40001.
+    conflict: Option<String>,
 }
 
 impl Transaction {
+    /// Returns when the commit was acknowledged. One with an unknown outcome may take effect at any later time.
+    fn acknowledged_at(&self) -> Option<usize> {
+        (self.outcome == Outcome::Committed).then_some(self.ended_at)
+    }
+
     fn appends(&self) -> impl Iterator<Item = (usize, usize)> {
         self.operations.iter().filter_map(|operation| match operation {
             Operation::Append(key, element) => Some((*key, *element)),
@@ -52,6 +63,12 @@ pub struct History {
 }
 
 impl History {
+    /// Describes a transaction that has failed with 40001, and whose first statement starts with `prefix`.
+    pub fn find_conflict(&self, prefix: &str) -> Option<String> {
+        let mut failed = self.transactions.iter().filter(|transaction| transaction.conflict.is_some());
+        failed.find(|transaction| transaction.statements[0].starts_with(prefix)).map(|found| format!("{found:?}"))
+    }
+
     fn list(&self, key: usize) -> &[usize] {
         self.lists.get(&key).map_or(&[], Vec::as_slice)
     }

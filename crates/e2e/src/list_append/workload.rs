@@ -3,13 +3,15 @@
 //! Invariant: only error 40003 and a lost connection leave an outcome unknown.
 
 use super::{History, Operation, Outcome, Transaction};
+use crate::cluster::Cluster;
 use crate::rng::Rng;
 use crate::server::Server;
 use crate::sql_helpers::{connect, run};
 use crate::wire::{Client, Error, Protocol, Reply};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -51,10 +53,10 @@ const APPENDS: [&str; 12] = [
     "SELECT k, v FROM append_to(:k, :e)",
 ];
 
-/// Queries, each with the number of consecutive lists that it reads.
+/// Queries, each with the number of consecutive lists that it reads. Only the first locks a row.
 const READS: [(&str, usize); 9] = [
-    ("SELECT k, v FROM lists WHERE k = :k", 1),
     ("SELECT k, v FROM lists WHERE k = :k FOR SHARE", 1),
+    ("SELECT k, v FROM lists WHERE k = :k", 1),
     ("SELECT k, v FROM lists WHERE unique_k = :k", 1),
     ("SELECT k, v FROM lists WHERE indexed_k = :k", 1),
     ("SELECT k, v FROM lists WHERE k IN (:k, :k + 1)", 2),
@@ -72,6 +74,7 @@ pub struct Workload {
     database: String,
     isolation: &'static str,
     next_element: AtomicUsize,
+    next_instant: AtomicUsize,
     commits: AtomicUsize,
     is_stopped: AtomicBool,
 }
@@ -87,9 +90,9 @@ impl Workload {
         run(client, "DROP FUNCTION IF EXISTS read_list, append_to; DROP TABLE IF EXISTS lists");
         run(client, &format!("CREATE TABLE lists ({columns}) {placement}; CREATE INDEX ON lists (indexed_k)"));
         run(client, ROUTINES);
-        let (next_element, commits, is_stopped) = Default::default();
+        let (next_element, next_instant, commits, is_stopped) = Default::default();
         let (addresses, user, database) = (addresses.to_vec(), server.user().into(), server.database().into());
-        Workload { addresses, user, database, isolation, next_element, commits, is_stopped }
+        Workload { addresses, user, database, isolation, next_element, next_instant, commits, is_stopped }
     }
 
     /// Runs the clients until `meanwhile` returns.
@@ -97,18 +100,44 @@ impl Workload {
     /// # Panics
     /// If a client gets an unexpected error.
     pub fn run(&self, meanwhile: impl FnOnce()) -> History {
-        let transactions = thread::scope(|scope| {
-            let clients: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(|| self.run_client())).collect();
+        let transactions = self.run_clients(&|_| self.run_client(&self.addresses), meanwhile);
+        History { transactions, lists: self.final_lists(self.addresses[0]) }
+    }
+
+    /// Like [`Workload::run`], but each client stays in the network namespace of one node.
+    ///
+    /// # Panics
+    /// Also if a namespace cannot be entered.
+    pub fn run_in_network(&self, cluster: &Cluster, meanwhile: impl FnOnce()) -> History {
+        let client = |number: usize| {
+            let node = cluster.node(number % cluster.size() + 1);
+            node.run_in_namespace(|| self.run_client(&[node.address()])).expect("namespace should exist")
+        };
+        let (transactions, node) = (self.run_clients(&client, meanwhile), cluster.node(1));
+        let lists = node.run_in_namespace(|| self.final_lists(node.address())).expect("namespace should exist");
+        History { transactions, lists }
+    }
+
+    fn run_clients(
+        &self,
+        client: &(dyn Fn(usize) -> Vec<Transaction> + Sync),
+        meanwhile: impl FnOnce(),
+    ) -> Vec<Transaction> {
+        thread::scope(|scope| {
+            let clients: Vec<_> = (0..CLIENTS).map(|number| scope.spawn(move || client(number))).collect();
             let stop = StopOnDrop(self);
             meanwhile();
             drop(stop);
             clients.into_iter().flat_map(|client| client.join().expect("client should not fail")).collect()
-        });
+        })
+    }
+
+    fn final_lists(&self, address: SocketAddr) -> BTreeMap<usize, Vec<usize>> {
         let started_at = Instant::now();
         loop {
             // The lock waits for the commits whose outcome is unknown.
-            match self.connect(self.addresses[0]).and_then(|mut c| c.query("SELECT k, v FROM lists FOR SHARE")) {
-                Ok(reply) => return History { transactions, lists: parse_lists(&reply) },
+            match self.connect(address).and_then(|mut c| c.query("SELECT k, v FROM lists FOR SHARE")) {
+                Ok(reply) => return parse_lists(&reply),
                 Err(error) => assert!(started_at.elapsed() < PROGRESS_TIMEOUT, "could not read the lists: {error}"),
             }
             thread::sleep(POLL_INTERVAL);
@@ -136,16 +165,16 @@ impl Workload {
         Ok(client)
     }
 
-    fn run_client(&self) -> Vec<Transaction> {
+    fn run_client(&self, addresses: &[SocketAddr]) -> Vec<Transaction> {
         let _stop = StopOnDrop(self);
         let (mut rng, mut transactions) = (Rng::new(Rng::fresh_seed()), vec![]);
         while !self.is_stopped.load(Relaxed) {
-            let Ok(mut client) = self.connect(*rng.pick(&self.addresses)) else {
+            let Ok(mut client) = self.connect(*rng.pick(addresses)) else {
                 thread::sleep(POLL_INTERVAL);
                 continue;
             };
             while !self.is_stopped.load(Relaxed) {
-                let record = Transaction { statements: vec![], operations: vec![], outcome: Outcome::Unknown };
+                let record = Transaction { began_at: self.next_instant.fetch_add(1, SeqCst), ..Transaction::default() };
                 let record = Attempt { workload: self, client: &mut client, rng: &mut rng, record }.run();
                 let has_committed = record.outcome == Outcome::Committed;
                 self.commits.fetch_add(usize::from(has_committed && record.appends().next().is_some()), Relaxed);
@@ -178,7 +207,10 @@ struct Attempt<'a> {
 
 impl Attempt<'_> {
     fn run(mut self) -> Transaction {
-        let result = if self.rng.chance(25) { self.access() } else { self.run_block() };
+        let result = if self.rng.chance(25) { self.access(false) } else { self.run_block() };
+        self.record.ended_at = self.workload.next_instant.fetch_add(1, SeqCst);
+        let conflict = result.as_ref().err().filter(|error| error.sqlstate() == Some("40001"));
+        self.record.conflict = conflict.map(Error::to_string);
         self.record.outcome = match result.as_ref().map_err(Error::sqlstate) {
             Ok(()) => Outcome::Committed,
             Err(None | Some("40003" | "57P01")) => Outcome::Unknown,
@@ -191,9 +223,13 @@ impl Attempt<'_> {
     }
 
     fn run_block(&mut self) -> Result<(), Error> {
-        self.send("BEGIN")?;
+        let is_read_only = self.rng.chance(20);
+        self.send(if is_read_only { "BEGIN READ ONLY" } else { "BEGIN" })?;
+        if is_read_only && self.rng.chance(50) {
+            self.send("SET LOCAL atoll.read_consistency = 'follower'")?;
+        }
         for _ in 0..self.rng.between(2, 4) {
-            self.access()?;
+            self.access(is_read_only)?;
             if self.rng.chance(5) {
                 let milliseconds = self.rng.between(1, 5);
                 self.send(&format!("SET LOCAL statement_timeout = {milliseconds}"))?;
@@ -203,10 +239,10 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    fn access(&mut self) -> Result<(), Error> {
+    fn access(&mut self, is_read_only: bool) -> Result<(), Error> {
         let key = self.workload.next_element.load(Relaxed) / APPENDS_PER_KEY + self.rng.below(ACTIVE_KEYS);
-        let (reply, lists_read) = if self.rng.chance(50) {
-            let (sql, count) = *self.rng.pick(&READS);
+        let (reply, lists_read) = if is_read_only || self.rng.chance(50) {
+            let (sql, count) = *self.rng.pick(&READS[usize::from(is_read_only)..]);
             (self.send(&sql.replace(":k", &key.to_string()))?, count)
         } else {
             let element = self.workload.next_element.fetch_add(1, Relaxed);

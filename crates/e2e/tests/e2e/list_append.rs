@@ -1,21 +1,31 @@
 //! Checks histories of the list-append workload against the guarantees in `docs/concepts/consistency.md`.
 
-use atoll_e2e::cluster::Cluster;
+use crate::snapshots::move_fragment_of;
+use atoll_e2e::cluster::{Cluster, SHARDED, clock_offset_in};
 use atoll_e2e::list_append::Anomaly::{self, Cycle, FracturedTransaction, SnapshotCycle, WriterCycle};
 use atoll_e2e::list_append::{History, Workload, check};
+use atoll_e2e::network::Network;
+use atoll_e2e::prerequisite::NAMESPACES;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
+use atoll_e2e::sql_helpers::{await_query_result, connect, rows, run};
+use atoll_e2e::wire::Client;
+use atoll_e2e::{require, sample_number, share};
+use std::net::SocketAddr;
+use std::thread::sleep;
+use std::time::{Duration, UNIX_EPOCH};
+use std::{fs, io};
 
 /// An isolation level with the anomalies that it allows.
 type Level = (&'static str, &'static [Anomaly]);
 
-const READ_COMMITTED: Level = ("read committed", &[FracturedTransaction, SnapshotCycle, WriterCycle, Cycle]);
-const ONE_PARTICIPANT: [Level; 3] = [READ_COMMITTED, ("repeatable read", &[WriterCycle, Cycle]), ("serializable", &[])];
-/// Separate commits can be seen out of order, except by a serializable writer.
-const SEVERAL_PARTICIPANTS: [Level; 3] = [
-    READ_COMMITTED,
-    ("repeatable read", &[SnapshotCycle, WriterCycle, Cycle]),
-    ("serializable", &[SnapshotCycle, Cycle]),
+const LEVELS: [Level; 3] = [
+    ("read committed", &[FracturedTransaction, SnapshotCycle, WriterCycle, Cycle]),
+    ("repeatable read", &[WriterCycle, Cycle]),
+    ("serializable", &[]),
 ];
+
+/// The time in which the other nodes take over from one that does not respond.
+const FAILOVER_TIME: Duration = Duration::from_secs(3);
 
 /// Returns the factor by which a run is longer than the shortest.
 fn rounds() -> usize {
@@ -32,10 +42,20 @@ fn assert_allowed(history: &History, (isolation, allowed): Level) -> Vec<Anomaly
     found.into_keys().collect()
 }
 
+/// Without faults, only a transaction that has one snapshot and may write can fail with 40001.
+fn assert_no_needless_conflict(history: &History, (isolation, _): Level) {
+    let prefix = if isolation == "read committed" { "" } else { "BEGIN READ ONLY" };
+    assert_eq!(history.find_conflict(prefix), None, "{isolation}");
+}
+
+fn addresses(cluster: &Cluster) -> [SocketAddr; 3] {
+    [1, 2, 3].map(|id| cluster.node(id).address())
+}
+
 #[test]
 fn postgres_shows_exactly_the_anomalies_of_each_level() {
     let server = PostgreSql::start_with(&["deadlock_timeout=10ms"]);
-    for level in ONE_PARTICIPANT {
+    for level in LEVELS {
         let shows_all = |_| {
             let workload = Workload::new(&server, &[server.address()], "", level.0);
             assert_allowed(&workload.run(|| workload.await_commits(300)), level) == level.1
@@ -47,38 +67,37 @@ fn postgres_shows_exactly_the_anomalies_of_each_level() {
 #[test]
 fn standalone_server_is_isolated() {
     let server = Atoll::start();
-    for level in ONE_PARTICIPANT {
+    for level in LEVELS {
         let workload = Workload::new(&server, &[server.address()], "", level.0);
         let history = workload.run(|| workload.await_commits(100 * rounds()));
         assert_allowed(&history, level);
+        assert_no_needless_conflict(&history, level);
     }
 }
 
 #[test]
 fn three_nodes_are_isolated_across_crashes() {
     // The first node leads the group that has the table.
-    check_across_crashes(Cluster::start(3), ONE_PARTICIPANT, 0);
+    check_across_crashes(Cluster::start(3), "", 0);
 }
 
 #[test]
 fn spread_tables_on_three_nodes_are_isolated_across_crashes() {
-    check_across_crashes(Cluster::start_spread(3), SEVERAL_PARTICIPANTS, atoll_e2e::sample_number() / 3 % 3);
+    check_across_crashes(Cluster::start(3), SHARDED, sample_number() / 3 % 3);
 }
 
 /// Runs the workload at each level. In the shortest run, a node pauses and crashes at only one level, which rotates.
-fn check_across_crashes(mut cluster: Cluster, levels: [Level; 3], first_victim: usize) {
-    let addresses = [1, 2, 3].map(|id| cluster.node(id).address());
-    for (number, level) in levels.into_iter().enumerate() {
-        let has_crashes = rounds() > 1 || number == atoll_e2e::sample_number() % 3;
-        let workload = Workload::new(&cluster, &addresses, "", level.0);
+fn check_across_crashes(mut cluster: Cluster, placement: &str, first_victim: usize) {
+    for (number, level) in LEVELS.into_iter().enumerate() {
+        let has_crashes = rounds() > 1 || number == sample_number() % 3;
+        let workload = Workload::new(&cluster, &addresses(&cluster), placement, level.0);
         let history = workload.run(|| {
             for round in 0..rounds() {
                 workload.await_commits(20);
                 if has_crashes {
                     let victim = (first_victim + round) % 3 + 1;
                     cluster.signal(victim, "-STOP").expect("node should pause");
-                    // The other nodes take over in this time.
-                    std::thread::sleep(std::time::Duration::from_secs(3));
+                    sleep(FAILOVER_TIME);
                     cluster.signal(victim, "-CONT").expect("node should resume");
                     workload.await_commits(10);
                     cluster.kill(victim);
@@ -90,5 +109,96 @@ fn check_across_crashes(mut cluster: Cluster, levels: [Level; 3], first_victim: 
             }
         });
         assert_allowed(&history, level);
+        // A node that has crashed may still be taking over its group.
+        if rounds() == 1 && number < sample_number() % 3 {
+            assert_no_needless_conflict(&history, level);
+        }
+    }
+}
+
+#[test]
+fn three_nodes_are_isolated_across_one_way_cuts() {
+    let cluster = Cluster::start_in_network(3, require!(Network::if_permitted(), NAMESPACES), &vec![]);
+    let network = cluster.network();
+    for &level in share(&LEVELS[1..], 0, 2) {
+        let workload = Workload::new(&cluster, &[], SHARDED, level.0);
+        let history = workload.run_in_network(&cluster, || {
+            for round in (sample_number() / 2..).take(rounds()) {
+                workload.await_commits(10);
+                let [victim, second, third] = [0, 1, 2].map(|offset| (round + offset) % 3 + 1);
+                let links = [second, third].map(|peer| if round % 2 == 1 { (victim, peer) } else { (peer, victim) });
+                links.iter().for_each(|&(from, to)| network.cut(from, to).expect("link should be cut"));
+                sleep(FAILOVER_TIME);
+                workload.await_commits(5);
+                links.iter().for_each(|&(from, to)| network.heal(from, to).expect("link should heal"));
+                cluster.wait_for_default_groups().expect("node should rejoin");
+            }
+            workload.await_commits(10);
+        });
+        assert_allowed(&history, level);
+    }
+}
+
+#[test]
+fn three_nodes_are_isolated_across_moves_splits_and_clock_jumps() -> io::Result<()> {
+    let directory = tempfile::tempdir()?;
+    let (clock, next) = (directory.path().join("clock"), directory.path().join("next"));
+    fs::write(&clock, "+0")?;
+    let (settings, victim) = (clock_offset_in(&clock)?, sample_number() % 3 + 1);
+    let cluster = Cluster::start_with(3, &|node| if node.id == victim { settings.clone() } else { vec![] });
+    let client = &mut connect(cluster.node(victim));
+    let jump = |client: &mut Client, hours: i32| {
+        fs::write(&next, format!("{hours:+}h")).and_then(|()| fs::rename(&next, &clock)).expect("file is writable");
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let offset = format!("SELECT ((extract(epoch FROM now()) - {now}) / 3600)::int");
+        await_query_result(client, &offset, &[hours.to_string().as_str()]);
+    };
+    for &level in share(&LEVELS[1..], 1, 2) {
+        let workload = Workload::new(&cluster, &addresses(&cluster), SHARDED, level.0);
+        let history = workload.run(|| {
+            for _ in 0..rounds() {
+                workload.await_commits(10);
+                jump(client, 1);
+                let key = rows(client, "SELECT max(k) FROM lists").concat();
+                let fragment = move_fragment_of(client, "lists", &key);
+                workload.await_commits(10);
+                jump(client, -1);
+                run(client, &format!("SPLIT FRAGMENT {fragment}"));
+            }
+            workload.await_commits(10);
+        });
+        assert_allowed(&history, level);
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs the last release: scripts/test --upgrade"]
+fn rolling_upgrade_of_three_nodes_keeps_isolation() {
+    // Until all nodes are upgraded, separate commits can be seen out of order, except by a serializable writer.
+    let during_upgrade: [&[Anomaly]; 2] = [&[SnapshotCycle, WriterCycle, Cycle], &[SnapshotCycle, Cycle]];
+    for (&level, allowed) in LEVELS[1..].iter().zip(during_upgrade) {
+        let mut cluster = Cluster::start_earlier(3);
+        let upgrade = |cluster: &mut Cluster, id: usize| {
+            cluster.kill(id);
+            cluster.upgrade(id).and_then(|()| cluster.wait_for_default_groups()).expect("node should rejoin");
+        };
+        // The clients use an upgraded node, because sessions of the last release can lose updates.
+        upgrade(&mut cluster, 1);
+        let workload = Workload::new(cluster.node(1), &[cluster.node(1).address()], SHARDED, level.0);
+        let history = workload.run(|| {
+            for id in [2, 3] {
+                workload.await_commits(50);
+                upgrade(&mut cluster, id);
+            }
+            let sql = "SELECT count(*) FROM lists AS OF SYSTEM TIME '-1s'";
+            let switched = cluster.eventually("reads use timestamps", |client| client.query(sql).map(|_| true));
+            switched.expect("cluster should switch");
+            workload.await_commits(50);
+        });
+        assert_allowed(&history, (level.0, allowed));
+
+        let workload = Workload::new(&cluster, &addresses(&cluster), SHARDED, level.0);
+        assert_allowed(&workload.run(|| workload.await_commits(200)), level);
     }
 }

@@ -1,7 +1,9 @@
 //! The black-box tests. They form a single test binary to avoid linking each file separately.
 
 mod activity;
+mod anomalies;
 mod application;
+mod as_of;
 mod backup;
 mod bench;
 mod blobs;
@@ -84,6 +86,7 @@ mod site_servers;
 mod sites;
 mod slt;
 mod small_plans;
+mod snapshots;
 mod splits;
 mod stale_state;
 mod tpch;

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 const SMALL_BUDGET_MIB: u64 = 512;
 
-fn start(nodes: usize, budget_mib: u64) -> Cluster {
+pub(crate) fn start(nodes: usize, budget_mib: u64) -> Cluster {
     let budget = |_: &_| vec![("ATOLL_LIMITS_TOTAL_MEMORY", format!("{budget_mib} MiB"))];
     if nodes > 1 { Cluster::start_with(nodes, &budget) } else { Cluster::start_unreplicated_with(nodes, &budget) }
 }
 
 /// Checks the peak memory of a server without its code, which the system can evict.
 #[track_caller]
-fn assert_peak_below(server: &dyn Server, limit_mib: u64) {
+pub(crate) fn assert_peak_below(server: &dyn Server, limit_mib: u64) {
     let process = server.process_id().expect("the server should be running");
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("the process should exist");
     let kibibytes = |name: &str| status.split_once(name)?.1.split_whitespace().next()?.parse::<u64>().ok();

@@ -1,6 +1,6 @@
 //! Destroys a majority, and recovers with the commands in `docs/operate/data-loss.md`.
 
-use atoll_e2e::cluster::Cluster;
+use atoll_e2e::cluster::{Cluster, SHARDED};
 use atoll_e2e::server::{Atoll, atoll_command};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use std::path::Path;
@@ -72,5 +72,23 @@ fn the_rows_of_one_of_three_nodes_come_back() -> Result<(), Box<dyn std::error::
     assert_eq!(rows(&mut client, "TABLE latest"), ["101,1000"]);
     assert_eq!(rows(&mut client, "SELECT count(*) FROM gone"), ["0"]);
     assert_eq!(rows(&mut client, "INSERT INTO numbered (note) VALUES ('c') RETURNING id > 2"), ["t"]);
+    Ok(())
+}
+
+/// A commit over several groups is acknowledged before any of them has logged its outcome.
+#[test]
+fn one_of_three_nodes_has_the_last_commit_over_all_groups() -> std::io::Result<()> {
+    let mut cluster = Cluster::start(3);
+    let client = &mut connect(cluster.node(1));
+    run(client, &format!("CREATE TABLE t (id int PRIMARY KEY, n int) {SHARDED}"));
+    run(client, "INSERT INTO t SELECT generate_series(1, 30), 0");
+    cluster.stop(2)?;
+    (0..5).for_each(|_| run(client, "UPDATE t SET n = n + 1"));
+    [3, 1].into_iter().for_each(|id| cluster.kill(id));
+
+    let ((repository, _, output), target) = (salvage(&cluster.node(3).data()), Atoll::start());
+    let client = &mut connect(&target);
+    run(client, &from_manual("RESTORE", &repository));
+    assert_eq!(rows(client, "SELECT n, count(*) FROM t GROUP BY n"), ["5,30"], "{output}");
     Ok(())
 }

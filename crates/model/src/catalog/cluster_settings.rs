@@ -66,6 +66,27 @@ pub struct ClusterSettings {
     pub auto_rebalance: bool,
     /// The nodes to which nothing moves automatically.
     pub drained_nodes: BTreeSet<NodeId>,
+    /// The bounds on old row versions.
+    #[serde(skip_serializing_if = "SnapshotSettings::are_unset")]
+    pub snapshots: SnapshotSettings,
+}
+
+/// The bounds on old row versions. They also apply to a standalone server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotSettings {
+    /// How long old versions are kept if no open snapshot needs them.
+    pub retention: Duration,
+    /// The bytes of old versions on one node, above which the oldest are removed even if a snapshot needs them.
+    pub disk_limit: u64,
+}
+
+impl SnapshotSettings {
+    /// The settings of a catalog that stores none.
+    pub const DEFAULT: SnapshotSettings = SnapshotSettings { retention: Duration::from_secs(900), disk_limit: 8 << 30 };
+
+    fn are_unset(&self) -> bool {
+        *self == SnapshotSettings::DEFAULT
+    }
 }
 
 impl ClusterSettings {
@@ -79,14 +100,22 @@ impl ClusterSettings {
         max_concurrent_repairs: 2,
         auto_rebalance: true,
         drained_nodes: BTreeSet::new(),
+        snapshots: SnapshotSettings::DEFAULT,
     };
+
+    /// Returns true if a setting about the placement of data has been stored.
+    pub fn affect_placement(&self) -> bool {
+        *self != ClusterSettings { snapshots: self.snapshots, ..ClusterSettings::default() }
+    }
 
     pub(super) fn are_unset(&self) -> bool {
         *self == ClusterSettings::default()
     }
 
     pub(super) fn need_format_11(&self) -> bool {
-        !is_unset_layout(&self.default_layout) || !is_unset_threshold(&self.spread_threshold)
+        !is_unset_layout(&self.default_layout)
+            || !is_unset_threshold(&self.spread_threshold)
+            || !self.snapshots.are_unset()
     }
 }
 
@@ -126,7 +155,7 @@ pub struct ClusterSetting {
 
 impl ClusterSetting {
     /// All settings.
-    pub const ALL: [ClusterSetting; 8] = [
+    pub const ALL: [ClusterSetting; 10] = [
         ClusterSetting {
             name: "default_replication",
             description: "The replication of new tables without placement options.",
@@ -195,7 +224,26 @@ impl ClusterSetting {
                 Some(())
             },
         },
+        ClusterSetting {
+            name: "snapshot_retention",
+            description: "How far into the past AS OF SYSTEM TIME can read.",
+            valid_values: "an interval of at least one second, such as '15min'",
+            format: |settings| format_duration(settings.snapshots.retention),
+            parse: |settings, text| parse_duration(text).map(|value| settings.snapshots.retention = value),
+        },
+        ClusterSetting {
+            name: "snapshot_disk_limit",
+            description: "The size of the old row versions on a node, above which the oldest snapshots fail.",
+            valid_values: "a size such as '8GB'",
+            format: |settings| format_size(settings.snapshots.disk_limit),
+            parse: |settings, text| parse_size(text).map(|value| settings.snapshots.disk_limit = value),
+        },
     ];
+
+    /// Returns true if a standalone server has the setting too.
+    pub fn applies_to_standalone(&self) -> bool {
+        matches!(self.name, "snapshot_retention" | "snapshot_disk_limit")
+    }
 
     /// Looks up a setting.
     ///

@@ -88,7 +88,8 @@ impl Catalog {
     /// # Errors
     /// `ProgramLimit` if there are too many sites.
     pub fn replicated_by_default(mut self, founder: NodeId) -> Result<Catalog> {
-        self.cluster_settings = ClusterSettings::NEW_CLUSTER;
+        self.cluster_settings =
+            ClusterSettings { snapshots: self.cluster_settings.snapshots, ..ClusterSettings::NEW_CLUSTER };
         self.format = self.written_format();
         let own_site = self.sites.values().find(|site| site.node() == Some(founder)).map(|site| site.id);
         match own_site {

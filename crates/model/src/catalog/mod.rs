@@ -54,7 +54,7 @@ pub use blob::*;
 pub use change_log::ChangeLog;
 pub use changefeed::*;
 pub use clauses::*;
-pub use cluster_settings::{ClusterSetting, ClusterSettings, DefaultLayout, DefaultReplication};
+pub use cluster_settings::{ClusterSetting, ClusterSettings, DefaultLayout, DefaultReplication, SnapshotSettings};
 pub use command::*;
 pub use endpoint::*;
 pub use exclusion::*;

@@ -290,6 +290,8 @@ kinds! {
     ConfigurationFile = "F0000", "config_file_error";
     /// Reading or writing files failed.
     Io = "58030", "io_error";
+    /// The row versions that a snapshot needs are no longer stored.
+    SnapshotTooOld = "72000", "snapshot_too_old";
     /// Stored data is damaged or lost.
     DataCorrupted = "XX001", "data_corrupted";
     /// An internal error, which indicates a bug in Atoll.

@@ -10,7 +10,7 @@ use super::topology::{Liveness, Topology};
 use super::{Allocator, POLL_INTERVAL, change_catalog, moves, node_of, units};
 use crate::context::NodeContext;
 use crate::replicas;
-use atoll_model::{Catalog, CatalogCommand, CatalogVersion, ClusterSettings, FragmentId, NodeId, Result};
+use atoll_model::{Catalog, CatalogCommand, CatalogVersion, FragmentId, NodeId, Result};
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::ticks;
 use std::collections::BTreeMap;
@@ -45,7 +45,7 @@ pub(super) async fn watch_outages(allocator: Weak<Allocator>) {
 
 /// Returns true if the task may have work in a cluster with this catalog.
 pub(super) fn is_enabled(catalog: &Catalog) -> bool {
-    catalog.cluster_settings != ClusterSettings::default() || catalog.default_groups().next().is_some()
+    catalog.cluster_settings.affect_placement() || catalog.default_groups().next().is_some()
 }
 
 #[derive(Default)]

@@ -1,5 +1,8 @@
 //! Default replica groups as last agents: finds and deletes the commit decisions that they store.
 //!
+//! Once commits have timestamps, a decision is an outcome in the group's log, which the group itself deletes. Until
+//! then it is a row of a table, which is to be removed in release 0.5.0.
+//!
 //! The transaction that drops a group copies the decisions that are still needed to the home site. If the group does
 //! not respond, it records there that the decisions are lost.
 //!
@@ -7,12 +10,17 @@
 //! its decisions accounted for.
 
 use super::log;
-use crate::groups::decisions;
-use crate::persist;
+use super::votes::is_rejection;
+use crate::groups::decisions::{self, Lookup};
+use crate::groups::request_status;
 use crate::sites::Sites;
 use crate::term::Term;
-use atoll_model::{Catalog, ClusterId, Error, ErrorKind, Outcome, ParticipantId, Result, SiteId, Timestamp};
-use atoll_ports::site::{Branch, BranchOptions, Site};
+use atoll_model::{
+    Catalog, ClusterId, CommitOutcome, CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, SiteId, Timestamp,
+    VoteStatus,
+};
+use atoll_ports::group::{ResolveRequest, ResolveResponse, VoteRequest};
+use atoll_ports::site::{Branch, Site};
 use atoll_ports::supervisor;
 use atoll_ports::ticks;
 use atoll_protocol::{Decision, Gid, TransactionId};
@@ -40,16 +48,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Timeout for a request during a cleanup or a drop.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-
-const LOSS_FORMAT: u32 = 1;
-
-/// The final result of looking up a decision.
-pub(super) enum Lookup {
-    Committed(Decision),
-    Aborted,
-    /// The agent was dropped while it was unavailable. Only an operator can resolve the transaction.
-    Lost,
-}
 
 /// The replica groups that can store decisions. Only a node of a cluster has them.
 pub(crate) struct Agents {
@@ -125,10 +123,36 @@ impl Agents {
         }
     }
 
+    /// Like [`Agents::commit`], if commits have timestamps. Returns the service value in the commit timestamp.
+    pub(super) async fn vote(
+        &self,
+        branch: &dyn Branch,
+        agent: ParticipantId,
+        decision: Decision,
+        floor: CommitTime,
+        finished_through: u64,
+    ) -> Result<Timestamp> {
+        let Decision { transaction, prepared: peers, .. } = decision;
+        // The prepared branches make the agent keep the outcome for as long as this node may ask for it.
+        let request = VoteRequest { id: transaction.commit_id(), floor, peers, is_parallel: false, finished_through };
+        let error = match branch.vote(request).await {
+            Err(error) if !is_rejection(&error) => error,
+            result => return result.map(|at| Timestamp(at.micros)),
+        };
+        branch.rollback();
+        tokio::select! {
+            outcome = Box::pin(self.wait_for_outcome(agent, transaction)) => outcome,
+            () = self.term.ended() => Err(error.indeterminate()),
+        }
+    }
+
     async fn wait_for_outcome(&self, agent: ParticipantId, id: TransactionId) -> Result<Timestamp> {
         loop {
             match self.find(agent, id).await {
-                Ok(Lookup::Committed(_)) => return Ok(Timestamp(crate::time::wall_clock().cast_unsigned())),
+                Ok(Lookup::Committed(decision)) => {
+                    return Ok(decision.timestamp.unwrap_or(Timestamp(crate::time::wall_clock().cast_unsigned())));
+                }
+                Ok(Lookup::CommittedAt(at)) => return Ok(Timestamp(at.micros)),
                 // Without a lease, recovery on another node may have applied the decision and deleted it.
                 Ok(Lookup::Aborted) if self.term.check_lease().is_ok() => {
                     let group = self.sites.name_of(agent).unwrap_or_default();
@@ -145,16 +169,24 @@ impl Agents {
 
     /// Looks up the decision of a transaction that has prepared a branch.
     pub(super) async fn find(&self, agent: ParticipantId, id: TransactionId) -> Result<Lookup> {
-        if !self.contains(agent) {
-            self.term.links().wait_until_caught_up().await?;
-            let home = self.home.begin(BranchOptions::default()).await?;
-            if persist::catalog(&*home)?.is_some_and(|catalog| !catalog.is_group(SiteId(agent.0))) {
-                let is_lost = persist::read::<bool>(&*home, "loss record", &loss_key(agent), LOSS_FORMAT)?.is_some();
-                let copy = log::read(&*home)?.into_iter().find(|decision| decision.transaction == id);
-                return Ok(copy.map_or(if is_lost { Lookup::Lost } else { Lookup::Aborted }, Lookup::Committed));
-            }
+        if !self.contains(agent)
+            && let Some(found) = decisions::find_preserved(&self.term, &*self.home, agent, id).await?
+        {
+            return Ok(found);
         }
-        Ok(decisions::find(&*self.site(agent)?, id).await?.map_or(Lookup::Aborted, Lookup::Committed))
+        let site = self.site(agent)?;
+        if !self.term.uses_timestamps() {
+            return Ok(decisions::find(&*site, id).await?.map_or(Lookup::Aborted, Lookup::Committed));
+        }
+        match request_status(&*site, ResolveRequest::Inquire(id.commit_id())).await? {
+            VoteStatus::Committed(at) => Ok(Lookup::CommittedAt(at)),
+            VoteStatus::Aborted => {
+                // A site that was down may have a branch from before the cluster had timestamps.
+                let row = decisions::list(&*site).await?.into_iter().find(|decision| decision.transaction == id);
+                Ok(row.map_or(Lookup::Aborted, Lookup::Committed))
+            }
+            _ => Err(Error::new(ErrorKind::SiteUnavailable, "the replica group is still logging the decision")),
+        }
     }
 
     /// Lists the decisions that ended incarnations have left at a participant. Only the cluster's coordinator deletes
@@ -216,25 +248,47 @@ impl Agents {
                 .detail("A default replica group stores commit decisions.")
                 .hint("Create another group, and move the fragments there."));
         }
-        let dropped = &old - &new;
+        let mut dropped = &old - &new;
+        if self.term.uses_timestamps() {
+            let groups =
+                before.groups().filter(|group| !after.is_group(group.id)).map(|group| ParticipantId(group.id.0));
+            dropped.extend(groups.filter(|group| self.sites.is_timestamped(*group)));
+        }
         let requests: Vec<_> = dropped.iter().map(|agent| self.needed_decisions(*agent)).collect();
         let results = join_all(requests).await;
         for (agent, needed) in dropped.into_iter().zip(results) {
             match needed {
                 Some(needed) => needed.iter().try_for_each(|decision| log::write(home, decision))?,
-                None => persist::write(home, &loss_key(agent), LOSS_FORMAT, &true)?,
+                None => decisions::record_loss(home, agent)?,
             }
         }
         Ok(())
     }
 
-    /// Returns an agent's decisions that may still have a prepared branch, or `None` if the agent is unavailable.
-    async fn needed_decisions(&self, agent: ParticipantId) -> Option<Vec<Decision>> {
+    /// Returns a group's decisions, or `None` if it is unavailable.
+    async fn stored_decisions(&self, agent: ParticipantId) -> Option<Vec<Decision>> {
         let site = self.site(agent).ok()?;
+        if self.term.uses_timestamps() {
+            let response = timeout(REQUEST_TIMEOUT, site.resolve(ResolveRequest::Outcomes)).await.ok()?.ok()?;
+            let ResolveResponse::Outcomes(outcomes) = response else { return None };
+            let rows = timeout(REQUEST_TIMEOUT, decisions::list(&*site)).await.ok()?.ok()?;
+            let to_decision = |CommitOutcome { id, at, peers, is_parallel }| Decision {
+                transaction: TransactionId::of(self.cluster, id),
+                prepared: peers,
+                ledger: if is_parallel { Gid::PARALLEL } else { Some(agent) },
+                timestamp: Some(Timestamp(at.micros)),
+            };
+            return Some(outcomes.into_iter().map(to_decision).chain(rows).collect());
+        }
         let unused = TransactionId { cluster: self.cluster, coordinator: self.term.me(), sequence: 0 };
         // A lookup succeeds only if the group has a quorum, so no earlier commit is stuck in its log.
         timeout(REQUEST_TIMEOUT, decisions::find(&*site, unused)).await.ok()?.ok()?;
-        let mut stored = timeout(REQUEST_TIMEOUT, decisions::list(&*site)).await.ok()?.ok()?;
+        timeout(REQUEST_TIMEOUT, decisions::list(&*site)).await.ok()?.ok()
+    }
+
+    /// Returns a group's decisions that may still have a prepared branch, or `None` if the group is unavailable.
+    async fn needed_decisions(&self, agent: ParticipantId) -> Option<Vec<Decision>> {
+        let mut stored = self.stored_decisions(agent).await?;
         let participants: BTreeSet<ParticipantId> = stored.iter().flat_map(|d| d.prepared.clone()).collect();
         for participant in participants {
             let Some(site) = self.sites.of_participant(participant) else { continue };
@@ -253,11 +307,6 @@ impl Agents {
 
 fn default_groups(catalog: &Catalog) -> BTreeSet<ParticipantId> {
     catalog.default_groups().map(|group| ParticipantId(group.id.0)).collect()
-}
-
-/// Returns the key of the record that a dropped group's decisions are lost.
-fn loss_key(agent: ParticipantId) -> Vec<u8> {
-    format!("lost_decisions/{agent}").into_bytes()
 }
 
 async fn run_cleanup(agents: Weak<Agents>) {

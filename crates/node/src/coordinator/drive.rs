@@ -5,14 +5,15 @@
 //! within the task, one per participant.
 //!
 //! Invariants: an inconclusive response from a site is reported to the state machine as a lost response. A branch is
-//! not rolled back while its `prepare` is in flight, because there would be nothing to roll back yet. If a replica
-//! group is the last agent, no branch is prepared before the group's branch holds the decision.
+//! not rolled back while its `prepare` is in flight, because there would be nothing to roll back yet. If the decision
+//! is a row in a replica group, no branch is prepared before the group's branch holds it. A timestamp that orders the
+//! commit is taken after all prepares, so it exceeds every snapshot that has not waited for them.
 
 use super::abandon::{self, DecisionWrite, unknown_outcome_error};
-use super::recover::prepared_name;
+use super::recover::{finish_branch, prepared_name};
 use super::{Coordinator, TransactionOptions, log};
 use crate::groups::decisions;
-use crate::term::NodeRequest;
+use crate::term::{NodeRequest, Term};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Outcome, ParticipantId, Result, Timestamp};
 use atoll_ports::site::{Branch, BranchOptions, FinishOutcome, Site};
@@ -55,7 +56,7 @@ pub(crate) async fn commit(
     agent: Option<ParticipantId>,
     outcome_hook: Box<dyn OutcomeHook>,
 ) -> Result<Timestamp> {
-    let participants: Vec<Participant> = branches
+    let mut participants: Vec<Participant> = branches
         .iter()
         .map(|(id, commit_branch)| {
             let decision_storage = match *id {
@@ -67,6 +68,18 @@ pub(crate) async fn commit(
             Participant { id: *id, access: commit_branch.access, can_prepare, decision_storage }
         })
         .collect();
+    let has_writer = |is_timestamped: bool| {
+        let mut writers = branches.iter().filter(|(_, writer)| writer.access == BranchAccess::Wrote);
+        writers.any(|(p, _)| !coordinator.is_home(*p) && coordinator.sites.is_timestamped(*p) == is_timestamped)
+    };
+    let timestamp_source = coordinator.timestamp_source().filter(|_| has_writer(true)).cloned();
+    if timestamp_source.is_some() && agent.is_none() && has_writer(false) {
+        // Reads of external databases need the timestamp to be taken within the commit's window. The window opens
+        // before the decision only if there is a last agent.
+        let (id, access) = (coordinator.home.participant(), BranchAccess::Wrote);
+        participants.retain(|participant| participant.id != id);
+        participants.push(Participant { id, access, can_prepare: false, decision_storage: DecisionStorage::Log });
+    }
     let id = coordinator.register_commit(number, branches.keys().copied().collect());
     let TransactionOptions { timeout, retry, .. } = coordinator.options;
     let timeout = timeout + branches.values().map(|large| large.branch.commit_allowance()).sum::<Duration>();
@@ -86,7 +99,11 @@ pub(crate) async fn commit(
         coordinator: coordinator.clone(),
         id,
         machine,
-        staged_decision: agent.and_then(|agent| stage_decision(id, agent, &branches)),
+        staged_decision: agent
+            .filter(|_| timestamp_source.is_none())
+            .and_then(|agent| stage_decision(id, agent, &branches)),
+        has_agent: agent.is_some(),
+        timestamp_source,
         branches,
         votes: BTreeMap::new(),
         timestamp: None,
@@ -141,12 +158,15 @@ struct CommitDriver {
     id: TransactionId,
     machine: Commit,
     branches: BTreeMap<ParticipantId, CommitBranch>,
-    /// The insertion of the decision into the agent's branch, if a replica group is the last agent.
+    /// The insertion of the decision into the agent's branch, if the decision is a row there.
     staged_decision: Option<Shared<BoxFuture<'static, Result<()>>>>,
+    has_agent: bool,
+    /// Set if the commit needs a timestamp. The decision write then returns its service value.
+    timestamp_source: Option<Arc<Term>>,
     /// Prepare requests, in flight or finished.
     votes: BTreeMap<ParticipantId, Shared<BoxFuture<'static, Vote>>>,
-    /// The cluster-wide commit timestamp. It is requested during the prepare phase, so that all locks are already held
-    /// and the request adds no latency.
+    /// The timestamp that any other commit has in the history. It is requested during the prepare phase, so that all
+    /// locks are already held and the request adds no latency.
     timestamp: Option<Shared<BoxFuture<'static, Option<Timestamp>>>>,
     decision_write: Option<DecisionWrite>,
     in_flight: FuturesUnordered<BoxFuture<'static, Input>>,
@@ -244,7 +264,9 @@ impl CommitDriver {
                 Effect::DeleteDecision(decision) => {
                     self.coordinator.record_outcome(self.id, true, None, decision.ledger.is_some());
                     self.in_history = true;
-                    self.coordinator.delete_decision(decision);
+                    if !self.has_agent || self.staged_decision.is_some() {
+                        self.coordinator.delete_decision(decision);
+                    }
                 }
                 Effect::Done => self.complete().await,
             }
@@ -305,7 +327,8 @@ impl CommitDriver {
     /// Requests the commit timestamp. The commit proceeds without one if none is available, and does not wait for it if
     /// the previous request failed.
     fn request_timestamp(&mut self) {
-        let Some(term) = self.coordinator.term.clone().filter(|_| self.timestamp.is_none()) else { return };
+        let is_needed = self.timestamp.is_none() && self.timestamp_source.is_none();
+        let Some(term) = self.coordinator.term.clone().filter(|_| is_needed) else { return };
         let coordinator = self.coordinator.clone();
         let limit = if self.staged_decision.is_some() { AGENT_TIMESTAMP_TIMEOUT } else { TIMESTAMP_TIMEOUT };
         let request = tokio::spawn(async move {
@@ -332,14 +355,18 @@ impl CommitDriver {
     fn log_decision(&mut self, decision: &Decision, last_agent: Option<ParticipantId>) {
         let (branch, home) = (last_agent.and_then(|p| self.branch(p)), self.coordinator.home.clone());
         let (mut decision, timestamp_request, id) = (decision.clone(), self.timestamp.clone(), self.id);
-        let coordinator = self.coordinator.clone();
+        let (coordinator, timestamp_source) = (self.coordinator.clone(), self.timestamp_source.clone());
         let decision_write = async move {
+            let floor = match timestamp_source {
+                Some(term) => Some(term.now().await.inspect_err(|_| branch.iter().for_each(|agent| agent.rollback()))?),
+                None => None,
+            };
             decision.timestamp = match timestamp_request {
                 Some(timestamp_request) if coordinator.has_timestamps.load(Ordering::Relaxed) => {
                     timestamp_request.await
                 }
                 Some(timestamp_request) => timestamp_request.now_or_never().flatten(),
-                None => None,
+                None => floor.map(|floor| Timestamp(floor.micros)),
             };
             coordinator.record_timestamp(id, decision.timestamp);
             let branch = match branch {
@@ -347,10 +374,15 @@ impl CommitDriver {
                 None => home.begin(BranchOptions::default()).await?,
             };
             if let Some((agents, agent)) = coordinator.agents.as_ref().zip(decision.ledger) {
-                return agents.commit(&*branch, agent, id).await;
+                return match floor {
+                    Some(floor) => {
+                        agents.vote(&*branch, agent, decision, floor, coordinator.finished_through(id)).await
+                    }
+                    None => agents.commit(&*branch, agent, id).await,
+                };
             }
             log::write(&*branch, &decision)?;
-            branch.commit().await
+            branch.commit().await.map(|written_at| floor.map_or(written_at, |floor| Timestamp(floor.micros)))
         };
         let decision_write = decision_write.boxed().shared();
         self.decision_write = Some(decision_write.clone());
@@ -379,10 +411,11 @@ impl CommitDriver {
         // The site's connection options may have changed since the transaction began.
         let site = self.coordinator.site(p).unwrap_or_else(|| commit_branch.site.clone());
         let name = prepared_name(self.machine.gid(p));
+        let at = self.timestamp_source.as_ref().and(self.commit_timestamp()).map(decisions::commit_time);
         // Use a separate task so that the decision is applied even while the driver waits for something else.
         let task = tokio::spawn(async move {
             let result = match name {
-                Ok(name) => site.finish(&name, commit).await,
+                Ok(name) => finish_branch(&*site, &name, commit, at).await,
                 Err(error) => Err(error),
             };
             match result {
@@ -399,7 +432,9 @@ impl CommitDriver {
     }
 
     fn abort(&mut self, p: ParticipantId) {
-        let Some(commit_branch) = self.branches.get(&p) else { return };
+        let Some(commit_branch) = self.branches.get(&p) else {
+            return self.start_request(std::future::ready(Input::Aborted(p)));
+        };
         let Some(vote) = self.votes.get(&p).cloned() else {
             commit_branch.branch.rollback();
             self.start_request(std::future::ready(Input::Aborted(p)));
@@ -480,7 +515,7 @@ impl CommitDriver {
         self.run_outcome_hook().await;
         if !self.in_history {
             let (committed, reason) = (self.commit_timestamp().is_some(), self.rollback_reason.take());
-            self.coordinator.record_outcome(self.id, committed, reason, self.staged_decision.is_some());
+            self.coordinator.record_outcome(self.id, committed, reason, self.has_agent);
         }
         self.coordinator.active.lock().remove(&self.id);
         self.finished = true;

@@ -3,15 +3,15 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `drive` | runs one commit in its own task, which outlives the client's session |
+//! | `votes` | commits in replica groups of embedded members, in one round of replication |
+//! | `drive` | runs any other distributed commit in its own task, which outlives the client's session |
 //! | `abandon` | the result of a commit that the end of the term interrupts |
 //! | `running` | commits in progress, and the data for the transaction views |
 //! | `history` | outcomes of recent transactions |
 //! | `log` | the decision log, stored in the node's metadata at the embedded participant |
 //! | `agents` | the decisions that replica groups store |
 //! | `recover` | resolves prepared branches left by earlier incarnations or lost requests |
-//! | `reads` | opens consistent snapshots across participants |
-//! | `consult` | chooses the nodes that a read must consult |
+//! | `reads` | opens consistent snapshots for reads that include an external database |
 //! | `ledger` | when commits last spanned each pair of participants, for reads that add a participant later |
 //!
 //! Invariants:
@@ -23,7 +23,6 @@
 
 mod abandon;
 mod agents;
-mod consult;
 mod drive;
 mod history;
 mod ledger;
@@ -31,6 +30,7 @@ mod log;
 mod reads;
 mod recover;
 mod running;
+mod votes;
 
 pub(crate) use drive::{CommitBranch, OutcomeHook, commit};
 pub(crate) use history::History;
@@ -116,6 +116,8 @@ pub(crate) struct Coordinator {
     next_catalog_id: AtomicU32,
     sequence: AtomicU64,
     active: Mutex<BTreeMap<TransactionId, RunningCommit>>,
+    /// The sequence numbers of the commits about which this node may still inquire of replica groups.
+    voting: Mutex<BTreeSet<u64>>,
     reads: Mutex<reads::SnapshotDriver>,
     recovery: Mutex<Recovery>,
     /// Notified when the recovery task's next wake-up time may have changed.
@@ -177,6 +179,7 @@ impl Coordinator {
             next_catalog_id: AtomicU32::new(0),
             sequence: AtomicU64::new(1),
             active: Mutex::default(),
+            voting: Mutex::default(),
             reads: Mutex::new(reads::SnapshotDriver::new(snapshot_options, others.iter().copied())),
             recovery: Mutex::new(recovery),
             wake: Arc::default(),

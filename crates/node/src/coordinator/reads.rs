@@ -1,16 +1,16 @@
-//! Driver of [`atoll_protocol::snapshot`]: opens consistent snapshots for reads that span several participants.
+//! Driver of [`atoll_protocol::snapshot`]: opens consistent snapshots for reads that span several participants and
+//! cannot rely on timestamps, because they include an external database or the cluster is being upgraded.
 //!
 //! The state machine has no task of its own. Each reader's task feeds it inputs and receives instructions over a
 //! channel. A commit receives its admission over its own channel.
 //!
 //! Each node tracks only its own commits. Its *ledger* records their *windows*, the periods in which they may be
-//! partially applied. In a cluster, a read also registers a reader on the nodes that `consult` chooses, and takes the
+//! partially applied. In a cluster, a read also registers a reader on all other nodes, and takes the
 //! snapshots once they all allow it. The snapshots are valid if no node had a partially applied commit in the meantime.
 //!
 //! Invariant: a reader is always unregistered when it ends, for whatever reason, so it cannot block a commit.
 
 use super::Coordinator;
-use super::consult::{Peers, RETRY_DELAY, WatchedNodes};
 use super::ledger::{CommitLedger, LedgerTime};
 use crate::term::{NodeRequest, ReadInstruction, RemoteReader, RemoteWatch, term_ended};
 use atoll_model::{Error, ErrorKind, ParticipantId, Result};
@@ -37,6 +37,9 @@ pub(super) struct SnapshotDriver {
 
 /// Time for which optimistic snapshots are disabled after a conflict, in microseconds.
 const CONTENTION_BACKOFF_MICROS: u64 = 100_000;
+
+/// Delay before retrying after a node failed to respond.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl SnapshotDriver {
     pub(super) fn new(options: Options, unresolved: impl IntoIterator<Item = ParticipantId>) -> Self {
@@ -113,6 +116,9 @@ impl Coordinator {
     /// # Errors
     /// `SiteUnavailable`, immediately if the site is down.
     pub(crate) async fn wait_for_acknowledged_commits(self: &Arc<Self>, participant: ParticipantId) -> Result<()> {
+        if self.waits_by_itself(participant) {
+            return Ok(());
+        }
         let unapplied_version = self.term.as_ref().map_or(0, |term| term.unapplied_version(participant));
         if self.has_single_participant() || self.has_applied_acknowledged_commits(participant) {
             return Ok(());
@@ -125,6 +131,22 @@ impl Coordinator {
             term.mark_applied(participant, unapplied_version);
         }
         Ok(())
+    }
+
+    /// Returns true if the reads and locks at a participant wait for the transactions that are prepared there.
+    fn waits_by_itself(&self, participant: ParticipantId) -> bool {
+        self.term.as_ref().is_some_and(|term| term.uses_timestamps()) && self.sites.is_timestamped_group(participant)
+    }
+
+    /// Ensures that later reads and locks at each participant see the commits that one of the others has applied.
+    ///
+    /// # Errors
+    /// As [`Coordinator::open_snapshots`].
+    pub(crate) async fn wait_for_partial_commits(self: &Arc<Self>, participants: Vec<ParticipantId>) -> Result<()> {
+        if participants.iter().all(|p| self.waits_by_itself(*p)) {
+            return Ok(());
+        }
+        self.open_snapshots(participants, |_| async { Ok(()) }).await
     }
 
     fn has_applied_acknowledged_commits(&self, participant: ParticipantId) -> bool {
@@ -141,11 +163,9 @@ impl Coordinator {
     /// after `since`.
     pub(crate) async fn is_consistent(&self, others: &[ParticipantId], new: ParticipantId, since: LedgerTime) -> bool {
         let request = |max_age| NodeRequest::CheckConsistency { others: others.to_vec(), new, max_age };
-        let all: Vec<ParticipantId> = others.iter().copied().filter(|p| *p != new).chain([new]).collect();
         self.reads.lock().ledger.is_consistent(others, &[new], since)
-            && match self.peers().filter(|_| all.len() > 1) {
-                // The caller cannot retry, so an uninvolved node must not be able to fail the check.
-                Some(peers) => Box::pin(peers.confirm(&all, since.instant, request)).await,
+            && match self.term.as_ref().filter(|_| others.iter().any(|p| *p != new)) {
+                Some(term) => Box::pin(term.confirm_read(since.instant, request)).await,
                 None => true,
             }
     }
@@ -154,17 +174,14 @@ impl Coordinator {
     async fn are_mutually_consistent(&self, participants: &[ParticipantId], since: LedgerTime) -> bool {
         let request = |max_age| NodeRequest::CheckMutualConsistency { participants: participants.to_vec(), max_age };
         self.reads.lock().ledger.is_consistent(participants, participants, since)
-            && match self.peers() {
-                Some(peers) if peers.is_cheaper_to_ask_all(participants) => {
-                    Box::pin(peers.confirm_on_all(since.instant, request)).await
-                }
-                Some(peers) => Box::pin(peers.confirm(participants, since.instant, request)).await,
+            && match &self.term {
+                Some(term) => Box::pin(term.confirm_read(since.instant, request)).await,
                 None => true,
             }
     }
 
-    fn peers(&self) -> Option<Peers<'_>> {
-        Some(Peers { term: self.term.as_deref()?, sites: &self.sites, cluster: self.cluster })
+    fn other_nodes(&self) -> BTreeSet<Incarnation> {
+        self.term.iter().flat_map(|term| term.other_members()).collect()
     }
 
     /// Like [`Coordinator::is_consistent`], but checks only this node's commits, on behalf of another node.
@@ -191,7 +208,7 @@ impl Coordinator {
         let since = self.ledger_time();
         // Commits applied by recovery are not in any ledger, so recovery must have no work left at this point. The
         // consistency check detects any later node failure.
-        if !participants.iter().all(|p| self.has_applied_acknowledged_commits(*p)) {
+        if !participants.iter().all(|p| self.waits_by_itself(*p) || self.has_applied_acknowledged_commits(*p)) {
             return Ok(false);
         }
         take.await?;
@@ -215,26 +232,17 @@ impl Coordinator {
     where
         F: Future<Output = Result<()>>,
     {
-        let (deadline, peers) = (Instant::now() + self.options.timeout, self.peers());
-        let (mut attempt, mut watched) = (0, WatchedNodes::default());
+        let (deadline, mut attempt) = (Instant::now() + self.options.timeout, 0);
         loop {
-            if let Some(peers) = &peers {
-                Box::pin(watched.extend(peers, &participants)).await;
-            }
-            match self.open_once(&participants, &watched.nodes, &mut attempt, &take).await {
-                Ok(since) => {
-                    let Some(peers) = &peers else { return Ok(()) };
-                    if Box::pin(watched.suffice(peers, &participants, since)).await {
-                        return Ok(());
-                    }
-                }
+            let others = self.other_nodes();
+            match self.open_once(&participants, &others, &mut attempt, &take).await {
+                Ok(()) if others == self.other_nodes() => return Ok(()),
+                // A node has joined or left in the meantime.
+                Ok(()) => {}
                 Err(SnapshotError::Fatal(error)) => return Err(error),
                 // The node will soon either respond again or be removed from the term.
                 Err(SnapshotError::NoResponse(error)) if Instant::now() > deadline => return Err(error),
-                Err(SnapshotError::NoResponse(_)) => {
-                    watched.nodes.clear();
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
+                Err(SnapshotError::NoResponse(_)) => tokio::time::sleep(RETRY_DELAY).await,
             }
             if let Some(term) = &self.term {
                 term.confirm_lease().await?;
@@ -242,14 +250,14 @@ impl Coordinator {
         }
     }
 
-    /// Takes snapshots that this node and `others` accept. Returns the time at which the accepted attempt began.
+    /// Takes snapshots that this node and `others` accept.
     async fn open_once<F>(
         self: &Arc<Self>,
         participants: &[ParticipantId],
         others: &BTreeSet<Incarnation>,
         attempt: &mut u32,
         take: impl Fn(u32) -> F,
-    ) -> Result<Instant, SnapshotError>
+    ) -> Result<(), SnapshotError>
     where
         F: Future<Output = Result<()>>,
     {
@@ -257,7 +265,6 @@ impl Coordinator {
         let mut watches = try_join_all(all.map(|peer| self.start_watch(peer, participants))).await?;
         loop {
             *attempt += 1;
-            let since = Instant::now();
             {
                 let mut snapshots = pin!(take(*attempt));
                 // The only message expected while the snapshots are being taken is a failure.
@@ -272,7 +279,7 @@ impl Coordinator {
             }
             let accepted = try_join_all(watches.iter_mut().map(|watch| watch.report_opened(self))).await?;
             if accepted.iter().all(|accepted| *accepted) {
-                return Ok(since);
+                return Ok(());
             }
             // A node that accepted the snapshots has unregistered its reader, so register again for the next attempt.
             // The other nodes keep their readers, so that after repeated conflicts they delay new commits.

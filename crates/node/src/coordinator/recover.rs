@@ -4,11 +4,14 @@
 //! active has therefore ended.
 
 use super::Coordinator;
-use super::agents::Lookup;
+use crate::groups::decisions::{Lookup, commit_time};
+use crate::groups::request_status;
 use crate::term::View;
+use atoll_model::{CommitTime, ErrorKind, Result, Timestamp, VoteStatus};
+use atoll_ports::group::ResolveRequest;
 use atoll_ports::site::{FinishOutcome, PreparedName, Site};
 use atoll_protocol::recovery::{Effect, Input};
-use atoll_protocol::{Gid, snapshot};
+use atoll_protocol::{Decision, Gid, TransactionId, snapshot};
 use std::sync::{Arc, Weak};
 use tokio::sync::{Notify, watch};
 
@@ -89,8 +92,11 @@ impl Coordinator {
                     Some(site) => drop(tokio::spawn(list_prepared(Arc::downgrade(self), site, round))),
                     None => self.recover(Input::ListFailed { participant, round }),
                 },
-                Effect::Commit(gid) => self.finish(gid, true),
-                Effect::Abort(gid) => self.finish(gid, false),
+                Effect::Commit(gid) => self.finish(gid, true, self.decided_commit_time(gid.transaction)),
+                Effect::Abort(gid) => self.finish(gid, false, None),
+                Effect::QueryLedger(gid) if gid.is_parallel() => {
+                    drop(tokio::spawn(query_group(Arc::downgrade(self), gid)))
+                }
                 Effect::QueryLedger(gid) => drop(tokio::spawn(query_agent(Arc::downgrade(self), gid))),
                 Effect::Resolved(participant) => {
                     // Check again, because a coordinator may have failed since the effect was produced. Holding the
@@ -108,9 +114,24 @@ impl Coordinator {
         }
     }
 
-    fn finish(self: &Arc<Self>, gid: Gid, commit: bool) {
+    /// Returns the timestamp of a decision that recovery is applying, if commits have timestamps.
+    pub(super) fn decided_commit_time(&self, id: TransactionId) -> Option<CommitTime> {
+        self.timestamp_source()?;
+        self.recovery.lock().decisions().find(|decision| decision.transaction == id)?.timestamp.map(commit_time)
+    }
+
+    /// Adds a branch whose outcome came from a replica group's log to the history.
+    fn record_recovered_branch(&self, gid: Gid, at: CommitTime) {
+        let Gid { transaction, participant, ledger } = gid;
+        if transaction.coordinator != self.me {
+            let timestamp = Some(Timestamp(at.micros));
+            self.record_recovered(&Decision { transaction, prepared: vec![participant], ledger, timestamp });
+        }
+    }
+
+    fn finish(self: &Arc<Self>, gid: Gid, commit: bool, at: Option<CommitTime>) {
         match self.site(gid.participant) {
-            Some(site) => drop(tokio::spawn(finish(Arc::downgrade(self), site, gid, commit))),
+            Some(site) => drop(tokio::spawn(finish(Arc::downgrade(self), site, gid, commit, at))),
             None => self.recover(Input::Failed(gid)),
         }
     }
@@ -144,6 +165,26 @@ async fn list_prepared(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, roun
     this.recover(Input::Listed { participant, round, in_doubt, recorded, active });
 }
 
+/// Makes a group resolve its branch of a parallel commit now.
+pub(super) async fn recover_in_group(group: &dyn Site, gid: Gid) -> Result<VoteStatus> {
+    request_status(group, ResolveRequest::Recover(gid.transaction.commit_id())).await
+}
+
+async fn query_group(coordinator: Weak<Coordinator>, gid: Gid) {
+    let Some(site) = coordinator.upgrade().and_then(|this| this.site(gid.participant)) else { return };
+    let result = recover_in_group(&*site, gid).await;
+    let Some(this) = coordinator.upgrade() else { return };
+    match &result {
+        Ok(VoteStatus::Committed(at)) => this.record_recovered_branch(gid, *at),
+        Ok(_) => {}
+        Err(error) if error.kind() == ErrorKind::NotInPrerequisiteState => {
+            tracing::warn!(%gid, "the decision of a prepared transaction is lost; use atoll.resolve_transaction");
+        }
+        Err(error) => tracing::debug!(%gid, %error, "could not resolve prepared transaction"),
+    }
+    this.recover(if result.is_ok() { Input::Finished(gid) } else { Input::Failed(gid) });
+}
+
 async fn query_agent(coordinator: Weak<Coordinator>, gid: Gid) {
     let agents = coordinator.upgrade().and_then(|this| this.agents.clone());
     let result = match agents.zip(gid.ledger) {
@@ -154,6 +195,10 @@ async fn query_agent(coordinator: Weak<Coordinator>, gid: Gid) {
     this.recover(match result {
         Ok(Lookup::Committed(decision)) => {
             Input::LedgerResult { gid, decision: this.without_dropped_participants(vec![decision]).pop() }
+        }
+        Ok(Lookup::CommittedAt(at)) => {
+            this.record_recovered_branch(gid, at);
+            return this.finish(gid, true, Some(at));
         }
         Ok(Lookup::Aborted) => Input::LedgerResult { gid, decision: None },
         Ok(Lookup::Lost) => {
@@ -167,9 +212,9 @@ async fn query_agent(coordinator: Weak<Coordinator>, gid: Gid) {
     });
 }
 
-async fn finish(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, gid: Gid, commit: bool) {
+async fn finish(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, gid: Gid, commit: bool, at: Option<CommitTime>) {
     let result = match prepared_name(gid) {
-        Ok(name) => site.finish(&name, commit).await,
+        Ok(name) => finish_branch(&*site, &name, commit, at).await,
         Err(error) => Err(error),
     };
     let Some(this) = coordinator.upgrade() else { return };
@@ -191,7 +236,20 @@ async fn finish(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, gid: Gid, c
     }
 }
 
+/// Commits a prepared branch, at a timestamp if there is one, or rolls it back.
+pub(super) async fn finish_branch(
+    site: &dyn Site,
+    name: &PreparedName,
+    commit: bool,
+    at: Option<CommitTime>,
+) -> Result<FinishOutcome> {
+    match at {
+        Some(at) if commit => site.finish_at(name, at).await,
+        _ => site.finish(name, commit).await,
+    }
+}
+
 /// Converts a global transaction ID to the name of its prepared branch.
-pub(super) fn prepared_name(gid: Gid) -> atoll_model::Result<PreparedName> {
+pub(super) fn prepared_name(gid: Gid) -> Result<PreparedName> {
     PreparedName::new(gid.to_string())
 }

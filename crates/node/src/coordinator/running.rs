@@ -4,10 +4,11 @@
 //! available on this node.
 
 use super::Coordinator;
-use super::agents::Lookup;
 use super::history::Entry;
+use super::recover::{finish_branch, recover_in_group};
+use crate::groups::decisions::Lookup;
 use crate::time::wall_clock;
-use atoll_model::{Error, ErrorKind, ParticipantId, Result, SiteEngine, Timestamp};
+use atoll_model::{CommitTime, Error, ErrorKind, ParticipantId, Result, SiteEngine, Timestamp, VoteStatus};
 use atoll_ports::cluster::{EndedTransaction, InDoubt, TransactionInfo, TransactionState};
 use atoll_ports::site::{PreparedBranch, Site};
 use atoll_protocol::recovery::{Input, Verdict};
@@ -31,10 +32,14 @@ pub(super) struct RunningCommit {
 }
 
 impl Coordinator {
+    pub(super) fn next_transaction_id(&self) -> TransactionId {
+        let sequence = self.sequence.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        TransactionId { cluster: self.cluster, coordinator: self.me, sequence }
+    }
+
     /// Allocates a transaction ID and registers the transaction as active.
     pub(super) fn register_commit(&self, number: u64, participants: Vec<ParticipantId>) -> TransactionId {
-        let sequence = self.sequence.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let id = TransactionId { cluster: self.cluster, coordinator: self.me, sequence };
+        let id = self.next_transaction_id();
         let (started_at, state, pending) = (wall_clock(), TransactionState::Preparing, BTreeSet::new());
         self.active
             .lock()
@@ -295,13 +300,18 @@ impl Coordinator {
                 format!("transaction {id} is not prepared at any site"),
             ));
         }
-        for (_, gid, _) in &prepared_branches {
-            self.check_resolution(*gid, commit).await?;
+        let mut at = None;
+        for (site, gid, _) in &prepared_branches {
+            at = at.or(Box::pin(self.check_resolution(&**site, *gid, commit)).await?);
         }
+        let at = match self.timestamp_source().filter(|_| commit) {
+            Some(term) if at.is_none() => Some(term.now().await?.next()),
+            term => term.and(at),
+        };
         let mut resolved_count = 0;
         let outcome = async {
             for (site, gid, branch) in &prepared_branches {
-                site.finish(&branch.name, commit).await?;
+                finish_branch(&**site, &branch.name, commit, at).await?;
                 self.recover(Input::Finished(*gid));
                 resolved_count += 1;
             }
@@ -314,30 +324,39 @@ impl Coordinator {
         outcome.map(|()| resolved_count as u64)
     }
 
-    /// Returns an error if the requested resolution contradicts the commit decision.
-    async fn check_resolution(&self, gid: Gid, commit: bool) -> Result<()> {
-        let is_committed = match self.verdict(gid) {
-            Some(Verdict::Commit) => true,
-            Some(Verdict::Abort) => false,
+    /// Returns an error if the requested resolution contradicts the commit decision, and otherwise the commit timestamp
+    /// if it is known.
+    async fn check_resolution(&self, site: &dyn Site, gid: Gid, commit: bool) -> Result<Option<CommitTime>> {
+        let unavailable = |place: String, error: Error| {
+            let message = format!("the decision for transaction {} is stored in {place}", gid.transaction);
+            Error::new(ErrorKind::NotInPrerequisiteState, message)
+                .detail(error.message())
+                .hint("Start the group's members. If they are lost, use REOPEN SITE.")
+        };
+        let (is_committed, at) = match self.verdict(gid) {
+            Some(Verdict::Commit) => (true, self.decided_commit_time(gid.transaction)),
+            Some(Verdict::Abort) => (false, None),
+            Some(_) if gid.is_parallel() => match recover_in_group(site, gid).await {
+                Ok(VoteStatus::Committed(at)) => (true, Some(at)),
+                Ok(VoteStatus::Aborted) => (false, None),
+                Err(error) if error.kind() != ErrorKind::NotInPrerequisiteState => {
+                    return Err(unavailable("an unavailable replica group".to_owned(), error));
+                }
+                _ => return Ok(None),
+            },
             Some(Verdict::QueryLedger) => {
-                let Some((agents, agent)) = self.agents.as_ref().zip(gid.ledger) else { return Ok(()) };
-                let unavailable = |error: Error| {
-                    let (id, group) = (gid.transaction, self.name_of(agent));
-                    let message = format!("the decision for transaction {id} is stored in replica group \"{group}\"");
-                    Error::new(ErrorKind::NotInPrerequisiteState, message)
-                        .detail(error.message())
-                        .hint("Start the group's members. If they are lost, use REOPEN SITE.")
-                };
-                match Box::pin(agents.find(agent, gid.transaction)).await.map_err(unavailable)? {
-                    Lookup::Committed(_) => true,
-                    Lookup::Aborted => false,
-                    Lookup::Lost => return Ok(()),
+                let Some((agents, agent)) = self.agents.as_ref().zip(gid.ledger) else { return Ok(None) };
+                let place = format!("replica group \"{}\"", self.name_of(agent));
+                match agents.find(agent, gid.transaction).await.map_err(|error| unavailable(place, error))? {
+                    Lookup::Aborted => (false, None),
+                    Lookup::Lost => return Ok(None),
+                    committed => (true, committed.commit_time()),
                 }
             }
-            Some(Verdict::Leave) | None => return Ok(()),
+            Some(Verdict::Leave) | None => return Ok(None),
         };
         if is_committed == commit {
-            return Ok(());
+            return Ok(at);
         }
         let outcome = if is_committed { "was committed" } else { "has no commit decision and must be rolled back" };
         Err(Error::new(ErrorKind::NotInPrerequisiteState, format!("transaction {} {outcome}", gid.transaction))

@@ -10,24 +10,28 @@
 //! to hold the locks of all prepared transactions at once, and a MySQL server has no other modes.
 
 use super::check::{self, MemberSnapshots};
+use super::clock::{Scope, row_hash};
 use super::entry::{Image, Lock, Op};
 use super::footprint::Footprint;
 use super::leader::{BranchGuard, Leader, MemberHandle};
 use super::member::encode_table;
+use super::reads::{Batches, BranchReads};
 use super::record::{Record, RecordLength};
+use super::votes::sole_vote;
 use super::{WriteTime, decisions, row_limit};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value, hash_values};
+use atoll_model::{
+    CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value, hash_values,
+};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
+use atoll_ports::group::VoteRequest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
     Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
     PreparedName, ReadConsistency, Replica, RowChange, RowStream, ScanFilter, ScanRequest,
 };
-use futures::stream::BoxStream;
-use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +49,8 @@ pub(super) struct GroupBranch {
     /// The branch on the member. It is rolled back when [`BranchRecord::guard`] is dropped.
     branch: Arc<dyn Branch>,
     record: Mutex<BranchRecord>,
+    /// `None` on a follower, on a standalone server, and for external databases.
+    reads: Option<BranchReads>,
     /// Snapshots of all members, taken when they are first compared.
     snapshots: OnceCell<MemberSnapshots>,
     write_time: WriteTime,
@@ -77,10 +83,13 @@ impl GroupBranch {
     }
 
     async fn open(handle: MemberHandle, leader: Option<Arc<Leader>>, options: BranchOptions) -> Result<GroupBranch> {
+        let reader = leader.clone().filter(|_| handle.driver.is_on_nodes);
+        let had_prepares = reader.as_ref().is_some_and(|leader| leader.clock.prepared_in(Scope::Group).is_some());
         let guard = handle.begin(BranchOptions { read_consistency: ReadConsistency::Cluster, ..options }).await?;
         let (branch, record) =
             (guard.clone_branch(), Mutex::new(BranchRecord { guard: Some(guard), ..BranchRecord::default() }));
         Ok(GroupBranch {
+            reads: reader.map(|leader| BranchReads::new(leader, branch.clone(), options.isolation, had_prepares)),
             handle,
             leader,
             options,
@@ -145,7 +154,7 @@ impl GroupBranch {
 
     /// Records a write operation and then performs it.
     async fn write(&self, add: impl FnOnce(&mut Record), call: impl Future<Output = Result<()>>) -> Result<()> {
-        self.leader()?;
+        self.begin_change().await?;
         {
             let mut record = self.record.lock();
             add(&mut record.work);
@@ -183,16 +192,32 @@ impl GroupBranch {
         }
     }
 
-    /// Wraps a member's result stream so that it fails when the member loses its role.
-    fn guard_stream<T: Send + 'static>(
+    /// Waits until the branch may lock or write.
+    async fn begin_change(&self) -> Result<()> {
+        if let Some(reads) = &self.reads {
+            reads.start_scans().await;
+        }
+        self.leader().map(drop)
+    }
+
+    /// Waits until a whole replica may be read, and returns the member's replica.
+    async fn readable(&self, replica: &Replica) -> Result<Replica> {
+        if let Some(reads) = &self.reads {
+            reads.wait(Scope::Fragment(replica.fragment)).await?;
+        }
+        Ok(self.member_replica(replica))
+    }
+
+    fn start_scan<T: Send + 'static>(
         &self,
-        batches: Result<BoxStream<'static, Result<T>>>,
-    ) -> Result<BoxStream<'static, Result<T>>> {
-        let next = async |(handle, mut batches): (MemberHandle, BoxStream<'static, Result<T>>)| {
-            let batch = handle.call(async { batches.next().await.transpose() }).await?;
-            Ok(batch.map(|batch| (batch, (handle, batches))))
-        };
-        Ok(stream::try_unfold((self.handle.clone(), self.handle.check(batches)?), next).boxed())
+        replica: &Replica,
+        start: impl FnOnce(&dyn Branch, &Replica) -> Result<Batches<T>> + Send + 'static,
+    ) -> Result<Batches<T>> {
+        let member_replica = self.member_replica(replica);
+        match &self.reads {
+            Some(reads) => reads.scan(replica.fragment, move |branch| start(branch, &member_replica)),
+            None => self.handle.guard_stream(start(&*self.branch, &member_replica)),
+        }
     }
 
     /// Ends the branch and returns its recorded work.
@@ -224,39 +249,66 @@ impl Branch for GroupBranch {
     }
 
     fn begin_statement(&self) {
-        self.branch.begin_statement();
+        match &self.reads {
+            Some(reads) if self.options.isolation == Isolation::ReadCommitted => reads.change_snapshot(None),
+            _ => self.branch.begin_statement(),
+        }
+    }
+
+    fn read_at(&self, at: CommitTime) {
+        if let Some(reads) = &self.reads {
+            reads.change_snapshot(Some(at));
+        }
     }
 
     async fn take_snapshot(&self) -> Result<()> {
+        // A serializable branch on another node makes this request before it sends its timestamp.
+        if let Some(reads) = self.reads.as_ref().filter(|_| self.options.isolation != Isolation::Serializable) {
+            reads.fix_snapshot().await?;
+        }
         self.handle.call(self.branch.take_snapshot()).await
     }
 
     async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
+        if let Some(reads) = &self.reads {
+            let row = row_hash(replica.fragment, key);
+            let is_own_row = self.record.lock().work.has_written(row);
+            if !is_own_row {
+                reads.wait(Scope::Row(replica.fragment, row)).await?;
+            }
+        }
         self.handle.call(self.branch.get(&self.member_replica(replica), key)).await
     }
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        self.guard_stream(self.branch.scan(&self.member_replica(replica), request))
+        self.start_scan(replica, move |branch, replica| branch.scan(replica, request))
     }
 
     fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
-        self.guard_stream(self.branch.scan_rows(&self.member_replica(replica), request))
+        self.start_scan(replica, move |branch, replica| branch.scan_rows(replica, request))
     }
 
     fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
-        self.guard_stream(self.branch.scan_filtered(&self.member_replica(replica), request, filter))
+        self.start_scan(replica, move |branch, replica| branch.scan_filtered(replica, request, filter))
     }
 
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
-        self.guard_stream(
+        // The caller then runs the query over this branch's scans, which wait for commits in progress.
+        if self.reads.is_some() {
+            return Err(Error::unsupported("query pushdown is not supported by this site"));
+        }
+        self.handle.guard_stream(
             self.branch.query(query.map_replicas(|replica| Ok::<_, Error>(self.member_replica(&replica)))?),
         )
     }
 
     /// The member's role is checked once the views are frozen. They remain valid as of their snapshot.
     async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {
-        let replicas: Vec<Replica> = replicas.iter().map(|replica| self.member_replica(replica)).collect();
-        self.handle.call(self.branch.share_views(&replicas, plan_format)).await
+        let mut member_replicas = Vec::with_capacity(replicas.len());
+        for replica in replicas {
+            member_replicas.push(self.readable(replica).await?);
+        }
+        self.handle.call(self.branch.share_views(&member_replicas, plan_format)).await
     }
 
     async fn lock(
@@ -266,7 +318,7 @@ impl Branch for GroupBranch {
         mode: LockMode,
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
-        self.leader()?;
+        self.begin_change().await?;
         let mode = self.supported_mode(mode);
         let rows = self.handle.call(self.branch.lock(&self.member_replica(replica), keys, mode, wait)).await?;
         let locked_keys = keys.iter().zip(&rows).filter(|(_, row)| row.locked && row.row.is_some());
@@ -289,7 +341,7 @@ impl Branch for GroupBranch {
         values: &[Value],
         mode: LockMode,
     ) -> Result<Option<Row>> {
-        self.leader()?;
+        self.begin_change().await?;
         let mode = self.supported_mode(mode);
         let row = self.handle.call(self.branch.find_unique(&self.member_replica(replica), index, values, mode)).await?;
         if !values.iter().any(Value::is_null) {
@@ -312,6 +364,9 @@ impl Branch for GroupBranch {
         self.check_free_space(replica)?;
         if let Some(footprint) = self.record.lock().work.claim_rows(&self.handle, replica.fragment) {
             footprint.add_changes(&replica.table, &changes);
+        }
+        if self.reads.is_some() {
+            self.record.lock().work.list_rows(replica, &changes);
         }
         let images = (!self.handle.driver.uses_node_log).then(|| Image::from_changes(&replica.table, &changes));
         let bytes = changes.iter().map(new_row_size).sum::<usize>();
@@ -357,16 +412,21 @@ impl Branch for GroupBranch {
     }
 
     async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
-        self.handle.call(self.branch.misplaced(&self.member_replica(replica))).await
+        self.handle.call(self.branch.misplaced(&self.readable(replica).await?)).await
     }
 
     async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        self.handle.call(self.branch.native_digest(&self.member_replica(replica), range)).await
+        self.handle.call(self.branch.native_digest(&self.readable(replica).await?, range)).await
     }
 
     /// Combines the member's version with its ID, because each member counts versions separately.
     async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
-        let version = self.handle.call(self.branch.version(&self.member_replica(replica))).await?;
+        // A prepared transaction may have committed a newer state.
+        let fragment = Scope::Fragment(replica.fragment);
+        if self.leader.as_ref().is_some_and(|leader| leader.clock.prepared_in(fragment).is_some()) {
+            return Ok(None);
+        }
+        let version = self.handle.call(self.branch.version(&self.readable(replica).await?)).await?;
         let member = hash_values(&[&Value::Int8(self.handle.member.id().0.into())]);
         Ok(version.map(|version| version ^ member))
     }
@@ -374,7 +434,7 @@ impl Branch for GroupBranch {
     /// Returns the leader's schema drift (the differences between its table and the catalog's definition), plus that of
     /// the other members and any differences between the members' rows.
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
-        let mut drift = self.handle.call(self.branch.drift(&self.member_replica(replica))).await?;
+        let mut drift = self.handle.call(self.branch.drift(&self.readable(replica).await?)).await?;
         if drift.iter().all(|drift| drift.readable) {
             let snapshots = self.snapshots.get_or_init(|| MemberSnapshots::take(&self.handle)).await;
             drift.extend(snapshots.differences(replica).await);
@@ -453,7 +513,15 @@ impl Branch for GroupBranch {
 
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
         let (guard, work) = self.end()?;
-        self.leader()?.clone().prepare(name.clone(), guard, work, self.options).await
+        let leader = self.leader()?.clone();
+        // The coordinator takes the timestamp after all prepares, so it exceeds every proposal.
+        let vote = leader.uses_timestamps().then(|| sole_vote(CommitTime::default()));
+        leader.prepare(name.clone(), guard, work, self.options, vote).await.map(drop)
+    }
+
+    async fn vote(&self, request: VoteRequest) -> Result<CommitTime> {
+        let (guard, work) = self.end()?;
+        self.leader()?.clone().vote(request, guard, work, self.options).await
     }
 
     fn rollback(&self) {

@@ -82,7 +82,7 @@ impl<'a> CommitPause<'a> {
     /// Returns the index of the last batch, and the pause.
     pub(super) fn begin(driver: &'a Driver) -> (Index, Self) {
         driver.update_state(|state| {
-            state.pauses += 1;
+            state.pause(driver.setup.options.max_log);
             (state.log.last(), CommitPause(driver))
         })
     }

@@ -5,6 +5,9 @@
 //! needs to recreate it. A member with a log table needs its own two-phase commit only for serializable transactions,
 //! which it can reject at commit time.
 //!
+//! The prepares alone decide a parallel commit, so a resident leader applies its outcome as soon as that is queued for
+//! the log. If the entry is lost, the next leader reuses the transaction's marker, so that no member applies it twice.
+//!
 //! Invariants:
 //!
 //! - Every step that the leader can reject runs before the entry is logged.
@@ -14,15 +17,19 @@
 //!   entry before it serves. Test: `no_lost_update_when_connection_loses_its_locks`.
 //! - A logged entry is processed to completion, even if no caller waits for it. Test: `work_outlives_its_caller`.
 
-use super::driver::{DriverState, run_to_completion};
-use super::entry::{CommitMarker, Entry, TransactionWork};
+use super::clock::PendingCommit;
+use super::completion::run_to_completion;
+use super::driver::DriverState;
+use super::entry::{Ballot, CommitMarker, Entry, TransactionWork};
 use super::footprint::InFlightGuard;
 use super::leader::{BranchGuard, Leader, MemberHandle, PreparedSlot};
 use super::record::Record;
 use super::replay::{MemberReplicas, Replay};
+use super::votes::{parallel_commit, sole_vote};
 use crate::time::wall_clock;
-use atoll_model::{Error, ErrorKind, Result, Timestamp};
-use atoll_ports::site::{BranchOptions, FinishOutcome, Isolation, PreparedName};
+use atoll_model::{CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, Timestamp};
+use atoll_ports::group::{LoggedCommit, Vote};
+use atoll_ports::site::{BranchOptions, CommitTiming, FinishOutcome, Isolation, PreparedName};
 use atoll_protocol::group::{Index, Progress};
 use std::pin::pin;
 use std::sync::Arc;
@@ -39,6 +46,25 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_FOLLOWER_BACKLOG: u64 = 8 << 20;
 const THROTTLE_DELAY: Duration = Duration::from_millis(100);
 
+/// How a prepared transaction ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Resolution {
+    /// It commits at this timestamp, or else at a new one if the group needs one.
+    Commit(Option<CommitTime>),
+    Abort,
+}
+
+/// Where a transaction was staged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// On this leader, with a new marker.
+    Here,
+    /// On an earlier leader, which may have applied it.
+    Inherited,
+    /// Like `Inherited`, but this member has the rows. The branch only holds the locks.
+    Applied,
+}
+
 /// A transaction that has passed all checks on the leader and only needs to be logged in order to commit. Dropping it
 /// rolls the transaction back on the leader.
 pub(super) struct StagedCommit {
@@ -50,6 +76,8 @@ pub(super) struct StagedCommit {
     prepared_name: Option<PreparedName>,
     _in_flight: InFlightGuard,
     _serializable: Option<DropGuard>,
+    origin: Origin,
+    _pending: Option<PendingCommit>,
 }
 
 impl Leader {
@@ -60,32 +88,33 @@ impl Leader {
         work: TransactionWork,
         options: BranchOptions,
     ) -> Result<Timestamp> {
-        let mut staged = self.stage(branch, work, options, false).await?;
+        let vote = if self.uses_timestamps() { Some(sole_vote(self.now().await?)) } else { None };
+        let mut staged = self.stage(branch, work, options, false, vote).await?;
         let is_large = staged.work.first_part().is_some();
-        let leader = self.clone();
-        let commit = run_to_completion(async move { staged.commit(&leader, None).await });
+        let (leader, at) = (self.clone(), staged.proposal());
+        let commit = run_to_completion(async move { staged.commit(&leader, None, at, None).await });
         let result = self.handle.unless_stalled(is_large, commit).await;
         result.unwrap_or_else(|| Err(self.handle.driver.unknown_outcome("too few members responded")))
     }
 
-    /// Runs the first phase of a two-phase commit.
+    /// Prepares a transaction, and returns its proposal if it votes.
     pub(super) async fn prepare(
         self: Arc<Self>,
         name: PreparedName,
         branch: BranchGuard,
         record: Record,
         options: BranchOptions,
-    ) -> Result<()> {
+        vote: Option<Vote>,
+    ) -> Result<Option<CommitTime>> {
         let slot = PreparedSlot::default();
         let mut slot_guard = slot.clone().lock_owned().await;
         // From here on the transaction is listed as prepared, and a call to finish it waits for the slot.
         self.prepared.lock().insert(name.clone(), slot);
         run_to_completion(async move {
             let prepared = async {
-                let staged = self.stage(branch, record.finish().await?, options, true).await?;
+                let staged = self.stage(branch, record.finish().await?, options, true, vote).await?;
                 self.handle.log(Entry::Prepare(name.clone(), staged.work.clone())).await?;
-                *slot_guard = Some(staged);
-                Ok(())
+                Ok::<_, Error>(slot_guard.insert(staged).proposal())
             };
             let prepared = prepared.await;
             if prepared.is_err() || self.handle.ended.is_cancelled() {
@@ -100,18 +129,24 @@ impl Leader {
     ///
     /// # Errors
     /// `SerializationFailure` if the next leader must finish the transaction.
-    pub(super) async fn finish(self: Arc<Self>, name: PreparedName, commit: bool) -> Result<FinishOutcome> {
+    pub(super) async fn finish(self: Arc<Self>, name: PreparedName, resolution: Resolution) -> Result<FinishOutcome> {
         let slot = self.prepared.lock().get(&name).cloned();
         let driver = self.handle.driver.clone();
         let finish = async {
             let mut slot_guard = slot.unwrap_or_default().lock_owned().await;
             run_to_completion(async move {
                 let Some(staged) = slot_guard.as_mut() else { return self.handle.check(Ok(FinishOutcome::Missing)) };
-                if commit {
-                    let _activity = self.activity.commit(&name);
-                    staged.commit(&self, Some(name.clone())).await?;
-                } else {
+                // Only accepted data loss can abort a transaction that a member has applied.
+                if resolution == Resolution::Abort && staged.origin != Origin::Applied {
                     self.handle.log(Entry::Abort(name.clone())).await?;
+                } else {
+                    let at = match resolution {
+                        Resolution::Commit(Some(at)) if self.handle.driver.uses_node_log => Some(at),
+                        _ if self.uses_timestamps() => Some(self.now().await?.next()),
+                        _ => None,
+                    };
+                    let outcome = at.and_then(|at| staged.parallel_outcome(&name, at));
+                    staged.commit(&self, Some(name.clone()), at, outcome).await?;
                 }
                 *slot_guard = None;
                 self.prepared.lock().remove(&name);
@@ -128,15 +163,28 @@ impl Leader {
             .unwrap_or_else(|_| Err(driver.unavailable("too few members responded")))
     }
 
-    /// Recreates a transaction that an earlier leader prepared.
-    pub(super) async fn inherit(&self, name: PreparedName, work: Arc<TransactionWork>) -> Result<()> {
+    /// Recreates a transaction that an earlier leader prepared. `markers` are those that the member has.
+    pub(super) async fn inherit(
+        &self,
+        name: PreparedName,
+        work: Arc<TransactionWork>,
+        markers: &[CommitMarker],
+    ) -> Result<()> {
         let (MemberHandle { driver, member, is_resident, .. }, options) = (&self.handle, BranchOptions::default());
         let branch = self.handle.begin(options).await?;
         let in_flight = self.in_flight.register_inherited(work.footprint.on_leader(*is_resident));
         let staged = if let Some(log) = &member.node_log {
-            let (handle, marker) = (self.handle.clone(), driver.next_marker());
-            handle.call(Box::pin(self.import(log, &*branch, &work, marker))).await?;
-            StagedCommit::new(handle, branch, work, marker, in_flight, None)
+            let (marker, origin) = match work.parallel_ballot() {
+                Some(Ballot { marker, .. }) if markers.contains(marker) => (*marker, Origin::Applied),
+                Some(Ballot { marker, .. }) => (*marker, Origin::Inherited),
+                None => (driver.next_marker(), Origin::Here),
+            };
+            self.handle.call(Box::pin(self.import(log, &*branch, &work, marker))).await?;
+            let pending =
+                work.ballot.as_ref().map(|ballot| self.clock.inherit(ballot.vote.proposal, work.writes.clone()));
+            let mut staged = StagedCommit::new(self.handle.clone(), branch, work, marker, in_flight, None, pending);
+            staged.origin = origin;
+            staged
         } else {
             let replayed = async {
                 let mut replicas = MemberReplicas::read(member, &*member.store.begin_read_only().await?).await?;
@@ -149,13 +197,15 @@ impl Leader {
         Ok(())
     }
 
-    /// Runs every step that the leader can reject, so that the transaction is certain to be committable.
-    async fn stage(
+    /// Runs every step that the leader can reject, so that the transaction is certain to be committable. Then
+    /// completes the vote with a proposal, which thus exceeds the commits against which it was validated.
+    pub(super) async fn stage(
         &self,
         branch: BranchGuard,
         mut work: TransactionWork,
         options: BranchOptions,
         is_prepare: bool,
+        vote: Option<Vote>,
     ) -> Result<StagedCommit> {
         let in_flight = self.wait_for_conflicts(work.footprint.on_leader(self.handle.is_resident), options).await?;
         let Some(log) = &self.handle.member.node_log else {
@@ -168,8 +218,13 @@ impl Leader {
             let confirmation = self.serializable.confirm(log.id, branch.clone_branch(), marker);
             serializable = Some(handle.call(Box::pin(confirmation)).await?);
         }
-        let work = Arc::new(work);
-        Ok(StagedCommit::new(handle, branch, work, marker, in_flight, serializable))
+        work.writes.is_large = work.first_part().is_some();
+        let pending = vote.map(|vote| {
+            let (pending, proposal) = self.clock.propose(vote.floor, work.writes.clone(), is_prepare);
+            work.ballot = Some(Ballot { vote: Vote { proposal, ..vote }, marker });
+            pending
+        });
+        Ok(StagedCommit::new(handle, branch, Arc::new(work), marker, in_flight, serializable, pending))
     }
 
     async fn stage_in_table(
@@ -182,7 +237,7 @@ impl Leader {
         let (handle, marker) = (self.handle.clone(), self.handle.driver.next_marker());
         branch.protect_commit();
         handle.call(handle.member.store.insert_markers(&*branch, &[marker])).await?;
-        let mut staged = StagedCommit::new(handle, branch, work, marker, in_flight, None);
+        let mut staged = StagedCommit::new(handle, branch, work, marker, in_flight, None, None);
         if options.isolation == Isolation::Serializable {
             let name = PreparedName::new(format!(
                 "{}{}_{}",
@@ -222,7 +277,7 @@ impl MemberHandle {
 
     /// Awaits `logging`, or returns `None` after the commit timeout. If the delay may be due to a large transaction,
     /// the wait continues while the group has a quorum. In an embedded store, such a transaction delays all others.
-    async fn unless_stalled<T>(&self, is_large: bool, logging: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn unless_stalled<T>(&self, is_large: bool, logging: impl Future<Output = T>) -> Option<T> {
         let mut logging = pin!(logging);
         loop {
             match timeout(QUORUM_TIMEOUT + COMMIT_TIMEOUT, &mut logging).await {
@@ -238,8 +293,20 @@ impl MemberHandle {
         self.driver.log(&self.ended, Some(entry)).await.map(|logged| logged.index)
     }
 
+    /// Commits all earlier entries, and confirms that the member still leads.
+    pub(super) async fn barrier(&self) -> Result<()> {
+        self.admit().await?;
+        let logged = timeout(COMMIT_TIMEOUT, self.driver.barrier()).await;
+        self.check(logged.map_err(|_| self.driver.unavailable("too few members responded"))?).map(drop)
+    }
+
+    /// Waits until the log has the outcomes that the leader has applied so far.
+    pub(super) async fn flush_outcomes(&self) -> Result<()> {
+        if self.driver.with_state(DriverState::is_leader_ahead) { self.barrier().await } else { Ok(()) }
+    }
+
     /// Rejects an entry if there is no quorum, and delays it while the followers lag.
-    async fn admit(&self) -> Result<()> {
+    pub(super) async fn admit(&self) -> Result<()> {
         let driver = &self.driver;
         let is_keeping_up = |state: &DriverState| {
             let followers = state
@@ -267,17 +334,57 @@ impl StagedCommit {
         marker: CommitMarker,
         _in_flight: InFlightGuard,
         _serializable: Option<DropGuard>,
+        _pending: Option<PendingCommit>,
     ) -> Self {
-        StagedCommit { handle, branch, work, marker, prepared_name: None, _in_flight, _serializable }
+        let (prepared_name, origin) = (None, Origin::Here);
+        StagedCommit { handle, branch, work, marker, prepared_name, _in_flight, _serializable, origin, _pending }
     }
 
-    async fn commit(&mut self, leader: &Leader, resolves: Option<PreparedName>) -> Result<Timestamp> {
-        let StagedCommit { handle, branch, work, marker, prepared_name, .. } = self;
-        handle.admit().await?;
+    pub(super) fn proposal(&self) -> Option<CommitTime> {
+        self.work.ballot.as_ref().map(|ballot| ballot.vote.proposal)
+    }
+
+    fn parallel_outcome(&self, name: &PreparedName, at: CommitTime) -> Option<CommitOutcome> {
+        let participants = self.work.parallel_ballot()?.vote.participants.iter();
+        let peers = participants.filter(|id| **id != self.handle.member.group()).map(|id| ParticipantId(id.0));
+        Some(CommitOutcome { id: parallel_commit(name)?, at, peers: peers.collect(), is_parallel: true })
+    }
+
+    /// Logs the commit, and applies it on the leader.
+    pub(super) async fn commit(
+        &mut self,
+        leader: &Leader,
+        resolves: Option<PreparedName>,
+        at: Option<CommitTime>,
+        outcome: Option<CommitOutcome>,
+    ) -> Result<Timestamp> {
+        let StagedCommit { handle, work, marker, .. } = &*self;
+        let (driver, is_own) = (handle.driver.clone(), self.origin == Origin::Here);
+        let origin = if is_own { handle.member.id() } else { LoggedCommit::ANY_ORIGIN };
         let (ops, last_piece) = (work.ops.clone(), work.last_piece.clone());
-        let entry = Entry::Commit { marker: *marker, origin: handle.member.id(), ops, resolves, last_piece };
-        let _logged = handle.driver.log(&handle.ended, Some(entry)).await?;
+        let entry = Entry::Commit { marker: *marker, origin, ops, resolves, last_piece, at, outcome };
+        // The member's applier would not wait for the local commit of a large transaction.
+        let may_run_ahead = is_own && handle.is_resident && work.parallel_ballot().is_some() && !work.writes.is_large;
+        let _logged = if may_run_ahead && driver.queue_outcome(&handle.ended, &entry)? {
+            None
+        } else {
+            handle.admit().await?;
+            Some(driver.log(&handle.ended, Some(entry)).await?)
+        };
+        if let Some(at) = at {
+            leader.clock.raise(at);
+            self.branch.set_commit_timing(CommitTiming::At(at));
+        }
+        Ok(self.commit_locally(leader).await)
+    }
+
+    /// Commits the branch, or deposes the leader.
+    async fn commit_locally(&mut self, leader: &Leader) -> Timestamp {
+        let StagedCommit { handle, branch, work, prepared_name, origin, .. } = self;
         let now = || Timestamp(wall_clock().cast_unsigned());
+        if *origin == Origin::Applied {
+            return now();
+        }
         let local_commit = async {
             let Some(prepared_name) = prepared_name else { return branch.commit().await };
             match handle.member.site.finish(prepared_name, true).await? {
@@ -291,12 +398,12 @@ impl StagedCommit {
             Some(Ok(timestamp)) => {
                 leader.defined.lock().extend(&work.defines);
                 prepared_name.take().inspect(|prepared_name| handle.set_prepared_name_in_use(prepared_name, false));
-                return Ok(timestamp);
+                return timestamp;
             }
             Some(Err(error)) => handle.depose(&error),
             None => {}
         }
-        Ok(now())
+        now()
     }
 }
 

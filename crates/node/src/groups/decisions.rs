@@ -1,17 +1,20 @@
 //! The table in which a replica group stores commit decisions, atomically with the rows of the same transactions.
 //!
-//! Every group of embedded members has this table, but only default groups use it. An embedded store needs no
-//! definition, so the table is never created.
+//! Every group of embedded members has this table, but only default groups use it, and only until the cluster has
+//! commit timestamps. An embedded store needs no definition, so the table is never created.
+//!
+//! The home site takes over the decisions and outcomes of a group that is dropped.
 //!
 //! Invariant: a decision is inserted before any branch of its transaction is prepared, and its key stays locked until
 //! the transaction's branch at the group ends. A lookup for a prepared branch takes the same lock, so its result is
 //! final. Test: `decision_outlives_its_coordinator_and_its_group`.
 
 use super::member::Member;
+use crate::term::Term;
 use crate::{persist, rows};
 use atoll_model::{
-    Column, ColumnId, Error, ErrorKind, FragmentId, RelationId, RelationName, Result, Row, SiteEngine, SiteId, SqlType,
-    Table, Value,
+    Column, ColumnId, CommitTime, Error, ErrorKind, FragmentId, ParticipantId, RelationId, RelationName, Result, Row,
+    SiteEngine, SiteId, SqlType, Table, Timestamp, Value,
 };
 use atoll_ports::site::{Branch, BranchOptions, LockMode, LockWait, Replica, RowChange, Site};
 use atoll_protocol::{Decision, TransactionId};
@@ -35,6 +38,57 @@ static TABLE: LazyLock<Arc<Table>> = LazyLock::new(|| {
     let table = Table::new(TABLE_ID, RelationName::public("commit decisions"), columns);
     Arc::new(Table { key: [1, 2].map(ColumnId).into(), primary_key: Some("commit_decisions_pkey".to_owned()), ..table })
 });
+
+/// The final result of looking up a decision.
+pub(crate) enum Lookup {
+    Committed(Decision),
+    /// The group's log has the outcome, which the group itself deletes.
+    CommittedAt(CommitTime),
+    Aborted,
+    /// The group was dropped while it was unavailable. Only an operator can resolve the transaction.
+    Lost,
+}
+
+impl Lookup {
+    pub(crate) fn commit_time(&self) -> Option<CommitTime> {
+        match self {
+            Lookup::Committed(decision) => decision.timestamp.map(commit_time),
+            Lookup::CommittedAt(at) => Some(*at),
+            Lookup::Aborted | Lookup::Lost => None,
+        }
+    }
+}
+
+/// Returns the commit timestamp for the service value in a decision. No snapshot can tell its counter from a higher one.
+pub(crate) fn commit_time(value: Timestamp) -> CommitTime {
+    CommitTime::at(value.0).next()
+}
+
+/// Looks up a decision of a dropped group at the home site. Returns `None` if the group exists.
+pub(crate) async fn find_preserved(
+    term: &Term,
+    home: &dyn Site,
+    group: ParticipantId,
+    id: TransactionId,
+) -> Result<Option<Lookup>> {
+    term.links().wait_until_caught_up().await?;
+    let home = home.begin(BranchOptions::default()).await?;
+    if persist::catalog(&*home)?.is_none_or(|catalog| catalog.is_group(SiteId(group.0))) {
+        return Ok(None);
+    }
+    let is_lost = persist::read::<bool>(&*home, "loss record", &loss_key(group), FORMAT)?.is_some();
+    let copy = persist::read::<Decision>(&*home, "decision", &persist::decision_key(&id), FORMAT)?;
+    Ok(Some(copy.map_or(if is_lost { Lookup::Lost } else { Lookup::Aborted }, Lookup::Committed)))
+}
+
+/// Records at the home site that a dropped group's decisions are lost.
+pub(crate) fn record_loss(home: &dyn Branch, group: ParticipantId) -> Result<()> {
+    persist::write(home, &loss_key(group), FORMAT, &true)
+}
+
+fn loss_key(group: ParticipantId) -> Vec<u8> {
+    format!("lost_decisions/{group}").into_bytes()
+}
 
 /// Returns the replica that holds a group's decisions. Its fragment ID is above those of the catalog.
 pub(crate) fn replica(group: SiteId) -> Replica {

@@ -9,6 +9,7 @@
 //! Test: `definition_never_commits_before_the_catalog`.
 
 use super::branch::GroupBranch;
+use super::commit::Resolution;
 use super::driver::unavailable;
 use super::entry::corruption_error;
 use super::leader::{Leader, MemberHandle};
@@ -116,7 +117,7 @@ async fn make_consistent(group: &SupervisedGroup, leader: &Arc<Leader>) -> Resul
         // Roll back the prepared transactions first. Otherwise their locks would block the schema changes forever,
         // because recovery resolves them only once a leader serves.
         for name in &leader.inherited {
-            leader.clone().finish(name.clone(), false).await?;
+            leader.clone().finish(name.clone(), Resolution::Abort).await?;
         }
     }
     for fragment in unallocated {

@@ -10,6 +10,7 @@ pub(super) use super::driver_state::{DriverState, LeaderState, MemberState};
 use super::entry::{self, CommitMarker, Entry, LogPin};
 use super::epochs::Epochs;
 use super::member::Member;
+use super::outcome_log::OutcomeLog;
 use super::physical;
 use super::rollback::{RollbackDetector, Watermarks};
 use super::supervise::DriverSetup;
@@ -18,12 +19,18 @@ use atoll_protocol::group::{self, Epoch, Index};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
 /// The beginnings of the messages that [`is_group_outage`] recognizes. They are part of the protocol between nodes.
 const GROUP_PREFIX: &str = "replica group \"";
 pub(super) const MEMBER_PREFIX: &str = "member \"";
+/// The end of the message that [`is_leader_change`] recognizes.
+const LEADER_LOST: &str = "that ran the transaction failed or is no longer the leader";
+
+/// Time that the outcome of a parallel commit waits to share the batch of another entry.
+const OUTCOME_DELAY: Duration = Duration::from_millis(10);
 
 /// The driver of a replica group for one epoch.
 pub(super) struct Driver {
@@ -44,6 +51,7 @@ pub(super) struct Driver {
     changed: Notify,
     /// Like `changed`, but only during a conflict or a joint phase, so that commits do not wake its waiters.
     roster_outdated: Notify,
+    outcome_queued: Notify,
     marker_counter: AtomicU64,
 }
 
@@ -79,6 +87,7 @@ impl Driver {
             state: Mutex::new(state),
             changed: Notify::new(),
             roster_outdated: Notify::new(),
+            outcome_queued: Notify::new(),
             marker_counter: AtomicU64::new(0),
         })
     }
@@ -120,6 +129,11 @@ impl Driver {
     /// Calls a function with read access to the state.
     pub(super) fn with_state<T>(&self, read: impl FnOnce(&DriverState) -> T) -> T {
         read(&self.state.lock())
+    }
+
+    /// Modifies the outcomes, for which no task waits.
+    pub(super) fn with_outcomes<T>(&self, change: impl FnOnce(&mut OutcomeLog) -> T) -> T {
+        change(&mut self.state.lock().outcomes)
     }
 
     /// Modifies the state and wakes all waiters.
@@ -202,6 +216,38 @@ impl Driver {
         self.propose(leadership, entry, bytes).await
     }
 
+    /// Queues the outcome of a parallel commit after all earlier proposals, so that the leader may apply it now. Returns
+    /// false during a pause, when the leader must not be ahead of the log.
+    pub(super) fn queue_outcome(&self, leadership: &CancellationToken, entry: &Entry) -> Result<bool> {
+        let bytes = self.encode(entry)?;
+        let mut state = self.state.lock();
+        if leadership.is_cancelled() {
+            return Err(self.leader_lost());
+        }
+        if state.pauses > 0 {
+            return Ok(false);
+        }
+        state.enqueue_outcome(entry.clone(), bytes);
+        drop(state);
+        self.outcome_queued.notify_one();
+        Ok(true)
+    }
+
+    /// Logs the queued outcomes that no other entry follows in time. Runs until the driver stops.
+    pub(super) async fn log_idle_outcomes(self: Arc<Self>) -> Result<()> {
+        loop {
+            let (last, is_queued) = self.with_state(|state| (state.log.last(), state.has_queued_outcomes()));
+            if !is_queued {
+                self.outcome_queued.notified().await;
+                continue;
+            }
+            tokio::time::sleep(OUTCOME_DELAY).await;
+            if self.with_state(|state| state.log.last()) == last && self.barrier().await.is_err() {
+                return Ok(());
+            }
+        }
+    }
+
     fn encode(&self, entry: &Entry) -> Result<Vec<u8>> {
         if !self.uses_node_log {
             return entry::encode_into(entry, vec![]);
@@ -244,7 +290,9 @@ impl Driver {
     /// Waits until a batch ordered after all earlier proposals is committed.
     pub(super) async fn barrier(self: &Arc<Self>) -> Result<Index> {
         let driver = self.clone();
-        run_to_completion(async move { Ok(driver.log(&driver.stopped, None).await?.index) }).await
+        // Members would not apply the log while the caller is slow to poll.
+        let task = tokio::spawn(async move { driver.log(&driver.stopped, None).await.map(|logged| logged.index) });
+        task.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
     }
 
     /// Returns the error for an unavailable group (08006).
@@ -254,10 +302,7 @@ impl Driver {
 
     /// Returns the error for a leader change (40001). Nothing of the transaction was logged.
     pub(super) fn leader_lost(&self) -> Error {
-        let message = format!(
-            "the member of replica group \"{}\" that ran the transaction failed or is no longer the leader",
-            self.name()
-        );
+        let message = format!("the member of replica group \"{}\" {LEADER_LOST}", self.name());
         Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction.")
     }
 
@@ -287,11 +332,9 @@ pub(crate) fn unavailable(group: &str, reason: impl std::fmt::Display) -> Error 
         .hint("Run SELECT * FROM atoll.group_members to see the state of each member.")
 }
 
-/// Runs `work` in its own task, so that a logged entry is processed to completion even if the caller is cancelled.
-pub(super) async fn run_to_completion<T: Send + 'static>(
-    work: impl Future<Output = Result<T>> + Send + 'static,
-) -> Result<T> {
-    tokio::spawn(work).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
+/// Returns true for the error of [`Driver::leader_lost`].
+pub(crate) fn is_leader_change(error: &Error) -> bool {
+    error.kind() == ErrorKind::SerializationFailure && error.message().ends_with(LEADER_LOST)
 }
 
 /// Runs CPU-heavy work on a blocking thread.
@@ -304,19 +347,5 @@ impl Drop for LoggedEntry<'_> {
         if self.driver.state.lock().finish_on_leader(self.index) {
             self.driver.changed.notify_waiters();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use futures::FutureExt as _;
-
-    #[tokio::test]
-    async fn work_outlives_its_caller() {
-        let ((resume, resumed), (finish, finished)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
-        let work = async move { Ok(resumed.await.is_ok() && finish.send(()).is_ok()) };
-        assert!(run_to_completion(work).now_or_never().is_none());
-        assert!(resume.send(()).is_ok() && finished.await.is_ok());
     }
 }

@@ -1,20 +1,22 @@
 //! The mutable state of a replica group's driver: the protocol, the batches and the status of the members.
 //!
 //! Entries are queued until a voter (a member that counts toward the quorum) is idle, and are then logged together as
-//! one batch.
+//! one batch. The outcome of a parallel commit does not start a batch, because the leader has already applied it.
 //!
 //! Invariants:
 //!
 //! - Entries are logged in queue order. Test: `batches_keep_queue_order_and_wait_for_the_leader`.
 //! - Batches stay in memory until they are committed. Checked in `complete_committed`.
-//! - A member applies a batch only after the leader has locally committed it and all earlier batches, so a follower is
-//!   never ahead of the leader. Test: `batches_keep_queue_order_and_wait_for_the_leader`.
+//! - A member applies a batch only after the leader has locally committed it and all earlier batches, except for
+//!   such outcomes. Test: `batches_keep_queue_order_and_wait_for_the_leader`.
 
 use super::entry::{Batch, Entry, Header, HeaderExtension, LogPin, TransactionWork};
 use super::member::Member;
+use super::outcome_log::OutcomeLog;
 use super::store::{AppliedPosition, MAX_TRANSFER_BYTES};
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
 use atoll_model::{Error, Result, SiteId, invariant};
+use atoll_ports::group::LogEntry;
 use atoll_ports::site::PreparedName;
 use atoll_protocol::group::{self, Index, MemberRole, Progress};
 use std::collections::{BTreeMap, VecDeque};
@@ -41,6 +43,9 @@ pub(super) struct DriverState {
     pub(super) leader_state: Option<LeaderState>,
     /// Unresolved prepared transactions in the log, with the index of their batch.
     pub(super) in_doubt: BTreeMap<PreparedName, (Index, Arc<TransactionWork>)>,
+    pub(super) outcomes: OutcomeLog,
+    /// The last batch with an outcome that the leader has applied ahead of the log.
+    last_outcome_batch: Index,
     /// Number of callers that have paused the creation of batches.
     pub(super) pauses: usize,
     /// A member that has committed transactions that are missing from the log.
@@ -103,7 +108,8 @@ struct Proposal {
     entry: Option<Entry>,
     bytes: Vec<u8>,
     has_ddl: bool,
-    commit_sender: oneshot::Sender<Index>,
+    /// `None` for an outcome that the leader applies ahead of the log.
+    commit_sender: Option<oneshot::Sender<Index>>,
 }
 
 impl Proposal {
@@ -125,6 +131,8 @@ impl DriverState {
             members: members.into_iter().map(|member| (member.id(), MemberState::new(member, stopped))).collect(),
             leader_state: None,
             in_doubt: BTreeMap::new(),
+            outcomes: OutcomeLog::new(),
+            last_outcome_batch: 0,
             pauses: 0,
             conflict: None,
             fenced_by: None,
@@ -143,7 +151,31 @@ impl DriverState {
     /// Queues an encoded entry, a part (bytes without an entry), or a request for a batch (neither).
     pub(super) fn enqueue(&mut self, entry: Option<Entry>, bytes: Vec<u8>, commit_sender: oneshot::Sender<Index>) {
         let has_ddl = entry.as_ref().is_some_and(Entry::has_ddl);
-        self.queue.push_back(Proposal { entry, bytes, has_ddl, commit_sender });
+        self.queue.push_back(Proposal { entry, bytes, has_ddl, commit_sender: Some(commit_sender) });
+    }
+
+    /// Queues the outcome of a parallel commit, for which nobody waits.
+    pub(super) fn enqueue_outcome(&mut self, entry: Entry, bytes: Vec<u8>) {
+        self.queue.push_back(Proposal { entry: Some(entry), bytes, has_ddl: false, commit_sender: None });
+    }
+
+    pub(super) fn has_queued_outcomes(&self) -> bool {
+        self.queue.iter().any(|proposal| proposal.commit_sender.is_none())
+    }
+
+    /// Returns true if the leader may have applied an outcome that is not committed in the log.
+    pub(super) fn is_leader_ahead(&self) -> bool {
+        self.last_outcome_batch > self.log.committed() || self.has_queued_outcomes()
+    }
+
+    /// Pauses the creation of batches, after those that the leader has already applied.
+    pub(super) fn pause(&mut self, max_log_bytes: u64) {
+        for _ in 0..self.queue.len() {
+            if self.pauses > 0 || !self.has_queued_outcomes() || self.create_batch(max_log_bytes).is_err() {
+                break;
+            }
+        }
+        self.pauses += 1;
     }
 
     /// Records that the leader has finished one entry of a batch. Returns true if it was the last.
@@ -198,7 +230,8 @@ impl DriverState {
     /// Returns true if an idle member should start a new batch. [`DriverState::create_batch`] then shortens the queue.
     pub(super) fn is_batch_due(&self, member: SiteId) -> bool {
         let accepts_batches = self.pauses == 0 && !self.log.is_terminated();
-        !self.queue.is_empty() && accepts_batches && self.log.progress(member).is_some_and(Progress::votes)
+        let is_awaited = self.queue.iter().any(|proposal| proposal.commit_sender.is_some());
+        is_awaited && accepts_batches && self.log.progress(member).is_some_and(Progress::votes)
     }
 
     /// Creates a batch from the queued proposals.
@@ -214,13 +247,14 @@ impl DriverState {
         }
         let Some(index) = (count > 0).then(|| self.log.propose()).flatten() else { return Ok(()) };
         let proposals: Vec<Proposal> = self.queue.drain(..count).collect();
+        let repeated = self.repeat_outcomes(index, &proposals)?;
         proposals
             .iter()
             .filter_map(|proposal| proposal.entry.as_ref())
             .for_each(|entry| self.track_in_doubt(index, entry));
         self.pins.retain(|pin| pin.strong_count() > 0);
         let header = self.header(index, &proposals[0]);
-        let entries = proposals.iter().map(|proposal| proposal.bytes.as_slice());
+        let entries = proposals.iter().map(|proposal| proposal.bytes.as_slice()).chain([repeated.as_slice()]);
         let batch = if self.uses_node_log {
             Batch::physical(index, &header, entries)?
         } else {
@@ -229,8 +263,15 @@ impl DriverState {
         if self.uses_node_log && proposals[0].is_part() {
             self.recent_parts.push_back((index, bytes as u64));
         }
-        self.pending_on_leader.insert(index, count);
-        self.commit_waiters.extend(proposals.into_iter().map(|proposal| (index, proposal.commit_sender)));
+        for proposal in proposals {
+            match proposal.commit_sender {
+                Some(commit_sender) => {
+                    *self.pending_on_leader.entry(index).or_default() += 1;
+                    self.commit_waiters.push_back((index, commit_sender));
+                }
+                None => self.last_outcome_batch = index,
+            }
+        }
         let start_offset = self.written_bytes;
         self.written_bytes += batch.body.len() as u64 + BATCH_OVERHEAD_BYTES;
         let is_next = self.recent_batches.back().is_none_or(|(_, last)| last.index + 1 == index);
@@ -240,8 +281,18 @@ impl DriverState {
         Ok(())
     }
 
+    /// Returns the encoded entry, if any, with which a new batch repeats the earlier outcomes.
+    fn repeat_outcomes(&mut self, index: Index, proposals: &[Proposal]) -> Result<Vec<u8>> {
+        if proposals[0].needs_own_batch() {
+            return Ok(vec![]);
+        }
+        let is_barrier = proposals.iter().all(|proposal| proposal.entry.is_none());
+        self.outcomes.repeat_in(index, is_barrier).map_or(Ok(vec![]), |outcomes| LogEntry::Outcomes(outcomes).encode())
+    }
+
     fn header(&self, index: Index, first: &Proposal) -> Header {
-        let resolved_through = self.in_doubt.values().map(|(prepared, _)| prepared - 1).min().unwrap_or(index);
+        let before_prepares = self.in_doubt.values().map(|(prepared, _)| prepared - 1);
+        let resolved_through = before_prepares.chain(self.outcomes.checkpoint()).min().unwrap_or(index);
         let prepared_parts = self.in_doubt.values().filter_map(|(_, work)| Some(work.first_part()? - 1));
         let pinned = self.pins.iter().filter_map(|pin| pin.upgrade().as_deref().copied()).chain(prepared_parts).min();
         let is_part = first.is_part();
@@ -259,12 +310,16 @@ impl DriverState {
         self.queue.is_empty() && self.pins.iter().any(|pin| pin.strong_count() == 0)
     }
 
-    /// Updates the set of in-doubt transactions for a log entry.
+    /// Updates the in-doubt transactions and the outcomes for a log entry.
     pub(super) fn track_in_doubt(&mut self, index: Index, entry: &Entry) {
         match entry {
             Entry::Prepare(name, work) => drop(self.in_doubt.insert(name.clone(), (index, work.clone()))),
             Entry::Commit { resolves: Some(name), .. } | Entry::Abort(name) => drop(self.in_doubt.remove(name)),
             Entry::Commit { resolves: None, .. } => {}
+            Entry::Outcomes(outcomes) => self.outcomes.record(index, outcomes),
+        }
+        if let Entry::Commit { outcome, .. } = entry {
+            self.outcomes.record(index, outcome.as_slice());
         }
     }
 

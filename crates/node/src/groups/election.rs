@@ -9,10 +9,10 @@
 //! Test: `survives_crash_at_any_step_with_embedded_members`.
 
 use super::apply::abort_leftover_prepared;
-use super::definitions;
 use super::driver::{Driver, DriverState, LeaderState, MemberState};
 use super::leader::{Leader, MemberHandle};
 use super::supervise::SupervisedGroup;
+use super::{definitions, resolver};
 use crate::time::wall_clock;
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId, invariant};
 use atoll_ports::group::{GroupElection, LogCommand};
@@ -94,11 +94,12 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
                     is_consistent = true;
                 }
                 tracing::info!(group = driver.name(), leader = guard.0.member.name, "elected a leader");
-                setup.leader_slot.install(leader);
+                setup.leader_slot.install(leader.clone());
                 (preferred, failed) = (Some(nominee), BTreeSet::new());
                 tokio::select! {
                     () = guard.0.ended.cancelled() => {}
                     () = guard.0.abort_orphans() => {}
+                    () = Box::pin(resolver::run(&group, &leader)) => {}
                 }
             }
             Err(error) => {
@@ -123,7 +124,7 @@ impl Drop for LeadershipGuard {
     }
 }
 
-/// Reads the in-doubt transactions from the log that the driver adopted at startup, and returns the last leader.
+/// Reads the in-doubt transactions and the outcomes from the log that the driver adopted, and returns the last leader.
 async fn recover_in_doubt(driver: &Driver) -> Result<Option<SiteId>> {
     let adopted = |state: &DriverState| {
         let from = state.log.adopted_from()?;
@@ -266,12 +267,15 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
         in_flight: Arc::default(),
         prepared: Default::default(),
         inherited,
-        activity: Default::default(),
+        clock: Arc::default(),
+        gate: Default::default(),
         defined: defined.into(),
         serializable: Default::default(),
     };
+    let has_parallel_commits = in_doubt.values().any(|(_, work)| work.parallel_ballot().is_some());
+    let markers = if has_parallel_commits { handle.call(member.log().markers()).await? } else { vec![] };
     for (name, (_, work)) in in_doubt {
-        leader.inherit(name, work).await?;
+        leader.inherit(name, work, &markers).await?;
     }
     Ok(leader)
 }

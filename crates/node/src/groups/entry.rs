@@ -10,10 +10,13 @@
 
 pub(super) use atoll_ports::group::CommitMarker;
 
+use super::clock::Writes;
 use super::footprint::Footprint;
 use super::physical;
-use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteId, Table, Value};
-use atoll_ports::group::{BATCH_FORMAT, Blob, LogEntry, LogHeader};
+use atoll_model::{
+    CommitOutcome, CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteId, Table, Value,
+};
+use atoll_ports::group::{BATCH_FORMAT, Blob, LogEntry, LogHeader, Vote};
 use atoll_ports::site::{LockMode, PreparedName, RowChange};
 use atoll_protocol::group::{Epoch, Index};
 use bytes::Bytes;
@@ -101,11 +104,25 @@ pub(super) enum Entry {
         resolves: Option<PreparedName>,
         #[serde(skip)]
         last_piece: Blob,
+        #[serde(skip)]
+        at: Option<CommitTime>,
+        /// The record for inquiries, which the node log stores as a separate entry.
+        #[serde(skip)]
+        outcome: Option<CommitOutcome>,
     },
     /// Prepares a transaction.
     Prepare(PreparedName, Arc<TransactionWork>),
     /// Rolls back a prepared transaction.
     Abort(PreparedName),
+    /// Records commits for inquiries. Only the node log has it.
+    Outcomes(Vec<CommitOutcome>),
+}
+
+/// The vote of a transaction, with the marker that it has written on the leader that cast the vote.
+#[derive(Debug)]
+pub(super) struct Ballot {
+    pub(super) vote: Vote,
+    pub(super) marker: CommitMarker,
 }
 
 /// The operations and locks that a new leader needs to recreate a transaction.
@@ -125,6 +142,11 @@ pub(super) struct TransactionWork {
     /// The fragments whose definitions the pieces contain.
     #[serde(skip)]
     pub(super) defines: Vec<FragmentId>,
+    #[serde(skip)]
+    pub(super) writes: Writes,
+    /// Present once the transaction is staged, if commits have timestamps.
+    #[serde(skip)]
+    pub(super) ballot: Option<Ballot>,
 }
 
 /// A fragment whose rows or definition a transaction has changed.
@@ -136,6 +158,11 @@ pub(super) struct WrittenFragment {
 }
 
 impl TransactionWork {
+    /// Returns the ballot if the transaction is a parallel commit.
+    pub(super) fn parallel_ballot(&self) -> Option<&Ballot> {
+        self.ballot.as_ref().filter(|ballot| !ballot.vote.participants.is_empty())
+    }
+
     /// Returns the lowest index of a batch that holds one of the transaction's parts.
     pub(super) fn first_part(&self) -> Option<Index> {
         self.ops.iter().map_while(|op| if let Op::Part(index, _) = op { Some(*index) } else { None }).min()
@@ -375,6 +402,8 @@ mod tests {
                 ops,
                 resolves: Some(name.clone()),
                 last_piece: Blob::default(),
+                at: None,
+                outcome: None,
             },
             Entry::Abort(name),
         ];

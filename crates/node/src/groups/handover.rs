@@ -16,6 +16,8 @@ use tokio::time::{sleep, timeout};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time that an optional release waits for the watermarks to be stored.
 const OPTIONAL_WATERMARK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time that a release waits for the last commit outcomes to be logged.
+const OUTCOME_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The reason why a handover did not take place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -136,6 +138,10 @@ impl<'a> Handover<'a> {
         let gate = self.drain(urgency).await;
         if gate.is_none() && is_optional {
             return Err(Postponed::Busy);
+        }
+        if let Some(handle) = drain::serving_member(self.0) {
+            // Otherwise the next leader has to ask the other groups for these outcomes.
+            let _ = timeout(OUTCOME_TIMEOUT, handle.flush_outcomes()).await;
         }
         self.0.stopped.cancel();
         drop(gate);

@@ -3,13 +3,17 @@
 //! Invariant: once a leadership ends, none of its transactions can read or log anything. Its branches are rolled back,
 //! because they would block the member from applying the log. Test: `member_changes_on_postgresql`.
 
+use super::clock::LeaderClock;
 use super::commit::StagedCommit;
 use super::driver::Driver;
 use super::footprint::InFlightCommits;
 use super::member::Member;
+use super::reads::Batches;
 use super::serializable::StagedSerializable;
 use atoll_model::{Error, ErrorKind, FragmentId, Result, SiteId};
-use atoll_ports::site::{ActivityTracker, Branch, BranchOptions, PreparedName};
+use atoll_ports::site::{Branch, BranchOptions, PreparedName};
+use atoll_protocol::parallel::VoteGate;
+use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::ops::Deref;
@@ -42,7 +46,8 @@ pub(super) struct Leader {
     pub(super) prepared: Mutex<HashMap<PreparedName, PreparedSlot>>,
     /// The prepared transactions that were inherited from an earlier leader.
     pub(super) inherited: Vec<PreparedName>,
-    pub(super) activity: ActivityTracker,
+    pub(super) clock: Arc<LeaderClock>,
+    pub(super) gate: Mutex<VoteGate>,
     /// For the node log, the fragments that have a definition.
     pub(super) defined: Mutex<HashSet<FragmentId>>,
     pub(super) serializable: StagedSerializable,
@@ -112,6 +117,15 @@ impl MemberHandle {
             }
             result => result,
         }
+    }
+
+    /// Wraps a member's result stream so that it fails when the member loses its role.
+    pub(super) fn guard_stream<T: Send + 'static>(&self, batches: Result<Batches<T>>) -> Result<Batches<T>> {
+        let next = async |(handle, mut batches): (MemberHandle, Batches<T>)| {
+            let batch = handle.call(async { batches.next().await.transpose() }).await?;
+            Ok(batch.map(|batch| (batch, (handle, batches))))
+        };
+        Ok(stream::try_unfold((self.clone(), self.check(batches)?), next).boxed())
     }
 
     /// Registers or unregisters the name of a branch that is prepared, or about to be prepared, on the member.

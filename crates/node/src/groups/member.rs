@@ -13,7 +13,8 @@ use super::log_store::LogStore;
 use super::node_log::NodeLog;
 use super::store::{LogOwner, MemberStore};
 use atoll_model::{
-    ClusterId, Error, FragmentId, RelationId, Result, Site as Definition, SiteEngine, SiteId, Table, Value, hash_values,
+    ClusterId, Error, FragmentId, ParticipantId, RelationId, Result, Site as Definition, SiteEngine, SiteId, Table,
+    Value, hash_values,
 };
 use atoll_ports::group::{MEMBER_TABLE_BIT, MemberId};
 use atoll_ports::site::{Branch, BranchOptions, Capacity, Replica, Site};
@@ -175,6 +176,9 @@ pub(crate) trait MemberSites: Send + Sync {
 
     /// Opens a site with its own connection pool.
     fn open_member(&self, definition: &Definition) -> Result<Arc<dyn Site>>;
+
+    /// Returns one of a participant's open sites.
+    fn participant_site(&self, participant: ParticipantId) -> Option<Arc<dyn Site>>;
 
     /// Returns the connection limits of an open site, if it has any.
     fn capacity(&self, site: SiteId) -> Option<Capacity>;

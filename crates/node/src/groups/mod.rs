@@ -20,6 +20,9 @@
 //! - `replicate`, `probe`, `apply`, `rebuild`: per-member tasks for log replication, health checks, applying entries,
 //!   and rebuilding the member.
 //! - `election`, `leader`, `commit`: leader election, the state of the current leader, and commits on the leader.
+//! - `clock`, `reads`: commit timestamps, and the reads that wait for commits in progress.
+//! - `votes`, `inquiry`, `resolver`, `outcome_log`: parallel commits and their recovery.
+//! - `completion`: work that outlives its caller.
 //! - `entry`, `replay`, `footprint`: the log entry format, replay of entries as row writes, and conflict detection
 //!   between entries.
 //! - `member`, `log_store`: a member's connections, and the interface to its log.
@@ -30,8 +33,9 @@
 //! - `epochs`, `rollback`, `definitions`: detect that a member or the catalog was restored from a backup.
 //! - `repair`: manual repair, by accepting data loss or rebuilding a member.
 //! - `reopen`, `salvage`: continue from a single member, or read its rows offline, after the quorum was lost.
-//! - `decisions`: the table of commit decisions.
+//! - `decisions`: the commit decisions of earlier releases, and of dropped groups.
 //! - `drain`, `handover`: planned changes of the leader or the host, which let open transactions finish.
+//! - `follower`: this node's member, for reads that avoid the leader.
 //! - `row_limit`: rejects rows that a member could not store.
 //! - `validate`, `check`, `status`: checks on DDL, comparison of members, and data for the system views.
 //!
@@ -46,7 +50,9 @@
 mod apply;
 mod branch;
 mod check;
+mod clock;
 mod commit;
+mod completion;
 pub(crate) mod decisions;
 mod definitions;
 mod drain;
@@ -55,15 +61,19 @@ mod driver_state;
 mod election;
 mod entry;
 mod epochs;
+mod follower;
 mod footprint;
 mod handover;
+mod inquiry;
 mod leader;
 mod log_store;
 mod log_table;
 mod member;
 mod node_log;
+mod outcome_log;
 mod physical;
 mod probe;
+mod reads;
 mod rebuild;
 mod reconfigure;
 mod record;
@@ -71,6 +81,7 @@ mod reopen;
 mod repair;
 mod replay;
 mod replicate;
+mod resolver;
 mod rollback;
 mod roster;
 mod row_limit;
@@ -82,18 +93,22 @@ mod store;
 mod supervise;
 mod switch;
 mod validate;
+mod votes;
 mod write_time;
 
 pub(crate) use check::is_uncompared;
+pub(crate) use completion::run_to_completion;
 pub(crate) use drain::WriterPause;
-pub(crate) use driver::{is_group_outage, unavailable, unknown_outcome};
+pub(crate) use driver::{is_group_outage, is_leader_change, unavailable, unknown_outcome};
 pub(crate) use election::cannot_lead;
+pub(crate) use follower::LocalMember;
 pub(crate) use handover::{Handover, Leadership, Postponed, Urgency};
+pub(crate) use inquiry::{Inquiry, request_status};
 pub(crate) use member::MemberSites;
 pub(crate) use reopen::reopen;
 pub(crate) use repair::{accept_loss, rebuild_member};
 pub(crate) use roster::Roster;
-pub(crate) use salvage::{FragmentImage, MemberImage};
+pub(crate) use salvage::{FragmentImage, LoggedVotes, MemberImage};
 pub(crate) use site::{GroupSite, not_hosted};
 pub(crate) use status::unavailable_info as unavailable_group;
 pub(crate) use store::log_fragment;

@@ -8,13 +8,14 @@
 //! - The log is pinned from before the first part until the transaction has ended, so every member that applies the
 //!   entry still has the parts. Checked in `finish`.
 
+use super::clock::{Writes, row_hash};
 use super::driver::off_runtime;
 use super::entry::{self, Extent, Image, Lock, LogPin, Op, Part, TransactionWork, WrittenFragment};
 use super::footprint::Footprint;
 use super::leader::MemberHandle;
 use atoll_model::memory::Reservation;
 use atoll_model::{Error, FragmentId, Result, Value, invariant};
-use atoll_ports::site::{LockMode, Replica};
+use atoll_ports::site::{LockMode, Replica, RowChange};
 use atoll_protocol::group::Index;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
@@ -24,6 +25,8 @@ use std::sync::Arc;
 const PART_BYTES: usize = 2 << 20;
 /// Number of hashes in a footprint beyond which it lists only fragments.
 const MAX_FOOTPRINT: usize = 1 << 21;
+/// Number of written rows beyond which a read of any row of their fragments waits for the commit.
+const MAX_LISTED_ROWS: usize = 128;
 
 /// Resolves to the index of a part's batch once that batch is committed.
 pub(super) type PartIndex = Shared<BoxFuture<'static, Result<Index>>>;
@@ -40,6 +43,9 @@ pub(super) struct Record {
     lock_bytes: usize,
     footprint: Footprint,
     written: Vec<WrittenFragment>,
+    /// The hashes of written rows.
+    rows: Vec<u64>,
+    has_unlisted_rows: bool,
 }
 
 /// The length of a record, to which it can be cut back.
@@ -51,6 +57,7 @@ pub(super) struct RecordLength {
     lock_bytes: usize,
     footprint: usize,
     written: usize,
+    rows: usize,
 }
 
 impl Record {
@@ -70,6 +77,28 @@ impl Record {
             let (fragment, table) = (replica.fragment, replica.table.clone());
             self.written.push(WrittenFragment { fragment, table, is_redefined });
         }
+    }
+
+    /// Lists the rows that `changes` writes, unless there are too many.
+    pub(super) fn list_rows(&mut self, replica: &Replica, changes: &[RowChange]) {
+        self.has_unlisted_rows |= self.rows.len() + changes.len() > MAX_LISTED_ROWS;
+        if self.has_unlisted_rows {
+            return;
+        }
+        let key = replica.table.key_positions();
+        let hash = |row: &[Value]| row_hash(replica.fragment, key.iter().map(|position| &row[*position]));
+        for change in changes {
+            match change {
+                RowChange::Insert(row) | RowChange::Delete(row) => self.rows.push(hash(row)),
+                RowChange::Update { old, new } => self.rows.extend([hash(old), hash(new)]),
+            }
+        }
+        self.rows.dedup();
+    }
+
+    /// Returns true if the transaction has certainly written a row.
+    pub(super) fn has_written(&self, row: u64) -> bool {
+        self.rows.contains(&row)
     }
 
     pub(super) fn add_lock(&mut self, leader: &MemberHandle, lock: impl FnOnce() -> Lock) {
@@ -129,12 +158,14 @@ impl Record {
             lock_bytes: self.lock_bytes,
             footprint: self.footprint.len(),
             written: self.written.len(),
+            rows: self.rows.len(),
         }
     }
 
     pub(super) fn truncate(&mut self, length: RecordLength) {
         self.footprint.truncate(length.footprint);
         self.written.truncate(length.written);
+        self.rows.truncate(length.rows);
         let Some((_, extent)) = self.parts.get_mut(length.parts) else {
             self.tail.truncate(length.tail);
             (self.op_bytes, self.lock_bytes) = (length.op_bytes, length.lock_bytes);
@@ -162,14 +193,16 @@ impl Record {
 
     /// Waits until all parts are logged, and returns the contents of the transaction's entry.
     pub(super) async fn finish(self) -> Result<TransactionWork> {
-        let Record { parts, pin, tail, footprint, written, .. } = self;
+        let Record { parts, pin, tail, footprint, written, rows, has_unlisted_rows, .. } = self;
         invariant!(parts.is_empty() || pin.is_some(), "a transaction with parts has pinned the log");
         let mut ops = Vec::with_capacity(parts.len() + tail.ops.len());
         for (index, extent) in parts {
             ops.push(Op::Part(index.await?, extent));
         }
         ops.extend(tail.ops);
+        let fragments = written.iter().map(|written| written.fragment).collect();
         Ok(TransactionWork {
+            writes: Writes { fragments, rows: (!has_unlisted_rows).then_some(rows), is_large: false },
             ops: Arc::new(ops),
             locks: tail.locks,
             footprint,

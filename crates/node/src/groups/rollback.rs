@@ -10,9 +10,10 @@
 //! operator accepts the data loss. Test: `restores_on_postgresql`.
 
 use super::driver::Driver;
-use super::entry::Entry;
+use super::entry::{CommitMarker, Entry};
 use super::member::Member;
 use super::store::Inspection;
+use super::votes::parallel_commit;
 use super::{Roster, switch};
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_protocol::election::nomination::Position;
@@ -155,17 +156,25 @@ async fn has_divergent_commit(
     let markers = store.markers().await?;
     while !markers.is_empty() && next <= log.last {
         for batch in store.batches(next, log.last).await? {
-            if batch
-                .entries()?
-                .iter()
-                .any(|entry| matches!(entry, Entry::Commit { marker, .. } if markers.contains(marker)))
-            {
+            if batch.entries()?.iter().filter_map(proving_marker).any(|marker| markers.contains(&marker)) {
                 return Ok(true);
             }
             next = batch.index + 1;
         }
     }
     Ok(false)
+}
+
+/// Returns the marker whose existence proves that an entry was committed. A leader applies a parallel commit after the
+/// prepare is committed, but before the outcome is.
+fn proving_marker(entry: &Entry) -> Option<CommitMarker> {
+    match entry {
+        Entry::Commit { marker, resolves, .. } if resolves.as_ref().and_then(parallel_commit).is_none() => {
+            Some(*marker)
+        }
+        Entry::Prepare(_, work) => work.parallel_ballot().map(|ballot| ballot.marker),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

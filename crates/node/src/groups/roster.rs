@@ -14,14 +14,14 @@
 //! - A new driver reads the roster only after the previous driver has finished storing it, or its host is fenced.
 //!   Test: `leadership_follows_the_first_member_without_failing_transactions`.
 
-use super::driver::{Driver, DriverState, run_to_completion, unavailable};
+use super::driver::{Driver, DriverState, unavailable};
 use super::handover::{Handover, Urgency};
 use super::member::Member;
 use super::rebuild;
 use super::rollback::Watermarks;
 use super::supervise::{DriverSetup, SupervisedGroup};
 use crate::persist;
-use atoll_model::{Result, SiteId};
+use atoll_model::{Error, Result, SiteId};
 use atoll_ports::site::Branch;
 use atoll_protocol::group::{Epoch, Index, MemberRole, QuorumConfig};
 use futures::future::try_join_all;
@@ -230,7 +230,8 @@ pub(super) async fn store(
     change: impl Fn(&mut Roster) + Send + Sync + 'static,
 ) -> Result<Roster> {
     let (guard, stopped, setup) = (group.roster_lock.clone().lock_owned().await, group.stopped.clone(), setup.clone());
-    run_to_completion(async move {
+    // In its own task, the write outlives its caller, and releases the lock even if the caller is not polled.
+    tokio::spawn(async move {
         let _guard = guard;
         // Once the group has stopped here, the roster may belong to the next host.
         while !stopped.is_cancelled() {
@@ -242,6 +243,7 @@ pub(super) async fn store(
         Err(unavailable(&setup.group.name, "it has stopped on this node"))
     })
     .await
+    .unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
 }
 
 async fn store_once(setup: &DriverSetup, change: &(impl Fn(&mut Roster) + Sync)) -> Result<Roster> {

@@ -9,10 +9,14 @@ use super::entry::{CommitMarker, Entry, Image, Op, corruption_error};
 use super::log_store::LogStore as _;
 use super::member::Member;
 use super::node_log::NodeLog;
+use super::physical::decode_context;
 use super::replay::{Key, MemberReplicas};
 use super::store::Inspection;
+use super::votes::parallel_commit;
 use crate::rows::{self, Chunks};
-use atoll_model::{ClusterId, Column, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, Table, text};
+use atoll_model::{
+    ClusterId, Column, CommitId, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteId, Table, text,
+};
 use atoll_ports::group::{LogEntry, LogHeader, PhysicalRequest, Pieces};
 use atoll_ports::site::{Branch, BranchOptions, PreparedName, Replica, Site};
 use atoll_protocol::group::{Epoch, Index, MemberRole};
@@ -29,9 +33,18 @@ pub(crate) struct MemberImage {
     pub(crate) end: (Epoch, Index),
     /// The prepared transactions that are not known to have committed. Their changes are left out.
     pub(crate) uncommitted: Vec<PreparedName>,
+    pub(crate) votes: LoggedVotes,
     pub(crate) fragments: BTreeMap<FragmentId, FragmentImage>,
     /// For a node log, the fragments with an unapplied purge. Any other that `fragments` lacks counts as never written.
     purged: Option<HashSet<FragmentId>>,
+}
+
+/// What a member knows about the commits that replica groups decide.
+#[derive(Default)]
+pub(crate) struct LoggedVotes {
+    pub(crate) committed: HashSet<CommitId>,
+    /// The parallel commits that it has prepared and not aborted, with all their participants.
+    pub(crate) prepared: HashMap<CommitId, Vec<SiteId>>,
 }
 
 /// The stored rows of a replica, and the changes that are not applied to them.
@@ -74,7 +87,13 @@ impl MemberImage {
         drop(branch);
         let fragments = replicas.into_iter().map(|(id, replica)| (id, FragmentImage::of(replica))).collect();
         let (_, epoch, index) = inspection.advancement();
-        let mut image = MemberImage { end: (epoch.unwrap_or(0), index), uncommitted: vec![], fragments, purged: None };
+        let mut image = MemberImage {
+            end: (epoch.unwrap_or(0), index),
+            uncommitted: vec![],
+            votes: LoggedVotes::default(),
+            fragments,
+            purged: None,
+        };
 
         let (mut prepared, mut next) = (BTreeMap::new(), inspection.applied.checkpoint + 1);
         while next <= inspection.log.last {
@@ -83,6 +102,7 @@ impl MemberImage {
                     match entry {
                         Entry::Prepare(name, work) => drop(prepared.insert(name, work)),
                         Entry::Abort(name) => drop(prepared.remove(&name)),
+                        Entry::Outcomes(_) => {}
                         Entry::Commit { marker, ops, resolves, .. } => {
                             if let Some(name) = resolves {
                                 prepared.remove(&name);
@@ -115,7 +135,7 @@ impl MemberImage {
         let branch = member.site.begin(BranchOptions::default()).await?;
         let markers: HashSet<CommitMarker> = log.markers().await?.into_iter().collect();
         let (mut prepared, mut purged) = (BTreeMap::<PreparedName, Pieces>::new(), HashSet::<FragmentId>::new());
-        let mut next = inspection.applied.checkpoint + 1;
+        let (mut votes, mut next) = (LoggedVotes::default(), inspection.applied.checkpoint + 1);
         while next <= inspection.log.last {
             for batch in log.batches(next, inspection.log.last).await? {
                 let is_applied = batch.index <= inspection.applied.index;
@@ -126,8 +146,27 @@ impl MemberImage {
                         LogEntry::CommitPrepared { name, commit, .. } => {
                             committed = Some((commit, prepared.remove(&name)))
                         }
-                        LogEntry::Prepare { name, pieces, .. } => drop(prepared.insert(name, pieces)),
-                        LogEntry::Abort(name) => drop(prepared.remove(&name)),
+                        LogEntry::Prepare { name, pieces, context, vote } => {
+                            let ballot = decode_context(&context, vote)?.ballot;
+                            if let Some((id, ballot)) = parallel_commit(&name).zip(ballot) {
+                                // A leader applies a parallel commit before it logs the outcome.
+                                if markers.contains(&ballot.marker) {
+                                    votes.committed.insert(id);
+                                    continue;
+                                }
+                                votes.prepared.insert(id, ballot.vote.participants);
+                            }
+                            prepared.insert(name, pieces);
+                        }
+                        LogEntry::Abort(name) => {
+                            if let Some(id) = parallel_commit(&name) {
+                                votes.prepared.remove(&id);
+                            }
+                            prepared.remove(&name);
+                        }
+                        LogEntry::Outcomes(outcomes) => {
+                            votes.committed.extend(outcomes.iter().map(|outcome| outcome.id))
+                        }
                         LogEntry::Purge(fragment) => purged.extend((!is_applied).then_some(fragment)),
                     }
                     if let Some((commit, pieces)) = committed
@@ -154,7 +193,7 @@ impl MemberImage {
         let image = |replica| FragmentImage { overlay: Some(branch.clone()), ..FragmentImage::of(replica) };
         let fragments = replicas.into_iter().map(|(id, replica)| (id, image(replica))).collect();
         let (_, epoch, index) = inspection.advancement();
-        Ok(MemberImage { end: (epoch.unwrap_or(0), index), uncommitted, fragments, purged: Some(purged) })
+        Ok(MemberImage { end: (epoch.unwrap_or(0), index), uncommitted, votes, fragments, purged: Some(purged) })
     }
 
     /// Returns the image of a fragment that the catalog allocates to the group, if the member has it.

@@ -6,18 +6,22 @@
 //! Tests: `failure_of_a_node_interrupts_only_the_groups_that_it_hosts`, `group_of_nodes_survives_faults`.
 
 use super::branch::GroupBranch;
+use super::clock::{Awaited, Scope, row_hash};
+use super::commit::Resolution;
 use super::driver::{DriverState, unavailable};
 use super::leader::{Leader, LeaderSlot, MemberHandle};
 use super::supervise::{self, DriverSetup, SupervisedGroup};
 use super::{DriverContext, election, roster, status};
 use crate::time::wall_clock;
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value};
-use atoll_ports::group::{GroupElection, GroupInfo};
+use atoll_model::{
+    Catalog, CommitTime, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value,
+};
+use atoll_ports::group::{GroupElection, GroupInfo, ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, Capacity, CommitActivity, FinishOutcome, FragmentStatistics, Isolation, ParticipantId,
-    PreparedName, ReadConsistency, Replica, ScanAdvisor, Site, SiteTable,
+    Branch, BranchOptions, Capacity, FinishOutcome, FragmentStatistics, Isolation, ParticipantId, PreparedName,
+    ReadConsistency, Replica, ScanAdvisor, Site, SiteTable,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort};
 use atoll_protocol::group::Progress;
@@ -34,6 +38,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after a host's start during which a status query waits for the first leader.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time that a read outside a branch waits for a prepared transaction. Other reads may be queued behind it.
+const POINT_READ_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A replica group, used as a site.
 pub(crate) struct GroupSite {
@@ -206,6 +212,22 @@ impl GroupSite {
         self.leader_slot.status().leader
     }
 
+    async fn finish_prepared(&self, name: &PreparedName, resolution: Resolution) -> Result<FinishOutcome> {
+        while !self.is_dropped.load(Ordering::Relaxed) {
+            let leader = self.leader().await?;
+            match leader.clone().finish(name.clone(), resolution).await {
+                Ok(FinishOutcome::Missing) => {
+                    // The transaction may have been prepared at a later host.
+                    return leader.handle.driver.setup.confirm_lease().await.map(|()| FinishOutcome::Missing);
+                }
+                Err(error) if error.kind() == ErrorKind::SerializationFailure && leader.handle.ended.is_cancelled() => {
+                }
+                result => return result,
+            }
+        }
+        Ok(FinishOutcome::Resolved)
+    }
+
     /// Returns a follower that has applied all committed entries, or `None` if the chosen one does not catch up in
     /// time.
     async fn follower(&self, leader: &Leader) -> Option<MemberHandle> {
@@ -279,6 +301,7 @@ impl Site for GroupSite {
         let _gate = self.supervised.gate.read().await;
         let leader = self.leader().await?;
         if options.read_consistency == ReadConsistency::Follower
+            && !leader.uses_timestamps()
             && let Some(follower) = self.follower(&leader).await
         {
             return GroupBranch::begin(follower, None, BranchOptions { read_only: true, ..options }).await;
@@ -301,9 +324,21 @@ impl Site for GroupSite {
         GroupBranch::begin(leader.handle.clone(), Some(leader), options).await
     }
 
+    /// Fails with `LockTimeout` if a prepared transaction has written the row. The caller then reads it in a branch.
     async fn read(&self, replica: &Replica, key: &[Value], columns: &[usize]) -> Result<Option<Row>> {
-        let handle = &self.leader().await?.handle;
-        handle.call(handle.member.site.read(&handle.member.replica(replica), key, columns)).await
+        loop {
+            let leader = self.leader().await?;
+            let Leader { handle, clock, .. } = &*leader;
+            if let Some(ticket) = clock.prepared_in(Scope::Fragment(replica.fragment)) {
+                let row = Scope::Row(replica.fragment, row_hash(replica.fragment, key));
+                let waited = timeout(POINT_READ_TIMEOUT, clock.wait(Awaited::Prepared(ticket), row)).await;
+                waited.map_err(|_| Error::new(ErrorKind::LockTimeout, "a prepared transaction has written the row"))?;
+            }
+            match handle.call(handle.member.site.read(&handle.member.replica(replica), key, columns)).await {
+                Err(_) if handle.ended.is_cancelled() => {}
+                result => return result,
+            }
+        }
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
@@ -372,39 +407,32 @@ impl Site for GroupSite {
         while !self.is_dropped.load(Ordering::Relaxed) {
             let leader = self.leader().await?;
             let mut names: Vec<PreparedName> = leader.prepared.lock().keys().cloned().collect();
+            // Other groups forget their outcomes of the transactions that are not listed.
+            let flushed = leader.handle.flush_outcomes().await;
             leader.handle.driver.setup.confirm_lease().await?;
             if !leader.handle.ended.is_cancelled() {
                 names.sort();
-                return Ok(names);
+                return flushed.map(|()| names);
             }
         }
         Ok(vec![])
     }
 
-    async fn commit_activity(&self, max_age: Duration) -> Result<CommitActivity> {
-        loop {
-            let leader = self.leader().await?;
-            let prepared = leader.prepared.lock().keys().cloned().collect();
-            let activity = leader.activity.report(prepared, max_age);
-            leader.handle.driver.setup.confirm_lease().await?;
-            if !leader.handle.ended.is_cancelled() {
-                return Ok(activity);
-            }
-        }
+    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
+        self.finish_prepared(name, if commit { Resolution::Commit(None) } else { Resolution::Abort }).await
     }
 
-    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
-        while !self.is_dropped.load(Ordering::Relaxed) {
+    async fn finish_at(&self, name: &PreparedName, at: CommitTime) -> Result<FinishOutcome> {
+        self.finish_prepared(name, Resolution::Commit(Some(at))).await
+    }
+
+    async fn resolve(&self, request: ResolveRequest) -> Result<ResolveResponse> {
+        loop {
             let leader = self.leader().await?;
-            match leader.clone().finish(name.clone(), commit).await {
-                Ok(FinishOutcome::Missing) => {
-                    // The transaction may have been prepared at a later host.
-                    return leader.handle.driver.setup.confirm_lease().await.map(|()| FinishOutcome::Missing);
-                }
-                Err(error) if error.kind() == ErrorKind::SerializationFailure => {}
+            match leader.clone().resolve(request).await {
+                Err(_) if leader.handle.ended.is_cancelled() => {}
                 result => return result,
             }
         }
-        Ok(FinishOutcome::Resolved)
     }
 }

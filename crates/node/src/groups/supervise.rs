@@ -410,6 +410,7 @@ async fn run_tasks(group: &Arc<SupervisedGroup>, driver: &Arc<Driver>, roster: R
     let mut tasks = JoinSet::new();
     tasks.spawn(reconfigure::run(group.clone(), driver.clone(), former_members));
     tasks.spawn(election::run(group.clone(), driver.clone(), reconcile));
+    tasks.spawn(driver.clone().log_idle_outcomes());
     tasks.spawn(roster::persist_watermarks(group.clone(), driver.clone(), watermarks));
     let first_failure = async {
         while let Some(result) = tasks.join_next().await {

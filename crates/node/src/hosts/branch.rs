@@ -3,22 +3,24 @@
 //! A branch on another node begins with its first request, by which time that node may have released the group. The
 //! branch then moves to the next host, and the transaction does not notice.
 //!
-//! Invariant: a branch is *pinned* to its host before any result from there is returned, and a pinned branch never
-//! moves. A commit or prepare is never repeated.
+//! Invariant: a branch is *pinned* to its host before any result from there is returned, unless it has only read at a
+//! timestamp, which every leader can. A pinned branch never moves. A commit, prepare or vote is never repeated.
 
 use super::router::{Destination, HOST_TIMEOUT, Router, Wait};
-use crate::groups::WriteTime;
+use crate::groups::{WriteTime, is_leader_change};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, IndexId, Outcome, Result, Row, Table, Timestamp, Value};
+use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Outcome, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
+use atoll_ports::group::VoteRequest;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
 use atoll_ports::site::{
     Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, ParentLookup,
-    PlacementCheck, PreparedName, Replica, RowChange, RowStream, ScanFilter, ScanRequest, scan_rows_in_batches,
+    PlacementCheck, PreparedName, Replica, RowChange, RowStream, ScanFilter, ScanRequest,
 };
+use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -40,6 +42,18 @@ struct State {
     initial_savepoint: Option<u64>,
     /// Counts the writes and statements. A scan that is repeated after one of them would see the wrong rows.
     changes: u64,
+    /// The timestamp of its reads.
+    reads_at: Option<CommitTime>,
+    /// True if it has ended, or has a read set or a savepoint that only its host knows.
+    must_stay: bool,
+}
+
+impl State {
+    /// Returns true if a new branch at any leader could take its place.
+    fn is_replaceable(&self) -> bool {
+        let branch = &self.attempt.branch;
+        self.reads_at.is_some() && !self.must_stay && !branch.has_locks() && !branch.has_writes()
+    }
 }
 
 /// The state that a branch shares with its scans.
@@ -68,11 +82,16 @@ impl Shared {
         (state.is_pinned && state.attempt.host.is_local()).then(|| state.attempt.clone())
     }
 
-    /// Pins the branch. Returns false if a concurrent request has moved it away from `attempt`.
+    /// Returns true if `error` ends an attempt, but another may succeed.
+    fn is_attempt_lost(&self, attempt: &Attempt, error: &Error) -> bool {
+        attempt.host.is_host_failure(error) || (is_leader_change(error) && self.state.lock().is_replaceable())
+    }
+
+    /// Pins the branch if necessary. Returns false if a concurrent request has moved it away from `attempt`.
     fn pin(&self, attempt: &Arc<Attempt>) -> bool {
         let mut state = self.state.lock();
         let is_current = Arc::ptr_eq(&state.attempt, attempt);
-        state.is_pinned |= is_current;
+        state.is_pinned = state.is_pinned || (is_current && !state.is_replaceable());
         is_current
     }
 
@@ -82,7 +101,7 @@ impl Shared {
         loop {
             let attempt = self.attempt();
             let error = match attempt.host.call(request(attempt.clone())).await {
-                Err(error) if attempt.host.is_host_failure(&error) => error,
+                Err(error) if self.is_attempt_lost(&attempt, &error) => error,
                 result if self.pin(&attempt) => return result,
                 _ => continue,
             };
@@ -104,6 +123,9 @@ impl Shared {
         let mut state = self.state.lock();
         if must_move(&state)? {
             failed.branch.rollback();
+            if let Some(at) = state.reads_at {
+                next.branch.read_at(at);
+            }
             state.initial_savepoint = state.initial_savepoint.map(|_| next.branch.savepoint());
             state.attempt = next;
         }
@@ -116,8 +138,18 @@ impl Shared {
         if is_rolled_back { self.router.host_lost(&error) } else { error }
     }
 
+    /// Sends a request that can commit the transaction.
+    async fn decide<T>(&self, host: &Destination, request: impl Future<Output = Result<T>>) -> Result<T> {
+        // Nothing is sent to a host that is known to have failed, so the outcome is then certain.
+        host.call(async { Ok(()) }).await.map_err(|error| self.translate(host, error))?;
+        match host.unless_failed(request).await {
+            Some(result) => result.map_err(|error| self.translate(host, error)),
+            None => Err(crate::groups::unknown_outcome(&self.router.name, "its host has failed")),
+        }
+    }
+
     /// Starts a scan or a query now, and again if the branch moves before the first batch.
-    fn stream(self: &Arc<Self>, start: StartScan) -> Result<BatchStream> {
+    fn stream<T: Send + 'static>(self: &Arc<Self>, start: StartScan<T>) -> Result<Batches<T>> {
         let (first_attempt, is_pinned, changes) = {
             let state = self.state.lock();
             (state.attempt.clone(), state.is_pinned, state.changes)
@@ -141,7 +173,7 @@ impl Shared {
                 }
             };
             let opened = this.call(first_batch).await?;
-            let Some((first, rest)) = opened else { return Ok::<BatchStream, Error>(stream::empty().boxed()) };
+            let Some((first, rest)) = opened else { return Ok::<Batches<T>, Error>(stream::empty().boxed()) };
             let rest = rest.map_err(move |error| this.translate(&this.attempt().host, error));
             Ok(stream::iter([Ok(first)]).chain(rest).boxed())
         };
@@ -149,7 +181,8 @@ impl Shared {
     }
 }
 
-type StartScan = Box<dyn Fn(&Attempt) -> Result<BatchStream> + Send + Sync>;
+type Batches<T> = BoxStream<'static, Result<T>>;
+type StartScan<T> = Box<dyn Fn(&Attempt) -> Result<Batches<T>> + Send + Sync>;
 
 /// A branch at whichever node hosts the group.
 pub(super) struct RoutedBranch(Arc<Shared>);
@@ -159,7 +192,14 @@ impl RoutedBranch {
         let attempt = begin_attempt(&router, options).await?;
         // These branches have already taken their snapshot.
         let is_pinned = attempt.host.is_local() || (options.isolation == Isolation::Serializable && !options.read_only);
-        let state = Mutex::new(State { attempt, is_pinned, initial_savepoint: None, changes: 0 });
+        let state = Mutex::new(State {
+            attempt,
+            is_pinned,
+            initial_savepoint: None,
+            changes: 0,
+            reads_at: None,
+            must_stay: options.isolation == Isolation::Serializable,
+        });
         Ok(Arc::new(RoutedBranch(Arc::new(Shared { router, options, write_time: WriteTime::default(), state }))))
     }
 
@@ -173,6 +213,7 @@ impl RoutedBranch {
     fn ending(&self) -> Arc<Attempt> {
         let mut state = self.0.state.lock();
         state.is_pinned = true;
+        state.must_stay = true;
         state.attempt.clone()
     }
 }
@@ -191,7 +232,22 @@ impl Branch for RoutedBranch {
     }
 
     fn begin_statement(&self) {
-        self.changing().attempt().branch.begin_statement();
+        let mut state = self.0.state.lock();
+        if self.0.options.isolation == Isolation::ReadCommitted {
+            state.changes += 1;
+            state.reads_at = None;
+        }
+        state.attempt.branch.begin_statement();
+    }
+
+    fn read_at(&self, at: CommitTime) {
+        let mut state = self.0.state.lock();
+        state.attempt.branch.read_at(at);
+        if state.reads_at != Some(at) {
+            state.changes += 1;
+        }
+        state.reads_at = Some(at);
+        state.is_pinned = state.is_pinned && !state.is_replaceable();
     }
 
     async fn take_snapshot(&self) -> Result<()> {
@@ -208,10 +264,11 @@ impl Branch for RoutedBranch {
     }
 
     fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
-        match self.0.pinned_local_attempt() {
-            Some(at) => at.branch.scan_rows(replica, request),
-            None => scan_rows_in_batches(request, |request| self.scan(replica, request)),
+        if let Some(at) = self.0.pinned_local_attempt() {
+            return at.branch.scan_rows(replica, request);
         }
+        let replica = replica.clone();
+        self.0.stream(Box::new(move |at: &Attempt| at.branch.scan_rows(&replica, request.clone())))
     }
 
     fn scan_filtered(&self, replica: &Replica, request: ScanRequest, filter: ScanFilter) -> Result<BatchStream> {
@@ -356,8 +413,9 @@ impl Branch for RoutedBranch {
     }
 
     fn savepoint(&self) -> u64 {
-        let State { attempt, is_pinned, initial_savepoint, .. } = &mut *self.0.state.lock();
+        let State { attempt, is_pinned, initial_savepoint, must_stay, .. } = &mut *self.0.state.lock();
         if *is_pinned {
+            *must_stay = true;
             return attempt.branch.savepoint();
         }
         initial_savepoint.get_or_insert_with(|| attempt.branch.savepoint());
@@ -397,12 +455,12 @@ impl Branch for RoutedBranch {
             branch.rollback();
             return Ok(snapshot);
         }
-        // Nothing is sent to a host that is known to have failed, so the outcome is then certain.
-        host.call(async { Ok(()) }).await.map_err(|error| self.0.translate(host, error))?;
-        match host.unless_failed(branch.commit()).await {
-            Some(result) => result.map_err(|error| self.0.translate(host, error)),
-            None => Err(crate::groups::unknown_outcome(&self.0.router.name, "its host has failed")),
-        }
+        self.0.decide(host, branch.commit()).await
+    }
+
+    async fn vote(&self, request: VoteRequest) -> Result<CommitTime> {
+        let Attempt { host, branch } = &*self.ending();
+        self.0.decide(host, branch.vote(request)).await
     }
 
     /// A failed host is reported as `SiteUnavailable`, because the branch may be prepared.

@@ -6,6 +6,7 @@
 //! - `hosted`: the host's task, which hands a group over when its leader should be on another node.
 //! - `placement`: the choice of hosts and leaders.
 //! - `router`, `site`, `branch`: a group as every node of a cluster uses it.
+//! - `follower`: reads at a timestamp from this node's own member.
 //! - `commands`: status, elections and repairs, which run on the host.
 //!
 //! Invariant: a node starts a group at most once for each assignment, so a released group stays stopped.
@@ -13,6 +14,7 @@
 mod assigner;
 mod branch;
 mod commands;
+mod follower;
 mod hosted;
 mod placement;
 mod router;

@@ -2,6 +2,7 @@
 //!
 //! Invariant: an outdated route is harmless, because a node rejects requests for a group that it does not host.
 
+use super::follower::Closed;
 use super::{GroupHosts, HostSites};
 use crate::groups::{GroupSite, is_group_outage, unavailable};
 use crate::term::term_ended;
@@ -116,12 +117,15 @@ pub(super) struct Router {
     route: watch::Sender<Route>,
     /// The members, if they are external databases.
     external_members: RwLock<Vec<SiteId>>,
+    /// The highest timestamp that this node's member can serve.
+    pub(super) closed: RwLock<Option<Closed>>,
 }
 
 impl Router {
     pub(super) fn new(definition: &Definition, hosts: Weak<GroupHosts>) -> Router {
         let (route, external_members) = (watch::Sender::new(Route::Undefined), RwLock::default());
-        Router { id: definition.id, name: definition.name.clone(), hosts, route, external_members }
+        let closed = RwLock::default();
+        Router { id: definition.id, name: definition.name.clone(), hosts, route, external_members, closed }
     }
 
     pub(super) fn hosts(&self) -> Result<Arc<GroupHosts>> {

@@ -7,11 +7,12 @@ use super::commands;
 use super::router::{Destination, Route, Router};
 use crate::time::wall_clock;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, FragmentId, Result, Row, SiteEngine, SiteId, Value};
+use atoll_model::{CommitTime, Error, ErrorKind, FragmentId, Result, Row, SiteEngine, SiteId, Value};
+use atoll_ports::group::{ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, Capacity, CommitActivity, FinishOutcome, FragmentStatistics, ParticipantId, PreparedName,
-    Replica, ScanAdvisor, Site, SiteTable,
+    Branch, BranchOptions, Capacity, FinishOutcome, FragmentStatistics, ParticipantId, PreparedName, Replica,
+    ScanAdvisor, Site, SiteTable,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort};
 use atoll_protocol::hosts::GroupCommand;
@@ -19,7 +20,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// A replica group on whichever node hosts it.
 pub(super) struct RoutedSite(pub(super) Arc<Router>);
@@ -28,6 +28,20 @@ impl RoutedSite {
     /// Replaces an error with `value` if the group was dropped, which leaves nothing to resolve or purge.
     fn unless_dropped<T>(&self, result: Result<T>, value: T) -> Result<T> {
         if result.is_err() && matches!(self.0.route(), Route::Dropped) { Ok(value) } else { result }
+    }
+
+    async fn finish_with<F>(&self, request: impl Fn(Arc<Destination>) -> F) -> Result<FinishOutcome>
+    where
+        F: Future<Output = Result<FinishOutcome>>,
+    {
+        let attempts = AtomicU32::new(0);
+        let finish = |host: Arc<Destination>| {
+            attempts.fetch_add(1, Ordering::Relaxed);
+            request(host)
+        };
+        let outcome = self.unless_dropped(self.0.call(finish).await, FinishOutcome::Resolved)?;
+        // An attempt whose response was lost may have resolved the branch.
+        Ok(if attempts.load(Ordering::Relaxed) > 1 { FinishOutcome::Resolved } else { outcome })
     }
 }
 
@@ -71,8 +85,18 @@ impl Site for RoutedSite {
         RoutedBranch::begin(self.0.clone(), options).await
     }
 
+    async fn begin_at(&self, options: BranchOptions, at: CommitTime) -> Result<Arc<dyn Branch>> {
+        super::follower::begin_at(&self.0, options, at).await
+    }
+
     async fn read(&self, replica: &Replica, key: &[Value], columns: &[usize]) -> Result<Option<Row>> {
-        self.0.call(|host| async move { host.site.read(replica, key, columns).await }).await
+        match self.0.call(|host| async move { host.site.read(replica, key, columns).await }).await {
+            // Only a branch can wait for a prepared transaction without delaying other reads.
+            Err(error) if error.kind() == ErrorKind::LockTimeout => {
+                self.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?.get(replica, key).await
+            }
+            result => result,
+        }
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
@@ -127,19 +151,15 @@ impl Site for RoutedSite {
         self.unless_dropped(self.0.call(|host| async move { host.site.in_doubt().await }).await, vec![])
     }
 
-    async fn commit_activity(&self, max_age: Duration) -> Result<CommitActivity> {
-        let started_at = Instant::now();
-        self.0.call(|host| async move { host.site.commit_activity(max_age + started_at.elapsed()).await }).await
+    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
+        self.finish_with(|host| async move { host.site.finish(name, commit).await }).await
     }
 
-    async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
-        let attempts = AtomicU32::new(0);
-        let finish = |host: Arc<Destination>| {
-            attempts.fetch_add(1, Ordering::Relaxed);
-            async move { host.site.finish(name, commit).await }
-        };
-        let outcome = self.unless_dropped(self.0.call(finish).await, FinishOutcome::Resolved)?;
-        // An attempt whose response was lost may have resolved the branch.
-        Ok(if attempts.load(Ordering::Relaxed) > 1 { FinishOutcome::Resolved } else { outcome })
+    async fn finish_at(&self, name: &PreparedName, at: CommitTime) -> Result<FinishOutcome> {
+        self.finish_with(|host| async move { host.site.finish_at(name, at).await }).await
+    }
+
+    async fn resolve(&self, request: ResolveRequest) -> Result<ResolveResponse> {
+        self.0.call(|host| async move { host.site.resolve(request).await }).await
     }
 }

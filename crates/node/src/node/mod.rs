@@ -33,6 +33,7 @@ use crate::role::ClusterRole;
 use crate::sequences::Sequences;
 use crate::serving::ServingReplicas;
 use crate::sites::{Environment, Sites};
+use crate::snapshots;
 use crate::splits::SplitManager;
 use crate::start::StartupState;
 use crate::table_locks::TableLockManager;
@@ -125,11 +126,22 @@ impl Node {
         let me = recovered.me;
         sites.set_incarnation(me.number);
         let is_relocated = sites.start_ownership(recovered.cluster, &home).await?;
+        let timestamps_since = match links.as_ref().filter(|_| state.is_none()) {
+            Some(links) => {
+                let is_new = (me.number == 1 || sites.nodes().len() == 1) && recovered.decisions.is_empty();
+                snapshots::switch::at_startup(&**links, &*home, &catalog, is_new).await?
+            }
+            None => None,
+        };
         let (begun, own_stream) = links.filter(|_| joined.is_none()).map(|links| member::begin(links, me)).unzip();
         let entry = joined.or(begun);
         let term = entry.as_ref().map(|entry| entry.term.clone());
         for site in catalog.sites.values() {
             sites.ensure_open(site)?;
+        }
+        sites.record_timestamped(&catalog);
+        if let Some((term, since)) = term.as_ref().zip(timestamps_since) {
+            term.enable_timestamps(since);
         }
         if let Some(term) = term.as_ref().filter(|_| own_stream.is_some() && state.is_none()) {
             end_previous_term(term, &sites).await?;
@@ -150,6 +162,7 @@ impl Node {
             sequences: Sequences::default(),
             sequence_ranges: Default::default(),
             waiters: Default::default(),
+            snapshots: Default::default(),
             fragment_versions: FragmentVersions::default(),
             meters: Meters::default(),
             writer_gate: WriterGate::default(),
@@ -185,6 +198,7 @@ impl Node {
         supervisor::spawn("catalog lock", move |_| hold_catalog_lock(weak_context.clone()));
         let weak_context = Arc::downgrade(&context);
         supervisor::spawn("dropped sites", move |_| crate::dropped_sites::run(weak_context.clone()));
+        snapshots::start(&context);
         let sequences = Arc::new(SequenceService { node: context.clone(), row_ids: AtomicI64::new(next_row_id) });
         Arc::new(Node {
             backups: Arc::new(BackupService::new(context.clone(), sequences.clone())),

@@ -5,6 +5,7 @@ use crate::change_log;
 use crate::cluster_coordinator::reload_catalog;
 use crate::publish;
 use crate::replicas;
+use crate::snapshots;
 use crate::term::wire::{self, StreamRequest};
 use crate::term::{NodeRequest, RemoteReader, routing, term_ended};
 use atoll_macros::dyn_async;
@@ -100,6 +101,14 @@ impl RpcHandler for Node {
                 wire::encode(epoch, &())
             }
             NodeRequest::CpuCounters => wire::encode(epoch, &crate::splits::cpu_counters(node)),
+            NodeRequest::DrainUntimedCommits => wire::encode(epoch, &snapshots::switch::drain_local(node).await?),
+            NodeRequest::HoldSnapshot(oldest) => {
+                node.snapshots.hold_for(from, oldest);
+                wire::encode(epoch, &())
+            }
+            NodeRequest::ExportedSnapshot { transaction, number, known } => {
+                wire::encode(epoch, &snapshots::export::respond(node, transaction, number, known)?)
+            }
             NodeRequest::ResetLoads => {
                 node.meters.reset();
                 wire::encode(epoch, &())

@@ -4,9 +4,9 @@
 //! that is left out, although it has or may have committed, is reported.
 
 use super::{Metadata, Source, Survivor, describe};
-use crate::groups::{FragmentImage, MemberImage, decisions};
+use crate::groups::{FragmentImage, LoggedVotes, MemberImage, decisions};
 use atoll_model::leaderless::{ReplicaRole, TransferRequest};
-use atoll_model::{Error, ErrorKind, Fragment, Result, Site as Definition, SiteEngine, SiteId, Table};
+use atoll_model::{CommitId, Error, ErrorKind, Fragment, Result, Site as Definition, SiteEngine, SiteId, Table};
 use atoll_ports::site::{PreparedName, Replica, Site};
 use atoll_protocol::{Gid, TransactionId};
 use std::cmp::Reverse;
@@ -20,7 +20,7 @@ pub(super) struct Sources<'a> {
     hosts: BTreeMap<SiteId, &'a Survivor>,
     /// The readable members of each replica group, the most advanced first.
     groups: BTreeMap<SiteId, Vec<(SiteId, MemberImage)>>,
-    /// The transactions whose commit decisions are stored in replica groups.
+    /// The transactions that replica groups have decided to commit.
     decided: BTreeSet<TransactionId>,
 }
 
@@ -43,11 +43,7 @@ impl<'a> Sources<'a> {
             sources.sites.insert(definition.id, site);
             sources.hosts.extend(is_embedded.then_some((definition.id, host)));
         }
-        for group in metadata.catalog.default_groups() {
-            // The transactions whose decisions are unreadable are reported as undecided.
-            let decided = sources.read_decisions(group).await.unwrap_or_default();
-            sources.decided.extend(decided);
-        }
+        sources.decided = sources.read_decided().await;
         for (id, site) in &sources.sites {
             let name = metadata.catalog.site_name(*id);
             if let Err(error) = sources.resolve_prepared(&name, &**site, problems).await {
@@ -62,13 +58,28 @@ impl<'a> Sources<'a> {
         sources
     }
 
-    /// Reads the commit decisions of a group's most advanced member.
-    async fn read_decisions(&self, group: &Definition) -> Result<Vec<TransactionId>> {
-        let Replica { fragment, table, .. } = decisions::replica(group.id);
-        let members = self.read_members(group, &mut vec![]).await;
-        let found = members.first().and_then(|(member, image)| Some((member, image.fragments.get(&fragment)?)));
-        let Some((member, image)) = found else { return Ok(vec![]) };
-        let source = Source { site: self.sites[member].clone(), image: image.clone(), is_outdated: false };
+    /// Returns the committed transactions, according to the most advanced member of each embedded group.
+    async fn read_decided(&self) -> BTreeSet<TransactionId> {
+        let Metadata { catalog, cluster, .. } = self.metadata;
+        let (mut decided, mut votes) = (BTreeSet::new(), BTreeMap::new());
+        for group in catalog.groups() {
+            if catalog.storage_sites(group.id).iter().any(|member| self.hosts.contains_key(member))
+                && let Some((member, image)) = self.read_members(group, &mut vec![]).await.into_iter().next()
+            {
+                // The transactions whose decisions are unreadable are reported as undecided.
+                decided.extend(self.read_decisions(group.id, member, &image).await.unwrap_or_default());
+                votes.insert(group.id, image.votes);
+            }
+        }
+        decided.extend(committed_by_votes(&votes).into_iter().map(|id| TransactionId::of(*cluster, id)));
+        decided
+    }
+
+    /// Reads a member's table of commit decisions.
+    async fn read_decisions(&self, group: SiteId, member: SiteId, image: &MemberImage) -> Result<Vec<TransactionId>> {
+        let Replica { fragment, table, .. } = decisions::replica(group);
+        let Some(image) = image.fragments.get(&fragment) else { return Ok(vec![]) };
+        let source = Source { site: self.sites[&member].clone(), image: image.clone(), is_outdated: false };
         let chunks = source.scan(&table).await?;
         Ok(decisions::collect(chunks).await?.into_iter().map(|decision| decision.transaction).collect())
     }
@@ -178,5 +189,36 @@ impl<'a> Sources<'a> {
             receiver.merge(target, &request, &header, chunk?).await?;
         }
         Ok(())
+    }
+}
+
+/// Returns the commits of which any group has the outcome, or all participants have the prepare.
+fn committed_by_votes(groups: &BTreeMap<SiteId, LoggedVotes>) -> BTreeSet<CommitId> {
+    let mut committed = BTreeSet::new();
+    for votes in groups.values() {
+        committed.extend(votes.committed.iter().copied());
+        for (id, participants) in &votes.prepared {
+            if participants.iter().all(|group| groups.get(group).is_some_and(|other| other.prepared.contains_key(id))) {
+                committed.insert(*id);
+            }
+        }
+    }
+    committed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use atoll_model::NodeId;
+
+    #[test]
+    fn one_outcome_or_all_prepares_commit_a_transaction() {
+        let [finished, prepared, partial] =
+            [1, 2, 3].map(|sequence| CommitId { coordinator: (NodeId(1), 1), sequence });
+        let vote = |id: CommitId| (id, vec![SiteId(1), SiteId(2)]);
+        let first = LoggedVotes { committed: [finished].into(), prepared: [vote(prepared)].into() };
+        let second = LoggedVotes { prepared: [finished, prepared, partial].map(vote).into(), ..LoggedVotes::default() };
+        let groups = BTreeMap::from([(SiteId(1), first), (SiteId(2), second)]);
+        assert_eq!(committed_by_votes(&groups), BTreeSet::from([finished, prepared]));
     }
 }

@@ -104,6 +104,9 @@ pub trait Links: Send + Sync {
     /// `SiteUnavailable` if no timestamp is available now.
     async fn timestamp(&self) -> Result<Timestamp>;
 
+    /// Returns the time in microseconds since the Unix epoch. One node's wrong clock does not affect it.
+    fn cluster_time(&self) -> u64;
+
     /// Makes the replicated metadata reject further commits from `writer`.
     ///
     /// # Errors

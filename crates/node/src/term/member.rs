@@ -230,6 +230,7 @@ async fn install_view(term: &Term, members: Vec<Incarnation>) -> Result<()> {
         view.update(members);
     });
     let view = term.view.borrow().clone();
+    term.record_join_times(&view.members);
     term.links.admit_only(&view.members, view.last_number).await
 }
 

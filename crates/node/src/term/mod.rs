@@ -9,8 +9,8 @@
 //! - Table locks and the catalog lock: each node caches them until another node requests them (`locks`,
 //!   [`atoll_protocol::locks`]).
 //! - The current catalog: the node that changed it notifies all others, and releases its locks once they acknowledge.
-//! - Reads across participants: each node reports whether any of its own commits was applied at only some of the
-//!   participants during the read (`coordinator/reads.rs`).
+//! - Snapshots: embedded data is read at a timestamp (`timestamps`). For a read that includes an external database,
+//!   each node reports whether any of its commits was partially applied meanwhile (`coordinator/reads.rs`).
 //! - Acknowledged but unapplied commits: all nodes are notified of such a commit before it is acknowledged to the
 //!   client ([`Term::unapplied_version`]).
 //! - Sequence positions, backfills and dropped fragments: the coordinator manages them, and other nodes send it
@@ -31,6 +31,7 @@ pub(crate) mod member;
 mod reads;
 pub(crate) mod record;
 pub(crate) mod routing;
+mod timestamps;
 mod view;
 pub(crate) mod wire;
 
@@ -88,6 +89,7 @@ pub(crate) struct Term {
     local_handler: OnceLock<Weak<dyn RpcHandler>>,
     locks: ClusterLocks,
     unapplied: Mutex<UnappliedCommitTracker>,
+    timestamps: timestamps::TimestampState,
     term_ended: watch::Sender<bool>,
 }
 
@@ -124,6 +126,7 @@ impl Term {
             local_handler: OnceLock::new(),
             locks,
             unapplied: Mutex::default(),
+            timestamps: Default::default(),
             term_ended: watch::Sender::new(false),
         }
     }

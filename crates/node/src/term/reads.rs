@@ -2,10 +2,13 @@
 //! that are visible at some of those participants but not yet at the others.
 
 use super::wire::{self, ReadInstruction, StreamRequest};
-use super::{Term, term_ended};
-use atoll_model::{ParticipantId, Result};
+use super::{NodeRequest, RETRY_DELAY, RPC_TIMEOUT, Term, term_ended};
+use atoll_model::{ErrorKind, ParticipantId, Result};
 use atoll_ports::transport::{Incoming, Outgoing, RpcStream};
 use atoll_protocol::Incarnation;
+use futures::future::join_all;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// A read's registration on another node. Dropping it lets that node's commits proceed.
 pub(crate) struct RemoteWatch {
@@ -15,6 +18,38 @@ pub(crate) struct RemoteWatch {
 }
 
 impl Term {
+    /// Returns true if all other nodes confirm a read that began at `since`. `request` receives the read's age.
+    pub(crate) async fn confirm_read(&self, since: Instant, request: impl Fn(Duration) -> NodeRequest) -> bool {
+        let checks: Vec<_> =
+            self.other_members().into_iter().map(|peer| self.confirm_read_on(peer, since, &request)).collect();
+        // Commits that recovery applied for a failed node are not in any ledger.
+        !join_all(checks).await.contains(&false) && !self.has_member_left_since(since)
+    }
+
+    async fn confirm_read_on(
+        &self,
+        peer: Incarnation,
+        since: Instant,
+        request: &impl Fn(Duration) -> NodeRequest,
+    ) -> bool {
+        // The other node measures the age from when it handles the request, so add a margin for the delay.
+        let mut margin = Duration::from_millis(5);
+        let deadline = Instant::now() + RPC_TIMEOUT;
+        loop {
+            let sent_at = Instant::now();
+            let max_age = since.elapsed() + margin;
+            match self.call::<bool>(peer.node, &request(max_age)).await {
+                Ok(true) if since.elapsed() > max_age => margin = 2 * sent_at.elapsed(),
+                Ok(consistent) => return consistent,
+                // The node is joining the term.
+                Err(error) if error.kind() == ErrorKind::CannotConnectNow && sent_at < deadline => {
+                    sleep(RETRY_DELAY).await
+                }
+                Err(_) => return false,
+            }
+        }
+    }
+
     /// Registers a read on another node.
     ///
     /// # Errors

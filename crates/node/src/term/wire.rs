@@ -11,7 +11,9 @@
 //! Invariant: a message sent in one term is never accepted in another.
 
 use crate::persist::Purge;
-use atoll_model::{Error, ErrorKind, FragmentId, NodeId, ParticipantId, RelationId, Result, SiteId};
+use atoll_model::{
+    CatalogVersion, CommitTime, Error, ErrorKind, FragmentId, NodeId, ParticipantId, RelationId, Result, SiteId,
+};
 use atoll_ports::advisory::AdvisoryLock;
 use atoll_ports::mailbox::Notification;
 use atoll_ports::monitor::Signal;
@@ -210,6 +212,13 @@ pub(crate) enum NodeRequest {
     StopWriters(Vec<RelationId>),
     /// Requests the node's processor counters, if it has any. Response: `Vec<(NodeId, CpuCounters)>`.
     CpuCounters,
+    /// Waits for the node's commits that have no timestamp. Response: `()`.
+    DrainUntimedCommits,
+    /// Reports the sender's oldest open snapshot, whose row versions the node must keep. Response: `()`.
+    HoldSnapshot(Option<CommitTime>),
+    /// Requests a transaction's exported snapshot, for a node that has the catalog `known`. Response:
+    /// `Option<SnapshotMessage>`.
+    ExportedSnapshot { transaction: u64, number: u32, known: CatalogVersion },
 }
 
 /// A request to the directory of waiting transactions, about the IDs of lock owners at participants.
@@ -255,6 +264,9 @@ impl NodeRequest {
             NodeRequest::ReloadCatalog | NodeRequest::AdvisoryLocks(_) => 11,
             NodeRequest::Hosts(_) => 11,
             NodeRequest::StopWriters(_) | NodeRequest::CpuCounters => 12,
+            NodeRequest::DrainUntimedCommits | NodeRequest::HoldSnapshot(_) | NodeRequest::ExportedSnapshot { .. } => {
+                12
+            }
             _ => FIRST_VERSION,
         }
     }

@@ -7,6 +7,7 @@ use super::locks::LockSet;
 use super::snapshots::SnapshotState;
 use crate::admission::AdmissionPermit;
 use crate::context::NodeContext;
+use crate::snapshot_registry::Origin;
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SiteEngine, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId, ReadConsistency, Site};
 use parking_lot::Mutex;
@@ -163,7 +164,15 @@ impl Branches<'_> {
         {
             self.admit(capacity.wait_timeout, false).await?;
         }
-        let branch = open.site.begin(self.options_at(&*open.site)).await?;
+        let (at, mut options) = (self.timestamp_for(participant).await?, self.options_at(&*open.site));
+        if at.is_some() && self.options.read_only && options.isolation == Isolation::Serializable {
+            // Serializable transactions commit in timestamp order, so every snapshot is serializable.
+            options.isolation = Isolation::RepeatableRead;
+        }
+        let branch = match at {
+            Some(at) => open.site.begin_at(options, at).await?,
+            None => open.site.begin(options).await?,
+        };
         let mut state = self.branch_set.state.lock();
         if state.finished {
             return Err(transaction_ended_error());
@@ -177,6 +186,9 @@ impl Branches<'_> {
             for savepoint in &mut state.savepoints {
                 savepoint.push((participant, branch_savepoint));
             }
+        }
+        if at.is_none() {
+            self.record_store_snapshot(participant, &*branch);
         }
         state.branches.push((participant, branch.clone()));
         Ok(branch)
@@ -257,7 +269,7 @@ impl Branches<'_> {
 
     /// Returns true if the transaction reads from group followers. Only a read-only transaction with a single snapshot
     /// can.
-    fn reads_at_followers(&self) -> bool {
+    pub(super) fn reads_at_followers(&self) -> bool {
         let BranchOptions { isolation, read_only, read_consistency, .. } = *self.options;
         let only_reads = || match isolation {
             Isolation::ReadCommitted => self.branch_set.is_single_read.load(Ordering::Relaxed),
@@ -274,7 +286,11 @@ impl Branches<'_> {
         let mut options = *self.options;
         // A read-only transaction can write to temporary tables.
         options.read_only &= self.catalog.private_objects.get().is_none() || site.engine() != SiteEngine::Embedded;
+        let is_past = || self.snapshot_state.current().is_some_and(|current| matches!(current.origin, Origin::Past(_)));
         match options.read_consistency {
+            _ if site.engine() == SiteEngine::Quorum && is_past() => {
+                BranchOptions { read_consistency: ReadConsistency::Follower, ..options }
+            }
             ReadConsistency::Follower if !self.reads_at_followers() || site.engine() != SiteEngine::Quorum => {
                 BranchOptions { read_consistency: ReadConsistency::Cluster, ..options }
             }

@@ -4,11 +4,14 @@
 
 use super::locks::LockSet;
 use super::pending_catalog::CatalogOverlay;
+use super::snapshots::SnapshotState;
 use crate::context::NodeContext;
 use crate::indexed_catalog::{Dependents, IndexedCatalog};
 use crate::private_storage;
 use crate::route::{self, Route};
-use atoll_model::{Error, ErrorKind, Footprint, RelationId, Result, SiteId, Table};
+use crate::snapshot_registry::{Origin, Snapshot, TablePart};
+use crate::snapshots::definitions::check_readable;
+use atoll_model::{Catalog, Error, ErrorKind, Footprint, IndexId, RelationId, Result, SiteEngine, SiteId, Table};
 use atoll_ports::cluster::PrivateObjects;
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
@@ -59,13 +62,17 @@ impl CatalogState {
 
     /// Returns the version of the committed catalog that the transaction sees.
     pub(super) fn committed_version(&self) -> atoll_model::CatalogVersion {
-        self.ddl.as_ref().map_or(self.definitions.version, |ddl| ddl.base.version)
+        self.committed().version
+    }
+
+    pub(super) fn committed(&self) -> &Arc<IndexedCatalog> {
+        self.ddl.as_ref().map_or(&self.definitions, |ddl| &ddl.base)
     }
 
     /// Returns true if a transaction can switch to a newer catalog and keep its snapshot, because no site, type or
     /// table has changed. Temporary tables may have been created or dropped.
     pub(super) fn can_adopt(&self, newer: &IndexedCatalog) -> bool {
-        let own = &**self.ddl.as_ref().map_or(&self.definitions, |ddl| &ddl.base);
+        let own = &**self.committed();
         let is_kept = |from: &IndexedCatalog, to: &IndexedCatalog| {
             let mut changed = from.tables.updated_since(&to.tables);
             changed.all(|(id, table)| !to.tables.contains_key(id) && from.is_temporary(table.name.schema()))
@@ -85,6 +92,7 @@ pub(super) struct CatalogView<'a> {
     pub(super) node: &'a NodeContext,
     pub(super) catalog_state: &'a Mutex<CatalogState>,
     pub(super) lock_set: &'a LockSet,
+    pub(super) snapshot_state: &'a SnapshotState,
     pub(super) private_objects: &'a OnceLock<Arc<PrivateObjects>>,
 }
 
@@ -185,10 +193,65 @@ impl CatalogView<'_> {
     /// Like [`CatalogView::confirm_serves`], for a caller that has just checked the node's lease.
     pub(super) fn check_serves(&self, table: &Arc<Table>, fragment_index: usize, site: SiteId) -> Result<()> {
         self.check_replica_complete(table, fragment_index, site)?;
+        let snapshot = self.snapshot_state.current();
+        if let Some(snapshot) = &snapshot {
+            self.check_history(snapshot, table, site)?;
+        }
         if self.is_newest_definition(table) {
             return Ok(());
         }
-        self.check_route(table, fragment_index, |current| !current.is_lost && current.reads.contains(&site))
+        let mut catalog = self.node.catalog.current.load_full();
+        if let Some(snapshot) = snapshot.filter(|_| self.keeps_history(&catalog, table, fragment_index, site)) {
+            catalog = snapshot.later_catalog.clone();
+        }
+        self.check_route(&catalog, table, fragment_index, |current| !current.is_lost && current.reads.contains(&site))
+    }
+
+    /// Returns true if a replica still has the rows of the transaction's timestamp after a move or a split.
+    fn keeps_history(&self, newest: &Catalog, table: &Table, fragment_index: usize, site: SiteId) -> bool {
+        let has_timestamps = match self.node.role.term {
+            Some(_) => newest.is_stored_embedded(site),
+            None => newest.sites.get(&site).is_some_and(|site| site.engine == SiteEngine::Embedded),
+        };
+        let current = table.fragments.get(fragment_index).and_then(|fragment| newest.fragment_by_id(fragment.id));
+        let may_be_lost = current.is_some_and(|(table, position)| {
+            let fragment = &table.fragments[position];
+            fragment.lost || (!fragment.replicas.contains(&site) && fragment.all_replicas().any(|own| own == site))
+        });
+        has_timestamps && !may_be_lost && table.leaderless().is_none()
+    }
+
+    /// Checks that a site's undo log has all changes to a table since a snapshot.
+    fn check_history(&self, snapshot: &Snapshot, table: &Arc<Table>, site: SiteId) -> Result<()> {
+        let is_past = matches!(snapshot.origin, Origin::Past(_));
+        if is_past && self.is_private(table.id) {
+            return Err(Error::unsupported(format!(
+                "AS OF SYSTEM TIME cannot be applied to temporary table \"{}\"",
+                table.name
+            )));
+        }
+        if is_past {
+            check_readable(snapshot, table)?;
+        }
+        if let Some(term) = self.node.role.term.as_ref().filter(|_| table.leaderless().is_none())
+            && let Some(site) =
+                snapshot.later_catalog.sites.get(&site).filter(|site| site.engine == SiteEngine::Embedded)
+            && site.node().is_some_and(|node| term.has_joined_after(node, snapshot.last_incarnation))
+        {
+            let kind = if is_past { ErrorKind::SnapshotTooOld } else { ErrorKind::SerializationFailure };
+            return Err(Error::new(kind, format!("snapshot too old for site \"{}\"", site.name))
+                .detail("A node has rejoined the cluster since the time of the snapshot."));
+        }
+        Ok(())
+    }
+
+    /// Returns false if an index is newer than the snapshot.
+    pub(super) fn can_use_index(&self, table: RelationId, index: IndexId) -> bool {
+        let past = self.snapshot_state.current().filter(|snapshot| matches!(snapshot.origin, Origin::Past(_)));
+        past.is_none_or(|snapshot| {
+            let committed = snapshot.later_catalog.tables.get(&table).and_then(|table| table.index(index));
+            committed.is_some_and(|index| !index.invalid) && !snapshot.predates(table, TablePart::Indexes)
+        })
     }
 
     /// Checks, after a snapshot is taken, that the replica is complete. A remote replica is checked at commit.
@@ -203,7 +266,7 @@ impl CatalogView<'_> {
             return Ok(());
         }
         let locks = route::of_fragment(table, fragment_index)?.locks;
-        self.check_route(table, fragment_index, |current| current.locks == locks)
+        self.check_route(&self.node.catalog.latest(), table, fragment_index, |current| current.locks == locks)
     }
 
     /// Checks that no fragment's serving replicas have changed since the transaction began.
@@ -215,7 +278,7 @@ impl CatalogView<'_> {
         for (_, table) in definitions.tables.updated_since(&latest.tables) {
             for fragment_index in 0..table.fragments.len() {
                 let reads = route::of_fragment(table, fragment_index)?.reads;
-                self.check_route(table, fragment_index, |current| current.reads == reads)?;
+                self.check_route(&latest, table, fragment_index, |current| current.reads == reads)?;
             }
         }
         Ok(())
@@ -234,16 +297,16 @@ impl CatalogView<'_> {
             || self.catalog_state.lock().ddl.as_ref().is_some_and(|ddl| ddl.is_locked() || ddl.has_changed(table.id))
     }
 
-    /// Checks the fragment's current route with `is_valid`. A dropped or truncated fragment can still be read as it
+    /// Checks the fragment's route in a later catalog. A dropped or truncated fragment can still be read as it
     /// was, but not one that was split or merged.
     fn check_route(
         &self,
+        catalog: &Catalog,
         table: &Arc<Table>,
         fragment_index: usize,
         is_valid: impl Fn(Route<'_>) -> bool,
     ) -> Result<()> {
-        let newest = self.node.catalog.current.load();
-        let Some(current) = newest.tables.get(&table.id) else { return Ok(()) };
+        let Some(current) = catalog.tables.get(&table.id) else { return Ok(()) };
         let id = table.fragments.get(fragment_index).map(|f| f.id);
         let change = match id.and_then(|id| Route::for_fragment(current, current.fragment_position(id)?)).map(is_valid)
         {

@@ -24,11 +24,12 @@ use crate::coordinator::{self, CommitBranch, OutcomeHook};
 use crate::persist::Purge;
 use crate::serving::ServingGuard;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, Result, Timestamp};
-use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId};
+use atoll_model::{Error, Result, SiteId, Timestamp};
+use atoll_ports::site::{Branch, BranchOptions, CommitTiming, Isolation, ParticipantId};
 use atoll_protocol::commit::BranchAccess;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Commits the branches of a transaction that has ended.
 pub(super) struct Committer<'a> {
@@ -66,8 +67,17 @@ impl Committer<'_> {
             (Some(only), None) => !changes_catalog || only == home,
             (None, None) => true,
         };
-        if is_one_phase && !changes_catalog {
-            let outcome = commit_one_phase(branches, is_voter).await;
+        let is_in_groups = has_writes && !changes_catalog && self.can_commit_in_groups(&branches, is_one_phase);
+        if is_in_groups || (is_one_phase && !changes_catalog) {
+            let outcome = if is_in_groups {
+                self.commit_in_groups(branches).await
+            } else {
+                let timed = if has_writes { self.set_floor(&branches).await } else { Ok(()) };
+                match timed {
+                    Ok(()) => commit_one_phase(branches, is_voter).await,
+                    Err(error) => Err(error),
+                }
+            };
             self.usage.handle_unknown_outcome(&outcome);
             if let Some(ticket) = ticket {
                 ticket.finish_with(&outcome);
@@ -108,6 +118,48 @@ impl Committer<'_> {
         coordinator::commit(&self.node.coordinator, self.id, commit_branches, agent, finalizer).await
     }
 
+    /// Returns true if groups of embedded members decide the commit by their votes.
+    fn can_commit_in_groups(&self, branches: &BranchList, has_one_voter: bool) -> bool {
+        if self.node.coordinator.timestamp_source().is_none() {
+            return false;
+        }
+        let catalog = self.node.catalog.current.load();
+        // The loss of one node must not leave the other participants in doubt.
+        let is_replicated = |group: ParticipantId| has_one_voter || catalog.storage_sites(SiteId(group.0)).len() >= 3;
+        let mut voters = branches.iter().filter(|(_, branch)| branch.has_locks()).peekable();
+        voters.peek().is_some() && voters.all(|(p, _)| self.node.sites.is_timestamped_group(*p) && is_replicated(*p))
+    }
+
+    async fn commit_in_groups(&self, branches: BranchList) -> Result<Timestamp> {
+        let (voters, readers): (BranchList, BranchList) =
+            branches.into_iter().partition(|(_, branch)| branch.has_locks());
+        for (_, reader) in readers {
+            if self.options.isolation == Isolation::Serializable {
+                reader.commit().await?;
+            } else {
+                reader.rollback();
+            }
+        }
+        self.node.coordinator.commit_in_groups(self.id, voters).await
+    }
+
+    /// Gives a one-phase commit at a node's unreplicated sites the timestamp that it must exceed.
+    async fn set_floor(&self, branches: &BranchList) -> Result<()> {
+        let Some(term) = self.node.coordinator.timestamp_source() else { return Ok(()) };
+        let writer = branches.iter().find(|(p, branch)| branch.has_writes() && self.node.sites.is_timestamped(*p));
+        if let Some((_, branch)) = writer.filter(|_| !self.writes_only_unversioned_tables()) {
+            branch.set_commit_timing(CommitTiming::After(Box::pin(term.now()).await?));
+        }
+        Ok(())
+    }
+
+    /// Returns true if all written tables are leaderless or private, and thus work without the timestamp service.
+    fn writes_only_unversioned_tables(&self) -> bool {
+        let (catalog, locked) = (self.node.catalog.current.load(), self.catalog.lock_set.locked_tables());
+        !locked.is_empty()
+            && locked.iter().all(|id| catalog.tables.get(id).is_none_or(|table| table.leaderless().is_some()))
+    }
+
     /// Returns the replica group that stores the decision, or `None` if the home site does.
     fn choose_agent(&self, branches: &BTreeMap<ParticipantId, CommitBranch>) -> Option<ParticipantId> {
         let home = self.node.home.site.participant();
@@ -130,7 +182,8 @@ impl Committer<'_> {
             let catalog = ddl.map_or_else(|| self.node.catalog.latest(), |ddl| ddl.shared.catalog.clone());
             Some(Box::pin(self.capture.begin_commit(branches, &catalog)).await?)
         } else {
-            drop(self.node.commits.lock_shared().await?);
+            let _lock = self.node.commits.lock_shared().await?;
+            self.owner.is_committing_untimed.store(!self.node.role.uses_timestamps(), Ordering::SeqCst);
             None
         };
         self.node.role.confirm_term().await?;

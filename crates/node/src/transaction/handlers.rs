@@ -35,6 +35,7 @@ impl Txn {
             catalog_state: &self.catalog_state,
             lock_set: &self.lock_set,
             private_objects: &self.private_objects,
+            snapshot_state: &self.snapshot_state,
         }
     }
 

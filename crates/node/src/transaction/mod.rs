@@ -6,7 +6,7 @@
 //! | responsibility | modules |
 //! |---|---|
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
-//! | reads | `snapshots`, `reader`, `views`, `shipping`, `usage` |
+//! | reads | `timestamp`, `snapshots`, `reader`, `views`, `shipping`, `usage` |
 //! | writes | `placement`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `private` |
 //! | commit and change log | `commit`, `capture` |
@@ -16,7 +16,7 @@
 //! - The commit point is a single durable write, which also covers any catalog change. It is either the one-phase
 //!   commit of the only participant with changes, or the decision record of two-phase commit.
 //! - The transaction's catalog is never newer than its snapshot, so every index that it sees has all the entries that
-//!   the snapshot needs.
+//!   the snapshot needs. Only AS OF SYSTEM TIME has a newer catalog, and checks each table and index.
 
 mod branches;
 mod capture;
@@ -39,6 +39,7 @@ mod shipping;
 mod snapshots;
 mod statement;
 mod target_backfill;
+mod timestamp;
 mod trigger_events;
 mod usage;
 mod views;
@@ -93,6 +94,8 @@ pub(crate) struct Txn {
     has_events: AtomicBool,
     /// See [`Txn::begin_yielding`].
     is_yielding: AtomicBool,
+    /// True once a commit without a timestamp has begun.
+    is_committing_untimed: AtomicBool,
     savepoints: Mutex<Vec<Savepoint>>,
 }
 
@@ -141,6 +144,7 @@ impl Txn {
                 channel_commands: Mutex::default(),
                 has_events: AtomicBool::new(false),
                 is_yielding: AtomicBool::new(false),
+                is_committing_untimed: AtomicBool::new(false),
                 savepoints: Mutex::default(),
             })
         })

@@ -9,6 +9,7 @@ use crate::groups::{decisions, log_fragment};
 use crate::indexed_catalog::IndexedCatalog;
 use crate::persist::{self, PURGES, Purge};
 use crate::publish;
+use crate::snapshots::definitions;
 use atoll_model::{
     Catalog, CatalogVersion, DdlLock, DdlScope, Error, ErrorKind, Footprint, Fragment, RelationId, Result, SiteId,
     Table,
@@ -206,6 +207,7 @@ impl CatalogOverlay {
         let stored = newest.as_deref().unwrap_or(branch);
         persist::write_catalog_change(persist::meta(stored)?, persist::meta(branch)?, &self.base, catalog)?;
         drop(newest);
+        definitions::record_change(node, branch, &self.base, catalog)?;
         let replicas = changed_replicas(catalog, &self.base);
         let mut dropped: Vec<Purge> = changed_replicas(&self.base, catalog).difference(&replicas).copied().collect();
         // The fragments of a staging table live on in the rebuilt table.
@@ -248,6 +250,9 @@ impl CatalogOverlay {
         }
         publish::apply_committed(node, self.shared.clone(), dropped.clone());
         node.catalog.broadcast_change(&self.base, &self.shared, dropped).await;
+        if let Err(error) = definitions::confirm_change(node, &self.base, &self.shared).await {
+            tracing::warn!(%error, "could not record the time of a change; AS OF SYSTEM TIME cannot use its tables or indexes for an hour");
+        }
     }
 
     /// Unregisters the sequences whose creation is rolled back.

@@ -6,18 +6,19 @@ use super::branches::{BranchList, transaction_ended_error};
 use super::pending_catalog::CatalogOverlay;
 use super::private::PrivateCommit;
 use super::schema::spread;
-use super::{Savepoint, Txn, views};
+use super::{Savepoint, Txn, timestamp, views};
 use crate::active_transactions::ActiveTransaction;
+use crate::snapshot_registry::ExportedSnapshot;
 use crate::term::{self, Resource};
 use crate::time::wall_clock;
 use atoll_macros::dyn_async;
 use atoll_model::{
-    Catalog, CatalogCommand, CatalogVersion, Error, ErrorKind, IndexId, NodeId, Outcome, Result, Row, SiteId, Table,
-    Timestamp, Value,
+    Catalog, CatalogCommand, CatalogVersion, CommitTime, Error, ErrorKind, IndexId, NodeId, Outcome, Result, Row,
+    SiteId, Table, Timestamp, Value,
 };
 use atoll_ports::cluster::{
-    DeferredTrigger, FragmentRef, FragmentVersion, ParentChanges, ReplicaAccess, RowRules, TableLock, Transaction,
-    TransactionInfo, TransactionState,
+    DeferredTrigger, FragmentRef, FragmentVersion, ParentChanges, ReplicaAccess, RowRules, SnapshotAt, SnapshotId,
+    TableLock, Transaction, TransactionInfo, TransactionState,
 };
 use atoll_ports::exchange::SharedViews;
 use atoll_ports::interrupt::uninterruptible;
@@ -60,6 +61,27 @@ impl Transaction for Txn {
 
     async fn begin_statement(&self) -> Result<()> {
         self.statements().begin().await
+    }
+
+    async fn fix_snapshot(&self) -> Result<()> {
+        timestamp::fix(self).await
+    }
+
+    async fn set_snapshot(&self, at: SnapshotAt) -> Result<()> {
+        timestamp::adopt(self, at).await
+    }
+
+    async fn export_snapshot(&self) -> Result<SnapshotId> {
+        timestamp::export(self).await
+    }
+
+    fn can_use_index(&self, table: atoll_model::RelationId, index: IndexId) -> bool {
+        self.options.isolation == atoll_ports::site::Isolation::ReadCommitted
+            || self.catalog_view().can_use_index(table, index)
+    }
+
+    fn set_reads_announced(&self, are_announced: bool) {
+        self.snapshots().set_reads_announced(are_announced);
     }
 
     fn attach_private(&self, objects: &Arc<atoll_ports::cluster::PrivateObjects>) {
@@ -437,7 +459,24 @@ impl ActiveTransaction for Txn {
     }
 
     fn catalog_version(&self) -> CatalogVersion {
-        self.catalog_state.lock().committed_version()
+        let exported = self.snapshot_state.timestamp.lock().exports.first().map(|first| first.catalog.version);
+        exported.unwrap_or_else(|| self.catalog_state.lock().committed_version())
+    }
+
+    fn oldest_snapshot(&self) -> Option<CommitTime> {
+        self.snapshot_state.timestamp.lock().oldest
+    }
+
+    fn release_store_snapshot(&self) {
+        timestamp::release_store_snapshot(self);
+    }
+
+    fn exported_snapshot(&self, number: u32) -> Option<ExportedSnapshot> {
+        self.snapshot_state.timestamp.lock().exports.get(number.checked_sub(1)? as usize).cloned()
+    }
+
+    fn is_committing_untimed(&self) -> bool {
+        self.is_committing_untimed.load(Ordering::SeqCst)
     }
 
     fn bypasses_log(&self, log: atoll_model::RelationId) -> bool {

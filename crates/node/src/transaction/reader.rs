@@ -11,7 +11,7 @@ use super::usage::Usage;
 use crate::context::NodeContext;
 use crate::route::{self, Route, missing_fragment_error};
 use crate::sites::OpenSite;
-use atoll_model::{FragmentId, Result, Row, SiteEngine, SiteId, Table, Value};
+use atoll_model::{Error, FragmentId, Result, Row, SiteEngine, SiteId, Table, Value};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
@@ -72,6 +72,7 @@ impl Reader<'_> {
             self.catalog.confirm_serves(&fragment.table, fragment.position, replica.site).await?;
             return Ok(row);
         }
+        self.snapshots.set_reads_announced(true);
         self.get(fragment, key).await
     }
 
@@ -114,6 +115,9 @@ impl Reader<'_> {
         request: ScanRequest,
         scan: impl FnOnce(&dyn Branch, &Replica, ScanRequest) -> Result<Chunks<T>> + Send + 'static,
     ) -> Result<(SiteId, Chunks<T>)> {
+        if request.index.is_some_and(|index| !self.catalog.can_use_index(fragment.table.id, index)) {
+            return Err(Error::internal("the plan uses an index that is newer than its snapshot"));
+        }
         self.record_read(fragment);
         self.node.meters.count_scan(&fragment.table, fragment.position, Some(&request));
         let replica = self.replica_for_read(fragment)?;

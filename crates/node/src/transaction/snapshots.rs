@@ -1,12 +1,11 @@
 //! Consistent snapshots for statements that read from several participants.
 //!
-//! Planning calls [`Transaction::site_for_read`](atoll_ports::cluster::Transaction::site_for_read) for every fragment
-//! that the statement will scan, so the participants are known before the first scan. The coordinator then opens their
-//! snapshots together, so that no commit is partially visible.
+//! Embedded participants all read at one timestamp, so a read can add one at any time. A `ReadCommitted` statement
+//! needs no timestamp if it is known to read only one of them.
 //!
-//! A participant can also be added later, by a subquery that is planned during execution or by the next statement in
-//! `RepeatableRead`. It is accepted if its snapshot is consistent with the existing ones. Otherwise the read fails with
-//! a retryable error.
+//! External databases have no timestamps. Planning announces every fragment that the statement will scan, and the
+//! coordinator opens their snapshots together, so that no commit is partially visible. A participant that is added
+//! later is accepted if its snapshot is consistent with the existing ones. Otherwise the read fails with 40001.
 //!
 //! In `ReadCommitted`, a transaction that has locked or written rows on a PostgreSQL site reads there with one snapshot
 //! per scan (see [`atoll_ports::site`]). For such a transaction, the guarantee covers only the other participants.
@@ -15,8 +14,10 @@
 
 use super::branches::{BranchSet, Branches};
 use super::leaderless::LeaderlessAccess;
+use super::timestamp::ReadTimestamp;
 use crate::context::NodeContext;
 use crate::coordinator::{LedgerTime, torn_read_error};
+use crate::snapshot_registry::Snapshot;
 use atoll_model::{Result, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId};
 use futures::future::try_join_all;
@@ -28,6 +29,8 @@ use std::sync::Arc;
 pub(super) struct SnapshotSet {
     /// Participants from which the statement will read.
     planned_participants: Vec<ParticipantId>,
+    /// Whether the statement announces all its reads before the first, once it has declared that.
+    are_reads_announced: Option<bool>,
     /// Participants whose snapshots are taken and mutually consistent.
     open_participants: Vec<ParticipantId>,
     /// A logical time that precedes all of the snapshots. It comes from the transaction coordinator's ledger, its
@@ -39,18 +42,33 @@ pub(super) struct SnapshotSet {
 #[derive(Default)]
 pub(super) struct SnapshotState {
     pub(super) snapshot_set: Mutex<SnapshotSet>,
+    pub(super) timestamp: Mutex<ReadTimestamp>,
     /// Held while snapshots are opened, so that concurrent scans open them only once.
     opening: tokio::sync::Mutex<()>,
 }
 
-impl SnapshotSet {
+impl SnapshotState {
     /// Resets the state for a statement that takes its own snapshots.
-    pub(super) fn renew(&mut self, now: LedgerTime) {
-        self.planned_participants.clear();
-        self.open_participants.clear();
-        self.since = Some(now);
+    pub(super) fn renew(&self, now: LedgerTime) {
+        let (mut set, mut timestamp) = (self.snapshot_set.lock(), self.timestamp.lock());
+        set.planned_participants.clear();
+        set.open_participants.clear();
+        (set.are_reads_announced, set.since) = (None, Some(now));
+        (timestamp.current, timestamp.is_enabled) = (None, None);
     }
 
+    /// Returns the snapshot of embedded data, if one has been taken.
+    pub(super) fn current(&self) -> Option<Arc<Snapshot>> {
+        self.timestamp.lock().current.clone()
+    }
+
+    /// Discards a timestamp at which nothing has been read.
+    pub(super) fn discard_timestamp(&self) {
+        self.timestamp.lock().current = None;
+    }
+}
+
+impl SnapshotSet {
     /// Returns true if the statement was planned to read from exactly one participant.
     pub(super) fn has_single_participant(&self) -> bool {
         self.planned_participants.len() == 1
@@ -84,6 +102,12 @@ impl Snapshots<'_> {
             if !snapshot_set.planned_participants.contains(&participant) {
                 snapshot_set.planned_participants.push(participant);
             }
+        }
+    }
+
+    pub(super) fn set_reads_announced(&self, are_announced: bool) {
+        if self.node.role.term.is_some() {
+            *self.snapshot_state.snapshot_set.lock().are_reads_announced.get_or_insert(true) &= are_announced;
         }
     }
 
@@ -149,38 +173,81 @@ impl Snapshots<'_> {
         if let Some(branch) = self.ready_branch(participant)? {
             return Ok(branch);
         }
-        let per_statement = self.options.isolation == Isolation::ReadCommitted;
-        let can_open_together = {
-            // An existing branch cannot take a new snapshot, unless snapshots are per statement.
-            self.snapshot_state.snapshot_set.lock().open_participants.is_empty()
-                && (per_statement || self.branch_set.is_empty())
-        };
-        if can_open_together {
-            self.open_together(participant).await?
-        } else {
-            self.open_additional(participant, site).await?
+        let mut opened = self.open_more(participant, site).await?;
+        if !self.branches.uses_timestamp() && self.node.role.uses_timestamps() {
+            // The cluster has switched since the first snapshot, so the ledgers no longer have all commits.
+            if !self.is_per_statement() {
+                return Err(torn_read_error());
+            }
+            self.snapshot_state.timestamp.lock().is_enabled = Some(true);
+            opened = self.open_more(participant, site).await?;
         }
+        self.snapshot_state.snapshot_set.lock().open_participants.extend(opened);
         self.branches.branch_at(site).await
     }
 
-    async fn open_together(&self, participant: ParticipantId) -> Result<()> {
-        let coordinator = &self.node.coordinator;
-        let mut participants = self.snapshot_state.snapshot_set.lock().planned_participants.clone();
+    fn is_per_statement(&self) -> bool {
+        self.options.isolation == Isolation::ReadCommitted
+    }
+
+    /// Opens the snapshot at a participant, with the other planned ones if it is the first. Returns all that it opened.
+    async fn open_more(&self, participant: ParticipantId, site: SiteId) -> Result<Vec<ParticipantId>> {
+        let (mut participants, is_first, are_announced) = {
+            let set = self.snapshot_state.snapshot_set.lock();
+            (set.planned_participants.clone(), set.open_participants.is_empty(), set.are_reads_announced == Some(true))
+        };
         if !participants.contains(&participant) {
             participants.push(participant);
         }
-        self.snapshot_state.snapshot_set.lock().begin(|| coordinator.ledger_time());
+        let are_timestamped = participants.iter().all(|p| self.branches.is_timestamped(*p));
+        let is_final = self.snapshot_state.timestamp.lock().is_final();
+        // An existing branch cannot take a new snapshot, unless snapshots are per statement.
+        let can_begin = self.is_per_statement() || (self.branch_set.is_empty() && (are_timestamped || !is_final));
+        if !is_first || !can_begin {
+            return Box::pin(self.open_additional(participant, site)).await.map(|()| vec![participant]);
+        }
+        if !are_timestamped {
+            Box::pin(self.open_together(&participants)).await?;
+            return Ok(participants);
+        }
         for p in &participants {
             self.branches.wait_for_acknowledged_commits(*p).await?;
         }
+        if participants.len() > 1 || !are_announced || self.branches.reads_at_followers() {
+            self.branches.ensure_timestamp().await?;
+            try_join_all(participants.iter().map(|p| self.read_at_timestamp(*p))).await?;
+        }
+        Ok(participants)
+    }
+
+    async fn read_at_timestamp(&self, participant: ParticipantId) -> Result<()> {
+        let at = self.branches.ensure_timestamp().await?.at;
+        let branch = self.branches.branch_at(self.branches.site_of(participant)?).await?;
+        // At the other levels, every branch begins with the timestamp.
+        if self.is_per_statement() {
+            branch.read_at(at);
+        }
+        Ok(())
+    }
+
+    /// Opens the first snapshots, of which some have no timestamp.
+    async fn open_together(&self, participants: &[ParticipantId]) -> Result<()> {
+        let coordinator = &self.node.coordinator;
+        if !self.is_per_statement() {
+            self.snapshot_state.discard_timestamp();
+            self.snapshot_state.snapshot_set.lock().since = None;
+        }
+        self.snapshot_state.snapshot_set.lock().begin(|| coordinator.ledger_time());
+        for p in participants {
+            self.branches.wait_for_acknowledged_commits(*p).await?;
+        }
         if participants.len() > 1
-            && !coordinator.try_open_snapshots(&participants, self.take_snapshots(&participants, 1)).await?
+            && !coordinator.try_open_snapshots(participants, self.take_snapshots(participants, 1)).await?
         {
             coordinator
-                .open_snapshots(participants.clone(), |attempt| self.take_snapshots(&participants, attempt + 1))
+                .open_snapshots(participants.to_vec(), |attempt| self.take_snapshots(participants, attempt + 1))
                 .await?;
         }
-        self.snapshot_state.snapshot_set.lock().open_participants = participants;
         Ok(())
     }
 
@@ -190,16 +257,23 @@ impl Snapshots<'_> {
             // group followers, so that those commits do not wait for a follower to catch up.
             self.branches.switch_to_leader_reads();
         }
+        // A commit takes its timestamp within its window, so the attempt must take its own too.
+        self.snapshot_state.discard_timestamp();
+        if participants.iter().any(|p| self.branches.is_timestamped(*p)) {
+            self.branches.ensure_timestamp().await?;
+        }
         try_join_all(participants.iter().map(|p| self.take_snapshot(*p, attempt))).await.map(|_| ())
     }
 
     async fn take_snapshot(&self, participant: ParticipantId, attempt: u32) -> Result<()> {
-        let per_statement = self.options.isolation == Isolation::ReadCommitted;
-        if attempt > 1 && !per_statement {
+        if attempt > 1 && !self.is_per_statement() {
             self.branches.discard_branch(participant);
         }
+        if self.branches.is_timestamped(participant) {
+            return self.read_at_timestamp(participant).await;
+        }
         let branch = self.branches.branch_at(self.branches.site_of(participant)?).await?;
-        if per_statement {
+        if self.is_per_statement() {
             branch.begin_statement();
         }
         branch.take_snapshot().await
@@ -209,23 +283,22 @@ impl Snapshots<'_> {
     /// open.
     async fn open_additional(&self, participant: ParticipantId, site: SiteId) -> Result<()> {
         self.branches.wait_for_acknowledged_commits(participant).await?;
-        self.branches.detect_site_failure(site, self.branches.branch_at(site).await?.take_snapshot().await)?;
-        let (others, since) = {
-            let snapshot_set = self.snapshot_state.snapshot_set.lock();
-            let others: Vec<ParticipantId> = match self.options.isolation {
-                Isolation::ReadCommitted => snapshot_set.open_participants.clone(),
-                _ => self.branch_set.all().into_iter().map(|(p, _)| p).collect(),
-            };
-            (others, snapshot_set.since)
-        };
-        let is_consistent = match since {
-            Some(since) => self.node.coordinator.is_consistent(&others, participant, since).await,
-            None => false,
-        };
-        if !is_consistent {
-            return Err(torn_read_error());
+        let is_timestamped = self.branches.is_timestamped(participant);
+        if is_timestamped {
+            self.read_at_timestamp(participant).await?;
+        } else {
+            self.branches.detect_site_failure(site, self.branches.branch_at(site).await?.take_snapshot().await)?;
         }
-        self.snapshot_state.snapshot_set.lock().open_participants.push(participant);
-        Ok(())
+        let mut others: Vec<ParticipantId> = match self.options.isolation {
+            Isolation::ReadCommitted => self.snapshot_state.snapshot_set.lock().open_participants.clone(),
+            _ => self.branch_set.all().into_iter().map(|(p, _)| p).collect(),
+        };
+        others.retain(|p| !(is_timestamped && self.branches.is_timestamped(*p)));
+        let since = self.snapshot_state.snapshot_set.lock().since;
+        match since {
+            _ if others.is_empty() => Ok(()),
+            Some(since) if self.node.coordinator.is_consistent(&others, participant, since).await => Ok(()),
+            _ => Err(torn_read_error()),
+        }
     }
 }

@@ -48,7 +48,7 @@ impl Statements<'_> {
         if is_read_committed {
             self.leaderless_state.lock().begin_statement();
             if needs_consistent_reads {
-                self.snapshot_state.snapshot_set.lock().renew(coordinator.ledger_time());
+                self.snapshot_state.renew(coordinator.ledger_time());
             }
             self.catalog_state.lock().refresh(latest)?;
             self.branch_set.begin_statement();

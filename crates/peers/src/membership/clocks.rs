@@ -22,6 +22,12 @@ const SKEW_WARNING_MILLIS: i64 = 5000;
 /// Offset in milliseconds below which a wrong clock counts as correct again.
 const SKEW_RECOVERED_MILLIS: i64 = 2000;
 
+/// The distance from the median, in microseconds, within which this node's clock is taken as the cluster's time.
+const TRUSTED_SKEW_MICROS: u64 = 1_000_000;
+
+/// How long a peer's time counts toward the median.
+const MAX_SAMPLE_AGE: Duration = Duration::from_secs(60);
+
 const HINT: &str =
     "Set the clock and synchronize it with NTP (chrony or systemd-timesyncd). Until then, now() is wrong on this node.";
 
@@ -37,6 +43,8 @@ pub(super) struct ClockMonitor {
 struct ClockOffsets {
     /// The last measured offset of each peer in milliseconds, positive if the peer is ahead.
     offset_by_peer: BTreeMap<NodeId, i64>,
+    /// The last time of each peer in milliseconds, and when it was received.
+    samples: BTreeMap<NodeId, (i64, Instant)>,
     /// The time since which this node's clock has been wrong.
     skewed_since: Option<Instant>,
     /// True if the warning has been logged.
@@ -53,8 +61,15 @@ pub(super) fn encode_current_time() -> Result<Bytes> {
 
 /// Returns the Unix time in milliseconds.
 fn now() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+    i64::try_from(now_micros() / 1000).unwrap_or(i64::MAX)
+}
+
+fn now_micros() -> u64 {
+    micros(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 impl ClockMonitor {
@@ -64,6 +79,11 @@ impl ClockMonitor {
         ClockMonitor { warning_delay: heartbeat * 3 / 2, offsets: Mutex::default() }
     }
 
+    /// See [`Members::cluster_time`](super::Members::cluster_time).
+    pub(super) fn cluster_time(&self) -> u64 {
+        self.offsets.lock().cluster_time(now_micros(), Instant::now())
+    }
+
     /// Records the time in a peer's response. The last argument is the round-trip time of the request.
     pub(super) fn record_response(&self, node: NodeId, response: &[u8], round_trip: Duration) {
         // Older versions do not send their time.
@@ -71,6 +91,7 @@ impl ClockMonitor {
         let one_way_delay = i64::try_from(round_trip.as_millis() / 2).unwrap_or(i64::MAX);
         let mut offsets = self.offsets.lock();
         offsets.offset_by_peer.insert(node, remote_time.saturating_add(one_way_delay).saturating_sub(now()));
+        offsets.samples.insert(node, (remote_time.saturating_add(one_way_delay), Instant::now()));
         let peer_offset = offsets.median_offset();
         match offsets.check_transition(Instant::now(), self.warning_delay) {
             Some(true) => {
@@ -85,6 +106,20 @@ impl ClockMonitor {
 }
 
 impl ClockOffsets {
+    /// Returns `own_time`, or the median of all clocks if that is far from it. The peers' times advance with the
+    /// monotonic clock, so a jump of this node's clock is outvoted at once.
+    fn cluster_time(&self, own_time: u64, now: Instant) -> u64 {
+        let advance = |(millis, received_at): &(i64, Instant)| {
+            let age = Some(now - *received_at).filter(|age| *age <= MAX_SAMPLE_AGE)?;
+            u64::try_from(*millis).ok()?.checked_mul(1000)?.checked_add(micros(age))
+        };
+        let mut times: Vec<u64> = self.samples.values().filter_map(advance).chain([own_time]).collect();
+        times.sort_unstable();
+        // Of two middle values, the lower does less harm, because timestamps never go back.
+        let median = times[(times.len() - 1) / 2];
+        if median.abs_diff(own_time) <= TRUSTED_SKEW_MICROS { own_time } else { median }
+    }
+
     /// Returns the median offset of the peers. Of two middle values, it uses the one closer to zero.
     fn median_offset(&self) -> i64 {
         let mut ahead: Vec<i64> = self.offset_by_peer.values().copied().collect();
@@ -133,6 +168,21 @@ mod tests {
         ] {
             assert_eq!(clock_offsets(peer_offset).median_offset(), expected, "{peer_offset:?}");
         }
+    }
+
+    #[test]
+    fn cluster_time_ignores_one_wrong_clock() {
+        let start = Instant::now();
+        let time = |own_millis: u64, peers: &[i64]| {
+            let samples = (1..).map(NodeId).zip(peers.iter().map(|millis| (*millis, start))).collect();
+            let offsets = ClockOffsets { samples, ..ClockOffsets::default() };
+            offsets.cluster_time(own_millis * 1000, start + Duration::from_secs(2)) / 1000
+        };
+        assert_eq!(time(52_007, &[]), 52_007);
+        assert_eq!(time(52_007, &[50_000, HOUR]), 52_007);
+        assert_eq!(time(900_000, &[50_000, 50_001]), 52_001);
+        assert_eq!(time(900_000, &[50_000]), 52_000);
+        assert_eq!(time(7, &[50_000, 50_001]), 52_000);
     }
 
     #[test]

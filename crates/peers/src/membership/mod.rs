@@ -121,6 +121,12 @@ impl Members {
         self.identity.incarnation()
     }
 
+    /// Returns the time in microseconds since the Unix epoch. It is that of this node's clock, unless most nodes
+    /// disagree with it.
+    pub fn cluster_time(&self) -> u64 {
+        self.clocks.cluster_time()
+    }
+
     /// Returns all known nodes, starting with this one and including those that have left.
     pub fn views(&self) -> Vec<View> {
         let machine = self.machine.lock();

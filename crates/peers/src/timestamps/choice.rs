@@ -3,9 +3,8 @@
 //!
 //! The first choice is made as soon as there are [`MIN_FAULT_TOLERANT_SERVERS`] voters, or earlier if a client requests
 //! a timestamp. It is replaced by the next *generation* when one of its servers has lost its store or its vote,
-//! or when the cluster has grown to that many voters. The coordinator first *seals* a majority of the old servers: each
-//! durably stops replying and reports its *limit*, the stored upper bound of its clock. The new generation starts above
-//! those limits, at its *floor*.
+//! or when more voters allow more servers. The coordinator first *seals* a majority of the old servers: each
+//! durably stops replying and reports its clock. The new generation starts above those clocks, at its *floor*.
 //!
 //! Invariant: timestamps stay unique and ordered across generations. Every completed client session of the old
 //! generation received replies at or above its result from a majority of servers. That majority includes a sealed
@@ -17,7 +16,9 @@ use crate::consensus::{Consensus, Registry};
 use crate::wire;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_ports::site::BranchOptions;
+use futures::StreamExt;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -25,9 +26,9 @@ use std::collections::BTreeMap;
 /// The smallest number of servers that tolerates one failure.
 pub(super) const MIN_FAULT_TOLERANT_SERVERS: usize = 3;
 
-/// The number of timestamps that a new generation skips if a majority of the old servers is lost, so that their clocks
-/// are unknown. Three servers would need three years at a million timestamps per second to count this far.
-const LOST_GENERATION_GAP: u64 = 1 << 48;
+/// If a majority of the old servers is lost, their clocks are unknown. The new generation then starts this many
+/// microseconds above both the remaining clocks and the wall clock.
+const LOST_GENERATION_GAP: u64 = 60_000_000;
 
 /// The metadata key of the first generation's [`ServerSet`].
 const FIRST_GENERATION_KEY: &[u8] = b"timestamps";
@@ -76,10 +77,28 @@ impl ServerChoice {
         let server_list = &self.servers.server_list.0;
         let voters = consensus.voters();
         let has_enough_voters = voters.len() >= MIN_FAULT_TOLERANT_SERVERS;
-        let can_improve =
-            server_list.len() < MIN_FAULT_TOLERANT_SERVERS || server_list.iter().any(|node| !voters.contains(node));
-        (has_enough_voters && can_improve) || server_list.iter().any(|node| consensus.address(*node).is_none())
+        server_list
+            .iter()
+            .any(|node| (has_enough_voters && !voters.contains(node)) || consensus.address(*node).is_none())
     }
+
+    /// Returns true if this many voters could tolerate more failures than the servers do.
+    pub(super) fn can_grow_to(&self, voters: usize) -> bool {
+        voters >= self.servers.server_list.0.len() + 2
+    }
+}
+
+/// The reason for choosing servers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Occasion {
+    /// The cluster has enough voters for its first choice.
+    Formed,
+    /// A client waits for the first choice, so even one server will do.
+    Demand,
+    /// This generation must be replaced.
+    Replace(u64),
+    /// This generation is replaced if more servers respond than it has.
+    Grow(u64),
 }
 
 /// Sends a request to a node, which may be this node.
@@ -94,8 +113,8 @@ pub(super) struct ServerChooser<'a, N> {
 }
 
 impl<N: NodeCaller> ServerChooser<'_, N> {
-    /// Returns the current choice. Makes a new one first if there is none, or if its generation is `replace`.
-    pub(super) async fn choose(&self, replace: Option<u64>) -> Result<ServerChoice> {
+    /// Returns the current choice. Makes a new one first if there is none, or if the occasion calls for it.
+    pub(super) async fn choose(&self, occasion: Occasion) -> Result<ServerChoice> {
         let TimestampContext { consensus, coordination, .. } = self.context;
         let epoch = coordination.held_epoch().ok_or_else(|| {
             let message = "timestamp servers have not been chosen yet, and this node is not the coordinator";
@@ -105,8 +124,14 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
         let values =
             || branch.meta().ok_or_else(|| Error::internal("cluster metadata is not available in this branch"));
         let choice = match ServerChoice::read(|key| values()?.get(key))? {
-            None => ServerChoice::first(self.candidates(&[]).await?),
-            Some(old) if replace == Some(old.generation.number) => self.successor(&old).await?,
+            None if occasion == Occasion::Demand => ServerChoice::first(self.candidates(&[], 1).await?),
+            None => ServerChoice::first(self.candidates(&[], MIN_FAULT_TOLERANT_SERVERS).await?),
+            Some(old) if occasion == Occasion::Replace(old.generation.number) => {
+                self.successor(&old, MIN_FAULT_TOLERANT_SERVERS).await?
+            }
+            Some(old) if occasion == Occasion::Grow(old.generation.number) => {
+                self.successor(&old, old.servers.server_list.0.len() + 2).await?
+            }
             Some(current) => return Ok(current),
         };
         let (key, value) = choice.key_and_value()?;
@@ -118,7 +143,7 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
     }
 
     /// Chooses servers from the voters that respond. The result also has the stores of the `old_servers` that respond.
-    async fn candidates(&self, old_servers: &[NodeId]) -> Result<ServerSet> {
+    async fn candidates(&self, old_servers: &[NodeId], min_servers: usize) -> Result<ServerSet> {
         let voters = self.context.consensus.voters();
         let mut nodes = old_servers.to_vec();
         nodes.retain(|node| !voters.contains(node) && self.context.consensus.address(*node).is_some());
@@ -127,7 +152,7 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
             async |node: &NodeId| Some((*node, self.nodes.call_node(*node, TimestampRequest::Store).await.ok()?));
         let stores: BTreeMap<NodeId, u64> = join_all(nodes.iter().map(store_of)).await.into_iter().flatten().collect();
         let responded = || stores.keys().copied().filter(|node| voters.contains(node));
-        let needed = voters.len().min(MIN_FAULT_TOLERANT_SERVERS);
+        let needed = voters.len().min(min_servers);
         if responded().count() < needed {
             let message = format!(
                 "only {} of {} nodes responded, but {needed} are required as timestamp servers",
@@ -140,10 +165,14 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
         Ok(ServerSet { server_list, stores })
     }
 
-    async fn successor(&self, old: &ServerChoice) -> Result<ServerChoice> {
-        let servers = self.candidates(&old.servers.server_list.0).await?;
+    async fn successor(&self, old: &ServerChoice, min_servers: usize) -> Result<ServerChoice> {
+        let servers = self.candidates(&old.servers.server_list.0, min_servers).await?;
         let floor = self.seal(old, &servers).await?;
         Ok(ServerChoice { generation: Generation { number: old.generation.number + 1, floor }, servers })
+    }
+
+    async fn seal_server(&self, node: NodeId, generation: u64) -> Option<(NodeId, Timestamp)> {
+        Some((node, self.nodes.call_node(node, TimestampRequest::Seal { generation }).await.ok()?))
     }
 
     /// Ends a generation and returns an upper bound on its timestamps.
@@ -165,15 +194,23 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
             return Err(too_few());
         }
         // Also seal a server that was removed but is still running. Its response is not required.
-        let request = || TimestampRequest::Seal { generation: old.generation.number };
-        let seal = async |node: &NodeId| Some((*node, self.nodes.call_node(*node, request()).await.ok()?));
-        let bounds: BTreeMap<NodeId, Timestamp> =
-            join_all(server_list.0.iter().map(seal)).await.into_iter().flatten().collect();
+        let mut responses: FuturesUnordered<_> =
+            server_list.0.iter().map(|node| self.seal_server(*node, old.generation.number)).collect();
+        let mut bounds = BTreeMap::<NodeId, Timestamp>::new();
+        // No timestamps are issued from now on, so do not wait for more servers than necessary.
+        while bounds.len() < quorum {
+            let Some(response) = responses.next().await else { break };
+            if let Some((node, bound)) = response {
+                bounds.insert(node, bound);
+            }
+        }
         if bounds.len() < quorum && !remaining.iter().all(|node| bounds.contains_key(node)) {
             return Err(too_few());
         }
-        let gap = if bounds.len() < quorum { LOST_GENERATION_GAP } else { 0 };
-        let highest = bounds.into_values().fold(old.generation.floor, Timestamp::max);
-        Ok(Timestamp(highest.0.saturating_add(gap)))
+        let highest = bounds.values().copied().fold(old.generation.floor, Timestamp::max);
+        if bounds.len() >= quorum {
+            return Ok(highest);
+        }
+        Ok(Timestamp(highest.0.max(self.context.members.cluster_time()).saturating_add(LOST_GENERATION_GAP)))
     }
 }

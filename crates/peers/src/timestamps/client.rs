@@ -1,4 +1,5 @@
-//! The driver of the timestamp client: tracks the waiters and sends their requests.
+//! The driver of the timestamp client, which asks all servers and retries. It serves the waiters for which `quorum.rs`
+//! has failed.
 //!
 //! Invariant: the state machine is notified whenever a waiter stops waiting, for any reason.
 
@@ -11,8 +12,12 @@ use atoll_protocol::{Incarnation, Time};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+
+/// How long a reply is awaited. A request is resent much earlier, but a distant or busy server's late reply counts.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// This node's timestamp client.
 pub(super) struct Client {
@@ -86,10 +91,9 @@ impl Client {
     }
 }
 
-/// Sends one request. These tasks are bounded, because each has a timeout and there is at most one per server and
-/// session.
+/// Sends one request. These tasks are bounded, because each has a timeout.
 async fn send_request(client: Weak<Client>, router: Arc<ServerRouter>, server: ServerId, request: Request) {
-    let input = match router.call(server, request).await {
+    let input = match router.call(server, request, router.members.cluster_time(), REPLY_TIMEOUT).await {
         Ok(reply) => Input::Reply(reply),
         Err(error) => {
             tracing::debug!(%server, %error, "timestamp server did not respond");

@@ -4,7 +4,7 @@
 //!
 //! Invariant: a node serves a generation only with the store that it had when that generation was chosen.
 
-use super::choice::{MIN_FAULT_TOLERANT_SERVERS, NodeCaller, ServerChoice, ServerChooser, ServerSet};
+use super::choice::{MIN_FAULT_TOLERANT_SERVERS, NodeCaller, Occasion, ServerChoice, ServerChooser, ServerSet};
 use super::{Generation, Options, TimestampRequest, Timestamps};
 use crate::consensus::{Consensus, Registry};
 use crate::coordinator::{Coordination, Role};
@@ -23,10 +23,14 @@ use serde::de::DeserializeOwned;
 use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 /// Interval at which a node checks whether the servers have changed or should be replaced.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Interval at which a waiting request checks for a new choice.
+const WAITER_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -62,7 +66,9 @@ pub struct ClusterTimestamps {
     /// Held while a generation is opened, so that its server is opened only once.
     opening: parking_lot::Mutex<()>,
     /// The latest generation that this node has adopted.
-    current: watch::Sender<Option<Arc<Timestamps>>>,
+    current: parking_lot::RwLock<Option<Arc<Timestamps>>>,
+    /// Runs the tasks of the service, because requests can arrive on any thread.
+    runtime: Handle,
 }
 
 impl ClusterTimestamps {
@@ -87,7 +93,8 @@ impl ClusterTimestamps {
             store_id,
             choosing: tokio::sync::Mutex::default(),
             opening: parking_lot::Mutex::default(),
-            current: watch::Sender::new(None),
+            current: parking_lot::RwLock::default(),
+            runtime: Handle::current(),
         });
         spawn_essential(follow_server_choice(timestamps.this.clone()));
         Ok(timestamps)
@@ -106,22 +113,49 @@ impl ClusterTimestamps {
         Ok(generated)
     }
 
-    /// Returns a new timestamp. Fails if the servers have not been chosen, and does not trigger that choice.
+    /// Returns a new timestamp.
     ///
     /// # Errors
     /// See [`ClusterTimestamps::generate`].
     pub async fn next(&self) -> Result<Timestamp> {
-        let mut current = self.current.subscribe();
+        if let Some(current) = self.current_if_at_least(Generation::FIRST.number)
+            && let Some(timestamp) = current.quorum.next().await
+        {
+            return Ok(timestamp);
+        }
+        Box::pin(self.next_from_any_servers()).await
+    }
+
+    async fn next_from_any_servers(&self) -> Result<Timestamp> {
+        let mut current = self.await_first_choice().await?;
         loop {
-            let not_chosen_error =
-                || Error::new(ErrorKind::SiteUnavailable, "timestamp servers have not been chosen yet");
-            let timestamps = current.borrow_and_update().clone().ok_or_else(not_chosen_error)?;
             // The servers of a generation that is being replaced do not reply, so retry in the next generation.
-            tokio::select! {
+            let successor = tokio::select! {
                 biased;
-                generated = timestamps.next() => return generated,
-                _ = current.changed() => {}
+                generated = current.client.next() => return generated,
+                successor = self.await_successor(current.generation().number) => successor?,
+            };
+            current = successor;
+        }
+    }
+
+    /// Returns the current generation. The first choice needs a coordinator, which a new cluster may be electing.
+    async fn await_first_choice(&self) -> Result<Arc<Timestamps>> {
+        let deadline = Instant::now() + self.options.timeout;
+        loop {
+            match self.generation_at_least(Generation::FIRST.number).await {
+                Err(_) if Instant::now() < deadline => tokio::time::sleep(WAITER_POLL_INTERVAL).await,
+                result => return result,
             }
+        }
+    }
+
+    async fn await_successor(&self, generation: u64) -> Result<Arc<Timestamps>> {
+        loop {
+            if let Some(choice) = self.replicated_choice()?.filter(|choice| choice.generation.number > generation) {
+                return self.adopt(choice);
+            }
+            tokio::time::sleep(WAITER_POLL_INTERVAL).await;
         }
     }
 
@@ -135,13 +169,13 @@ impl ClusterTimestamps {
             (None, Some(node)) => {
                 ServerChoice::first(self.call(node, &TimestampRequest::Servers, CHOICE_TIMEOUT).await?)
             }
-            (None, None) => self.choose(None).await?,
+            (None, None) => self.choose(Occasion::Demand).await?,
         };
         self.adopt(choice)
     }
 
     fn current_if_at_least(&self, generation: u64) -> Option<Arc<Timestamps>> {
-        self.current.borrow().clone().filter(|current| current.generation().number >= generation)
+        self.current.read().clone().filter(|current| current.generation().number >= generation)
     }
 
     /// Switches to a choice, unless this node already has it or a later one.
@@ -153,12 +187,13 @@ impl ClusterTimestamps {
         if let Some(current) = self.current_if_at_least(generation.number) {
             return Ok(current);
         }
+        let _runtime_guard = self.runtime.enter();
         let TimestampContext { store, transport, members, .. } = &self.context;
         let store = (stores.get(&members.me().node) == Some(&self.store_id)).then_some(store);
         let timestamps =
             Timestamps::open(self.options, store, transport.clone(), members.clone(), server_list, generation)?;
         let timestamps = Arc::new(timestamps);
-        self.current.send_replace(Some(timestamps.clone()));
+        *self.current.write() = Some(timestamps.clone());
         Ok(timestamps)
     }
 
@@ -176,35 +211,40 @@ impl ClusterTimestamps {
     }
 
     /// Runs [`ServerChooser::choose`] to completion even if the caller is cancelled, so that two choices never overlap.
-    async fn choose(&self, replace: Option<u64>) -> Result<ServerChoice> {
+    async fn choose(&self, occasion: Occasion) -> Result<ServerChoice> {
         let shutting_down = || Error::new(ErrorKind::AdminShutdown, "this node is shutting down");
         let this = self.this.upgrade().ok_or_else(shutting_down)?;
-        let choosing = tokio::spawn(async move {
+        let choosing = self.runtime.spawn(async move {
             let _guard = this.choosing.lock().await;
-            ServerChooser { context: &this.context, nodes: &*this }.choose(replace).await
+            ServerChooser { context: &this.context, nodes: &*this }.choose(occasion).await
         });
         choosing.await.map_err(|panic| Error::internal(panic.to_string()))?
     }
 
     /// Adopts the latest choice, and requests a new one if necessary.
     async fn check(&self) -> Result<()> {
-        let TimestampContext { consensus, coordination, .. } = &self.context;
+        let TimestampContext { consensus, coordination, members, .. } = &self.context;
         let is_coordinator = coordination.held_epoch().is_some();
         let Some(choice) = self.replicated_choice()? else {
             if is_coordinator && consensus.voters().len() >= MIN_FAULT_TOLERANT_SERVERS {
-                self.adopt(self.choose(None).await?)?;
+                self.adopt(self.choose(Occasion::Formed).await?)?;
             }
             return Ok(());
         };
         let (generation, is_outdated) = (choice.generation.number, is_coordinator && choice.is_outdated(consensus));
+        let is_running = |node: &NodeId| *node == members.me().node || members.is_alive(*node);
+        let can_grow = is_coordinator && choice.can_grow_to(consensus.voters().into_iter().filter(is_running).count());
         let current = self.adopt(choice)?;
+        current.quorum.prefer_nearest();
         // A sealed (permanently stopped) server also requests a new choice, in case the coordinator that sealed it
         // failed before storing the next one.
         if is_outdated || (current.generation().number == generation && current.has_stopped_serving()) {
             match self.coordinator() {
                 Some(node) => self.call(node, &TimestampRequest::Replace { generation }, CHOICE_TIMEOUT).await?,
-                None => drop(self.adopt(self.choose(Some(generation)).await?)?),
+                None => drop(self.adopt(self.choose(Occasion::Replace(generation)).await?)?),
             }
+        } else if can_grow {
+            self.adopt(self.choose(Occasion::Grow(generation)).await?)?;
         }
         Ok(())
     }
@@ -258,7 +298,7 @@ impl RpcHandler for ClusterTimestamps {
                 self.generation_at_least(generation).await?.tick(generation, &server_list, request).await
             }
             TimestampRequest::Store => wire::encode(&self.store_id),
-            TimestampRequest::Servers => match self.choose(None).await? {
+            TimestampRequest::Servers => match self.choose(Occasion::Demand).await? {
                 ServerChoice { generation: Generation::FIRST, servers } => wire::encode(&servers),
                 _ => Err(Error::new(ErrorKind::SiteUnavailable, "the timestamp servers have changed")
                     .hint("Try again when this node has caught up with the cluster.")),
@@ -268,7 +308,7 @@ impl RpcHandler for ClusterTimestamps {
                 wire::encode(&self.generation_at_least(generation).await?.server_of(generation)?.seal().await?)
             }
             TimestampRequest::Replace { generation } => {
-                self.adopt(self.choose(Some(generation)).await?)?;
+                self.adopt(self.choose(Occasion::Replace(generation)).await?)?;
                 wire::encode(&())
             }
         }
@@ -277,6 +317,6 @@ impl RpcHandler for ClusterTimestamps {
 
 impl fmt::Debug for ClusterTimestamps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClusterTimestamps").field("current", &*self.current.borrow()).finish_non_exhaustive()
+        f.debug_struct("ClusterTimestamps").field("current", &*self.current.read()).finish_non_exhaustive()
     }
 }

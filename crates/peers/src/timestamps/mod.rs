@@ -1,6 +1,12 @@
 //! Cluster timestamps: the drivers of [`atoll_protocol::timestamp`], with a server on some nodes and a client on every
 //! node.
 //!
+//! # Wall time
+//!
+//! Each request raises the server's clock to the [cluster's time](Members::cluster_time). A timestamp is therefore
+//! close to the microseconds since the Unix epoch, which `AS OF SYSTEM TIME` uses. The order of timestamps does not
+//! depend on that.
+//!
 //! # Choice of servers
 //!
 //! The protocol requires a fixed list of servers ([`ServerList`]). Each server stores the list together with its
@@ -13,6 +19,7 @@
 mod choice;
 mod client;
 mod cluster;
+mod quorum;
 mod server;
 
 pub use atoll_protocol::timestamp::client::Options;
@@ -28,6 +35,7 @@ use atoll_protocol::timestamp::{Reply, Request, ServerCount, ServerId};
 use atoll_storage::Store;
 use bytes::Bytes;
 use client::Client;
+use quorum::QuorumClient;
 use serde::{Deserialize, Serialize};
 use server::Server;
 use std::fmt;
@@ -104,6 +112,7 @@ enum TimestampRequest {
 /// A source of unique timestamps in real-time order. A timestamp that is requested after another was received, on any
 /// node, is greater.
 pub struct Timestamps {
+    quorum: QuorumClient,
     client: Arc<Client>,
     router: Arc<ServerRouter>,
 }
@@ -137,15 +146,9 @@ impl Timestamps {
             .zip(server_list.server_id(me.node))
             .map(|(store, id)| Server::open(store, generation, &server_list, id));
         let server = server.transpose()?;
-        let router = Arc::new(ServerRouter {
-            generation,
-            server_list,
-            server,
-            transport,
-            members,
-            timeout: options.request_timeout,
-        });
-        Ok(Timestamps { client: Client::begin(me, servers, options, router.clone()), router })
+        let router = Arc::new(ServerRouter { generation, server_list, server, transport, members, servers });
+        let quorum = QuorumClient::new(router.clone());
+        Ok(Timestamps { quorum, client: Client::begin(me, servers, options, router.clone()), router })
     }
 
     fn generation(&self) -> Generation {
@@ -173,7 +176,10 @@ impl Timestamps {
     /// Returns `SiteUnavailable` if too few servers respond in time, and `ProgramLimit` if too many requests are
     /// waiting. Both are safe to retry.
     pub async fn next(&self) -> Result<Timestamp> {
-        self.client.next().await
+        match self.quorum.next().await {
+            Some(timestamp) => Ok(timestamp),
+            None => self.client.next().await,
+        }
     }
 
     /// Handles a request from a client, after checking that the client uses the same server list.
@@ -184,7 +190,7 @@ impl Timestamps {
             return Err(Error::new(ErrorKind::CantChangeParameter, message)
                 .hint("All nodes of a cluster must use the same timestamp servers, in the same order."));
         }
-        wire::encode(&server.handle_request(request).await?)
+        wire::encode(&server.handle_request(request, self.router.members.cluster_time()).await?)
     }
 }
 
@@ -213,14 +219,16 @@ struct ServerRouter {
     server: Option<Arc<Server>>,
     transport: Arc<dyn Transport>,
     members: Arc<Members>,
-    timeout: Duration,
+    servers: ServerCount,
 }
 
 impl ServerRouter {
-    async fn call(&self, server: ServerId, request: Request) -> Result<Reply> {
+    /// Requests values that are also above `time`, which is in microseconds since the Unix epoch.
+    async fn call(&self, server: ServerId, request: Request, time: u64, timeout: Duration) -> Result<Reply> {
+        let request = Request { above: request.above.max(self.servers.clock_at(Timestamp(time))), ..request };
         let node = self.server_list.node(server).ok_or_else(|| Error::internal("timestamp server does not exist"))?;
         if let Some(server) = self.server.as_ref().filter(|_| node == self.members.me().node) {
-            return server.handle_request(request).await;
+            return server.handle_request(request, time).await;
         }
         let address = self.members.address(node)?;
         let server_list = self.server_list.clone();
@@ -228,7 +236,7 @@ impl ServerRouter {
             Generation::FIRST => TimestampRequest::Tick { server_list, request },
             Generation { number, .. } => TimestampRequest::TickIn { generation: number, server_list, request },
         })?;
-        wire::decode(&self.transport.call(&address, Service::Timestamps, message, self.timeout).await?)
+        wire::decode(&self.transport.call(&address, Service::Timestamps, message, timeout).await?)
     }
 }
 

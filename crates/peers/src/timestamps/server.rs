@@ -10,7 +10,7 @@ use atoll_model::{Error, ErrorKind, Result, Timestamp};
 use atoll_ports::supervisor::spawn_essential;
 use atoll_protocol::Time;
 use atoll_protocol::timestamp::server::{Effect, Input, Options};
-use atoll_protocol::timestamp::{self, Reply, Request, ServerId, SessionId};
+use atoll_protocol::timestamp::{self, Reply, Request, ServerCount, ServerId, SessionId};
 use atoll_storage::Store;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 /// Maximum time that a request waits for the disk. The client will have retried by then.
@@ -25,6 +26,16 @@ const PERSIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum number of waiting requests.
 const MAX_WAITING_REQUESTS: usize = 4096;
+
+/// How far ahead of the wall clock the limit is stored, in microseconds. After a restart, timestamps can be this far
+/// ahead.
+const RESERVE_MICROS: u64 = 5_000_000;
+
+/// The limit is raised in the background when less than this remains.
+const MIN_RESERVE_MICROS: u64 = 3_000_000;
+
+/// How far ahead of the server's clock the limit is stored. It is small, because each restart skips it.
+const RESERVE_VALUES: u64 = 1 << 15;
 
 /// The persistent state of a server.
 #[derive(Serialize, Deserialize)]
@@ -38,6 +49,9 @@ pub(super) struct Server {
     this: Weak<Server>,
     generation: Generation,
     server_list: ServerList,
+    servers: ServerCount,
+    /// Writes the limit, because requests can arrive on any thread.
+    runtime: Handle,
     is_sealed: AtomicBool,
     records: Records,
     alarm: Alarm,
@@ -84,11 +98,14 @@ impl Server {
             None => servers.clock_at(generation.floor),
         };
         let alarm = Alarm::new();
-        let (machine, effects) = timestamp::Server::open(alarm.now(), servers, id, limit, Options::default());
+        let options = Options { lease: RESERVE_VALUES, ..Options::default() };
+        let (machine, effects) = timestamp::Server::open(alarm.now(), servers, id, limit, options);
         let server = Arc::new_cyclic(|this| Server {
             this: this.clone(),
             generation,
             server_list: server_list.clone(),
+            servers,
+            runtime: Handle::current(),
             is_sealed: AtomicBool::new(is_sealed),
             records,
             alarm,
@@ -107,25 +124,23 @@ impl Server {
     pub(super) async fn seal(&self) -> Result<Timestamp> {
         self.is_sealed.store(true, Ordering::SeqCst);
         self.records.write(&seal_record(self.generation), &true).await?;
-        let Some(stored) = self.records.read::<StoredLimit>(&limit_record(self.generation))? else {
-            return Ok(self.generation.floor);
-        };
-        Ok(self.server_list.server_count()?.timestamp(ServerId(0), stored.limit + 1))
+        Ok(self.servers.timestamp(ServerId(0), self.state.lock().machine.clock() + 1))
     }
 
-    pub(super) async fn handle_request(&self, request: Request) -> Result<Reply> {
-        let reply = self.advance(request).await?;
-        // Check the seal after obtaining the reply. Any reply that passes the check is then below a limit that was
-        // stored before `seal` reads the limit.
+    /// Handles a request at the given wall time, in microseconds since the Unix epoch.
+    pub(super) async fn handle_request(&self, request: Request, time: u64) -> Result<Reply> {
+        let reply = self.advance(request, time).await?;
+        // Check the seal after obtaining the reply. Any reply that passes the check is then at or below the clock that
+        // `seal` reads.
         if self.is_sealed() {
             return Err(Error::new(ErrorKind::SiteUnavailable, "the timestamp servers are being replaced"));
         }
         Ok(reply)
     }
 
-    async fn advance(&self, request: Request) -> Result<Reply> {
-        let (sender, reply) = oneshot::channel();
-        {
+    async fn advance(&self, request: Request, time: u64) -> Result<Reply> {
+        let clock_in = |micros: u64| self.servers.clock_at(Timestamp(time.saturating_add(micros)));
+        let (effects, reply) = {
             let mut state = self.state.lock();
             state.waiting.retain(|(_, request)| !request.is_closed());
             if state.waiting.len() >= MAX_WAITING_REQUESTS {
@@ -133,9 +148,16 @@ impl Server {
                     format!("too many timestamp requests ({MAX_WAITING_REQUESTS}) are waiting for this node's disk");
                 return Err(Error::new(ErrorKind::ProgramLimit, message));
             }
+            state.machine.reserve(clock_in(MIN_RESERVE_MICROS), clock_in(RESERVE_MICROS));
+            let effects = state.machine.step(self.alarm.now(), Input::Request(request));
+            if let [Effect::Reply(reply)] = effects.as_slice() {
+                return Ok(*reply);
+            }
+            let (sender, reply) = oneshot::channel();
             state.waiting.push_back((request.session, sender));
-        }
-        self.step(Input::Request(request));
+            (effects, reply)
+        };
+        self.execute_effects(effects);
         match tokio::time::timeout(PERSIST_TIMEOUT, reply).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) | Err(_) => Err(Error::new(
@@ -158,7 +180,10 @@ impl Server {
         for effect in effects {
             match effect {
                 Effect::Reply(reply) => self.reply(reply.session, Ok(reply)),
-                Effect::Persist(limit) => drop(spawn_essential(persist(self.this.clone(), limit))),
+                Effect::Persist(limit) => {
+                    let _runtime_guard = self.runtime.enter();
+                    spawn_essential(persist(self.this.clone(), limit));
+                }
                 Effect::Reject(session, error) => {
                     tracing::error!(%session, %error, "rejected a timestamp request");
                     self.reply(session, Err(error));

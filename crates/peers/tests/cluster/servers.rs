@@ -4,13 +4,14 @@ use super::process::{CLUSTER, Process, address};
 use super::{TestResult, eventually};
 use atoll_adapters::transport::memory::Network;
 use atoll_model::{NodeId, Result, Timestamp};
+use atoll_peers::consensus::Registry;
 use atoll_peers::consensus::{self, Consensus};
 use atoll_peers::coordinator::{self, Coordination};
 use atoll_peers::timestamps::{ClusterTimestamps, Options, TimestampContext};
 use atoll_ports::transport::Service;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 struct Node {
     consensus: Arc<Consensus>,
@@ -20,6 +21,10 @@ struct Node {
 
 /// Starts a node. Node 1 creates the cluster.
 fn start(network: &Network, id: u16, dir: &Path) -> Result<Node> {
+    start_with(network, id, dir, Duration::from_secs(1))
+}
+
+fn start_with(network: &Network, id: u16, dir: &Path, timeout: Duration) -> Result<Node> {
     let mut process = Process::start(network, id, dir)?;
     let (handle, store, transport) = (process.handle(), process.store.clone(), process.transport.clone());
     let options = consensus::Options {
@@ -46,7 +51,7 @@ fn start(network: &Network, id: u16, dir: &Path) -> Result<Node> {
         Coordination::start(options, consensus.clone(), members.clone())
     };
     let context = TimestampContext { store, transport, consensus: consensus.clone(), members, coordination };
-    let options = Options { timeout: Duration::from_secs(1), ..Options::default() };
+    let options = Options { timeout, ..Options::default() };
     let timestamps = handle.block_on(ClusterTimestamps::begin(options, context))?;
     process.register_handler(Service::Timestamps, timestamps.clone());
     Ok(Node { consensus, timestamps, process })
@@ -101,7 +106,11 @@ fn survives_loss_of_server_disks_one_by_one() -> TestResult {
     drop(one);
     issued.extend(two.wait_for_timestamps("the two nodes with new disks issue timestamps")?);
     assert!(issued.is_sorted_by(|a, b| a < b), "{issued:?}");
-    assert!(issued.iter().all(|issued| issued.0 < 1 << 32), "no generation should have skipped ahead: {issued:?}");
+    let soon = (UNIX_EPOCH.elapsed()? + Duration::from_secs(10)).as_micros();
+    assert!(
+        issued.iter().all(|issued| u128::from(issued.0) < soon),
+        "no generation should have skipped ahead: {issued:?}"
+    );
     Ok(())
 }
 
@@ -118,6 +127,27 @@ fn tolerates_loss_of_first_server_after_growing_to_three_nodes() -> TestResult {
     others[0].wait_for_new_generation(None)?;
     drop(one);
     issued.extend(others[0].wait_for_timestamps("the remaining nodes issue timestamps")?);
+    assert!(issued.is_sorted_by(|a, b| a < b), "{issued:?}");
+    Ok(())
+}
+
+#[test]
+fn no_request_fails_while_any_one_server_is_silent() -> TestResult {
+    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let nodes = (1..=3)
+        .map(|id| start_with(&network, id, dir.path(), Options::default().timeout))
+        .collect::<Result<Vec<_>>>()?;
+    eventually("all nodes vote", || nodes.iter().all(|node| node.consensus.voters().len() == 3))?;
+    let mut issued = vec![];
+    for silent in 0..3 {
+        for node in &nodes {
+            issued.extend(node.wait_for_timestamps("all nodes get timestamps")?);
+        }
+        let _resume = nodes[silent].process.pause()?;
+        for offset in [1, 2] {
+            issued.extend(nodes[(silent + offset) % 3].generate(3)?);
+        }
+    }
     assert!(issued.is_sorted_by(|a, b| a < b), "{issued:?}");
     Ok(())
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 struct Node {
     timestamps: Arc<Timestamps>,
@@ -111,6 +111,33 @@ fn restarted_server_continues_above_issued_timestamps() -> TestResult {
         }
     }
     assert!(issued.is_sorted_by(|a, b| a < b), "{issued:?}");
+    Ok(())
+}
+
+#[test]
+fn timestamps_follow_the_wall_clock_across_restarts() -> TestResult {
+    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    // A restart skips the five seconds that the server has reserved, but further restarts add little to that.
+    for max_lead in [1, 6, 6, 6].map(Duration::from_secs) {
+        let process = Process::start(&network, 1, dir.path())?;
+        let timestamps = start_timestamps(&process, &[1], Duration::from_secs(20))?;
+        let before = UNIX_EPOCH.elapsed()?;
+        let issued = Duration::from_micros(process.handle().block_on(timestamps.next())?.0);
+        assert!(before < issued && issued < UNIX_EPOCH.elapsed()? + max_lead, "{issued:?} was issued at {before:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn waiters_that_share_a_session_get_different_timestamps() -> TestResult {
+    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let nodes = (1..=3).map(|node| start(&network, node, dir.path())).collect::<Result<Vec<_>>>()?;
+    let issued = IssuedTimestamps::default();
+    for node in nodes.iter().cycle().take(9) {
+        let requests = (0..50).map(|_| issued.request_and_check(&node.timestamps));
+        node.process.handle().block_on(futures::future::try_join_all(requests))?;
+    }
+    assert_eq!(*issued.violations.lock(), Vec::<String>::new());
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 //! A [`Transaction`] is addressed in terms of tables and fragments, not sites. It chooses the replica to read, writes
 //! to all replicas, enforces uniqueness across fragments, enforces foreign keys, and moves rows whose fragment changes.
 
-use super::{DeferredTrigger, ParentChanges, ReplicaAccess, RowRules};
+use super::{DeferredTrigger, ParentChanges, ReplicaAccess, RowRules, SnapshotAt, SnapshotId};
 use crate::exchange::SharedViews;
 use crate::leaderless::SessionClock;
 use crate::mailbox::ChannelCommand;
@@ -63,6 +63,33 @@ pub trait Transaction: Send + Sync {
     /// # Errors
     /// `SiteUnavailable`.
     async fn begin_statement(&self) -> Result<()>;
+
+    /// Above `ReadCommitted`, takes the transaction's snapshot and the latest catalog, unless it has a snapshot.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`.
+    async fn fix_snapshot(&self) -> Result<()>;
+
+    /// Like [`Transaction::fix_snapshot`], for an earlier snapshot. An exported one comes with its catalog. A time uses
+    /// the latest catalog, and reads of fragments that are newer than that time fail.
+    ///
+    /// # Errors
+    /// 25001 if the transaction has a snapshot, 22023 if the exporter has ended, and `SnapshotTooOld` beyond the
+    /// retention.
+    async fn set_snapshot(&self, at: SnapshotAt) -> Result<()>;
+
+    /// Makes the current snapshot available to transactions on all nodes, until this one ends.
+    ///
+    /// # Errors
+    /// `NotSupported` during a rolling upgrade, and `ProgramLimit`.
+    async fn export_snapshot(&self) -> Result<SnapshotId>;
+
+    /// Returns false if an index is newer than the snapshot, which therefore lacks its entries.
+    fn can_use_index(&self, table: atoll_model::RelationId, index: IndexId) -> bool;
+
+    /// Declares whether the statement calls [`Transaction::site_for_read`] for all its fragments before the first read.
+    /// If so, it needs no timestamp at a single participant. A false value holds until the next statement.
+    fn set_reads_announced(&self, are_announced: bool);
 
     /// Declares that the next statement is the transaction's only one, and that it neither writes nor locks.
     fn set_single_read(&self);

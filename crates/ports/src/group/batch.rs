@@ -6,7 +6,7 @@
 //! Invariant: the order of fields and variants is part of the stored format.
 
 use crate::site::PreparedName;
-use atoll_model::{Error, ErrorKind, FragmentId, Result, SiteId};
+use atoll_model::{CommitOutcome, CommitTime, Error, ErrorKind, FragmentId, Result, SiteId};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
@@ -43,9 +43,6 @@ pub struct CommitMarker {
     pub number: u64,
 }
 
-/// A value of the timestamp service, and a counter that orders the commits that share it.
-pub type LogTimestamp = (u64, u64);
-
 /// The pieces of a transaction, in the order of their export.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pieces {
@@ -63,19 +60,24 @@ pub struct LoggedCommit {
     /// The member on which the transaction's branch commits.
     pub origin: SiteId,
     /// The commit timestamp, if the cluster assigns one.
-    pub timestamp: Option<LogTimestamp>,
+    pub timestamp: Option<CommitTime>,
+}
+
+impl LoggedCommit {
+    /// The origin of a transaction that an earlier leader may have committed locally, with the same marker.
+    pub const ANY_ORIGIN: SiteId = SiteId(u32::MAX);
 }
 
 /// What a participant logs so that the prepare entries alone decide a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
     /// The timestamp that the commit must exceed.
-    pub floor: LogTimestamp,
+    pub floor: CommitTime,
     /// This participant's proposal for the commit timestamp.
-    pub proposal: LogTimestamp,
+    pub proposal: CommitTime,
     /// All participants, or none if a stored decision commits the transaction.
     pub participants: Vec<SiteId>,
-    /// The coordinator's sequence number up to which all participants have logged their outcomes.
+    /// The coordinator's sequence number up to which it no longer inquires about its commits.
     pub finished_through: u64,
 }
 
@@ -108,6 +110,8 @@ pub enum LogEntry {
     Abort(PreparedName),
     /// Deletes a fragment's keys and then its definition, on the leader too. It is the only entry of its batch.
     Purge(FragmentId),
+    /// Records commits for the next driver, which answers inquiries about them. Applying it changes nothing.
+    Outcomes(Vec<CommitOutcome>),
 }
 
 impl LogHeader {
@@ -213,6 +217,7 @@ impl de::Visitor<'_> for BlobVisitor {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use atoll_model::{CommitId, NodeId, ParticipantId};
 
     #[test]
     fn batch_encoding_is_stable() -> Result<()> {
@@ -220,26 +225,35 @@ mod tests {
             LogHeader { epoch: 5, leader: Some(SiteId(9)), checkpoint: 2, resolved_through: 4, is_part: false };
         let (name, pieces) = (PreparedName::new("atoll_")?, Pieces { parts: vec![3], last: vec![7, 8].into() });
         let marker = CommitMarker { epoch: 5, number: 6 };
-        let commit = LoggedCommit { marker, origin: SiteId(9), timestamp: Some((1, 2)) };
-        let vote = Some(Vote { floor: (1, 0), proposal: (1, 2), participants: vec![SiteId(4)], finished_through: 3 });
+        let (floor, proposal) = (CommitTime::at(1), CommitTime { micros: 1, counter: 2 });
+        let id = CommitId { coordinator: (NodeId(1), 2), sequence: 3 };
+        let commit = LoggedCommit { marker, origin: SiteId(9), timestamp: Some(proposal) };
+        let vote = Some(Vote { floor, proposal, participants: vec![SiteId(4)], finished_through: 3 });
         let entries = vec![
             LogEntry::Commit(commit, pieces.clone()),
             LogEntry::Prepare { name: name.clone(), pieces, context: Blob::default(), vote },
             LogEntry::CommitPrepared { name: name.clone(), prepared_in: 4, commit },
             LogEntry::Abort(name),
             LogEntry::Purge(FragmentId(7)),
+            LogEntry::Outcomes(vec![CommitOutcome {
+                id,
+                at: proposal,
+                peers: vec![ParticipantId(4)],
+                is_parallel: true,
+            }]),
         ];
         let mut batch = header.encode()?;
         for entry in &entries {
             batch.extend(entry.encode()?);
         }
-        let expected: [&[u8]; 6] = [
+        let expected: [&[u8]; 7] = [
             b"\x03\x05\x01\x09\x02\x04\x00",
             b"\x00\x05\x06\x09\x01\x01\x02\x01\x03\x02\x07\x08",
             b"\x01\x06atoll_\x01\x03\x02\x07\x08\x00\x01\x01\x00\x01\x02\x01\x04\x03",
             b"\x02\x06atoll_\x04\x05\x06\x09\x01\x01\x02",
             b"\x03\x06atoll_",
             b"\x04\x07",
+            b"\x05\x01\x01\x02\x03\x01\x02\x01\x04\x01",
         ];
         assert_eq!(batch, expected.concat());
         let batch = Bytes::from(batch);

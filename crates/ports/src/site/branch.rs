@@ -3,12 +3,12 @@
 use super::{PreparedName, Replica, RowStream, ScanFilter, scan_rows_in_batches};
 use crate::digest::{self, Digest};
 use crate::exchange::BranchViews;
-use crate::group::{MemberId, PhysicalRequest, PhysicalResponse};
+use crate::group::{MemberId, PhysicalRequest, PhysicalResponse, VoteRequest};
 use crate::query::{SiteExpr, SiteQuery};
 use crate::session::BatchStream;
 use crate::shipping::{ShippedQuery, ShippedResult};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, IndexId, Result, Row, Table, Timestamp, Value};
+use atoll_model::{CommitTime, Error, IndexId, Result, Row, Table, Timestamp, Value};
 use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
 use std::ops::Bound;
@@ -162,6 +162,15 @@ pub struct Drift {
     pub readable: bool,
 }
 
+/// How a commit of embedded data gets its timestamp.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum CommitTiming {
+    /// The caller has chosen the timestamp. It must delay reads at or after it until the commit returns.
+    At(CommitTime),
+    /// The site chooses a timestamp above this floor, and above those of its earlier reads and commits.
+    After(CommitTime),
+}
+
 /// A transaction's part at one participant. Several tasks may call it concurrently.
 #[dyn_async]
 pub trait Branch: Send + Sync {
@@ -171,6 +180,13 @@ pub trait Branch: Send + Sync {
     /// Takes a new snapshot in `ReadCommitted`, and does nothing at other levels. An engine may defer the snapshot
     /// until the first read.
     fn begin_statement(&self);
+
+    /// Replaces the snapshot of embedded data with the commits up to `at`, without a request. In `ReadCommitted`, this
+    /// lasts until the next statement. At other levels, call it first.
+    ///
+    /// Each read then waits for the commits in progress that the snapshot may contain. It fails with `SnapshotTooOld`
+    /// if the row versions were discarded. External databases, leaderless tables and metadata ignore the timestamp.
+    fn read_at(&self, _at: CommitTime) {}
 
     /// Takes a deferred snapshot immediately, so that the snapshots of several sites are consistent. Does nothing if no
     /// snapshot is pending (see [`crate::site`]).
@@ -481,6 +497,10 @@ pub trait Branch: Send + Sync {
     /// Lets a one-phase commit return before it is durable. Only a site in this process does so.
     fn skip_sync(&self) {}
 
+    /// Decides the timestamp of [`Branch::commit`] at an embedded site, without a request. Otherwise a standalone server
+    /// uses its own clock, and a commit in a cluster is visible at all timestamps.
+    fn set_commit_timing(&self, _timing: CommitTiming) {}
+
     /// Commits in one phase, for use when this is the only participant with writes.
     ///
     /// # Errors
@@ -495,6 +515,15 @@ pub trait Branch: Send + Sync {
     /// participant does not support two-phase commit. The caller can then prepare all other participants and commit
     /// this one last, so that its commit decides the transaction.
     async fn prepare(&self, name: &PreparedName) -> Result<()>;
+
+    /// Prepares or commits a branch in a group of embedded members, and returns the group's proposal for the commit
+    /// timestamp. [`Site::resolve`](super::Site::resolve) recovers a lost response.
+    ///
+    /// # Errors
+    /// As `commit`. After a determinate error, the branch is rolled back.
+    async fn vote(&self, _request: VoteRequest) -> Result<CommitTime> {
+        Err(Error::unsupported("this site keeps no commit outcomes"))
+    }
 
     /// Rolls back the branch and releases its locks.
     fn rollback(&self);

@@ -53,8 +53,8 @@
 //!    new instance of the protocol.
 //! 3. No [`Incarnation`] is used twice.
 //!
-//! Only the order of timestamps is meaningful. To continue after timestamps from another source, start each server with
-//! the limit from [`ServerCount::clock_at`].
+//! The proof holds for any `t` in a session's requests, so a driver may raise it to make timestamps follow a wall clock.
+//! To continue after timestamps from another source, start each server with the limit from [`ServerCount::clock_at`].
 //!
 //! Test: `timestamps_are_unique_and_in_real_time_order_through_all_faults`.
 

@@ -66,6 +66,8 @@ pub struct Server {
     options: Options,
     clock: u64,
     durable_limit: u64,
+    /// The limit that [`Server::reserve`] has asked for.
+    reserved: u64,
     write: Write,
     failures: u32,
     /// Replies that wait for the disk, in clock order.
@@ -88,11 +90,33 @@ impl Server {
     pub fn open(now: Time, servers: ServerCount, id: ServerId, limit: u64, options: Options) -> (Server, Vec<Effect>) {
         let options = Options { lease: options.lease.max(1), max_waiting: options.max_waiting.max(1), ..options };
         let (write, pending_replies) = (Write::Idle, VecDeque::new());
-        let mut server =
-            Server { servers, id, options, clock: limit, durable_limit: limit, write, failures: 0, pending_replies };
+        let mut server = Server {
+            servers,
+            id,
+            options,
+            clock: limit,
+            durable_limit: limit,
+            reserved: 0,
+            write,
+            failures: 0,
+            pending_replies,
+        };
         let mut out = vec![];
         server.persist_limit_if_due(now, &mut out);
         (server, out)
+    }
+
+    /// Returns the clock. No reply so far is above it, including those before a restart.
+    pub fn clock(&self) -> u64 {
+        self.clock
+    }
+
+    /// Announces that the clock will soon reach `expected`. Unless the limit covers that, the next step raises it to
+    /// `limit`.
+    pub fn reserve(&mut self, expected: u64, limit: u64) {
+        if self.reserved.max(self.durable_limit) < expected {
+            self.reserved = limit;
+        }
     }
 
     /// Processes one input and returns the resulting effects.
@@ -156,9 +180,10 @@ impl Server {
         let due = match self.write {
             Write::InFlight(_) => false,
             Write::Retry { retry_at } => retry_at <= now,
+            Write::Idle if self.durable_limit < self.reserved => true,
             Write::Idle => self.durable_limit.saturating_sub(self.clock) < self.options.lease.div_ceil(2),
         };
-        let limit = self.clock.saturating_add(self.options.lease).min(self.servers.max_clock());
+        let limit = self.clock.saturating_add(self.options.lease).max(self.reserved).min(self.servers.max_clock());
         if due && limit > self.durable_limit {
             self.write = Write::InFlight(limit);
             out.push(Effect::Persist(limit));

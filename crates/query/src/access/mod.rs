@@ -18,6 +18,7 @@ pub use totals::{StatementTotals, Totals};
 pub use triggers::{TransitionTable, TriggerCall};
 
 use atoll_model::{Consumer, DatabaseId, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};
+use atoll_ports::cluster::Transaction;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, Monitor};
 use atoll_sql::algebra::RoutineCall;
@@ -97,6 +98,13 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn settings(&self) -> Vec<(&'static str, String)>;
     /// Returns the session with the owner of a table as its current role.
     fn as_owner_of(&self, table: RelationId) -> Arc<dyn SessionAccess>;
+    /// Returns the session with another transaction for its routines.
+    fn in_transaction(&self, txn: Arc<dyn Transaction>) -> Arc<dyn SessionAccess>;
+    /// Implements `pg_export_snapshot()`.
+    ///
+    /// # Errors
+    /// `ActiveTransaction` in a subtransaction, and those of [`Transaction::export_snapshot`].
+    fn export_snapshot(&self) -> BoxFuture<'_, Result<String>>;
     /// Returns true within a security-restricted operation, such as the refresh of a materialized view.
     fn is_restricted(&self) -> bool;
     /// Implements `pg_trigger_depth()`.

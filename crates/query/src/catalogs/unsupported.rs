@@ -90,4 +90,10 @@ const EMPTY_CATALOGS: &[(&str, &str)] = &[
     ("pg_largeobject_metadata", "oid:oid lomowner:oid lomacl:aclitem[]"),
     ("pg_transform", "oid:oid trftype:oid trflang:oid trffromsql:regproc trftosql:regproc"),
     ("pg_parameter_acl", "oid:oid parname:text paracl:aclitem[]"),
+    (
+        "pg_stat_wal_receiver",
+        "pid:int4 status:text receive_start_lsn:text receive_start_tli:int4 written_lsn:text flushed_lsn:text \
+         received_tli:int4 last_msg_send_time:timestamptz last_msg_receipt_time:timestamptz latest_end_lsn:text \
+         latest_end_time:timestamptz slot_name:text sender_host:text sender_port:int4 conninfo:text",
+    ),
 ];

@@ -2,6 +2,7 @@
 //!
 //! Invariant: the ranges cover every row that satisfies the request's restrictions.
 
+use super::row_source::ScanContext;
 use super::stored_table::StoredTable;
 use super::terms::Cover;
 use super::{computed, mixed_order};
@@ -10,6 +11,7 @@ use crate::{datums, schema};
 use atoll_model::{Column, ColumnId, Domain, HiddenValue, Index, SqlType, Table, Value};
 use atoll_sql::algebra::{Order, ROW_ADDRESS};
 use atoll_sql::eval::{Restriction, ScanRequest};
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::ops::Bound;
 
@@ -66,16 +68,17 @@ pub(super) struct AccessPlan {
 
 impl AccessPlan {
     pub(super) fn choose(
+        cx: &dyn ScanContext,
         stored: &StoredTable,
         request: &ScanRequest<'_>,
         domains: &Domains,
         max_ranges: usize,
-        is_external: &dyn Fn() -> bool,
     ) -> Self {
-        let table = &*stored.table;
+        let usable = with_usable_indexes(cx, &stored.table);
+        let table = &*usable;
         // An index is used however small the table seems, because the statistics of external sites can be outdated.
         let mut path = AccessPath::choose_within(table, domains, u64::MAX, max_ranges);
-        let covers = if path.unique { Vec::new() } else { covers(stored, &request.restrictions) };
+        let covers = if path.unique { Vec::new() } else { covers(stored, table, &request.restrictions) };
         if !covers.is_empty() {
             return AccessPlan { path, order: Vec::new(), fixed_keys: 0, covers };
         }
@@ -90,7 +93,7 @@ impl AccessPlan {
         let needs_few_rows = request.expected_rows.is_some();
         let uniform = order.iter().take_while(|(_, own)| mixed_order::follows(*own, order[0].1.descending)).count();
         // A mixed order takes several scans, which need not share a snapshot at an external database.
-        if uniform < order.len() && (!needs_few_rows || is_external()) {
+        if uniform < order.len() && (!needs_few_rows || cx.is_external(table)) {
             order.truncate(uniform);
         }
         if !path.is_bounded() {
@@ -107,6 +110,15 @@ impl AccessPlan {
     }
 }
 
+/// Returns a table without the indexes that are newer than the snapshot.
+fn with_usable_indexes<'t>(cx: &dyn ScanContext, table: &'t Table) -> Cow<'t, Table> {
+    let mut usable = Cow::Borrowed(table);
+    for newer in table.valid_indexes().filter(|index| !cx.can_use_index(table, index.id)) {
+        usable.to_mut().indexes.retain(|index| index.id != newer.id);
+    }
+    usable
+}
+
 /// Returns a scan of an index, unless that index may lack some of the rows.
 fn whole_index(index: &Index, domains: &Domains) -> Option<AccessPath> {
     let has_all_rows = index.is_btree() && index.hidden_column(HiddenValue::Member).is_none();
@@ -114,11 +126,11 @@ fn whole_index(index: &Index, domains: &Domains) -> Option<AccessPath> {
     AccessPath::for_key(&index.columns, Some(index.id), domains).or_else(all_rows)
 }
 
-fn covers(stored: &StoredTable, restrictions: &[(usize, Restriction)]) -> Vec<Cover> {
+fn covers(stored: &StoredTable, table: &Table, restrictions: &[(usize, Restriction)]) -> Vec<Cover> {
     let of_restriction = |(number, restriction): &(usize, Restriction)| {
         let Restriction::Terms(key, terms) = restriction else { return None };
         let column = Some(stored.restricted_column(*number).id);
-        let index = stored.table.indexes.iter().find(|index| index.hidden_column(HiddenValue::Terms) == column)?;
+        let index = table.indexes.iter().find(|index| index.hidden_column(HiddenValue::Terms) == column)?;
         Some(Cover::all(index.id, *key, terms))
     };
     restrictions.iter().filter_map(of_restriction).flatten().collect()

@@ -7,7 +7,7 @@ use super::batch::{self, Parts};
 use super::environment::StatementEnvironment;
 use super::nested::Frame;
 use super::plan::{RowPlan, WriteTiming};
-use super::{MAX_ATTEMPTS, RunContext, Usage, better_error};
+use super::{RunContext, Usage, better_error};
 use atoll_model::{Error, ErrorKind, Result, TriggerTiming};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::Isolation;
@@ -16,6 +16,13 @@ use atoll_sql::eval;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The number of restarts after which [`RESTART_TIMEOUT`] begins.
+const UNTIMED_RESTARTS: u32 = 100;
+/// How long a statement keeps starting again. Each attempt keeps its locks, so that takes a stream of new rows that
+/// match and then change, or replicas that disagree.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of a statement that has run to its end.
 pub struct Outcome {
@@ -47,7 +54,12 @@ async fn run_with_triggers(
     parameters: &[Datum],
     max_rows: Option<usize>,
 ) -> Result<Outcome> {
+    plan.check_locks(&*cx.txn)?;
     for table in &plan.targets {
+        if cx.txn.options().read_only {
+            // This raises the error before any row is locked.
+            cx.txn.write(table, Vec::new()).await?;
+        }
         cx.txn.lock_table(table, TableLock::Write).await?;
     }
     plan.summary.rules.check_current(&plan.targets, &*cx.txn)?;
@@ -89,8 +101,10 @@ async fn repeat(
     // The batch executor would not keep the order of the rows.
     let may_use_batches = plan.may_be_large && cx.allows_batches && plan.write_timing != WriteTiming::AfterEachRow;
     let (mut batch_error, mut sorts_groups) = (None, false);
-    for _ in 0..MAX_ATTEMPTS {
+    let (mut restarts, mut matched_rows) = (Restarts::default(), None);
+    loop {
         let (mut backend, writes) = (TransactionBackend::new(plan, cx, false), cx.nesting.writes());
+        backend.matched_rows = matched_rows.take();
         let (mut uses_batches, mut may_have_had_effects) = (false, false);
         let attempt = async {
             let is_shipped = backend.ship(parameters, max_rows).await?;
@@ -107,11 +121,11 @@ async fn repeat(
             Err(error) if backend.has_flushed || !uses_batches || may_have_had_effects => Err(error),
             Err(error) if cx.nesting.writes() != writes => Err(error),
             Err(error) if error.kind() == ErrorKind::OutOfMemory && !sorts_groups && has_aggregate(plan) => {
-                sorts_groups = true;
+                (sorts_groups, matched_rows) = (true, backend.matched_rows.take());
                 continue;
             }
             Err(error) if batch::may_be_own_limit(&error) => {
-                batch_error = Some(error);
+                (batch_error, matched_rows) = (Some(error), backend.matched_rows.take());
                 continue;
             }
             Err(error) => Err(error),
@@ -127,15 +141,34 @@ async fn repeat(
             let Some(savepoint) = savepoint else { return result };
             cx.nesting.trackers.rollback_to(&*cx.txn, savepoint);
         }
+        matched_rows = backend.matched_rows.take();
+        restarts.count().await?;
         cx.txn.begin_statement().await?;
     }
-    Err(too_many_attempts())
 }
 
-/// Returns the error for a statement that has started again too often.
-pub(super) fn too_many_attempts() -> Error {
-    Error::new(ErrorKind::SerializationFailure, "could not serialize access due to repeated concurrent updates")
-        .hint("Retry the statement.")
+/// Bounds the restarts of a statement.
+#[derive(Default)]
+pub(super) struct Restarts {
+    untimed: u32,
+    timed_since: Option<Instant>,
+}
+
+impl Restarts {
+    /// Counts a restart, and fails if the statement must give up.
+    pub(super) async fn count(&mut self) -> Result<()> {
+        if self.untimed < UNTIMED_RESTARTS {
+            self.untimed += 1;
+            return Ok(());
+        }
+        if self.timed_since.get_or_insert_with(Instant::now).elapsed() > RESTART_TIMEOUT {
+            let message = "could not serialize access due to repeated concurrent updates";
+            return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the statement."));
+        }
+        // An attempt may never wait, but the statement must remain cancellable.
+        tokio::task::yield_now().await;
+        Ok(())
+    }
 }
 
 fn has_aggregate(plan: &RowPlan) -> bool {

@@ -11,6 +11,7 @@ use super::locking_cursor::LockFilter;
 use super::lookup::KeyLookup;
 use super::nested::{Frame, LockedRows};
 use super::plan::{RowPlan, WriteTiming};
+use super::recheck::MatchedRows;
 use super::scan::{self, TableScan};
 use super::shipping::{self, Shipped, ShippedRows, Shipper};
 use super::virtual_tables::{self, SystemTables};
@@ -55,6 +56,8 @@ pub(super) struct TransactionBackend<'a> {
     pub(super) lock_filter: Option<LockFilter>,
     /// True if the statement has failed because a row has changed since its snapshot.
     pub(super) has_stale_snapshot: bool,
+    /// The only rows that the statement may change, after a stale snapshot.
+    pub(super) matched_rows: Option<MatchedRows>,
     /// True if the statement has written changes before its end.
     pub(super) has_flushed: bool,
     /// The number of further scans of stored tables that may start, or `None` if one has been refused.
@@ -63,6 +66,7 @@ pub(super) struct TransactionBackend<'a> {
 
 impl<'a> TransactionBackend<'a> {
     pub(super) fn new(plan: &'a RowPlan, cx: &'a RunContext, is_cursor: bool) -> Self {
+        plan.declare_reads(&*cx.txn, plan.sources.scans > 1);
         TransactionBackend {
             plan,
             cx,
@@ -81,6 +85,7 @@ impl<'a> TransactionBackend<'a> {
             shipped: None,
             lock_filter: None,
             has_stale_snapshot: false,
+            matched_rows: None,
             has_flushed: false,
             remaining_scans: Some(usize::MAX),
         }
@@ -88,6 +93,7 @@ impl<'a> TransactionBackend<'a> {
 
     /// Creates a backend for single expressions, which does not count as a statement in the metrics.
     pub(super) fn for_expressions(plan: &'a RowPlan, cx: &'a RunContext) -> Self {
+        plan.declare_reads(&*cx.txn, false);
         let mut backend = TransactionBackend::new(plan, cx, false);
         backend.is_abandoned = true;
         backend
@@ -133,6 +139,9 @@ impl<'a> TransactionBackend<'a> {
             is_unchanged &= table.lock(&*self.cx.txn).await?;
         }
         if !is_unchanged {
+            if let [changes] = self.changes.as_slice() {
+                self.matched_rows = MatchedRows::of(self.plan, changes)?;
+            }
             return Err(self.stale_snapshot());
         }
         let pending = std::mem::take(&mut self.changes);
@@ -212,9 +221,9 @@ impl Backend for TransactionBackend<'_> {
 
     fn announce(&mut self, table: &algebra::Table, restrictions: &[(usize, Restriction)]) -> Result<()> {
         if let Source::Table(_) | Source::Fragment(..) = self.plan.source(table)? {
-            let table = self.plan.table(table)?;
+            let (reader, table) = (self.cx.reader_of(self.plan, table)?, self.plan.table(table)?);
             for position in table.reduce(&scan::domains(table, restrictions)) {
-                self.cx.txn.site_for_read(&table.fragment(position));
+                reader.txn.site_for_read(&table.fragment(position));
             }
         }
         Ok(())
@@ -238,7 +247,7 @@ impl Backend for TransactionBackend<'_> {
     }
 
     fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {
-        let (plan, cx) = (self.plan, self.cx);
+        let (plan, cx) = (self.plan, self.cx.reader_of(self.plan, request.table)?);
         let table = match plan.source(request.table)? {
             Source::Table(_) | Source::Fragment(..) => plan.table(request.table)?,
             Source::System(table) => return Ok(self.system_tables.scan(table, request, plan, cx)),
@@ -249,7 +258,9 @@ impl Backend for TransactionBackend<'_> {
         if self.remaining_scans.is_none() {
             return Err(Error::internal("the query has exceeded the scans of a small query"));
         }
-        if let Some(originals) = cx.nesting.hidden_writes(self.scanning_frame(), &table.table)? {
+        if plan.algebra.system_time_of(request.table).is_none()
+            && let Some(originals) = cx.nesting.hidden_writes(self.scanning_frame(), &table.table)?
+        {
             let request = ScanRequest { identifies_rows: true, order: Vec::new(), ..request };
             let scan = TableScan::start(cx, table, &request, false);
             let rows = originals.restore(scan, &cx.txn, table, &request);
@@ -312,13 +323,23 @@ impl Backend for TransactionBackend<'_> {
         Ok(())
     }
 
+    fn limits_changes(&self) -> bool {
+        self.matched_rows.is_some()
+    }
+
+    fn may_change(&self, id: &RowId) -> Result<bool> {
+        self.matched_rows.as_ref().map_or(Ok(true), |rows| rows.contains(id))
+    }
+
     fn locks_ahead(&self) -> bool {
         self.plan.summary.locks_ahead()
     }
 
     async fn lock_ahead(&mut self, change: &Modify, rows: Vec<(RowId, Vec<Datum>)>) -> Result<()> {
         let frame = self.frame();
-        if self.locked_rows.lock(&frame, self.plan, change, rows).await? { Ok(()) } else { Err(self.stale_snapshot()) }
+        let Some(stale) = self.locked_rows.lock(&frame, self.plan, change, rows).await? else { return Ok(()) };
+        self.matched_rows = MatchedRows::of(self.plan, &stale)?;
+        Err(self.stale_snapshot())
     }
 
     fn has_triggers(&self, table: &algebra::Table) -> bool {
@@ -399,6 +420,7 @@ impl Backend for TransactionBackend<'_> {
         if let Source::System(_) | Source::Input = self.plan.source(table)? {
             return Ok(Locked::Unchanged);
         }
+        self.plan.check_locks(&*self.cx.txn)?;
         let table = self.plan.table(table)?;
         if let Some(filter) = &mut self.lock_filter
             && filter.skips(table.table.id, id).await?

@@ -57,6 +57,7 @@ impl Parts {
         parameters: &[Datum],
         sorts_groups: bool,
     ) -> Result<Parts> {
+        plan.declare_reads(&*cx.txn, false);
         let mut parts = Parts::plan_with(plan, cx, parameters, sorts_groups).await?;
         let root = &plan.algebra.root;
         let exposed = if plan.has_effects { root.operators() } else { streamed_operators(root) };
@@ -77,6 +78,9 @@ impl Parts {
     }
 
     async fn lower(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], sorts_groups: bool) -> Result<Parts> {
+        let Some(reader) = cx.only_reader(plan).filter(|reader| plan.can_use_all_indexes(&*reader.txn)) else {
+            return Ok(Parts::default());
+        };
         let environment = StatementEnvironment::new(plan, cx);
         let settings = environment.settings.clone();
         let lowered = lower::parts(
@@ -93,7 +97,7 @@ impl Parts {
             },
         );
         let (mut parts, mut localized) = (Parts::default(), Vec::new());
-        let RunContext { engine, txn, interrupt, .. } = cx;
+        let RunContext { engine, txn, interrupt, .. } = reader;
         for lower::Part { relation, plan: logical, columns, has_all_scans, is_grouped, risks_overflow } in lowered {
             let mut logical = engine.optimize(logical, interrupt)?;
             let is_speculative = read::is_speculative(&logical, risks_overflow);

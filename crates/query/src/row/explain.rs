@@ -23,6 +23,7 @@ pub async fn explain(
     options: &ExplainOptions,
 ) -> Result<Vec<String>> {
     let started_at = Instant::now();
+    let cx = cx.at_system_times(plan, parameters).await?.unwrap_or(cx);
     // A small change runs on the row executor, but only the parts show its fragments and sites.
     let uses_batches = cx.allows_batches
         && plan.allows_batches()

@@ -117,6 +117,7 @@ async fn produce(
     tracker: Arc<RowTracker>,
     sink: ChunkSink,
 ) -> Result<Chunk> {
+    let cx = cx.at_system_times(&plan, &parameters).await?.unwrap_or(cx);
     let environment = StatementEnvironment::new(&plan, &cx);
     let mut backend = TransactionBackend::new(&plan, &cx, true);
     backend.lock_filter = Some(LockFilter { tracker, sink: Some(sink.clone()) });

@@ -34,6 +34,7 @@ mod output;
 mod plan;
 mod point;
 mod query;
+mod recheck;
 mod rounding;
 mod row_source;
 mod scalar;
@@ -42,6 +43,7 @@ mod shipping;
 mod sources;
 mod stored_table;
 mod suitability;
+mod system_time;
 mod terms;
 mod tracking;
 mod triggers;
@@ -61,6 +63,7 @@ pub use point::{PointContext, run_point};
 pub use query::query_rows;
 pub use scalar::evaluate_scalar;
 pub use shipping::ShippedPlans;
+pub use system_time::resolve_system_time;
 pub use tracking::{RowTracker, RowTrackers};
 pub use triggers::{BUILT_IN_TRIGGER_FUNCTIONS, TriggeredCopy, fire_deferred_triggers, fire_truncate_triggers};
 pub use violations::redact_violation;
@@ -88,9 +91,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// Maximum number of times that a statement starts again. Each attempt keeps its locks, so the limit is reached only
-/// if further rows keep starting to match.
-const MAX_ATTEMPTS: u32 = 100;
 /// Maximum size of the changes, or of the result, that a statement holds in memory.
 const MAX_BUFFERED_BYTES: usize = 1 << 30;
 
@@ -129,6 +129,8 @@ pub struct RunContext {
     pub workers: Option<Handle>,
     /// The cache with which [`query_rows`] aggregates only the fragments that have changed.
     pub partials: Option<Arc<PartialAggregateCache>>,
+    /// One context for each AS OF SYSTEM TIME clause. Empty until the statement starts.
+    pub past: Vec<RunContext>,
 }
 
 impl RunContext {
@@ -153,6 +155,7 @@ pub async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) ->
         return run_point(plan, PointContext { txn: &*cx.txn, cluster: &*cx.cluster, transaction_start }, &parameters)
             .await;
     }
+    let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
     if plan.may_be_large && cx.allows_batches && !plan.writes() {
         return run_query(plan, cx, parameters).await;
     }
@@ -235,6 +238,7 @@ pub async fn open_cursor(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Da
     if plan.writes() {
         return Err(Error::unsupported("DECLARE CURSOR must not contain data-modifying statements in WITH"));
     }
+    let cx = cx.at_system_times(plan, &parameters).await?.unwrap_or(cx);
     if plan.may_be_large && cx.allows_batches {
         return run_large(plan.clone(), cx, parameters).await;
     }
@@ -249,6 +253,7 @@ pub async fn run_to_batches(plan: Arc<RowPlan>, cx: RunContext, parameters: Vec<
     if !plan.writes_or_locks() {
         return open_cursor(&plan, cx, parameters).await;
     }
+    let cx = cx.at_system_times(&plan, &parameters).await?.unwrap_or(cx);
     let (_, rows) = run_to_completion(&plan, &cx, &parameters).await?;
     Ok(output::batches(&plan.columns, stream::iter([Ok(Chunk { rows, is_last: true })]).boxed()))
 }

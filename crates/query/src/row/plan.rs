@@ -9,12 +9,12 @@ use super::shipping::Shipment;
 use super::sources::Sources;
 use super::stored_table::StoredTable;
 use super::triggers::RuleCache;
-use super::{rounding, suitability};
+use super::{rounding, suitability, system_time};
 use crate::access::{FilterColumns, Identity, TransitionTable};
 use crate::schema::{Caller, CatalogSchema, Definitions, Source};
 use crate::{catalogs, datums};
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value};
-use atoll_ports::cluster::Cluster;
+use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::session::{ParameterType, ResultColumn};
 use atoll_sql::algebra::{self, Action, Command, Conversion, Expr, ExprKind, Relation, TableAccess};
 use atoll_sql::bind::{Context, Variables};
@@ -149,6 +149,7 @@ impl RowPlan {
         rounding::round_assignments(&mut algebra.root, definitions.catalog(), options.text)?;
         let row_ids = algebra.return_row_ids(options.row_ids);
         algebra.optimize();
+        system_time::check_tables(&algebra, definitions)?;
         let (mut sources, mut targets) = (Sources::default(), Vec::<Arc<Table>>::new());
         let (mut locks_rows, mut updates_on_conflict, mut changes) = (false, None, 0);
         for operator in algebra.root.operators() {
@@ -179,7 +180,7 @@ impl RowPlan {
         let summary = Arc::new(Summary::of(&algebra.root, RuleCache::new(definitions, identity, options.is_internal)));
         let is_indirect = |access: &TableAccess| !targets.is_empty() && (access.is_barrier || access.view.is_some());
         let is_plain = row_ids.is_empty() && !summary.needs_frame() && !algebra.accesses.iter().any(is_indirect);
-        let point = Point::of(&algebra.root, &sources).filter(|_| is_plain);
+        let point = Point::of(&algebra.root, &sources).filter(|_| is_plain && algebra.system_times.is_empty());
         let mut plan = RowPlan {
             columns: algebra.output.iter().flatten().map(result_column).collect(),
             parameter_types: algebra.parameters.iter().enumerate().map(parameter_type).collect(),
@@ -256,6 +257,33 @@ impl RowPlan {
         self.writes() || self.locks_rows || self.summary.calls_volatile_routines
     }
 
+    /// Checks that a read-only transaction locks only rows of temporary tables.
+    ///
+    /// # Errors
+    /// `ReadOnlyTransaction`.
+    pub fn check_locks(&self, txn: &dyn Transaction) -> Result<()> {
+        if !self.locks_rows || !txn.options().read_only {
+            return Ok(());
+        }
+        let is_temporary = |table: &algebra::Table| {
+            self.table(table).is_ok_and(|stored| self.catalog.is_temporary(stored.table.name.schema()))
+        };
+        let rejected = self.algebra.root.operators().into_iter().find_map(|operator| match operator {
+            Relation::Lock(_, locks) => locks.iter().find(|lock| !is_temporary(&lock.table)),
+            _ => None,
+        });
+        let Some(lock) = rejected else { return Ok(()) };
+        let message = format!("cannot execute SELECT {} in a read-only transaction", lock.strength);
+        Err(Error::new(ErrorKind::ReadOnlyTransaction, message))
+    }
+
+    /// Returns false if an index of a scanned table is newer than the transaction's snapshot. Only the scans of the row
+    /// executor on this node can avoid such an index.
+    pub(super) fn can_use_all_indexes(&self, txn: &dyn Transaction) -> bool {
+        let mut tables = self.summary.scanned.iter().filter_map(|id| self.catalog.tables.get(id));
+        tables.all(|table| table.valid_indexes().all(|index| txn.can_use_index(table.id, index.id)))
+    }
+
     /// Returns true for a query, and for a change with RETURNING.
     pub fn returns_rows(&self) -> bool {
         self.algebra.output.is_some()
@@ -280,7 +308,7 @@ impl RowPlan {
 
     /// Returns the tables that a query reads, or `None` if its result can also depend on something else.
     pub fn dependencies(&self) -> Option<BTreeSet<RelationId>> {
-        let varies = self.any_expr(varies) || !self.sources.are_all_stored();
+        let varies = self.any_expr(varies) || !self.sources.are_all_stored() || !self.algebra.system_times.is_empty();
         let scans = algebra::scans(&self.algebra.root);
         let is_repeatable = !varies && !self.writes_or_locks() && scans.iter().all(|(scan, _)| scan.sample.is_none());
         is_repeatable.then(|| scans.iter().map(|(scan, _)| RelationId(scan.table.oid)).collect())
@@ -313,6 +341,18 @@ impl RowPlan {
     /// Returns true if work can be pushed down to the site of one of the statement's tables.
     pub fn reads_remote_site(&self, cluster: &dyn Cluster) -> bool {
         self.sources.sites.iter().any(|site| cluster.sites().supports_query_pushdown(*site))
+    }
+
+    /// Tells a transaction whether it will know all sites of the statement by the first read. `announces_scans` is true
+    /// if the executor announces every scan before it starts one.
+    pub fn declare_reads(&self, txn: &dyn Transaction, announces_scans: bool) {
+        let summary = &self.summary;
+        let shares_snapshot = summary.calls_routines || summary.has_early_triggers;
+        if summary.may_scan_again && (shares_snapshot || (!announces_scans && self.sources.sites.len() > 1)) {
+            txn.set_reads_announced(false);
+        } else if self.sources.scans > 0 {
+            txn.set_reads_announced(true);
+        }
     }
 
     /// Returns the columns by which the statement filters its tables.

@@ -87,6 +87,8 @@ pub async fn query_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -
     if plan.writes() {
         return Err(Error::unsupported("data-modifying statements in WITH are not supported here"));
     }
+    let past = cx.at_system_times(plan, parameters).await?;
+    let cx = past.as_ref().unwrap_or(cx);
     if cx.partials.is_some() {
         // The fragments are read one after another, but their snapshots must be taken together.
         for table in plan.dependencies().iter().flatten().filter_map(|id| plan.catalog.tables.get(id)) {

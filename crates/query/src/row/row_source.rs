@@ -3,7 +3,7 @@
 //! Invariant: both return the same rows for the same request.
 
 use super::RunContext;
-use atoll_model::{Result, Row, Table, Value};
+use atoll_model::{IndexId, Result, Row, Table, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_ports::shipping::{ReadAccess, ShippedRead};
 use atoll_ports::site::{Branch, FragmentStatistics, Replica, RowStream, ScanRequest, Site};
@@ -16,6 +16,8 @@ pub(super) trait ScanContext {
     fn statistics(&self, table: &Table, position: usize) -> FragmentStatistics;
     /// Returns true if a replica of the table is in an external database.
     fn is_external(&self, table: &Table) -> bool;
+    /// Returns false if an index is newer than the snapshot.
+    fn can_use_index(&self, table: &Table, index: IndexId) -> bool;
     /// Declares that the statement will read a fragment.
     fn announce(&self, fragment: &FragmentRef);
     /// Returns true if each read of a fragment takes a round trip.
@@ -63,6 +65,10 @@ impl ScanContext for RunContext {
         !crate::schema::is_embedded(&self.txn.catalog(), table)
     }
 
+    fn can_use_index(&self, table: &Table, index: IndexId) -> bool {
+        self.txn.can_use_index(table.id, index)
+    }
+
     fn announce(&self, fragment: &FragmentRef) {
         self.txn.site_for_read(fragment);
     }
@@ -107,6 +113,10 @@ impl ScanContext for Arc<BranchReader> {
 
     fn is_external(&self, _: &Table) -> bool {
         false
+    }
+
+    fn can_use_index(&self, _: &Table, _: IndexId) -> bool {
+        true
     }
 
     fn announce(&self, _: &FragmentRef) {}

@@ -114,7 +114,7 @@ impl TableScan {
         let lookups = if has_long_list { size(cx, table).rows / ROWS_PER_LOOKUP } else { 0 };
         let max_ranges = lookups.clamp(MIN_RANGE_LIMIT, MAX_RANGE_LIMIT) as usize;
         let AccessPlan { path: access, order, fixed_keys, covers } =
-            AccessPlan::choose(stored, request, &domains, max_ranges, &is_external);
+            AccessPlan::choose(cx, stored, request, &domains, max_ranges);
         let fragments = stored.reduce(&domains);
         let parts = parts(table, &access, &fragments);
         let sort_keys = &request.order[..if parts.len() <= MAX_MERGED_PARTS { order.len() } else { 0 }];

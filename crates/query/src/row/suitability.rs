@@ -18,6 +18,7 @@ const MAX_GENERATED_ROWS: u64 = 10_000;
 pub(super) fn can_write_early(plan: &RowPlan, allows_repeated_upserts: bool) -> bool {
     let ([target], Command::Insert) = (plan.targets.as_slice(), plan.algebra.command) else { return false };
     let is_independent = |operator: &Relation| match operator {
+        Relation::Scan(scan) if plan.algebra.system_time_of(&scan.table).is_some() => true,
         // A write to a topic also changes the queues of its consumers.
         Relation::Scan(scan) => plan.table(&scan.table).ok().is_none_or(|read| {
             let is_queue =

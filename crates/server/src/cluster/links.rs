@@ -122,6 +122,10 @@ impl Links for TermLinks {
         self.writer
     }
 
+    fn cluster_time(&self) -> u64 {
+        self.terms.members.cluster_time()
+    }
+
     async fn timestamp(&self) -> Result<Timestamp> {
         self.terms.timestamps.next().await
     }

@@ -286,6 +286,10 @@ impl Links for SingleNodeLinks {
         0
     }
 
+    fn cluster_time(&self) -> u64 {
+        self.terms.members.cluster_time()
+    }
+
     async fn timestamp(&self) -> Result<Timestamp> {
         Err(no_majority_error())
     }

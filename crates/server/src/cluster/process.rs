@@ -170,8 +170,6 @@ impl Process for ThisNode {
     }
 
     async fn timestamp(&self) -> Option<Timestamp> {
-        // A write must not trigger the choice of timestamp servers, because a cluster that is still forming would
-        // choose only one.
         self.terms.get()?.timestamps.next().await.ok()
     }
 }

@@ -7,17 +7,17 @@ use super::bound::Portal;
 use super::cursor::Cursors;
 use super::prepare::Preparer;
 use super::transaction::outside_block;
-use super::{set, show};
+use super::{set, show, snapshot};
 use crate::commands::analyze::Analyzer;
 use crate::commands::cluster::{self, ClusterContext};
 use crate::statement::cancellable;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::Execution;
 use atoll_query::access::AdvisoryCall;
-use atoll_sql::syntax::tree::{ClusterOperation, DiscardTarget, Statement, TransactionControl};
+use atoll_sql::syntax::tree::{ClusterOperation, DiscardTarget, Setting, Statement, TransactionControl};
 use std::time::Duration;
 
-/// Returns true if a statement runs no other statement and does not block, except on a commit.
+/// Returns true if a statement runs no other statement and does not block, except on a commit or a snapshot.
 pub(super) fn is_short(statement: &Statement) -> bool {
     use Statement::{Deallocate, Discard, Reset, Set, Show, Transaction, Unlisten};
     matches!(statement, Transaction(_) | Set { .. } | Reset(_) | Show(_) | Discard(_) | Deallocate(_) | Unlisten(_))
@@ -31,8 +31,17 @@ pub(super) async fn run(
 ) -> Result<Option<Execution>> {
     let tag = match &portal.bound.syntax.statement {
         Statement::Transaction(control) => control_transaction(block, cursors, control).await?,
+        Statement::Set { setting: Setting::TransactionSnapshot(id), .. } => {
+            Box::pin(snapshot::import(block, id)).await.map(|()| "SET")?
+        }
         Statement::Set { local, setting } => {
-            block.change_settings(|block| set::set(block, setting, *local)).map(|()| "SET")?
+            block.change_settings(|block| set::set(block, setting, *local))?;
+            if let Setting::Transaction(modes) = setting
+                && block.is_open()
+            {
+                Box::pin(snapshot::apply_system_time(block, modes)).await?;
+            }
+            "SET"
         }
         Statement::Reset(name) => {
             block.change_settings(|block| set::reset(block, name.as_deref())).map(|()| "RESET")?
@@ -107,6 +116,10 @@ async fn control_transaction(
                 block.state.notice("WARNING", "25001", "there is already a transaction in progress");
             } else {
                 block.begin(options);
+            }
+            if !modes.is_empty() {
+                // After an error, the block is open and failed, so later statements cannot read the present by mistake.
+                Box::pin(snapshot::apply_system_time(block, modes)).await?;
             }
             Ok(if matches!(control, Control::Begin(_)) { "BEGIN" } else { "START TRANSACTION" })
         }

@@ -21,6 +21,7 @@ mod run;
 mod select_into;
 mod set;
 mod show;
+mod snapshot;
 mod template;
 mod transaction;
 mod utility;

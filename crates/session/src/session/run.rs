@@ -128,6 +128,10 @@ impl Runner<'_> {
 
     async fn attempt(&mut self, txn: &Arc<dyn Transaction>, portal: Portal<'_>, is_first: bool) -> Result<Execution> {
         txn.begin_statement().await?;
+        // Other statements take the snapshot when they first need it, which is after their locks.
+        if portal.bound.dml_plan().is_some() && txn.options().isolation != atoll_ports::site::Isolation::ReadCommitted {
+            txn.fix_snapshot().await?;
+        }
         let catalog = txn.catalog();
         let rebound;
         let mut portal = portal;
@@ -137,6 +141,7 @@ impl Runner<'_> {
         }
         self.authorize(portal.bound, catalog)?;
         let Some(plan) = portal.bound.dml_plan() else {
+            txn.set_reads_announced(false);
             let cx = self.context(txn);
             if matches!(portal.bound.syntax.statement, Statement::Call(_) | Statement::Do { .. }) {
                 return Box::pin(call::run(&cx, self.block, self.cursors, portal, is_first)).await;
@@ -169,6 +174,7 @@ impl Runner<'_> {
         plan: &Arc<RowPlan>,
         lookup: CacheLookup,
     ) -> Result<Execution> {
+        plan.declare_reads(&**txn, false);
         if let Some(cached) = self.block.shared().result_cache.find(&lookup, &**txn, &plan.columns).await? {
             return Ok(cached);
         }

@@ -29,11 +29,14 @@ pub(super) fn set(block: &mut TransactionBlock, setting: &Setting, local: bool) 
                 TransactionMode::Isolation(level) => ("default_transaction_isolation", level.keywords()),
                 TransactionMode::ReadOnly(is_on) => ("default_transaction_read_only", switch(is_on)),
                 TransactionMode::Deferrable(is_on) => ("default_transaction_deferrable", switch(is_on)),
+                TransactionMode::SystemTime(_) => {
+                    return Err(Error::unsupported("AS OF SYSTEM TIME cannot be a characteristic of a session"));
+                }
             };
             set_value(block, name, Some(value), local)
         }),
         Setting::FromCurrent(_) => Err(Error::unsupported("SET ... FROM CURRENT is not supported")),
-        Setting::TransactionSnapshot(_) => Err(Error::unsupported("SET TRANSACTION SNAPSHOT is not supported")),
+        Setting::TransactionSnapshot(_) => Err(Error::internal("SET TRANSACTION SNAPSHOT changes no setting")),
     }
 }
 
@@ -147,7 +150,14 @@ pub(super) fn apply_modes(block: &mut TransactionBlock, modes: &[TransactionMode
                 }
             }
             TransactionMode::Deferrable(is_on) => block.settings_mut().set_local(DEFERRABLE, Some(switch(is_on)))?,
+            TransactionMode::SystemTime(_) => {}
         }
+    }
+    if modes.iter().any(|mode| matches!(mode, TransactionMode::SystemTime(_))) {
+        if modes.contains(&TransactionMode::ReadOnly(false)) {
+            return Err(Error::unsupported("a transaction with AS OF SYSTEM TIME cannot be READ WRITE"));
+        }
+        (options.isolation, options.read_only) = (Isolation::RepeatableRead, true);
     }
     Ok(options)
 }

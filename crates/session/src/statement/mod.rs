@@ -112,6 +112,7 @@ impl StatementContext {
             distribution: settings.distribution(),
             workers: self.shared.workers.get().cloned(),
             partials: None,
+            past: Vec::new(),
         }
     }
 

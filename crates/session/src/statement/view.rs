@@ -168,6 +168,19 @@ impl SessionAccess for SessionView {
         Arc::new(view)
     }
 
+    fn in_transaction(&self, txn: Arc<dyn Transaction>) -> Arc<dyn SessionAccess> {
+        Arc::new(SessionView { txn, ..self.clone() })
+    }
+
+    fn export_snapshot(&self) -> BoxFuture<'_, Result<String>> {
+        Box::pin(async move {
+            if self.savepoints > 0 {
+                return Err(Error::new(ErrorKind::ActiveTransaction, "cannot export a snapshot from a subtransaction"));
+            }
+            Ok(self.txn.export_snapshot().await?.to_string())
+        })
+    }
+
     fn is_restricted(&self) -> bool {
         self.settings.restricted_to().is_some()
     }

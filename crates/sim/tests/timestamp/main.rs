@@ -7,6 +7,7 @@
 mod broken;
 mod commit_order;
 mod run;
+mod transactions;
 
 use atoll_model::NodeId;
 use atoll_protocol::timestamp::{ServerCount, server};

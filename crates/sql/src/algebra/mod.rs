@@ -77,12 +77,30 @@ pub struct Plan {
     pub variables: Vec<VariableUse>,
     /// For CALL, the procedure. The plan then computes its arguments.
     pub procedure: Option<Arc<RoutineCall>>,
+    /// The AS OF SYSTEM TIME clauses. One that covers the statement comes first.
+    pub system_times: Vec<SystemTime>,
+}
+
+/// An AS OF SYSTEM TIME clause.
+#[derive(Clone, Debug)]
+pub struct SystemTime {
+    /// The time, which reads no column. It is not among the expressions of the plan's operators.
+    pub time: Expr,
+    /// The tables of the scans that read at this time. No other scan shares one of these allocations.
+    pub tables: Vec<Arc<Table>>,
+    /// True if the statement is a query, and the clause is that of its outermost SELECT.
+    pub covers_statement: bool,
 }
 
 impl Plan {
     /// Returns true if an executor may evaluate the plan's conditions in any order.
     pub fn can_reorder_conditions(&self) -> bool {
         !self.has_barrier() || leakproof::can_reorder(&self.root)
+    }
+
+    /// Returns the index of the AS OF SYSTEM TIME clause that applies to the table of a scan.
+    pub fn system_time_of(&self, table: &Table) -> Option<usize> {
+        self.system_times.iter().position(|clause| clause.tables.iter().any(|own| std::ptr::eq(&**own, table)))
     }
 
     fn has_barrier(&self) -> bool {

@@ -46,6 +46,7 @@ pub(super) struct Binder<'a> {
     pub policies: Vec<atoll_model::RelationId>,
     /// The collations that COLLATE clauses name.
     pub collations: Vec<crate::types::Collation>,
+    pub system_times: super::system_time::SystemTimes,
     common_tables: u32,
     nodes: usize,
     depth: usize,
@@ -68,6 +69,7 @@ impl<'a> Binder<'a> {
             annotations: None,
             policies: Vec::new(),
             collations: Vec::new(),
+            system_times: Default::default(),
             common_tables: 0,
             nodes: 0,
             depth: 0,

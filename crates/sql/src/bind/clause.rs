@@ -40,6 +40,7 @@ pub(super) enum Clause {
     IndexKey,
     IndexPredicate,
     Generation,
+    SystemTime,
 }
 
 impl Clause {
@@ -74,6 +75,7 @@ impl Clause {
             Clause::IndexKey => "index expressions",
             Clause::IndexPredicate => "index predicates",
             Clause::Generation => "column generation expressions",
+            Clause::SystemTime => "AS OF SYSTEM TIME",
         }
     }
 
@@ -91,7 +93,7 @@ impl Clause {
     }
 
     pub fn allows_subqueries(self) -> bool {
-        !matches!(self, Clause::IndexKey | Clause::IndexPredicate | Clause::Generation)
+        !matches!(self, Clause::IndexKey | Clause::IndexPredicate | Clause::Generation | Clause::SystemTime)
             && !matches!(
                 self,
                 Clause::Default | Clause::Check | Clause::Execute | Clause::Call | Clause::TriggerCondition

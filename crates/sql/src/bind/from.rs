@@ -157,6 +157,7 @@ pub(super) fn stored(b: &mut Binder<'_>, table: &Arc<Table>, access: usize, visi
         b.accesses[access].update = Some(Default::default());
     }
     let Some(definition) = &table.view else {
+        let table = &b.system_times.scanned(table, lock)?;
         let (scan, item) = scan(b, table, access);
         let locks = lock.map(|lock| RowLock {
             table: Arc::clone(table),

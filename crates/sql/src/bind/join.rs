@@ -7,7 +7,7 @@ use super::binder::Binder;
 use super::clause::{self, Clause};
 use super::from::{self, Source};
 use super::scope::{self, Item, Visibility};
-use super::{coerce, locking, operator, recursion};
+use super::{coerce, operator, recursion};
 use crate::algebra::{ColumnId, Expr, ExprKind, JoinKind, Relation};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, JoinCondition, Name, Position};
@@ -78,7 +78,7 @@ fn side(b: &mut Binder<'_>, syntax: &tree::FromItem, nullable: bool) -> Result<S
         return Ok(source);
     }
     if let Some(lock) = source.locks.first() {
-        let clause = locking::name(lock.strength);
+        let clause = lock.strength;
         return Err(Error::unsupported(format!("{clause} cannot be applied to the nullable side of an outer join")));
     }
     let presence = match &source.relation {

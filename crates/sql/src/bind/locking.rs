@@ -15,17 +15,8 @@ fn strongest(requests: impl Iterator<Item = LockRequest>) -> Option<LockRequest>
     requests.reduce(|a, b| LockRequest { strength: a.strength.max(b.strength), wait: a.wait.max(b.wait) })
 }
 
-pub(super) fn name(strength: LockStrength) -> &'static str {
-    match strength {
-        LockStrength::KeyShare => "FOR KEY SHARE",
-        LockStrength::Share => "FOR SHARE",
-        LockStrength::NoKeyUpdate => "FOR NO KEY UPDATE",
-        LockStrength::Update => "FOR UPDATE",
-    }
-}
-
 pub(super) fn not_allowed(strength: LockStrength, construct: &str) -> Error {
-    Error::unsupported(format!("{} is not allowed with {construct}", name(strength)))
+    Error::unsupported(format!("{strength} is not allowed with {construct}"))
 }
 
 /// The locking clauses that apply to one query.
@@ -44,7 +35,7 @@ impl LockRequests {
         for clause in clauses {
             let request = LockRequest { strength: clause.strength, wait: clause.wait };
             if let Some(table) = clause.tables.iter().find(|table| !table.qualifiers.is_empty()) {
-                let message = format!("{} must specify unqualified relation names", name(clause.strength));
+                let message = format!("{} must specify unqualified relation names", clause.strength);
                 return Err(error_at(table.position, ErrorKind::Syntax, message));
             }
             if clause.tables.is_empty() {
@@ -67,7 +58,7 @@ impl LockRequests {
     /// Checks that no clause names an item that has no rows to lock. `kind` describes the item.
     pub fn check_unlockable(&self, item: &str, kind: &str) -> Result<()> {
         self.named.iter().find(|(table, ..)| table.name == item).map_or(Ok(()), |(table, request, _)| {
-            let message = format!("{} cannot be applied to {kind}", name(request.strength));
+            let message = format!("{} cannot be applied to {kind}", request.strength);
             Err(error_at(table.position, ErrorKind::NotSupported, message))
         })
     }
@@ -76,7 +67,7 @@ impl LockRequests {
     pub fn check_names(&self) -> Result<()> {
         self.named.iter().find(|(.., found)| !found).map_or(Ok(()), |(table, request, _)| {
             let message =
-                format!("relation \"{}\" in {} clause not found in FROM clause", table.name, name(request.strength));
+                format!("relation \"{}\" in {} clause not found in FROM clause", table.name, request.strength);
             Err(error_at(table.position, ErrorKind::UndefinedTable, message))
         })
     }

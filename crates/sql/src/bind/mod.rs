@@ -51,6 +51,7 @@ mod set_calls;
 mod subquery;
 mod suggestion;
 mod system_column;
+mod system_time;
 mod target_table;
 mod type_call;
 mod type_name;
@@ -316,6 +317,7 @@ impl Context<'_> {
             accesses: b.accesses,
             variables: b.variables,
             procedure: None,
+            system_times: b.system_times.clauses,
         };
         algebra::verify(&plan)?;
         Ok(plan)

@@ -9,7 +9,7 @@ use super::locking::{self, LockRequest};
 use super::ordering::Ordering;
 use super::scope::Item;
 use super::set_calls::Stages;
-use super::{coerce, constructor, lenient, recursion, reference, select, with};
+use super::{coerce, constructor, lenient, recursion, reference, select, system_time, with};
 use crate::algebra::{ColumnId, CommonTable, Expr, Relation, RowLock, SetOperation, SetOperator};
 use crate::syntax::tree::{self, Name, Position, QueryBody};
 use atoll_model::{Error, ErrorKind, Result};
@@ -73,17 +73,14 @@ impl Projection {
 
 /// Binds a query in a scope of its own. `lock` is the locking clause of the enclosing query, if it covers this one.
 pub(super) fn bind(b: &mut Binder<'_>, query: &tree::Query, lock: Option<LockRequest>) -> Result<Output> {
-    b.in_query(|b| {
+    system_time::in_query(b, query, |b| {
         let common_tables = with::bind(b, query.with.as_ref())?;
         b.scopes.current().locks = locking::LockRequests::new(&query.locking, lock)?;
         let output = match &query.body {
             QueryBody::Select(select) => select::bind(b, query, select)?,
             QueryBody::Values(rows) => {
                 if let Some(clause) = query.locking.first() {
-                    return Err(Error::unsupported(format!(
-                        "{} cannot be applied to VALUES",
-                        locking::name(clause.strength)
-                    )));
+                    return Err(Error::unsupported(format!("{} cannot be applied to VALUES", clause.strength)));
                 }
                 let (relation, columns) = values(b, rows)?;
                 order(b, query, relation, Item::new(Some("*VALUES*".into()), columns))?

@@ -24,6 +24,7 @@ pub(super) fn bind_call(
     if routine.result.id == TypeId::TRIGGER {
         return Err(Error::unsupported("trigger functions can only be called as triggers"));
     }
+    b.system_times.check_call(routine)?;
     let (mut declared, mut places) = (candidate.declared.clone(), candidate.parameters.clone());
     for (index, parameter) in routine.arguments().enumerate() {
         if let Some(default) = parameter.default.as_ref().filter(|_| !places.contains(&index)) {

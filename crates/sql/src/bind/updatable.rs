@@ -143,6 +143,7 @@ fn parts(view: &Table, event: TriggerEvent) -> Result<(&tree::Select, &Qualified
         (!select.group_by.is_empty(), "containing GROUP BY"),
         (select.having.is_some(), "containing HAVING"),
         (select.qualify.is_some(), "containing QUALIFY"),
+        (select.system_time.is_some(), "containing AS OF SYSTEM TIME"),
         (query.with.is_some(), "containing WITH"),
         (query.limit.is_some() || query.offset.is_some(), "containing LIMIT or OFFSET"),
     ];

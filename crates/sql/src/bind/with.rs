@@ -166,6 +166,7 @@ pub(super) fn reference(b: &mut Binder<'_>, name: &QualifiedName) -> Result<Opti
         Some((level, index?))
     });
     let Some((level, index)) = found else { return Ok(None) };
+    b.system_times.check_common_table(level, name)?;
     let entry = &mut b.scopes.at(level).common_tables[index];
     let (id, is_recursive) = match entry.state {
         State::InRecursiveTerm { id, .. } => (id, true),

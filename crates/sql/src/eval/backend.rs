@@ -186,6 +186,16 @@ pub trait Backend: Send {
         Ok(())
     }
 
+    /// Returns true if [`Backend::may_change`] should be called.
+    fn limits_changes(&self) -> bool {
+        false
+    }
+
+    /// Returns false if an update or delete must skip a row that satisfies its conditions.
+    fn may_change(&self, _id: &RowId) -> Result<bool> {
+        Ok(true)
+    }
+
     /// Returns true if [`Backend::lock_ahead`] should be called.
     fn locks_ahead(&self) -> bool {
         false

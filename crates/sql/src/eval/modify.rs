@@ -18,6 +18,9 @@ pub(super) async fn locking<'a>(
     input: &Relation,
     modify: &Modify,
 ) -> Result<Cursor<'a>> {
+    if let Some(column) = modify.old_row.as_ref().map(|old| old.row_id).filter(|_| m.backend.limits_changes()) {
+        cursor = cursor.filter(move |m| m.row_id(column).map_or(Ok(true), |id| m.backend.may_change(&id)));
+    }
     let locks_ahead = m.backend.locks_ahead() && modify.table.view.is_none();
     let Some(old) = modify.old_row.as_ref().filter(|_| locks_ahead) else { return Ok(cursor) };
     let (columns, mut usage, mut rows, mut targets) = (input.columns(), m.usage(), Vec::new(), Vec::new());

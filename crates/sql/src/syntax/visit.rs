@@ -174,6 +174,7 @@ fn select(v: &mut impl Visitor, select: &mut Select) {
     select.distinct.iter_mut().for_each(|keys| exprs(v, keys));
     v.targets(&mut select.targets);
     select.from.iter_mut().for_each(|item| v.source(item));
+    exprs(v, select.system_time.as_deref_mut());
     exprs(v, select.filter.as_mut());
     groups(v, &mut select.group_by);
     exprs(v, select.having.as_mut());

@@ -30,6 +30,7 @@ use super::request::{Durability, Request, Task, shutdown};
 use super::stamped::finalize_key;
 use super::store::{CLOCK_KEY, EPOCH_KEY, Shared, size_prefix};
 use super::tracking::CLOCK_COPY_KEY;
+use super::undo::{Recorder, Timing};
 use super::writes::WriteSet;
 use atoll_model::{Error, ErrorKind, Result, invariant};
 use fjall::{Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
@@ -218,6 +219,7 @@ impl Committer {
         }
         self.publish(shared, &round);
         self.update_prepared_list(shared, &round);
+        shared.undo.clock.end_round();
         if new_epoch {
             shared.locks.admit(self.epoch, &self.prepared.owners());
         }
@@ -294,7 +296,7 @@ impl Committer {
                 }
                 self.prepared.stage(staged);
             }
-            Task::Finish { name, commit } => {
+            Task::Finish { name, commit, time } => {
                 let stamp = self.tick();
                 if let Some(Prepared { writes, .. }) = self.prepared.get(name).filter(|_| *commit)
                     && bulk::is_large(shared, writes)
@@ -312,6 +314,7 @@ impl Committer {
                 request.locks = prepared.locks;
                 if *commit {
                     request.writes = prepared.writes;
+                    request.writes.versioning.timing = time.map(Timing::At);
                 }
             }
             Task::BeginEpoch => {}
@@ -322,6 +325,10 @@ impl Committer {
 
     /// Checks that committing a transaction now preserves serializability.
     fn validate(&self, round: &Round, request: &Request) -> Result<()> {
+        // In a cluster, only serializable transactions conflict with the reads of others.
+        if request.reads.is_none() && request.locks.epoch() > 0 {
+            return Ok(());
+        }
         self.validate_sets(round, &request.writes, request.reads.as_ref().map(|(snapshot, reads)| (*snapshot, reads)))
     }
 
@@ -358,7 +365,7 @@ impl Committer {
             // Space for both the prepare record and the later commit.
             Task::Prepare(_) => reserved
                 .saturating_add(2 * WRITE_AMPLIFICATION * (request.writes.bytes() as u64 + request.writes.spilled())),
-            Task::Finish { name, commit: true } => {
+            Task::Finish { name, commit: true, .. } => {
                 let unwritten = self.prepared.get(name).filter(|prepared| prepared.writes.ingestion.get().is_none());
                 WRITE_AMPLIFICATION * unwritten.map_or(0, |prepared| prepared.bytes as u64 + prepared.writes.spilled())
             }
@@ -375,12 +382,13 @@ impl Committer {
         if round.prepared.is_empty() && round.finished.is_empty() {
             return;
         }
+        let clock = shared.undo.clock.now();
         let mut summaries = shared.prepared.lock();
         for (name, _) in &round.finished {
             let was_listed = summaries.remove(name).is_some();
             invariant!(was_listed, "prepared transaction {name} is listed until it is finished");
         }
-        let summarize = |name: &Arc<str>| Some((name.clone(), PreparedSummary::of(self.prepared.get(name)?)));
+        let summarize = |name: &Arc<str>| Some((name.clone(), PreparedSummary::of(self.prepared.get(name)?, clock)));
         summaries.extend(round.prepared.iter().filter_map(summarize));
     }
 
@@ -388,12 +396,16 @@ impl Committer {
     fn write(&mut self, shared: &Shared, round: &Round, new_epoch: bool) -> Result<(), (bool, fjall::Error)> {
         let large = round.accepted.iter().any(|(_, request)| bulk::is_large(shared, &request.writes));
         let range_records = shared.tracker.log_round(round.accepted.iter().map(|(at, request)| (*at, &request.writes)));
+        let (batch, first_kept) = self.record_undo(shared, round).map_err(|error| (true, error))?;
         let durable = large
+            || first_kept.is_some()
             || !range_records.is_empty()
             || new_epoch
             || !(round.prepared.is_empty() && round.finished.is_empty())
             || round.accepted.iter().any(|(_, request)| request.durability == Durability::Immediate);
-        let mut batch = self.write_ahead(shared, round, large, durable).map_err(|error| (true, error))?;
+        // fdatasync also flushes the file's size and block map. It omits only times, which recovery does not read.
+        let mut batch = batch.durability(Some(if durable { PersistMode::SyncData } else { PersistMode::Buffer }));
+        self.write_ahead(shared, round, large, &mut batch).map_err(|error| (true, error))?;
         range_records.add_to(&mut batch, &shared.metadata);
         if new_epoch {
             batch.insert(&shared.metadata, EPOCH_KEY, Slice::new(&self.epoch.to_le_bytes()));
@@ -403,6 +415,9 @@ impl Committer {
         self.journal
             .commit(shared, batch, durable)
             .map_err(|error| (matches!(error, fjall::Error::Poisoned), error))?;
+        if let Some(generation) = first_kept {
+            shared.undo.release_before(generation);
+        }
         if durable {
             self.unsynced_since = None;
         } else if round.accepted.iter().any(|(_, request)| request.durability == Durability::Periodic) {
@@ -411,36 +426,53 @@ impl Committer {
         Ok(())
     }
 
-    /// Performs the writes that precede the commit point, and returns the final batch that commits the round.
+    /// Adds a round to the undo log. See [`Recorder::finish`] for the result.
+    fn record_undo(&mut self, shared: &Shared, round: &Round) -> fjall::Result<(OwnedWriteBatch, Option<u64>)> {
+        let (first_stamp, free_bytes) = (round.accepted[0].0, self.space_left);
+        let mut recorder = Recorder::new(shared, first_stamp, free_bytes, |mut batch: OwnedWriteBatch| {
+            self.renew_lease(shared, &mut batch);
+            self.journal.commit(shared, batch, false)
+        });
+        for (stamp, request) in &round.accepted {
+            recorder.record(*stamp, &request.writes)?;
+        }
+        recorder.finish()
+    }
+
+    /// Performs the writes that precede the commit point, and adds the others to the batch that commits the round.
     fn write_ahead(
         &mut self,
         shared: &Shared,
         round: &Round,
         large: bool,
-        durable: bool,
-    ) -> fjall::Result<OwnedWriteBatch> {
+        batch: &mut OwnedWriteBatch,
+    ) -> fjall::Result<()> {
         for part in round.accepted.iter().flat_map(|(_, request)| request.writes.parts()) {
             wait_for_flushes(&shared.db, &part.space.keyspace)?;
         }
-        let mut batch = if large {
-            self.write_large(shared, &round.accepted)?
-        } else {
-            self.batch(shared, &round.accepted, durable)
-        };
+        if large {
+            self.write_large(shared, &round.accepted, batch)?;
+        }
+        self.add_writes(shared, &round.accepted, batch);
         for name in &round.prepared {
             if let Some(prepared) = self.prepared.get_mut(name) {
-                record::write(shared, name, prepared, &mut batch)?;
+                record::write(shared, name, prepared, batch)?;
             }
         }
         for (name, pieces) in &round.finished {
-            record::remove(shared, name, *pieces, &mut batch);
+            record::remove(shared, name, *pieces, batch);
         }
-        Ok(batch)
+        Ok(())
     }
 
-    /// Ingests the bulk writes of a round as SSTables and returns the batch that commits the round. After an error the
-    /// round is not committed, and recovery removes what was written.
-    fn write_large(&mut self, shared: &Shared, accepted: &[(u64, Request)]) -> fjall::Result<OwnedWriteBatch> {
+    /// Ingests the bulk writes of a round as SSTables, which `batch` then commits. After an error the round is not
+    /// committed, and recovery removes what was written.
+    fn write_large(
+        &mut self,
+        shared: &Shared,
+        accepted: &[(u64, Request)],
+        batch: &mut OwnedWriteBatch,
+    ) -> fjall::Result<()> {
         let mut intents = OwnedWriteBatch::with_capacity(shared.db.clone(), 2).durability(Some(PersistMode::SyncAll));
         let large = bulk::begin(
             shared,
@@ -450,26 +482,12 @@ impl Committer {
         self.renew_lease(shared, &mut intents);
         self.journal.commit(shared, intents, true)?;
         bulk::ingest(&large)?;
-        let mut batch = self.batch(shared, accepted, true);
-        bulk::end(shared, &large, &mut batch);
-        Ok(batch)
+        bulk::end(shared, &large, batch);
+        Ok(())
     }
 
-    /// Builds the batch of a round, excluding the writes that are ingested as SSTables.
-    fn batch(&mut self, shared: &Shared, accepted: &[(u64, Request)], durable: bool) -> OwnedWriteBatch {
-        let batch_item_count = |request: &Request| -> usize {
-            request
-                .writes
-                .parts()
-                .iter()
-                .filter(|part| !bulk::is_large_part(shared, part))
-                .map(|part| part.map.len())
-                .sum()
-        };
-        let items: usize = accepted.iter().map(|(_, request)| batch_item_count(request)).sum();
-        // fdatasync also flushes the file's size and block map. It omits only times, which recovery does not read.
-        let mode = if durable { PersistMode::SyncData } else { PersistMode::Buffer };
-        let mut batch = OwnedWriteBatch::with_capacity(shared.db.clone(), items + 1).durability(Some(mode));
+    /// Adds the writes of a round to its batch, excluding those that are ingested as SSTables.
+    fn add_writes(&mut self, shared: &Shared, accepted: &[(u64, Request)], batch: &mut OwnedWriteBatch) {
         for (timestamp, request) in accepted {
             for part in request.writes.parts().iter().filter(|part| !bulk::is_large_part(shared, part)) {
                 for (key, payload) in part.map.iter() {
@@ -483,8 +501,7 @@ impl Committer {
                 }
             }
         }
-        self.renew_lease(shared, &mut batch);
-        batch
+        self.renew_lease(shared, batch);
     }
 
     fn renew_lease(&mut self, shared: &Shared, batch: &mut OwnedWriteBatch) {
@@ -498,6 +515,7 @@ impl Committer {
     fn add_metadata(&self, shared: &Shared, batch: &mut OwnedWriteBatch, lease: u64) {
         batch.insert(&shared.metadata, CLOCK_KEY, Slice::new(&lease.to_le_bytes()));
         batch.insert(&shared.metadata, CLOCK_COPY_KEY, Slice::new(&lease.to_le_bytes()));
+        shared.undo.save_start(batch, &shared.metadata, lease);
         let dirty = shared.sizes.take_dirty();
         if dirty.is_empty() {
             return;

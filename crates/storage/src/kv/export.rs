@@ -11,9 +11,10 @@ use super::piece::{Item, PieceWriter};
 use super::sorted::{Cursor, SortedMap};
 use super::stats::Delta;
 use super::store::Space;
+use super::txn::Txn;
 use super::view::View;
 use super::writes::{SiteWriteSet, WriteSet, spill_read_error};
-use atoll_model::Result;
+use atoll_model::{CommitTime, Result};
 use fjall::Slice;
 use std::iter::{self, Peekable};
 use std::ops::{Bound, Range};
@@ -44,9 +45,17 @@ impl Export {
         Export { items: items.peekable(), has_load: writes.has_bulk_load() }
     }
 
-    /// Exports ranges of a view, for a store in which they are empty.
-    pub fn of_ranges(view: View, ranges: Vec<CopiedRange>) -> Export {
-        let items: Items = Box::new(ranges.into_iter().flat_map(move |range| range_items(&view, range)));
+    /// Exports ranges of a transaction's snapshot, for a store in which they are empty. The copy of a fragment has no
+    /// undo records, so it cannot be read before the fragment's last change.
+    pub fn of_ranges(txn: &Txn, space: &Arc<Space>, ranges: Vec<CopiedRange>) -> Export {
+        let view = txn.view(space);
+        let horizon = |fragment: u32| {
+            let time = txn.last_change(space, fragment);
+            (time > CommitTime::default()).then_some(Item::Horizon(fragment, time))
+        };
+        let horizons: Vec<Item<Slice>> = ranges.iter().filter_map(|range| horizon(range.rows_of?)).collect();
+        let contents = ranges.into_iter().flat_map(move |range| range_items(&view, range));
+        let items: Items = Box::new(horizons.into_iter().map(Ok).chain(contents));
         Export { items: items.peekable(), has_load: false }
     }
 

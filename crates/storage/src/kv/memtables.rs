@@ -52,7 +52,7 @@ impl Snapshots {
 pub(crate) fn trim(shared: &Shared) -> Result<u64> {
     let failed = |error: fjall::Error| lsm_error("freeing memtables in", &shared.dir, &error);
     let mut keyspaces: Vec<Keyspace> = shared.spaces.read().iter().map(|space| space.keyspace.clone()).collect();
-    keyspaces.push(shared.records.clone());
+    keyspaces.extend([shared.records.clone(), shared.undo.keyspace.clone()]);
     let mut bytes = 0;
     for keyspace in &keyspaces {
         bytes += drop_unread_versions(keyspace, &shared.snapshots).map_err(failed)?;

@@ -3,6 +3,7 @@
 //! The LSM engine (fjall) retains every version of a key that an open snapshot can see and drops the others during
 //! compaction. An LSM snapshot is therefore the MVCC read view, and no vacuum is needed. Each stored value starts with
 //! its commit timestamp (8 bytes, little-endian), which is used to compare versions.
+//! Reads at an earlier time, or at a time of the whole cluster, use the undo log instead ([`PastView`]).
 
 mod bulk;
 mod commit;
@@ -31,6 +32,7 @@ mod store;
 mod tracking;
 mod tree_options;
 mod txn;
+mod undo;
 mod unsorted;
 mod value;
 mod view;
@@ -47,5 +49,6 @@ pub use stats::FragmentSize;
 pub use store::{Space, Store};
 pub(crate) use tracking::{KeySpan, TrackedRange, Tracker};
 pub use txn::{Isolation, Txn, TxnOptions, Writer};
+pub use undo::{PastView, Timing};
 pub use value::StoredValue;
 pub use view::View;

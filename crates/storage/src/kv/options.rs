@@ -29,6 +29,10 @@ pub struct StoreOptions {
     pub disk_reserve: u64,
     /// The maximum time for which a commit with `synchronous_commit = off` may remain unsynced.
     pub sync_interval: Duration,
+    /// The size limit of the undo log in bytes, until [`Store::retain`](super::Store::retain) sets another.
+    pub undo_bytes: u64,
+    /// The time for which undo records are kept regardless of the horizon, which may not reflect a new snapshot yet.
+    pub min_undo_age: Duration,
     /// The sizes and thresholds of column segments.
     pub segments: SegmentOptions,
 }
@@ -46,6 +50,8 @@ impl Default for StoreOptions {
             group_bytes: 64 << 20,
             disk_reserve: 128 << 20,
             sync_interval: Duration::from_millis(200),
+            undo_bytes: 8 << 30,
+            min_undo_age: Duration::from_secs(10),
             segments: SegmentOptions::default(),
         }
     }

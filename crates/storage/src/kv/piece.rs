@@ -5,7 +5,7 @@
 //! item:  [tag: u8][length of key: varint][length of payload: varint][key][payload]
 //! ```
 //!
-//! Numbers are little-endian. A piece names no site and has no timestamps, because these differ between stores.
+//! Numbers are little-endian. A piece names no site and has none of the timestamps that differ between stores.
 //!
 //! Invariants:
 //! - Logs store pieces, so the encoding never changes. Test: `piece_encoding_is_stable`.
@@ -13,7 +13,7 @@
 
 use super::locks::LockMode;
 use super::stats::Delta;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{CommitTime, Error, ErrorKind, Result};
 use fjall::Slice;
 
 const FORMAT: u8 = 1;
@@ -29,6 +29,7 @@ const SIZE: u8 = 4;
 const LOCK: u8 = 5;
 const RUN_LOCK: u8 = 6;
 const RANGE_END: u8 = 7;
+const HORIZON: u8 = 8;
 
 /// The lock modes by their stored number.
 const MODES: [LockMode; 4] = [LockMode::KeyShared, LockMode::Shared, LockMode::NoKeyExclusive, LockMode::Exclusive];
@@ -41,6 +42,8 @@ pub(super) enum Item<B> {
     Delete(B),
     /// A change in the size of a fragment.
     Size(u32, Delta),
+    /// The time before which a copy of a fragment cannot be read.
+    Horizon(u32, CommitTime),
     Lock(u64, B, LockMode),
     /// An exclusive lock that is part of a run.
     RunLock(u64, B),
@@ -69,6 +72,9 @@ impl PieceWriter {
             Item::Delete(key) => self.write(DELETE, key, &[], &[]),
             Item::Size(fragment, delta) => {
                 self.write(SIZE, &fragment.to_le_bytes(), &delta.rows.to_le_bytes(), &delta.bytes.to_le_bytes())
+            }
+            Item::Horizon(fragment, time) => {
+                self.write(HORIZON, &fragment.to_le_bytes(), &time.micros.to_le_bytes(), &time.counter.to_le_bytes())
             }
             Item::Lock(space, key, mode) => self.write(LOCK, key, &space.to_le_bytes(), &[*mode as u8]),
             Item::RunLock(space, key) => self.write(RUN_LOCK, key, &space.to_le_bytes(), &[]),
@@ -149,6 +155,10 @@ fn decode<'a>(tag: u8, key: &'a [u8], payload: &'a [u8]) -> Option<Item<&'a [u8]
         (SIZE, Some((rows, bytes))) => {
             let delta = Delta { rows: i64::from_le_bytes(*rows), bytes: i64::from_le_bytes(bytes.try_into().ok()?) };
             Item::Size(u32::from_le_bytes(key.try_into().ok()?), delta)
+        }
+        (HORIZON, Some((micros, counter))) => {
+            let (micros, counter) = (u64::from_le_bytes(*micros), u64::from_le_bytes(counter.try_into().ok()?));
+            Item::Horizon(u32::from_le_bytes(key.try_into().ok()?), CommitTime { micros, counter })
         }
         (LOCK, Some((space, [number]))) => Item::Lock(u64::from_le_bytes(*space), key, mode(number)?),
         (RUN_LOCK, Some((space, []))) => Item::RunLock(u64::from_le_bytes(*space), key),

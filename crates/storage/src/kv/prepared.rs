@@ -14,7 +14,7 @@
 use super::locks::LockOwner;
 use super::reads::ReadSet;
 use super::writes::WriteSet;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{CommitTime, Error, ErrorKind, Result};
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 
@@ -58,13 +58,15 @@ pub(crate) struct PreparedSummary {
     pub(crate) prepared_at: u64,
     /// The fragments that it has written.
     pub(crate) fragments: Vec<u32>,
+    /// A time that its commit will exceed.
+    pub(crate) clock: CommitTime,
 }
 
 impl PreparedSummary {
-    pub(crate) fn of(prepared: &Prepared) -> PreparedSummary {
+    pub(crate) fn of(prepared: &Prepared, clock: CommitTime) -> PreparedSummary {
         // Every written fragment has a size delta, even if its row count is unchanged.
         let fragments = prepared.writes.deltas().keys().map(|(_, fragment)| *fragment).collect();
-        PreparedSummary { prepared_at: prepared.prepared_at, fragments }
+        PreparedSummary { prepared_at: prepared.prepared_at, fragments, clock }
     }
 }
 

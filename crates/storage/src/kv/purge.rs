@@ -106,6 +106,12 @@ impl<'a> Purge<'a> {
             self.from = Bound::Excluded(key);
             self.deleted += 1;
         }
+        if before == 0
+            && self.deleted > 0
+            && let Ok(fragment) = <[u8; 4]>::try_from(self.prefix)
+        {
+            txn.discard_versions(self.space, u32::from_be_bytes(fragment));
+        }
         txn.commit().await?;
         Ok(self.deleted > before)
     }

@@ -23,6 +23,10 @@
 //! read, whichever of the two was prepared later would have failed. T's read set is part of its durable record, so this
 //! also holds after a crash. A [protected](super::Txn::protect_commit) commit at a lower isolation level is exempt. As
 //! in PostgreSQL, it has no place in the serial order. A [staged](super::Txn::stage) transaction counts as prepared.
+//! In a cluster, all transactions at lower levels are exempt.
+//!
+//! If T [reads at a time](super::Txn::read_at), it first checks the published commits in the undo log. The committer
+//! then examines only the later ones.
 //!
 //! The read set may be coarser than the actual reads, because a memory limit replaces many ranges with the whole site.
 //! This can only cause additional aborts. When the bounded [`History`] evicts old commits, transactions that would need
@@ -114,7 +118,7 @@ impl SpaceReads {
     }
 }
 
-fn contains((lower, upper): &Range, key: &[u8]) -> bool {
+pub(super) fn contains((lower, upper): &Range, key: &[u8]) -> bool {
     (match lower {
         Bound::Included(l) => key >= l.as_ref(),
         Bound::Excluded(l) => key > l.as_ref(),

@@ -13,7 +13,7 @@ use super::prepared::Staged;
 use super::reads::ReadSet;
 use super::store::Shared;
 use super::writes::WriteSet;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{CommitTime, Error, ErrorKind, Result};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -27,7 +27,7 @@ pub(crate) enum Task {
     /// Validates a serializable transaction that stays open, and protects its reads while the value exists.
     Stage(Arc<Staged>),
     /// Commits or rolls back the prepared transaction with this name.
-    Finish { name: Arc<str>, commit: bool },
+    Finish { name: Arc<str>, commit: bool, time: Option<CommitTime> },
     /// Begins the epoch of the request's `locks`, which fences the transactions of earlier cluster coordinators. No
     /// transaction is involved.
     BeginEpoch,
@@ -125,6 +125,11 @@ impl Shared {
         let (reply, receiver) = oneshot::channel();
         self.submit(self.no_op(reply));
         receiver.blocking_recv().unwrap_or_else(|_| Err(shutdown()))
+    }
+
+    /// Causes a commit round without waiting for it.
+    pub(crate) fn request_round(&self) {
+        self.submit(self.no_op(oneshot::channel().0));
     }
 
     fn no_op(&self, reply: oneshot::Sender<Result<u64>>) -> Request {

@@ -5,9 +5,11 @@
 
 use super::error::lsm_error;
 use super::load::Merge;
-use super::store::{Published, Space};
+use super::store::Space;
+use super::undo::Overlay;
 use super::value::StoredValue;
-use super::writes::{MAX_KEY, SiteWriteSet, spill_read_error};
+use super::view::View;
+use super::writes::{MAX_KEY, spill_read_error};
 use atoll_model::Result;
 use fjall::{Readable, Slice};
 use std::cmp::Ordering;
@@ -19,6 +21,8 @@ use std::sync::Arc;
 pub struct Scan {
     space: Arc<Space>,
     base: fjall::Iter,
+    /// Present if the scan must undo commits.
+    overlay: Option<Box<Overlay>>,
     reverse: bool,
     own_writes: Option<Peekable<Merge>>,
     /// A committed entry that was read ahead. It is held here while the transaction's own writes with earlier keys are
@@ -28,7 +32,7 @@ pub struct Scan {
 }
 
 /// Returns true if the bounds show that the range is empty.
-fn is_empty(range: &(Bound<&Slice>, Bound<&Slice>)) -> bool {
+pub(super) fn is_empty(range: &(Bound<&Slice>, Bound<&Slice>)) -> bool {
     match range {
         (Bound::Included(l), Bound::Included(u)) => l > u,
         (Bound::Included(l) | Bound::Excluded(l), Bound::Included(u) | Bound::Excluded(u)) => l >= u,
@@ -62,16 +66,11 @@ pub(crate) fn upper_bound(bound: Bound<&[u8]>) -> Bound<Slice> {
 }
 
 impl Scan {
-    pub(crate) fn new(
-        space: &Arc<Space>,
-        snapshot: &Published,
-        own_writes: Option<&SiteWriteSet>,
-        lower: Bound<Slice>,
-        upper: Bound<Slice>,
-        reverse: bool,
-    ) -> Scan {
+    pub(crate) fn new(view: &View, lower: Bound<Slice>, upper: Bound<Slice>, reverse: bool) -> Scan {
+        let View { space, snapshot, past, own_writes, .. } = view;
+        let overlay = past.as_ref().map(|past| Box::new(Overlay::new(past, &(lower.clone(), upper.clone()), reverse)));
         let empty = is_empty(&(lower.as_ref(), upper.as_ref()));
-        let own_writes = own_writes.map(|own_writes| {
+        let own_writes = own_writes.as_ref().map(|own_writes| {
             own_writes.bulk_load.range(own_writes.map.clone(), bytes(&lower), bytes(&upper), reverse).peekable()
         });
         let base = if empty {
@@ -80,13 +79,26 @@ impl Scan {
         } else {
             snapshot.snapshot.range(&space.keyspace, (lower, upper))
         };
-        Scan { space: space.clone(), base, reverse, own_writes, lookahead: None, base_ended: empty }
+        Scan { space: space.clone(), base, overlay, reverse, own_writes, lookahead: None, base_ended: empty }
     }
 
     fn committed(&mut self) -> Option<Result<(Slice, Slice)>> {
         if let Some(entry) = self.lookahead.take() {
             return Some(Ok(entry));
         }
+        let Some(mut overlay) = self.overlay.take() else { return self.current() };
+        let entry = overlay.next_entry(|| self.current());
+        if entry.is_ok() {
+            self.overlay = Some(overlay);
+        } else {
+            self.base_ended = true;
+        }
+        entry.transpose()
+    }
+
+    /// Returns the next entry of the snapshot.
+    #[inline]
+    fn current(&mut self) -> Option<Result<(Slice, Slice)>> {
         if self.base_ended {
             return None;
         }

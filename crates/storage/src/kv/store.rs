@@ -2,7 +2,8 @@
 //!
 //! The data directory contains `LOCK` (held by the process that has it open), `FORMAT` (the layout version) and `lsm/`
 //! (the files of the LSM engine, fjall). Each site is an LSM keyspace. The keyspace `atoll` holds the store's metadata,
-//! and `prepared` holds the records of prepared transactions. Members of replica groups add [`wal/`](crate::log).
+//! `prepared` the records of prepared transactions, and `undo` the undo log. Members of replica groups add
+//! [`wal/`](crate::log).
 //!
 //! Invariants:
 //! * The committer thread is the LSM engine's only writer and takes the published snapshot between commits, so a
@@ -30,10 +31,11 @@ use super::stats::{FragmentSize, Sizes};
 use super::tracking::{self, Tracker};
 use super::tree_options;
 use super::txn::{Txn, TxnOptions};
+use super::undo::{self, UndoLog};
 use super::writes::MAX_KEY;
 use crate::log::{self, LogOptions, NodeLog};
 use arc_swap::ArcSwap;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{CommitTime, Error, ErrorKind, Result};
 use fjall::{Database, Keyspace, Readable, Slice, Snapshot};
 use parking_lot::{Condvar, Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,6 +96,7 @@ pub(crate) struct Shared {
     pub(crate) metadata: Keyspace,
     /// Records of prepared transactions.
     pub(crate) records: Keyspace,
+    pub(crate) undo: UndoLog,
     pub(crate) dir: PathBuf,
     pub(crate) options: StoreOptions,
     pub(crate) published: ArcSwap<Published>,
@@ -188,8 +191,8 @@ impl Store {
         journal::check(&lsm)?;
         let compactions = Compactions::new(options.workers);
         // A damaged file can trigger assertions in the LSM engine's recovery code.
-        let (db, metadata, records) = catch_unwind(AssertUnwindSafe(|| open_lsm(&lsm, &options, &compactions)))
-            .unwrap_or_else(|payload| {
+        let (db, [metadata, records, versions]) =
+            catch_unwind(AssertUnwindSafe(|| open_lsm(&lsm, &options, &compactions))).unwrap_or_else(|payload| {
                 let text = panic_text(payload.as_ref());
                 Err(Error::new(ErrorKind::DataCorrupted, format!("opening {}: {text}", lsm.display()))
                     .hint("A file in this directory is damaged or missing. Restore the directory from a backup."))
@@ -205,6 +208,7 @@ impl Store {
             db,
             metadata,
             records,
+            undo: UndoLog::new(versions),
             tracker: Arc::new(Tracker::new(options.segments.log_bytes)),
             dir,
             options,
@@ -220,8 +224,11 @@ impl Store {
             _lock: lock,
         });
         tracking::restore(&shared)?;
+        undo::restore(&shared, clock)?;
         let prepared = record::load(&shared)?;
-        shared.prepared.lock().extend(prepared.iter().map(|(name, txn)| (name.clone(), PreparedSummary::of(txn))));
+        let summaries =
+            prepared.iter().map(|(name, txn)| (name.clone(), PreparedSummary::of(txn, CommitTime::default())));
+        shared.prepared.lock().extend(summaries);
         committer.resume(prepared);
         let opened_at = committer.now();
         let thread = std::thread::Builder::new()
@@ -288,7 +295,19 @@ impl Store {
     /// `CoordinatorChanged`, `DiskFull` or `Io` if writes are rejected, or `StatementCompletionUnknown`
     /// (indeterminate). After a determinate error the transaction is still prepared.
     pub async fn finish(&self, name: &str, commit: bool, epoch: u64) -> Result<bool> {
-        match self.shared.execute_standalone(Task::Finish { name: name.into(), commit }, epoch).await {
+        self.finish_with(Task::Finish { name: name.into(), commit, time: None }, epoch).await
+    }
+
+    /// Like [`Store::finish`], for a commit whose time was chosen after the prepare.
+    ///
+    /// # Errors
+    /// As [`Store::finish`].
+    pub async fn finish_at(&self, name: &str, time: CommitTime, epoch: u64) -> Result<bool> {
+        self.finish_with(Task::Finish { name: name.into(), commit: true, time: Some(time) }, epoch).await
+    }
+
+    async fn finish_with(&self, task: Task, epoch: u64) -> Result<bool> {
+        match self.shared.execute_standalone(task, epoch).await {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == ErrorKind::UndefinedObject => Ok(false),
             Err(error) => Err(error),
@@ -394,6 +413,7 @@ impl Store {
 
     /// Frees the memtables that no snapshot reads, and at least `excess` bytes of the column cache. Returns the size of
     /// the remaining memtables and of the other caches. Call it several times a second. Blocks the calling thread.
+    /// Also deletes the files that the undo log has discarded.
     ///
     /// # Errors
     /// `Io`, or the error with which the store rejects writes.
@@ -401,6 +421,7 @@ impl Store {
         if let Some(shrink_cache) = self.shrink_cache.get() {
             shrink_cache(excess);
         }
+        undo::drop_obsolete_files(&self.shared)?;
         memtables::trim(&self.shared)
     }
 
@@ -554,11 +575,7 @@ fn read_u64(metadata: &Keyspace, key: &[u8], lsm: &Path) -> Result<u64> {
     Ok(u64::from_le_bytes(number))
 }
 
-fn open_lsm(
-    lsm: &Path,
-    options: &StoreOptions,
-    compactions: &Arc<Compactions>,
-) -> Result<(Database, Keyspace, Keyspace)> {
+fn open_lsm(lsm: &Path, options: &StoreOptions, compactions: &Arc<Compactions>) -> Result<(Database, [Keyspace; 3])> {
     let open_error = |e| lsm_error("opening", lsm, &e);
     // The store also works with its old options, and the engine reports a damaged file itself.
     if let Err(error) = tree_options::update_stored(lsm) {
@@ -574,7 +591,9 @@ fn open_lsm(
         .map_err(open_error)?;
     let metadata = db.keyspace("atoll", || tree_options::for_new_tree(1 << 20)).map_err(open_error)?;
     let records = db.keyspace("prepared", || tree_options::for_new_tree(options.memtable_bytes)).map_err(open_error)?;
-    Ok((db, metadata, records))
+    let undo = db.keyspace("undo", || tree_options::for_new_tree(options.memtable_bytes / 2)).map_err(open_error)?;
+    compactions.register(&undo);
+    Ok((db, [metadata, records, undo]))
 }
 
 impl Published {

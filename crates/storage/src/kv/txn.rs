@@ -11,6 +11,7 @@
 //! Tests: `lost_update_per_level`, `write_skew_per_level`.
 
 mod replication;
+mod versions;
 
 use super::error::lsm_error;
 use super::locks::{LockMode, LockOwner, LockWait, finished_error};
@@ -22,7 +23,7 @@ use super::store::{Published, Shared, Space};
 use super::value::StoredValue;
 use super::view::View;
 use super::writes::{KeyState, MIN_SHARE_BYTES, WriteSet};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{CommitTime, Error, ErrorKind, Result};
 use fjall::{Readable, Slice};
 use parking_lot::{Mutex, MutexGuard};
 use std::ops::Bound;
@@ -62,7 +63,11 @@ impl Default for TxnOptions {
 }
 
 struct State {
-    snapshot: Arc<Published>,
+    /// `None` if [`Txn::read_at`] has released it.
+    snapshot: Option<Arc<Published>>,
+    /// The timestamp of the snapshot with which the transaction or its statement began.
+    snapshot_stamp: u64,
+    read_time: Option<CommitTime>,
     writes: WriteSet,
     /// For each savepoint, its number in the write set and in the lock owner.
     savepoints: Vec<(u64, u32)>,
@@ -100,7 +105,9 @@ impl Txn {
         Txn {
             locks: Arc::new(shared.locks.owner(options.epoch)),
             state: Mutex::new(State {
-                snapshot,
+                snapshot_stamp: snapshot.timestamp,
+                snapshot: Some(snapshot),
+                read_time: None,
                 writes: WriteSet::default(),
                 savepoints: vec![],
                 reads: tracks_reads.then(Arc::default),
@@ -133,14 +140,17 @@ impl Txn {
 
     /// Returns the timestamp of the current snapshot.
     pub fn snapshot(&self) -> u64 {
-        self.state.lock().snapshot.timestamp
+        self.state.lock().snapshot_stamp
     }
 
     /// Takes a new snapshot in `ReadCommitted`.
     pub fn begin_statement(&self) {
         if self.options.isolation == Isolation::ReadCommitted {
             let newest = self.shared.published.load_full();
-            self.state.lock().snapshot = newest;
+            let mut state = self.state.lock();
+            state.snapshot_stamp = newest.timestamp;
+            state.snapshot = Some(newest);
+            state.read_time = None;
         }
     }
 
@@ -150,14 +160,14 @@ impl Txn {
     /// `DataCorrupted`, `Io`.
     pub fn get(&self, space: &Space, key: &[u8]) -> Result<Option<StoredValue>> {
         let snapshot = {
-            let state = self.state.lock();
+            let mut state = self.state.lock();
             if let Some(own_writes) = state.writes.get(space, key)? {
                 return Ok(own_writes.map(StoredValue::uncommitted));
             }
             if let Some(reads) = &state.reads {
                 reads.lock().record_key(space, key);
             }
-            state.snapshot.clone()
+            state.snapshot(&self.shared)
         };
         snapshot.read(space, key)?.map(|bytes| StoredValue::committed(bytes, space)).transpose()
     }
@@ -181,41 +191,13 @@ impl Txn {
         newest.read(space, key)?.map(|bytes| StoredValue::committed(bytes, space)).transpose()
     }
 
-    /// Returns true if the latest committed version of a key differs from the snapshot's. The caller must hold the
-    /// key's lock.
-    ///
-    /// # Errors
-    /// `SerializationFailure` instead of `true` in `RepeatableRead` and `Serializable`.
-    pub fn changed(&self, space: &Space, key: &[u8]) -> Result<bool> {
-        let snapshot = self.state.lock().snapshot.clone();
-        let newest = self.shared.published.load_full();
-        if snapshot.timestamp == newest.timestamp {
-            return Ok(false);
-        }
-        let version = |published: &Published| -> Result<Option<u64>> {
-            Ok(published
-                .read(space, key)?
-                .map(|b| StoredValue::committed(b, space))
-                .transpose()?
-                .and_then(|s| s.timestamp()))
-        };
-        let changed = version(&snapshot)? != version(&newest)?;
-        if changed && self.options.isolation != Isolation::ReadCommitted {
-            return Err(Error::new(
-                ErrorKind::SerializationFailure,
-                "could not serialize access due to concurrent update",
-            )
-            .hint("The transaction might succeed if retried."));
-        }
-        Ok(changed)
-    }
-
     /// Returns a frozen view of a space as the transaction currently sees it.
     pub fn view(&self, space: &Arc<Space>) -> View {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
         View {
             space: space.clone(),
-            snapshot: state.snapshot.clone(),
+            snapshot: state.snapshot(&self.shared),
+            past: None,
             own_writes: state.writes.for_site(space).cloned(),
             reads: state.reads.clone(),
         }
@@ -226,7 +208,7 @@ impl Txn {
     pub fn newest_view(&self, space: &Arc<Space>) -> View {
         let snapshot = self.shared.published.load_full();
         let own_writes = self.state.lock().writes.for_site(space).cloned();
-        View { space: space.clone(), snapshot, own_writes, reads: None }
+        View { space: space.clone(), snapshot, past: None, own_writes, reads: None }
     }
 
     /// Scans a range in key order, including the transaction's own earlier writes. Later writes are not reflected.
@@ -240,7 +222,7 @@ impl Txn {
         space: &'a Space,
         from: Bound<Slice>,
     ) -> impl Iterator<Item = Result<Slice>> + use<'a> {
-        let snapshot = self.state.lock().snapshot.clone();
+        let snapshot = self.state.lock().snapshot(&self.shared);
         snapshot
             .snapshot
             .range(&space.keyspace, (from, Bound::Unbounded))
@@ -444,15 +426,23 @@ impl Txn {
             if state.finished {
                 return Err(finished_error());
             }
-            state.finished = true;
             if state.writes.is_empty() && (!is_prepare || self.locks.is_empty() && state.reads.is_none()) {
-                let timestamp = state.snapshot.timestamp;
+                let timestamp = state.snapshot_stamp;
+                state.finished = true;
                 state.staged = None;
                 drop(state);
                 self.locks.release_all();
                 return Ok(timestamp);
             }
-            let snapshot = state.snapshot.timestamp;
+            let snapshot = match state.validate_past_reads(&self.shared) {
+                Ok(snapshot) => snapshot,
+                Err(error) => {
+                    drop(state);
+                    self.rollback();
+                    return Err(error);
+                }
+            };
+            state.finished = true;
             (
                 std::mem::take(&mut state.writes),
                 state.reads.take().map(|reads| (snapshot, std::mem::take(&mut *reads.lock()))),

@@ -31,6 +31,11 @@ impl StoredValue {
         StoredValue { bytes, start: 0 }
     }
 
+    /// Returns the stored form, with the timestamp.
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// Returns the payload.
     pub fn payload(&self) -> &[u8] {
         &self.bytes[self.start..]

@@ -8,6 +8,7 @@ use super::reads::ReadSet;
 use super::scan::{Scan, lower_bound, upper_bound};
 use super::store::{Published, Space, Store};
 use super::tracking::KeySpan;
+use super::undo::Past;
 use super::value::StoredValue;
 use super::writes::SiteWriteSet;
 use atoll_model::Result;
@@ -22,6 +23,8 @@ use std::sync::Arc;
 pub struct View {
     pub(super) space: Arc<Space>,
     pub(super) snapshot: Arc<Published>,
+    /// The commits of the snapshot that the view excludes. If present, only their fragment may be read.
+    pub(super) past: Option<Arc<Past>>,
     pub(super) own_writes: Option<SiteWriteSet>,
     pub(super) reads: Option<Arc<Mutex<ReadSet>>>,
 }
@@ -29,7 +32,7 @@ pub struct View {
 impl Store {
     /// Returns a view of the commits that are visible now, without the cost of a transaction.
     pub fn view(&self, space: Arc<Space>) -> View {
-        View { space, snapshot: self.shared.published.load_full(), own_writes: None, reads: None }
+        View { space, snapshot: self.shared.published.load_full(), past: None, own_writes: None, reads: None }
     }
 }
 
@@ -45,7 +48,11 @@ impl View {
         if let Some(reads) = &self.reads {
             reads.lock().record_key(&self.space, key);
         }
-        self.snapshot.read(&self.space, key)?.map(|bytes| StoredValue::committed(bytes, &self.space)).transpose()
+        let mut stored = self.snapshot.read(&self.space, key)?;
+        if let Some(past) = &self.past {
+            stored = past.value(key, stored)?;
+        }
+        stored.map(|bytes| StoredValue::committed(bytes, &self.space)).transpose()
     }
 
     /// Returns the timestamp of the view's snapshot.
@@ -53,14 +60,20 @@ impl View {
         self.snapshot.timestamp
     }
 
+    /// Returns a timestamp up to which the view has all commits of its snapshot. A view of a past time lacks some or
+    /// all of the later ones.
+    pub fn complete_through(&self) -> u64 {
+        self.past.as_ref().map_or(u64::MAX, |past| past.unchanged_through()).min(self.timestamp())
+    }
+
     /// Returns the keys of a span that the transaction has written, or `None` if there may be more than `limit`.
     pub(crate) fn own_keys(&self, span: &KeySpan, limit: usize) -> Option<Vec<Slice>> {
         self.own_writes.as_ref().map_or(Some(Vec::new()), |own_writes| own_writes.keys_in(span, limit))
     }
 
-    /// Returns the view without the transaction's own writes.
+    /// Returns a view of the whole snapshot, without the transaction's own writes.
     pub(crate) fn committed(&self) -> View {
-        View { own_writes: None, ..self.clone() }
+        View { past: None, own_writes: None, ..self.clone() }
     }
 
     /// Adds a whole span to the read set, and returns a view that records no further reads.
@@ -87,6 +100,6 @@ impl View {
     pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
         let (lower, upper) = (lower_bound(lower), upper_bound(upper));
         self.record_range_read(lower.clone(), upper.clone());
-        Scan::new(&self.space, &self.snapshot, self.own_writes.as_ref(), lower, upper, reverse)
+        Scan::new(self, lower, upper, reverse)
     }
 }

@@ -1,6 +1,6 @@
 //! A transaction's write set, ordered by key so that its scans can merge it over the snapshot.
 //!
-//! Invariant: `rollback_to` restores the state at the time that the savepoint was created. An undo log is maintained
+//! Invariant: `rollback_to` restores the state at the time that the savepoint was created. Old writes are logged
 //! only while a savepoint exists, so other transactions pay nothing for it. Test: `model::behaves_as_a_map`.
 //!
 //! Once a transaction has written `bulk_keys` new keys to a site or used an eighth of its [share](WriteSet::share) of
@@ -15,6 +15,7 @@ use super::stamped::is_stamped;
 use super::stats::Deltas;
 use super::store::{Shared, Space};
 use super::tracking::KeySpan;
+use super::undo::Versioning;
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
 use atoll_model::{Error, ErrorKind, Result, invariant};
 use fjall::Slice;
@@ -113,6 +114,7 @@ pub(crate) struct WriteSet {
     undo: Vec<Undo>,
     undo_bytes: usize,
     savepoints: Vec<Savepoint>,
+    pub(crate) versioning: Versioning,
     memory: Reservation,
     /// True if the writes get their memory even if the node is short of it.
     pub(crate) is_essential: bool,
@@ -124,7 +126,7 @@ pub(crate) struct WriteSet {
 
 impl WriteSet {
     pub(crate) fn is_empty(&self) -> bool {
-        self.parts.iter().all(SiteWriteSet::is_empty)
+        self.parts.iter().all(SiteWriteSet::is_empty) && self.versioning.replaced.is_empty()
     }
 
     /// Returns the memory footprint in bytes.

@@ -89,7 +89,11 @@ impl TableCodec {
         self.scan_view(&txn.view(space), fragment, plan)
     }
 
-    pub(crate) fn scan_view(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<RowBatches> {
+    /// Like [`TableCodec::scan`], in a view.
+    ///
+    /// # Errors
+    /// As [`TableCodec::scan`].
+    pub fn scan_view(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<RowBatches> {
         let builder = BatchBuilder::new(self, &plan.columns, plan.max_batch_rows())?;
         Ok(RowBatches { source: self.stored_rows(view, fragment, plan)?, builder })
     }

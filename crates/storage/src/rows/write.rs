@@ -86,14 +86,16 @@ impl TableCodec {
     ) -> Result<Vec<RowLockResult>> {
         let WriteContext { txn, space, fragment, wait } = context;
         let mut results = Vec::with_capacity(keys.len());
+        // Leaderless rows are never read at a past time.
+        let timed_fragment = self.table.leaderless().is_none().then_some(fragment);
         for values in keys {
             let key = self.row_key(fragment, values)?;
             if !txn.lock(self.lock_namespace(0), &key[KEY_PREFIX_LEN..], mode, wait).await? {
                 results.push(RowLockResult { locked: false, row: None, changed: false });
                 continue;
             }
-            let changed = !txn.has_written(space, &key)? && txn.changed(space, &key)?;
-            let row = txn.latest(space, &key)?.map(|stored| self.decode(stored.payload())).transpose()?;
+            let (latest, changed) = txn.read_locked(space, &key, timed_fragment)?;
+            let row = latest.map(|stored| self.decode(stored.payload())).transpose()?;
             results.push(RowLockResult { locked: true, row, changed });
         }
         Ok(results)

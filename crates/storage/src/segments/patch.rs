@@ -3,7 +3,7 @@
 //! A patch for snapshot P becomes one for snapshot S by reading from S the keys that were written after the earlier of
 //! the two. All other keys have the same row in both.
 //!
-//! Invariant: a cached patch contains neither uncommitted rows nor the default of an added column.
+//! Invariant: a cached patch contains no uncommitted row, no row from the undo log and no default of an added column.
 
 use super::segment::TrackedSegment;
 use crate::columns::ColumnScan;
@@ -138,10 +138,18 @@ impl PatchCache {
     /// Returns the patch of a block for a view, or `None` if the block's span must be read from rows.
     pub(super) fn get(&self, segment: &TrackedSegment, block: usize, view: &View) -> Result<Option<Arc<Patch>>> {
         let (span, snapshot, cache_key) = (segment.block_span(block), view.timestamp(), (segment.range.id, block));
-        if snapshot < segment.descriptor.built_at {
+        if view.complete_through() < segment.descriptor.built_at {
             return Ok(None);
         }
-        let Some(own_keys) = view.own_keys(&span, MAX_LOOKUPS) else { return Ok(None) };
+        let Some(mut private_keys) = view.own_keys(&span, MAX_LOOKUPS) else { return Ok(None) };
+        if view.complete_through() < snapshot {
+            let Some(undone) = segment.range.written_after(&span, view.complete_through(), snapshot) else {
+                return Ok(None);
+            };
+            private_keys.extend(undone);
+            private_keys.sort();
+            private_keys.dedup();
+        }
         let mut patch = self.patches.get(&cache_key).unwrap_or_else(|| self.empty.clone());
         let Some(keys) = segment.range.written_after(&span, patch.as_of.min(snapshot), snapshot) else {
             return Ok(None);
@@ -154,7 +162,7 @@ impl PatchCache {
             }
             patch = updated;
         }
-        if own_keys.is_empty() { Ok(Some(patch)) } else { patch.updated(segment, view, own_keys) }
+        if private_keys.is_empty() { Ok(Some(patch)) } else { patch.updated(segment, view, private_keys) }
     }
 
     /// Evicts the patches of a segment.

@@ -110,7 +110,7 @@ impl MergedScan {
             return Ok(());
         };
         let blocks = segment.blocks_within(&span);
-        if blocks.is_empty() || self.view.timestamp() < segment.descriptor.built_at {
+        if blocks.is_empty() || self.view.complete_through() < segment.descriptor.built_at {
             self.add_rows(span, false);
             return Ok(());
         }

@@ -2,6 +2,7 @@
 
 mod builds;
 mod model;
+mod past;
 mod recovery;
 
 use arrow_array::cast::AsArray;

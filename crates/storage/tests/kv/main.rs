@@ -10,6 +10,7 @@ mod model;
 mod prepared;
 mod prepared_model;
 mod replication;
+mod undo;
 
 use atoll_storage::{Isolation, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
 use std::ops::Bound;

@@ -12,15 +12,15 @@ use super::wire::{
     BUFFERED_WRITES_VERSION, BranchStatus, Command, Definition, Outcome, ReplicaRef, Request, SHIPPING_VERSION,
 };
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
+use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
-use atoll_ports::group::{MemberId, PhysicalRequest, PhysicalResponse};
+use atoll_ports::group::{MemberId, PhysicalRequest, PhysicalResponse, VoteRequest};
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{MAX_CACHED_ROWS, ShippedQuery, ShippedResult};
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, ParentLookup,
+    Branch, BranchOptions, CommitTiming, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, ParentLookup,
     PlacementCheck, PreparedName, Replica, RowChange, ScanRequest,
 };
 use parking_lot::Mutex;
@@ -42,6 +42,7 @@ pub(super) struct RemoteBranch {
 
 struct State {
     snapshot: Timestamp,
+    read_time: Option<CommitTime>,
     status: BranchStatus,
     /// For each savepoint, whether the branch had written before it.
     savepoints: Vec<bool>,
@@ -60,6 +61,7 @@ impl RemoteBranch {
         let snapshot = node.peer.clock.now();
         let state = State {
             snapshot,
+            read_time: None,
             status: BranchStatus::default(),
             savepoints: vec![],
             first_after_rollback: 0,
@@ -205,11 +207,19 @@ impl Branch for RemoteBranch {
     }
 
     fn begin_statement(&self) {
-        if self.isolation == Isolation::ReadCommitted && !self.stream.is_new() {
+        let mut state = self.state.lock();
+        if self.isolation == Isolation::ReadCommitted && (state.read_time.take().is_some() || !self.stream.is_new()) {
             self.stream.send_command(&Command::BeginStatement);
-            let mut state = self.state.lock();
             state.snapshot = self.node.peer.clock.now();
             state.locked_rows.begin_statement();
+        }
+    }
+
+    fn read_at(&self, at: CommitTime) {
+        // A cluster uses timestamps only once all nodes support this command.
+        let mut state = self.state.lock();
+        if state.read_time.replace(at) != Some(at) {
+            self.stream.send_command(&Command::ReadAt(at));
         }
     }
 
@@ -441,6 +451,10 @@ impl Branch for RemoteBranch {
         self.call(Request::Physical(member, request)).await
     }
 
+    fn set_commit_timing(&self, timing: CommitTiming) {
+        self.stream.send_command(&Command::SetCommitTiming(timing));
+    }
+
     async fn commit(&self) -> Result<Timestamp> {
         if self.is_unused()? {
             self.rollback();
@@ -475,6 +489,13 @@ impl Branch for RemoteBranch {
         prepared.unwrap_or_else(|stream_error| {
             Err(Error::new(ErrorKind::SiteUnavailable, stream_error.message().to_owned()))
         })
+    }
+
+    async fn vote(&self, request: VoteRequest) -> Result<CommitTime> {
+        if let Some(error) = self.stream.close_reason() {
+            return Err(error);
+        }
+        self.end(Request::Vote(request)).await.map_err(Error::indeterminate)?
     }
 
     fn rollback(&self) {

@@ -30,12 +30,12 @@ use crate::site::clock::Clock;
 use crate::site::postgres::display_query;
 use crate::site::statistics::StatisticsCache;
 use atoll_macros::dyn_async;
-use atoll_model::{ErrorKind, FragmentId, Result, Row, SiteEngine, SiteId, Value};
-use atoll_ports::group::{LogCommand, LogRequest, LogResponse, MemberId};
+use atoll_model::{CommitTime, ErrorKind, FragmentId, Result, Row, SiteEngine, SiteId, Value};
+use atoll_ports::group::{LogCommand, LogRequest, LogResponse, MemberId, ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
-    Branch, BranchOptions, CommitActivity, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, Isolation,
-    ParticipantId, PreparedBranch, PreparedName, Replica, Site,
+    Branch, BranchOptions, FenceTarget, FinishOutcome, FragmentStatistics, GuardedInsert, Isolation, ParticipantId,
+    PreparedBranch, PreparedName, Replica, Site,
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_ports::transport::{Service, Transport};
@@ -404,8 +404,12 @@ impl Site for RemoteSite {
         self.node.call(SiteRequest::Prepared(self.id)).await
     }
 
-    async fn commit_activity(&self, max_age: Duration) -> Result<CommitActivity> {
-        self.node.call(SiteRequest::CommitActivity(self.id, max_age)).await
+    async fn resolve(&self, request: ResolveRequest) -> Result<ResolveResponse> {
+        self.node.call(SiteRequest::Resolve(self.id, request)).await
+    }
+
+    async fn finish_at(&self, name: &PreparedName, at: CommitTime) -> Result<FinishOutcome> {
+        self.node.call(SiteRequest::FinishAt(self.id, Cow::Borrowed(name), at)).await
     }
 
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {

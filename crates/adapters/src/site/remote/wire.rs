@@ -15,12 +15,13 @@
 
 mod early;
 
-use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, SiteId, Table, Value};
-use atoll_ports::group::{LogRequest, MemberId, PhysicalRequest};
+use atoll_model::{CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, SiteId, Table, Value};
+use atoll_ports::group::{LogRequest, MemberId, PhysicalRequest, ResolveRequest, VoteRequest};
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::shipping::ShippedQuery;
 use atoll_ports::site::{
-    BranchOptions, GuardedInsert, KeyRange, LockMode, LockWait, ParentLookup, PreparedName, RowChange, ScanRequest,
+    BranchOptions, CommitTiming, GuardedInsert, KeyRange, LockMode, LockWait, ParentLookup, PreparedName, RowChange,
+    ScanRequest,
 };
 use atoll_ports::statistics::SampleEffort;
 use serde::de::DeserializeOwned;
@@ -101,6 +102,10 @@ pub(super) enum Command<'a> {
     /// Applies changes before any later command starts. If that fails, the branch is rolled back, and the error is the
     /// response to every later request. Since version 10.
     Write(ReplicaRef, Cow<'a, [RowChange]>),
+    /// Sets the timestamp of later reads. Since version 11.
+    ReadAt(CommitTime),
+    /// Decides the timestamp of the commit. Since version 11.
+    SetCommitTiming(CommitTiming),
 }
 
 /// A request on a stream. Each variant documents the `Ok` type of its response.
@@ -155,6 +160,8 @@ pub(super) enum Request<'a> {
     Shipped(Vec<ReplicaRef>, Cow<'a, ShippedQuery>),
     /// `usize`. Since version 11.
     ApplyAndLockParents(ReplicaRef, Cow<'a, [RowChange]>, Vec<ParentLookup<ReplicaRef>>),
+    /// `CommitTime`. Since version 11.
+    Vote(VoteRequest),
 }
 
 impl Request<'_> {
@@ -174,7 +181,7 @@ impl Request<'_> {
 /// A request that belongs to no branch. Each variant documents the `Ok` type of its response.
 #[derive(Serialize, Deserialize)]
 pub(super) enum SiteRequest<'a> {
-    /// `Vec<Result<Option<Row>>>`: committed rows, all in one snapshot.
+    /// `Vec<Result<Option<Row>>>`: committed rows.
     Read(Vec<RowRequest<'a>>),
     /// `FragmentStatistics`
     Statistics(SiteId, FragmentId),
@@ -186,7 +193,7 @@ pub(super) enum SiteRequest<'a> {
     Finish(SiteId, Cow<'a, PreparedName>, bool),
     /// The [`Outcome`] of a commit that was sent to the given server process.
     Outcome { server_process_id: u64, commit: u64 },
-    /// `CommitActivity`. Since version 8.
+    /// An error, after which the sender consults all nodes. Only versions 8 to 10 send it.
     CommitActivity(SiteId, std::time::Duration),
     /// `bool`. Since version 8.
     InsertGuarded(ReplicaRef, Cow<'a, GuardedInsert>),
@@ -196,6 +203,10 @@ pub(super) enum SiteRequest<'a> {
     SegmentUsage(SiteId),
     /// `LogResponse`. Since version 11.
     MemberLog(MemberId, LogRequest),
+    /// `FinishOutcome`. Since version 11.
+    FinishAt(SiteId, Cow<'a, PreparedName>, CommitTime),
+    /// `ResolveResponse`. Since version 11.
+    Resolve(SiteId, ResolveRequest),
 }
 
 /// A request to read one committed row.

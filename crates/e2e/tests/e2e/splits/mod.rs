@@ -170,14 +170,15 @@ fn split_does_not_block_writers_yields_to_ddl_and_survives_crash() {
 }
 
 #[test]
-fn old_snapshot_cannot_read_split_fragment() {
+fn old_snapshot_reads_split_fragment() {
     let (atoll, mut client) = with_sites(&[]);
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY) WITH (fragments = 1); INSERT INTO t VALUES (1)");
     let mut old_snapshot_client = connect(&atoll);
     run(&mut old_snapshot_client, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1");
     run(&mut client, "SPLIT FRAGMENT t");
     run(&mut client, "DELETE FROM t");
-    assert_eq!(expect_sql_error(&mut old_snapshot_client, "SELECT * FROM t").0, "40001");
+    assert_eq!(rows(&mut old_snapshot_client, "SELECT * FROM t"), ["1"]);
+    assert_eq!(expect_sql_error(&mut old_snapshot_client, "UPDATE t SET id = 2").0, "40001");
 }
 
 #[test]

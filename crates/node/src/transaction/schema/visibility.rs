@@ -34,7 +34,7 @@ pub(super) async fn record_before_change(branches: &Branches<'_>, next: &Table) 
         // PostgreSQL lets no other connection read a table that the transaction has altered.
         let excludes_readers = sites.any(|site| site.engine == SiteEngine::Postgres)
             && (replica.table.columns != next.columns || replica.table.indexes != next.indexes);
-        if excludes_readers || own_branch(branches, &replica)?.is_none() {
+        if excludes_readers || own_branch(branches, &replica).await?.is_none() {
             is_current(branches, &replica).await?;
         }
     }
@@ -50,14 +50,19 @@ fn committed_replicas(branches: &Branches<'_>, table: &Table) -> Result<Vec<Repl
     kept.flat_map(|(at, own)| own.replicas.iter().map(move |site| route::replica(old, at, *site))).collect()
 }
 
-fn own_branch(branches: &Branches<'_>, replica: &Replica) -> Result<Option<Arc<dyn Branch>>> {
-    branches.existing_branch(branches.node.sites.participant(replica.site)?)
+/// Returns the branch for a replica, or `None` if the snapshot there has yet to be taken.
+async fn own_branch(branches: &Branches<'_>, replica: &Replica) -> Result<Option<Arc<dyn Branch>>> {
+    let participant = branches.node.sites.participant(replica.site)?;
+    if branches.snapshot_state.current().is_some() && branches.is_timestamped(participant) {
+        return branches.branch_at(replica.site).await.map(Some);
+    }
+    branches.existing_branch(participant)
 }
 
 async fn is_current(branches: &Branches<'_>, replica: &Replica) -> Result<bool> {
     let (results, key) = (&branches.lock_set.current_replicas, (replica.site, replica.fragment));
     let recorded = results.lock().get(&key).copied();
-    let is_current = match (recorded, own_branch(branches, replica)?) {
+    let is_current = match (recorded, own_branch(branches, replica).await?) {
         (Some(recorded), _) => recorded,
         // The participant's snapshot will be taken under the lock.
         (None, None) => true,

@@ -95,7 +95,7 @@ impl BackfillWriter<'_> {
         if serving == backfilling {
             return Ok(());
         }
-        self.node.coordinator.open_snapshots(vec![serving, backfilling], |_| async { Ok(()) }).await
+        self.node.coordinator.wait_for_partial_commits(vec![serving, backfilling]).await
     }
 
     /// Applies changes to a replica under backfill.

@@ -434,7 +434,7 @@ impl<'a> ChildSearch<'a> {
         let others = lock_participants.iter().copied().filter(|lock_participants| *lock_participants != participant);
         let participants: Vec<ParticipantId> = others.chain([participant]).collect();
         if participants.len() > 1 {
-            self.writer.node.coordinator.open_snapshots(participants, |_| async { Ok(()) }).await?;
+            self.writer.node.coordinator.wait_for_partial_commits(participants).await?;
         }
         let options = BranchOptions { isolation: Isolation::ReadCommitted, read_only: true, ..*self.writer.options };
         // Open a new branch for each search, because a lock wait may have occurred since the last one.

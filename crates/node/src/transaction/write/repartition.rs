@@ -104,7 +104,7 @@ impl TargetWriter<'_> {
             sites.into_iter().map(|site| self.node.sites.participant(site)).collect::<Result<BTreeSet<_>>>()?;
         if participants.len() > 1 {
             // The previous holder of a row lock may not have committed on the target yet.
-            self.node.coordinator.open_snapshots(participants.into_iter().collect(), |_| async { Ok(()) }).await?;
+            self.node.coordinator.wait_for_partial_commits(participants.into_iter().collect()).await?;
         }
         let mut batches: BTreeMap<ParticipantId, Vec<ImageBatch>> = BTreeMap::new();
         for (target, changes) in written {

@@ -17,36 +17,37 @@ use std::collections::BTreeMap;
 pub(in crate::row) struct LockedRows(BTreeMap<(u32, RowId), Row>);
 
 impl LockedRows {
-    /// Locks rows. Returns false if another transaction has changed one of them.
+    /// Locks rows. If another transaction has changed one of them, returns their latest versions.
     pub async fn lock(
         &mut self,
         frame: &Frame,
         plan: &RowPlan,
         modify: &Modify,
         rows: Vec<(RowId, Vec<Datum>)>,
-    ) -> Result<bool> {
+    ) -> Result<Option<TableChanges>> {
         let (stored, txn) = (plan.table(&modify.table)?, &*frame.cx.txn);
         let deletes = matches!(modify.actions.as_slice(), [(_, Action::Delete)]);
         let rows: BTreeMap<RowId, Vec<Datum>> = rows.into_iter().collect();
         let changed = rows.keys().map(|id| Change { id: id.clone(), old: None, assigned: (!deletes).then(Vec::new) });
         let mut changes = TableChanges { changed: changed.collect(), ..TableChanges::new(&stored.table) };
         changes.lock(txn).await?;
-        for (Change { id, old, .. }, read) in changes.changed.into_iter().zip(rows.into_values()) {
+        for (Change { id, old, .. }, read) in changes.changed.iter().zip(rows.into_values()) {
             // NaN is not equal to itself, but prints alike.
             let text = |value: &Datum| (!value.is_null()).then(|| value.to_text(&plan.settings));
             if let Some(row) = old
                 && stored.to_datums(row.clone())?.iter().zip(&read).all(|(a, b)| a == b || text(a) == text(b))
             {
-                self.0.insert((modify.table.oid, id), row);
-            } else if let Some(originals) = frame.originals(&stored.table)?
-                && originals.contains(&id, &stored.table, txn).await?
+                continue;
+            }
+            if let Some(originals) = frame.originals(&stored.table)?
+                && originals.contains(id, &stored.table, txn).await?
             {
                 return Err(modified_by_trigger(deletes));
-            } else {
-                return Ok(false);
             }
+            return Ok(Some(changes));
         }
-        Ok(true)
+        self.0.extend(changes.changed.into_iter().filter_map(|row| Some(((modify.table.oid, row.id), row.old?))));
+        Ok(None)
     }
 
     pub fn take(&mut self, table: &algebra::Table, id: &RowId) -> Option<Row> {

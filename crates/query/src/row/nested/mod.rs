@@ -98,6 +98,10 @@ impl Nesting {
         Err(Error::new(ErrorKind::ObjectInUse, message))
     }
 
+    pub(super) fn has_waiting_statements(&self) -> bool {
+        !self.frames.lock().is_empty()
+    }
+
     pub(super) fn writes(&self) -> u64 {
         self.writes.load(Ordering::Relaxed)
     }
@@ -161,7 +165,14 @@ impl Nesting {
         }
         let renews = is_volatile && !self.frames.lock().iter().any(|frame| frame.holds_snapshot());
         self.prepare(renews || plan.writes(), &|table| is_volatile && observes(plan, table)).await?;
-        if renews { cx.txn.begin_statement().await } else { Ok(()) }
+        if renews {
+            cx.txn.begin_statement().await?;
+        }
+        if !renews || self.frames.lock().iter().any(|frame| frame.summary.may_scan_again) {
+            // Other statements read in the same snapshot.
+            cx.txn.set_reads_announced(false);
+        }
+        Ok(())
     }
 }
 
@@ -209,6 +220,8 @@ async fn run(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], max_rows: Op
         };
         return Ok(Outcome { count, rows: Vec::new() });
     }
+    let past = cx.at_system_times(plan, parameters).await?;
+    let cx = past.as_ref().unwrap_or(cx);
     if plan.writes_or_locks() {
         return attempts::run(plan, cx, parameters, max_rows).await;
     }

@@ -9,6 +9,7 @@ mod recognize;
 
 pub(super) use recognize::is_short_insert;
 
+use super::attempts::Restarts;
 use super::changes;
 use super::constraints::{Constraints, ReadColumns};
 use super::environment::StatementEnvironment;
@@ -180,7 +181,8 @@ impl Run<'_> {
             txn.write(&stored.table, Vec::new()).await?;
         }
         txn.lock_table(&stored.table, TableLock::Write).await?;
-        for _ in 0..super::MAX_ATTEMPTS {
+        let mut restarts = Restarts::default();
+        loop {
             for position in fragments.clone() {
                 let mut locked = txn.lock(&stored.fragment(position), &keys, mode, LockWait::Wait).await?;
                 if let Some(row) = locked.pop().and_then(|locked| locked.row) {
@@ -191,9 +193,9 @@ impl Run<'_> {
             if fragments.len() < 2 || !self.is_in_snapshot(&keys[0], fragments.clone()).await? {
                 return Ok(None);
             }
+            restarts.count().await?;
             txn.begin_statement().await?;
         }
-        Err(super::attempts::too_many_attempts())
     }
 
     async fn is_in_snapshot(&self, key: &[Value], fragments: Range<usize>) -> Result<bool> {

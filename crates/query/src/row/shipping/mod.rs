@@ -73,6 +73,8 @@ impl<'a> Shipper<'a> {
         if !plan.catalog.is_group(group)
             || !plan.reads_remote_site(&*cx.cluster)
             || matches!(cx.distribution, DistributionMode::On | DistributionMode::Shuffle)
+            || !plan.algebra.system_times.is_empty()
+            || !plan.can_use_all_indexes(&*cx.txn)
         {
             return None;
         }

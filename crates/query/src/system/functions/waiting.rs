@@ -22,6 +22,7 @@ pub(super) enum Operation {
     Signal(Signal),
     BlockingPids,
     Locate,
+    ExportSnapshot,
     ResolveTransaction,
 }
 
@@ -34,6 +35,7 @@ impl Operation {
             "pg_cancel_backend" => Operation::Signal(Signal::Cancel),
             "pg_terminate_backend" => Operation::Signal(Signal::Terminate),
             "pg_blocking_pids" => Operation::BlockingPids,
+            "pg_export_snapshot" => Operation::ExportSnapshot,
             "locate" => Operation::Locate,
             "resolve_transaction" => Operation::ResolveTransaction,
             _ if name.starts_with("pg_advisory_") || name.starts_with("pg_try_advisory_") => Operation::Advisory,
@@ -52,6 +54,7 @@ impl Operation {
             Operation::Advisory => advisory(cx, call).await,
             Operation::Signal(signal) => Box::pin(backends::signal(cx, call, signal)).await,
             Operation::BlockingPids => Box::pin(backends::blocking_pids(cx, call)).await,
+            Operation::ExportSnapshot => cx.session.export_snapshot().await.map(Datum::from),
             Operation::Locate => locate(cx, call).await,
             Operation::ResolveTransaction => resolve_transaction(cx, call).await,
         }

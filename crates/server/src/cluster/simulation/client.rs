@@ -277,7 +277,7 @@ async fn transfer_money(seed: u64, availability: AvailabilityWatch, ledger: Arc<
     }
 }
 
-/// Increments and reads pairs of rows. Unlike a total, such a read does not consult every node.
+/// Increments and reads pairs of rows. Unlike a total, such a read does not involve every node.
 async fn check_pairs(node: u16, seed: u64, availability: AvailabilityWatch, ledger: Arc<Ledger>) {
     let mut client = Client::new(availability);
     let mut rng = Rng::new(seed);

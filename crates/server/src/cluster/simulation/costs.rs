@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use atoll_sim::{Run, Trace};
+use atoll_sim::{Rng, Run, Trace};
+use futures::future::try_join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -56,7 +57,7 @@ const BUDGETS: [(&str, u16, &str, Cost); 32] = [
     ("together", 2, POINT_READ, Cost { requests: 1, flushes: 0 }),
     ("together", 2, INDEX_LOOKUP, Cost { requests: 1, flushes: 0 }),
     ("spread", 1, POINT_READ, Cost { requests: 1, flushes: 0 }),
-    ("spread", 1, INDEX_LOOKUP, Cost { requests: 6, flushes: 0 }),
+    ("spread", 1, INDEX_LOOKUP, Cost { requests: 3, flushes: 0 }),
     ("together", 2, RANGE_SUM, Cost { requests: 1, flushes: 0 }),
     ("together", 2, KEY_LIST, Cost { requests: 1, flushes: 0 }),
     ("together", 2, FIRST_ROWS, Cost { requests: 1, flushes: 0 }),
@@ -72,18 +73,24 @@ const BUDGETS: [(&str, u16, &str, Cost); 32] = [
     ("together", 2, UPDATE_BY_INDEX, Cost { requests: 1, flushes: 0 }),
     ("together", 2, DELETE_BY_INDEX, Cost { requests: 1, flushes: 0 }),
     ("children", 2, UNIQUE_INSERT, Cost { requests: 1, flushes: 0 }),
-    ("spread", 1, RANGE_SUM, Cost { requests: 6, flushes: 0 }),
-    ("spread", 1, KEY_LIST, Cost { requests: 6, flushes: 0 }),
-    ("spread", 1, FIRST_ROWS, Cost { requests: 6, flushes: 0 }),
+    ("spread", 1, RANGE_SUM, Cost { requests: 3, flushes: 0 }),
+    ("spread", 1, KEY_LIST, Cost { requests: 3, flushes: 0 }),
+    ("spread", 1, FIRST_ROWS, Cost { requests: 3, flushes: 0 }),
     ("spread", 1, ROW_JOIN, Cost { requests: 12, flushes: 0 }),
     ("scratch", 3, TEMPORARY_TABLE, Cost { requests: 0, flushes: 0 }),
     ("names", 1, UNIQUE_INSERT, Cost { requests: 3, flushes: 0 }),
     ("names", 1, UPSERT, Cost { requests: 5, flushes: 0 }),
-    ("together", 1, TRANSFER, Cost { requests: 2, flushes: 3 }),
-    ("together", 2, TRANSFER, Cost { requests: 5, flushes: 3 }),
-    ("spread", 1, UPDATE, Cost { requests: 4, flushes: 3 }),
-    ("spread", 1, TRANSFER, Cost { requests: 15, flushes: 10 }),
+    ("together", 1, TRANSFER, Cost { requests: 3, flushes: 3 }),
+    ("together", 2, TRANSFER, Cost { requests: 6, flushes: 3 }),
+    ("spread", 1, UPDATE, Cost { requests: 5, flushes: 3 }),
+    // Without a following transaction, the outcomes need their own batches: four requests and up to six flushes.
+    ("spread", 1, TRANSFER, Cost { requests: 12, flushes: 12 }),
 ];
+
+const TPCB_CLIENTS: u64 = 8;
+const TPCB_ROUNDS: u64 = 20;
+/// The highest average cost of TPC-B on spread tables, including background work.
+const TPCB_BUDGET: Cost = Cost { requests: 13, flushes: 4 };
 
 /// The services with constant heartbeats. A transaction that wrote through Raft would show in the flushes.
 const HEARTBEAT_SERVICES: [&str; 3] = ["consensus", "membership", "marks"];
@@ -115,7 +122,7 @@ impl Cost {
     }
 }
 
-async fn set_up(client: &mut Client) -> atoll_model::Result<()> {
+pub(super) async fn set_up(client: &mut Client) -> atoll_model::Result<()> {
     client.wait_for_sites().await;
     client.query("ALTER CLUSTER RESET ALL").await?;
     for (sql, expected) in [
@@ -195,6 +202,37 @@ async fn run_client(
     Ok(())
 }
 
+async fn run_tpcb(client: &mut Client, seed: u64, rounds: u64) -> atoll_model::Result<()> {
+    let mut rng = Rng::new(seed);
+    for _ in 0..rounds {
+        let (account, teller, branch) = (rng.between(1, 100), rng.between(1, 100), rng.between(1, 10));
+        let sql = format!(
+            "BEGIN; UPDATE accounts SET n = n + 1 WHERE id = {account}; SELECT n FROM accounts WHERE id = {account}; \
+             UPDATE tellers SET n = n + 1 WHERE id = {teller}; UPDATE branches SET n = n + 1 WHERE id = {branch}; \
+             INSERT INTO history VALUES ({account}); COMMIT"
+        );
+        client.query(&sql).await?;
+    }
+    Ok(())
+}
+
+/// Returns the total cost of the clients' concurrent TPC-B transactions.
+async fn measure_tpcb(mut clients: Vec<Client>, recorder: &CounterRecorder) -> atoll_model::Result<Cost> {
+    let first = &mut clients[0];
+    first.query("ALTER CLUSTER SET default_layout = 'spread'").await?;
+    first.query("CREATE TABLE history (account int)").await?;
+    for table in ["accounts", "tellers", "branches"] {
+        first.query(&format!("CREATE TABLE {table} (id int PRIMARY KEY, n int)")).await?;
+        first.query(&format!("INSERT INTO {table} SELECT g, 0 FROM generate_series(1, 100) g")).await?;
+    }
+    // The first pass opens the sessions.
+    for rounds in [1, TPCB_ROUNDS] {
+        Cost::take(recorder);
+        try_join_all(clients.iter_mut().zip(1..).map(|(client, seed)| run_tpcb(client, seed, rounds))).await?;
+    }
+    Ok(Cost::take(recorder))
+}
+
 fn simulate(_seed: u64) -> Result<Vec<Cost>, String> {
     let (recorder, costs) = (CounterRecorder::default(), Arc::new(Mutex::new(Vec::<Cost>::new())));
     // The stores flush on their own threads, which a local recorder would miss.
@@ -211,15 +249,21 @@ fn simulate(_seed: u64) -> Result<Vec<Cost>, String> {
         sim.host(name(node), move || {
             let (recorder, costs) = shared.clone();
             node::run(node, async move |availability| {
-                let result = run_client(node, Client::new(availability), &recorder, &costs).await;
+                let result = run_client(node, Client::new(availability.clone()), &recorder, &costs).await;
                 result.expect("statements should succeed without faults");
+                // This node has the last turn.
+                if node == 1 {
+                    let clients = (0..TPCB_CLIENTS).map(|_| Client::new(availability.clone())).collect();
+                    let cost = measure_tpcb(clients, &recorder).await.expect("TPC-B should succeed without faults");
+                    costs.lock().push(cost);
+                }
                 std::future::pending::<()>().await;
             })
         });
     }
     while sim.elapsed() < Duration::from_secs(120) {
         tick(&mut sim)?;
-        if costs.lock().len() == BUDGETS.len() {
+        if costs.lock().len() > BUDGETS.len() {
             return Ok(costs.lock().clone());
         }
     }
@@ -232,10 +276,14 @@ fn transactions_stay_within_their_requests_and_flushes() -> Result<(), String> {
     for ((table, node, sql, _), cost) in BUDGETS.into_iter().zip(&costs) {
         println!("{cost:?}: {table} at node {node}: {sql}");
     }
+    let (tpcb, count) = (costs[BUDGETS.len()], TPCB_CLIENTS * TPCB_ROUNDS);
+    let average = Cost { requests: tpcb.requests.div_ceil(count), flushes: tpcb.flushes.div_ceil(count) };
+    println!("{tpcb:?}: {count} TPC-B transactions");
     for ((table, node, sql, budget), cost) in BUDGETS.into_iter().zip(costs) {
         assert!(cost.is_within(budget), "{table} at node {node}: {sql}: {cost:?} exceeds {budget:?}");
         // A write must reach a majority. This also shows that the counters work.
         assert!(budget.flushes == 0 || (cost.requests >= 1 && cost.flushes >= 2), "{table}: {sql}: {cost:?}");
     }
+    assert!(average.is_within(TPCB_BUDGET), "TPC-B: {average:?} exceeds {TPCB_BUDGET:?}");
     Ok(())
 }

@@ -9,6 +9,7 @@ mod costs;
 mod determinism;
 mod disks;
 mod idle;
+mod lost_commits;
 mod node;
 mod prepared;
 mod recorder;

@@ -21,7 +21,8 @@ pub(super) async fn change(
     value: Option<&str>,
     notices: &mut Vec<Notice>,
 ) -> Result<()> {
-    if cluster.nodes().is_empty() {
+    let setting = name.map(ClusterSetting::named).transpose()?;
+    if cluster.nodes().is_empty() && !setting.is_some_and(|setting| setting.applies_to_standalone()) {
         return Err(Error::new(ErrorKind::NotInPrerequisiteState, "this server is not part of a cluster")
             .hint("Start it with --node-id to found one."));
     }
@@ -29,7 +30,7 @@ pub(super) async fn change(
     txn.lock_definitions(&[]).await?;
     let mut settings = txn.catalog().cluster_settings.clone();
     let previous_default = settings.default_replication;
-    match name.map(ClusterSetting::named).transpose()? {
+    match setting {
         Some(setting) => {
             let initial = setting.get(&ClusterSettings::NEW_CLUSTER);
             setting.set(&mut settings, value.unwrap_or(&initial))?;

@@ -10,11 +10,16 @@ use crate::types::{Datum, Interval, TimeZone, TimestampTz};
 
 const TIME_OF_DAY_TEMPLATE: &str = "Dy Mon DD HH24:MI:SS.US YYYY TZ";
 
+/// The age at which followers can normally serve a read by themselves.
+const FOLLOWER_READ_LAG: i64 = 5 * SECOND;
+
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
         "now" () => call.settings().now;
         "today" () => call.settings().now.to_date(&call.settings().zone)?;
         "statement_timestamp" () => call.environment.statement_time();
+        "follower_read_timestamp" () =>
+            TimestampTz::from_micros(call.environment.statement_time().micros() - FOLLOWER_READ_LAG)?;
         "clock_timestamp" () => call.environment.clock_time();
         "timeofday" () =>
             format_instant(call.environment.clock_time(), Some(&call.settings().zone), TIME_OF_DAY_TEMPLATE)?;

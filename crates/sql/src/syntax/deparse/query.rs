@@ -99,6 +99,7 @@ impl Display for Select {
             write!(f, " INTO {persistence}{}", into.table)?;
         }
         write_list(f, " FROM ", &self.from)?;
+        write_optional(f, " AS OF SYSTEM TIME ", self.system_time.as_deref())?;
         write_optional(f, " WHERE ", self.filter.as_ref())?;
         write_list(f, if self.group_distinct { " GROUP BY DISTINCT " } else { " GROUP BY " }, &self.group_by)?;
         write_optional(f, " HAVING ", self.having.as_ref())?;

@@ -16,6 +16,14 @@ pub(super) fn optional_list(p: &mut Parser, introducer: K) -> Result<Vec<FromIte
     if p.eat(introducer) { p.comma_list(item) } else { Ok(Vec::new()) }
 }
 
+/// These words cannot begin an alias, because no alias is followed by SYSTEM.
+const SYSTEM_TIME: [K; 4] = [K::As, K::Of, K::System, K::Time];
+
+/// Parses `AS OF SYSTEM TIME expression` if it is present.
+pub(super) fn system_time(p: &mut Parser) -> Result<Option<Box<Expr>>> {
+    p.eat_all(&SYSTEM_TIME).then(|| expr(p).map(Box::new)).transpose()
+}
+
 /// Parses an item with all joins that follow it.
 pub(super) fn item(p: &mut Parser) -> Result<FromItem> {
     p.nested(item_in_place)
@@ -72,7 +80,8 @@ fn join_condition(p: &mut Parser) -> Result<JoinCondition> {
     }
     p.expect(K::Using)?;
     let columns = p.parenthesized_list(Parser::col_id)?;
-    Ok(JoinCondition::Using { columns, alias: p.optional(K::As, Parser::col_id)? })
+    let alias = if p.at_all(&SYSTEM_TIME) { None } else { p.optional(K::As, Parser::col_id)? };
+    Ok(JoinCondition::Using { columns, alias })
 }
 
 /// Parses an item that is not a join, or a join in parentheses.
@@ -121,7 +130,8 @@ pub(in crate::syntax) fn table_reference(p: &mut Parser) -> Result<TableReferenc
 }
 
 fn alias(p: &mut Parser) -> Result<Option<Alias>> {
-    if lenient::at_qualify(p) || !(p.eat(K::As) || p.at_col_id() || lenient::at_bare_alias(p)) {
+    if p.at_all(&SYSTEM_TIME) || lenient::at_qualify(p) || !(p.eat(K::As) || p.at_col_id() || lenient::at_bare_alias(p))
+    {
         return Ok(None);
     }
     Ok(Some(Alias { name: p.col_id()?, columns: optional_column_names(p)? }))
@@ -154,7 +164,7 @@ fn rows_from_call(p: &mut Parser) -> Result<(Expr, Vec<ColumnType>)> {
 
 /// Parses the alias of a function, whose columns can have types.
 fn function_alias(p: &mut Parser) -> Result<(Option<Alias>, Vec<ColumnType>)> {
-    if !p.eat(K::As) && !p.at_col_id() {
+    if p.at_all(&SYSTEM_TIME) || !(p.eat(K::As) || p.at_col_id()) {
         return Ok((None, Vec::new()));
     }
     if p.at('(') {

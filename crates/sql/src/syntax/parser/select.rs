@@ -24,6 +24,9 @@ pub(super) fn select(p: &mut Parser) -> Result<Box<Select>> {
     }
     select.into = p.optional(K::Into, into)?;
     select.from = from::optional_list(p, K::From)?;
+    if !select.from.is_empty() {
+        select.system_time = from::system_time(p)?;
+    }
     select.filter = p.optional(K::Where, expr)?;
     if p.eat_phrase(&[K::Group, K::By])? {
         // In GROUP BY ALL without a list, ALL is read as a column.

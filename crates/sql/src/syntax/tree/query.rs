@@ -46,6 +46,8 @@ pub struct Select {
     pub targets: Vec<Target>,
     pub into: Option<SelectInto>,
     pub from: Vec<FromItem>,
+    /// AS OF SYSTEM TIME, which applies to the whole query that this is the body of.
+    pub system_time: Option<Box<Expr>>,
     pub filter: Option<Expr>,
     pub group_by: Vec<GroupItem>,
     /// GROUP BY DISTINCT

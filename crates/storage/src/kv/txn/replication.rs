@@ -13,8 +13,10 @@ use crate::kv::prepared::Staged;
 use crate::kv::request::Task;
 use crate::kv::sorted::SortedMap;
 use crate::kv::store::Space;
-use crate::kv::writes::KeyState;
-use atoll_model::Result;
+use crate::kv::undo::ImportedWrite;
+use crate::kv::writes::{KeyState, WriteSet};
+use atoll_model::{CommitTime, Result};
+use fjall::Slice;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -30,7 +32,11 @@ impl Txn {
             let state = self.state.lock();
             let Some(reads) = &state.reads else { return Ok(()) };
             let reads = reads.lock().clone();
-            Arc::new(Staged { snapshot: state.snapshot.timestamp, reads, writes: state.writes.frozen() })
+            Arc::new(Staged {
+                snapshot: state.validate_past_reads(&self.shared)?,
+                reads,
+                writes: state.writes.frozen(),
+            })
         };
         self.shared.execute_standalone(Task::Stage(staged.clone()), self.options.epoch).await?;
         let mut state = self.state.lock();
@@ -53,6 +59,15 @@ impl Txn {
     /// `DataCorrupted`, `OutOfMemory` if the node is short of memory, or `DiskFull` or `Io` if a load cannot spill. The
     /// transaction must then be rolled back.
     pub fn import(&self, space: &Arc<Space>, piece: &[u8]) -> Result<()> {
+        self.import_at(space, piece, None)
+    }
+
+    /// Like [`Txn::import`], for one of several small commits that have different times. If there is a `time`, the piece
+    /// must be the whole commit, and it stays in memory.
+    ///
+    /// # Errors
+    /// As [`Txn::import`].
+    pub fn import_at(&self, space: &Arc<Space>, piece: &[u8], time: Option<CommitTime>) -> Result<()> {
         let mut state = self.state.lock();
         if state.finished {
             return Err(finished_error());
@@ -63,13 +78,22 @@ impl Txn {
             state.uses_reserve || state.writes.bytes_without_bulk_loads() <= state.writes.share(&self.shared);
         let writes = &mut state.writes;
         writes.is_essential = is_essential;
+        if let Some(time) = time {
+            list_writes(writes, space, piece, time)?;
+        }
+        // A bulk load can have only one time.
+        let inserted = if time.is_some() { KeyState::Unknown } else { KeyState::Uncommitted };
         piece::read(piece, |item| {
             let (key, payload, known) = match item {
                 Item::Put(key, payload) => (key, Some(payload), KeyState::Unknown),
-                Item::Insert(key, payload) => (key, Some(payload), KeyState::Uncommitted),
+                Item::Insert(key, payload) => (key, Some(payload), inserted),
                 Item::Delete(key) => (key, None, KeyState::Unknown),
                 Item::Size(fragment, delta) => {
                     writes.record_size_change(space, fragment, delta.rows, delta.bytes);
+                    return Ok(());
+                }
+                Item::Horizon(fragment, time) => {
+                    writes.versioning.replaced.push((space.clone(), fragment, time));
                     return Ok(());
                 }
                 Item::Lock(..) | Item::RunLock(..) | Item::RangeEnd(..) => return Ok(()),
@@ -95,11 +119,24 @@ impl Txn {
                 Item::Lock(space, key, mode) => self.locks.restore(space, key, mode),
                 Item::RunLock(space, key) => runs.entry(space).or_default().set(key, None),
                 Item::RangeEnd(space, key, mode) => self.locks.restore_range(space, key, mode),
-                Item::Put(..) | Item::Insert(..) | Item::Delete(_) | Item::Size(..) => {}
+                Item::Put(..) | Item::Insert(..) | Item::Delete(_) | Item::Size(..) | Item::Horizon(..) => {}
             }
             Ok(())
         })?;
         runs.into_iter().for_each(|(space, keys)| self.locks.restore_run(space, keys));
         Ok(())
     }
+}
+
+/// Lists the writes of a piece for the undo log. Call it before importing the piece, which can write a key twice.
+fn list_writes(writes: &mut WriteSet, space: &Arc<Space>, piece: &[u8], time: CommitTime) -> Result<()> {
+    piece::read(piece, |item| {
+        let (key, previous) = match item {
+            Item::Put(key, _) | Item::Delete(key) => (key, writes.get(space, key)?),
+            Item::Insert(key, _) => (key, Some(None)),
+            _ => return Ok(()),
+        };
+        writes.versioning.imported.push(ImportedWrite { space: space.clone(), key: Slice::new(key), time, previous });
+        Ok(())
+    })
 }

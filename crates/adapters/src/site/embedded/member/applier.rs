@@ -2,7 +2,7 @@
 //! member only while they work, so they end with the engine.
 //!
 //! Invariants:
-//! - Rows, markers and the applied position change in one transaction, so each entry is applied once.
+//! - Rows are committed together with their marker or the applied position, so each entry is applied once.
 //!   Tests: `leader_skips_only_the_entries_that_it_has_committed`,
 //!   `store_that_lost_unflushed_writes_applies_them_again`.
 //! - A batch is deleted only after the store has synced a position that does not need it. Checked in `trim`.
@@ -10,10 +10,11 @@
 use super::progress::Progress;
 use super::step::Step;
 use super::{Member, blocking, mismatch_error};
-use atoll_model::{Error, ErrorKind, Result, invariant};
-use atoll_ports::group::{Applied, Blob, CommitMarker, LogHeader, Pieces};
+use atoll_model::{CommitTime, Error, ErrorKind, Result, invariant};
+use atoll_ports::group::{Applied, Blob, CommitMarker, LogHeader, LoggedCommit, Pieces};
 use atoll_ports::supervisor::spawn_essential;
 use atoll_storage::Txn;
+use atoll_storage::kv::Timing;
 use atoll_storage::log::{LogChange, StoredLog};
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -82,20 +83,10 @@ impl Applier {
             // A full disk must not keep the log from being applied and trimmed.
             txn.use_reserve();
         }
-        let mut pending = vec![];
-        for (commit, Pieces { parts, last }) in commits {
-            let may_have_marker = commit.origin.0 == member.id.member
-                || self.inherited_markers.as_ref().is_some_and(|markers| markers.contains(&commit.marker));
-            if may_have_marker && keys.take_marker(&txn, commit.marker).await? {
-                continue;
-            }
-            for part in parts {
-                import(member, &txn, std::mem::take(&mut pending), Some(part)).await?;
-            }
-            pending.push(last);
-        }
-        if !pending.is_empty() {
-            import(member, &txn, pending, None).await?;
+        if commits.len() > 1 && commits.iter().any(|(_, pieces)| !pieces.parts.is_empty()) {
+            commit_separately(member, &txn, commits).await?;
+        } else {
+            self.import_together(member, &txn, commits).await?;
         }
         if let Some(fragment) = purge {
             keys.set_definition(&txn, fragment, None)?;
@@ -105,19 +96,76 @@ impl Applier {
         keys.set_applied(&txn, Some(end))?;
         txn.commit().await.map(|_| end)
     }
+
+    /// Adds one commit, or several without parts, to the transaction of a step.
+    async fn import_together(
+        &self,
+        member: &Arc<Member>,
+        txn: &Arc<Txn>,
+        commits: Vec<(LoggedCommit, Pieces)>,
+    ) -> Result<()> {
+        let (is_single, mut pending) = (commits.len() == 1, vec![]);
+        for (commit, pieces) in commits {
+            let may_have_marker = commit.origin.0 == member.id.member
+                || commit.origin == LoggedCommit::ANY_ORIGIN
+                || self.inherited_markers.as_ref().is_some_and(|markers| markers.contains(&commit.marker));
+            if may_have_marker && member.keys.take_marker(txn, commit.marker).await? {
+                continue;
+            }
+            if is_single {
+                return import_alone(member, txn, commit, pieces).await;
+            }
+            pending.push((pieces.last, commit.timestamp));
+        }
+        if pending.is_empty() { Ok(()) } else { import(member, txn, pending, None).await }
+    }
 }
 
-/// Adds `pieces` to a transaction, and then the piece in the batch `part`.
-async fn import(member: &Arc<Member>, txn: &Arc<Txn>, mut pieces: Vec<Blob>, part: Option<u64>) -> Result<()> {
+/// Gives each commit its own transaction, because a load cannot share one with other timestamps. Each leaves its marker,
+/// which the transaction of the step deletes.
+async fn commit_separately(member: &Arc<Member>, step: &Txn, commits: Vec<(LoggedCommit, Pieces)>) -> Result<()> {
+    let keys = &member.keys;
+    for (commit, pieces) in commits {
+        let txn = Arc::new(member.begin());
+        if keys.take_marker(&txn, commit.marker).await? {
+            txn.rollback();
+        } else {
+            import_alone(member, &txn, commit, pieces).await?;
+            keys.mark(&txn, commit.marker).await?;
+            txn.commit().await?;
+        }
+        keys.take_marker(step, commit.marker).await?;
+    }
+    Ok(())
+}
+
+/// Adds a commit to a transaction that gets no other.
+async fn import_alone(member: &Arc<Member>, txn: &Arc<Txn>, commit: LoggedCommit, pieces: Pieces) -> Result<()> {
+    if let Some(time) = commit.timestamp {
+        txn.set_timing(Timing::At(time));
+    }
+    for part in pieces.parts {
+        import(member, txn, vec![], Some(part)).await?;
+    }
+    import(member, txn, vec![(pieces.last, None)], None).await
+}
+
+/// Adds `pieces` to a transaction, each with its own timestamp if it has one, and then the piece in the batch `part`.
+async fn import(
+    member: &Arc<Member>,
+    txn: &Arc<Txn>,
+    mut pieces: Vec<(Blob, Option<CommitTime>)>,
+    part: Option<u64>,
+) -> Result<()> {
     if member.progress.borrow().is_stopped {
         return Err(Error::new(ErrorKind::SiteUnavailable, "the member has stopped applying its log"));
     }
     let (member, txn) = (member.clone(), txn.clone());
     blocking(move || {
         if let Some(index) = part {
-            pieces.push(LogHeader::piece(&member.read(index, index)?[0])?);
+            pieces.push((LogHeader::piece(&member.read(index, index)?[0])?, None));
         }
-        pieces.iter().try_for_each(|piece| txn.import(&member.keys.space, &piece.0))
+        pieces.iter().try_for_each(|(piece, time)| txn.import_at(&member.keys.space, &piece.0, *time))
     })
     .await
 }

@@ -64,7 +64,7 @@ impl Reader<'_> {
                 LogEntry::CommitPrepared { name, prepared_in, commit } => {
                     step.commits.push((commit, self.take_prepared(prepared_in, name)?));
                 }
-                LogEntry::Abort(_) => {}
+                LogEntry::Abort(_) | LogEntry::Outcomes(_) => {}
                 LogEntry::Purge(fragment) if is_single => step.purge = Some(fragment),
                 LogEntry::Purge(_) => return Err(mismatch_error(&format!("batch {index} has more than a purge"))),
             }

@@ -1,7 +1,7 @@
 //! Tests of one member, with the test as its driver.
 
 use super::*;
-use atoll_model::ParticipantId;
+use atoll_model::{CommitTime, ParticipantId};
 use atoll_ports::group::{CommitMarker, LogEntry, LogHeader, LoggedCommit, Pieces};
 use atoll_ports::site::PreparedName;
 use atoll_storage::StoreOptions;
@@ -271,5 +271,33 @@ async fn only_a_purge_of_the_group_removes_the_member() -> TestResult {
     assert!(fixture.0.members.open.lock().is_empty());
     assert_eq!(fixture.state(LogRequest::Inspect).await?, LogState::default());
     assert_eq!(error_kind(fixture.append(1, vec![Blob::default()]).await), Some(ErrorKind::SiteUnavailable));
+    Ok(())
+}
+
+#[tokio::test]
+async fn commits_of_one_batch_keep_their_own_times() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let fixture = Fixture::create(dir.path()).await?;
+    let header = LogHeader { epoch: FENCE.epoch, ..LogHeader::default() };
+    let entry = |row: u8, parts: Vec<u64>| {
+        let commit = LoggedCommit { timestamp: Some(CommitTime::at(row.into())), ..commit(row, OTHER_SITE) };
+        LogEntry::Commit(commit, Pieces { parts, last: fixture.insert(row)?.1 }).encode()
+    };
+    let batches = [
+        [header.encode()?, entry(2, vec![])?, entry(1, vec![])?].concat(),
+        [LogHeader { is_part: true, ..header }.encode()?, fixture.insert(0)?.1.0.to_vec()].concat(),
+        [header.encode()?, entry(3, vec![])?, entry(4, vec![2])?, entry(5, vec![])?].concat(),
+    ];
+    fixture.append(1, batches.into_iter().map(Blob::from).collect()).await?;
+    assert_eq!(fixture.apply(3).await?, (vec![0, 1, 2, 3, 4, 5], 6));
+    let (member, txn) = (fixture.0.member(ID)?, fixture.0.store.begin(TxnOptions::default()));
+    assert!(member.keys.markers(&txn)?.is_empty());
+    for time in 0..=5 {
+        txn.read_at(CommitTime::at(time));
+        let view = txn.past_view(&member.keys.space, FRAGMENT).ok_or("no time is set")?.open().await?;
+        for (row, written) in [(0, 4), (1, 1), (2, 2), (3, 3), (4, 4), (5, 5)] {
+            assert_eq!(view.get(&key(row))?.is_some(), written <= time, "row {row} at {time}");
+        }
+    }
     Ok(())
 }

@@ -3,15 +3,15 @@
 use super::SharedState;
 use super::update::update_row;
 use crate::site::remote::wire::{Outcome, Request, RowRequest, SenderHeader, SiteRequest};
-use atoll_model::{Error, ParticipantId, Result, Row, Timestamp, Value};
+use atoll_model::{CommitTime, Error, ParticipantId, Result, Row, SiteEngine, Timestamp, Value};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::ViewToken;
-use atoll_ports::group::{LogResponse, PhysicalResponse};
+use atoll_ports::group::{LogResponse, PhysicalResponse, ResolveResponse};
 use atoll_ports::pacing;
 use atoll_ports::shipping::ShippedResult;
 use atoll_ports::site::{
-    Branch, BranchOptions, CommitActivity, Drift, FinishOutcome, FragmentStatistics, LockMode, LockedRow, ParentLookup,
-    PlacementCheck, PreparedBranch,
+    Branch, BranchOptions, Drift, FinishOutcome, FragmentStatistics, LockMode, LockedRow, ParentLookup, PlacementCheck,
+    PreparedBranch, Site,
 };
 use atoll_ports::statistics::{ReplicaSample, SegmentUsage};
 use serde::Serialize;
@@ -33,6 +33,8 @@ pub(super) enum ResponseBody {
     Rows(Vec<Result<Option<Row>>>),
     Locked(Vec<LockedRow>),
     Time(Timestamp),
+    Proposal(CommitTime),
+    Resolved(ResolveResponse),
     Placement(PlacementCheck),
     Digest(Digest),
     Drift(Vec<Drift>),
@@ -42,7 +44,6 @@ pub(super) enum ResponseBody {
     SegmentUsage(Vec<SegmentUsage>),
     Prepared(Vec<PreparedBranch>),
     Finished(FinishOutcome),
-    Activity(CommitActivity),
     Outcome(Outcome),
     Physical(PhysicalResponse),
     Log(LogResponse),
@@ -109,6 +110,9 @@ pub(super) async fn handle_branch_request(
             let committing = async move { server.commits.run_commit(incarnation, number, branch.commit()).await };
             ResponseBody::Time(run_to_completion(committing).await?)
         }
+        Request::Vote(request) => {
+            ResponseBody::Proposal(run_to_completion(async move { branch.vote(request).await }).await?)
+        }
         Request::Prepare(name) => {
             ResponseBody::Done(run_to_completion(async move { branch.prepare(&name).await }).await?)
         }
@@ -153,7 +157,15 @@ pub(super) async fn handle_site_request(
             ResponseBody::Done(purging.await.unwrap_or_else(|panic| Err(task_error(&panic)))?)
         }
         SiteRequest::Prepared(id) => ResponseBody::Prepared(site(id)?.prepared().await?),
-        SiteRequest::CommitActivity(id, max_age) => ResponseBody::Activity(site(id)?.commit_activity(max_age).await?),
+        SiteRequest::CommitActivity(..) => return Err(Error::unsupported("this node does not track commit activity")),
+        SiteRequest::Resolve(id, request) => {
+            let site = site(id)?;
+            ResponseBody::Resolved(run_to_completion(async move { site.resolve(request).await }).await?)
+        }
+        SiteRequest::FinishAt(id, name, at) => {
+            let site = site(id)?;
+            ResponseBody::Finished(run_to_completion(async move { site.finish_at(&name, at).await }).await?)
+        }
         SiteRequest::Finish(id, name, commit) => {
             let site = site(id)?;
             ResponseBody::Finished(run_to_completion(async move { site.finish(&name, commit).await }).await?)
@@ -176,7 +188,14 @@ const INLINE_READ_BUDGET_MICROS: u64 = 500;
 /// How long, in microseconds, point reads are sent to the workers after `INLINE_READ_BUDGET_MICROS` was exceeded.
 const OFFLOAD_MICROS: u64 = 50_000;
 
-/// Reads committed rows in one snapshot, which is taken after all of them were requested.
+/// Where a batch of point reads runs.
+enum RowSource {
+    Snapshot(Arc<dyn Branch>),
+    /// A group waits only for the commits in progress on each row, which one snapshot would not allow.
+    Group(Arc<dyn Site>),
+}
+
+/// Reads committed rows, after all of them were requested.
 async fn read_rows(
     server: &Arc<SharedState>,
     epoch: u64,
@@ -184,12 +203,16 @@ async fn read_rows(
 ) -> Result<Vec<Result<Option<Row>>>> {
     let Some(first) = rows.first() else { return Ok(vec![]) };
     let options = BranchOptions { read_only: true, ..BranchOptions::default() };
-    let branch = server.host.site(first.replica_ref.site, epoch)?.begin(options).await?;
+    let site = server.host.site(first.replica_ref.site, epoch)?;
+    let source = match site.engine() {
+        SiteEngine::Quorum => RowSource::Group(site),
+        _ => RowSource::Snapshot(site.begin(options).await?),
+    };
     let (start_micros, mut results, mut rows) = (server.now(), Vec::with_capacity(rows.len()), rows.into_iter());
     while start_micros >= server.offload_reads_until.load(Ordering::Relaxed)
         && let Some(row) = rows.next()
     {
-        results.push(read_one(server, &*branch, row).await);
+        results.push(read_one(server, &source, row).await);
         let now = server.now();
         if now > start_micros + INLINE_READ_BUDGET_MICROS {
             server.offload_reads_until.store(now + OFFLOAD_MICROS, Ordering::Relaxed);
@@ -200,7 +223,7 @@ async fn read_rows(
         let reading = server.workers.spawn(async move {
             let mut results = Vec::with_capacity(rows.len());
             for row in rows {
-                results.push(read_one(&worker_server, &*branch, row).await);
+                results.push(read_one(&worker_server, &source, row).await);
             }
             results
         });
@@ -213,12 +236,18 @@ async fn read_rows(
 
 async fn read_one(
     server: &SharedState,
-    branch: &dyn Branch,
+    source: &RowSource,
     RowRequest { replica_ref, key, columns }: RowRequest<'static>,
 ) -> Result<Option<Row>> {
     // The read is its statement's only operation, so a failure here has no effects.
     let replica = server.definitions.replica(replica_ref).map_err(Error::before_any_effect)?;
-    let mut row = branch.get(&replica, &key).await?;
+    let mut row = match source {
+        RowSource::Snapshot(branch) => branch.get(&replica, &key).await?,
+        RowSource::Group(group) => {
+            let projection: Vec<usize> = (0..replica.table.columns.len()).filter(|at| columns.contains(*at)).collect();
+            group.read(&replica, &key, &projection).await?
+        }
+    };
     for (position, value) in row.iter_mut().flatten().enumerate() {
         if !columns.contains(position) {
             *value = Value::Null;

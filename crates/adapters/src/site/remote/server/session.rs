@@ -146,7 +146,12 @@ impl StreamSession {
                 }
                 Command::Request(number, _) => return self.respond(*number, &Err(error)),
                 Command::Cancel(_) | Command::Credit(..) => {}
-                Command::BeginStatement | Command::Savepoint | Command::RollbackTo(_) | Command::Write(..) => {
+                Command::BeginStatement
+                | Command::ReadAt(_)
+                | Command::SetCommitTiming(_)
+                | Command::Savepoint
+                | Command::RollbackTo(_)
+                | Command::Write(..) => {
                     return Ok(());
                 }
             }
@@ -164,6 +169,8 @@ impl StreamSession {
                 }
             }
             Command::BeginStatement => self.branch().await?.begin_statement(),
+            Command::ReadAt(at) => self.branch().await?.read_at(at),
+            Command::SetCommitTiming(timing) => self.branch().await?.set_commit_timing(timing),
             Command::Savepoint => {
                 let savepoint = self.branch().await?.savepoint();
                 self.savepoints.push(savepoint);

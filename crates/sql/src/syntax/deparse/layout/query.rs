@@ -116,6 +116,10 @@ fn select(p: &mut Page, select: &Select) {
         p.clause("   FROM ");
         lines(p, &select.from, source);
     }
+    if let Some(time) = &select.system_time {
+        p.clause("     AS OF SYSTEM TIME ");
+        expr::write(p, time);
+    }
     list_clause(p, "  WHERE ", select.filter.as_slice(), expr::write);
     list_clause(p, if select.group_distinct { "  GROUP BY DISTINCT " } else { "  GROUP BY " }, &select.group_by, group);
     list_clause(p, " HAVING ", select.having.as_slice(), expr::write);

@@ -37,6 +37,7 @@ impl Display for TransactionMode {
             TransactionMode::Isolation(level) => write!(f, "ISOLATION LEVEL {}", level.keywords()),
             TransactionMode::ReadOnly(read_only) => f.write_str(if read_only { "READ ONLY" } else { "READ WRITE" }),
             TransactionMode::Deferrable(deferrable) => write!(f, "{}DEFERRABLE", when(!deferrable, "NOT ")),
+            TransactionMode::SystemTime(ref time) => write!(f, "AS OF SYSTEM TIME {time}"),
         }
     }
 }

@@ -6,7 +6,7 @@ use super::option;
 use super::words::{self, eat, eat_unless_last};
 use crate::syntax::Keyword;
 use crate::syntax::lexer::TokenKind;
-use crate::syntax::parser::{Parser, dml, expr, query, types};
+use crate::syntax::parser::{Parser, dml, expr, from, query, types};
 use crate::syntax::tree::{
     DeclareCursor, Execute, FetchDirection, Name, Prepare, Statement, TransactionControl, TransactionMode,
 };
@@ -44,6 +44,9 @@ pub(super) fn transaction_modes(p: &mut Parser) -> Result<Vec<TransactionMode>> 
 fn transaction_mode(p: &mut Parser) -> Result<Option<TransactionMode>> {
     if words::clause(p, "ISOLATION LEVEL")? {
         return Ok(Some(TransactionMode::Isolation(words::phrase(p)?)));
+    }
+    if let Some(time) = from::system_time(p)? {
+        return Ok(Some(TransactionMode::SystemTime(time)));
     }
     let modes = [
         ("READ ONLY", TransactionMode::ReadOnly(true)),

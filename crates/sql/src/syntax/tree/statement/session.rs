@@ -26,11 +26,13 @@ pub enum TransactionControl {
     RollbackPrepared(SmolStr),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub enum TransactionMode {
     Isolation(IsolationLevel),
     ReadOnly(bool),
     Deferrable(bool),
+    /// AS OF SYSTEM TIME
+    SystemTime(Box<Expr>),
 }
 
 phrases! {

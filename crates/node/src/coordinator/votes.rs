@@ -1,0 +1,185 @@
+//! The coordinator's side of [`atoll_protocol::parallel`]: commits a transaction whose participants are all groups of
+//! embedded members. It stores nothing and retries nothing, because the groups resolve what it leaves prepared.
+//!
+//! Invariants: only the votes decide. The client is told of a commit after the leaders have released its locks, or
+//! have failed to respond. Their reads then wait for it.
+
+use super::Coordinator;
+use super::recover::prepared_name;
+use crate::groups::{Inquiry, run_to_completion};
+use crate::term::{Term, term_ended};
+use atoll_model::{CommitTime, Error, ErrorKind, Outcome, ParticipantId, Result, SiteId, Timestamp, VoteStatus};
+use atoll_ports::group::VoteRequest;
+use atoll_ports::site::Branch;
+use atoll_protocol::commit::outcome_unknown;
+use atoll_protocol::parallel::{OUTCOME_RETENTION, Tally, Verdict};
+use atoll_protocol::{Gid, TransactionId, recovery};
+use futures::future::join_all;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// Time that the client of an aborted transaction waits for the release of its locks.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A commit in progress. The groups keep its outcome until it is dropped.
+struct GroupCommit {
+    coordinator: Arc<Coordinator>,
+    term: Arc<Term>,
+    id: TransactionId,
+    branches: Vec<(ParticipantId, Arc<dyn Branch>)>,
+}
+
+impl Coordinator {
+    /// Returns the term if commits have timestamps.
+    pub(crate) fn timestamp_source(&self) -> Option<&Arc<Term>> {
+        self.term.as_ref().filter(|term| term.uses_timestamps())
+    }
+
+    /// Returns the sequence number up to which no commit of this module is in progress, given a registered commit.
+    pub(super) fn finished_through(&self, id: TransactionId) -> u64 {
+        self.voting.lock().first().map_or(id.sequence, |oldest| id.sequence.min(*oldest)) - 1
+    }
+
+    /// Commits the branches in one round of replication.
+    ///
+    /// # Errors
+    /// See [`atoll_ports::cluster::Transaction::commit`].
+    pub(crate) async fn commit_in_groups(
+        self: &Arc<Self>,
+        number: u64,
+        branches: Vec<(ParticipantId, Arc<dyn Branch>)>,
+    ) -> Result<Timestamp> {
+        let term = self.term.clone().ok_or_else(term_ended)?;
+        let id = {
+            let mut voting = self.voting.lock();
+            let id = match branches.len() {
+                1 => self.next_transaction_id(),
+                _ => self.register_commit(number, branches.iter().map(|(p, _)| *p).collect()),
+            };
+            voting.insert(id.sequence);
+            id
+        };
+        run_to_completion(GroupCommit { coordinator: self.clone(), term, id, branches }.run()).await
+    }
+}
+
+impl GroupCommit {
+    fn is_parallel(&self) -> bool {
+        self.branches.len() > 1
+    }
+
+    fn groups(&self) -> Vec<ParticipantId> {
+        self.branches.iter().map(|(group, _)| *group).collect()
+    }
+
+    fn timeout(&self) -> Duration {
+        let allowance: Duration = self.branches.iter().map(|(_, branch)| branch.commit_allowance()).sum();
+        self.coordinator.options.timeout + allowance
+    }
+
+    async fn run(self) -> Result<Timestamp> {
+        let floor = match self.term.now().await {
+            Ok(floor) => floor,
+            Err(error) => {
+                self.branches.iter().for_each(|(_, branch)| branch.rollback());
+                return Err(error);
+            }
+        };
+        let result = self.decide(floor).await;
+        if self.is_parallel() {
+            self.coordinator.record_timestamp(self.id, Some(Timestamp(floor.micros)));
+            self.finish(&result).await;
+        }
+        result.map(|at| Timestamp(at.micros))
+    }
+
+    /// Collects the votes, and returns the commit timestamp.
+    async fn decide(&self, floor: CommitTime) -> Result<CommitTime> {
+        let (id, is_parallel) = (self.id.commit_id(), self.is_parallel());
+        let finished_through = self.coordinator.finished_through(self.id);
+        let (sent_at, mut votes) = (Instant::now(), vec![]);
+        for (group, branch) in &self.branches {
+            let mut peers = self.groups();
+            peers.retain(|peer| peer != group);
+            votes.push(branch.vote(VoteRequest { id, floor, peers, is_parallel, finished_through }));
+        }
+        let (votes, mut tally) = (join_all(votes).await, Tally::new(self.groups()));
+        for ((group, _), vote) in self.branches.iter().zip(votes) {
+            match vote {
+                Ok(proposal) => tally.record(*group, VoteStatus::Prepared(proposal)),
+                Err(error) if is_rejection(&error) => return Err(error),
+                Err(error) => tracing::debug!(transaction = %self.id, %error, "the result of a vote is unknown"),
+            }
+        }
+        match tally.verdict() {
+            Some(Verdict::Commit(at)) => Ok(at),
+            _ => Box::pin(self.inquire(tally, sent_at)).await,
+        }
+    }
+
+    /// Recovers the votes whose responses were lost.
+    async fn inquire(&self, tally: Tally, sent_at: Instant) -> Result<CommitTime> {
+        // A branch whose vote has not arrived holds its locks until its stream is closed.
+        self.branches.iter().for_each(|(_, branch)| branch.rollback());
+        let (sites, home) = (self.coordinator.sites.clone(), self.coordinator.home.clone());
+        let inquiry = Inquiry { sites, home, term: self.term.clone(), transaction: self.id };
+        let verdict = tokio::select! {
+            verdict = inquiry.decide(tally, self.timeout()) => verdict,
+            () = self.term.ended() => Err(term_ended()),
+        };
+        if let Verdict::Commit(at) = verdict.map_err(|error| outcome_unknown().detail(error.message().to_owned()))? {
+            return Ok(at);
+        }
+        // The groups may have forgotten a commit by now. The lease shows that this machine was not suspended.
+        if sent_at.elapsed() > OUTCOME_RETENTION / 2 || self.term.confirm_lease().await.is_err() {
+            return Err(outcome_unknown());
+        }
+        let message = "the transaction was rolled back because a replica group lost its commit request";
+        Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."))
+    }
+
+    /// Sends the verdict, if it is known, and records it in the history.
+    async fn finish(&self, result: &Result<CommitTime>) {
+        let (at, limit, reason) = match result {
+            Ok(at) => (Some(*at), self.timeout(), None),
+            Err(error) if error.outcome() == Outcome::Indeterminate => return,
+            Err(error) => (None, ABORT_TIMEOUT, Some(format!("{}: {}", error.kind().sqlstate(), error.message()))),
+        };
+        let mut requests = vec![];
+        for group in self.groups() {
+            self.coordinator.record_decision_sent(self.id, group, at.is_some());
+            requests.push(self.finish_branch(group, at));
+        }
+        let _ = timeout(limit, join_all(requests)).await;
+        self.coordinator.record_outcome(self.id, at.is_some(), reason, true);
+        for group in self.coordinator.pending_participants(self.id) {
+            self.coordinator.recover(recovery::Input::Sweep(group));
+        }
+    }
+
+    async fn finish_branch(&self, group: ParticipantId, at: Option<CommitTime>) -> Result<()> {
+        let (name, site) =
+            (prepared_name(self.id.branch(group, Gid::PARALLEL))?, self.coordinator.sites.get(SiteId(group.0))?.site);
+        match at {
+            Some(at) => site.finish_at(&name, at).await?,
+            None => site.finish(&name, false).await?,
+        };
+        self.coordinator.record_applied(self.id, group);
+        Ok(())
+    }
+}
+
+impl Drop for GroupCommit {
+    fn drop(&mut self) {
+        self.coordinator.voting.lock().remove(&self.id.sequence);
+        if self.is_parallel() {
+            self.coordinator.active.lock().remove(&self.id);
+        }
+    }
+}
+
+/// Returns true if a vote's error proves that the group has logged nothing, and never will.
+pub(super) fn is_rejection(error: &Error) -> bool {
+    error.outcome() == Outcome::Determinate && error.kind() != ErrorKind::Internal
+}

@@ -1,0 +1,139 @@
+//! The times from which the current fragments and indexes of each table can be read, for AS OF SYSTEM TIME.
+//!
+//! DDL does not know its own timestamp before it commits. It therefore stores a provisional time far in the future,
+//! and lowers that time afterwards. A new table needs no second step, because it had no rows before its commit.
+//!
+//! Invariant: the stored time of a changed table is not before the timestamp of the change.
+
+use crate::context::NodeContext;
+use crate::persist;
+use crate::snapshot_registry::{DefinitionTimes, Snapshot, TablePart};
+use atoll_model::{Catalog, CatalogVersion, Column, CommitTime, Error, ErrorKind, Fragment, RelationId, Result, Table};
+use atoll_ports::site::{Branch, BranchOptions};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+const PREFIX: &[u8] = b"readable/";
+const FORMAT: u32 = 1;
+
+/// The lead of a provisional time, which exceeds the duration of any commit.
+const PROVISIONAL_LEAD_MICROS: u64 = 3_600_000_000;
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    table: RelationId,
+    part: TablePart,
+    since: CommitTime,
+    is_provisional: bool,
+}
+
+impl Record {
+    fn write(&self, home: &dyn Branch) -> Result<()> {
+        persist::write(home, &key(self.table, self.part), FORMAT, self)
+    }
+}
+
+fn key(table: RelationId, part: TablePart) -> Vec<u8> {
+    let part = if part == TablePart::Rows { "rows" } else { "indexes" };
+    [PREFIX, format!("{table}/{part}").as_bytes()].concat()
+}
+
+/// Returns true if the rows that were written under `old` can be read with `new`, and satisfy its NOT NULL constraints.
+fn keeps_rows(old: &Table, new: &Table) -> bool {
+    let keeps_fragment = |(old, new): (&Fragment, &Fragment)| {
+        (old.id, old.lost) == (new.id, new.lost) && new.replicas.iter().all(|site| old.replicas.contains(site))
+    };
+    let keeps_column = |column: &Column| match old.columns.iter().find(|earlier| earlier.id == column.id) {
+        Some(earlier) => earlier.ty == column.ty && (earlier.not_null || !column.not_null),
+        None => column.hidden || !column.missing.is_null() || !(column.not_null || column.expression.is_some()),
+    };
+    old.name == new.name
+        && old.key == new.key
+        && old.fragments.len() == new.fragments.len()
+        && old.fragments.iter().zip(&new.fragments).all(keeps_fragment)
+        && new.columns.iter().all(keeps_column)
+}
+
+/// Returns the parts that a catalog change replaces or fills from existing rows.
+fn replaced_parts(base: &Catalog, next: &Catalog) -> Vec<(RelationId, TablePart)> {
+    let mut parts = vec![];
+    for (id, new) in next.tables.updated_since(&base.tables) {
+        let Some(old) = base.tables.get(id).or_else(|| base.table(&new.name)) else { continue };
+        if !keeps_rows(old, new) {
+            parts.push((*id, TablePart::Rows));
+        } else if new.valid_indexes().any(|index| old.index(index.id).is_none_or(|earlier| earlier.invalid)) {
+            parts.push((*id, TablePart::Indexes));
+        }
+    }
+    parts
+}
+
+/// Writes the times of a catalog change to its committing branch.
+pub(crate) fn record_change(node: &NodeContext, home: &dyn Branch, base: &Catalog, next: &Catalog) -> Result<()> {
+    if !super::are_available(node) {
+        return Ok(());
+    }
+    for (id, _) in base.tables.added_since(&next.tables) {
+        persist::remove(home, &key(*id, TablePart::Rows))?;
+        persist::remove(home, &key(*id, TablePart::Indexes))?;
+    }
+    let now = node.role.cluster_time();
+    for (id, _) in next.tables.added_since(&base.tables) {
+        Record { table: *id, part: TablePart::Rows, since: CommitTime::at(now), is_provisional: false }.write(home)?;
+    }
+    for (table, part) in replaced_parts(base, next) {
+        Record { table, part, since: CommitTime::at(now + PROVISIONAL_LEAD_MICROS), is_provisional: true }
+            .write(home)?;
+    }
+    Ok(())
+}
+
+/// Lowers the provisional times of a committed change. The caller must still hold the catalog lock.
+pub(crate) async fn confirm_change(node: &NodeContext, base: &Catalog, next: &Catalog) -> Result<()> {
+    let parts = replaced_parts(base, next);
+    if parts.is_empty() || !super::are_available(node) {
+        return Ok(());
+    }
+    let since = super::now(node).await?;
+    let home = node.home.site.begin(BranchOptions { synchronous_commit: false, ..BranchOptions::default() }).await?;
+    for (table, part) in parts {
+        Record { table, part, since, is_provisional: false }.write(&*home)?;
+    }
+    home.commit().await.map(drop)
+}
+
+/// Returns the times for a version of the catalog, or those for a later one.
+pub(super) async fn load(node: &NodeContext, version: CatalogVersion) -> Result<Arc<DefinitionTimes>> {
+    let cached = node.snapshots.definition_times.lock().clone();
+    if let Some((_, times)) = cached.filter(|(own, _)| *own == version) {
+        return Ok(times);
+    }
+    let home = node.home.branch().await?;
+    let records: Vec<Record> = persist::list(&*home, "time of a table definition", PREFIX, FORMAT)?;
+    let times: Arc<DefinitionTimes> = Arc::new(records.iter().map(|own| ((own.table, own.part), own.since)).collect());
+    let now = node.role.cluster_time();
+    if !records.iter().any(|record| record.is_provisional && record.since.micros > now) {
+        *node.snapshots.definition_times.lock() = Some((version, times.clone()));
+    }
+    Ok(times)
+}
+
+/// Checks that a snapshot at a past time has the rows of a table. The definition may come from another transaction.
+pub(crate) fn check_readable(snapshot: &Snapshot, table: &Arc<Table>) -> Result<()> {
+    if table.leaderless().is_some() {
+        return Err(Error::unsupported(format!(
+            "AS OF SYSTEM TIME cannot be applied to leaderless table \"{}\"",
+            table.name
+        )));
+    }
+    let committed = snapshot.later_catalog.tables.get(&table.id);
+    if committed.is_some_and(|own| Arc::ptr_eq(own, table) || keeps_rows(own, table))
+        && !snapshot.predates(table.id, TablePart::Rows)
+    {
+        return Ok(());
+    }
+    Err(Error::new(ErrorKind::SnapshotTooOld, format!("snapshot too old for table \"{}\"", table.name))
+        .detail("The table was created, altered, truncated, moved or split after that time.")
+        .hint("Use a later time, or restore a backup.")
+        .table(&table.name))
+}

@@ -1,0 +1,72 @@
+//! A node's use of the timestamp service.
+//!
+//! Invariant: once a node uses timestamps, every commit that begins on any node of the term has one.
+
+use super::Term;
+use atoll_model::{CommitTime, NodeId, Result};
+use atoll_protocol::Incarnation;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+#[derive(Default)]
+pub(super) struct TimestampState {
+    /// The time from which commits have timestamps.
+    since: OnceLock<CommitTime>,
+    /// The highest value that the service has given to this node.
+    highest: AtomicU64,
+    /// The time at which this node first saw each member, by incarnation number.
+    join_times: Mutex<BTreeMap<u32, u64>>,
+}
+
+impl Term {
+    /// Returns true if commits and snapshots have timestamps. It is false in minority mode, and never becomes false.
+    pub(crate) fn uses_timestamps(&self) -> bool {
+        self.timestamps_since().is_some()
+    }
+
+    pub(crate) fn timestamps_since(&self) -> Option<CommitTime> {
+        self.timestamps.since.get().copied()
+    }
+
+    pub(crate) fn enable_timestamps(&self, since: CommitTime) {
+        self.timestamps.since.get_or_init(|| since);
+    }
+
+    /// Returns a timestamp above that of every acknowledged commit, and below that of every commit that begins later.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`.
+    pub(crate) async fn now(&self) -> Result<CommitTime> {
+        let micros = self.links.timestamp().await?.0;
+        self.timestamps.highest.fetch_max(micros, Ordering::Relaxed);
+        Ok(CommitTime::at(micros))
+    }
+
+    /// Returns true if the service is known to have reached `at`.
+    pub(crate) fn has_reached(&self, at: CommitTime) -> bool {
+        at.micros <= self.timestamps.highest.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn record_join_times(&self, members: &[Incarnation]) {
+        let (now, mut times) = (self.links.cluster_time(), self.timestamps.join_times.lock());
+        *times = members.iter().map(|member| (member.number, *times.get(&member.number).unwrap_or(&now))).collect();
+    }
+
+    /// Returns the number of the last incarnation that has joined.
+    pub(crate) fn last_incarnation(&self) -> u32 {
+        self.view.borrow().last_number
+    }
+
+    /// Returns the number of the last member that is known to have joined by `at`, or 0.
+    pub(crate) fn last_incarnation_at(&self, at: CommitTime) -> u32 {
+        let times = self.timestamps.join_times.lock();
+        times.iter().rfind(|(_, time)| **time <= at.micros).map_or(0, |(number, _)| *number)
+    }
+
+    /// Returns true if a node has joined after the incarnation with this number.
+    pub(crate) fn has_joined_after(&self, node: NodeId, number: u32) -> bool {
+        self.view.borrow().members.iter().any(|member| member.node == node && member.number > number)
+    }
+}

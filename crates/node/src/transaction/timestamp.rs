@@ -1,0 +1,216 @@
+//! Chooses the timestamp at which a transaction or a statement reads embedded data.
+//!
+//! Invariant: above `ReadCommitted`, the timestamp does not change once a branch has read at it or it is exported.
+
+use super::Txn;
+use super::branches::Branches;
+use super::catalog::CatalogState;
+use crate::indexed_catalog::IndexedCatalog;
+use crate::snapshot_registry::{ExportedSnapshot, Origin, Snapshot};
+use crate::snapshots;
+use atoll_model::{CommitTime, Error, ErrorKind, Result, Tag};
+use atoll_ports::cluster::{SnapshotAt, SnapshotId, Transaction as _};
+use atoll_ports::site::{Branch, Isolation, ParticipantId};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum number of snapshots that one transaction can export.
+const MAX_EXPORTS: usize = 10_000;
+
+/// The number of timestamps that a transaction requests in search of one during which the catalog does not change.
+const MAX_ATTEMPTS: u32 = 3;
+
+/// The age at which a transaction on a standalone server starts to read from the undo log.
+const MAX_STORE_SNAPSHOT_AGE: Duration = Duration::from_secs(5);
+
+/// A transaction's snapshots of embedded data.
+#[derive(Default)]
+pub(super) struct ReadTimestamp {
+    pub(super) current: Option<Arc<Snapshot>>,
+    /// Whether the current snapshots use a timestamp. Their first use decides, because the cluster can switch.
+    pub(super) is_enabled: Option<bool>,
+    /// The first timestamp. A cursor can read at it after its statement has ended.
+    pub(super) oldest: Option<CommitTime>,
+    pub(super) exports: Vec<ExportedSnapshot>,
+}
+
+impl ReadTimestamp {
+    /// Sets the current snapshot, unless a concurrent task has, and returns it.
+    fn install(&mut self, snapshot: Snapshot) -> Arc<Snapshot> {
+        let current = self.current.get_or_insert_with(|| Arc::new(snapshot)).clone();
+        self.oldest.get_or_insert(current.at);
+        current
+    }
+
+    /// Returns true if the snapshot cannot be replaced, even if no branch has used it.
+    pub(super) fn is_final(&self) -> bool {
+        self.current.as_ref().is_some_and(|current| current.is_adopted() || !self.exports.is_empty())
+    }
+}
+
+impl Branches<'_> {
+    pub(super) fn uses_timestamp(&self) -> bool {
+        let decide = || self.node.role.uses_timestamps() && self.node.coordinator.needs_consistent_reads(self.options);
+        *self.snapshot_state.timestamp.lock().is_enabled.get_or_insert_with(decide)
+    }
+
+    /// Returns true if the timestamp determines the snapshot at a participant.
+    pub(super) fn is_timestamped(&self, participant: ParticipantId) -> bool {
+        self.uses_timestamp()
+            && match self.node.role.term {
+                Some(_) => self.node.sites.is_timestamped(participant),
+                None => self.node.coordinator.is_home(participant),
+            }
+    }
+
+    /// Returns the current snapshot, and takes it if there is none.
+    pub(super) async fn ensure_timestamp(&self) -> Result<Arc<Snapshot>> {
+        if let Some(current) = self.snapshot_state.current() {
+            return Ok(current);
+        }
+        self.snapshot_state.snapshot_set.lock().begin(|| self.node.coordinator.ledger_time());
+        let snapshot = Box::pin(snapshots::take(self.node)).await?;
+        Ok(self.snapshot_state.timestamp.lock().install(snapshot))
+    }
+
+    /// Returns the timestamp with which a branch begins.
+    pub(super) async fn timestamp_for(&self, participant: ParticipantId) -> Result<Option<CommitTime>> {
+        let current = self.snapshot_state.current();
+        if self.options.isolation == Isolation::ReadCommitted {
+            return Ok(current.filter(|_| self.is_timestamped(participant)).map(|current| current.at));
+        }
+        if self.is_timestamped(participant) {
+            return Ok(Some(self.ensure_timestamp().await?.at));
+        }
+        if current.is_some_and(|current| current.is_adopted()) {
+            let site = self.node.sites.describe(participant).unwrap_or_default();
+            return Err(Error::unsupported(format!("{site} cannot be used with an earlier snapshot")).detail(
+                "AS OF SYSTEM TIME and SET TRANSACTION SNAPSHOT support neither external databases nor the replica \
+                 groups of a standalone server.",
+            ));
+        }
+        Ok(None)
+    }
+
+    /// Records the snapshot of a branch that has begun without a timestamp, if it is on a standalone server's store.
+    pub(super) fn record_store_snapshot(&self, participant: ParticipantId, branch: &dyn Branch) {
+        if self.options.isolation != Isolation::ReadCommitted && self.node.coordinator.is_home(participant) {
+            let (at, later_catalog) = (CommitTime::at(branch.snapshot().0), self.node.catalog.current.load_full());
+            let snapshot = Snapshot { at, later_catalog, last_incarnation: 0, origin: Origin::Store };
+            self.snapshot_state.timestamp.lock().install(snapshot);
+        }
+    }
+}
+
+fn has_snapshot(txn: &Txn) -> bool {
+    txn.snapshot_state.current().is_some() || !txn.branch_set.is_empty()
+}
+
+/// Takes the snapshot of a transaction above `ReadCommitted`, with the catalog of the same moment.
+pub(super) async fn fix(txn: &Txn) -> Result<()> {
+    if txn.options.isolation == Isolation::ReadCommitted || has_snapshot(txn) {
+        return Ok(());
+    }
+    let (node, branches) = (&*txn.node, txn.branches());
+    let mut catalog = node.catalog.current.load_full();
+    if node.role.term.is_none() {
+        // Other participants and leaderless replicas must be known before the snapshot is taken.
+        if node.coordinator.has_single_participant() && !catalog.has_tagged(Tag::Leaderless) {
+            txn.catalog_state.lock().refresh(catalog)?;
+            branches.branch_at(node.home.site.id()).await?;
+        }
+    } else if node.role.uses_timestamps() && branches.uses_timestamp() {
+        for _ in 0..MAX_ATTEMPTS {
+            txn.snapshot_state.discard_timestamp();
+            txn.catalog_state.lock().refresh(catalog.clone())?;
+            let later = branches.ensure_timestamp().await?.later_catalog.clone();
+            if later.version == catalog.version {
+                break;
+            }
+            catalog = later;
+        }
+    }
+    Ok(())
+}
+
+/// Gives an unused transaction an earlier snapshot.
+pub(super) async fn adopt(txn: &Txn, at: SnapshotAt) -> Result<()> {
+    if txn.options.isolation == Isolation::ReadCommitted {
+        return Err(Error::internal("a READ COMMITTED transaction cannot keep a snapshot"));
+    }
+    if has_snapshot(txn) || txn.has_writes() || txn.branch_set.has_savepoints() {
+        return Err(Error::new(ErrorKind::ActiveTransaction, "the snapshot must be set before any query"));
+    }
+    snapshots::check_available(&txn.node)?;
+    let (snapshot, catalog) = match at {
+        SnapshotAt::Exported(id) => snapshots::export::import(&txn.node, id).await?,
+        SnapshotAt::Time(time) => {
+            let snapshot = snapshots::take_at(&txn.node, time).await?;
+            let catalog = snapshot.later_catalog.clone();
+            (snapshot, catalog)
+        }
+    };
+    if matches!(snapshot.origin, Origin::Past(_)) && !txn.options.read_only {
+        return Err(Error::unsupported("a transaction that reads at a past time must be read-only"));
+    }
+    switch_catalog(&mut txn.catalog_state.lock(), catalog)?;
+    let mut timestamp = txn.snapshot_state.timestamp.lock();
+    timestamp.is_enabled = Some(true);
+    timestamp.install(snapshot);
+    Ok(())
+}
+
+fn switch_catalog(state: &mut CatalogState, catalog: Arc<IndexedCatalog>) -> Result<()> {
+    // The private objects may depend on shared ones that an older catalog lacks.
+    if state.ddl.is_some() && catalog.version < state.committed_version() {
+        if state.can_adopt(&catalog) {
+            return Ok(());
+        }
+        return Err(Error::unsupported(
+            "cannot import a snapshot with older table definitions in a session that has temporary objects",
+        ));
+    }
+    state.refresh(catalog)
+}
+
+/// Exports the transaction's snapshot, or a new one in `ReadCommitted`.
+pub(super) async fn export(txn: &Txn) -> Result<SnapshotId> {
+    let (node, branches) = (&*txn.node, txn.branches());
+    snapshots::check_available(node)?;
+    let catalog = txn.catalog_state.lock().committed().clone();
+    let snapshot = if txn.options.isolation == Isolation::ReadCommitted {
+        Arc::new(snapshots::take(node).await?)
+    } else {
+        if node.role.term.is_none() {
+            branches.branch_at(node.home.site.id()).await?;
+        } else if !branches.uses_timestamp() {
+            return Err(Error::unsupported(
+                "cannot export the snapshot of a transaction that reads each site separately",
+            ));
+        }
+        branches.ensure_timestamp().await?
+    };
+    let mut timestamp = txn.snapshot_state.timestamp.lock();
+    if timestamp.exports.len() >= MAX_EXPORTS {
+        let message = format!("cannot export more than {MAX_EXPORTS} snapshots from one transaction");
+        return Err(Error::new(ErrorKind::ProgramLimit, message));
+    }
+    timestamp.oldest.get_or_insert(snapshot.at);
+    timestamp.exports.push(ExportedSnapshot { snapshot, catalog });
+    let number = timestamp.exports.len() as u32;
+    Ok(SnapshotId { incarnation: node.coordinator.me().number, transaction: txn.id, number })
+}
+
+/// Makes a long transaction's branch on a standalone server's store read at its timestamp.
+pub(super) fn release_store_snapshot(txn: &Txn) {
+    // Leaderless tables have no undo log.
+    if txn.started_at.elapsed() < MAX_STORE_SNAPSHOT_AGE || txn.catalog().has_tagged(Tag::Leaderless) {
+        return;
+    }
+    let Ok(Some(branch)) = txn.branches().existing_branch(txn.node.home.site.participant()) else { return };
+    let mut timestamp = txn.snapshot_state.timestamp.lock();
+    if let Some(current) = timestamp.current.as_mut().filter(|current| matches!(current.origin, Origin::Store)) {
+        branch.read_at(current.at);
+        Arc::make_mut(current).origin = Origin::Own;
+    }
+}

@@ -1,0 +1,45 @@
+//! The requests that commit a transaction in groups of embedded members, and that recover its outcome.
+//!
+//! Invariant: a [`VoteRequest`] is sent once. A [`ResolveRequest`] can be repeated at any leader.
+
+use atoll_model::{CommitId, CommitOutcome, CommitTime, ParticipantId, VoteStatus};
+use serde::{Deserialize, Serialize};
+
+/// Ends a branch. See [`Branch::vote`](crate::site::Branch::vote).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct VoteRequest {
+    /// The commit.
+    pub id: CommitId,
+    /// A value of the timestamp service that was requested after the transaction's last read and lock.
+    pub floor: CommitTime,
+    /// The other participants.
+    pub peers: Vec<ParticipantId>,
+    /// True to prepare, as the peers do. False to commit, after all peers have prepared.
+    pub is_parallel: bool,
+    /// The sequence number up to which the coordinator no longer inquires about its commits.
+    pub finished_through: u64,
+}
+
+/// A request to a group's leader. See [`Site::resolve`](crate::site::Site::resolve).
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum ResolveRequest {
+    /// Rejects a late vote, and returns the `Status` of the commit.
+    Inquire(CommitId),
+    /// Finishes the group's branch of a parallel commit by inquiring of its peers, and returns the `Status`.
+    Recover(CommitId),
+    /// Returns the `Outcomes` that other participants may need. Fails while a parallel commit is prepared.
+    Outcomes,
+    /// Makes all further commits exceed a timestamp, and returns `Closed`.
+    Close(CommitTime),
+}
+
+/// The response to a [`ResolveRequest`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum ResolveResponse {
+    /// The state of the commit.
+    Status(VoteStatus),
+    /// The outcomes.
+    Outcomes(Vec<CommitOutcome>),
+    /// The index of a committed batch. A member that has applied it has all commits up to the timestamp.
+    Closed(u64),
+}

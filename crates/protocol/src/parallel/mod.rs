@@ -1,0 +1,26 @@
+//! Commit timestamps in replica groups, and commits across groups in one round of replication (Taft et al.,
+//! *CockroachDB: The Resilient Geo-Distributed SQL Database*, SIGMOD 2020).
+//!
+//! 1. After its last read and lock, the coordinator takes a value of the timestamp service, the *floor*.
+//! 2. It asks each participant to vote. The leader passes the request through its [`VoteGate`], validates the branch,
+//!    takes a proposal from its [`GroupClock`], and logs a prepare. A sole participant logs a commit instead.
+//! 3. The transaction has committed once all prepares are replicated, at the highest proposal ([`Tally`]).
+//! 4. The coordinator sends the verdict. Each leader raises its clock, queues the outcome for its log, applies the
+//!    rows and releases the locks. The group keeps the record in its [`Outcomes`].
+//!
+//! A coordinator that has lost a response, and a leader that has a prepare without a verdict, *inquire* of the
+//! participants and tally the responses. A leader that is asked closes its gate to the transaction and commits a
+//! barrier. It then reports its outcome, or else its prepare, or else an abort.
+//!
+//! A new leader needs no clock from its predecessor. A branch ends with its leader, so the floor of every vote was
+//! taken after that leader began to serve, and exceeds every timestamp at which an earlier one has served a read.
+
+mod clock;
+mod gate;
+mod outcomes;
+mod tally;
+
+pub use clock::{GroupClock, Ticket};
+pub use gate::VoteGate;
+pub use outcomes::{OUTCOME_RETENTION, Outcomes};
+pub use tally::{Tally, Verdict};

@@ -1,0 +1,105 @@
+//! A transaction's reads at a past time, and the detection of concurrent changes to the keys that it locks.
+//!
+//! Invariant: for a transaction that reads at time T, a commit is concurrent exactly if its time is after T, whenever
+//! the store has applied it. Test: `conflicts_depend_on_times_and_not_on_arrival`.
+
+use super::{Isolation, State, Txn};
+use crate::kv::store::{Published, Shared, Space};
+use crate::kv::undo::{self, Past, PastView, Timing};
+use crate::kv::value::StoredValue;
+use crate::kv::view::View;
+use atoll_model::{CommitTime, Error, ErrorKind, Result};
+use std::sync::Arc;
+
+impl State {
+    /// Returns the snapshot, or takes a new one if it was released.
+    pub(super) fn snapshot(&mut self, shared: &Shared) -> Arc<Published> {
+        self.snapshot.get_or_insert_with(|| shared.published.load_full()).clone()
+    }
+
+    /// Validates the reads at a past time. Returns the stamp after which the committer must validate all reads.
+    pub(super) fn validate_past_reads(&self, shared: &Shared) -> Result<u64> {
+        match (self.read_time, &self.reads) {
+            (Some(at), Some(reads)) => undo::validate_reads(shared, &reads.lock(), at),
+            _ => Ok(self.snapshot_stamp),
+        }
+    }
+}
+
+impl Txn {
+    /// Sets the time for [`Txn::past_view`] and for conflicts. In `ReadCommitted`, it lasts until the next statement.
+    ///
+    /// All other reads ignore the time. Above `ReadCommitted`, their snapshot is released until one of them needs it,
+    /// so that a long transaction holds back no compaction.
+    pub fn read_at(&self, at: CommitTime) {
+        let mut state = self.state.lock();
+        if state.read_time.replace(at).is_none() && self.options.isolation != Isolation::ReadCommitted {
+            state.snapshot = None;
+        }
+    }
+
+    /// Freezes the transaction's writes for reading a fragment at its time. Returns `None` if it has no time.
+    pub fn past_view(&self, space: &Arc<Space>, fragment: u32) -> Option<PastView> {
+        let (at, reads) = {
+            let state = self.state.lock();
+            (state.read_time?, state.reads.clone())
+        };
+        Some(PastView { shared: self.shared.clone(), view: View { reads, ..self.newest_view(space) }, fragment, at })
+    }
+
+    /// Decides the time of the commit. Without this call, it is visible at all times, unless the store
+    /// [uses its local clock](crate::kv::Store::use_local_clock).
+    pub fn set_timing(&self, timing: Timing) {
+        self.state.lock().writes.versioning.timing = Some(timing);
+    }
+
+    /// Returns a time after which no commit has changed a fragment.
+    pub(crate) fn last_change(&self, space: &Space, fragment: u32) -> CommitTime {
+        self.shared.undo.last_change((space.index, fragment))
+    }
+
+    /// Makes the commit end all reads of a fragment at the times that the store has seen.
+    pub(crate) fn discard_versions(&self, space: &Arc<Space>, fragment: u32) {
+        if let Some(time) = self.shared.undo.next_time() {
+            self.state.lock().writes.versioning.replaced.push((space.clone(), fragment, time));
+        }
+    }
+
+    /// Returns true if another transaction has changed a key since this one's time, or else since its snapshot. The
+    /// caller must hold the key's lock.
+    ///
+    /// # Errors
+    /// `SerializationFailure` instead of `true` in `RepeatableRead` and `Serializable`, or as [`PastView::open`].
+    pub fn changed(&self, space: &Arc<Space>, key: &[u8]) -> Result<bool> {
+        self.read_locked(space, key, undo::fragment_of(key)).map(|(_, changed)| changed)
+    }
+
+    /// Returns the results of [`Txn::latest`] and [`Txn::changed`]. Without a `fragment`, it ignores the time.
+    pub(crate) fn read_locked(
+        &self,
+        space: &Arc<Space>,
+        key: &[u8],
+        fragment: Option<u32>,
+    ) -> Result<(Option<StoredValue>, bool)> {
+        let latest = self.latest(space, key)?;
+        if self.has_written(space, key)? {
+            return Ok((latest, false));
+        }
+        let (read_time, newest) = (self.state.lock().read_time, self.shared.published.load_full());
+        let current = latest.as_ref().map(StoredValue::bytes);
+        let changed = if let Some((at, fragment)) = read_time.zip(fragment) {
+            let past = Past::find(&self.shared, &newest, space, fragment, at)?;
+            past.map_or(Ok(false), |past| past.has_changed(key, current))?
+        } else {
+            let snapshot = self.state.lock().snapshot(&self.shared);
+            snapshot.timestamp < newest.timestamp && snapshot.read(space, key)?.as_deref() != current
+        };
+        if changed && self.options.isolation != Isolation::ReadCommitted {
+            let message = "could not serialize access due to concurrent update";
+            return Err(
+                Error::new(ErrorKind::SerializationFailure, message).hint("The transaction might succeed if retried.")
+            );
+        }
+        Ok((latest, changed))
+    }
+}

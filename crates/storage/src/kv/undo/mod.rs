@@ -1,0 +1,116 @@
+//! The undo log, with which a store reads a fragment as it was at a recent [`CommitTime`].
+//!
+//! A *time* orders the commits of the whole cluster. A *stamp* is this store's own timestamp, which each value carries.
+//! Commits can arrive out of time order, except for those that write the same key.
+//!
+//! A commit with a time adds an *undo record* with the previous value of each key that it writes. This covers the
+//! fragments for which it has [recorded a size change](super::Txn::record_size_change). The value of a key at time T
+//! is that of its oldest record after T, or else the current one. A load has no records. Its stamp is hidden instead.
+//!
+//! The records are in a tree of their own, ordered by *generation*, key and time. Only the newest generation is
+//! written, and the oldest is discarded as a whole. Discarding raises the *horizon*, below which reads fail.
+//!
+//! Invariants:
+//! - A read at T returns exactly the published commits up to T and those without a time, or fails.
+//!   Test: `reads_at_past_times_match_the_model`.
+//! - A generation's files are dropped only once the horizon that excludes it is durable.
+//!   Test: `disk_limit_discards_the_oldest_versions`.
+
+mod clock;
+mod format;
+mod generations;
+mod overlay;
+mod past;
+mod recorder;
+mod saved;
+
+pub use clock::Timing;
+pub(super) use overlay::Overlay;
+pub use past::PastView;
+pub(super) use past::{Past, validate_reads};
+pub(super) use recorder::{ImportedWrite, Recorder, Versioning};
+pub(super) use saved::restore;
+
+use self::clock::Clock;
+use self::generations::Generations;
+use super::error::lsm_error;
+use super::store::{Shared, Store};
+use atoll_model::{CommitTime, Result};
+use fjall::{AbstractTree as _, AnyTree, Keyspace, Slice};
+use parking_lot::RwLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The index of a space, and a fragment in it.
+type ReplicaId = (u32, u32);
+
+/// Returns the fragment to which a key belongs.
+pub(super) fn fragment_of(key: &[u8]) -> Option<u32> {
+    key.first_chunk::<4>().copied().map(u32::from_be_bytes)
+}
+
+pub(crate) struct UndoLog {
+    pub(super) keyspace: Keyspace,
+    pub(super) clock: Clock,
+    generations: RwLock<Generations>,
+    /// The generation before which files can be dropped, or 0 if that has been done.
+    obsolete_before: AtomicU64,
+}
+
+impl UndoLog {
+    pub(super) fn new(keyspace: Keyspace) -> UndoLog {
+        let (clock, generations, obsolete_before) = Default::default();
+        UndoLog { keyspace, clock, generations, obsolete_before }
+    }
+
+    /// Returns a time after which a replica has not changed.
+    pub(super) fn last_change(&self, replica: ReplicaId) -> CommitTime {
+        self.generations.read().last_change(replica)
+    }
+
+    /// Returns a time after all reads and commits so far, unless none has had a time.
+    pub(super) fn next_time(&self) -> Option<CommitTime> {
+        let latest = self.generations.read().latest;
+        Some(latest.max(self.clock.now())).filter(|time| *time > CommitTime::default()).map(CommitTime::next)
+    }
+
+    /// Lets the files before a generation be dropped.
+    pub(super) fn release_before(&self, generation: u64) {
+        self.obsolete_before.fetch_max(generation, Ordering::Relaxed);
+    }
+}
+
+/// Drops the files that hold only discarded generations. Blocks the calling thread.
+pub(super) fn drop_obsolete_files(shared: &Shared) -> Result<()> {
+    let UndoLog { keyspace, obsolete_before, .. } = &shared.undo;
+    // The engine would wait for a compaction itself, but block its workers meanwhile.
+    if obsolete_before.load(Ordering::Relaxed) == 0
+        || matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting())
+    {
+        return Ok(());
+    }
+    let end = format::generation_start(obsolete_before.swap(0, Ordering::Relaxed));
+    let dropped = keyspace.tree.drop_range::<Slice, _>(..end);
+    dropped.map_err(|error| lsm_error("trimming", keyspace.path(), &fjall::Error::from(error)))?;
+    // Publish a snapshot without the files.
+    shared.await_round().map(drop)
+}
+
+impl Store {
+    /// Allows the store to discard the versions that only reads before `horizon` need, and the oldest ones beyond
+    /// `disk_limit` bytes. A later call may lower the horizon.
+    pub fn retain(&self, horizon: CommitTime, disk_limit: Option<u64>) {
+        let mut generations = self.shared.undo.generations.write();
+        (generations.unneeded_through, generations.disk_limit) = (horizon, disk_limit);
+        let (bytes, can_discard) = (generations.bytes, generations.can_discard(&self.shared.options, u64::MAX));
+        drop(generations);
+        metrics::gauge!("atoll_storage_undo_bytes").set(bytes as f64);
+        if can_discard {
+            self.shared.request_round();
+        }
+    }
+
+    /// Returns the size of the undo log as it counts toward its limit.
+    pub fn undo_bytes(&self) -> u64 {
+        self.shared.undo.generations.read().bytes
+    }
+}

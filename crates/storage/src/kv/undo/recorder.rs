@@ -1,0 +1,264 @@
+//! Writes the undo records of a commit round, on the committer's thread.
+//!
+//! The records join the round's batch. Those of a large round are written ahead in chunks, which bounds its memory. If
+//! the round then fails to commit, they are harmless, because they hold the values that remain current.
+//!
+//! Invariant: a previous value that cannot be kept fails earlier reads of its replica, but never the commit.
+//! Test: `oversized_change_fails_only_earlier_reads_of_its_fragment`.
+
+use super::clock::Timing;
+use super::generations::{Additions, Event, Extent, RECENT_KEYS, RecentKey};
+use super::saved::{self, SavedEvent};
+use super::{ReplicaId, format, fragment_of};
+use crate::kv::bulk;
+use crate::kv::commit::{stamped, wait_for_flushes};
+use crate::kv::ingest::Ingestion;
+use crate::kv::store::{Published, Shared, Space};
+use crate::kv::writes::{MAX_KEY, SiteWriteSet, WriteSet};
+use atoll_model::CommitTime;
+use fjall::{OwnedWriteBatch, Readable as _, Slice};
+use std::sync::Arc;
+
+/// The size of the records that are written ahead at a time.
+const CHUNK_BYTES: u64 = 4 << 20;
+
+/// What an event counts toward the disk limit. This also bounds the memory of events.
+const EVENT_BYTES: u64 = 16 << 10;
+
+/// The number of keys per fragment from which a commit that only inserts is recorded as a load.
+const MIN_LOAD_KEYS: usize = 128;
+
+/// The number of keys whose previous values are first sought with one scan, and the entries that it may pass.
+const SCAN_KEYS: usize = 128;
+const SCAN_ENTRIES: usize = 4 * SCAN_KEYS;
+
+/// The length of the longest key that is listed in memory.
+const MAX_RECENT_KEY_BYTES: usize = 1024;
+
+/// What the undo log needs to know about a transaction, apart from its writes.
+#[derive(Default)]
+pub(crate) struct Versioning {
+    pub(crate) timing: Option<Timing>,
+    /// The writes with times of their own, in order. If there are any, the other writes have no time.
+    pub(crate) imported: Vec<ImportedWrite>,
+    /// The fragments that can no longer be read before a time.
+    pub(crate) replaced: Vec<(Arc<Space>, u32, CommitTime)>,
+}
+
+/// A write of one of several commits that a transaction repeats.
+pub(crate) struct ImportedWrite {
+    pub(crate) space: Arc<Space>,
+    pub(crate) key: Slice,
+    pub(crate) time: CommitTime,
+    /// The previous payload or its absence, or `None` if it is the committed one.
+    pub(crate) previous: Option<Option<Slice>>,
+}
+
+/// The origin of some writes.
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    space: &'a Space,
+    fragment: u32,
+    time: CommitTime,
+    stamp: u64,
+}
+
+impl Source<'_> {
+    fn replica(&self) -> ReplicaId {
+        (self.space.index, self.fragment)
+    }
+}
+
+/// Records one round. `write_ahead` commits a batch without syncing it.
+pub(crate) struct Recorder<'a, W> {
+    shared: &'a Shared,
+    write_ahead: W,
+    /// The state before the round.
+    before: Arc<Published>,
+    generation: u64,
+    /// If the round discards generations, the number of the first one that remains.
+    first_kept: Option<u64>,
+    /// The bytes that the round may still add.
+    room: u64,
+    batch: OwnedWriteBatch,
+    additions: Additions,
+    event_count: u64,
+    /// The replica and time of the last [`Event::Skipped`].
+    skipped: Option<(ReplicaId, CommitTime)>,
+}
+
+impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
+    /// Starts the round whose first stamp is `stamp`, and discards the generations that are due.
+    pub(crate) fn new(shared: &'a Shared, stamp: u64, free_bytes: u64, write_ahead: W) -> Self {
+        let (mut generations, mut batch) = (shared.undo.generations.write(), new_batch(shared));
+        let has_discarded = generations.discard(&shared.options, free_bytes);
+        if has_discarded {
+            // This key outlives the dropped files. The engine keeps its journals until a tree has a newer file.
+            batch.insert(&shared.undo.keyspace, format::generation_start(stamp), Slice::new(&[]));
+        }
+        let limit = generations.limit(&shared.options, free_bytes);
+        Recorder {
+            shared,
+            write_ahead,
+            before: shared.published.load_full(),
+            generation: generations.writable(&shared.options, limit).unwrap_or(stamp),
+            first_kept: has_discarded.then(|| generations.list.front().map_or(stamp, |oldest| oldest.number)),
+            room: limit / 2,
+            batch,
+            additions: Additions::default(),
+            event_count: 0,
+            skipped: None,
+        }
+    }
+
+    /// Gives a commit its time, and records it.
+    pub(crate) fn record(&mut self, stamp: u64, writes: &WriteSet) -> fjall::Result<()> {
+        let Versioning { timing, imported, replaced } = &writes.versioning;
+        for (space, fragment, time) in replaced {
+            self.add_event(Source { space, fragment: *fragment, time: *time, stamp }, Event::Replaced)?;
+        }
+        for ImportedWrite { space, key, time, previous } in imported {
+            let is_versioned = |fragment: &u32| writes.deltas().contains_key(&(space.index, *fragment));
+            let Some(fragment) = fragment_of(key).filter(is_versioned) else { continue };
+            let stored = |payload: &Slice| stamped(stamp, payload, &mut Vec::new());
+            let known = previous.as_ref().map(|payload| payload.as_ref().map(stored));
+            self.add_record(Source { space, fragment, time: *time, stamp }, key, known)?;
+        }
+        let Some(time) = self.shared.undo.clock.assign(*timing, stamp).filter(|_| imported.is_empty()) else {
+            return Ok(());
+        };
+        writes.parts().iter().try_for_each(|part| self.record_part(writes, part, time, stamp))
+    }
+
+    fn record_part(
+        &mut self,
+        writes: &WriteSet,
+        part: &SiteWriteSet,
+        time: CommitTime,
+        stamp: u64,
+    ) -> fjall::Result<()> {
+        let space = &*part.space;
+        let is_ingested = bulk::is_large_part(self.shared, part) || !part.bulk_load.is_empty();
+        if is_ingested || (part.fresh && part.map.len() >= MIN_LOAD_KEYS * writes.deltas().len()) {
+            let load = writes.ingestion.get().filter(|_| is_ingested).map_or(stamp, Ingestion::stamp);
+            for (_, fragment) in writes.deltas().keys().filter(|(index, _)| *index == space.index) {
+                self.add_event(Source { space, fragment: *fragment, time, stamp }, Event::Loaded(load))?;
+            }
+            if part.fresh {
+                return Ok(());
+            }
+        }
+        let (mut keys, mut run) = (part.map.iter().map(|(key, _)| key).peekable(), Vec::new());
+        while let Some(key) = keys.next() {
+            let Some(fragment) = fragment_of(key) else { continue };
+            run.push(key);
+            if run.len() == SCAN_KEYS || keys.peek().is_none_or(|next| fragment_of(next) != Some(fragment)) {
+                if writes.deltas().contains_key(&(space.index, fragment)) {
+                    self.record_run(Source { space, fragment, time, stamp }, &run, part.fresh)?;
+                }
+                run.clear();
+            }
+        }
+        Ok(())
+    }
+
+    /// Records ascending keys of one fragment.
+    fn record_run(&mut self, source: Source<'_>, keys: &[&[u8]], are_new: bool) -> fjall::Result<()> {
+        let (mut remaining, mut are_absent) = (keys.iter().copied().peekable(), are_new);
+        // A large commit often writes adjacent keys, which a scan reads much faster than lookups do.
+        if keys.len() == SCAN_KEYS && self.skipped != Some((source.replica(), source.time)) {
+            let range = Slice::new(keys[0])..=Slice::new(keys[SCAN_KEYS - 1]);
+            let mut entries = self.before.snapshot.range(&source.space.keyspace, range);
+            for _ in 0..SCAN_ENTRIES {
+                let entry = entries.next().map(fjall::Guard::into_inner);
+                are_absent = entry.is_none();
+                let Some(Ok((found, value))) = entry else { break };
+                while let Some(key) = remaining.next_if(|key| **key <= found[..]) {
+                    self.add_record(source, key, Some((*key == found[..]).then(|| value.clone())))?;
+                }
+            }
+        }
+        remaining.try_for_each(|key| self.add_record(source, key, are_absent.then_some(None)))
+    }
+
+    /// Adds the record of a key. Reads its previous value unless that is `known`.
+    fn add_record(&mut self, source: Source<'_>, key: &[u8], known: Option<Option<Slice>>) -> fjall::Result<()> {
+        let (Source { space, time, stamp, .. }, replica) = (source, source.replica());
+        if self.skipped == Some((replica, time)) {
+            return Ok(());
+        }
+        let Ok(previous) = known.map_or_else(|| self.before.read(space, key), Ok) else { return self.skip(source) };
+        let previous = previous.as_deref().unwrap_or_default();
+        let record_key = format::record_key(self.generation, space, key, time);
+        let bytes = (record_key.len() + previous.len()) as u64;
+        if record_key.len() > MAX_KEY || bytes > self.room {
+            return self.skip(source);
+        }
+        self.room -= bytes;
+        // The value is copied, because it would keep its whole block in memory.
+        self.batch.insert(&self.shared.undo.keyspace, record_key, Slice::new(previous));
+        let additions = &mut self.additions;
+        if additions.records.last().is_none_or(|(last, extent)| (*last, extent.latest) != (replica, time)) {
+            additions.records.push((replica, Extent { latest: time, first_stamp: stamp }));
+        }
+        if additions.keys.len() < RECENT_KEYS && key.len() <= MAX_RECENT_KEY_BYTES {
+            additions.keys.push(RecentKey { replica, key: Slice::new(key), time, stamp });
+        } else {
+            additions.unlisted = additions.unlisted.max(time);
+        }
+        self.count(time, bytes)
+    }
+
+    fn skip(&mut self, source: Source<'_>) -> fjall::Result<()> {
+        self.skipped = Some((source.replica(), source.time));
+        self.add_event(source, Event::Skipped)
+    }
+
+    fn add_event(&mut self, source: Source<'_>, event: Event) -> fjall::Result<()> {
+        let Source { space, fragment, time, stamp } = source;
+        self.event_count += 1;
+        let key = format::event_key(self.generation, stamp, self.event_count);
+        let value = saved::encode(&SavedEvent { space: &space.name, fragment, time, event })?;
+        self.batch.insert(&self.shared.undo.keyspace, key, value);
+        self.additions.events.push((source.replica(), time, event));
+        self.count(time, EVENT_BYTES)
+    }
+
+    /// Counts an entry of the batch, and writes the batch ahead if it is full.
+    fn count(&mut self, time: CommitTime, bytes: u64) -> fjall::Result<()> {
+        self.additions.latest = self.additions.latest.max(time);
+        self.additions.bytes += bytes;
+        if self.additions.bytes < CHUNK_BYTES {
+            return Ok(());
+        }
+        self.complete_batch(true)?;
+        (self.write_ahead)(std::mem::replace(&mut self.batch, new_batch(self.shared)))
+    }
+
+    /// Tells readers about the batch, and adds the list of generations to it if necessary.
+    fn complete_batch(&mut self, must_save: bool) -> fjall::Result<()> {
+        let Shared { db, undo, metadata, .. } = self.shared;
+        wait_for_flushes(db, &undo.keyspace)?;
+        let mut generations = undo.generations.write();
+        if self.additions.bytes > 0 {
+            generations.add(self.generation, std::mem::take(&mut self.additions));
+        }
+        if must_save || generations.needs_saving() {
+            generations.save(&mut self.batch, metadata)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the start of the round's batch. If a generation comes with it, the caller must sync the batch and then
+    /// [release](super::UndoLog::release_before) the earlier ones.
+    pub(crate) fn finish(mut self) -> fjall::Result<(OwnedWriteBatch, Option<u64>)> {
+        if !self.batch.is_empty() {
+            self.complete_batch(self.first_kept.is_some())?;
+        }
+        Ok((self.batch, self.first_kept))
+    }
+}
+
+fn new_batch(shared: &Shared) -> OwnedWriteBatch {
+    OwnedWriteBatch::with_capacity(shared.db.clone(), 16)
+}
