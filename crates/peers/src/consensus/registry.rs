@@ -4,6 +4,7 @@ use super::Consensus;
 use super::entry::Command;
 use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
+use atoll_ports::cluster::Release;
 use atoll_protocol::election::holder::{Proposal, Register};
 use atoll_protocol::election::nomination::Position;
 use std::time::Duration;
@@ -37,6 +38,15 @@ pub trait Registry: Send + Sync {
     /// Returns true if safety does not depend on the register's lease, because the voters grant the nodes' leases.
     fn allows_early_takeover(&self) -> bool;
 
+    /// Returns true if leases may overlap, and all nodes accept confirmations in place of renewals.
+    fn allows_confirmations(&self) -> bool;
+
+    /// Returns the voters and the learners.
+    fn member_ids(&self) -> Vec<NodeId>;
+
+    /// Returns true if this node has a lease from a majority of the voters.
+    fn has_node_lease(&self) -> bool;
+
     /// Returns true if the node's process has very probably exited.
     async fn has_stopped(&self, node: NodeId) -> bool;
 }
@@ -66,6 +76,18 @@ impl Registry for Consensus {
 
     fn allows_early_takeover(&self) -> bool {
         self.term().is_converted
+    }
+
+    fn allows_confirmations(&self) -> bool {
+        self.allows_early_takeover() && self.all_nodes_run(Release::V0_4)
+    }
+
+    fn member_ids(&self) -> Vec<NodeId> {
+        self.members().into_iter().map(|member| member.node).collect()
+    }
+
+    fn has_node_lease(&self) -> bool {
+        !self.remaining_lease().is_zero()
     }
 
     async fn has_stopped(&self, node: NodeId) -> bool {

@@ -43,6 +43,8 @@ pub(super) enum ElectionRequest {
     /// Requests that the coordinator make a nomination, and hand over if another node is nominated. The response is the
     /// [`Nomination`].
     Elect(Policy),
+    /// Asks the coordinator whether it still holds `epoch`. `position` is that of the sender's log.
+    Confirm { epoch: u64, position: Position },
 }
 
 /// The incarnation and log position of a live node.

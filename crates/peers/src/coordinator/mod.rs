@@ -3,7 +3,8 @@
 //! The *register*, which names the coordinator and its epoch, is stored in the replicated state machine ([`Registry`]).
 //! This module passes its changes to the election state machine and submits that machine's proposals. When there is no
 //! coordinator, the nodes are polled for liveness and a policy nominates one (`electorate.rs`). A coordinator
-//! periodically checks whether the policy prefers another node, and if so hands over gracefully.
+//! periodically checks whether the policy prefers another node, and if so hands over gracefully. It normally keeps
+//! its lease without changing the register (`confirm.rs`).
 //!
 //! After a coordinator fails, a new one starts once the lease has expired, a nomination is made and the register is
 //! updated. If its process has exited, the successor may skip the wait for the lease (`takeover.rs`).
@@ -13,6 +14,7 @@
 //! within the configured bound. It reads the clock, so it is correct even in a process that was paused and whose
 //! [`Coordination::role`] is outdated.
 
+mod confirm;
 mod electorate;
 mod takeover;
 
@@ -135,6 +137,8 @@ pub struct Coordination {
     incarnation: Incarnation,
     electorate: Arc<Electorate>,
     alarm: Alarm,
+    /// Locked before `machine`.
+    followers: Mutex<confirm::Followers>,
     machine: Mutex<Holder>,
     role: watch::Sender<Role>,
 }
@@ -158,6 +162,7 @@ impl Coordination {
                 is_degraded: AtomicBool::new(false),
             }),
             alarm,
+            followers: Mutex::default(),
             machine: Mutex::new(machine),
             role: watch::Sender::new(role),
         });
@@ -166,6 +171,7 @@ impl Coordination {
         let registry = &coordination.electorate.registry;
         spawn_essential(watch_register(coordination.weak_self.clone(), registry.clone(), register));
         spawn_essential(takeover::run(coordination.weak_self.clone(), registry.clone(), options, incarnation.node));
+        spawn_essential(confirm::run(coordination.weak_self.clone(), coordination.electorate.clone()));
         // The `raft` policy never replaces a running coordinator.
         if options.policy != Policy::Raft {
             spawn_essential(review(coordination.weak_self.clone(), options));
@@ -378,7 +384,7 @@ impl Driver for Coordination {
 /// Handles election requests from peers, which arrive through [`Members`].
 #[dyn_async]
 impl RpcHandler for Coordination {
-    async fn handle_call(&self, _from: NodeId, request: Bytes) -> Result<Bytes> {
+    async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
         match wire::decode(&request)? {
             ElectionRequest::Poll { at_least, max_wait: time_limit } => {
                 wire::encode(&self.electorate.local_status(at_least, time_limit).await?)
@@ -387,6 +393,7 @@ impl RpcHandler for Coordination {
                 Err(Error::new(ErrorKind::CoordinatorChanged, "this node is no longer the coordinator"))
             }
             ElectionRequest::Elect(policy) => wire::encode(&self.elect_locally(policy).await),
+            ElectionRequest::Confirm { epoch, position } => wire::encode(&self.confirm(from, epoch, position)),
         }
     }
 }

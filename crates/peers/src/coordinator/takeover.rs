@@ -14,17 +14,18 @@ use tokio::time::sleep;
 /// Interval between checks while a renewal of the register is overdue.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Checks the coordinator whenever its renewal is overdue, until `coordination` is dropped.
+/// Checks the coordinator whenever its renewal or confirmation is overdue, until `coordination` is dropped.
 pub(super) async fn run(coordination: Weak<Coordination>, registry: Arc<dyn Registry>, options: Options, me: NodeId) {
     let (takeover_wait, renewal_interval) = (options.holder().takeover_wait(), options.lease / 3);
     while coordination.strong_count() > 0 && !registry.allows_early_takeover() {
         sleep(renewal_interval).await;
     }
     sleep(takeover_wait).await;
+    let silence = || coordination.upgrade().map_or(Duration::ZERO, |this| this.silence());
     while coordination.strong_count() > 0 {
-        sleep(renewal_interval.saturating_sub(registry.register_age()) + CHECK_INTERVAL).await;
+        sleep(renewal_interval.saturating_sub(silence()) + CHECK_INTERVAL).await;
         let register = *registry.register().borrow();
-        let is_overdue = (renewal_interval..takeover_wait).contains(&registry.register_age());
+        let is_overdue = (renewal_interval..takeover_wait).contains(&silence());
         if let Some(register) = register.filter(|register| is_overdue && register.holder.node != me)
             && registry.voters().contains(&me)
             && (has_restarted(&coordination, register.holder) || registry.has_stopped(register.holder.node).await)

@@ -5,6 +5,7 @@ use super::registry::{Log, Replica};
 use super::{TestResult, eventually};
 use atoll_adapters::transport::memory::Network;
 use atoll_model::NodeId;
+use atoll_peers::consensus::Registry as _;
 use atoll_peers::coordinator::{Coordination, Options, Role};
 use atoll_protocol::election::nomination::{Outcome, Policy, Score};
 use atoll_protocol::membership::NodeStats;
@@ -178,6 +179,23 @@ fn partitioned_coordinator_steps_down() -> TestResult {
     isolated.replica.is_partitioned.store(false, Ordering::Relaxed);
     cluster.wait_for_coordinator("the old coordinator follows the new one", |node| node != first)?;
     cluster.observer.end()
+}
+
+#[test]
+fn coordinator_needs_no_log_entries_while_it_reaches_a_majority() -> TestResult {
+    let cluster = Cluster::of(Policy::Raft)?;
+    cluster.nodes.values().for_each(|node| node.replica.allows_confirmations.store(true, Ordering::Relaxed));
+    eventually("a lease outlasts its last renewal", || {
+        let before = cluster.nodes[&1].replica.position();
+        std::thread::sleep(cluster.options.lease);
+        cluster.lease_holder().is_some() && cluster.nodes[&1].replica.position() == before
+    })?;
+    let first = cluster.wait_for_coordinator("all nodes follow the coordinator", |_| true)?;
+    cluster.nodes[&first].replica.is_partitioned.store(true, Ordering::Relaxed);
+    eventually("another node is the coordinator", || cluster.lease_holder().is_some_and(|node| node != first))?;
+    // Leases may overlap in this mode.
+    cluster.observer.stopped.store(true, Ordering::Relaxed);
+    Ok(())
 }
 
 #[test]

@@ -24,6 +24,7 @@ pub struct Replica {
     applied: AtomicUsize,
     /// True if the node is partitioned from all others.
     pub is_partitioned: AtomicBool,
+    pub allows_confirmations: AtomicBool,
 }
 
 impl Replica {
@@ -35,6 +36,7 @@ impl Replica {
             register: watch::Sender::new(None),
             applied: AtomicUsize::new(0),
             is_partitioned: AtomicBool::new(false),
+            allows_confirmations: AtomicBool::new(false),
         });
         // Restore the state that the node had when it stopped.
         while replica.apply_next() {}
@@ -90,6 +92,18 @@ impl Registry for Replica {
 
     fn allows_early_takeover(&self) -> bool {
         false
+    }
+
+    fn allows_confirmations(&self) -> bool {
+        self.allows_confirmations.load(Ordering::Relaxed)
+    }
+
+    fn member_ids(&self) -> Vec<NodeId> {
+        self.voters.clone()
+    }
+
+    fn has_node_lease(&self) -> bool {
+        !self.is_partitioned.load(Ordering::Relaxed)
     }
 
     async fn has_stopped(&self, _: NodeId) -> bool {

@@ -33,7 +33,7 @@
 //!
 //! Invariants:
 //! - Leases never overlap in real time, provided that clock rates are within the bound and the driver does not send
-//!   [`Input::HolderStopped`]. Test: `election::survives_all_faults`.
+//!   [`Input::HolderStopped`] or [`Input::Followed`]. Test: `election::survives_all_faults`.
 //! - Each epoch has one holder, regardless of clocks. Test: `election::survives_all_faults`.
 
 use super::nomination::Nomination;
@@ -186,6 +186,18 @@ pub enum Input {
     /// The holder appears to have exited, so a takeover need not wait for its lease. Ignored if the register no longer
     /// has the given value. If the holder is running after all, the two leases overlap.
     HolderStopped(Register),
+    /// The holder has just confirmed that it holds this epoch. This postpones a takeover as a renewal does.
+    HolderConfirmed(u64),
+    /// Nodes have asked this holder for confirmations. This extends a valid lease without a renewal. A node that
+    /// received no confirmation may still take over, and the two leases then overlap.
+    Followed {
+        /// The epoch that was confirmed.
+        epoch: u64,
+        /// The time since which a majority of the voters has asked.
+        majority_since: Time,
+        /// The time since which all nodes have asked. Only a renewal reaches a node that has stopped asking.
+        all_since: Time,
+    },
     /// Sets whether this node resumes its epoch after its lease has expired, provided that no other node has taken
     /// over. An epoch whose lease is expired when this is switched off is not resumed.
     KeepEpoch(bool),
@@ -236,6 +248,9 @@ pub struct Holder {
     register: Option<Register>,
     /// The latest time at which the current register value can have reached this node.
     applied_at: Time,
+    confirmed_at: Time,
+    /// The time until which no node needs a renewal.
+    followed_until: Time,
     /// The register value whose holder was reported to have exited.
     stopped: Option<Register>,
     /// The expiry of this node's lease.
@@ -292,6 +307,8 @@ impl Holder {
             me,
             register,
             applied_at: now,
+            confirmed_at: Time::default(),
+            followed_until: Time::default(),
             stopped: None,
             lease: None,
             grace_until: if register.is_some() { now + options.takeover_wait() } else { now },
@@ -324,6 +341,13 @@ impl Holder {
             }
             Input::CaughtUp(successor) => self.on_caught_up(now, successor, &mut out),
             Input::HolderStopped(register) => self.stopped = Some(register),
+            Input::HolderConfirmed(epoch) => self.on_confirmed(now, epoch),
+            Input::Followed { epoch, majority_since, all_since } => {
+                if self.held_epoch(now) == Some(epoch) {
+                    self.lease = self.lease.max(Some(majority_since + self.options.lease));
+                    self.followed_until = all_since + self.options.lease / 2;
+                }
+            }
             Input::KeepEpoch(keeps_epoch) => {
                 if self.keeps_epoch && !keeps_epoch && self.lease.is_none() {
                     self.abandon_epoch(&mut out);
@@ -373,10 +397,21 @@ impl Holder {
         };
         let next = match &self.pending {
             Some(pending) => Some(pending.retry_at),
-            None if self.is_registered_holder() => Some(self.renew_at),
+            None if self.is_registered_holder() => Some(self.renewal_due()),
             None => self.vacancy.propose_at.or(self.vacancy.nominate_at).or(Some(self.vacant_at())),
         };
         [self.lease, handover, next].into_iter().flatten().min()
+    }
+
+    /// Returns the time of the last [`Input::HolderConfirmed`].
+    pub fn confirmed_at(&self) -> Time {
+        self.confirmed_at
+    }
+
+    /// The first renewal of an epoch is never postponed, because it shows that the takeover is over.
+    fn renewal_due(&self) -> Time {
+        let may_postpone = self.lease.is_some() && self.register.is_some_and(|register| register.renewal > 0);
+        if may_postpone { self.renew_at.max(self.followed_until) } else { self.renew_at }
     }
 
     fn is_registered_holder(&self) -> bool {
@@ -389,7 +424,7 @@ impl Holder {
         match &self.register {
             register if *register == self.stopped => self.applied_at,
             Some(Register { holder, .. }) if holder.node != self.me.node || holder.number >= self.me.number => {
-                self.applied_at + self.options.takeover_wait()
+                self.applied_at.max(self.confirmed_at) + self.options.takeover_wait()
             }
             // There has been no holder, or the holder was an earlier incarnation of this node.
             _ => self.applied_at,
@@ -423,8 +458,18 @@ impl Holder {
         let expiry = own_proposal.first_sent_at + self.options.lease;
         if now < expiry {
             self.renew_at = own_proposal.first_sent_at + self.options.lease / 3;
-            if self.lease.replace(expiry).is_none() {
+            if self.lease.is_none() {
                 out.push(Effect::Begin { epoch: register.epoch });
+            }
+            self.lease = self.lease.max(Some(expiry));
+        }
+    }
+
+    fn on_confirmed(&mut self, now: Time, epoch: u64) {
+        if self.register.is_some_and(|register| register.epoch == epoch) {
+            self.confirmed_at = now;
+            if !self.is_registered_holder() {
+                (self.stopped, self.pending, self.vacancy) = (None, None, Vacancy::default());
             }
         }
     }
@@ -495,7 +540,7 @@ impl Holder {
                 out.push(Effect::Propose(pending.proposal));
             }
         } else if let Some(register) = self.register.filter(|register| register.holder == self.me) {
-            if self.renew_at <= now {
+            if self.renewal_due() <= now {
                 let (epoch, renewal) = match self.abandoned_epoch == Some(register.epoch) {
                     true => (register.epoch + 1, 0),
                     false => (register.epoch, register.renewal + 1),
@@ -569,6 +614,26 @@ mod tests {
             machine.step(Time(9000), Input::KeepEpoch(after_expiry));
             assert_eq!(apply_proposals(&mut machine, Time(9000)), Some(epoch));
         }
+    }
+
+    #[test]
+    fn confirmations_replace_renewals_while_all_nodes_ask() {
+        let [me, other] = [1, 2].map(|node| Incarnation { node: NodeId(node), number: 1 });
+        let register = Register { epoch: 1, holder: me, renewal: 0, proposed_by: me };
+        let [mut holder, mut follower] =
+            [me, other].map(|node| Holder::begin(Time(0), Options::default(), node, Some(register)));
+        holder.step(Time(0), Input::Tick);
+        holder.step(Time(0), Input::Applied(Register { renewal: 1, ..register }));
+        let followed = |majority_since, all_since| Input::Followed { epoch: 1, majority_since, all_since };
+        for now in (1..=9).map(|second| Time(second * 1000)) {
+            assert_eq!(holder.step(now, followed(now, now)), []);
+            assert_eq!(follower.step(now, Input::HolderConfirmed(1)), []);
+        }
+        assert!(matches!(holder.step(Time(11_000), followed(Time(11_000), Time(9000)))[..], [Effect::Propose(_)]));
+        assert_eq!(holder.held_epoch(Time(13_999)), Some(1));
+        holder.step(Time(14_000), followed(Time(14_000), Time(14_000)));
+        assert_eq!(holder.held_epoch(Time(14_000)), None);
+        assert!(matches!(follower.step(Time(14_000), Input::HolderConfirmed(2))[..], [Effect::Nominate { .. }]));
     }
 
     #[test]

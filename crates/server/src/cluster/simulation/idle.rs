@@ -20,11 +20,11 @@ const PERIOD: Duration = Duration::from_secs(4);
 
 /// The highest number of requests to a service, or of flushes of a file, per second in the whole cluster.
 const BUDGETS: [(&str, u64); 9] = [
-    ("consensus", 55),
+    ("consensus", 48),
     ("disks", 2),
     ("groups", 8),
     ("marks", 12),
-    ("membership", 4),
+    ("membership", 10),
     ("sites", 16),
     ("transactions", 16),
     ("journal", 13),

@@ -1,0 +1,120 @@
+//! Keeps the coordinator in its role without writing to the log, whose flushes a load can delay for seconds.
+//!
+//! Each node periodically asks the coordinator to *confirm* its epoch. The response postpones that node's takeover, and
+//! the requests of a majority extend the coordinator's lease. The coordinator renews the register only while some node
+//! gets no confirmations.
+//!
+//! Invariant: a coordinator confirms nothing if its disk is degraded, it cannot reach a majority, or its log is stuck.
+//! It then keeps its role only if it can renew the register.
+
+use super::electorate::{ElectionRequest, Electorate};
+use super::{Coordination, Role};
+use crate::wire;
+use atoll_model::{NodeId, Result};
+use atoll_ports::ticks;
+use atoll_protocol::Time;
+use atoll_protocol::election::holder::{Input, Register};
+use atoll_protocol::election::nomination::Position;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// The protocol version that introduced [`ElectionRequest::Confirm`].
+const CONFIRM_VERSION: u8 = 4;
+
+/// The time after which a coordinator that still lacks an entry of another node's log counts as stuck.
+const MAX_LOG_DELAY: Duration = Duration::from_secs(10);
+
+/// The coordinator's record of the nodes that ask it.
+#[derive(Default)]
+pub(super) struct Followers {
+    /// The time of each member's last confirmation.
+    confirmed_at: BTreeMap<NodeId, Time>,
+    /// A position that this node's log has not reached, and the time at which another node reported it.
+    awaited: Option<(Position, Time)>,
+}
+
+impl Followers {
+    /// Records the log position of a follower. Returns false if this node's log is stuck.
+    fn keeps_up(&mut self, now: Time, own: Position, reported: Position) -> bool {
+        let is_ahead = |(position, _): &(Position, Time)| own < *position;
+        self.awaited = self.awaited.into_iter().chain([(reported, now)]).find(is_ahead);
+        self.awaited.is_none_or(|(_, since)| now.since(since) < MAX_LOG_DELAY)
+    }
+
+    /// Returns the time since which all `nodes` but `exceptions` have had a confirmation.
+    fn confirmed_since(&self, nodes: &[NodeId], exceptions: usize) -> Time {
+        let mut times: Vec<_> = nodes.iter().map(|node| self.confirmed_at.get(node).copied()).collect();
+        times.sort_unstable();
+        times.get(exceptions).copied().flatten().unwrap_or_default()
+    }
+}
+
+impl Coordination {
+    /// Handles [`ElectionRequest::Confirm`].
+    pub(super) fn confirm(&self, from: NodeId, epoch: u64, position: Position) -> bool {
+        let (Electorate { registry, is_degraded, .. }, now) = (&*self.electorate, self.alarm.now());
+        if self.held_epoch() != Some(epoch) || is_degraded.load(Ordering::Relaxed) || !registry.has_node_lease() {
+            return false;
+        }
+        let (members, voters, own_position) = (registry.member_ids(), registry.voters(), registry.position());
+        let mut followers = self.followers.lock();
+        if !followers.keeps_up(now, own_position, position) {
+            return false;
+        }
+        followers.confirmed_at.extend([(from, now), (self.incarnation.node, now)]);
+        followers.confirmed_at.retain(|node, _| members.contains(node));
+        let majority_since = followers.confirmed_since(&voters, voters.len().saturating_sub(1) / 2);
+        self.step(Input::Followed { epoch, majority_since, all_since: followers.confirmed_since(&members, 0) });
+        true
+    }
+
+    /// Returns the time since the coordinator's last renewal or confirmation.
+    pub(super) fn silence(&self) -> Duration {
+        let confirmed_at = self.machine.lock().confirmed_at();
+        self.alarm.now().since(confirmed_at).min(self.electorate.registry.register_age())
+    }
+}
+
+/// Asks for confirmations until `coordination` is dropped.
+pub(super) async fn run(coordination: Weak<Coordination>, electorate: Arc<Electorate>) {
+    let interval = electorate.options.lease / 3;
+    let mut pause = interval;
+    while coordination.strong_count() > 0 {
+        ticks::pause(std::mem::replace(&mut pause, interval)).await;
+        let register = *electorate.registry.register().borrow();
+        let Some(register) = register.filter(|_| electorate.registry.allows_confirmations()) else { continue };
+        let response = ask(&coordination, &electorate, register).await;
+        let Some(this) = coordination.upgrade() else { return };
+        if matches!(response, Ok(true)) {
+            this.step(Input::HolderConfirmed(register.epoch));
+        } else if *this.role.borrow() != Role::Vacant {
+            pause = interval / 4;
+        }
+    }
+}
+
+async fn ask(coordination: &Weak<Coordination>, electorate: &Electorate, register: Register) -> Result<bool> {
+    let (node, epoch, position) = (register.holder.node, register.epoch, electorate.registry.position());
+    if node == electorate.members.me().node {
+        return Ok(coordination.upgrade().is_some_and(|this| this.confirm(node, epoch, position)));
+    }
+    let request = wire::encode_since(CONFIRM_VERSION, &ElectionRequest::Confirm { epoch, position })?;
+    wire::decode(&electorate.members.call_election(node, &request, electorate.options.lease).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_is_stuck_only_if_it_lacks_the_same_entry_for_long() {
+        let (mut followers, at) = (Followers::default(), |index| Position { epoch: 1, index });
+        for (second, own, reported, expected) in
+            [(0, 1, 2, true), (9, 2, 3, true), (18, 2, 4, true), (19, 2, 2, false), (20, 3, 4, true)]
+        {
+            assert_eq!(followers.keeps_up(Time(second * 1000), at(own), at(reported)), expected, "{second}");
+        }
+    }
+}
