@@ -16,6 +16,7 @@
 //! Invariant: every write made on behalf of a coordinator carries its epoch, and writes from an outdated epoch are
 //! rejected.
 
+mod activity;
 pub mod bootstrap;
 mod clock;
 pub mod consensus;

@@ -14,8 +14,9 @@ const SPACE: &str = "peers";
 
 /// A handle to the records.
 pub(crate) struct Records {
-    store: Arc<Store>,
+    pub(crate) store: Arc<Store>,
     space: Arc<Space>,
+    is_periodic: bool,
 }
 
 impl Records {
@@ -24,7 +25,12 @@ impl Records {
     /// # Errors
     /// Returns the store's errors.
     pub(crate) fn open(store: &Arc<Store>) -> Result<Records> {
-        Ok(Records { store: store.clone(), space: store.space(SPACE)? })
+        Ok(Records { store: store.clone(), space: store.space(SPACE)?, is_periodic: false })
+    }
+
+    /// Returns a handle whose writes do not count as [activity](crate::activity).
+    pub(crate) fn periodic(self) -> Records {
+        Records { is_periodic: true, ..self }
     }
 
     /// Reads the record `name`, if it exists.
@@ -49,6 +55,9 @@ impl Records {
         let txn = self.store.begin(TxnOptions::default());
         txn.put(&self.space, name.as_bytes(), &wire::encode(value)?)?;
         txn.use_reserve();
+        if self.is_periodic {
+            txn.mark_periodic();
+        }
         txn.commit().await?;
         Ok(())
     }

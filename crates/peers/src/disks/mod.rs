@@ -14,7 +14,7 @@ use crate::consensus::{Consensus, Registry as _};
 use crate::coordinator::Coordination;
 use crate::wire;
 use atoll_macros::dyn_async;
-use atoll_model::{NodeId, Result};
+use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::ticks;
 use atoll_ports::transport::{RpcHandler, Service, Transport};
 use bytes::Bytes;
@@ -147,6 +147,10 @@ impl DiskMonitor {
     async fn find_fault(&self, transport: &dyn Transport, consensus: &Consensus) -> Option<Fault> {
         let own = self.probe.report();
         let (fault, voters) = (Fault::suspect(&own, self.check().is_err())?, consensus.voters());
+        self.probe.request();
+        if fault == Fault::Slow && !self.probe.has_full_window() {
+            return None;
+        }
         // This node may be among the voters. Its disk is not better than itself.
         let mut reports = FuturesUnordered::new();
         for voter in &voters {
@@ -179,7 +183,12 @@ async fn fetch_report(transport: &dyn Transport, address: String) -> Result<Disk
 impl RpcHandler for DiskMonitor {
     async fn handle_call(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
         wire::decode::<()>(&request)?;
-        wire::encode(&self.probe.report())
+        self.probe.request();
+        let report = self.probe.report();
+        if report.mean.is_zero() && !self.probe.has_full_window() {
+            return Err(Error::new(ErrorKind::SiteUnavailable, "this node has not measured its disk recently"));
+        }
+        wire::encode(&report)
     }
 }
 

@@ -4,6 +4,7 @@
 //!
 //! Invariant: reading the measurements never waits for the disk.
 
+use crate::activity::WriteActivity;
 use atoll_model::{Error, ErrorKind, Result, invariant};
 use atoll_ports::supervisor::spawn_essential;
 use atoll_ports::ticks;
@@ -50,11 +51,14 @@ struct Samples {
     /// The end and the duration of each recent flush.
     flushes: VecDeque<(Instant, Duration)>,
     pending_since: Option<Instant>,
+    /// The start of the current series of measurements.
+    measuring_since: Option<Instant>,
+    is_requested: bool,
     failures: u32,
 }
 
 impl DiskProbe {
-    /// Measures the disk whenever `is_needed` returns true, until the probe or the store is dropped.
+    /// Measures the disk on request and while `is_needed` returns true, until the probe or the store is dropped.
     ///
     /// # Errors
     /// `Io` if the thread cannot be started.
@@ -62,15 +66,18 @@ impl DiskProbe {
         self: &Arc<Self>,
         store: &Arc<Store>,
         directory: PathBuf,
-        is_needed: impl Fn() -> bool + Send + 'static,
+        mut is_needed: impl FnMut() -> bool + Send + 'static,
     ) -> Result<()> {
         let (probe, store) = (Arc::downgrade(self), Arc::downgrade(store));
         spawn_essential(log_hangs(probe.clone()));
         let run = move || {
             let mut file = None;
             while let Some(probe) = probe.upgrade().filter(|_| store.strong_count() > 0) {
-                if is_needed() {
+                let is_requested = std::mem::take(&mut probe.0.lock().is_requested);
+                if is_needed() || is_requested {
                     probe.measure(|| flush(&mut file, &directory).is_ok() && accepts_writes(&store));
+                } else {
+                    probe.0.lock().measuring_since = None;
                 }
                 std::thread::sleep(INTERVAL);
             }
@@ -78,6 +85,26 @@ impl DiskProbe {
         let run = move || invariant!(catch_unwind(AssertUnwindSafe(run)).is_ok(), "the disk probe does not panic");
         let thread = std::thread::Builder::new().name("atoll-disk".into()).spawn(run);
         thread.map(drop).map_err(|error| Error::new(ErrorKind::Io, format!("could not start the disk probe: {error}")))
+    }
+
+    /// Like [`DiskProbe::start`], and measures while the store is being written or rejects writes.
+    ///
+    /// # Errors
+    /// `Io` if the thread cannot be started.
+    pub fn start_on_node(self: &Arc<Self>, store: &Arc<Store>, directory: PathBuf) -> Result<()> {
+        let (weak, mut activity) = (Arc::downgrade(store), WriteActivity::default());
+        let is_needed = move || weak.upgrade().is_some_and(|store| activity.check(&store)) || !accepts_writes(&weak);
+        self.start(store, directory, is_needed)
+    }
+
+    /// Makes the probe measure the disk once more, even if the server is idle.
+    pub fn request(&self) {
+        self.0.lock().is_requested = true;
+    }
+
+    /// Returns true if the report covers a whole window, and not only the first flushes after an idle period.
+    pub(super) fn has_full_window(&self) -> bool {
+        self.0.lock().measuring_since.is_some_and(|since| since.elapsed() >= WINDOW)
     }
 
     /// Checks that no flush hangs.
@@ -103,10 +130,12 @@ impl DiskProbe {
 
     fn measure(&self, attempt: impl FnOnce() -> bool) {
         let started_at = Instant::now();
+        self.0.lock().measuring_since.get_or_insert(started_at);
         self.0.lock().pending_since = Some(started_at);
         let has_succeeded = attempt();
         let mut samples = self.0.lock();
         samples.pending_since = None;
+        samples.is_requested |= !has_succeeded;
         samples.flushes.retain(|(end, _)| end.elapsed() < WINDOW);
         samples.flushes.push_back((Instant::now(), started_at.elapsed()));
         samples.failures = if has_succeeded { 0 } else { samples.failures.saturating_add(1) };

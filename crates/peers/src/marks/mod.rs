@@ -12,6 +12,7 @@ mod state;
 pub use atoll_protocol::marks::{Phase, StoreStatus};
 pub use state::{FormerCluster, Roster};
 
+use crate::activity::WriteActivity;
 use crate::consensus::{Consensus, Member, StoredState};
 use crate::membership::IncarnationRecord;
 use crate::records::Records;
@@ -93,7 +94,7 @@ impl HighWaterMarks {
         transport: Arc<dyn Transport>,
         seeds: Vec<String>,
     ) -> Result<Arc<HighWaterMarks>> {
-        let records = Records::open(store)?;
+        let records = Records::open(store)?.periodic();
         let state = Mutex::new(State::new(me, records.read(RECORD)?, stored)?);
         Ok(Arc::new(HighWaterMarks {
             store: store.clone(),
@@ -267,7 +268,7 @@ impl HighWaterMarks {
 
     /// Records the final mark of a clean shutdown and sends it to the peers.
     pub async fn stop(&self) {
-        self.advance().await;
+        self.advance(true).await;
         self.state.lock().is_running = false;
         self.compare_all(true, SHORT_TIMEOUT).await;
     }
@@ -344,10 +345,10 @@ impl HighWaterMarks {
         written.map(|()| change(&mut state.record))
     }
 
-    /// Advances this node's mark if it is running, and stores the marks received from its peers.
-    async fn advance(&self) {
+    /// Advances this node's mark if it is running and `has_written`, and stores the marks received from its peers.
+    async fn advance(&self, has_written: bool) {
         let (should_tick, is_dirty) =
-            self.with_state(|state| (state.is_running && state.conflict.is_none(), state.is_dirty));
+            self.with_state(|state| (has_written && state.is_running && state.conflict.is_none(), state.is_dirty));
         let written = match (should_tick, is_dirty) {
             (true, _) => self.update(|record| record.table.tick()).await,
             (false, true) => self.update(|_| {}).await,
@@ -402,14 +403,15 @@ impl HighWaterMarks {
     }
 }
 
-/// Advances the mark every [`MARK_INTERVAL`]. In between, it retries the peers that have not received the new mark.
+/// Advances the mark every [`MARK_INTERVAL`], unless the store is idle. In between, it retries the peers that have not
+/// received the new mark.
 async fn run(marks: Weak<HighWaterMarks>) {
-    let mut advanced_at = Instant::now();
+    let (mut advanced_at, mut activity) = (Instant::now(), WriteActivity::default());
     loop {
         ticks::pause(ROUND_INTERVAL).await;
         let Some(marks) = marks.upgrade() else { return };
         if advanced_at.elapsed() >= MARK_INTERVAL {
-            marks.advance().await;
+            marks.advance(activity.check(&marks.store)).await;
             advanced_at = Instant::now();
         }
         marks.compare_since(advanced_at, false, RPC_TIMEOUT).await;

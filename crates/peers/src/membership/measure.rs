@@ -1,8 +1,9 @@
 //! Measures a node's CPU load and the latency of a small durable write. The `seer` election policy uses both.
 //!
-//! Invariant: measuring costs exactly one small write per [`MEASUREMENT_INTERVAL`].
+//! Invariant: measuring costs one small write per [`MEASUREMENT_INTERVAL`], and none on an idle node.
 
 use super::Members;
+use crate::activity::WriteActivity;
 use crate::records::Records;
 use atoll_ports::ticks;
 use atoll_protocol::membership::NodeStats;
@@ -26,13 +27,14 @@ const PROBE_RECORD: &str = "probe";
 /// Reports measurements until this incarnation ends.
 pub(super) async fn run(members: Weak<Members>, records: Records) {
     let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get) as f64;
+    let (records, mut activity) = (records.periodic(), WriteActivity::default());
     let mut writes = VecDeque::with_capacity(WRITE_SAMPLES);
     let (mut sampled_at, mut cpu_time) = (Instant::now(), processor_time());
     loop {
         ticks::pause(MEASUREMENT_INTERVAL).await;
         let Some(members) = members.upgrade().filter(|members| !members.is_terminated()) else { return };
         let started_at = Instant::now();
-        if records.write(PROBE_RECORD, &()).await.is_ok() {
+        if activity.check(&records.store) && records.write(PROBE_RECORD, &()).await.is_ok() {
             writes.truncate(WRITE_SAMPLES - 1);
             writes.push_front(started_at.elapsed());
         }

@@ -172,7 +172,7 @@ async fn start_without_listeners(
     let disk = Arc::new(DiskMonitor::default());
     // A node without threads of its own is simulated, and must not depend on real time.
     if event_loop.is_some() {
-        disk.probe().start(&store, config.data.clone(), || true)?;
+        disk.probe().start_on_node(&store, config.data.clone())?;
     }
     let process = Arc::new(ThisNode { me, marks: marks.clone(), terms: OnceLock::new() });
     let (this_node, needs_password) = (Arc::downgrade(&process), config.password_file.is_some());

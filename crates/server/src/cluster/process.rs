@@ -114,6 +114,7 @@ impl Process for ThisNode {
     }
 
     fn check_ready(&self) -> Result<()> {
+        self.terms()?.disk.probe().request();
         self.terms()?.disk.probe().check()?;
         self.terms()?.catch_up.check()
     }

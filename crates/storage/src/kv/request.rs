@@ -89,6 +89,8 @@ impl Request {
 pub(crate) struct Queue {
     pub(crate) waiting: VecDeque<Request>,
     pub(crate) closing: bool,
+    /// The number of requests so far, without periodic ones.
+    pub(crate) submitted: u64,
 }
 
 impl Shared {
@@ -148,6 +150,7 @@ impl Shared {
             drop(queue);
             return request.respond(Err(error));
         }
+        queue.submitted += u64::from(!request.writes.is_periodic);
         queue.waiting.push_back(request);
         let first = queue.waiting.len() == 1;
         drop(queue);

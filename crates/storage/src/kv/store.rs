@@ -430,6 +430,11 @@ impl Store {
         self.shrink_cache.get_or_init(|| Box::new(shrink_cache));
     }
 
+    /// Returns the number of commits and log writes that have begun since the store was opened. Never waits for I/O.
+    pub fn write_count(&self) -> u64 {
+        self.shared.queue.lock().submitted + self.log.submitted.load(Ordering::Relaxed)
+    }
+
     /// Returns the number of currently locked keys.
     pub fn locked_keys(&self) -> usize {
         self.shared.locks.len()

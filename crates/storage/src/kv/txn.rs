@@ -10,6 +10,7 @@
 //!
 //! Tests: `lost_update_per_level`, `write_skew_per_level`.
 
+mod background;
 mod replication;
 mod versions;
 

@@ -118,6 +118,8 @@ pub(crate) struct WriteSet {
     memory: Reservation,
     /// True if the writes get their memory even if the node is short of it.
     pub(crate) is_essential: bool,
+    /// See [`Txn::mark_periodic`](super::Txn::mark_periodic).
+    pub(crate) is_periodic: bool,
     /// The thread that is spilling the bulk-load buffers. Its result may be discarded at any time.
     spilling: Option<JoinHandle<io::Result<Vec<BulkLoadBuffer>>>>,
     /// The SSTables of a load that has asked to commit. Declared last, so that it is the last owner of the buffers.

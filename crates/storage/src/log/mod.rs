@@ -23,6 +23,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, SyncSender, TrySendError};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -100,6 +101,8 @@ enum WriterThread {
 pub struct NodeLog {
     shared: Arc<Shared>,
     writer: Mutex<WriterThread>,
+    /// The number of writes so far.
+    pub(crate) submitted: AtomicU64,
 }
 
 impl NodeLog {
@@ -108,7 +111,7 @@ impl NodeLog {
         let (index, active) = recovery::recover(&dir)?;
         let shared = Arc::new(Shared { dir, options, index: Mutex::new(index), write_error: OnceLock::new() });
         let writer = WriterThread::NotStarted(Box::new(Writer::new(shared.clone(), active)));
-        Ok(NodeLog { shared, writer: Mutex::new(writer) })
+        Ok(NodeLog { shared, writer: Mutex::new(writer), submitted: AtomicU64::new(0) })
     }
 
     /// Returns the durable state of a member's log, if it exists.
@@ -135,6 +138,7 @@ impl NodeLog {
     }
 
     fn submit(&self, request: Request) -> Result<()> {
+        self.submitted.fetch_add(1, Ordering::Relaxed);
         let mut thread = self.writer.lock();
         *thread = match std::mem::replace(&mut *thread, WriterThread::Stopped) {
             WriterThread::NotStarted(writer) => self.start(*writer),

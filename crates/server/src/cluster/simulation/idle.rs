@@ -14,12 +14,12 @@ use super::client::Client;
 use super::node::{self, NODES, name};
 use super::{RECOVERY_TIMEOUT, child, tick};
 
-/// Time for the work that follows the last statement, such as trimming logs.
-const SETTLE_TIME: Duration = Duration::from_secs(9);
+/// Time for the work that follows the last statement, such as trimming logs, and for the stores to count as idle.
+const SETTLE_TIME: Duration = Duration::from_secs(27);
 const PERIOD: Duration = Duration::from_secs(4);
 
-/// The highest number of requests to a service, or of flushes of a file, per second in the whole cluster.
-const BUDGETS: [(&str, u64); 9] = [
+/// The highest number of requests to a service per second in the whole cluster. No file may be flushed.
+const BUDGETS: [(&str, u64); 7] = [
     ("consensus", 48),
     ("disks", 2),
     ("groups", 8),
@@ -27,8 +27,6 @@ const BUDGETS: [(&str, u64); 9] = [
     ("membership", 10),
     ("sites", 16),
     ("transactions", 16),
-    ("journal", 13),
-    ("probe", 13),
 ];
 
 const TABLES: u64 = 5;
@@ -60,7 +58,9 @@ async fn set_up(mut client: Client, recorder: &CounterRecorder) -> atoll_model::
     }
     // Let the followers apply the log.
     sleep(Duration::from_millis(500)).await;
-    let requests = take_counts(recorder)["sites"];
+    let counts = take_counts(recorder);
+    assert!(counts["journal"] > 0, "the counters should work");
+    let requests = counts["sites"];
     tracing::info!(requests, "created the tables");
     assert!(requests <= TABLES * REQUESTS_PER_TABLE, "{TABLES} tables needed {requests} requests");
     sleep(SETTLE_TIME).await;
@@ -93,7 +93,7 @@ fn simulate(_seed: u64) -> Result<BTreeMap<String, u64>, String> {
         });
     }
     while !is_idle.load(Ordering::Relaxed) {
-        if sim.elapsed() > RECOVERY_TIMEOUT {
+        if sim.elapsed() > RECOVERY_TIMEOUT + SETTLE_TIME {
             return Err("the cluster did not start".to_owned());
         }
         tick(&mut sim)?;
@@ -115,6 +115,6 @@ fn idle_cluster_stays_within_its_requests_and_flushes() -> Result<(), String> {
         let budget = budgets.get(label.as_str()).copied().unwrap_or(0) * PERIOD.as_secs();
         assert!(*count <= budget, "{label}: {count} exceeds {budget}");
     }
-    assert!(counts["consensus"] > 0 && counts["journal"] > 0, "the counters should work");
+    assert!(counts["consensus"] > 0, "the counters should work");
     Ok(())
 }

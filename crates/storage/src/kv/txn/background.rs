@@ -1,0 +1,35 @@
+//! Marks the transactions of background work.
+//!
+//! Invariant: these marks do not change what a commit stores. Test: `periodic_writes_are_stored_but_not_counted`.
+
+use super::Txn;
+
+impl Txn {
+    /// Excludes the commit from [`Store::write_count`](crate::Store::write_count), because only a timer has caused it.
+    pub fn mark_periodic(&self) {
+        self.state.lock().writes.is_periodic = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::kv::{Store, StoreOptions, TxnOptions};
+
+    #[tokio::test]
+    async fn periodic_writes_are_stored_but_not_counted() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        let space = store.space("main")?;
+        for is_periodic in [true, false] {
+            let (txn, before) = (store.begin(TxnOptions::default()), store.write_count());
+            txn.put(&space, b"key", b"value")?;
+            if is_periodic {
+                txn.mark_periodic();
+            }
+            txn.commit().await?;
+            assert_eq!(store.write_count() == before, is_periodic);
+            assert!(store.begin(TxnOptions::default()).get(&space, b"key")?.is_some());
+        }
+        Ok(())
+    }
+}
