@@ -72,6 +72,11 @@ impl Default for Pacer {
 }
 
 impl Pacer {
+    /// Returns the pacer of a job for which no client waits. It pauses from its first step on.
+    pub fn unattended() -> Pacer {
+        Pacer { worked: UNPACED_WORK, ..Pacer::default() }
+    }
+
     fn new(budget: &'static Budget) -> Pacer {
         Pacer { budget, worked: Duration::ZERO, statement_micros: budget.statement_micros.load(Ordering::Relaxed) }
     }

@@ -86,9 +86,9 @@ impl EmbeddedEngine {
         store.use_local_clock(participant == STANDALONE);
         let meta = store.space(META)?;
         let stale_mark = AtomicU64::new(leaderless::stored_stale_mark(&store, &meta)?);
-        let (segments, mut pacer) = (Segments::open(store.clone(), column_cache), Pacer::default());
+        let (segments, mut pacer) = (Segments::open(store.clone(), column_cache), Pacer::unattended());
         segments.set_pacer(move |worked| pacer.record_step(worked));
-        let mut pacer = Pacer::default();
+        let mut pacer = Pacer::unattended();
         store.set_compaction_pacer(move |worked| pacer.record_step(worked));
         Ok(Arc::new(EmbeddedEngine {
             segments,

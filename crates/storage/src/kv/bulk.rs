@@ -55,7 +55,12 @@ fn start(shared: &Shared, writes: &WriteSet, stamp: u64) -> Ingestion {
         true => Some(part.clone()),
         false => (!part.bulk_load.is_empty()).then(|| SiteWriteSet { map: Arc::default(), ..part.clone() }),
     };
-    Ingestion::start(&shared.db, stamp, writes.parts().iter().filter_map(ingested).collect())
+    Ingestion::start(
+        &shared.db,
+        stamp,
+        writes.parts().iter().filter_map(ingested).collect(),
+        writes.load_priority.clone(),
+    )
 }
 
 /// The requests that wait for their SSTables to be written. Until they are resumed, they have no place in the commit

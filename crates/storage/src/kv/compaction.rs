@@ -1,9 +1,10 @@
 //! Makes compactions yield to statements. The LSM engine has no rate limit, so a compaction filter that keeps every
-//! entry pauses its thread.
+//! entry pauses its thread. Between pauses it [yields](super::priority), which also favors loads that are still running.
 //!
 //! Invariant: a compaction pauses only while nothing is about to wait for it: its tree has few runs in level 0, a
 //! worker is free, and no purge is dropping files. Test: `compactions_pause_unless_they_are_awaited`.
 
+use super::priority::{ENTRIES_PER_CHECK, Yielder};
 use super::store::Store;
 use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
 use fjall::{AbstractTree as _, AnyTree, Keyspace};
@@ -17,9 +18,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// The time for which a compaction works between two pauses.
 const STEP: Duration = Duration::from_millis(10);
-
-/// The number of entries between two readings of the clock.
-const ENTRIES_PER_CHECK: u64 = 64;
 
 /// The number of level-0 runs above which compactions run at full speed. Loads wait only at a higher number.
 const MAX_PACED_L0_RUNS: usize = 6;
@@ -69,14 +67,14 @@ impl Compactions {
         self.trees.lock().get(keyspace).cloned()
     }
 
-    /// Records a step of a compaction, and returns the pause that must follow it.
-    fn record_step(&self, keyspace: &str, worked: Duration) -> Duration {
-        let pause = self.pacer.lock().as_mut().map_or(Duration::ZERO, |pacer| pacer(worked));
+    /// Records a step of a compaction, and returns the pause that must follow it, or `None` if it must hurry.
+    fn record_step(&self, keyspace: &str, worked: Duration) -> Option<Duration> {
+        let pause = self.pacer.lock().as_mut().map(|pacer| pacer(worked));
         // The first worker does not compact, and spins while no other one is free.
         let may_pause = Arc::weak_count(&self.running) + 1 < self.workers
             && Arc::weak_count(&self.waiting) == 0
             && self.tree(keyspace).is_some_and(|(tree, _)| tree.l0_run_count() <= MAX_PACED_L0_RUNS);
-        if may_pause { pause } else { Duration::ZERO }
+        pause.filter(|_| may_pause)
     }
 }
 
@@ -105,6 +103,7 @@ impl Factory for FilterFactory {
             entries: 0,
             started_at: SystemTime::now(),
             resumed_at: Instant::now(),
+            yielder: None,
             _running: self.all.0.upgrade().map(|all| Arc::downgrade(&all.running)),
         })
     }
@@ -117,16 +116,24 @@ struct Compaction {
     entries: u64,
     started_at: SystemTime,
     resumed_at: Instant,
+    /// Absent during a step that must hurry.
+    yielder: Option<Yielder>,
     _running: Option<Weak<()>>,
 }
 
 impl CompactionFilter for Compaction {
     fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
         self.entries += 1;
-        if self.entries.is_multiple_of(ENTRIES_PER_CHECK) && self.resumed_at.elapsed() >= STEP {
-            let pause = self.all.upgrade().map(|all| all.record_step(&self.keyspace, self.resumed_at.elapsed()));
+        if !self.entries.is_multiple_of(ENTRIES_PER_CHECK) {
+            return Ok(Verdict::Keep);
+        }
+        // Waiting for the processor does not count as work.
+        self.resumed_at += self.yielder.as_mut().map_or(Duration::ZERO, Yielder::yield_if_due);
+        if self.resumed_at.elapsed() >= STEP {
+            let pause = self.all.upgrade().and_then(|all| all.record_step(&self.keyspace, self.resumed_at.elapsed()));
             std::thread::sleep(pause.unwrap_or_default());
             self.resumed_at = Instant::now();
+            self.yielder = pause.map(|_| Yielder::start());
         }
         Ok(Verdict::Keep)
     }
@@ -170,7 +177,7 @@ mod tests {
         let keyspace = db.keyspace("site", KeyspaceCreateOptions::default)?;
         all.register(&keyspace);
         *all.pacer.lock() = Some(Box::new(|worked| worked));
-        let pauses = || all.record_step("site", STEP) == STEP;
+        let pauses = || all.record_step("site", STEP) == Some(STEP);
 
         let purge = all.hurry();
         assert!(!pauses());

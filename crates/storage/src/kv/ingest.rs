@@ -5,6 +5,7 @@
 //! Tests: `small_commit_overtakes_a_load_without_seeing_part_of_it`, `killed_loads_are_atomic`.
 
 use super::commit::stamped;
+use super::priority::{Priority, Yielder};
 use super::writes::SiteWriteSet;
 use fjall::{AbstractTree as _, AnyTree, Database, Keyspace, Slice};
 use parking_lot::Mutex;
@@ -50,6 +51,7 @@ struct KeyRange {
 struct Job {
     stamp: u64,
     parts: Vec<SiteWriteSet>,
+    priority: Priority,
     ranges: OnceLock<Vec<KeyRange>>,
     next_range: AtomicUsize,
     /// Set to true to install the SSTables, and to false to abandon them.
@@ -77,7 +79,9 @@ impl Job {
             let lower = range.from.as_deref().map_or(Bound::Unbounded, Bound::Included);
             let upper = range.before.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
             let mut writer = space.keyspace.start_ingestion()?;
+            let mut yielder = Yielder::start();
             for entry in bulk_load.range(map.clone(), lower, upper, false) {
+                yielder.step(&self.priority);
                 if self.decision.get() == Some(&false) {
                     return Ok(());
                 }
@@ -105,9 +109,9 @@ pub(crate) struct Ingestion {
 
 impl Ingestion {
     /// Starts to write all entries of `parts`, with `stamp` as their timestamp.
-    pub(crate) fn start(db: &Database, stamp: u64, parts: Vec<SiteWriteSet>) -> Ingestion {
+    pub(crate) fn start(db: &Database, stamp: u64, parts: Vec<SiteWriteSet>, priority: Priority) -> Ingestion {
         let (ranges, next_range, decision) = Default::default();
-        let (job, writing) = (Arc::new(Job { stamp, parts, ranges, next_range, decision }), Arc::new(()));
+        let (job, writing) = (Arc::new(Job { stamp, parts, priority, ranges, next_range, decision }), Arc::new(()));
         let count = thread::available_parallelism().map_or(1, usize::from).clamp(2, MAX_THREADS);
         let spawn = |_| {
             let (db, job, writing) = (db.clone(), job.clone(), writing.clone());

@@ -8,6 +8,7 @@
 //!   Test: `large_fragment_is_purged_by_file_and_stays_purged`.
 
 use super::error::lsm_error;
+use super::priority::{Priority, Yielder};
 use super::store::{Space, Store};
 use super::txn::{Txn, TxnOptions};
 use atoll_model::{Error, Result};
@@ -53,6 +54,7 @@ struct Purge<'a> {
     /// Where to resume. Restarting from the prefix would scan the tombstones of all earlier chunks.
     from: Bound<Slice>,
     deleted: u64,
+    priority: Priority,
 }
 
 impl Store {
@@ -71,6 +73,20 @@ impl Store {
     /// # Errors
     /// Any read or commit error.
     pub async fn purge_fragment(&self, space: &Arc<Space>, fragment: u32, epoch: u64) -> Result<u64> {
+        self.purge_fragment_with(space, fragment, epoch, Priority::default()).await
+    }
+
+    /// Like [`Store::purge_fragment`], with a priority that applies if the fragment is large.
+    ///
+    /// # Errors
+    /// Any read or commit error.
+    pub async fn purge_fragment_with(
+        &self,
+        space: &Arc<Space>,
+        fragment: u32,
+        epoch: u64,
+        priority: Priority,
+    ) -> Result<u64> {
         let prefix = fragment.to_be_bytes();
         let mut purge = Purge::new(self, space, &prefix, epoch);
         // The first keys must never reappear, because in a group's log they say whether the member is valid.
@@ -79,6 +95,7 @@ impl Store {
             && purge.delete_chunk().await?
         {
             purge.drop_files(Slice::new(&next.to_be_bytes())).await?;
+            purge.priority = priority;
         }
         purge.finish().await
     }
@@ -87,21 +104,49 @@ impl Store {
 impl<'a> Purge<'a> {
     fn new(store: &'a Store, space: &'a Arc<Space>, prefix: &'a [u8], epoch: u64) -> Self {
         store.tracker().abandon_prefix(space.index, prefix);
-        Purge { store, space, prefix, epoch, from: Bound::Included(Slice::new(prefix)), deleted: 0 }
+        Purge {
+            store,
+            space,
+            prefix,
+            epoch,
+            from: Bound::Included(Slice::new(prefix)),
+            deleted: 0,
+            priority: Priority::default(),
+        }
     }
 
     fn begin(&self) -> Txn {
         self.store.begin(TxnOptions { synchronous_commit: false, epoch: self.epoch, ..TxnOptions::default() })
     }
 
+    async fn next_keys(&self) -> Result<Vec<Slice>> {
+        let (txn, space, from) = (self.begin(), self.space.clone(), self.from.clone());
+        let (prefix, priority) = (self.prefix.to_vec(), self.priority.clone());
+        let read = move || -> Result<Vec<Slice>> {
+            let (mut keys, mut yielder) = (Vec::new(), Yielder::start());
+            for key in txn.keys_from(&space, from).take(CHUNK_KEYS) {
+                let key = key?;
+                if !key.starts_with(&prefix) {
+                    break;
+                }
+                // The original would keep its whole block in memory.
+                keys.push(Slice::new(&key));
+                yielder.step(&priority);
+            }
+            Ok(keys)
+        };
+        if !self.priority.is_low() {
+            return read();
+        }
+        // Yielding on this thread would also delay its other tasks.
+        let task = tokio::task::spawn_blocking(read);
+        task.await.map_err(|error| Error::internal(format!("could not read the keys of a fragment: {error}")))?
+    }
+
     /// Deletes the next keys. Returns false if there are none.
     async fn delete_chunk(&mut self) -> Result<bool> {
         let (txn, before) = (self.begin(), self.deleted);
-        for key in txn.keys_from(self.space, self.from.clone()).take(CHUNK_KEYS) {
-            let key = key?;
-            if !key.starts_with(self.prefix) {
-                break;
-            }
+        for key in self.next_keys().await? {
             txn.delete(self.space, &key)?;
             self.from = Bound::Excluded(key);
             self.deleted += 1;
@@ -200,7 +245,7 @@ mod tests {
             let old = store.begin(TxnOptions::default());
             assert!(old.get(&space, &key(5, 4500))?.is_some());
             let _other_purge = store.purge_locks.of(&key(6, 0)).write_owned().await;
-            assert_eq!(store.purge_fragment(&space, 5, 0).await?, 2500);
+            assert_eq!(store.purge_fragment_with(&space, 5, 0, Priority::low()).await?, 2500);
             assert!(store.view(space.clone()).get(&key(5, 4500))?.is_none());
             store.trim_memory(0)?;
             assert_eq!(keys(&old, &space)?.len(), 5002);

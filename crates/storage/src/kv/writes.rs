@@ -10,6 +10,7 @@
 use super::error::io_error;
 use super::ingest::Ingestion;
 use super::load::BulkLoadBuffer;
+use super::priority::Priority;
 use super::sorted::{MAX_PAYLOAD, SortedMap};
 use super::stamped::is_stamped;
 use super::stats::Deltas;
@@ -120,6 +121,7 @@ pub(crate) struct WriteSet {
     pub(crate) is_essential: bool,
     /// See [`Txn::mark_periodic`](super::Txn::mark_periodic).
     pub(crate) is_periodic: bool,
+    pub(crate) load_priority: Priority,
     /// The thread that is spilling the bulk-load buffers. Its result may be discarded at any time.
     spilling: Option<JoinHandle<io::Result<Vec<BulkLoadBuffer>>>>,
     /// The SSTables of a load that has asked to commit. Declared last, so that it is the last owner of the buffers.

@@ -3,8 +3,14 @@
 //! Invariant: these marks do not change what a commit stores. Test: `periodic_writes_are_stored_but_not_counted`.
 
 use super::Txn;
+use crate::kv::Priority;
 
 impl Txn {
+    /// Sets the priority with which the commit of a bulk load writes its files.
+    pub fn set_load_priority(&self, priority: Priority) {
+        self.state.lock().writes.load_priority = priority;
+    }
+
     /// Excludes the commit from [`Store::write_count`](crate::Store::write_count), because only a timer has caused it.
     pub fn mark_periodic(&self) {
         self.state.lock().writes.is_periodic = true;

@@ -14,9 +14,10 @@ use atoll_model::{CommitTime, Error, ErrorKind, Result, invariant};
 use atoll_ports::group::{Applied, Blob, CommitMarker, LogHeader, LoggedCommit, Pieces};
 use atoll_ports::supervisor::spawn_essential;
 use atoll_storage::Txn;
-use atoll_storage::kv::Timing;
+use atoll_storage::kv::{Priority, Timing};
 use atoll_storage::log::{LogChange, StoredLog};
 use std::collections::HashSet;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch::Receiver;
@@ -26,6 +27,9 @@ use tokio::time::{sleep, timeout};
 const ACCUMULATE_DELAY: Duration = Duration::from_millis(50);
 /// The time for which released batches accumulate. Deleting them costs a flush of the store and one of the log.
 const TRIM_DELAY: Duration = Duration::from_secs(5);
+/// The longest times for which a load and a purge yield to statements. They delay reads from this member meanwhile.
+const MAX_LOAD_DELAY: Duration = Duration::from_secs(4);
+const MAX_PURGE_DELAY: Duration = Duration::from_secs(30);
 
 /// What the applier keeps between steps.
 #[derive(Default)]
@@ -51,9 +55,11 @@ async fn apply_continually(member: Weak<Member>, mut receiver: Receiver<Progress
             continue;
         }
         let outcome = applier.apply(&member, progress.position(), progress.committed).await;
+        let last_logged = if progress.is_catching_up { member.log().last } else { u64::MAX };
         member.progress.send_modify(|current| match outcome {
             Ok(applied) => {
                 current.applied = Some(applied);
+                current.is_catching_up &= applied.index < last_logged;
                 // The rest of a backlog follows without delay.
                 current.requested = current.requested.max(progress.committed).min(current.committed);
             }
@@ -70,8 +76,11 @@ impl Applier {
         let Step { commits, purge, end } = blocking(move || Step::read(&reader, from.index + 1, last)).await?;
         invariant!(from.index < end.index && end.index <= last, "batch {} is committed and not applied", end.index);
         if let Some(fragment) = purge {
-            member.purge_rows(fragment.0).await?;
+            let priority = Priority::low();
+            let work = Box::pin(member.purge_rows(fragment.0, priority.clone()));
+            raise_when_urgent(member, end.index, &priority, MAX_PURGE_DELAY, work).await?;
         }
+        let is_large = commits.iter().any(|(_, pieces)| !pieces.parts.is_empty());
         let txn = Arc::new(member.begin());
         if keys.applied(&txn)? != Some(from) {
             return Err(mismatch_error(&format!("its rows are no longer at batch {}", from.index)));
@@ -79,7 +88,7 @@ impl Applier {
         if self.inherited_markers.is_none() {
             self.inherited_markers = Some(keys.markers(&txn)?.into_iter().collect());
         }
-        if commits.iter().all(|(_, pieces)| pieces.parts.is_empty()) {
+        if !is_large {
             // A full disk must not keep the log from being applied and trimmed.
             txn.use_reserve();
         }
@@ -94,7 +103,12 @@ impl Applier {
             txn.require_durable();
         }
         keys.set_applied(&txn, Some(end))?;
-        txn.commit().await.map(|_| end)
+        if !is_large {
+            return txn.commit().await.map(|_| end);
+        }
+        let priority = Priority::low();
+        txn.set_load_priority(priority.clone());
+        raise_when_urgent(member, end.index, &priority, MAX_LOAD_DELAY, txn.commit()).await.map(|_| end)
     }
 
     /// Adds one commit, or several without parts, to the transaction of a step.
@@ -119,6 +133,26 @@ impl Applier {
         }
         if pending.is_empty() { Ok(()) } else { import(member, txn, pending, None).await }
     }
+}
+
+/// Runs the `work` of the batch `index`, and raises its priority after `limit` or once it is urgent.
+async fn raise_when_urgent<F: Future>(
+    member: &Member,
+    index: u64,
+    priority: &Priority,
+    limit: Duration,
+    work: F,
+) -> F::Output {
+    let (mut work, mut receiver) = (pin!(work), member.progress.subscribe());
+    let urgency = async {
+        let _ = timeout(limit, receiver.wait_for(|progress| progress.is_urgent(index))).await;
+    };
+    tokio::select! {
+        biased;
+        () = urgency => priority.raise(),
+        output = &mut work => return output,
+    }
+    work.await
 }
 
 /// Gives each commit its own transaction, because a load cannot share one with other timestamps. Each leaves its marker,

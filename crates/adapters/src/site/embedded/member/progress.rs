@@ -7,6 +7,9 @@ use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::group::{Applied, Fence};
 use atoll_storage::log::StoredLog;
 
+/// The number of batches after a purge or a load from which it runs at full speed.
+const MAX_WAITING_BATCHES: u64 = 64;
+
 /// The methods that advance an index return true if the applier must be woken.
 #[derive(Clone, Default)]
 pub(super) struct Progress {
@@ -24,6 +27,8 @@ pub(super) struct Progress {
     pub(super) error: Option<Error>,
     /// True while the position or the log is being replaced, so that indexes must not advance.
     pub(super) is_stopped: bool,
+    /// True from a seal until the whole log is applied, because an election may be waiting for that.
+    pub(super) is_catching_up: bool,
 }
 
 impl Progress {
@@ -33,6 +38,11 @@ impl Progress {
 
     pub(super) fn can_apply(&self) -> bool {
         self.error.is_none() && self.applied.is_some_and(|applied| applied.index < self.committed)
+    }
+
+    /// Returns true if applying the batch `index` must not yield to statements.
+    pub(super) fn is_urgent(&self, index: u64) -> bool {
+        self.is_stopped || self.is_catching_up || self.committed > index + MAX_WAITING_BATCHES
     }
 
     pub(super) fn check_fence(&self, fence: Fence, log: &StoredLog) -> Result<()> {
@@ -46,6 +56,7 @@ impl Progress {
 
     pub(super) fn begin_session(&mut self, fence: Fence) {
         (self.fence, self.error, self.is_stopped) = (Some(fence), None, false);
+        self.is_catching_up = true;
     }
 
     pub(super) fn commit(&mut self, index: u64) -> bool {

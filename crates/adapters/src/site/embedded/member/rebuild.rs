@@ -9,6 +9,7 @@ use super::promise::Promise;
 use super::{Member, blocking, task_error};
 use atoll_model::{FragmentId, Result};
 use atoll_ports::group::{Applied, Blob, Fence};
+use atoll_storage::kv::Priority;
 use atoll_storage::log::{LogChange, StoredLog};
 use std::sync::Arc;
 use tokio::sync::MutexGuard;
@@ -58,7 +59,7 @@ impl Member {
 
     /// Only needed until release 0.5.0.
     pub(super) async fn drop_table(self: Arc<Self>) -> Result<()> {
-        self.purge_rows(self.id.group).await?;
+        self.purge_rows(self.id.group, Priority::default()).await?;
         self.store.sync().await
     }
 
@@ -80,8 +81,8 @@ impl Member {
     }
 
     /// Deletes the keys of a fragment, without syncing the store.
-    pub(super) async fn purge_rows(&self, fragment: u32) -> Result<()> {
-        self.store.purge_fragment(&self.keys.space, fragment, 0).await?;
+    pub(super) async fn purge_rows(&self, fragment: u32, priority: Priority) -> Result<()> {
+        self.store.purge_fragment_with(&self.keys.space, fragment, 0, priority).await?;
         self.store.reset_size(&self.keys.space, fragment);
         Ok(())
     }
