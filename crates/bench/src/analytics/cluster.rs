@@ -19,9 +19,6 @@ use crate::report::Table;
 use crate::servers::{Process, Server, process_cpu_seconds};
 use crate::{BenchArgs, BenchError};
 
-/// Rows per COPY into the cluster. The members of a replica group keep their log until a transaction ends.
-const ROWS_PER_COPY: usize = 200_000;
-
 /// A server is idle if it uses less CPU time than this in a second.
 const IDLE_MILLISECONDS: f64 = 100.0;
 const MAX_IDLE_WAIT_SECONDS: u32 = 120;
@@ -86,7 +83,6 @@ pub async fn run(
     let (mut auto, mut off) = (Engine::connect(&nodes[0]).await?, Engine::connect(&nodes[0]).await?);
     if !home.join(LOADED).exists() {
         spread_new_tables(&nodes[0]).await?;
-        auto.rows_per_copy = ROWS_PER_COPY;
         load(&mut [&mut auto], cluster_data(), options.indexes_last).await?;
         fs::write(home.join(LOADED), "")?;
         wait_for_default_groups(&nodes).await?;
@@ -124,8 +120,10 @@ pub async fn run(
          CPU time includes the nodes' background work, and is counted in steps of 10 ms.",
         args.rounds
     ));
-    if let Some(seconds) = subjects[1].0.load_seconds {
-        table.note(format!("Loading the cluster took {seconds:.0} s, in transactions of {ROWS_PER_COPY} rows."));
+    for ((engine, _), name) in subjects.iter().zip(["standalone server", "cluster"]) {
+        if let Some(seconds) = engine.load_seconds {
+            table.note(format!("Loading the {name} took {seconds:.1} s."));
+        }
     }
     drop(subjects);
     // In an orderly shutdown, each node would first hand its groups to the remaining ones.

@@ -35,7 +35,6 @@ pub struct Data {
 pub struct Engine {
     pub(super) name: &'static str,
     connection: Connection,
-    pub(super) rows_per_copy: usize,
     pub(super) load_seconds: Option<f64>,
     pub(super) analyze_seconds: Option<f64>,
 }
@@ -57,7 +56,7 @@ impl Engine {
     }
 
     fn new(name: &'static str, connection: Connection) -> Engine {
-        Engine { name, connection, rows_per_copy: ROWS_PER_COPY, load_seconds: None, analyze_seconds: None }
+        Engine { name, connection, load_seconds: None, analyze_seconds: None }
     }
 
     pub(super) fn is_server(&self) -> bool {
@@ -112,13 +111,12 @@ pub async fn load(engines: &mut [&mut Engine], data: Data, indexes_last: bool) -
             engine.run_load(early).await?;
         }
     }
-    let rows_per_copy = engines.iter().map(|engine| engine.rows_per_copy).fold(ROWS_PER_COPY, usize::min);
     for (table, lines) in data.rows {
         term::eprint_line(format_args!("Loading {table}"));
         let mut lines = lines.peekable();
         while lines.peek().is_some() {
             let (mut csv, mut rows) = (Vec::new(), 0);
-            for line in lines.by_ref().take(rows_per_copy) {
+            for line in lines.by_ref().take(ROWS_PER_COPY) {
                 writeln!(csv, "{}", line?)?;
                 rows += 1;
             }
