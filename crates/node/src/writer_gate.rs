@@ -8,7 +8,7 @@
 use atoll_model::RelationId;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// The time for which one request closes the gate.
 pub(crate) const LEASE: Duration = Duration::from_secs(2);
@@ -45,8 +45,19 @@ impl WriterGate {
         })
     }
 
-    /// Waits while the gate [stops](Self::stops) a transaction.
-    pub(crate) async fn wait(&self, table: RelationId, has_locked: impl Fn(RelationId) -> bool + Copy) {
+    /// Waits while the gate [stops](Self::stops) a transaction. After its `lock_timeout`, unless that is zero, the
+    /// transaction passes the gate, so that background work does not make it fail.
+    pub(crate) async fn wait(
+        &self,
+        table: RelationId,
+        has_locked: impl Fn(RelationId) -> bool + Copy,
+        lock_timeout: Duration,
+    ) {
+        let limit = if lock_timeout.is_zero() { Duration::MAX } else { lock_timeout };
+        let _ = timeout(limit, self.wait_until_open(table, has_locked)).await;
+    }
+
+    async fn wait_until_open(&self, table: RelationId, has_locked: impl Fn(RelationId) -> bool + Copy) {
         let mut changes = self.closure.subscribe();
         while self.stops(table, has_locked) {
             let until = changes.borrow().as_ref().map_or_else(Instant::now, |closure| closure.until);
@@ -67,9 +78,10 @@ mod tests {
         assert!(!gate.stops(parent, |locked| locked == child) && !gate.stops(other, |_| false));
 
         let started_at = Instant::now();
-        futures::join!(gate.wait(parent, |_| false), async { gate.close_for(vec![child]) });
-        assert!(started_at.elapsed() < LEASE);
-        gate.wait(child, |_| false).await;
+        futures::join!(gate.wait(parent, |_| false, Duration::ZERO), async { gate.close_for(vec![child]) });
+        gate.wait(child, |_| false, LEASE / 4).await;
+        assert!((LEASE / 4..LEASE).contains(&started_at.elapsed()));
+        gate.wait(child, |_| false, Duration::ZERO).await;
         assert!(started_at.elapsed() >= LEASE);
     }
 }

@@ -108,7 +108,7 @@ impl Locker<'_> {
         }
         let has_locked = |id: RelationId| self.lock_set.table_locks.lock().iter().any(|h| h.table == id);
         if lock == TableLock::Write && self.node.writer_gate.stops(table, has_locked) {
-            Box::pin(self.node.writer_gate.wait(table, has_locked)).await;
+            Box::pin(self.node.writer_gate.wait(table, has_locked, self.options.lock_timeout)).await;
         }
         self.branches.admit_for(table).await?;
         self.acquire(table, lock).await
