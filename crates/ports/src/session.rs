@@ -12,7 +12,7 @@ use crate::objects::ObjectStore;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use atoll_macros::dyn_async;
-use atoll_model::{Blob, Catalog, Error, Result, Site, SqlType, Value, Zone};
+use atoll_model::{Blob, Catalog, Error, RelationId, Result, Site, SqlType, Value, Zone};
 use futures::stream::BoxStream;
 use std::any::Any;
 use std::fmt;
@@ -181,6 +181,15 @@ pub trait Session: Send {
     /// # Errors
     /// Any execution error. The caller must then skip to `sync`, as the protocol requires.
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution>;
+
+    /// Discards the rows of a COPY with [`CopyIn::spread_after`], spreads its table and starts it again. The caller drops
+    /// the old sink first, and pushes all batches to the new one.
+    ///
+    /// # Errors
+    /// As [`Session::execute`].
+    async fn restart_copy(&mut self) -> Result<Box<dyn RowSink>> {
+        Err(Error::unsupported("restarting COPY is not supported"))
+    }
 
     /// Ends an implicit transaction by committing it, or by rolling it back if `failed`.
     ///
@@ -474,6 +483,8 @@ pub struct CopyIn {
     pub schema: SchemaRef,
     /// The sink that receives the batches.
     pub sink: Box<dyn RowSink>,
+    /// The table, and the bytes of data after which the caller should use [`Session::restart_copy`].
+    pub spread_after: Option<(RelationId, u64)>,
 }
 
 /// Receives the rows of a COPY. Dropping the sink without finishing it discards all rows.

@@ -7,11 +7,32 @@
 use super::stop::Stop;
 use super::workers::Workers;
 use arrow_array::RecordBatch;
+use atoll_model::memory::{BUDGET, Reservation};
 use atoll_model::{Error, Result};
-use atoll_ports::session::RowSink;
+use atoll_ports::session::{RowSink, Session};
 use tokio_util::task::AbortOnDropHandle;
 
 type PushOutcome = (Box<dyn RowSink>, Result<()>);
+
+/// The batches of a COPY that starts again if it turns out to be large, each with its error context.
+#[derive(Default)]
+struct Replay {
+    batches: Vec<(RecordBatch, String)>,
+    batch_bytes: usize,
+    memory: Reservation,
+    /// The bytes of data that the client must still send before the restart.
+    remaining: u64,
+}
+
+impl Replay {
+    /// Returns `None` if the node has no memory to spare. The table then spreads after the load.
+    fn with(mut self, batch: &RecordBatch, context: &str) -> Option<Replay> {
+        self.batches.push((batch.clone(), context.to_owned()));
+        self.batch_bytes += batch.get_array_memory_size();
+        self.memory.try_resize(self.batch_bytes).ok()?;
+        (BUDGET.available() >= BUDGET.limit() / 2).then_some(self)
+    }
+}
 
 /// Passes the batches of a COPY to the engine.
 pub(super) struct CopyPipeline {
@@ -21,12 +42,36 @@ pub(super) struct CopyPipeline {
     /// The error context of the batch in flight.
     context: String,
     workers: Workers,
+    replay: Option<Replay>,
 }
 
 impl CopyPipeline {
     /// Creates an idle pipeline.
-    pub(super) fn new(sink: Box<dyn RowSink>, workers: Workers) -> Self {
-        CopyPipeline { sink: Some(sink), task: None, context: String::new(), workers }
+    pub(super) fn new(sink: Box<dyn RowSink>, workers: Workers, restart_after: Option<u64>) -> Self {
+        let replay = restart_after.map(|remaining| Replay { remaining, ..Replay::default() });
+        CopyPipeline { sink: Some(sink), task: None, context: String::new(), workers, replay }
+    }
+
+    /// Counts the client's data. Returns true if it is time for [`CopyPipeline::restart`].
+    pub(super) fn count(&mut self, bytes: usize) -> bool {
+        let Some(replay) = &mut self.replay else { return false };
+        replay.remaining = replay.remaining.saturating_sub(bytes as u64);
+        replay.remaining == 0
+    }
+
+    /// Has the session spread the table, and writes the batches so far again.
+    ///
+    /// # Errors
+    /// The error of a batch, or of the session.
+    pub(super) async fn restart(&mut self, session: &mut dyn Session) -> Result<(), Stop> {
+        let Some(Replay { batches, memory: _memory, .. }) = self.replay.take() else { return Ok(()) };
+        self.drain().await?;
+        self.sink = None;
+        self.sink = Some(session.restart_copy().await?);
+        for (batch, context) in batches {
+            self.push(batch, context).await?;
+        }
+        Ok(())
     }
 
     /// Waits for the previous batch, then starts writing `batch`.
@@ -36,6 +81,7 @@ impl CopyPipeline {
     pub(super) async fn push(&mut self, batch: RecordBatch, context: String) -> Result<(), Stop> {
         self.drain().await?;
         let Some(mut sink) = self.sink.take() else { return Err(task_failed().into()) };
+        self.replay = self.replay.take().and_then(|replay| replay.with(&batch, &context));
         self.context = context;
         self.task = Some(self.workers.spawn(async move {
             let result = sink.push(batch).await;

@@ -187,13 +187,13 @@ impl Connection {
     }
 
     async fn copy_in_rows(&mut self, copy: CopyIn) -> Result<u64, Stop> {
-        let CopyIn { options, table, columns, schema, sink } = copy;
+        let CopyIn { options, table, columns, schema, sink, spread_after } = copy;
         let (width, format) = (columns.len(), options.format);
         let mut decoder = Decoder::new(options, table, columns, schema)?.with_time_zone(self.session.zone());
         backend::copy_response(&mut self.channel.out, b'G', width, format);
         self.channel.mark_all_due();
         self.channel.send_due().await?;
-        let mut pipeline = CopyPipeline::new(sink, self.workers.clone());
+        let mut pipeline = CopyPipeline::new(sink, self.workers.clone(), spread_after.map(|(_, bytes)| bytes));
         let read = self.copy_data(&mut decoder, &mut pipeline).await;
         // Wait for the batch in flight. Its error takes precedence because its rows came first, and no write may be
         // running when the transaction ends.
@@ -215,6 +215,9 @@ impl Connection {
             let frame = self.channel.next_copy_frame(&self.canceller).await?;
             match frame.decode()? {
                 Message::CopyData(mut data) => {
+                    if pipeline.count(data.len()) {
+                        self.channel.drive(&self.canceller, Box::pin(pipeline.restart(&mut *self.session))).await??;
+                    }
                     while let Some(batch) = decoder.decode(&mut data)? {
                         self.channel.drive(&self.canceller, pipeline.push(batch, decoder.context())).await??;
                     }

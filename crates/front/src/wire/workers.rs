@@ -8,7 +8,7 @@
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, Value, Zone};
 use atoll_ports::session::{
-    BatchStream, Canceller, Execution, Notice, ParameterType, Parsed, Prepared, ResultColumn, Session,
+    BatchStream, Canceller, Execution, Notice, ParameterType, Parsed, Prepared, ResultColumn, RowSink, Session,
     TransactionStatus,
 };
 use futures::StreamExt as _;
@@ -179,6 +179,10 @@ impl Session for OffloadingSession {
         let execution = self.offload(move |session| Box::pin(async move { session.execute(&prepared, params).await }));
         let execution = execution.await?;
         Ok(self.workers.offload_execution(execution))
+    }
+
+    async fn restart_copy(&mut self) -> Result<Box<dyn RowSink>> {
+        self.offload(|session| Box::pin(async move { session.restart_copy().await })).await
     }
 
     async fn sync(&mut self, failed: bool) -> Result<()> {

@@ -70,14 +70,24 @@ async fn copy_from(
     let columns = positions.iter().map(|at| user_types::input_column(plan.definitions.catalog(), &table.columns[*at]));
     let columns: Vec<ResultColumn> = columns.collect::<Result<_>>()?;
     let schema = rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)));
-    let sink: Box<dyn atoll_ports::session::RowSink> = if row::TriggeredCopy::is_needed(&plan, table) {
+    let has_triggers = row::TriggeredCopy::is_needed(&plan, table);
+    let threshold = super::large_load::copy_threshold(table, &positions, &*cx.txn, &*cx.shared.cluster);
+    let spread_after = threshold.filter(|_| !has_triggers).map(|bytes| (table.id, bytes));
+    let sink: Box<dyn atoll_ports::session::RowSink> = if has_triggers {
         Box::new(row::TriggeredCopy::new(cx.run_context(), &plan, table, &positions).await?)
     } else {
         Box::new(
             BulkInsert::new(cx.run_context(), &plan.definitions, cx.identity(), table, positions).await?.within(&plan),
         )
     };
-    Ok(Execution::CopyIn(Box::new(CopyIn { options, table: table.name.to_string(), columns, schema, sink })))
+    Ok(Execution::CopyIn(Box::new(CopyIn {
+        options,
+        table: table.name.to_string(),
+        columns,
+        schema,
+        sink,
+        spread_after,
+    })))
 }
 
 fn copy_options(options: &[UtilityOption]) -> Result<CopyOptions> {

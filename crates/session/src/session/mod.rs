@@ -36,12 +36,12 @@ use crate::shared::EngineShared;
 use crate::statement::{SessionState, StatementContext, interrupted};
 use crate::stats::{ReplicaUsage, StatementRun};
 use atoll_macros::dyn_async;
-use atoll_model::{Blob, RelationId, Result, Site, Value, Zone};
+use atoll_model::{Blob, Error, ErrorKind, RelationId, Result, Site, Value, Zone};
 use atoll_ports::interrupt::interruptible;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::session::{
-    Canceller, Execution, Notice, ParameterType, Parsed, Prepared, RequestKey, ResultColumn, Session, StoredResponse,
-    TransactionStatus, Usage,
+    Canceller, Execution, Notice, ParameterType, Parsed, Prepared, RequestKey, ResultColumn, RowSink, Session,
+    StoredResponse, TransactionStatus, Usage,
 };
 use atoll_ports::site::ReadConsistency;
 use block::TransactionBlock;
@@ -63,6 +63,8 @@ pub(crate) struct SqlSession {
     superuser_cache: SuperuserCache,
     replica_usage: ReplicaUsage,
     forwarding: ForwardingPolicy,
+    /// The statement, table and columns of the latest COPY, if it may start again.
+    restartable_copy: Option<(Arc<Prepared>, RelationId, Vec<ResultColumn>)>,
 }
 
 impl SqlSession {
@@ -80,6 +82,7 @@ impl SqlSession {
             superuser_cache: SuperuserCache::default(),
             replica_usage: ReplicaUsage::default(),
             forwarding: ForwardingPolicy::default(),
+            restartable_copy: None,
         }
     }
 
@@ -185,14 +188,15 @@ impl Session for SqlSession {
         let timeout = block.settings().statement_timeout();
         block.activity.set_active(&prepared.sql, block.settings(), block.current.start_time());
         block.replay = None;
-        let can_replay = block.is_clustered && block.current.txn().is_none() && portal.bound.dml_plan().is_some();
+        let is_first = block.current.txn().is_none();
+        let can_replay = block.is_clustered && is_first && portal.bound.dml_plan().is_some();
         let mut runner = Runner { block, cursors, superuser_cache };
         let result = interruptible(pin!(runner.run(portal)), interrupted(&state.canceller, timeout)).await;
         if result.is_err() && control::is_commit(&portal.bound.syntax.statement) {
             // COMMIT ends the block even if it is interrupted.
             Box::pin(control::end_transaction(&mut self.block, &mut self.cursors, false)).await?;
         }
-        let execution = self.finish(portal, started_at, result).inspect_err(|error| {
+        let mut execution = self.finish(portal, started_at, result).inspect_err(|error| {
             tracing::debug!(sqlstate = error.kind().sqlstate(), error = %error, "statement failed");
             self.fail();
         })?;
@@ -202,7 +206,22 @@ impl Session for SqlSession {
         {
             self.block.replay = Some(Replay { prepared: prepared.clone(), params, rows });
         }
+        if let Execution::CopyIn(copy) = &mut execution {
+            copy.spread_after = copy.spread_after.filter(|_| is_first && self.block.can_repeat_statement());
+            self.restartable_copy = copy.spread_after.map(|(table, _)| (prepared.clone(), table, copy.columns.clone()));
+        }
         Ok(execution)
+    }
+
+    async fn restart_copy(&mut self) -> Result<Box<dyn RowSink>> {
+        let (prepared, table, columns) =
+            self.restartable_copy.take().ok_or_else(|| Error::internal("there is no COPY to restart"))?;
+        self.block.current.rollback();
+        self.state.shared.cluster.splitter().spread_before_load(table).await;
+        match self.execute(&prepared, Vec::new()).await? {
+            Execution::CopyIn(copy) if copy.columns == columns => Ok(copy.sink),
+            _ => Err(Error::new(ErrorKind::SerializationFailure, "the columns of the table have changed during COPY")),
+        }
     }
 
     async fn sync(&mut self, failed: bool) -> Result<()> {

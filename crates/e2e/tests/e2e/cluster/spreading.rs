@@ -181,6 +181,16 @@ fn large_loads_spread_their_empty_tables_first() -> TestResult {
     assert_eq!(["few", "created"].map(|table| shape(client, table)), [TOGETHER, SPREAD]);
     run(client, &format!("INSERT INTO a {values}"));
     assert_eq!(rows(client, "SELECT sum(n) FROM a"), ["5050"]);
+    run(client, "CREATE TABLE copied (LIKE a); CREATE TABLE rejected (LIKE a)");
+    // A whole batch precedes the restart.
+    let data = format!("1\t{}\n", "x".repeat(1000)).repeat(60);
+    client.copy_in("COPY copied FROM STDIN", ("1\t\n".repeat(8200) + &data).as_bytes())?;
+    assert_eq!(rows(client, "SELECT sum(n) FROM copied"), ["8260"]);
+    cluster.eventually("a COPY has spread its table before failing", |client| {
+        assert!(client.copy_in("COPY rejected FROM STDIN", format!("{data}x\tx\n").as_bytes()).is_err());
+        Ok(shape(client, "rejected") == SPREAD)
+    })?;
+    assert_eq!(rows(client, "SELECT count(*) FROM rejected"), ["0"]);
     // This load fails, so the table's size cannot be the cause.
     let failing = "INSERT INTO b SELECT 1 / (g - 1) FROM generate_series(1, 5000) g";
     Ok(cluster.eventually("the empty table is spread", |client| {

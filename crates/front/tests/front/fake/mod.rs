@@ -333,6 +333,7 @@ impl Session for FakeSession {
                     columns,
                     schema,
                     sink,
+                    spread_after: None,
                 })))
             }
             s if s.starts_with("COPY t TO") => {
