@@ -188,6 +188,8 @@ impl<R: Copy + Ord> LockServer<R> {
 #[derive(Debug)]
 pub struct LockCache<R> {
     locks: HashMap<R, Entry>,
+    /// The number of entries that the last eviction had to keep.
+    kept: usize,
 }
 
 #[derive(Debug, Default)]
@@ -253,7 +255,7 @@ pub type LockDowngrade = (Option<Mode>, u64);
 
 impl<R> Default for LockCache<R> {
     fn default() -> Self {
-        LockCache { locks: HashMap::new() }
+        LockCache { locks: HashMap::new(), kept: 0 }
     }
 }
 
@@ -312,12 +314,35 @@ impl<R: Copy + Eq + Hash> LockCache<R> {
                 resource
             }
             LockNotification::Recalled(resource, max_mode) => {
-                let entry = self.locks.entry(resource).or_default();
+                // The release of an evicted lock answers the recall. A second release could undo a later grant.
+                let entry = self.locks.get_mut(&resource).filter(|entry| entry.held.is_some())?;
                 entry.recalled = Some(entry.recalled.map_or(max_mode, |earlier_recall| earlier_recall.min(max_mode)));
                 resource
             }
         };
         Some((resource, self.try_complete_recall(resource)?))
+    }
+
+    /// Gives up the unused locks that `may_evict` accepts, if the cache has grown by `growth` entries since it last
+    /// did so. Returns the downgrades to send to the lock server.
+    pub fn evict_unused(&mut self, growth: usize, may_evict: impl Fn(R) -> bool) -> Vec<(R, LockDowngrade)> {
+        let mut released = vec![];
+        if self.locks.len() < self.kept + growth {
+            return released;
+        }
+        self.locks.retain(|resource, entry| {
+            let is_needed = entry.users.strongest_mode().is_some()
+                || entry.waiters.strongest_mode().is_some()
+                || entry.requested.is_some()
+                || entry.value > 0
+                || !may_evict(*resource);
+            if !is_needed && entry.held.is_some() {
+                released.push((*resource, (None, 0)));
+            }
+            is_needed
+        });
+        self.kept = self.locks.len();
+        released
     }
 
     /// Forgets the requests and recalls of the previous connection, and returns the report for
@@ -408,6 +433,25 @@ mod tests {
             server.downgrade(B, 't', Some(Mode::Shared), 3),
             [(A, LockNotification::Granted('t', Mode::Shared, 7))]
         );
+    }
+
+    #[test]
+    fn eviction_bounds_the_cache_and_the_server() {
+        let (mut server, mut cache) = (LockServer::default(), LockCache::default());
+        for resource in 0..100_u32 {
+            for (_, grant) in server.request(A, resource, Mode::Shared) {
+                cache.handle_notification(grant);
+            }
+            if resource == 1 {
+                assert_eq!(cache.try_acquire(resource, Mode::Shared), AcquireResult::Acquired);
+            }
+            for (evicted, (mode, value)) in cache.evict_unused(8, |resource| resource != 0) {
+                server.downgrade(A, evicted, mode, value);
+            }
+            assert!(cache.locks.len().max(server.locks.len()) <= 10);
+        }
+        assert_eq!([0, 1, 2].map(|resource| cache.held_mode(resource).is_some()), [true, true, false]);
+        assert_eq!(cache.handle_notification(LockNotification::Recalled(2, None)), None);
     }
 
     #[test]
@@ -575,6 +619,11 @@ mod tests {
                 match simulation.rng.below(60) {
                     0 => simulation.replace_server(),
                     1 => simulation.reconnect(0),
+                    choice @ 2..=9 => {
+                        let released =
+                            simulation.nodes[0].cache.evict_unused(0, |lock| usize::from(lock) == choice % 2);
+                        simulation.to_server[0].extend(released.into_iter().map(|(lock, to)| (lock, Err(to))));
+                    }
                     _ => simulation.step(true),
                 }
                 simulation.check(seed);

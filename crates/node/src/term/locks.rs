@@ -13,6 +13,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 
+/// The number of new locks after which a node gives up those that it does not use.
+const MAX_CACHE_GROWTH: usize = 16_384;
+
 pub(super) struct ClusterLocks {
     cache: Mutex<LockCache<Resource>>,
     /// Messages to the lock manager: a few for each lock.
@@ -113,6 +116,9 @@ impl Term {
 
     fn try_lock(&self, resource: Resource, mode: Mode) -> bool {
         let mut cache = self.locks.cache.lock();
+        for (evicted, downgrade) in cache.evict_unused(MAX_CACHE_GROWTH, |own| matches!(own, Resource::Table(_))) {
+            self.locks.send_release(evicted, Some(downgrade));
+        }
         match cache.try_acquire(resource, mode) {
             AcquireResult::Acquired => return true,
             AcquireResult::MustRequest => self.locks.send(MemberMessage::RequestLock(resource, mode)),
