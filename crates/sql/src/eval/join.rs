@@ -12,7 +12,7 @@ use super::operators::{self, Hints};
 use crate::algebra::{self, ColumnId, Expr, Join, JoinKind, Relation};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
-use atoll_model::Result;
+use atoll_model::{Error, Result};
 use std::collections::{HashMap, VecDeque};
 
 /// The cost of one lookup, in rows that are read sequentially.
@@ -72,6 +72,8 @@ struct Batch<'a> {
     key: Option<(ColumnId, &'a Expr)>,
     columns: Vec<ColumnId>,
     rows: VecDeque<Vec<Datum>>,
+    /// The error of the left input after these rows. The statement may end before it gets that far.
+    error: Option<Error>,
 }
 
 impl<'a> Batch<'a> {
@@ -89,8 +91,25 @@ impl<'a> Batch<'a> {
         }
         let (values, keys) = equalities(join, &scan.columns);
         let key = (keys.first()?.as_column()?, *values.first()?);
-        Some(Batch { key: Some(key), columns: join.left.columns(), rows: VecDeque::new() })
+        Some(Batch { key: Some(key), columns: join.left.columns(), rows: VecDeque::new(), error: None })
     }
+
+    /// Reads the next left rows, and returns the values to look up.
+    async fn fill(&mut self, m: &mut Machine<'a>, left: &mut Cursor<'a>, value: &'a Expr) -> Result<Vec<Datum>> {
+        let (mut values, mut bytes) = (Vec::new(), 0);
+        while values.len() < MAX_BATCH_ROWS && bytes < MAX_BATCH_BYTES && left.advance(m).await? {
+            let row = m.row(&self.columns);
+            bytes += row.iter().map(Datum::memory_size).sum::<usize>();
+            values.push(evaluate(m, value).await?);
+            self.rows.push_back(row);
+        }
+        Ok(values)
+    }
+}
+
+/// Returns true if the values of a row have caused an error, and not a cancel request, a limit or a site.
+fn is_data_error(error: &Error) -> bool {
+    matches!(error.sqlstate().get(..2), Some("21" | "22" | "23" | "42"))
 }
 
 /// The right rows that remain for the current left row.
@@ -136,32 +155,34 @@ impl<'a> Operator<'a> for Joined<'a> {
 impl<'a> Joined<'a> {
     /// Moves to the next left row. At the start of a batch, replaces the hash table with the matches of its rows.
     async fn advance_in_batch(&mut self, m: &mut Machine<'a>, mut batch: Batch<'a>) -> Result<bool> {
-        if batch.rows.is_empty() {
+        if batch.rows.is_empty() && batch.error.is_none() {
             self.table = None;
             let Some((column, value)) = batch.key.filter(|_| self.prefers_lookup(m)) else {
                 return self.left.advance(m).await;
             };
-            let (mut values, mut bytes) = (Vec::new(), 0);
-            while values.len() < MAX_BATCH_ROWS && bytes < MAX_BATCH_BYTES && self.left.advance(m).await? {
-                let row = m.row(&batch.columns);
-                bytes += row.iter().map(Datum::memory_size).sum::<usize>();
-                batch.rows.push_back(row);
-                values.push(evaluate(m, value).await?);
-            }
-            if values.len() > 1 {
-                self.lookups += values.len() as u64;
-                let hints = Hints { keys: vec![(column, values)], ..Hints::default() };
-                let table = HashTable::build(m, self.join, &self.columns, hints, Some(MAX_BATCH_BYTES)).await?;
-                if table.is_complete {
-                    self.table = Some(table);
-                } else {
-                    // With so many matches, the round trips do not matter.
-                    batch.key = None;
+            match batch.fill(m, &mut self.left, value).await {
+                Ok(values) if values.len() > 1 => {
+                    self.lookups += values.len() as u64;
+                    let hints = Hints { keys: vec![(column, values)], ..Hints::default() };
+                    match HashTable::build(m, self.join, &self.columns, hints, Some(MAX_BATCH_BYTES)).await {
+                        Ok(table) if table.is_complete => self.table = Some(table),
+                        // With so many matches, the round trips do not matter.
+                        Ok(_) => batch.key = None,
+                        // Single lookups raise the error again if the statement needs its row.
+                        Err(error) if is_data_error(&error) => {
+                            self.lookups -= batch.rows.len() as u64;
+                            batch.key = None;
+                        }
+                        Err(error) => return Err(error),
+                    }
                 }
+                Ok(_) => {}
+                Err(error) if is_data_error(&error) => batch.error = Some(error),
+                Err(error) => return Err(error),
             }
         }
         // The last row leaves the registers as the left input expects them.
-        let Some(row) = batch.rows.pop_front() else { return Ok(false) };
+        let Some(row) = batch.rows.pop_front() else { return batch.error.map_or(Ok(false), Err) };
         m.set_row(&batch.columns, &row);
         self.batch = (!batch.rows.is_empty() || batch.key.is_some()).then_some(batch);
         Ok(true)

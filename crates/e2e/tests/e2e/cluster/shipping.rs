@@ -160,4 +160,12 @@ fn check_batched_lookups(client: &mut Client) {
     let expected = rows(client, sql);
     run(client, "SET atoll.executor = 'rows'");
     assert_eq!(rows(client, sql), expected);
+
+    // SELECT INTO stops at the first row, so the tenth must not fail it.
+    run(client, "CREATE TABLE ordered (id int PRIMARY KEY); INSERT INTO ordered SELECT generate_series(1, 20)");
+    for rest in ["a.id WHERE 1 / (a.id - 10) < 5", "a.id + 1 / (a.id - 10)", "a.id AND 1 / (b.k - 10) < 5"] {
+        let from = format!("FROM ordered a LEFT JOIN spread b ON b.id = {rest}");
+        run(client, &format!("DO 'DECLARE n int; BEGIN SELECT b.k INTO n {from}; END'"));
+        assert_eq!(expect_sql_error(client, &format!("SELECT b.k {from}")).0, "22012", "{rest}");
+    }
 }
