@@ -254,6 +254,9 @@ impl Backend for TransactionBackend<'_> {
             Source::Broker(_) => return virtual_tables::scan_broker(&request, plan, cx),
             Source::Input => return virtual_tables::scan_input(&request, cx),
         };
+        if request.identifies_rows {
+            block_range::reject_hidden_ranges(plan, cx)?;
+        }
         self.remaining_scans = self.remaining_scans.and_then(|scans| scans.checked_sub(1));
         if self.remaining_scans.is_none() {
             return Err(Error::internal("the query has exceeded the scans of a small query"));

@@ -15,7 +15,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, SqlType, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::site::{KeyRange, ScanRequest};
-use atoll_sql::algebra::{self, ExprKind, ROW_ADDRESS};
+use atoll_sql::algebra::{self, Expr, ExprKind, ROW_ADDRESS, Relation};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{Restriction, StoredRow, TableRows};
 use atoll_sql::types::{Datum, Tid};
@@ -37,10 +37,7 @@ pub(super) fn checked(
     let Some(end) = RangeEnd::of(restrictions) else { return rows };
     let bytes = |at: usize| cx.cluster.sites().statistics(&stored.table, stored.table.fragments[at].id).bytes;
     let pages = || stored.reduce(&[]).into_iter().map(bytes).sum::<u64>().div_ceil(PAGE_BYTES);
-    if chunk_end(restrictions).is_some_and(|block| block < pages())
-        || compares_only_rows(plan)
-        || cx.session.setting("atoll.check_ctid_ranges").as_deref() == Some("off")
-    {
+    if chunk_end(restrictions).is_some_and(|block| block < pages()) || compares_only_rows(plan) || is_turned_off(cx) {
         return rows;
     }
     for position in stored.reduce(&[]) {
@@ -49,6 +46,74 @@ pub(super) fn checked(
     let hides_rows = plan.accesses().iter().any(|access| access.is_barrier);
     let check = EndCheck { txn: cx.txn.clone(), stored: stored.clone(), end, hides_rows };
     Box::new(CheckedRows { check: Some(check), rows })
+}
+
+fn is_turned_off(cx: &RunContext) -> bool {
+    cx.session.setting("atoll.check_ctid_ranges").as_deref() == Some("off")
+}
+
+/// Rejects a range whose end no scan receives as a restriction, so that [`checked`] does not see it.
+pub(super) fn reject_hidden_ranges(plan: &RowPlan, cx: &RunContext) -> Result<()> {
+    if !*plan.has_hidden_range.get_or_init(|| has_hidden_range(plan)) || is_turned_off(cx) {
+        return Ok(());
+    }
+    Err(Error::unsupported("an upper bound on ctid is supported only as a plain condition on one table")
+        .detail("A ctid encodes the key of its row, so rows can lie outside the table's reported pages.")
+        .hint("Divide the table by its primary key, or set atoll.check_ctid_ranges to off."))
+}
+
+fn has_hidden_range(plan: &RowPlan) -> bool {
+    if !plan.any_expr(|expr| algebra::addressed_row(expr).is_some()) {
+        return false;
+    }
+    let scans = algebra::scans(&plan.algebra.root);
+    let is_stored = |expr: &Expr| {
+        expr.ty.id == TypeId::TID
+            && expr.as_column().is_some_and(|id| scans.iter().any(|(scan, _)| scan.columns.contains(&id)))
+    };
+    // A column of a subquery may be a `ctid`.
+    let may_be_row =
+        |expr: &Expr| algebra::addressed_row(expr).is_some() || (expr.as_column().is_some() && !is_stored(expr));
+    let hides_range = |operator: &Relation| {
+        let conjuncts = match operator {
+            Relation::Filter(_, condition) => condition.conjuncts(),
+            Relation::Join(join) => join.condition.conjuncts(),
+            _ => return false,
+        };
+        conjuncts.into_iter().any(|part| !restricts_scan(operator, part) && has_upper_bound(part, false, &may_be_row))
+    };
+    plan.any_expr(|expr| is_supplied_address(expr) || is_stored(expr))
+        && plan.algebra.root.operators().into_iter().any(hides_range)
+}
+
+/// Returns true if a condition of a filter restricts the addresses of the scan below it.
+fn restricts_scan(filter: &Relation, condition: &Expr) -> bool {
+    let Some((scan, _)) = algebra::filtered_scan(filter) else { return false };
+    algebra::index_bounds(scan, &[condition], &[]).iter().any(|bound| bound.column == ROW_ADDRESS)
+}
+
+/// Returns true if a condition limits the address of a row by anything but the address of another.
+fn has_upper_bound(condition: &Expr, is_negated: bool, may_be_row: &dyn Fn(&Expr) -> bool) -> bool {
+    match &condition.kind {
+        ExprKind::Not(operand) => has_upper_bound(operand, !is_negated, may_be_row),
+        ExprKind::And(parts) | ExprKind::Or(parts) => {
+            parts.iter().any(|part| has_upper_bound(part, is_negated, may_be_row))
+        }
+        _ => condition.any(&mut |expr| {
+            let (ExprKind::Call(call) | ExprKind::Any(call) | ExprKind::All(call)) = &expr.kind else { return false };
+            let (Some(operator), [left, right]) = (call.comparison(), call.arguments.as_slice()) else { return false };
+            let (lower, upper) = if operator.starts_with('<') == is_negated { (right, left) } else { (left, right) };
+            operator != "="
+                && lower.ty.id == TypeId::TID
+                && may_be_row(lower)
+                && algebra::addressed_row(upper).is_none()
+        }),
+    }
+}
+
+fn is_supplied_address(expr: &Expr) -> bool {
+    expr.ty.id.element().unwrap_or(expr.ty.id) == TypeId::TID
+        && matches!(expr.kind, ExprKind::Constant(_) | ExprKind::Parameter(_) | ExprKind::Convert(..))
 }
 
 /// Returns the last block of a range as DuckDB and Airbyte write it. Both bounds have offset 0 and lie at multiples of
@@ -71,8 +136,7 @@ fn compares_only_rows(plan: &RowPlan) -> bool {
     let mut scans = BTreeSet::new();
     let supplies_address = plan.any_expr(|expr| {
         scans.extend(algebra::addressed_row(expr));
-        expr.ty.id.element().unwrap_or(expr.ty.id) == TypeId::TID
-            && matches!(expr.kind, ExprKind::Constant(_) | ExprKind::Parameter(_) | ExprKind::Convert(..))
+        is_supplied_address(expr)
     });
     !supplies_address && scans.len() > 1
 }

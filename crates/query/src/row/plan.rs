@@ -92,6 +92,8 @@ pub struct RowPlan {
     pub(super) write_timing: WriteTiming,
     pub(super) point: Option<Point>,
     pub(super) history: History,
+    /// True if a condition has a range of `ctid` that no scan checks.
+    pub(super) has_hidden_range: OnceLock<bool>,
     /// Set when the tables are first found on another node.
     pub(super) shipment: OnceLock<Option<Box<Shipment>>>,
     /// True if the statement computes little, whatever its parameters are.
@@ -194,6 +196,7 @@ impl RowPlan {
             writes_in_with: changes > usize::from(algebra.command != Command::Select),
             write_timing: WriteTiming::AtEnd,
             history: History::default(),
+            has_hidden_range: OnceLock::new(),
             shipment: OnceLock::new(),
             is_always_short: point.is_some() || (is_plain && point::is_short_insert(&algebra.root)),
             summary,
