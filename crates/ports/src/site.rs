@@ -26,6 +26,7 @@
 mod branch;
 mod filter;
 mod guarded;
+mod lock_timeout;
 mod row_stream;
 
 pub use atoll_model::ParticipantId;
@@ -35,6 +36,7 @@ pub use branch::{
 };
 pub use filter::{Condition, RowTest, ScanAdvisor, ScanFilter};
 pub use guarded::GuardedInsert;
+pub use lock_timeout::LockTimeout;
 pub use row_stream::{RowChunk, RowStream, scan_rows_in_batches};
 
 use crate::group::{LogRequest, LogResponse, ResolveRequest, ResolveResponse};

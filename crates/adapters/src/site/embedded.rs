@@ -31,6 +31,7 @@ use atoll_ports::group::{
 };
 use atoll_ports::pacing::Pacer;
 use atoll_ports::session::BatchStream;
+use atoll_ports::site::LockTimeout;
 use atoll_ports::site::{
     Branch, BranchOptions, CommitTiming, Drift, FinishOutcome, FragmentStatistics, Isolation, LockMode, LockWait,
     LockedRow, Meta, ParticipantId, PreparedBranch, PreparedName, Replica, RowChange, RowChunk, RowStream, ScanAdvisor,
@@ -182,7 +183,7 @@ impl EmbeddedEngine {
         Arc::new(EmbeddedBranch {
             engine: self.clone(),
             txn,
-            lock_wait: kv::LockWait::Timeout(options.lock_timeout),
+            lock_timeout: LockTimeout::new(options.lock_timeout),
             meta_failure: Mutex::default(),
             has_failed: AtomicBool::new(false),
             export: Mutex::default(),
@@ -348,7 +349,7 @@ impl Site for EmbeddedSite {
 struct EmbeddedBranch {
     engine: Arc<EmbeddedEngine>,
     txn: Txn,
-    lock_wait: kv::LockWait,
+    lock_timeout: LockTimeout,
     /// The first error from writing node metadata. If it is set, the branch must not commit.
     meta_failure: Mutex<Option<Error>>,
     /// True if a call failed and may have written only some of its rows.
@@ -387,7 +388,7 @@ impl EmbeddedBranch {
             })
             .collect();
         let outcome = if replica.table.leaderless().is_some() {
-            self.engine.leaderless_replica(replica)?.write(&self.txn, self.lock_wait, changes, request).await
+            self.engine.leaderless_replica(replica)?.write(&self.txn, self.lock_wait(), changes, request).await
         } else {
             let (space, codec) = self.space_and_codec(replica)?;
             if replica.table.id.0 & MEMBER_TABLE_BIT == 0 {
@@ -395,9 +396,13 @@ impl EmbeddedBranch {
                 let inserts = changes.iter().filter(|change| matches!(change, Change::Insert(_))).count();
                 self.engine.segments.note_load(target, inserts);
             }
-            codec.apply(self.fragment_context(&space, replica, self.lock_wait), &changes).await
+            codec.apply(self.fragment_context(&space, replica, self.lock_wait()), &changes).await
         };
         self.record_failure(outcome)
+    }
+
+    fn lock_wait(&self) -> kv::LockWait {
+        kv::LockWait::Timeout(self.lock_timeout.get())
     }
 
     /// Marks the branch as failed if `outcome` is an error. Only a rollback clears the mark.
@@ -511,7 +516,7 @@ impl Branch for EmbeddedBranch {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
         let (space, codec) = self.space_and_codec_for_lock(replica)?;
-        let lock_wait = if wait == LockWait::Wait { self.lock_wait } else { kv::LockWait::Never };
+        let lock_wait = if wait == LockWait::Wait { self.lock_wait() } else { kv::LockWait::Never };
         let rows = codec
             .lock_rows(
                 self.fragment_context(&space, replica, lock_wait),
@@ -536,7 +541,7 @@ impl Branch for EmbeddedBranch {
         let index = index.map_or(0, |IndexId(id)| id);
         codec
             .find_unique(
-                self.fragment_context(&space, replica, self.lock_wait),
+                self.fragment_context(&space, replica, self.lock_wait()),
                 index,
                 values,
                 to_store_lock_mode(lock_mode, self.txn.options().isolation),
@@ -554,17 +559,20 @@ impl Branch for EmbeddedBranch {
 
     async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
         let (space, codec) = self.space_and_codec(replica)?;
-        self.record_failure(codec.build_index(self.fragment_context(&space, replica, self.lock_wait), index.0).await)
+        self.record_failure(codec.build_index(self.fragment_context(&space, replica, self.lock_wait()), index.0).await)
     }
 
     async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
         if let Some(before) = before.filter(|before| before.leaderless().and(replica.table.leaderless()).is_some()) {
             return self.record_failure(
-                self.engine.leaderless_replica(replica)?.record_schema_change(&self.txn, self.lock_wait, before).await,
+                self.engine
+                    .leaderless_replica(replica)?
+                    .record_schema_change(&self.txn, self.lock_wait(), before)
+                    .await,
             );
         }
         if let Some(replica_store) = self.engine.possibly_stale_replica(replica)? {
-            return self.record_failure(replica_store.create(&self.txn, self.lock_wait).await);
+            return self.record_failure(replica_store.create(&self.txn, self.lock_wait()).await);
         }
         // Nothing to do: each stored row records its own columns, and a fragment's key space need not be created.
         Ok(())
@@ -601,6 +609,10 @@ impl Branch for EmbeddedBranch {
 
     fn blocked_by(&self) -> Vec<u64> {
         self.txn.blocked_by()
+    }
+
+    fn set_lock_timeout(&self, timeout: Duration) {
+        self.lock_timeout.set(timeout);
     }
 
     fn savepoint(&self) -> u64 {

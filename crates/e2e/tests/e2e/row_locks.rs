@@ -67,6 +67,26 @@ fn lock_timeout_applies_if_set_before_the_first_query() {
     assert!(other.notices().concat().starts_with("synchronous_commit affects"), "{:?}", other.notices());
 }
 
+fn lock_timeout_changes_within_a_transaction(server: &dyn Server) {
+    let (mut holder, mut other, sql) = (connect(server), connect(server), lock(1, "UPDATE"));
+    run(&mut holder, &format!("BEGIN; {sql}"));
+    run(&mut other, "SET lock_timeout = 0; SET statement_timeout = '20s'");
+    for (before, sqlstate) in [
+        ("SET LOCAL lock_timeout = 1", "55P03"),
+        ("SELECT set_config('lock_timeout', '1', true)", "55P03"),
+        ("DO 'BEGIN SET LOCAL lock_timeout = 1; PERFORM FROM parent WHERE id = 1 FOR UPDATE; END'", "55P03"),
+        (
+            "SAVEPOINT s; SET LOCAL lock_timeout = 1; SELECT 1; ROLLBACK TO s; SET LOCAL statement_timeout = 200",
+            "57014",
+        ),
+    ] {
+        run(&mut other, &format!("BEGIN; {sql} SKIP LOCKED"));
+        assert_eq!(expect_sql_error(&mut other, &format!("{before}; {sql}")).0, sqlstate, "{before}");
+        run(&mut other, "ROLLBACK");
+    }
+    run(&mut holder, "ROLLBACK");
+}
+
 fn statements_take_their_modes(server: &dyn Server) {
     let (mut holder, mut other) = (connect(server), connect(server));
     let writes = [
@@ -112,6 +132,7 @@ fn run_scenarios(server: &dyn Server, placement: &str, waits: &str) {
     create_tables(server, placement);
     rollback_to_savepoint_releases_locks(server, waits);
     statements_take_their_modes(server);
+    lock_timeout_changes_within_a_transaction(server);
 }
 
 fn moving_parent_excludes_child_inserts(server: &dyn Server, site: &str) {

@@ -463,6 +463,10 @@ impl Branch for GroupBranch {
         self.branch.blocked_by()
     }
 
+    fn set_lock_timeout(&self, timeout: Duration) {
+        self.branch.set_lock_timeout(timeout);
+    }
+
     fn savepoint(&self) -> u64 {
         let BranchRecord { work, savepoints, .. } = &mut *self.record.lock();
         savepoints.push(Savepoint { member_savepoint: self.branch.savepoint(), length: work.length() });

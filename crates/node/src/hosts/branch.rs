@@ -17,7 +17,7 @@ use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, ParentLookup,
+    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockTimeout, LockWait, LockedRow, Meta, ParentLookup,
     PlacementCheck, PreparedName, Replica, RowChange, RowStream, ScanFilter, ScanRequest,
 };
 use futures::stream::BoxStream;
@@ -62,6 +62,7 @@ struct Shared {
     options: BranchOptions,
     state: Mutex<State>,
     write_time: WriteTime,
+    lock_timeout: LockTimeout,
 }
 
 async fn begin_attempt(router: &Router, options: BranchOptions) -> Result<Arc<Attempt>> {
@@ -123,6 +124,7 @@ impl Shared {
         let mut state = self.state.lock();
         if must_move(&state)? {
             failed.branch.rollback();
+            next.branch.set_lock_timeout(self.lock_timeout.get());
             if let Some(at) = state.reads_at {
                 next.branch.read_at(at);
             }
@@ -200,7 +202,13 @@ impl RoutedBranch {
             reads_at: None,
             must_stay: options.isolation == Isolation::Serializable,
         });
-        Ok(Arc::new(RoutedBranch(Arc::new(Shared { router, options, write_time: WriteTime::default(), state }))))
+        Ok(Arc::new(RoutedBranch(Arc::new(Shared {
+            router,
+            options,
+            write_time: WriteTime::default(),
+            lock_timeout: LockTimeout::new(options.lock_timeout),
+            state,
+        }))))
     }
 
     /// Returns the shared state for a request that changes what scans see.
@@ -410,6 +418,11 @@ impl Branch for RoutedBranch {
 
     fn blocked_by(&self) -> Vec<u64> {
         self.0.attempt().branch.blocked_by()
+    }
+
+    fn set_lock_timeout(&self, timeout: Duration) {
+        self.0.lock_timeout.set(timeout);
+        self.0.attempt().branch.set_lock_timeout(timeout);
     }
 
     fn savepoint(&self) -> u64 {

@@ -283,7 +283,7 @@ impl Branches<'_> {
 
     /// Returns the options for a branch on `site`.
     pub(super) fn options_at(&self, site: &dyn Site) -> BranchOptions {
-        let mut options = *self.options;
+        let mut options = BranchOptions { lock_timeout: self.lock_set.timeout.get(), ..*self.options };
         // A read-only transaction can write to temporary tables.
         options.read_only &= self.catalog.private_objects.get().is_none() || site.engine() != SiteEngine::Embedded;
         let is_past = || self.snapshot_state.current().is_some_and(|current| matches!(current.origin, Origin::Past(_)));

@@ -200,7 +200,7 @@ impl Committer<'_> {
         let guard = if ddl.is_some_and(CatalogOverlay::spreads_parent) {
             Box::pin(self.node.serving.lock_serving_exclusive()).await?
         } else if is_serializable {
-            self.node.serving.lock_serving_shared(self.options.lock_timeout).await?
+            self.node.serving.lock_serving_shared(self.owner.lock_set.timeout.get()).await?
         } else {
             return Ok(None);
         };

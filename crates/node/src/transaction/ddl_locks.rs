@@ -50,7 +50,7 @@ impl Locker<'_> {
     pub(super) async fn catalog_overlay(&self) -> Result<CatalogOverlay> {
         if !self.branches.catalog.holds_catalog_lock() {
             Box::pin(self.acquire_ddl_lock(TableLock::Exclusive)).await?;
-            let lock = self.acquire_catalog_lock(self.options.lock_timeout).await?;
+            let lock = self.acquire_catalog_lock(self.lock_set.timeout.get()).await?;
             if !self.adopt_latest()? {
                 return Err(concurrent_change_error());
             }

@@ -11,7 +11,7 @@ use crate::table_locks::{TableLockGuard, TableLockManager, TableLockRequest, is_
 use crate::term::{self, Resource};
 use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
 use atoll_ports::cluster::TableLock;
-use atoll_ports::site::BranchOptions;
+use atoll_ports::site::{BranchOptions, LockTimeout};
 use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -25,6 +25,7 @@ const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The locks that a transaction holds or waits for.
 #[derive(Default)]
 pub(super) struct LockSet {
+    pub(super) timeout: LockTimeout,
     /// Table locks on this node.
     table_locks: Mutex<Vec<TableLockGuard>>,
     /// The cluster-wide locks that correspond to the table locks.
@@ -39,6 +40,10 @@ pub(super) struct LockSet {
 }
 
 impl LockSet {
+    pub(super) fn new(timeout: Duration) -> Self {
+        LockSet { timeout: LockTimeout::new(timeout), ..LockSet::default() }
+    }
+
     /// Returns true if no table is locked.
     pub(super) fn is_empty(&self) -> bool {
         self.table_locks.lock().iter().all(|held| is_ddl_lock(held.table))
@@ -88,7 +93,7 @@ pub(super) struct Locker<'a> {
 impl Locker<'_> {
     /// Waits until the current holders of a table's cluster-wide lock have ended.
     pub(super) async fn wait_for_writers(&self, table: RelationId) -> Result<()> {
-        let (detector, timeout) = (self.node.deadlocks(), self.options.lock_timeout);
+        let (detector, timeout) = (self.node.deadlocks(), self.lock_set.timeout.get());
         let (mut writers, started_at) = (detector.writers(&[table]).await, Instant::now());
         while !writers.is_empty() {
             if !timeout.is_zero() && started_at.elapsed() >= timeout {
@@ -129,8 +134,11 @@ impl Locker<'_> {
                 self.acquire_cluster_lock(table, lock).await?;
             }
             let is_deadlocked = || self.node.deadlocks().detect_local_deadlock(self.id);
-            let request =
-                TableLockRequest { owner: self.id, timeout: self.options.lock_timeout, is_deadlocked: &is_deadlocked };
+            let request = TableLockRequest {
+                owner: self.id,
+                timeout: self.lock_set.timeout.get(),
+                is_deadlocked: &is_deadlocked,
+            };
             if held.is_some() {
                 return self.node.table_locks.upgrade(&self.lock_set.table_locks, table, &request).await;
             }
@@ -153,7 +161,7 @@ impl Locker<'_> {
             TableLock::Exclusive => Mode::Exclusive,
         };
         let resource = Resource::Table(table);
-        let acquire = term.lock(resource, mode, self.options.lock_timeout);
+        let acquire = term.lock(resource, mode, self.lock_set.timeout.get());
         let guard = self.wait_registered(resource, mode, acquire).await?;
         self.lock_set.cluster_locks.lock().push(guard);
         Ok(())

@@ -130,7 +130,7 @@ impl Txn {
                 catalog_state: Mutex::new(CatalogState { definitions: node.catalog.current.load_full(), ddl: None }),
                 private_objects: OnceLock::new(),
                 branch_set: BranchSet::default(),
-                lock_set: LockSet::default(),
+                lock_set: LockSet::new(options.lock_timeout),
                 snapshot_state: SnapshotState::default(),
                 replica_choices: Mutex::default(),
                 usage_log: UsageLog::default(),

@@ -40,7 +40,7 @@ impl Transaction for Txn {
     }
 
     fn options(&self) -> BranchOptions {
-        self.options
+        BranchOptions { lock_timeout: self.lock_set.timeout.get(), ..self.options }
     }
 
     fn catalog(&self) -> Arc<Catalog> {
@@ -316,6 +316,12 @@ impl Transaction for Txn {
             self.node.role.check_majority()?;
         }
         self.channel_commands.lock().push(command)
+    }
+
+    fn set_lock_timeout(&self, timeout: std::time::Duration) {
+        if self.lock_set.timeout.set(timeout) {
+            self.branch_set.all().iter().for_each(|(_, branch)| branch.set_lock_timeout(timeout));
+        }
     }
 
     fn savepoint(&self) -> u64 {

@@ -27,7 +27,7 @@ pub(super) async fn allocate_ids(node: &Arc<NodeContext>, locks: &Locker<'_>, co
         if first.is_some() || locks.branches.catalog.holds_catalog_lock() {
             return Ok(first);
         }
-        let lock = locks.acquire_catalog_lock(locks.options.lock_timeout).await?;
+        let lock = locks.acquire_catalog_lock(locks.lock_set.timeout.get()).await?;
         node.table_locks.forget_catalog_holder(locks.id);
         if let Some(first) = node.catalog.take_private_ids(count) {
             return Ok(Some(first));

@@ -49,7 +49,7 @@ pub trait Transaction: Send + Sync {
     /// Returns the transaction's ID, for views and logs.
     fn id(&self) -> u64;
 
-    /// Returns the options with which the transaction began.
+    /// Returns the options with which the transaction began, and its current lock timeout.
     fn options(&self) -> BranchOptions;
 
     /// Returns the catalog that was committed when the statement started, with the transaction's own DDL applied.
@@ -366,6 +366,8 @@ pub trait Transaction: Send + Sync {
     /// `ProgramLimit`, or `CannotConnectNow` for a notification that could not reach the other nodes.
     fn queue_channel_command(&self, command: ChannelCommand) -> Result<()>;
 
+    /// Changes the timeout of later lock waits. A rollback to a savepoint does not undo this.
+    fn set_lock_timeout(&self, timeout: std::time::Duration);
     /// Creates a savepoint.
     fn savepoint(&self) -> u64;
 

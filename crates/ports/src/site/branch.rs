@@ -457,6 +457,8 @@ pub trait Branch: Send + Sync {
     /// [`Site::waits`](super::Site::waits).
     fn blocked_by(&self) -> Vec<u64>;
 
+    /// Changes the timeout of later lock waits. A rollback to a savepoint does not undo this.
+    fn set_lock_timeout(&self, _timeout: Duration) {}
     /// Creates a savepoint.
     fn savepoint(&self) -> u64;
 

@@ -9,6 +9,7 @@ use atoll_query::row::{self, NestedOptions, NestedResult, RowPlan, RunContext};
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Maximum number of routines that run within each other.
 const MAX_DEPTH: usize = 1000;
@@ -36,6 +37,7 @@ pub(super) struct Subtransaction {
     savepoint: u64,
     view: Arc<SessionView>,
     pending_settings: PendingSettings,
+    lock_timeout: Duration,
 }
 
 impl<'a> Frame<'a> {
@@ -52,6 +54,9 @@ impl<'a> Frame<'a> {
     }
 
     fn set_view(&mut self, view: SessionView) {
+        if view.settings.lock_timeout() != self.cx.settings().lock_timeout() {
+            view.txn.set_lock_timeout(view.settings.lock_timeout());
+        }
         self.cx = StatementContext::new(view);
         let transition_tables = std::mem::take(&mut self.run.transition_tables);
         self.run = RunContext { transition_tables, interrupt: self.run.interrupt.clone(), ..self.cx.run_context() };
@@ -115,15 +120,16 @@ impl<'a> Frame<'a> {
         let pending_settings = view.session.pending_settings.lock().clone();
         self.set_view(SessionView { savepoints: view.savepoints + 1, ..self.view() });
         let savepoint = self.run.nesting.trackers.savepoint(&*self.cx.txn);
-        Ok(Subtransaction { savepoint, view, pending_settings })
+        Ok(Subtransaction { savepoint, view, pending_settings, lock_timeout: self.cx.txn.options().lock_timeout })
     }
 
     pub async fn end_subtransaction(&mut self, subtransaction: Subtransaction, commit: bool) {
-        let Subtransaction { savepoint, view, pending_settings } = subtransaction;
+        let Subtransaction { savepoint, view, pending_settings, lock_timeout } = subtransaction;
         let (session, index) = (&view.session, view.savepoints);
         if !commit {
             session.nesting.trackers.rollback_to(&*self.cx.txn, savepoint);
             session.pending_settings.lock().restore(pending_settings);
+            self.cx.txn.set_lock_timeout(lock_timeout);
             session.routine_cursors.lock().close_since(index);
             Box::pin(session.advisory.rollback_to_savepoint(index)).await;
         }

@@ -128,13 +128,14 @@ fn invoke<'a>(
         frame.is_volatile = definition.volatility == RoutineVolatility::Volatile;
         frame.run.transition_tables = trigger.map(|call| call.transition_tables.clone()).unwrap_or_default();
         let pending = &cx.view.session.pending_settings;
-        let before = has_own_settings.then(|| pending.lock().clone());
+        let before = has_own_settings.then(|| (pending.lock().clone(), cx.txn.options().lock_timeout));
         if has_own_settings {
             frame.adopt_settings_of(&definition)?;
         }
         let compiled = cached(&frame.cx, routine, &definition, trigger)?;
         let result = run(frame, routine, &compiled, arguments, trigger).await;
-        if let Some(before) = before {
+        if let Some((before, lock_timeout)) = before {
+            cx.txn.set_lock_timeout(lock_timeout);
             definition.settings.iter().for_each(|(name, _)| pending.lock().restore_local(&before, name));
         }
         result

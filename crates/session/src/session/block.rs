@@ -145,23 +145,19 @@ impl TransactionBlock {
         BranchOptions { lock_timeout, synchronous_commit, ..self.options.unwrap_or(defaults) }
     }
 
-    /// Runs SET or RESET. A transaction gets its `lock_timeout` and `synchronous_commit` when it begins, so one that
-    /// has done nothing yet begins again if they change.
+    /// Runs SET or RESET. A transaction gets its `synchronous_commit` when it begins, so one that has done nothing yet
+    /// begins again if that changes.
     pub(super) fn change_settings(&mut self, change: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         let before = self.options();
         change(self)?;
         let (after, Some(active)) = (self.options(), self.current.txn().map(|txn| txn.options())) else {
             return Ok(());
         };
-        let name = if ![before.synchronous_commit, active.synchronous_commit].contains(&after.synchronous_commit) {
-            "synchronous_commit"
-        } else if ![before.lock_timeout, active.lock_timeout].contains(&after.lock_timeout) {
-            "lock_timeout"
-        } else {
+        if [before.synchronous_commit, active.synchronous_commit].contains(&after.synchronous_commit) {
             return Ok(());
-        };
+        }
         if self.current.is_used() || self.current.savepoints() > 0 {
-            let message = format!("{name} affects a transaction only if it is set before any query or savepoint");
+            let message = "synchronous_commit affects a transaction only if it is set before any query or savepoint";
             self.state.notice("WARNING", "25001", message);
         } else {
             self.current.rollback();
@@ -207,6 +203,7 @@ impl TransactionBlock {
         self.state.check_private()?;
         txn.attach_session(&self.state.clock, self.settings.request_id());
         self.activity.set_transaction(txn.id());
+        txn.set_lock_timeout(options.lock_timeout);
         Ok(txn.clone())
     }
 
@@ -263,6 +260,9 @@ impl TransactionBlock {
 
     /// Commits the transaction, but keeps the settings and advisory locks that end with it.
     pub(super) async fn commit(&mut self) -> Result<bool> {
+        if let Some(txn) = self.current.txn() {
+            txn.set_lock_timeout(self.settings.lock_timeout());
+        }
         if let Some(txn) = self.current.txn().filter(|txn| !self.current.is_failed() && txn.has_deferred_triggers()) {
             let cx = Box::new(self.context(txn.clone(), Vec::new()).run_context());
             let fired = Box::pin(atoll_query::row::fire_deferred_triggers(&cx, true)).await;

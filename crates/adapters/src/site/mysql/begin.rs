@@ -17,18 +17,21 @@ pub(super) const BEGIN_SNAPSHOT: &str =
 impl BranchInner {
     /// Returns the lock timeout, rounded up to whole seconds as the server requires.
     pub(super) fn lock_timeout_seconds(&self) -> u64 {
-        let timeout = self.options.lock_timeout;
+        let timeout = self.lock_timeout.get();
         let seconds = timeout.as_secs() + u64::from(timeout.subsec_nanos() > 0);
         // A timeout of zero means no limit.
         if timeout.is_zero() { MAX_ROW_LOCK_TIMEOUT_SECONDS } else { seconds.clamp(1, MAX_ROW_LOCK_TIMEOUT_SECONDS) }
     }
 
-    /// Returns the kind of the branch's main transaction and the SQL that begins it.
-    pub(super) fn begin_command(&self) -> (TransactionKind, String) {
+    pub(super) fn lock_timeout_command(&self) -> String {
         let seconds = self.lock_timeout_seconds();
         let metadata_seconds = seconds.min(MAX_METADATA_LOCK_TIMEOUT_SECONDS);
-        let set_timeouts =
-            format!("SET SESSION innodb_lock_wait_timeout = {seconds}, SESSION lock_wait_timeout = {metadata_seconds}");
+        format!("SET SESSION innodb_lock_wait_timeout = {seconds}, SESSION lock_wait_timeout = {metadata_seconds}")
+    }
+
+    /// Returns the kind of the branch's main transaction and the SQL that begins it.
+    pub(super) fn begin_command(&self) -> (TransactionKind, String) {
+        let set_timeouts = self.lock_timeout_command();
         if self.options.read_only {
             return (TransactionKind::ReadOnly, format!("{set_timeouts}; {BEGIN_SNAPSHOT}"));
         }

@@ -31,8 +31,8 @@ use atoll_ports::digest::Digest;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
-    PreparedName, Replica, RowChange, ScanRequest,
+    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockTimeout, LockWait, LockedRow, Meta,
+    PlacementCheck, PreparedName, Replica, RowChange, ScanRequest,
 };
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -61,6 +61,7 @@ pub(super) enum ScanMode {
 pub(super) struct BranchInner {
     pub(super) site: Arc<SharedSite>,
     pub(super) options: BranchOptions,
+    pub(super) lock_timeout: LockTimeout,
     state: Mutex<State<SiteConnection, ReadState>>,
     /// Held while a server transaction is started or ended, so that the branch has only one.
     transaction_lock: tokio::sync::Mutex<()>,
@@ -85,6 +86,7 @@ impl MysqlBranch {
         MysqlBranch(Arc::new(BranchInner {
             site,
             options,
+            lock_timeout: LockTimeout::new(options.lock_timeout),
             state: Mutex::new(state),
             transaction_lock: tokio::sync::Mutex::default(),
             value_locks: ValueLocks::default(),
@@ -413,6 +415,15 @@ impl Branch for MysqlBranch {
 
     fn blocked_by(&self) -> Vec<u64> {
         vec![]
+    }
+
+    fn set_lock_timeout(&self, timeout: std::time::Duration) {
+        let conn = self.0.state.lock().write_connection().cloned();
+        if self.0.lock_timeout.set(timeout)
+            && let Some(conn) = conn
+        {
+            conn.queue(&self.0.lock_timeout_command());
+        }
     }
 
     fn savepoint(&self) -> u64 {

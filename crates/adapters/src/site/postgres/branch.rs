@@ -28,12 +28,13 @@ use atoll_ports::digest::Digest;
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{
-    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, PlacementCheck,
-    PreparedName, Replica, RowChange, ScanRequest,
+    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockTimeout, LockWait, LockedRow, Meta,
+    PlacementCheck, PreparedName, Replica, RowChange, ScanRequest,
 };
 use parking_lot::Mutex;
 use std::fmt::Write as _;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// What is known about the snapshot that the current statement's reads used.
 #[derive(Clone, Default, Debug)]
@@ -59,6 +60,9 @@ struct ReadState {
 pub(super) struct BranchInner {
     pub(super) site: Arc<SharedSite>,
     pub(super) options: BranchOptions,
+    lock_timeout: LockTimeout,
+    /// The last change of the lock timeout that was sent, and the number of savepoint rollbacks before it.
+    sent_lock_timeout: Mutex<Option<(Duration, u64)>>,
     state: Mutex<State<SiteConnection, ReadState>>,
     /// Held while a server transaction is started or ended, so that the branch has only one.
     transaction_lock: tokio::sync::Mutex<()>,
@@ -77,6 +81,8 @@ impl PostgresBranch {
         PostgresBranch(Arc::new(BranchInner {
             site,
             options,
+            lock_timeout: LockTimeout::new(options.lock_timeout),
+            sent_lock_timeout: Mutex::default(),
             state: Mutex::new(state),
             transaction_lock: tokio::sync::Mutex::default(),
             value_locks: ValueLocks::default(),
@@ -157,7 +163,18 @@ impl BranchInner {
             }
         };
         self.record_failure(self.send_savepoints(&conn).await)?;
+        self.send_lock_timeout(&conn);
         Ok(conn)
+    }
+
+    /// Sends a changed lock timeout, and again after a rollback to a savepoint, which may have undone it.
+    fn send_lock_timeout(&self, conn: &SiteConnection) {
+        let current = (self.lock_timeout.get(), self.savepoint_rollbacks());
+        let mut sent = self.sent_lock_timeout.lock();
+        if sent.map_or(current.0 != self.options.lock_timeout, |sent| sent != current) {
+            conn.send(&lock_timeout_command(current.0));
+            *sent = Some(current);
+        }
     }
 
     /// Sends the pending savepoint commands, which must precede the next statement.
@@ -199,10 +216,8 @@ impl BranchInner {
         let timeout = self.options.lock_timeout;
         // Connections start with the default lock timeout.
         if timeout != BranchOptions::LOCK_TIMEOUT {
-            // Zero means no limit, both in Atoll and on the server. A nonzero timeout must not round down to zero.
-            let millis = if timeout.is_zero() { 0 } else { timeout.as_millis().clamp(1, 2_147_483_647) };
             // Writing to a String cannot fail.
-            let _ = write!(begin, "; SET LOCAL lock_timeout = {millis}");
+            let _ = write!(begin, "; {}", lock_timeout_command(timeout));
         }
         if !self.options.synchronous_commit {
             begin.push_str("; SET LOCAL synchronous_commit = off");
@@ -322,6 +337,12 @@ impl BranchInner {
         }
         outcome
     }
+}
+
+fn lock_timeout_command(timeout: Duration) -> String {
+    // Zero means no limit, both in Atoll and on the server. A nonzero timeout must not round down to zero.
+    let millis = if timeout.is_zero() { 0 } else { timeout.as_millis().clamp(1, 2_147_483_647) };
+    format!("SET LOCAL lock_timeout = {millis}")
 }
 
 /// Decodes a complete table row that starts at result column `first`.
@@ -461,6 +482,10 @@ impl Branch for PostgresBranch {
 
     fn blocked_by(&self) -> Vec<u64> {
         vec![]
+    }
+
+    fn set_lock_timeout(&self, timeout: Duration) {
+        self.0.lock_timeout.set(timeout);
     }
 
     fn savepoint(&self) -> u64 {

@@ -415,6 +415,12 @@ impl Branch for RemoteBranch {
         self.stream.blockers()
     }
 
+    fn set_lock_timeout(&self, timeout: std::time::Duration) {
+        if self.node.peer.protocol_version() >= super::wire::LOCK_TIMEOUT_VERSION {
+            self.stream.send_command(&Command::SetLockTimeout(timeout));
+        }
+    }
+
     fn savepoint(&self) -> u64 {
         // Hold the lock, so that both sides number savepoints in the same order.
         let mut state = self.state.lock();

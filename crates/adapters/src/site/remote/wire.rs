@@ -33,6 +33,9 @@ pub(super) const VERSION: u16 = 11;
 pub(super) const MIN_VERSION: u16 = 2;
 /// The first version with [`SiteRequest::MemberLog`].
 pub(super) const NODE_LOG_VERSION: u16 = 11;
+/// The first version with [`Command::SetLockTimeout`].
+pub(super) const LOCK_TIMEOUT_VERSION: u16 = 11;
+
 /// The first version in which a [`Command::Write`] cannot fail for lack of a table definition.
 pub(super) const BUFFERED_WRITES_VERSION: u16 = 11;
 /// The first version with [`Request::Shipped`] and [`Request::ApplyAndLockParents`].
@@ -106,6 +109,8 @@ pub(super) enum Command<'a> {
     ReadAt(CommitTime),
     /// Decides the timestamp of the commit. Since version 11.
     SetCommitTiming(CommitTiming),
+    /// Changes the timeout of later lock waits. Since version 11.
+    SetLockTimeout(std::time::Duration),
 }
 
 /// A request on a stream. Each variant documents the `Ok` type of its response.

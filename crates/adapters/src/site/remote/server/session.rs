@@ -145,7 +145,7 @@ impl StreamSession {
                     return scan::write_error(*number, &error, &mut self.out);
                 }
                 Command::Request(number, _) => return self.respond(*number, &Err(error)),
-                Command::Cancel(_) | Command::Credit(..) => {}
+                Command::Cancel(_) | Command::Credit(..) | Command::SetLockTimeout(_) => {}
                 Command::BeginStatement
                 | Command::ReadAt(_)
                 | Command::SetCommitTiming(_)
@@ -181,6 +181,7 @@ impl StreamSession {
                     branch.rollback_to(*savepoint);
                 }
             }
+            Command::SetLockTimeout(timeout) => self.branch().await?.set_lock_timeout(timeout),
             Command::Cancel(number) => {
                 self.scans.remove(&number);
                 if let Some(call) = self.abort_handles.remove(&number) {
