@@ -24,7 +24,6 @@ mod advisory;
 mod allocator;
 mod backup;
 mod catalog;
-mod catalog_delta;
 mod change_log;
 mod cluster_coordinator;
 mod commit_order;

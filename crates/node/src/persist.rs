@@ -4,8 +4,9 @@
 //! Each value consists of a magic number, a format version, a CRC-32 of the payload, and a JSON payload. A value with a
 //! newer version is rejected.
 
-use crate::catalog_delta::CatalogDelta;
-use atoll_model::{CATALOG_FORMAT, Catalog, CatalogVersion, Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
+use atoll_model::{
+    CATALOG_FORMAT, Catalog, CatalogDelta, CatalogVersion, Error, ErrorKind, FragmentId, RelationId, Result, SiteId,
+};
 use atoll_ports::site::{Branch, Meta};
 use atoll_protocol::TransactionId;
 use serde::Serialize;
@@ -34,7 +35,7 @@ pub(crate) const CATALOG_DELTAS: &[u8] = b"catalog/";
 const DELTA_ALLOWANCE: &[u8] = b"catalog/allowance";
 const DELTA_ALLOWANCE_FORMAT: u32 = 1;
 /// The deltas may be as large as the whole catalog, and at least this large.
-const MIN_DELTA_ALLOWANCE_BYTES: usize = 128 << 10;
+pub(crate) const MIN_DELTA_ALLOWANCE_BYTES: usize = 128 << 10;
 /// The oldest catalog format whose readers apply deltas.
 const CATALOG_DELTA_FORMAT: u32 = 10;
 

@@ -4,6 +4,7 @@
 //! After a crash, the next archiver therefore writes the same segment. A segment that lies beyond the durable span must
 //! come from a copy of the data directory.
 
+use super::catalogs::CatalogWriter;
 use super::{LogArchive, Segment, segment};
 use atoll_model::{BLOBS_TABLE, Catalog, Error, ErrorKind, RelationId, Result, Row};
 use atoll_ports::change_log::{
@@ -27,6 +28,7 @@ pub struct Archiver {
     confirmed: Option<Span>,
     /// The newest catalog in the repository, and its table of blobs.
     catalog: Option<(Stamp, Option<RelationId>)>,
+    catalogs: CatalogWriter,
     /// The sequences and the end time of the last segment that was not empty.
     sequences: SequencePositions,
     last_change: i64,
@@ -46,7 +48,7 @@ impl Archiver {
     ) -> Result<()> {
         let archive = LogArchive::new(store, status.archived.log);
         if !self.is_confirmed(&archive, status).await {
-            (self.catalog, self.confirmed) = (None, None);
+            (self.catalog, self.confirmed, self.catalogs) = (None, None, CatalogWriter::default());
             let mut recovered = status.clone();
             let last = recover(&archive, &mut recovered).await?;
             if recovered != *status {
@@ -95,8 +97,12 @@ impl Archiver {
             if self.catalog.is_none_or(|(written, _)| written != stamp) {
                 let catalog = capture.catalog(status, stamp).await?;
                 let blobs = blob_table(&catalog);
-                if archive.find(&archive.catalog_name(stamp)).await?.is_none() {
-                    archive.write_catalog(stamp, catalog).await?;
+                let exists = archive.find(&archive.catalog_name(stamp)).await?.is_some();
+                if exists || !capture.allows_catalog_deltas() {
+                    self.catalogs = CatalogWriter::default();
+                }
+                if !exists {
+                    Box::pin(self.catalogs.write(archive, stamp, catalog)).await?;
                 }
                 self.catalog = Some((stamp, blobs));
             }

@@ -3,7 +3,7 @@
 //! | Object below `log/STAMP/` | Content |
 //! |---|---|
 //! | `segments/PERIOD/AFTER-THROUGH.KIND` | The transactions of a [`Span`] |
-//! | `catalogs/PERIOD/STAMP` | The catalog that the transaction with this stamp committed |
+//! | `catalogs/PERIOD/STAMP` | The catalog that the transaction with this stamp committed, or a delta |
 //!
 //! A period is about an hour, which keeps directories small.
 //!
@@ -11,6 +11,7 @@
 //! whether a segment is missing. Only the marker of a lost span may overlap another segment.
 
 mod archiver;
+mod catalogs;
 mod reader;
 mod segment;
 #[cfg(test)]
@@ -20,12 +21,11 @@ pub use archiver::{Archiver, CopyBlob, check_own_log};
 pub use atoll_ports::change_log::LogEvent;
 pub use reader::{LogEnd, LogReader};
 
-use crate::{blocking, envelope};
-use atoll_model::{CATALOG_FORMAT, Catalog, Error, ErrorKind, Result};
+use crate::envelope;
+use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::change_log::{LogPosition, Span, SpanKind, Stamp};
 use atoll_ports::objects::{ObjectEntry, ObjectStore};
-use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::TryStreamExt as _;
 use std::fmt;
 use std::sync::Arc;
 
@@ -55,31 +55,6 @@ impl LogArchive {
     /// Reads the transactions that follow a stamp.
     pub fn read(&self, after: Stamp, end: LogEnd) -> LogReader {
         LogReader::new(self.clone(), after, end)
-    }
-
-    /// Reads the catalog that a [`LogEvent::Begin`] refers to.
-    ///
-    /// # Errors
-    /// `DataCorrupted` if its object is missing or damaged, or any error from the store.
-    pub async fn catalog(&self, stamp: Stamp) -> Result<Catalog> {
-        let name = self.catalog_name(stamp);
-        let entry = self.find(&name).await?.ok_or_else(|| damaged(&name, "it is missing"))?;
-        let chunks: Vec<Bytes> = self.store.read(&name, 0..entry.bytes).await?.try_collect().await?;
-        blocking(move || {
-            let json = open_envelope(&name, CATALOG_FORMAT, &chunks.concat())?;
-            let (stored, catalog): (Stamp, Catalog) = serde_json::from_slice(&json).map_err(|e| damaged(&name, e))?;
-            if stored == stamp { Ok(catalog) } else { Err(damaged(&name, "it has the content of another object")) }
-        })
-        .await
-    }
-
-    async fn write_catalog(&self, stamp: Stamp, catalog: Catalog) -> Result<()> {
-        let bytes = blocking(move || {
-            let json = serde_json::to_vec(&(stamp, &catalog)).map_err(|error| Error::internal(error.to_string()))?;
-            envelope::seal(catalog.written_format(), &json)
-        });
-        let bytes = Bytes::from(bytes.await?);
-        self.store.write(&self.catalog_name(stamp), stream::iter([Ok(bytes)]).boxed()).await
     }
 
     /// Returns, for each backup, the first and the last time to which all tables can be restored from it.
@@ -156,8 +131,9 @@ impl LogArchive {
             }
             catalogs.extend(name.rsplit('/').next().and_then(Stamp::parse).filter(|catalog| *catalog <= stamp));
         }
-        catalogs.sort();
-        catalogs.pop();
+        // A catalog may be a delta after earlier ones of its period.
+        let kept = catalogs.iter().max().map(|last| self.directory("catalogs", *last));
+        catalogs.retain(|catalog| Some(self.directory("catalogs", *catalog)) != kept);
         for catalog in &catalogs {
             self.store.remove(&self.catalog_name(*catalog)).await?;
         }

@@ -1,10 +1,10 @@
 use super::*;
 use crate::testing::MemoryStore;
 use atoll_macros::dyn_async;
-use atoll_model::{ColumnId, RelationId, Value};
+use atoll_model::{Catalog, ColumnId, RelationId, Value};
 use atoll_ports::change_log::{CapturedSegment, ChangeCapture, LogStatus, LoggedAction, LoggedChange, LoggedRows};
 use atoll_ports::site::RowChange;
-use futures::FutureExt as _;
+use futures::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -69,6 +69,10 @@ impl ChangeCapture for Database {
 
     async fn catalog(&self, _status: &LogStatus, _stamp: Stamp) -> Result<Catalog> {
         Ok(Catalog::initial())
+    }
+
+    fn allows_catalog_deltas(&self) -> bool {
+        true
     }
 
     async fn overflow(&self, _status: &LogStatus, limit: u64) -> Result<Option<Stamp>> {
@@ -210,5 +214,26 @@ async fn completes_an_empty_segment_after_a_crash() -> Result<()> {
     database.0.lock().status.pending = Some(Span { after: stamp(3), through, kind: SpanKind::Complete });
     database.round(&archive).await?;
     assert_eq!(database.0.lock().status.archived.stamp, through);
+    Ok(())
+}
+
+#[tokio::test]
+async fn catalogs_are_deltas_that_outlive_earlier_periods() -> Result<()> {
+    let ((_, _, archive), mut rng) = (Database::open(1), StdRng::seed_from_u64(1));
+    let (mut writer, mut catalog, mut written) = (catalogs::CatalogWriter::default(), Catalog::initial(), vec![]);
+    for time in 0..20 {
+        for _ in 0..if time == 0 { 1000 } else { 1 } {
+            catalog.access.owners.insert(RelationId(rng.random()), rng.random::<u64>().to_string());
+        }
+        catalog.version.0 += 1;
+        writer.write(&archive, stamp(time), catalog.clone()).await?;
+        let bytes = archive.find(&archive.catalog_name(stamp(time))).await?.map_or(0, |entry| entry.bytes);
+        assert_eq!(bytes > 5000, time % 8 == 0, "{bytes} bytes at {time}");
+        written.push((stamp(time), catalog.clone()));
+    }
+    assert_eq!(archive.remove_before(stamp(11)).await?, 8);
+    for (stamp, expected) in &written[11..] {
+        assert_eq!(archive.catalog(*stamp).await?, *expected);
+    }
     Ok(())
 }

@@ -14,6 +14,7 @@
 //! changes, so it needs no snapshot and can be read again after a crash.
 
 mod barrier;
+mod catalogs;
 mod merge;
 mod plan;
 pub(crate) mod records;

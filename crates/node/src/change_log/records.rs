@@ -3,12 +3,14 @@
 //! Invariant: a record commits together with its catalog. The last record before the end of the archive is retained,
 //! because it describes the catalog with which the next segment begins.
 
+use super::catalogs::{self, ChainPosition};
 use crate::context::NodeContext;
 use crate::persist;
 use crate::sequences::Peak;
 use crate::term::NodeRequest;
-use atoll_model::{CATALOG_FORMAT, Catalog, Error, RelationId, Result, Sequence, SiteId};
+use atoll_model::{Catalog, RelationId, Result, Sequence, SiteId};
 use atoll_ports::change_log::{LogPosition, LogStatus, LoggedAction, LoggedChange, SequencePositions, Stamp};
+use atoll_ports::cluster::Release;
 use atoll_ports::site::Branch;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -16,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-const FORMAT: u32 = 1;
+pub(super) const FORMAT: u32 = 1;
 const PREFIX: &str = "change_log/";
 
 /// Timeout for archiving the changes at a site that is being dropped.
@@ -41,26 +43,29 @@ pub(super) struct CatalogRecord {
     pub(super) placements: BTreeSet<Vec<SiteId>>,
     /// The last positions of the sequences that were dropped or restarted.
     pub(super) sequences: SequencePositions,
-    /// The size of the stored catalog.
+    /// The size of the stored catalog or delta.
     pub(super) bytes: u64,
+    /// Absent in the records of release 0.3.0, whose catalogs are all whole.
+    #[serde(default)]
+    pub(super) position: Option<ChainPosition>,
 }
 
 impl CatalogRecord {
+    fn chain(&self) -> Stamp {
+        self.position.map_or(self.stamp, |position| position.chain)
+    }
+
     pub(super) fn has_gap(&self) -> bool {
         self.effects.changes.iter().any(|(_, change)| matches!(change.action, LoggedAction::Gap(_)))
     }
 }
 
-fn key(log: RelationId, name: impl std::fmt::Display) -> Vec<u8> {
+pub(super) fn key(log: RelationId, name: impl std::fmt::Display) -> Vec<u8> {
     format!("{PREFIX}{log}/{name}").into_bytes()
 }
 
 fn record_key(log: RelationId, stamp: Stamp) -> Vec<u8> {
     key(log, format_args!("record/{stamp}"))
-}
-
-fn catalog_key(log: RelationId, stamp: Stamp) -> Vec<u8> {
-    key(log, format_args!("catalog/{stamp}"))
 }
 
 pub(super) async fn status(node: &NodeContext) -> Result<Option<LogStatus>> {
@@ -90,9 +95,15 @@ pub(super) fn list(branch: &dyn Branch, log: RelationId) -> Result<Vec<CatalogRe
     persist::list(branch, "change log record", &key(log, "record/"), FORMAT)
 }
 
-pub(super) fn catalog(branch: &dyn Branch, log: RelationId, stamp: Stamp) -> Result<Catalog> {
-    persist::read(branch, "logged catalog", &catalog_key(log, stamp), CATALOG_FORMAT)?
-        .ok_or_else(|| Error::internal(format!("the change log has no catalog with stamp {stamp}")))
+/// Reads the catalog of a record. See [`catalogs::read`] for `last`.
+pub(super) fn catalog(
+    branch: &dyn Branch,
+    log: RelationId,
+    stamp: Stamp,
+    last: &mut Option<(Stamp, Catalog)>,
+) -> Result<Catalog> {
+    let record: Option<CatalogRecord> = persist::read(branch, "change log record", &record_key(log, stamp), FORMAT)?;
+    catalogs::read(branch, log, stamp, record.and_then(|record| record.position), last)
 }
 
 /// Returns the position of the record that is in force at a stamp.
@@ -104,9 +115,11 @@ pub(super) fn in_force(records: &[CatalogRecord], stamp: Stamp) -> usize {
 pub(super) async fn trim(node: &NodeContext, log: RelationId, through: Stamp) -> Result<()> {
     let branch = node.home.branch().await?;
     let records = list(&*branch, log)?;
-    for record in &records[..in_force(&records, through)] {
+    for (record, next) in records[..in_force(&records, through)].iter().zip(records.iter().skip(1)) {
         persist::remove(&*branch, &record_key(log, record.stamp))?;
-        persist::remove(&*branch, &catalog_key(log, record.stamp))?;
+        if record.chain() != next.chain() {
+            catalogs::remove_chain(&*branch, log, record.chain())?;
+        }
     }
     branch.commit().await.map(drop)
 }
@@ -141,18 +154,28 @@ pub(crate) async fn write_change(
         write_status(branch, &LogStatus { id: log, archived, pending: None, last_gap: stamp, error: None })?;
     }
     let mut sequences = SequencePositions::new();
-    for (id, sequence) in &previous.sequences {
-        if !next.sequences.contains_key(id) {
-            sequences.insert(*id, sequence_position(node, sequence).await?);
-        }
+    for (id, sequence) in previous.sequences.added_since(&next.sequences) {
+        sequences.insert(*id, sequence_position(node, sequence).await?);
     }
-    let fragments = next.tables.values().filter(|table| next.is_logged(table)).flat_map(|table| &table.fragments);
-    let placements = fragments.filter(|fragment| !fragment.lost).map(|fragment| fragment.replicas.clone()).collect();
-    let stored = persist::encode(next.written_format(), &next.without_secrets())?;
-    let record = CatalogRecord { stamp, effects, placements, sequences, bytes: stored.len() as u64 };
-    persist::meta(branch)?.put(&catalog_key(log, stamp), Some(stored));
+    let head = catalogs::head(&*node.home.branch().await?, log, &previous)?;
+    let head = head.filter(|_| !is_switch && node.role.all_nodes_run(Release::V0_4));
+    let (position, bytes) = catalogs::write(branch, log, stamp, head.map(|head| (head, &*previous)), next)?;
+    let record =
+        CatalogRecord { stamp, effects, placements: placements(next), sequences, bytes, position: Some(position) };
     persist::write(branch, &record_key(log, stamp), FORMAT, &record)?;
     persist::require_durable(branch)
+}
+
+fn placements(catalog: &Catalog) -> BTreeSet<Vec<SiteId>> {
+    let mut placements = BTreeSet::<Vec<SiteId>>::new();
+    for table in catalog.tables.values() {
+        for fragment in &table.fragments {
+            if !placements.contains(&fragment.replicas) && !fragment.lost && catalog.is_logged(table) {
+                placements.insert(fragment.replicas.clone());
+            }
+        }
+    }
+    placements
 }
 
 /// Waits for a limited time until the archiver no longer needs a site's outbox.

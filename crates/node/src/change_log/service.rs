@@ -64,13 +64,15 @@ pub(crate) struct CaptureService {
     /// The bytes that each outbox holds up to a stamp, counted while archiving fails. The statistics of an external
     /// database would include deleted rows.
     backlog: Mutex<BTreeMap<FragmentId, (Stamp, u64)>>,
+    /// The catalog that was read last, and its chain. The next one usually takes only one delta.
+    last_catalog: Mutex<Option<(Stamp, Catalog)>>,
 }
 
 impl CaptureService {
     fn new(node: Arc<NodeContext>) -> Arc<Self> {
-        let (planning, trimmed, backlog) = Default::default();
+        let (planning, trimmed, backlog, last_catalog) = Default::default();
         let epoch = node.role.coordinator_epoch();
-        Arc::new(CaptureService { node, epoch, started_at: Instant::now(), planning, trimmed, backlog })
+        Arc::new(CaptureService { node, epoch, started_at: Instant::now(), planning, trimmed, backlog, last_catalog })
     }
 
     fn epoch(&self) -> Result<u64> {
@@ -278,7 +280,12 @@ impl ChangeCapture for CaptureService {
     }
 
     async fn catalog(&self, status: &LogStatus, stamp: Stamp) -> Result<Catalog> {
-        records::catalog(&*self.node.home.branch().await?, status.id, stamp)
+        let home = self.node.home.branch().await?;
+        records::catalog(&*home, status.id, stamp, &mut self.last_catalog.lock())
+    }
+
+    fn allows_catalog_deltas(&self) -> bool {
+        self.node.role.all_nodes_run(atoll_ports::cluster::Release::V0_4)
     }
 
     async fn overflow(&self, status: &LogStatus, limit: u64) -> Result<Option<Stamp>> {

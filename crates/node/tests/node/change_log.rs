@@ -87,6 +87,30 @@ async fn captures_replicated_rows_once_and_obeys_savepoints() -> TestResult {
 }
 
 #[tokio::test]
+async fn stores_only_the_changes_of_the_catalog() -> TestResult {
+    let test = TestNode::new().await?;
+    test.ddl(turn_on()).await?;
+    let (capture, mut expected) = (test.node.change_log(), vec![test.node.catalog()]);
+    for number in 0..100 {
+        test.create(table(&format!("t{number}"), "id int key")).await?;
+        expected.push(test.node.catalog());
+    }
+    let status = capture.status().await?.expect("the log is on");
+    // Whole catalogs would take fifty times the size of the last one.
+    let limit = 15 * serde_json::to_vec(&*test.node.catalog())?.len();
+    assert_eq!(capture.overflow(&status, limit as u64).await?, None);
+    let stamps = capture.read(&status).await?.catalogs;
+    assert_eq!(stamps.len(), expected.len());
+    for position in (0..100).step_by(9) {
+        capture.trim(&status, stamps[position]).await?;
+        for read in [position + 1, position] {
+            assert_eq!(capture.catalog(&status, stamps[read]).await?, expected[read].without_secrets());
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn has_no_position_while_an_earlier_writer_is_open() -> TestResult {
     let test = TestNode::new().await?;
     test.create(table("t", "id int key")).await?;

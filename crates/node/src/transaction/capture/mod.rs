@@ -186,7 +186,12 @@ impl Capture<'_> {
             }
             return Ok(());
         }
-        for table in next.tables.values() {
+        // These commands can empty a table without changing its definition.
+        let tables: Vec<&Arc<Table>> = match command {
+            CatalogCommand::Truncate { .. } | CatalogCommand::Refresh { .. } => next.tables.values().collect(),
+            _ => next.tables.updated_since(&previous.tables).map(|(_, table)| table).collect(),
+        };
+        for table in tables {
             if let Some(action) = schema::effect(previous, next, table, command) {
                 state.add_schema_change(table.id, action);
             }

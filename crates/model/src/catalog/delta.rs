@@ -3,15 +3,13 @@
 //! Invariant: applying a delta to the catalog from which it was computed gives exactly the later catalog. A field that
 //! is not listed here is carried whole, so a new field of the catalog is never lost.
 
-use atoll_model::{
-    Catalog, CatalogVersion, DatabaseId, PersistentMap, RelationId, RelationName, Revision, SchemaId, SiteId,
-};
+use crate::{Catalog, CatalogVersion, DatabaseId, PersistentMap, RelationId, RelationName, Revision, SchemaId, SiteId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The changes from one catalog to a later one.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct CatalogDelta {
+pub struct CatalogDelta {
     base: CatalogVersion,
     /// The later catalog, without the entries that are equal in the base.
     changed: Catalog,
@@ -19,19 +17,20 @@ pub(crate) struct CatalogDelta {
 }
 
 impl CatalogDelta {
-    pub(crate) fn between(base: &Catalog, next: &Catalog) -> CatalogDelta {
+    /// Returns the changes from `base` to `next`.
+    pub fn between(base: &Catalog, next: &Catalog) -> CatalogDelta {
         let mut changed = next.clone();
         let removed = RemovedKeys::subtract(base, &mut changed);
         CatalogDelta { base: base.version, changed, removed }
     }
 
     /// Returns the version of the later catalog.
-    pub(crate) fn version(&self) -> CatalogVersion {
+    pub fn version(&self) -> CatalogVersion {
         self.changed.version
     }
 
     /// Returns the later catalog, or `None` if the delta does not follow `base`.
-    pub(crate) fn apply(mut self, base: Catalog) -> Option<Catalog> {
+    pub fn apply(mut self, base: Catalog) -> Option<Catalog> {
         if base.version != self.base || self.version() <= self.base {
             return None;
         }
@@ -137,7 +136,7 @@ impl<K: Ord + Clone, V: Revision + Clone> ComparedMap<K> for PersistentMap<K, V>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use atoll_model::Role;
+    use crate::Role;
     use std::sync::Arc;
 
     #[test]
