@@ -30,6 +30,7 @@ mod commit_order;
 mod context;
 mod coordinator;
 mod deadlocks;
+mod dropped_indexes;
 mod dropped_sites;
 mod fragment_versions;
 mod groups;

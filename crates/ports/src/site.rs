@@ -234,6 +234,14 @@ pub trait Site: Send + Sync + fmt::Debug {
     /// `Io`.
     async fn purge(&self, fragment: FragmentId) -> Result<()>;
 
+    /// Deletes the entries of a dropped index, if this process stores the site. No transaction may still use it.
+    ///
+    /// # Errors
+    /// As [`Site::purge`].
+    async fn purge_index(&self, _fragment: FragmentId, _index: atoll_model::IndexId) -> Result<()> {
+        Ok(())
+    }
+
     /// Returns true if the site can execute pushed-down queries, which avoids transferring all rows.
     fn supports_query_pushdown(&self) -> bool {
         false

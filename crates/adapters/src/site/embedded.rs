@@ -316,6 +316,12 @@ impl Site for EmbeddedSite {
         self.engine.purge_member(self.id, fragment, self.epoch).await
     }
 
+    async fn purge_index(&self, fragment: FragmentId, index: IndexId) -> Result<()> {
+        let (space, mut pacer) = (self.engine.space(self.id)?, Pacer::default());
+        let prefix = atoll_storage::rows::key_prefix(fragment.0, index.0);
+        self.engine.store.purge_index(&space, &prefix, self.epoch, move |worked| pacer.record_step(worked)).await
+    }
+
     async fn member_log(&self, group: SiteId, request: LogRequest) -> Result<LogResponse> {
         self.engine.serve_log(MemberId { group, site: self.id }, self.epoch, request).await
     }

@@ -199,6 +199,8 @@ impl Node {
         let weak_context = Arc::downgrade(&context);
         supervisor::spawn("dropped sites", move |_| crate::dropped_sites::run(weak_context.clone()));
         snapshots::start(&context);
+        let weak_context = Arc::downgrade(&context);
+        supervisor::spawn("dropped indexes", move |job| crate::dropped_indexes::run(weak_context.clone(), job));
         let sequences = Arc::new(SequenceService { node: context.clone(), row_ids: AtomicI64::new(next_row_id) });
         Arc::new(Node {
             backups: Arc::new(BackupService::new(context.clone(), sequences.clone())),

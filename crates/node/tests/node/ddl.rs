@@ -3,6 +3,7 @@
 use crate::fixture::*;
 use atoll_model::{CatalogCommand, ErrorKind, FragmentBounds, NewFragment, Result, SiteEngine, TableChange, Value};
 use atoll_ports::cluster::{Cluster, TableLock};
+use std::ops::Bound;
 
 fn error_kind<T>(result: Result<T>) -> Option<ErrorKind> {
     result.err().map(|e| e.kind())
@@ -78,6 +79,41 @@ async fn truncated_rows_are_invisible_and_purged() -> Result<()> {
     }
     assert_eq!(remaining_rows(), 0, "the truncated rows must be purged in the background");
     assert_eq!(test_node.rows("t").await?.len(), 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn entries_of_a_dropped_index_are_purged_after_older_transactions() -> Result<()> {
+    let test_node = TestNode::new().await?;
+    test_node.create(table("t", "id int key, n int, m int")).await?;
+    for column in ["n", "m"] {
+        test_node.ddl(CatalogCommand::CreateIndex { table: "t".into(), index: index(&[column], false) }).await?;
+    }
+    test_node.insert("t", (0..50).map(|i| vec![int(i); 3]).collect()).await?;
+    let old = test_node.table("t");
+    let entries = |position: usize| -> Result<usize> {
+        let (txn, mut count) = (test_node.store.begin(atoll_storage::TxnOptions::default()), 0);
+        for fragment in &old.fragments {
+            let space = test_node.store.space(&fragment.replicas[0].to_string())?;
+            let id = old.indexes[position].id.0;
+            let [from, to] = [id, id + 1].map(|id| atoll_storage::rows::key_prefix(fragment.id.0, id));
+            count += txn.scan(&space, Bound::Included(&from[..]), Bound::Excluded(&to[..]), false).count();
+        }
+        Ok(count)
+    };
+    let reader = test_node.node.begin(short_timeout_options());
+    test_node.ddl(CatalogCommand::DropIndex { name: old.name.sibling(&old.indexes[0].name) }).await?;
+    reader.begin_statement().await?;
+    tokio::time::sleep(std::time::Duration::from_millis(2500)).await;
+    assert_eq!(entries(0)?, 50);
+    drop(reader);
+    for _ in 0..600 {
+        if entries(0)? == 0 {
+            break;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    assert_eq!((entries(0)?, entries(1)?, test_node.rows("t").await?.len()), (0, 50, 50));
     Ok(())
 }
 

@@ -67,6 +67,27 @@ impl Store {
         Purge::new(self, space, prefix, epoch).finish().await
     }
 
+    /// Deletes the entries of a dropped index. `pause` returns the time to rest after a step of the given duration.
+    ///
+    /// # Errors
+    /// Any read or commit error.
+    pub async fn purge_index(
+        &self,
+        space: &Arc<Space>,
+        prefix: &[u8],
+        epoch: u64,
+        mut pause: impl FnMut(Duration) -> Duration + Send,
+    ) -> Result<()> {
+        let mut purge = Purge::new(self, space, prefix, epoch);
+        loop {
+            let started_at = tokio::time::Instant::now();
+            if !purge.delete_chunk().await? {
+                return Ok(());
+            }
+            tokio::time::sleep(pause(started_at.elapsed())).await;
+        }
+    }
+
     /// Like [`Store::purge`], but drops whole files if the fragment is large. Keys that were deleted earlier may
     /// reappear until the purge is complete. Returns the number of keys that it has deleted one by one.
     ///
