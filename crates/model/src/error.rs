@@ -46,19 +46,19 @@ struct Inner {
 }
 
 /// The fields of an error that are set on the node that runs the statement.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct LocalFields {
     sqlstate: Option<String>,
     context: Option<String>,
     schema: Option<String>,
     column: Option<String>,
     data_type: Option<String>,
-    routine: Option<&'static str>,
+    routine: Option<Cow<'static, str>>,
     detail_values: DetailValues,
 }
 
 /// The stored values that the detail of an error shows.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub enum DetailValues {
     /// The detail may show any values.
     #[default]
@@ -164,7 +164,7 @@ impl Error {
 
     /// Names the function of PostgreSQL that raises this error, for drivers that recognize the error by that name.
     pub fn routine(mut self, name: &'static str) -> Self {
-        self.0.local.routine = Some(name);
+        self.0.local.routine = Some(name.into());
         self
     }
 
@@ -242,7 +242,7 @@ impl Error {
 
     /// Returns the name that [`Error::routine`] has set.
     pub fn routine_name(&self) -> Option<&str> {
-        self.0.local.routine
+        self.0.local.routine.as_deref()
     }
 
     /// Returns the primary message.
@@ -276,6 +276,26 @@ impl Error {
     /// Returns whether the effects of the failed operation are known.
     pub fn outcome(&self) -> Outcome {
         self.0.outcome
+    }
+}
+
+/// An error that keeps all its fields when it is serialized.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CompleteError(Error, Box<LocalFields>);
+
+impl From<Error> for CompleteError {
+    fn from(mut error: Error) -> Self {
+        let local = Box::new(std::mem::take(&mut error.0.local));
+        CompleteError(error, local)
+    }
+}
+
+impl CompleteError {
+    /// Returns the original error.
+    pub fn into_error(self) -> Error {
+        let CompleteError(mut error, local) = self;
+        error.0.local = *local;
+        error
     }
 }
 

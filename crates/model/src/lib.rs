@@ -24,7 +24,7 @@ mod zone;
 
 pub use catalog::*;
 pub use commit_time::CommitTime;
-pub use error::{DetailValues, Error, ErrorKind, Outcome, Result};
+pub use error::{CompleteError, DetailValues, Error, ErrorKind, Outcome, Result};
 pub use exact::{ExactType, ExactValue};
 pub use fragmentation::*;
 pub use ids::*;

@@ -7,7 +7,7 @@ use atoll_model::{Result, SqlType, Value, Zone};
 use std::fmt;
 
 /// The type that a client has declared for a parameter.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, serde::Serialize, serde::Deserialize)]
 pub enum ParameterType {
     /// A type whose values the listener decodes itself.
     Stored(SqlType),

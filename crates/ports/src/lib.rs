@@ -12,6 +12,7 @@
 pub mod advisory;
 pub mod backup;
 pub mod broker;
+pub mod calls;
 pub mod change_log;
 pub mod changefeed;
 pub mod cluster;

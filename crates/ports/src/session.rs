@@ -5,7 +5,8 @@
 //! calls form an implicit transaction, which `sync` commits if none failed and rolls back otherwise. After an error in
 //! an explicit transaction, every statement except ROLLBACK, ROLLBACK TO and COMMIT fails with 25P02.
 
-use crate::cluster::ReplicaAccess;
+use crate::calls::{CallAnswer, CallStatement, SequenceDraws};
+use crate::cluster::{ReplicaAccess, Transaction};
 pub use crate::codec::{ParameterType, TypeCodec};
 use crate::mailbox::Mailbox;
 use crate::objects::ObjectStore;
@@ -41,6 +42,16 @@ pub trait Database: Send + Sync {
 
     /// Returns true if any role has a password. Otherwise only local connections can log in.
     fn has_password(&self) -> bool;
+
+    /// Runs another node's [shipped call](crate::calls) in a guest transaction. Returns the answer, unless it is
+    /// declined, and the values that it has drawn from sequences.
+    async fn run_call(
+        &self,
+        _txn: Arc<dyn Transaction>,
+        _statement: &CallStatement,
+    ) -> (Option<CallAnswer>, SequenceDraws) {
+        (None, SequenceDraws::new())
+    }
 
     /// Returns the object store for a site or an existing blob.
     ///

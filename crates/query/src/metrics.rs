@@ -76,7 +76,7 @@ pub(crate) fn record_small_plan(completed: bool) {
 }
 
 /// Counts a statement that was sent to the host of its replica group.
-pub(crate) fn record_shipped(completed: bool) {
+pub fn record_shipped(completed: bool) {
     const NAME: &str = "atoll_shipped_statements_total";
     static COUNTERS: OnceLock<[Counter; 2]> = OnceLock::new();
     let counters = COUNTERS.get_or_init(|| {

@@ -3,12 +3,13 @@
 //! Invariant: a session is opened only for a role that may log in.
 
 use crate::jobs;
-use crate::session::SqlSession;
+use crate::session::{CallHost, SqlSession};
 use crate::settings::Settings;
 use crate::shared::{EngineOptions, EngineShared};
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogVersion, Error, ErrorKind, RelationId, Result};
-use atoll_ports::cluster::Cluster;
+use atoll_ports::calls::{CallAnswer, CallStatement, SequenceDraws};
+use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::objects::ObjectStore;
 use atoll_ports::services::Services;
 use atoll_ports::session::{ConsumerMetrics, Credentials, Database, Notice, ObjectStoreRef, Session, Startup};
@@ -27,6 +28,7 @@ type StartupKey = (CatalogVersion, atoll_model::DatabaseId, String, Option<Strin
 /// The SQL engine.
 pub struct SqlEngine {
     shared: Arc<EngineShared>,
+    calls: CallHost,
     /// Cached initial settings for sessions, because every HTTP request opens one.
     initial_settings: moka::sync::Cache<StartupKey, Arc<Settings>>,
 }
@@ -46,7 +48,7 @@ impl SqlEngine {
     ) -> Self {
         let shared = Arc::new(EngineShared::new(cluster, workspace, options, services));
         shared.cluster.monitor().attach(Arc::<EngineShared>::downgrade(&shared));
-        SqlEngine { shared, initial_settings: moka::sync::Cache::new(MAX_INITIAL_SETTINGS) }
+        SqlEngine { shared, calls: CallHost::default(), initial_settings: moka::sync::Cache::new(MAX_INITIAL_SETTINGS) }
     }
 
     /// Starts the engine's background jobs, which stop when it is dropped. Requires a tokio runtime.
@@ -139,6 +141,14 @@ impl Database for SqlEngine {
         } else {
             vec![]
         }
+    }
+
+    async fn run_call(
+        &self,
+        txn: Arc<dyn Transaction>,
+        statement: &CallStatement,
+    ) -> (Option<CallAnswer>, SequenceDraws) {
+        self.calls.run(&self.shared, txn, statement).await
     }
 
     fn has_password(&self) -> bool {

@@ -42,6 +42,25 @@ fn take_events(client: &mut Client, expected: &[&str]) {
 }
 
 #[test]
+fn changes_of_shipped_calls_are_published_in_order() {
+    let cluster = Cluster::start(3);
+    let (_repository, mut client) = start_log(&cluster);
+    run_all(&mut client, "CREATE TABLE t (k int PRIMARY KEY); CREATE CHANGEFEED f FOR t INTO changes");
+    let sql = "INSERT INTO t VALUES (1);
+        DO 'BEGIN
+          INSERT INTO t VALUES (2);
+          BEGIN INSERT INTO t VALUES (3); INSERT INTO t VALUES (1); EXCEPTION WHEN unique_violation THEN NULL; END;
+          DELETE FROM t WHERE k = 1;
+        END';
+        DELETE FROM t";
+    // At most one of these nodes leads the table.
+    for node in [2, 3] {
+        run(&mut connect(cluster.node(node)), sql);
+    }
+    take_events(&mut client, &["c|{k:1}|{k:1}", "c|{k:2}|{k:2}", "d|{k:1}|{k:1}", "d|{k:2}|{k:2}"].repeat(2));
+}
+
+#[test]
 fn events_follow_rows_and_definitions() {
     let atoll = Atoll::start();
     let (_repository, mut client) = start_log(&atoll);

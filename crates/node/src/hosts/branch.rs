@@ -10,6 +10,7 @@ use super::router::{Destination, HOST_TIMEOUT, Router, Wait};
 use crate::groups::{WriteTime, is_leader_change};
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Outcome, Result, Row, Table, Timestamp, Value};
+use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::group::VoteRequest;
@@ -305,6 +306,11 @@ impl Branch for RoutedBranch {
 
     async fn run_shipped(&self, tables: &[Replica], query: &ShippedQuery) -> Result<ShippedResult> {
         self.0.call(|at| async move { at.branch.run_shipped(tables, query).await }).await
+    }
+
+    async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
+        let _timer = self.0.write_time.start();
+        self.changing().call(|at| async move { at.branch.run_call(call).await }).await
     }
 
     fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {

@@ -44,13 +44,15 @@ use admin::Admin;
 use atoll_model::leaderless::Clock;
 use atoll_model::{Catalog, Error, FragmentId, NodeId, Result, SiteId};
 use atoll_ports::backup::{BackupSource, JobStore};
+use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::change_log::ChangeCapture;
 use atoll_ports::cluster::{
     AdvisoryLocks, Cluster, ClusterViews, DataDirectory, Maintenance, NodeInfo, SequenceAllocator, SiteInfo,
     Transaction,
 };
 use atoll_ports::monitor::Monitor;
-use atoll_ports::site::{BranchOptions, Site};
+use atoll_ports::session::Database;
+use atoll_ports::site::{Branch, BranchOptions, Site};
 use atoll_ports::splits::Splitter;
 use atoll_ports::supervisor::{self, JobHandle};
 use atoll_ports::ticks;
@@ -330,6 +332,16 @@ impl Node {
     /// `limit` to finish.
     pub async fn hand_over_groups(&self, limit: Duration) {
         self.context.sites.hosts.hand_over(limit).await;
+    }
+
+    /// Runs another node's shipped call in its branch at one of this node's replica groups.
+    pub async fn host_call(
+        &self,
+        branch: &Arc<dyn Branch>,
+        call: &ShippedCall,
+        database: &dyn Database,
+    ) -> CallOutcome {
+        crate::transaction::host_call(&self.context, branch, call, database).await
     }
 
     /// Returns a replica group that this node hosts, for use by other nodes.

@@ -2,6 +2,7 @@
 //!
 //! Invariant: every savepoint covers every open branch, and no branch is opened after the transaction has ended.
 
+use super::calls::Guest;
 use super::catalog::CatalogView;
 use super::locks::LockSet;
 use super::snapshots::SnapshotState;
@@ -22,6 +23,7 @@ pub(super) type BranchList = Vec<(ParticipantId, Arc<dyn Branch>)>;
 #[derive(Default)]
 pub(super) struct BranchSet {
     state: Mutex<BranchSetState>,
+    guest: std::sync::OnceLock<Box<Guest>>,
     /// The admission permit, once the transaction uses an external database.
     permit: tokio::sync::Mutex<Option<AdmissionPermit>>,
     /// True if the transaction consists of one read-only statement.
@@ -41,6 +43,16 @@ struct BranchSetState {
 }
 
 impl BranchSet {
+    /// Makes a new transaction the guest of another, whose branch it uses.
+    pub(super) fn borrow_branch(&self, guest: Guest, participant: ParticipantId, branch: Arc<dyn Branch>) {
+        self.guest.get_or_init(|| Box::new(guest));
+        self.state.lock().branches.push((participant, branch));
+    }
+
+    pub(super) fn guest(&self) -> Option<&Guest> {
+        self.guest.get().map(|guest| &**guest)
+    }
+
     pub(super) fn all(&self) -> BranchList {
         self.state.lock().branches.clone()
     }
@@ -108,7 +120,8 @@ impl BranchSet {
             return None;
         }
         state.savepoints.clear();
-        Some(std::mem::take(&mut state.branches))
+        let branches = std::mem::take(&mut state.branches);
+        Some(if self.guest().is_some() { vec![] } else { branches })
     }
 
     pub(super) fn release_admission(&self) {
@@ -240,7 +253,10 @@ impl Branches<'_> {
         if state.finished {
             return Err(transaction_ended_error());
         }
-        Ok(state.branches.iter().find(|(p, _)| *p == participant).map(|(_, b)| b.clone()))
+        match (state.branches.iter().find(|(p, _)| *p == participant), self.branch_set.guest()) {
+            (None, Some(guest)) => Err(guest.decline()),
+            (found, _) => Ok(found.map(|(_, branch)| branch.clone())),
+        }
     }
 
     /// Waits until all commits that were acknowledged to clients are visible at `participant`.

@@ -108,12 +108,15 @@ impl Locker<'_> {
 
     /// Acquires a table lock unless it is already held.
     pub(super) async fn acquire_table_lock(&self, table: RelationId, lock: TableLock) -> Result<()> {
+        if let Some(guest) = self.branches.branch_set.guest() {
+            return guest.use_lock(table, lock);
+        }
         if self.lock_set.holds(table, lock) {
             return Ok(());
         }
         let has_locked = |id: RelationId| self.lock_set.table_locks.lock().iter().any(|h| h.table == id);
         if lock == TableLock::Write && self.node.writer_gate.stops(table, has_locked) {
-            Box::pin(self.node.writer_gate.wait(table, has_locked, self.options.lock_timeout)).await;
+            Box::pin(self.node.writer_gate.wait(table, has_locked, self.lock_set.timeout.get())).await;
         }
         self.branches.admit_for(table).await?;
         self.acquire(table, lock).await

@@ -6,7 +6,7 @@
 //! | responsibility | modules |
 //! |---|---|
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
-//! | reads | `timestamp`, `snapshots`, `reader`, `views`, `shipping`, `usage` |
+//! | reads | `timestamp`, `snapshots`, `reader`, `views`, `shipping`, `calls`, `usage` |
 //! | writes | `placement`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `private` |
 //! | commit and change log | `commit`, `capture` |
@@ -19,6 +19,7 @@
 //!   the snapshot needs. Only AS OF SYSTEM TIME has a newer catalog, and checks each table and index.
 
 mod branches;
+mod calls;
 mod capture;
 mod catalog;
 mod commit;
@@ -44,6 +45,8 @@ mod trigger_events;
 mod usage;
 mod views;
 mod write;
+
+pub(crate) use calls::host_call;
 
 use crate::context::NodeContext;
 use crate::notifications::PendingCommands;

@@ -16,6 +16,7 @@ use atoll_model::{
     Catalog, CatalogCommand, CatalogVersion, CommitTime, Error, ErrorKind, IndexId, NodeId, Outcome, Result, Row,
     SiteId, Table, Timestamp, Value,
 };
+use atoll_ports::calls::{CallOutcome, CallStatement};
 use atoll_ports::cluster::{
     DeferredTrigger, FragmentRef, FragmentVersion, ParentChanges, ReplicaAccess, RowRules, SnapshotAt, SnapshotId,
     TableLock, Transaction, TransactionInfo, TransactionState,
@@ -36,7 +37,7 @@ use std::sync::atomic::Ordering;
 #[dyn_async]
 impl Transaction for Txn {
     fn id(&self) -> u64 {
-        self.id
+        self.branch_set.guest().map_or(self.id, |guest| guest.scope.transaction)
     }
 
     fn options(&self) -> BranchOptions {
@@ -199,6 +200,19 @@ impl Transaction for Txn {
         super::shipping::run(self, site, tables, query).await
     }
 
+    async fn ship_call(
+        &self,
+        site: SiteId,
+        relations: &[atoll_model::RelationId],
+        statement: CallStatement,
+    ) -> Result<Option<CallOutcome>> {
+        super::calls::ship(self, site, relations, statement).await
+    }
+
+    fn require_own_node(&self) -> Result<()> {
+        self.branch_set.guest().map_or(Ok(()), |guest| Err(guest.decline()))
+    }
+
     fn take_replica_accesses(&self) -> Vec<ReplicaAccess> {
         self.usage().take_used_replicas()
     }
@@ -312,6 +326,7 @@ impl Transaction for Txn {
     }
 
     fn queue_channel_command(&self, command: ChannelCommand) -> Result<()> {
+        self.require_own_node()?;
         if !matches!(command, ChannelCommand::Unlisten(..)) {
             self.node.role.check_majority()?;
         }

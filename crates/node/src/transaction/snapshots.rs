@@ -113,7 +113,9 @@ impl Snapshots<'_> {
 
     /// Returns a participant's branch if it is open and its snapshot is ready for reading.
     pub(super) fn ready_branch(&self, participant: ParticipantId) -> Result<Option<Arc<dyn Branch>>> {
+        // A guest reads only one branch, in that branch's own snapshot.
         if self.node.coordinator.needs_consistent_reads(self.options)
+            && self.branch_set.guest().is_none()
             && !self.snapshot_state.snapshot_set.lock().open_participants.contains(&participant)
         {
             return Ok(None);

@@ -4,6 +4,7 @@
 //! to all replicas, enforces uniqueness across fragments, enforces foreign keys, and moves rows whose fragment changes.
 
 use super::{DeferredTrigger, ParentChanges, ReplicaAccess, RowRules, SnapshotAt, SnapshotId};
+use crate::calls::{CallOutcome, CallStatement};
 use crate::exchange::SharedViews;
 use crate::leaderless::SessionClock;
 use crate::mailbox::ChannelCommand;
@@ -228,6 +229,24 @@ pub trait Transaction: Send + Sync {
     /// # Errors
     /// As its scans and locks.
     async fn run_shipped(&self, site: SiteId, tables: &[ShippedTable], query: &ShippedQuery) -> Result<ShippedResult>;
+
+    /// Runs a [shipped call](crate::calls) at a replica group, where it may write to `relations`. Returns `None` if
+    /// the transaction cannot lend its branch now. Unless the call is answered, the statement must begin again.
+    ///
+    /// # Errors
+    /// `Deadlock`, or the failure of the group.
+    async fn ship_call(
+        &self,
+        site: SiteId,
+        relations: &[atoll_model::RelationId],
+        statement: CallStatement,
+    ) -> Result<Option<CallOutcome>>;
+
+    /// Declares that the statement needs state that only the node of its session has.
+    ///
+    /// # Errors
+    /// In a shipped call, one that no routine can catch. The call is then declined.
+    fn require_own_node(&self) -> Result<()>;
 
     /// Returns and clears the sorted list of replicas that the statement has accessed.
     fn take_replica_accesses(&self) -> Vec<ReplicaAccess>;

@@ -1,6 +1,7 @@
 //! Branches (a transaction's part at one participant) and their request types. See [`crate::site`] for the contract.
 
 use super::{PreparedName, Replica, RowStream, ScanFilter, scan_rows_in_batches};
+use crate::calls::{CallOutcome, ShippedCall};
 use crate::digest::{self, Digest};
 use crate::exchange::BranchViews;
 use crate::group::{MemberId, PhysicalRequest, PhysicalResponse, VoteRequest};
@@ -253,6 +254,14 @@ pub trait Branch: Send + Sync {
     /// As [`Branch::lock`].
     async fn run_shipped(&self, _tables: &[Replica], _query: &ShippedQuery) -> Result<ShippedResult> {
         Ok(ShippedResult::default())
+    }
+
+    /// Runs a [shipped call](crate::calls). Only a branch on another node accepts one.
+    ///
+    /// # Errors
+    /// As [`Branch::get`]. The errors of the statement are part of the outcome.
+    async fn run_call(&self, _call: &ShippedCall) -> Result<CallOutcome> {
+        Ok(CallOutcome::default())
     }
 
     /// Returns true if a branch on another node needs no request to lock this row for an update.

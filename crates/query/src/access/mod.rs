@@ -178,6 +178,13 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// # Errors
     /// `InsufficientPrivilege` or `InvalidParameterValue`.
     fn position_sequence<'a>(&'a self, sequence: &'a Sequence, value: i64, called: bool) -> BoxFuture<'a, Result<()>>;
+    /// Allocates consecutive values of a sequence, and returns the first. Privileges are not checked.
+    fn draw_values(&self, sequence: RelationId, count: u32) -> BoxFuture<'_, Result<i64>>;
+    /// Declares that the statement needs state that a [shipped call](atoll_ports::calls) does not carry.
+    ///
+    /// # Errors
+    /// In such a call, the error that makes the host decline it.
+    fn require_own_node(&self) -> Result<()>;
     /// Records a value that a sequence has generated, for `currval` and `lastval`.
     fn record_sequence_value(&self, sequence: RelationId, value: i64);
     /// Implements `currval(…)`.

@@ -21,6 +21,11 @@ impl RandomGenerator {
         first.wrapping_mul(5).rotate_left(7).wrapping_mul(9)
     }
 
+    /// Returns true if the outputs are repeatable.
+    pub fn is_seeded(&self) -> bool {
+        self.state.get().is_some()
+    }
+
     /// Restarts the generator from `seed`.
     pub fn set_seed(&self, mut seed: u64) {
         let state = [split_mix(&mut seed), split_mix(&mut seed)];

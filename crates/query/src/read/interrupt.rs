@@ -16,18 +16,28 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// The time by which a statement must yield, while it is being polled.
+type PollDeadline = Arc<parking_lot::Mutex<Option<Instant>>>;
+
 /// The cancellation signal and deadline of a running statement.
 #[derive(Clone)]
 pub struct Interrupt {
     canceller: Arc<Canceller>,
     /// The time at which `statement_timeout` expires.
     deadline: Option<Instant>,
+    poll_deadline: Option<PollDeadline>,
 }
 
 impl Interrupt {
     /// Creates an interrupt whose timeout starts now. Zero disables the timeout.
     pub fn new(canceller: Arc<Canceller>, timeout: Duration) -> Self {
-        Interrupt { canceller, deadline: (!timeout.is_zero()).then(|| Instant::now() + timeout) }
+        Interrupt { canceller, deadline: (!timeout.is_zero()).then(|| Instant::now() + timeout), poll_deadline: None }
+    }
+
+    /// Adds the limit of a shipped call, whose host sees a cancel request only when the call yields.
+    #[must_use]
+    pub fn with_poll_deadline(self, poll_deadline: Option<PollDeadline>) -> Self {
+        Interrupt { poll_deadline, ..self }
     }
 
     /// Fails if the statement was cancelled, has timed out or exhausts the node's memory. Lets other tasks run.
@@ -37,6 +47,9 @@ impl Interrupt {
             "canceling statement due to user request"
         } else if self.deadline.is_some_and(|d| now >= d) {
             "canceling statement due to statement timeout"
+        } else if self.poll_deadline.as_ref().is_some_and(|own| own.lock().is_some_and(|d| now >= d)) {
+            // No routine catches an indeterminate error.
+            return Err(Error::internal("the shipped call has not yielded in time").indeterminate());
         } else {
             return check_time_slice(now);
         };

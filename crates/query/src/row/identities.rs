@@ -28,7 +28,7 @@ impl Identities {
         let (id, block) = (RelationId(sequence), self.0.entry(sequence).or_default());
         if block.remaining == 0 {
             let remaining = block.reserved.max(1);
-            let next = cx.cluster.sequences().next_values(id, remaining).await?;
+            let next = cx.session.draw_values(id, remaining).await?;
             let increment = catalog.sequences.get(&id).map_or(1, |sequence| sequence.increment);
             *block = Block { next, increment, remaining, reserved: 0 };
         }

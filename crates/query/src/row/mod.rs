@@ -51,6 +51,7 @@ mod violations;
 mod virtual_tables;
 
 pub use crate::access::{TransitionTable, TriggerCall};
+pub use crate::metrics::record_shipped;
 pub use bulk::BulkInsert;
 pub use constant::{evaluate_constant, evaluate_for_column};
 pub use explain::explain;
@@ -258,7 +259,8 @@ pub async fn run_to_batches(plan: Arc<RowPlan>, cx: RunContext, parameters: Vec<
     Ok(output::batches(&plan.columns, stream::iter([Ok(Chunk { rows, is_last: true })]).boxed()))
 }
 
-fn tag(command: Command) -> &'static str {
+/// Returns the command tag that a client receives.
+pub fn tag(command: Command) -> &'static str {
     match command {
         Command::Select => "SELECT",
         Command::Insert => "INSERT 0",

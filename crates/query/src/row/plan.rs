@@ -250,6 +250,26 @@ impl RowPlan {
         self.algebra.command != Command::Select || self.writes_in_with
     }
 
+    /// Returns true if the statement calls a routine or has triggers.
+    pub fn runs_routines(&self) -> bool {
+        self.summary.locks_ahead()
+    }
+
+    /// Returns true if the statement reads the past, or a system view, whose rows can depend on the session.
+    pub fn needs_own_node(&self) -> bool {
+        self.sources.has_system_table() || !self.algebra.system_times.is_empty()
+    }
+
+    /// Returns the relations that the statement reads or changes, and the routines that it calls.
+    pub fn objects(&self) -> BTreeSet<RelationId> {
+        let mut objects = self.summary.scanned.clone();
+        objects.extend(self.targets.iter().map(|table| table.id));
+        objects.extend(self.summary.triggered.iter().map(|(relation, ..)| *relation));
+        objects.extend(self.algebra.procedure.iter().map(|call| RelationId(call.routine.oid)));
+        objects.extend(&self.summary.routines);
+        objects
+    }
+
     /// Returns true if the statement calls a routine that may write.
     pub fn calls_volatile_routines(&self) -> bool {
         self.summary.calls_volatile_routines

@@ -104,6 +104,10 @@ impl Sources {
         self.tables.values().all(|(source, _)| matches!(source, Source::Table(_) | Source::Fragment(..)))
     }
 
+    pub(super) fn has_system_table(&self) -> bool {
+        self.tables.values().any(|(source, _)| matches!(source, Source::System(_)))
+    }
+
     pub(super) fn source(&self, table: &algebra::Table) -> Result<&Source> {
         self.tables.get(&address(table)).map(|(source, _)| source).ok_or_else(|| missing(table))
     }

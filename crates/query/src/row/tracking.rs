@@ -98,7 +98,8 @@ impl RowTrackers {
         self.0.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    /// Returns true if no cursor tracks its rows.
+    pub fn is_empty(&self) -> bool {
         self.0.lock().iter().all(|tracker| tracker.strong_count() == 0)
     }
 

@@ -8,8 +8,9 @@ use atoll_adapters::site::remote::SiteHost;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_node::Node;
+use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::query::SiteQuery;
-use atoll_ports::session::BatchStream;
+use atoll_ports::session::{BatchStream, Database};
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
 use atoll_ports::site::{Branch, Replica, Site};
 use atoll_query::Workspace;
@@ -22,11 +23,22 @@ pub struct GroupHost {
     term: RwLock<(u64, Weak<Node>)>,
     workspace: Workspace,
     plans: ShippedPlans,
+    database: RwLock<Option<Weak<dyn Database>>>,
 }
 
 impl GroupHost {
     pub fn new(workspace: Workspace) -> Arc<GroupHost> {
-        Arc::new(GroupHost { term: RwLock::default(), workspace, plans: ShippedPlans::default() })
+        Arc::new(GroupHost {
+            term: RwLock::default(),
+            workspace,
+            plans: ShippedPlans::default(),
+            database: RwLock::default(),
+        })
+    }
+
+    /// Sets the engine that runs shipped calls.
+    pub fn set_database(&self, database: &Arc<dyn Database>) {
+        *self.database.write() = Some(Arc::downgrade(database));
     }
 
     /// Records that a new term has begun.
@@ -60,6 +72,14 @@ impl SiteHost for GroupHost {
         match tables.first().and_then(|replica| self.site(replica.site, epoch).ok()) {
             Some(group) => self.plans.run(group, branch.clone(), tables, query).await,
             None => Ok(ShippedResult::default()),
+        }
+    }
+
+    async fn run_call(&self, branch: &Arc<dyn Branch>, call: &ShippedCall) -> CallOutcome {
+        let (node, database) = (self.term.read().1.upgrade(), self.database.read().as_ref().and_then(Weak::upgrade));
+        match node.zip(database) {
+            Some((node, database)) => node.host_call(branch, call, &*database).await,
+            None => CallOutcome::default(),
         }
     }
 

@@ -242,6 +242,7 @@ impl TermManager {
         self.groups.set_term(epoch, &node);
         self.services.transactions.set(node.clone());
         let database = self.database(&node);
+        self.groups.set_database(&database);
         self.joined_as.send_replace(writer);
         let (terms, this_node) = (self.clone(), node.clone());
         node.spawn_while_coordinator("member sites", move |job| {

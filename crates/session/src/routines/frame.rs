@@ -89,6 +89,9 @@ impl<'a> Frame<'a> {
             settings.act_as(owner, auth.current().is_superuser(owner));
         }
         routine.settings.iter().try_for_each(|(name, value)| settings.set(name, Some(value)))?;
+        if settings.lock_timeout() != self.cx.settings().lock_timeout() {
+            self.cx.txn.require_own_node()?;
+        }
         self.set_view(SessionView { settings: Arc::new(settings), ..self.view() });
         Ok(())
     }
@@ -108,6 +111,9 @@ impl<'a> Frame<'a> {
     ) -> Result<NestedResult> {
         if let Some(value) = row::evaluate_scalar(plan, &self.run, parameters) {
             return Ok(NestedResult { count: 1, rows: vec![vec![value?]] });
+        }
+        if plan.needs_own_node() {
+            self.cx.txn.require_own_node()?;
         }
         let options = NestedOptions { is_volatile: self.is_volatile, max_rows };
         row::run_nested(plan, &self.run, parameters, options).await
@@ -141,6 +147,7 @@ impl<'a> Frame<'a> {
 
     /// Runs COMMIT or ROLLBACK.
     pub async fn end_transaction(&mut self, commit: bool, chain: bool) -> Result<()> {
+        self.cx.txn.require_own_node()?;
         let message = match self.control {
             None => "invalid transaction termination",
             Some(control) if self.cx.view.savepoints == 0 => {

@@ -1,7 +1,7 @@
 //! Runs functions, procedures, trigger functions and DO blocks.
 //!
 //! Invariants:
-//! - A routine runs on the node of its session and in its transaction. Sites receive only its statements' rows.
+//! - A routine runs in the transaction of its session, or in the guest of a [shipped call](atoll_ports::calls).
 //! - Its statements are authorized like a client's, as the caller or, with SECURITY DEFINER, as the owner.
 //! - Recursion has a depth limit, and every loop checks for interrupts.
 

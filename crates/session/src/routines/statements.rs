@@ -184,6 +184,9 @@ pub(super) async fn call(frame: &mut Frame<'_>, plan: &RowPlan, parameters: &[Da
 async fn run_utility(frame: &mut Frame<'_>, source: &Source<'_>) -> Result<Output> {
     use Statement as S;
     let (statement, cx) = (source.statement, frame.cx.clone());
+    if !matches!(statement, S::Call(_) | S::Do { .. }) {
+        cx.txn.require_own_node()?;
+    }
     let command = || statement.to_string().split(' ').next().unwrap_or_default().to_owned();
     match statement {
         _ if !frame.is_volatile => return Err(non_volatile(&command())),

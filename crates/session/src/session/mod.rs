@@ -14,18 +14,21 @@ mod cursor;
 mod cursor_rows;
 mod execute;
 mod forwarding;
+mod guest;
 mod parse;
 mod prepare;
 mod replay;
 mod run;
 mod select_into;
 mod set;
+mod shipping;
 mod show;
 mod snapshot;
 mod template;
 mod transaction;
 mod utility;
 
+pub(crate) use guest::CallHost;
 pub(crate) use parse::generated;
 
 use crate::privileges::SuperuserCache;

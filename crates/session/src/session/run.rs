@@ -12,7 +12,7 @@ use super::block::TransactionBlock;
 use super::bound::{Bound, Portal};
 use super::cursor::Cursors;
 use super::prepare::Preparer;
-use super::{caching, call, control, execute, utility};
+use super::{caching, call, control, execute, shipping, utility};
 use crate::commands::{concurrent, large_load};
 use crate::privileges::{self, SuperuserCache};
 use crate::shared::CacheLookup;
@@ -49,6 +49,7 @@ impl Runner<'_> {
         let statement = &portal.bound.syntax.statement;
         self.block.apply_pending_settings();
         self.block.check_allows(statement)?;
+        self.block.state.draws.lock().clear();
         if portal.bound.plan.is_none()
             && let Some(execution) = Box::pin(control::run(self.block, self.cursors, portal)).await?
         {
@@ -100,6 +101,7 @@ impl Runner<'_> {
             Statement::AlterTable(_) | Statement::CreateIndex(_) | Statement::Drop(_) | Statement::Truncate { .. }
         );
         let mut retries = Retries { is_first, is_ddl, can_restart, attempts: 0, waiting_since: None };
+        let mut may_ship = self.cursors.is_empty();
         loop {
             let txn = self.block.transaction()?;
             if is_single_read {
@@ -107,7 +109,11 @@ impl Runner<'_> {
             }
             let streamed_plan = plan.filter(|_| is_single_read && self.block.is_clustered);
             let was_short = streamed_plan.is_some_and(|plan| plan.is_likely_short());
-            match self.attempt(&txn, portal, is_first).await {
+            let Some(result) = self.attempt(&txn, portal, is_first, may_ship).await.transpose() else {
+                may_ship = false;
+                continue;
+            };
+            match result {
                 // A query that has turned out to be long must leave the connection's thread before it continues.
                 Ok(execution @ Execution::Batches { .. })
                     if streamed_plan.is_some_and(|plan| !was_short || plan.is_likely_short()) =>
@@ -126,10 +132,17 @@ impl Runner<'_> {
         }
     }
 
-    async fn attempt(&mut self, txn: &Arc<dyn Transaction>, portal: Portal<'_>, is_first: bool) -> Result<Execution> {
+    /// Returns `None` if the statement could not be shipped after all, and must begin again.
+    async fn attempt(
+        &mut self,
+        txn: &Arc<dyn Transaction>,
+        portal: Portal<'_>,
+        is_first: bool,
+        may_ship: bool,
+    ) -> Result<Option<Execution>> {
         txn.begin_statement().await?;
         // Other statements take the snapshot when they first need it, which is after their locks.
-        if portal.bound.dml_plan().is_some() && txn.options().isolation != atoll_ports::site::Isolation::ReadCommitted {
+        if portal.bound.dml_plan().is_some() && txn.options().isolation != Isolation::ReadCommitted {
             txn.fix_snapshot().await?;
         }
         let catalog = txn.catalog();
@@ -140,6 +153,21 @@ impl Runner<'_> {
             portal.bound = &rebound;
         }
         self.authorize(portal.bound, catalog)?;
+        if may_ship
+            && shipping::is_candidate(self.block, portal.bound)
+            && let Some(forecast) = shipping::choose(self.block, &**txn, portal)
+        {
+            return Box::pin(shipping::run(self.block, &**txn, portal, &forecast)).await;
+        }
+        self.run_locally(txn, portal, is_first).await.map(Some)
+    }
+
+    async fn run_locally(
+        &mut self,
+        txn: &Arc<dyn Transaction>,
+        portal: Portal<'_>,
+        is_first: bool,
+    ) -> Result<Execution> {
         let Some(plan) = portal.bound.dml_plan() else {
             txn.set_reads_announced(false);
             let cx = self.context(txn);

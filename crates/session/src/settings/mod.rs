@@ -16,6 +16,7 @@ pub(crate) use values::{Forwarding, isolation, mode, text_of};
 
 use atoll_model::text::DateStyle;
 use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result, Zone};
+use atoll_ports::calls::CallSettings;
 use atoll_ports::site::{BranchOptions, ReadConsistency};
 use atoll_query::access::Identity;
 use atoll_query::read::DistributionMode;
@@ -23,12 +24,15 @@ use builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETT
 use clock::ClockChange;
 use parsed::ParsedSettings;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use values::{format_duration, read_only_error, validate};
 
 /// Maximum number of user-defined settings in a session.
 const MAX_CUSTOM_SETTINGS: usize = 1024;
+
+/// The settings before any configuration. All others have the same built-in names.
+static BUILTIN: LazyLock<Settings> = LazyLock::new(|| Settings::new(BranchOptions::LOCK_TIMEOUT, true));
 
 /// The settings of one session.
 #[derive(Clone, Debug)]
@@ -380,6 +384,27 @@ impl Settings {
     fn set_value_and_default(&mut self, name: &'static str, value: &str) {
         self.values.insert(name, value.to_owned());
         self.defaults.insert(name, value.to_owned());
+    }
+
+    /// Returns what a shipped call needs to restore these settings.
+    pub(crate) fn for_call(&self) -> CallSettings {
+        let changed = self.values.iter().zip(BUILTIN.values.values()).filter(|((_, own), default)| own != default);
+        let changed = changed.map(|((name, value), _)| ((*name).to_owned(), value.clone()));
+        let values = changed.chain(self.custom.iter().map(|(name, value)| (name.clone(), value.to_string())));
+        CallSettings { database: self.identity.database, values: values.collect(), has_fixed_role: self.has_fixed_role }
+    }
+
+    /// The inverse of [`Settings::for_call`]. The session's node has validated the values.
+    pub(crate) fn of_call(shipped: &CallSettings) -> Result<Settings> {
+        let mut settings = Settings::clone(&BUILTIN);
+        for (name, value) in &shipped.values {
+            match Self::canonical(name)? {
+                SettingName::Builtin(name) => settings.put(name, value.clone()),
+                SettingName::Custom(name) => settings.put_custom(name, Some(value.as_str().into()))?,
+            }
+        }
+        (settings.identity.database, settings.has_fixed_role) = (shipped.database, shipped.has_fixed_role);
+        Ok(settings)
     }
 
     /// Returns the settings to report to the client at startup.

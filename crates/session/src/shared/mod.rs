@@ -3,6 +3,7 @@
 //! Invariant: a cache entry that is keyed by a catalog's address keeps that catalog alive, so the address stays unique.
 
 mod activity;
+pub(crate) mod forecast;
 mod monitor;
 mod plans;
 mod result_encoding;
@@ -62,6 +63,7 @@ pub(crate) struct EngineShared {
     pub(crate) partial_aggregates: Arc<PartialAggregateCache>,
     pub(crate) read_engine: Arc<Engine>,
     pub(crate) plans: PlanCache,
+    pub(crate) forecasts: forecast::Forecasts,
     pub(crate) result_cache: ResultCache,
     pub(crate) sessions: Sessions,
     pub(crate) temporary_schemas: Arc<temporary::TemporarySchemas>,
@@ -87,6 +89,7 @@ impl EngineShared {
             plans: PlanCache::new(options.plan_cache_size),
             result_cache: ResultCache::new(options.result_cache_bytes),
             sessions: Sessions::default(),
+            forecasts: forecast::Forecasts::default(),
             temporary_schemas: Arc::default(),
             statement_stats: StatementStats::new(options.statistics),
             definitions: moka::sync::Cache::new(MAX_CATALOGS),

@@ -101,7 +101,8 @@ impl StatementContext {
             cluster: self.shared.cluster.clone(),
             session: self.view.clone(),
             owner_session: None,
-            interrupt: Interrupt::new(self.view.session.canceller.clone(), settings.statement_timeout()),
+            interrupt: Interrupt::new(self.view.session.canceller.clone(), settings.statement_timeout())
+                .with_poll_deadline(self.view.session.poll_deadline.clone()),
             started_at: self.view.statement_start,
             allows_batches: settings.allows_batches(),
             external: self.shared.external.clone(),

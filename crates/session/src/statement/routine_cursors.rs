@@ -131,6 +131,10 @@ impl RoutineCursors {
         self.open.remove(name).map(drop).ok_or_else(|| undefined_cursor(name))
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
     pub(crate) fn close_all(&mut self) {
         self.open.clear();
     }

@@ -10,6 +10,7 @@ use super::routines::{RoutineCache, RoutineRunner};
 use crate::shared::EngineShared;
 use crate::shared::temporary::TemporarySchema;
 use atoll_model::{Error, ErrorKind, RelationId, Result};
+use atoll_ports::calls::{SequenceDraws, SequenceValues};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::leaderless::SessionClock;
 use atoll_ports::mailbox::Mailbox;
@@ -17,18 +18,12 @@ use atoll_ports::session::{Canceller, Notice};
 use atoll_ports::site::BranchOptions;
 use atoll_query::access::RandomGenerator;
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::time::Instant;
 
-/// The last values that a session obtained from sequences.
-#[derive(Debug, Default)]
-pub(super) struct SequenceValues {
-    /// The last value of each sequence.
-    pub(super) by_sequence: HashMap<RelationId, i64>,
-    /// The sequence that was advanced last.
-    pub(super) last: Option<RelationId>,
-}
+/// The maximum number of allocations that a shipped call reports. Further ones leave a gap if it is declined.
+const MAX_DRAWS: usize = 1 << 16;
 
 /// The state that a session shares with its statements.
 pub(crate) struct SessionState {
@@ -44,14 +39,18 @@ pub(crate) struct SessionState {
     pub(crate) statements: Mutex<NamedStatements>,
     pub(crate) pending_settings: Mutex<PendingSettings>,
     pub(super) routines: &'static dyn RoutineRunner,
-    pub(crate) routine_cache: Mutex<RoutineCache>,
+    pub(crate) routine_cache: Arc<Mutex<RoutineCache>>,
     pub(crate) routine_cursors: Mutex<RoutineCursors>,
     /// The size of the messages that routines have raised since the client last received notices.
     pub(crate) raised_bytes: AtomicUsize,
     /// The notices that have not been sent to the client yet.
     pub(crate) notices: Mutex<Vec<Notice>>,
-    pub(super) sequences: Mutex<SequenceValues>,
-    pub(super) random: Arc<RandomGenerator>,
+    pub(crate) sequences: Mutex<SequenceValues>,
+    /// The values that a shipped call has drawn. If it is declined, the session's own attempt reuses them.
+    pub(crate) draws: Mutex<SequenceDraws>,
+    /// Present in a shipped call: the time by which it must yield.
+    pub(crate) poll_deadline: Option<Arc<Mutex<Option<Instant>>>>,
+    pub(crate) random: Arc<RandomGenerator>,
 }
 
 impl SessionState {
@@ -73,11 +72,13 @@ impl SessionState {
             statements: Mutex::default(),
             pending_settings: Mutex::default(),
             routines,
-            routine_cache: Mutex::default(),
+            routine_cache: Arc::default(),
             routine_cursors: Mutex::default(),
             raised_bytes: AtomicUsize::new(0),
             notices: Mutex::new(notices),
             sequences: Mutex::default(),
+            draws: Mutex::default(),
+            poll_deadline: None,
             random: Arc::default(),
         }
     }
@@ -119,6 +120,24 @@ impl SessionState {
             txn.attach_private(&schema.objects);
         }
         txn
+    }
+
+    /// Allocates consecutive values of a sequence, and returns the first.
+    pub(super) async fn draw_values(&self, sequence: RelationId, count: u32) -> Result<i64> {
+        let is_shipped = self.poll_deadline.is_some();
+        if !is_shipped {
+            let mut draws = self.draws.lock();
+            match draws.pop_front() {
+                Some((own, own_count, first)) if (own, own_count) == (sequence, count) => return Ok(first),
+                _ => draws.clear(),
+            }
+        }
+        let first = self.shared.cluster.sequences().next_values(sequence, count).await?;
+        let mut draws = self.draws.lock();
+        if is_shipped && draws.len() < MAX_DRAWS {
+            draws.push_back((sequence, count, first));
+        }
+        Ok(first)
     }
 
     /// Forgets the values of `currval` and `lastval`.

@@ -70,6 +70,8 @@ impl SessionView {
     /// tables) or the transaction's mode instead of the stored value.
     fn effective_setting(&self, name: &str, value: &str) -> String {
         let clock_value = settings::clock_setting(name, &self.session.clock, &*self.shared().cluster);
+        // A shipped call does not carry the clock, and is declined when it ends.
+        let clock_value = clock_value.filter(|_| self.txn.require_own_node().is_ok());
         clock_value.unwrap_or_else(|| settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned())
     }
 
@@ -302,10 +304,18 @@ impl SessionAccess for SessionView {
             self.check_sequence_privilege(sequence, Privileges::USAGE.union(Privileges::UPDATE))?;
             self.check_writable(sequence, "nextval")?;
             self.txn.lock_sequence(sequence.id).await?;
-            let value = self.shared().cluster.sequences().next_values(sequence.id, 1).await?;
+            let value = self.session.draw_values(sequence.id, 1).await?;
             self.record_sequence_value(sequence.id, value);
             Ok(value)
         })
+    }
+
+    fn draw_values(&self, sequence: RelationId, count: u32) -> BoxFuture<'_, Result<i64>> {
+        Box::pin(self.session.draw_values(sequence, count))
+    }
+
+    fn require_own_node(&self) -> Result<()> {
+        self.txn.require_own_node()
     }
 
     fn record_sequence_value(&self, sequence: RelationId, value: i64) {
@@ -337,6 +347,7 @@ impl SessionAccess for SessionView {
         Box::pin(async move {
             self.check_sequence_privilege(sequence, Privileges::UPDATE)?;
             self.check_writable(sequence, "setval")?;
+            self.session.draws.lock().clear();
             self.shared().cluster.sequences().set_sequence(sequence.id, value, called).await?;
             if called {
                 self.session.sequences.lock().by_sequence.insert(sequence.id, value);

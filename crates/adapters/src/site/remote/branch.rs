@@ -13,6 +13,7 @@ use super::wire::{
 };
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
+use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::digest::Digest;
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::group::{MemberId, PhysicalRequest, PhysicalResponse, VoteRequest};
@@ -276,6 +277,15 @@ impl Branch for RemoteBranch {
             state.locked_rows.insert(generation, &replica, lock.mode, &lock.row);
         }
         Ok(result)
+    }
+
+    async fn run_call(&self, call: &ShippedCall) -> Result<CallOutcome> {
+        if self.node.peer.protocol_version() < SHIPPING_VERSION {
+            return Ok(CallOutcome::default());
+        }
+        // A routine may use NOWAIT.
+        self.node.peer.rollbacks.wait_before_locking(LockWait::NoWait).await;
+        self.call(Request::Call(Box::new(Cow::Borrowed(call)))).await
     }
 
     fn has_cached_lock(&self, replica: &Replica, key: &[Value]) -> bool {

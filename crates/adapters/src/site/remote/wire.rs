@@ -16,6 +16,7 @@
 mod early;
 
 use atoll_model::{CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, SiteId, Table, Value};
+use atoll_ports::calls::ShippedCall;
 use atoll_ports::group::{LogRequest, MemberId, PhysicalRequest, ResolveRequest, VoteRequest};
 use atoll_ports::query::{SiteExpr, SiteQuery};
 use atoll_ports::shipping::ShippedQuery;
@@ -38,7 +39,7 @@ pub(super) const LOCK_TIMEOUT_VERSION: u16 = 11;
 
 /// The first version in which a [`Command::Write`] cannot fail for lack of a table definition.
 pub(super) const BUFFERED_WRITES_VERSION: u16 = 11;
-/// The first version with [`Request::Shipped`] and [`Request::ApplyAndLockParents`].
+/// The first version with [`Request::Shipped`], [`Request::Call`] and [`Request::ApplyAndLockParents`].
 pub(super) const SHIPPING_VERSION: u16 = 11;
 
 /// The flow control window: the number of a scan's batches that may be sent but not yet consumed.
@@ -167,6 +168,8 @@ pub(super) enum Request<'a> {
     ApplyAndLockParents(ReplicaRef, Cow<'a, [RowChange]>, Vec<ParentLookup<ReplicaRef>>),
     /// `CommitTime`. Since version 11.
     Vote(VoteRequest),
+    /// `CallOutcome`. Since version 11.
+    Call(Box<Cow<'a, ShippedCall>>),
 }
 
 impl Request<'_> {

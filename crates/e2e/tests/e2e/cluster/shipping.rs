@@ -57,6 +57,41 @@ const OTHERS: [(&str, &str); 9] = [
     ("UPDATE orders SET total = total / 7, code = 'x' WHERE id = 1", "SELECT * FROM orders WHERE id = 1"),
 ];
 
+const ROUTINES: &str = "
+    CREATE TABLE stock (id int PRIMARY KEY, n int CHECK (n >= 0), owner int REFERENCES users INITIALLY DEFERRED);
+    INSERT INTO stock SELECT g, 10 FROM generate_series(1, 5) g;
+    CREATE TABLE audit (id serial PRIMARY KEY, note text);
+    CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$ BEGIN
+      INSERT INTO audit (note) VALUES (concat_ws(' ', new.id, new.n, current_setting('app.owner', true), new.seen));
+      RAISE WARNING 'changed %', new.id;
+      RETURN new;
+    END $$;
+    ALTER TABLE stock ADD seen timestamptz DEFAULT '2024-01-01 20:00Z';
+    CREATE TRIGGER note AFTER UPDATE ON stock FOR EACH ROW EXECUTE FUNCTION note();
+    CREATE PROCEDURE take(amount int, INOUT total bigint) LANGUAGE plpgsql AS $$ BEGIN
+      FOR i IN 1..3 LOOP
+        BEGIN UPDATE stock SET n = n - amount * i WHERE id = i; EXCEPTION WHEN check_violation THEN NULL; END;
+        total := (SELECT sum(n) FROM stock);
+      END LOOP;
+    END $$";
+
+/// Statements with routines that are shipped whole.
+const CALLS: [(&str, &str); 5] = [
+    ("", "CALL take(4, NULL)"),
+    ("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; DELETE FROM stock WHERE id = 5", "CALL take(1, NULL)"),
+    ("SET LOCAL TimeZone = 'Asia/Tokyo'; SET LOCAL app.owner = 2", "UPDATE stock SET n = 1 WHERE id < 3 RETURNING *"),
+    ("", "DO $$ DECLARE t bigint; BEGIN CALL take(1, t); END $$"),
+    ("", "DO $$ BEGIN UPDATE stock SET n = 1; RAISE 'no' USING ERRCODE = 'P0042', HINT = 'ask'; END $$"),
+];
+
+/// What makes the host decline a call after it has written. No handler may catch that.
+const DECLINED: [&str; 4] = [
+    "SET LOCAL app.owner = 4",
+    "EXECUTE 'DELETE FROM spr' || 'ead'",
+    "EXECUTE 'DELETE FROM ord' || 'ers'",
+    "UPDATE stock SET owner = 99 WHERE id = 1",
+];
+
 fn shipped_count(node: &Node) -> io::Result<u64> {
     let (_, metrics) = node.get("/metrics")?;
     let series = "atoll_shipped_statements_total{outcome=\"answered\"} ";
@@ -102,6 +137,7 @@ fn shipped_statements_behave_as_at_the_leader() -> TestResult {
     check_locks(local, remote);
     check_timeout(remote);
     check_batched_lookups(remote);
+    check_calls(local, remote, other)?;
     Ok(())
 }
 
@@ -168,4 +204,59 @@ fn check_batched_lookups(client: &mut Client) {
         run(client, &format!("DO 'DECLARE n int; BEGIN SELECT b.k INTO n {from}; END'"));
         assert_eq!(expect_sql_error(client, &format!("SELECT b.k {from}")).0, "22012", "{rest}");
     }
+}
+
+/// Returns all that a statement has done, and by how much it has raised the node's count of shipped statements.
+fn effects(client: &mut Client, node: &Node, (before, sql): (&str, &str)) -> io::Result<(String, u64)> {
+    run(client, "SELECT setval('audit_id_seq', 1)");
+    run(client, &format!("BEGIN; {before}; SAVEPOINT s"));
+    let count = shipped_count(node)?;
+    let result = client.query(sql).map(|reply| reply.rows);
+    let (mut effects, count) = (format!("{result:?} {:?}", client.notices()), shipped_count(node)? - count);
+    if result.is_err() {
+        effects.push_str(client.detail_and_hint());
+        run(client, "ROLLBACK TO s");
+    }
+    for sql in [
+        "SELECT * FROM audit ORDER BY id",
+        "SELECT sum(n), currval('audit_id_seq'), (SELECT count(*) FROM spread, orders) FROM stock",
+        "SET CONSTRAINTS ALL IMMEDIATE",
+    ] {
+        effects = format!("{effects} {:?}", client.query(sql).map(|reply| reply.rows));
+    }
+    run(client, "ROLLBACK");
+    Ok((effects, count))
+}
+
+fn check_calls(local: &mut Client, remote: &mut Client, other: &Node) -> TestResult {
+    run(local, ROUTINES);
+    for case in CALLS {
+        let (expected, _) = effects(local, other, case)?;
+        // On a busy machine, a call can miss its table locks.
+        for attempt in 1.. {
+            let (actual, shipped) = effects(remote, other, case)?;
+            assert_eq!(actual, expected, "{case:?}");
+            if shipped == 1 {
+                break;
+            }
+            assert!(attempt < 20, "{case:?} was not shipped whole");
+        }
+    }
+    for step in DECLINED {
+        let update = "UPDATE stock SET n = n + 1 WHERE id = 1";
+        let sql = format!("DO $$ BEGIN {update}; {step}; {update}; EXCEPTION WHEN OTHERS THEN NULL; END $$");
+        assert_eq!(effects(remote, other, ("", &sql))?.0, effects(local, other, ("", &sql))?.0, "{step}");
+    }
+    let denied = ("SET LOCAL ROLE tenant", "DO 'BEGIN PERFORM FROM orders LIMIT 0; PERFORM FROM stock; END'");
+    assert_eq!(outcome(remote, denied), outcome(local, denied));
+
+    // The transaction keeps the lock of the table that the trigger has written, but not that of one that was read.
+    run(remote, "BEGIN; DO 'BEGIN UPDATE stock SET n = (SELECT max(id) FROM users) WHERE id = 1; END'; SAVEPOINT s");
+    run(local, "BEGIN; LOCK users IN EXCLUSIVE MODE; COMMIT");
+    let endless = "SET LOCAL statement_timeout = 300; DO 'BEGIN DELETE FROM stock; LOOP END LOOP; END'";
+    assert_eq!(expect_sql_error(remote, endless).0, "57014");
+    assert_eq!(expect_sql_error(local, "SET LOCAL lock_timeout = 50; TRUNCATE audit").0, "55P03");
+    run(remote, "ROLLBACK TO s; COMMIT");
+    assert_eq!(rows(local, "SELECT sum(n), (SELECT count(*) FROM audit) FROM stock"), ["49,1"]);
+    Ok(())
 }

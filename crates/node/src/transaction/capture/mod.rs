@@ -15,6 +15,7 @@ use crate::context::NodeContext;
 use crate::outbox::{self, CommitRecord, Outbox, PIECE_BYTES, Pieces};
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, ObjectCommand, RelationId, Result, SiteId, Table};
 use atoll_ports::change_log::{LoggedAction, LoggedChange};
+use atoll_ports::group::Blob;
 use entries::Entry;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -35,6 +36,25 @@ pub(super) struct CaptureState {
 impl CaptureState {
     pub(super) fn bypasses_log(&self, log: RelationId) -> bool {
         self.log.is_some_and(|own| own != Some(log))
+    }
+
+    pub(super) fn set_log(&mut self, log: Option<RelationId>) {
+        self.log = Some(log);
+    }
+
+    /// Returns the entries of a guest transaction, or `None` if it has already written some of them.
+    pub(super) fn unwritten_entries(&self) -> Option<Vec<Blob>> {
+        let mut entries = vec![];
+        for stream in &self.streams {
+            let tail = stream.tail.lock();
+            let mut rest = tail.get(..stream.length).filter(|_| stream.pieces.count == 0)?;
+            while !rest.is_empty() {
+                let ((_, entry), after) = postcard::take_from_bytes::<(u64, &[u8])>(rest).ok()?;
+                entries.push(Blob(entry.to_vec().into()));
+                rest = after;
+            }
+        }
+        Some(entries)
     }
 
     pub(super) fn has_rows(&self) -> bool {
@@ -91,10 +111,14 @@ pub(super) struct Capture<'a> {
 }
 
 impl Capture<'_> {
+    /// Returns the log for which the transaction captures. The first call decides that.
+    pub(super) fn log(&self) -> Option<RelationId> {
+        *self.state.lock().log.get_or_insert_with(|| self.node.catalog.current.load().change_log_id())
+    }
+
     /// Returns true if the transaction must capture its changes to a table.
     pub(super) fn covers(&self, table: &Table) -> bool {
-        let log = *self.state.lock().log.get_or_insert_with(|| self.node.catalog.current.load().change_log_id());
-        log.is_some() && self.branches.catalog.definitions().is_logged(table)
+        self.log().is_some() && self.branches.catalog.definitions().is_logged(table)
     }
 
     /// Encodes changes before they are applied. Returns no entries if they need not be captured.
@@ -116,7 +140,20 @@ impl Capture<'_> {
 
     /// Records the entries of changes that have been applied.
     pub(super) async fn record(&self, table: &Table, entries: Vec<Entry>) -> Result<()> {
-        for (outbox, earlier, bytes) in self.append(table, entries)? {
+        let pieces =
+            self.append(entries.iter().map(|own| (&table.fragments[own.fragment].replicas[..], &own.bytes[..])))?;
+        drop(entries);
+        self.write_pieces(pieces).await
+    }
+
+    /// Records the entries of a shipped call.
+    pub(super) async fn record_shipped(&self, site: SiteId, entries: &[Blob]) -> Result<()> {
+        let pieces = self.append(entries.iter().map(|entry| (std::slice::from_ref(&site), &entry.0[..])))?;
+        self.write_pieces(pieces).await
+    }
+
+    async fn write_pieces(&self, pieces: Vec<Piece>) -> Result<()> {
+        for (outbox, earlier, bytes) in pieces {
             let write = async {
                 let branch = self.branches.branch_at(outbox.site()).await?;
                 outbox.write_piece(&*branch, earlier, bytes).await
@@ -126,20 +163,20 @@ impl Capture<'_> {
         Ok(())
     }
 
-    fn append(&self, table: &Table, entries: Vec<Entry>) -> Result<Vec<Piece>> {
+    fn append<'e>(&self, entries: impl Iterator<Item = (&'e [SiteId], &'e [u8])>) -> Result<Vec<Piece>> {
         let (catalog, mut complete) = (self.newest_catalog(), vec![]);
         let CaptureState { log, last_number, streams, .. } = &mut *self.state.lock();
         if *log != Some(catalog.change_log_id()) {
             return Ok(complete);
         }
-        for Entry { fragment, bytes } in entries {
+        for (sites, bytes) in entries {
             *last_number += 1;
-            for site in &table.fragments[fragment].replicas {
+            for site in sites {
                 let position = streams.iter().position(|stream| stream.outbox.site() == *site).unwrap_or(streams.len());
                 if position == streams.len() {
                     streams.push(self.new_stream(&catalog, *site)?);
                 }
-                streams[position].append(*last_number, &bytes, &mut complete)?;
+                streams[position].append(*last_number, bytes, &mut complete)?;
             }
         }
         Ok(complete)

@@ -62,7 +62,12 @@ impl DeferredState {
         self.modes.defers(trigger.table, &trigger.name, trigger.deferral)
     }
 
-    fn has_checks(&self) -> bool {
+    /// Returns true if SET CONSTRAINTS has run.
+    pub(crate) fn has_modes(&self) -> bool {
+        self.modes.all.is_some() || !self.modes.named.is_empty()
+    }
+
+    pub(crate) fn has_checks(&self) -> bool {
         !self.violations.is_empty() || !self.unchecked.is_empty()
     }
 

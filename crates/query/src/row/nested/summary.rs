@@ -21,6 +21,7 @@ pub(in crate::row) struct Summary {
     /// The operations on relations that have triggers for them, in the order of their BEFORE STATEMENT triggers.
     pub triggered: Vec<Operation>,
     pub calls_routines: bool,
+    pub routines: BTreeSet<RelationId>,
     pub calls_volatile_routines: bool,
     /// True if the statement calls a STABLE function, which can read any table as of the statement's start.
     pub calls_stable_routines: bool,
@@ -42,6 +43,7 @@ impl Summary {
             referencing: BTreeSet::new(),
             triggered: Vec::new(),
             calls_routines: false,
+            routines: BTreeSet::new(),
             calls_volatile_routines: false,
             calls_stable_routines: false,
             has_early_triggers: false,
@@ -91,7 +93,8 @@ impl Summary {
     }
 
     fn add_call(&mut self, call: &FunctionCall) {
-        if call.routine.is_some() {
+        if let Some(called) = &call.routine {
+            self.routines.insert(RelationId(called.routine.oid));
             self.calls_routines = true;
             self.calls_stable_routines |= call.function.volatility == Volatility::Stable;
             self.calls_volatile_routines |= call.function.volatility == Volatility::Volatile;

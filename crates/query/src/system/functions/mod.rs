@@ -82,11 +82,22 @@ pub fn exists(function: &Function) -> bool {
     waiting::Operation::named(function.name).is_some() || lookup(function.name).is_some()
 }
 
+/// Returns true if a function needs only the catalog, and the state that a shipped call carries.
+fn runs_on_any_node(name: &str) -> bool {
+    matches!(name, "nextval" | "currval" | "lastval" | "row_address" | "uuidv7" | "current_setting")
+        || matches!(name, "current_user" | "session_user" | "current_schema" | "current_schemas" | "current_database")
+        || matches!(name, "pg_trigger_depth" | "pg_backend_pid" | "txid_current" | "pg_current_xact_id")
+        || objects::lookup(name).or_else(|| privileges::lookup(name)).or_else(|| constants::lookup(name)).is_some()
+}
+
 /// Runs a function. A strict function must receive no NULL.
 ///
 /// # Errors
 /// Those of the function, and 0A000 unless it [`exists`].
 pub async fn call(cx: &CallContext<'_>, function: &Function, arguments: &[Datum]) -> Result<Datum> {
+    if !runs_on_any_node(function.name) {
+        cx.session.require_own_node()?;
+    }
     let (call, visible) = (Call { function, arguments }, cx.relations.visible_to(cx.identity));
     let cx = &match &visible {
         Some((catalog, relations)) => CallContext { catalog, relations: &**relations, ..*cx },

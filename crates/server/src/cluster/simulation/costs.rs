@@ -47,11 +47,12 @@ const LOCK_AND_COUNT: &str =
 const UPDATE_AND_READ: &str = "BEGIN; UPDATE $t SET n = n / 2 WHERE id = 1; SELECT n FROM $t WHERE id = 1; ROLLBACK";
 const UPDATE_BY_INDEX: &str = "BEGIN; UPDATE $t SET n = 1 WHERE k BETWEEN 1 AND 10; ROLLBACK";
 const DELETE_BY_INDEX: &str = "BEGIN; DELETE FROM $t WHERE k IN (1, 2, 3); ROLLBACK";
+const ROUTINE: &str = "BEGIN; SELECT bump(5); ROLLBACK";
 const UNIQUE_INSERT: &str = "BEGIN; INSERT INTO $t VALUES (1, 1); ROLLBACK";
 const UPSERT: &str = "BEGIN; INSERT INTO $t VALUES (1, 1) ON CONFLICT (name) DO NOTHING; ROLLBACK";
 
 /// The table, the client's node, the transaction and its highest cost. Node 1 leads the table `together`.
-const BUDGETS: [(&str, u16, &str, Cost); 32] = [
+const BUDGETS: [(&str, u16, &str, Cost); 34] = [
     ("together", 1, POINT_READ, Cost { requests: 0, flushes: 0 }),
     ("together", 1, INDEX_LOOKUP, Cost { requests: 0, flushes: 0 }),
     ("together", 2, POINT_READ, Cost { requests: 1, flushes: 0 }),
@@ -72,6 +73,8 @@ const BUDGETS: [(&str, u16, &str, Cost); 32] = [
     ("together", 2, UPDATE_AND_READ, Cost { requests: 1, flushes: 0 }),
     ("together", 2, UPDATE_BY_INDEX, Cost { requests: 1, flushes: 0 }),
     ("together", 2, DELETE_BY_INDEX, Cost { requests: 1, flushes: 0 }),
+    ("together", 2, ROUTINE, Cost { requests: 1, flushes: 0 }),
+    ("audited", 2, UNIQUE_INSERT, Cost { requests: 1, flushes: 0 }),
     ("children", 2, UNIQUE_INSERT, Cost { requests: 1, flushes: 0 }),
     ("spread", 1, RANGE_SUM, Cost { requests: 3, flushes: 0 }),
     ("spread", 1, KEY_LIST, Cost { requests: 3, flushes: 0 }),
@@ -142,6 +145,15 @@ pub(super) async fn set_up(client: &mut Client) -> atoll_model::Result<()> {
     client.query("CREATE TABLE parents (id int PRIMARY KEY); INSERT INTO parents VALUES (1)").await?;
     client.query("CREATE TABLE children (id int PRIMARY KEY, parent int UNIQUE REFERENCES parents)").await?;
     client.query("CREATE TABLE log (n int)").await?;
+    for sql in [
+        "CREATE FUNCTION bump(m int) RETURNS void LANGUAGE plpgsql
+         AS 'BEGIN FOR i IN 1..m LOOP UPDATE together SET n = n / 2 WHERE k = i; END LOOP; END'",
+        "CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM bump(3); RETURN new; END'",
+        "CREATE TABLE audited (id int PRIMARY KEY, n int)",
+        "CREATE TRIGGER audit AFTER INSERT ON audited FOR EACH ROW EXECUTE FUNCTION audit()",
+    ] {
+        client.query(sql).await?;
+    }
     client.query("CREATE TABLE names (id int PRIMARY KEY, name int UNIQUE) WITH (fragments = 12)").await?;
     // Let the followers apply the setup.
     sleep(Duration::from_secs(1)).await;

@@ -22,6 +22,7 @@ use super::wire::{self, SenderHeader};
 use crate::per_event_loop::current_event_loop;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
+use atoll_ports::calls::{CallOutcome, ShippedCall};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{ShippedQuery, ShippedResult};
@@ -56,6 +57,11 @@ pub trait SiteHost: Send + Sync {
         _query: &ShippedQuery,
     ) -> Result<ShippedResult> {
         Ok(ShippedResult::default())
+    }
+
+    /// Runs a shipped call in this branch, or declines it. Dropping the future cancels the call.
+    async fn run_call(&self, _branch: &Arc<dyn Branch>, _call: &ShippedCall) -> CallOutcome {
+        CallOutcome::default()
     }
 
     /// Admits a coordinator's epoch. When this returns, older epochs are durably fenced, including their operations in

@@ -28,6 +28,7 @@ pub(super) enum ResponseBody {
     Flag(bool),
     Count(usize),
     Shipped(ShippedResult),
+    Call(atoll_ports::calls::CallOutcome),
     Change(Option<atoll_ports::site::RowChange>),
     Row(Option<Row>),
     Rows(Vec<Result<Option<Row>>>),
@@ -83,6 +84,7 @@ pub(super) async fn handle_branch_request(
             let tables = tables.into_iter().map(replica).collect::<Result<Vec<_>>>()?;
             ResponseBody::Shipped(server.host.run_shipped(&branch, tables, &query).await?)
         }
+        Request::Call(call) => ResponseBody::Call(server.host.run_call(&branch, &call).await),
         Request::ApplyOnce(replica_ref, changes, request) => {
             ResponseBody::Done(branch.apply_once(&replica(replica_ref)?, changes.into_owned(), &request).await?)
         }

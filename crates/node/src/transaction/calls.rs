@@ -1,0 +1,153 @@
+//! Both sides of a [shipped call](atoll_ports::calls): the caller, and the guest transaction on the group's host.
+//!
+//! Invariants:
+//! - A guest uses only the caller's branch and table locks, and never ends that branch. If it needs more, or has work
+//!   left for the commit, the call is undone and declined.
+//! - Only the caller is an open transaction, for deadlock detection, the views and the purge.
+
+use super::Txn;
+use crate::context::NodeContext;
+use atoll_model::{Error, RelationId, Result, SiteId};
+use atoll_ports::calls::{CallEffects, CallOutcome, CallScope, CallStatement, ShippedCall};
+use atoll_ports::cluster::{Release, TableLock, Transaction};
+use atoll_ports::session::Database;
+use atoll_ports::site::{Branch, ParticipantId, ReadConsistency};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// The longest wait for the table locks of a call, which it may not even need.
+const MAX_LOCK_WAIT: Duration = Duration::from_millis(200);
+
+/// What distinguishes a guest from other transactions.
+pub(super) struct Guest {
+    pub(super) scope: CallScope,
+    used_locks: Mutex<BTreeSet<RelationId>>,
+    is_declined: AtomicBool,
+}
+
+impl Guest {
+    /// Returns an error that ends the statement. It is indeterminate, so that no routine catches it.
+    pub(super) fn decline(&self) -> Error {
+        self.is_declined.store(true, Ordering::Relaxed);
+        Error::internal("the statement must run on the node of its session").indeterminate()
+    }
+
+    pub(super) fn use_lock(&self, relation: RelationId, lock: TableLock) -> Result<()> {
+        if lock != TableLock::Write || !self.scope.locked.contains(&relation) {
+            return Err(self.decline());
+        }
+        self.used_locks.lock().insert(relation);
+        Ok(())
+    }
+}
+
+/// Implements [`Transaction::ship_call`].
+pub(super) async fn ship(
+    txn: &Txn,
+    site: SiteId,
+    relations: &[RelationId],
+    statement: CallStatement,
+) -> Result<Option<CallOutcome>> {
+    if !can_lend(txn, txn.node.sites.participant(site)?) {
+        return Ok(None);
+    }
+    let (held, locker) = (txn.lock_set.locked_tables(), txn.locker());
+    let lock_all = async {
+        for relation in relations {
+            locker.acquire_table_lock(*relation, TableLock::Write).await?;
+        }
+        Ok::<(), Error>(())
+    };
+    let is_locked = tokio::time::timeout(MAX_LOCK_WAIT, lock_all).await.is_ok_and(|locked| locked.is_ok());
+    let is_ready = is_locked && txn.catalog_view().sees_newest_catalog();
+    let outcome = if is_ready { Some(send(txn, site, statement).await?) } else { None };
+    let mut used: &[RelationId] = &[];
+    if let Some(CallOutcome::Answered(_, effects)) = &outcome {
+        used = &effects.locked;
+        effects.accesses.iter().for_each(|(fragment, writes)| txn.usage().record_access(*fragment, site, *writes));
+        txn.capture().record_shipped(site, &effects.logged).await?;
+    }
+    relations.iter().filter(|id| !held.contains(id) && !used.contains(id)).for_each(|id| txn.lock_set.unlock(*id));
+    Ok(outcome)
+}
+
+/// Returns true if a branch at `participant` is all that a statement needs to know of the transaction.
+fn can_lend(txn: &Txn, participant: ParticipantId) -> bool {
+    let has_ddl = txn.catalog_state.lock().ddl.is_some();
+    let has_modes = txn.deferred_state.lock().has_modes();
+    !has_ddl
+        && !has_modes
+        && txn.snapshot_state.current().is_none_or(|snapshot| !snapshot.is_adopted())
+        && txn.options.read_consistency == ReadConsistency::Cluster
+        && txn.node.role.all_nodes_run(Release::V0_4)
+        && txn.branch_set.all().iter().all(|(own, _)| *own == participant)
+}
+
+async fn send(txn: &Txn, site: SiteId, statement: CallStatement) -> Result<CallOutcome> {
+    let (locked, catalog) = (txn.lock_set.locked_tables(), txn.catalog().version);
+    let log = if locked.is_empty() { None } else { txn.capture().log() };
+    let scope = CallScope { site, transaction: txn.id, options: txn.options(), catalog, locked, log };
+    let call = ShippedCall { statement, scope };
+    txn.parent_cache.lock().clear();
+    txn.set_reads_announced(true);
+    txn.snapshots().announce(site);
+    let branch = txn.snapshots().branch_for_read(site).await?;
+    let outcome = txn.node.deadlocks().with_deadlock_detection(txn.id, branch.run_call(&call)).await;
+    let outcome = txn.branches().detect_site_failure(site, outcome)?;
+    txn.node.role.confirm_term().await.map(|()| outcome)
+}
+
+/// Runs a call on the host. If the future is dropped, the caller rolls its statement back.
+pub(crate) async fn host_call(
+    node: &Arc<NodeContext>,
+    branch: &Arc<dyn Branch>,
+    call: &ShippedCall,
+    database: &dyn Database,
+) -> CallOutcome {
+    let Some(txn) = begin_guest(node, branch, &call.scope).await else { return CallOutcome::default() };
+    let savepoint = branch.savepoint();
+    let (answer, draws) = database.run_call(txn.clone(), &call.statement).await;
+    // The caller's own attempt finds out whether it can retry after the failure of a site.
+    let is_served = || txn.failed_replica_site().is_none() && node.sites.hosts.local(call.scope.site).is_some();
+    let answer = answer.filter(|answer| answer.result.is_ok() || is_served());
+    let outcome = match answer.zip(effects(&txn)) {
+        Some((answer, effects)) => CallOutcome::Answered(Box::new(answer), effects),
+        None => CallOutcome::Declined(draws),
+    };
+    txn.rollback();
+    if matches!(outcome, CallOutcome::Declined(_)) {
+        branch.rollback_to(savepoint);
+    }
+    branch.release(savepoint);
+    outcome
+}
+
+async fn begin_guest(node: &Arc<NodeContext>, branch: &Arc<dyn Branch>, scope: &CallScope) -> Option<Arc<Txn>> {
+    let participant = node.sites.participant(scope.site).ok()?;
+    let txn = Txn::begin(node, scope.options);
+    node.active.end(txn.id);
+    let guest = Guest { scope: scope.clone(), used_locks: Mutex::default(), is_declined: AtomicBool::new(false) };
+    txn.branch_set.borrow_branch(guest, participant, branch.clone());
+    txn.capture_state.lock().set_log(scope.log);
+    txn.begin_statement().await.ok()?;
+    (txn.catalog().version == scope.catalog).then_some(txn)
+}
+
+/// Returns `None` unless the caller can take over all that the guest has done.
+fn effects(txn: &Txn) -> Option<CallEffects> {
+    let guest = txn.branch_set.guest()?;
+    let has_checks = txn.deferred_state.lock().has_checks();
+    let has_events = txn.has_events() || txn.take_broker_rows().is_some();
+    if guest.is_declined.load(Ordering::Relaxed) || has_checks || has_events || txn.has_deferred_triggers() {
+        return None;
+    }
+    let accesses = txn.take_replica_accesses().into_iter().filter(|access| access.site == guest.scope.site);
+    Some(CallEffects {
+        locked: guest.used_locks.lock().iter().copied().collect(),
+        accesses: accesses.map(|access| (access.fragment, access.writes)).collect(),
+        logged: txn.capture_state.lock().unwritten_entries()?,
+    })
+}

@@ -1,0 +1,140 @@
+//! Shipped calls: a statement with routines or triggers runs whole on the host of the replica group that has its
+//! tables. It runs there in a *guest* transaction, which borrows the caller's branch and table locks.
+//!
+//! Invariant: a call that the host declines leaves no write or lock behind, so the caller can run it itself.
+
+use crate::codec::ParameterType;
+use crate::group::Blob;
+use crate::site::BranchOptions;
+use atoll_model::{CatalogVersion, CompleteError, DatabaseId, FragmentId, RelationId, Row, SiteId, SqlType, Value};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+
+/// A request to run a statement.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShippedCall {
+    /// The session's part.
+    pub statement: CallStatement,
+    /// The transaction's part.
+    pub scope: CallScope,
+}
+
+/// A client's statement, with the state of its session.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CallStatement {
+    /// A query, a change, CALL or DO.
+    pub sql: String,
+    /// The parameter types with which the statement was bound.
+    pub declared_types: Vec<Option<ParameterType>>,
+    /// The parameters.
+    pub values: Vec<Value>,
+    /// The types of `values`.
+    pub types: Vec<SqlType>,
+    /// The session's settings and roles.
+    pub settings: CallSettings,
+    /// The session's process ID.
+    pub process_id: i32,
+    /// The start of the transaction, in microseconds since the Unix epoch.
+    pub transaction_start: i64,
+    /// The start of the statement, in the same unit.
+    pub statement_start: i64,
+    /// The values of `currval` and `lastval`.
+    pub sequences: SequenceValues,
+}
+
+/// The settings of a session.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct CallSettings {
+    /// The session's database.
+    pub database: DatabaseId,
+    /// The names and values of the settings that differ from the built-in defaults.
+    pub values: Vec<(String, String)>,
+    /// True if the session acts as an object's owner.
+    pub has_fixed_role: bool,
+}
+
+/// The last values that a session obtained from sequences.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SequenceValues {
+    /// The last value of each sequence.
+    pub by_sequence: BTreeMap<RelationId, i64>,
+    /// The sequence that was advanced last.
+    pub last: Option<RelationId>,
+}
+
+/// Allocations from sequences, oldest first: the sequence, the number of values and the first of them.
+pub type SequenceDraws = VecDeque<(RelationId, u32, i64)>;
+
+/// What the caller's transaction lends to its guest.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CallScope {
+    /// The replica group.
+    pub site: SiteId,
+    /// The transaction's ID.
+    pub transaction: u64,
+    /// The transaction's options.
+    pub options: BranchOptions,
+    /// The catalog with which the statement must begin.
+    pub catalog: CatalogVersion,
+    /// The tables and sequences that the transaction has locked for writing.
+    pub locked: Vec<RelationId>,
+    /// The change log for which the transaction captures its changes.
+    pub log: Option<RelationId>,
+}
+
+/// The response to a [`ShippedCall`].
+#[derive(Debug, Serialize, Deserialize)]
+pub enum CallOutcome {
+    /// The caller must run the statement itself. It reuses these values, so that its sequences have no gap.
+    Declined(SequenceDraws),
+    /// The statement has succeeded or failed.
+    Answered(Box<CallAnswer>, CallEffects),
+}
+
+impl Default for CallOutcome {
+    fn default() -> Self {
+        CallOutcome::Declined(SequenceDraws::new())
+    }
+}
+
+/// What the caller's session takes over.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct CallAnswer {
+    /// The result for the client.
+    pub result: Result<CallOutput, CompleteError>,
+    /// The messages that routines have raised.
+    pub notices: Vec<CallNotice>,
+    /// The new values of `currval` and `lastval`.
+    pub sequences: SequenceValues,
+}
+
+/// The result of a statement that has succeeded.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum CallOutput {
+    /// The returned rows.
+    Rows(Vec<Row>),
+    /// The number of affected rows, if the statement reports one.
+    Done(Option<u64>),
+}
+
+/// The serialized form of a [`Notice`](crate::session::Notice).
+#[derive(Debug, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the fields are those of a notice")]
+pub struct CallNotice {
+    pub severity: String,
+    pub sqlstate: String,
+    pub message: String,
+    pub hint: Option<String>,
+    pub detail: Option<String>,
+}
+
+/// What the caller's transaction takes over.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct CallEffects {
+    /// The locks in [`CallScope::locked`] that the statement has needed.
+    pub locked: Vec<RelationId>,
+    /// The fragments that the statement has used, with true for a write.
+    pub accesses: Vec<(FragmentId, bool)>,
+    /// The entries for the change log.
+    pub logged: Vec<Blob>,
+}

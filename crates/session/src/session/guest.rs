@@ -1,0 +1,174 @@
+//! Runs the [shipped calls](atoll_ports::calls) of other nodes' sessions.
+//!
+//! Invariant: the session's node has authorized the statement with the same catalog and identity. The statements of
+//! its routines are authorized here.
+
+use super::shipping::{MAX_CALL_BYTES, has_local_state};
+use crate::routines::{self, Routines};
+use crate::settings::Settings;
+use crate::shared::{EngineShared, PlanKey};
+use crate::statement::routines::RoutineCache;
+use crate::statement::{SessionState, SessionView, StatementContext};
+use atoll_model::{CompleteError, Error, ErrorKind, Outcome, Result, Value};
+use atoll_ports::calls::{CallAnswer, CallNotice, CallOutput, CallSettings, CallStatement, SequenceDraws};
+use atoll_ports::cluster::Transaction;
+use atoll_ports::pacing;
+use atoll_ports::session::{Execution, Notice};
+use atoll_query::access::Identity;
+use atoll_query::row::{BindOptions, RowPlan};
+use atoll_sql::bind::procedural;
+use atoll_sql::syntax::{self, tree::Statement};
+use moka::sync::Cache;
+use parking_lot::Mutex;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const MAX_PLANS: u64 = 512;
+
+/// The maximum number of cached settings, and of identities with cached routines.
+const MAX_PROFILES: u64 = 64;
+
+/// A call that does not yield for this long is left to the session's node, where it sees a cancel request.
+const MAX_POLL_TIME: Duration = Duration::from_secs(2);
+
+enum Runnable {
+    Plan(Arc<RowPlan>),
+    Block(Box<Statement>),
+}
+
+/// What a session would keep between its statements.
+pub(crate) struct CallHost {
+    settings: Cache<CallSettings, Arc<Settings>>,
+    routines: Cache<Identity, Arc<Mutex<RoutineCache>>>,
+    plans: Cache<PlanKey, Arc<RowPlan>>,
+}
+
+impl Default for CallHost {
+    fn default() -> Self {
+        CallHost {
+            settings: Cache::new(MAX_PROFILES),
+            routines: Cache::new(MAX_PROFILES),
+            plans: Cache::new(MAX_PLANS),
+        }
+    }
+}
+
+impl CallHost {
+    /// Implements [`Database::run_call`](atoll_ports::session::Database::run_call).
+    pub(crate) async fn run(
+        &self,
+        shared: &Arc<EngineShared>,
+        txn: Arc<dyn Transaction>,
+        call: &CallStatement,
+    ) -> (Option<CallAnswer>, SequenceDraws) {
+        let (started_at, deadline) = (tokio::time::Instant::now(), Arc::new(Mutex::new(None::<Instant>)));
+        let mut state = SessionState::new(shared, call.process_id, vec![], &Routines);
+        state.poll_deadline = Some(deadline.clone());
+        let Some(cx) = self.context(state, txn, call) else { return (None, SequenceDraws::new()) };
+        let Some(runnable) = self.prepare(&cx, call) else { return (None, SequenceDraws::new()) };
+        let mut running = Box::pin(execute(&cx, &runnable, call));
+        let result = poll_fn(|context| {
+            *deadline.lock() = Some(Instant::now() + MAX_POLL_TIME);
+            let poll = running.as_mut().poll(context);
+            *deadline.lock() = None;
+            poll
+        })
+        .await;
+        pacing::record_statement(started_at.elapsed());
+        let draws = std::mem::take(&mut *cx.view.session.draws.lock());
+        (answer(&cx.view.session, result), draws)
+    }
+
+    fn context(
+        &self,
+        mut state: SessionState,
+        txn: Arc<dyn Transaction>,
+        call: &CallStatement,
+    ) -> Option<StatementContext> {
+        let restore = || Settings::of_call(&call.settings).ok().map(Arc::new);
+        let settings = self.settings.optionally_get_with_by_ref(&call.settings, restore)?;
+        state.routine_cache = self.routines.get_with_by_ref(settings.identity(), Arc::default);
+        state.sequences = Mutex::new(call.sequences.clone());
+        Some(StatementContext::new(SessionView {
+            session: Arc::new(state),
+            settings,
+            txn,
+            transaction_start: call.transaction_start,
+            statement_start: call.statement_start,
+            settings_version: 0,
+            routine_depth: 0,
+            savepoints: 0,
+            cursors: vec![],
+        }))
+    }
+
+    fn prepare(&self, cx: &StatementContext, call: &CallStatement) -> Option<Runnable> {
+        let (sql, declared_types) = (Arc::<str>::from(call.sql.as_str()), call.declared_types.as_slice());
+        let key = cx.shared.plans.key(&cx.catalog(), &cx.shared.cluster.catalog(), cx.identity(), &sql, declared_types);
+        if let Some(plan) = key.as_ref().and_then(|key| self.plans.get(key)) {
+            return Some(Runnable::Plan(plan));
+        }
+        let options = BindOptions { text: &call.sql, declared_types, ..BindOptions::default() };
+        let plan = match syntax::parse(&sql).ok()?.pop()?.statement {
+            Statement::Dml(dml) => RowPlan::bind(&dml, &cx.definitions(), cx.identity(), options),
+            Statement::Call(procedure) => {
+                RowPlan::new(&cx.definitions(), cx.identity(), options, &|context, declared| {
+                    procedural::procedure_call(context, &procedure, declared)
+                })
+            }
+            other => return Some(Runnable::Block(Box::new(other))),
+        };
+        let plan = Arc::new(plan.ok()?);
+        if let Some(key) = key {
+            self.plans.insert(key, plan.clone());
+        }
+        Some(Runnable::Plan(plan))
+    }
+}
+
+async fn execute(cx: &StatementContext, runnable: &Runnable, call: &CallStatement) -> Result<Execution> {
+    match runnable {
+        Runnable::Plan(plan) => {
+            let parameters = plan.parameters(&call.values, &call.types, call.transaction_start)?;
+            if plan.algebra.procedure.is_some() {
+                routines::call(cx, plan, &parameters, None).await
+            } else {
+                cx.execute(plan, parameters).await
+            }
+        }
+        Runnable::Block(statement) => {
+            let Statement::Do { language, code } = &**statement else {
+                return Err(Error::internal("unexpected statement in a shipped call"));
+            };
+            routines::run_block(cx, language.as_deref(), code, None).await?;
+            Ok(Execution::Done { tag: "DO", rows: None })
+        }
+    }
+}
+
+/// Returns `None` if the session's node must run the statement again.
+fn answer(state: &SessionState, result: Result<Execution>) -> Option<CallAnswer> {
+    let result = match result {
+        _ if has_local_state(state) => return None,
+        Ok(Execution::Done { rows, .. }) => Ok(CallOutput::Done(rows)),
+        Ok(Execution::Rows { rows, .. }) if rows.iter().flatten().map(Value::size).sum::<usize>() <= MAX_CALL_BYTES => {
+            Ok(CallOutput::Rows(rows))
+        }
+        // A position would refer to the statement, and not to the client's query string.
+        Err(error) if is_final(&error) => Err(CompleteError::from(error.without_position())),
+        _ => return None,
+    };
+    let notices = std::mem::take(&mut *state.notices.lock()).into_iter().map(|notice| {
+        let Notice { severity, sqlstate, message, hint, detail } = notice;
+        CallNotice { severity: severity.to_owned(), sqlstate, message, hint, detail }
+    });
+    Some(CallAnswer { result, notices: notices.collect(), sequences: std::mem::take(&mut *state.sequences.lock()) })
+}
+
+/// Returns true if an error is the statement's own, and not that of this node or of concurrent DDL.
+fn is_final(error: &Error) -> bool {
+    !matches!(error.kind(), ErrorKind::CoordinatorChanged | ErrorKind::SiteUnavailable | ErrorKind::AdminShutdown)
+        && error.outcome() == Outcome::Determinate
+        && !error.is_before_any_effect()
+}

@@ -1,0 +1,208 @@
+//! Predicts which relations a statement's routines and triggers use, from the words in their bodies.
+//!
+//! Invariant: a wrong forecast costs only time, because the host declines a call that needs anything else. A word
+//! counts only if its routine has a privilege on the object, so that no role can lock a table just by naming it.
+
+use atoll_model::{
+    Catalog, CatalogVersion, Deferral, Privileges, ReferentialAction, RelationId, RelationName, Routine, RoutineBody,
+    SchemaId, Securable, SiteId, Table, TriggerFunction,
+};
+use atoll_query::access::Identity;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+const MAX_FORECASTS: u64 = 1024;
+
+/// The maximum number of relations and routines that a shipped call may reach.
+const MAX_OBJECTS: usize = 256;
+
+/// The number of executions that stay on the session's node after the host has declined one.
+const LOCAL_RUNS: u32 = 16;
+
+/// Prefixes of the common functions that need the session's node.
+const SESSION_FUNCTIONS: [&str; 6] =
+    ["pg_notify", "pg_advisory", "pg_try_advisory", "pg_sleep", "set_config", "setval"];
+
+/// The common commands that do. They are ignored in routines, where a comment would prevent shipping for good.
+const SESSION_COMMANDS: [&str; 7] = ["commit", "rollback", "create", "alter", "drop", "truncate", "grant"];
+
+/// Where a statement can run.
+pub(crate) struct Forecast {
+    pub(crate) group: SiteId,
+    /// The tables and sequences that the statement may write.
+    pub(crate) relations: Vec<RelationId>,
+    remaining_local_runs: AtomicU32,
+}
+
+impl Forecast {
+    /// Returns the forecast for the code of DO.
+    pub(crate) fn of_block(catalog: &Catalog, identity: &Identity, code: &str) -> Option<Arc<Forecast>> {
+        if words(code).any(|word| SESSION_COMMANDS.iter().any(|command| word.eq_ignore_ascii_case(command))) {
+            return None;
+        }
+        let mut search = Search::new(catalog, identity, true);
+        search.add_text(code, &identity.current_user)?;
+        search.run()
+    }
+
+    /// Counts an execution, and returns true if it should be shipped.
+    pub(crate) fn begin_run(&self) -> bool {
+        self.remaining_local_runs
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |runs| runs.checked_sub(1))
+            .is_err()
+    }
+
+    pub(crate) fn record_declined(&self) {
+        self.remaining_local_runs.store(LOCAL_RUNS, Ordering::Relaxed);
+    }
+}
+
+type ForecastKey = (CatalogVersion, Identity, BTreeSet<RelationId>, bool);
+
+/// The forecasts for recent statements. Those that differ only in their constants share one.
+pub(crate) struct Forecasts(moka::sync::Cache<ForecastKey, Option<Arc<Forecast>>>);
+
+impl Default for Forecasts {
+    fn default() -> Self {
+        Forecasts(moka::sync::Cache::new(MAX_FORECASTS))
+    }
+}
+
+impl Forecasts {
+    /// Returns the forecast for a statement that uses `objects` of a committed catalog.
+    pub(crate) fn get(
+        &self,
+        catalog: &Catalog,
+        identity: &Identity,
+        objects: BTreeSet<RelationId>,
+        may_write: bool,
+    ) -> Option<Arc<Forecast>> {
+        let key: ForecastKey = (catalog.version, identity.clone(), objects, may_write);
+        self.0.get_with_by_ref(&key, || {
+            let mut search = Search::new(catalog, identity, may_write);
+            search.pending.extend(key.2.iter().map(|id| (*id, &*identity.current_user)));
+            search.run()
+        })
+    }
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty())
+}
+
+/// Follows the references from a statement. Its methods return `None` if the statement should not be shipped.
+struct Search<'a> {
+    catalog: &'a Catalog,
+    identity: &'a Identity,
+    may_write: bool,
+    names: HashMap<&'a str, Vec<(RelationId, SchemaId)>>,
+    /// The objects to visit, each with the role that uses it.
+    pending: Vec<(RelationId, &'a str)>,
+    group: Option<SiteId>,
+}
+
+impl<'a> Search<'a> {
+    fn new(catalog: &'a Catalog, identity: &'a Identity, may_write: bool) -> Self {
+        let mut names: HashMap<&'a str, Vec<(RelationId, SchemaId)>> = HashMap::new();
+        let mut add = |id: RelationId, name: &'a RelationName| {
+            names.entry(name.as_str()).or_default().push((id, name.schema()));
+        };
+        catalog.tables.iter().for_each(|(id, table)| add(*id, &table.name));
+        catalog.views.iter().for_each(|(id, view)| add(*id, &view.name));
+        catalog.sequences.iter().for_each(|(id, sequence)| add(*id, &sequence.name));
+        catalog.routines.iter().for_each(|(id, routine)| add(*id, &routine.name));
+        Search { catalog, identity, may_write, names, pending: vec![], group: None }
+    }
+
+    fn run(mut self) -> Option<Arc<Forecast>> {
+        let (catalog, mut visited) = (self.catalog, BTreeSet::new());
+        while let Some((id, role)) = self.pending.pop() {
+            if visited.len() > MAX_OBJECTS {
+                return None;
+            }
+            if visited.insert(id) {
+                self.visit(id, role)?;
+            }
+        }
+        visited.retain(|id| self.may_write && (catalog.tables.contains_key(id) || catalog.sequences.contains_key(id)));
+        let relations = visited.into_iter().collect();
+        Some(Arc::new(Forecast { group: self.group?, relations, remaining_local_runs: AtomicU32::new(0) }))
+    }
+
+    fn visit(&mut self, id: RelationId, role: &'a str) -> Option<()> {
+        let catalog = self.catalog;
+        if let Some(routine) = catalog.routines.get(&id) {
+            return self.add_routine(routine, role);
+        }
+        if let Some(sequence) = catalog.sequences.get(&id) {
+            // Each node has its own range of such a sequence, so the session's values would not ascend.
+            return sequence.traits.cache.is_none_or(|cache| cache <= 1).then_some(());
+        }
+        if let Some(table) = catalog.tables.get(&id) {
+            self.add_table(table)?;
+        }
+        for text in catalog.texts_of(id).into_iter().flat_map(|(_, texts)| texts) {
+            self.add_text(text, catalog.owner_of(id))?;
+        }
+        if self.may_write {
+            for trigger in catalog.triggers_of(id) {
+                match &trigger.function {
+                    _ if trigger.constraint == Some(Deferral::Deferred) => return None,
+                    TriggerFunction::Routine(function) => self.pending.push((*function, role)),
+                    TriggerFunction::BuiltIn(_) => {}
+                }
+            }
+        }
+        Some(())
+    }
+
+    fn add_routine(&mut self, routine: &Routine, caller: &'a str) -> Option<()> {
+        let (RoutineBody::Sql(body) | RoutineBody::PlPgSql(body) | RoutineBody::Standard(body)) = &routine.body else {
+            return Some(());
+        };
+        // A SET clause may name further schemas.
+        let text = routine.settings.iter().fold(body.clone(), |text, (_, value)| format!("{text} {value}"));
+        let catalog = self.catalog;
+        self.add_text(&text, if routine.security_definer { catalog.owner_of(routine.id) } else { caller })
+    }
+
+    fn add_table(&mut self, table: &Table) -> Option<()> {
+        let catalog = self.catalog;
+        for site in table.fragments.iter().chain(table.target_fragments()).flat_map(|own| own.all_replicas()) {
+            if *self.group.get_or_insert(site) != site || !catalog.is_group(site) || !catalog.is_stored_embedded(site) {
+                return None;
+            }
+        }
+        if self.may_write {
+            self.pending.extend(catalog.owned_sequences(table.id).map(|own| (own.id, catalog.owner_of(own.id))));
+            for (child, key) in catalog.references_to(table.id) {
+                if [key.on_delete, key.on_update] != [ReferentialAction::NoAction; 2] {
+                    self.pending.push((child.id, catalog.owner_of(child.id)));
+                }
+            }
+        }
+        (!catalog.topics.contains_key(&table.id)).then_some(())
+    }
+
+    fn add_text(&mut self, text: &str, role: &'a str) -> Option<()> {
+        let (catalog, identity, folded) = (self.catalog, self.identity, text.to_lowercase());
+        let all: BTreeSet<&str> = words(text).chain(words(&folded)).collect();
+        let is_visible = |schema: SchemaId| {
+            let name = catalog.schemas.get(&schema).map_or("public", |own| own.name.as_str());
+            let is_in_path = name == "public" || name == role || words(&identity.search_path).any(|own| own == name);
+            catalog.database_of(schema) == identity.database && (is_in_path || all.contains(name))
+        };
+        for word in &all {
+            if SESSION_FUNCTIONS.iter().any(|prefix| word.starts_with(*prefix)) {
+                return None;
+            }
+            for &(id, schema) in self.names.get(*word).into_iter().flatten() {
+                if is_visible(schema) && catalog.privileges_of(role, Securable::Relation(id)) != Privileges::NONE {
+                    self.pending.push((id, role));
+                }
+            }
+        }
+        Some(())
+    }
+}
