@@ -83,6 +83,12 @@ impl Target {
         Self { date_style: Some(date_style), ..self }
     }
 
+    /// Replaces the database name.
+    pub fn with_database(mut self, name: &str) -> Self {
+        self.config.dbname(name);
+        self
+    }
+
     /// Returns the password, if any.
     pub fn password(&self) -> Option<&[u8]> {
         self.password.as_deref()

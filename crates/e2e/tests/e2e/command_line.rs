@@ -107,6 +107,23 @@ fn load_imports_valid_rows_and_writes_reject_file() {
     assert_eq!(query_scalar("SELECT count(*) FROM people WHERE id > 6000").as_deref(), Some("2"));
 }
 
+#[test]
+fn shell_runs_the_backslash_commands_of_dumps() {
+    let (server, directory) = (Atoll::start(), tempfile::tempdir().expect("should create a temporary directory"));
+    let file = directory.path().join("dump.sql");
+    let dump =
+        "--\n\n\\restrict k\nCREATE DATABASE d;\n\\unrestrict k\n\\connect d\nSELECT 'in ' || current_database();\n";
+    for (script, succeeds, expected) in [
+        (dump, true, "in d"),
+        ("\\restrict k\n\\timing\n", false, "backslash commands are restricted"),
+        ("\\restrict k\n\\unrestrict other\n", false, "wrong key"),
+    ] {
+        std::fs::write(&file, script).expect("should write the file");
+        let output = run(atoll().args(["sql", "-f"]).arg(&file).arg(server.url()));
+        assert!(output.status.success() == succeeds && text(&output).contains(expected), "{}", text(&output));
+    }
+}
+
 /// `--password-file` sets the initial password, which lets the server listen on non-loopback addresses. Later changes
 /// to the file have no effect.
 #[test]

@@ -14,6 +14,7 @@ const HELP: &str = "\
 \\d NAME         columns, indexes and constraints of a table
 \\dt \\dv \\di     tables; views; indexes
 \\l              databases
+\\connect NAME   connect to another database
 \\i FILE         run a script
 \\copy ...       COPY between the server and a local file: \\copy t from 'f.csv' csv header
 \\timing         toggle timing of statements
@@ -29,6 +30,20 @@ impl Shell {
         let (name, rest) = command.split_once(char::is_whitespace).unwrap_or((command, ""));
         let argument = rest.trim().trim_end_matches(';').trim();
         match name {
+            "\\unrestrict" if self.restrict_key.as_deref() == Some(argument) => self.restrict_key = None,
+            "\\unrestrict" if self.restrict_key.is_some() => return self.reject("\\unrestrict: wrong key"),
+            "\\unrestrict" => return self.reject("\\unrestrict: not currently in restricted mode"),
+            _ if self.restrict_key.is_some() => {
+                return self.reject("backslash commands are restricted; only \\unrestrict is allowed");
+            }
+            "\\restrict" if argument.is_empty() => return self.reject("\\restrict: missing required argument"),
+            "\\restrict" => self.restrict_key = Some(argument.to_owned()),
+            // A failure ends the shell, so that a script does not continue in the wrong database.
+            "\\connect" if !argument.is_empty() => {
+                let target = self.target.clone().with_database(argument.trim_matches('"'));
+                self.client = target.connect().await?;
+                (self.target, self.schema_changed) = (target, true);
+            }
             "\\q" | "\\quit" => self.quit = true,
             "\\?" | "\\h" => writeln!(self.out, "{HELP}")?,
             "\\timing" => {
@@ -51,13 +66,15 @@ impl Shell {
             "\\dt" => return self.relations("'r','p'", argument).await,
             "\\dv" => return self.relations("'v','m'", argument).await,
             "\\di" => return self.indexes(argument).await,
-            _ => {
-                self.print_message(&format!("invalid command {name}. Try \\? for help."));
-                return Ok(false);
-            }
+            _ => return self.reject(&format!("invalid command {name}. Try \\? for help.")),
         }
         self.out.flush()?;
         Ok(true)
+    }
+
+    fn reject(&self, message: &str) -> Result<bool, ShellError> {
+        self.print_message(message);
+        Ok(false)
     }
 
     async fn include(&mut self, path: &str) -> Result<bool, ShellError> {

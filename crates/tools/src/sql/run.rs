@@ -30,6 +30,8 @@ pub struct Shell {
     pub line: usize,
     /// The number of script lines consumed as COPY rows.
     pub copy_lines: usize,
+    /// The key of `\restrict`. While it is set, the only backslash command is `\unrestrict`.
+    pub restrict_key: Option<String>,
     /// Set by `\q`.
     pub quit: bool,
     /// True if a statement changed the schema, so the names for completion must be reloaded.
@@ -50,6 +52,7 @@ impl Shell {
             script: None,
             line: 0,
             copy_lines: 0,
+            restrict_key: None,
             quit: false,
             schema_changed: true,
         }
