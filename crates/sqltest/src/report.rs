@@ -100,6 +100,7 @@ pub static KNOWN_DIFFERENCES: &[KnownDifference] = &[
         contains: "out of range: \"9223372036854775807 microseconds\"",
         reason: "The literal has two errors, and Atoll reports the other.",
     },
+    KnownDifference { subjects: &["pg_available_extensions("], contains: "", reason: "Atoll has fewer extensions." },
     KnownDifference {
         subjects: &["percentile_disc("],
         contains: "PostgreSQL: 42804 cannot compare",

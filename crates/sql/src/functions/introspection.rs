@@ -3,7 +3,7 @@
 //! Invariant: a `pg_node_tree` holds the SQL text of its expression.
 
 use super::registry::{Registry, Rows, scalar_functions, set_functions};
-use crate::catalog::TypeId;
+use crate::catalog::{self, TypeId};
 use crate::syntax::{Keyword, KeywordCategory, format_expression, parse_expression};
 use crate::types::{Array, Datum};
 use atoll_model::{Error, ErrorKind, Result};
@@ -19,9 +19,16 @@ pub(super) fn register(registry: &mut Registry) {
     }
     set_functions! { registry, call;
         "_pg_expandarray" (array: &Array) => expand(array.clone());
+        "pg_available_extensions" () => available_extensions();
         "pg_get_keywords" () => keywords();
         "pg_options_to_table" (options: &Array) => split_options(options.clone());
     }
+}
+
+fn available_extensions() -> Rows {
+    Box::new(
+        catalog::extensions().iter().map(|own| Ok([own.name, own.version, own.description].map(Datum::from).to_vec())),
+    )
 }
 
 /// Removes redundant parentheses if `pretty` is true. Lists and partition bounds stay as they are.
