@@ -45,6 +45,9 @@ pub struct Role {
     /// True if row-level security does not apply to the role.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bypass_rls: bool,
+    /// The attribute REPLICATION. It is only recorded, because there are no replication connections.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replication: bool,
     /// The password's expiry time in microseconds since the Unix epoch, or `None` if it never expires.
     #[serde(default)]
     pub valid_until: Option<i64>,
@@ -66,6 +69,7 @@ impl Role {
             create_role: false,
             create_db: false,
             bypass_rls: false,
+            replication: false,
             valid_until: None,
         }
     }
@@ -87,6 +91,8 @@ pub struct RoleChange {
     pub create_db: Option<bool>,
     /// BYPASSRLS
     pub bypass_rls: Option<bool>,
+    /// REPLICATION
+    pub replication: Option<bool>,
     /// PASSWORD: a SCRAM verifier; `Some(None)` removes it.
     pub password: Option<Option<String>>,
     /// VALID UNTIL. `Some(None)` means that the password never expires.
@@ -102,6 +108,7 @@ impl fmt::Debug for RoleChange {
             .field("create_role", &self.create_role)
             .field("create_db", &self.create_db)
             .field("bypass_rls", &self.bypass_rls)
+            .field("replication", &self.replication)
             .field("password", &self.password.as_ref().map(Option::is_some))
             .field("valid_until", &self.valid_until)
             .finish()
@@ -174,6 +181,36 @@ pub struct Membership {
     /// True if the member can grant the membership to others (WITH ADMIN OPTION).
     #[serde(default)]
     pub admin: bool,
+    /// The options INHERIT and SET.
+    #[serde(default, skip_serializing_if = "MembershipOptions::are_unset")]
+    pub options: MembershipOptions,
+}
+
+/// The ways in which a member can use a role.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MembershipOptions {
+    /// Whether the member has the role's privileges. By default, its attribute [`Role::inherit`] decides.
+    pub inherit: Option<bool>,
+    /// Whether the member can switch to the role. By default, it can.
+    pub set: Option<bool>,
+}
+
+impl MembershipOptions {
+    /// Returns true if both options have their defaults.
+    pub fn are_unset(&self) -> bool {
+        *self == MembershipOptions::default()
+    }
+
+    /// Takes the options that are unset from `previous`.
+    pub(super) fn or(self, previous: Self) -> Self {
+        MembershipOptions { inherit: self.inherit.or(previous.inherit), set: self.set.or(previous.set) }
+    }
+
+    /// Returns the options that allow whatever one of two grants allows.
+    pub(super) fn union(self, other: Self) -> Self {
+        let wider = |a: Option<bool>, b: Option<bool>| if a == Some(true) || b == Some(false) { a } else { b };
+        MembershipOptions { inherit: wider(self.inherit, other.inherit), set: wider(self.set, other.set) }
+    }
 }
 
 /// The catalog's record of owners, privileges and role memberships.
@@ -231,7 +268,7 @@ impl Catalog {
     /// CREATEROLE does not allow managing such a role, because setting its password or joining it would escalate
     /// privileges.
     pub fn may_become_administrator(&self, role: &str) -> bool {
-        self.reachable_roles(role, |_| true).into_iter().any(|other| other == ADMIN_ROLE || self.is_superuser(other))
+        self.reachable_roles(role, |_, _| true).into_iter().any(|other| other == ADMIN_ROLE || self.is_superuser(other))
     }
 
     /// Returns the owner of the object with this ID.
@@ -312,7 +349,9 @@ impl Catalog {
 
     /// Returns the roles whose privileges `role` has: the role itself and those that it belongs to through INHERIT.
     pub fn inherited_roles(&self, role: &str) -> BTreeSet<&str> {
-        self.reachable_roles(role, |member| self.roles.get(member).is_some_and(|r| r.inherit))
+        self.reachable_roles(role, |member, options| {
+            options.inherit.unwrap_or_else(|| self.roles.get(member).is_some_and(|r| r.inherit))
+        })
     }
 
     /// Returns true if `role` has the privileges of `other`.
@@ -321,29 +360,39 @@ impl Catalog {
     }
 
     /// Returns true if `role` can switch to `other` with `SET ROLE`.
+    pub fn can_set_role(&self, role: &str, other: &str) -> bool {
+        role == other
+            || self.is_superuser(role)
+            || self.reachable_roles(role, |_, options| options.set != Some(false)).contains(other)
+    }
+
+    /// Returns true if `role` belongs to `other`, whatever the options of the memberships.
     pub fn is_member(&self, role: &str, other: &str) -> bool {
-        role == other || self.is_superuser(role) || self.reachable_roles(role, |_| true).contains(other)
+        role == other || self.is_superuser(role) || self.reachable_roles(role, |_, _| true).contains(other)
     }
 
     /// Returns true if `role` can grant membership in `other`. This requires superuser status or the ADMIN OPTION.
     pub fn can_grant_membership(&self, role: &str, other: &str) -> bool {
         let admin = |member: &str| self.access.members.get(other).and_then(|m| m.get(member)).is_some_and(|m| m.admin);
-        self.is_superuser(role) || self.reachable_roles(role, |_| true).into_iter().any(admin)
+        self.is_superuser(role) || self.reachable_roles(role, |_, _| true).into_iter().any(admin)
     }
 
-    /// Returns `role` and all roles that it belongs to, directly or indirectly. A role's memberships are followed only
-    /// if `should_follow` returns true for that role.
-    pub(super) fn reachable_roles(&self, role: &str, should_follow: impl Fn(&str) -> bool) -> BTreeSet<&str> {
+    /// Returns `role` and all roles that it belongs to, directly or indirectly. A membership is followed only if
+    /// `should_follow` returns true for its member and its options.
+    pub(super) fn reachable_roles(
+        &self,
+        role: &str,
+        should_follow: impl Fn(&str, MembershipOptions) -> bool,
+    ) -> BTreeSet<&str> {
         let mut reachable = BTreeSet::new();
         let Some((role, _)) = self.roles.get_key_value(role) else { return reachable };
         reachable.insert(role.as_str());
         let mut pending = vec![role.as_str()];
         while let Some(member) = pending.pop() {
-            if !should_follow(member) {
-                continue;
-            }
             for (parent_role, members) in &self.access.members {
-                if members.contains_key(member) && reachable.insert(parent_role) {
+                if members.get(member).is_some_and(|own| should_follow(member, own.options))
+                    && reachable.insert(parent_role)
+                {
                     pending.push(parent_role);
                 }
             }

@@ -172,10 +172,12 @@ impl Catalog {
             CatalogCommand::AlterRole { name, attributes } => self.alter_role(name, attributes),
             CatalogCommand::RenameRole { name, to } => self.rename_role(name, to),
             CatalogCommand::DropRole { name } => self.drop_role(name),
-            CatalogCommand::GrantRole { role, member, admin, grantor } => {
-                self.grant_role(role, member, *admin, grantor)
+            CatalogCommand::GrantRole { role, member, admin, options, grantor } => {
+                self.grant_role(role, member, *admin, *options, grantor)
             }
-            CatalogCommand::RevokeRole { role, member, admin_only } => self.revoke_role(role, member, *admin_only),
+            CatalogCommand::RevokeRole { role, member, admin_only, options } => {
+                self.revoke_role(role, member, *admin_only, *options)
+            }
             CatalogCommand::Grant(grant) => self.grant(grant),
             CatalogCommand::Revoke { from, cascade } => self.revoke(from, *cascade),
             CatalogCommand::SetOwner { relation, owner } => self.set_owner(relation, owner),

@@ -345,6 +345,9 @@ pub enum CatalogCommand {
         member: String,
         /// WITH ADMIN OPTION
         admin: bool,
+        /// WITH INHERIT and WITH SET
+        #[serde(default)]
+        options: super::MembershipOptions,
         /// The role that grants the membership.
         grantor: String,
     },
@@ -356,6 +359,9 @@ pub enum CatalogCommand {
         member: String,
         /// ADMIN OPTION FOR. Revokes only the admin option, not the membership.
         admin_only: bool,
+        /// The options that INHERIT OPTION FOR and SET OPTION FOR turn off. The membership then remains.
+        #[serde(default)]
+        options: super::MembershipOptions,
     },
     /// GRANT privileges. The caller must have checked that the grantor is authorized.
     Grant(Grant),

@@ -13,15 +13,15 @@ pub(super) fn tables() -> Vec<Declaration> {
     let roles = declare! { pg_roles(cx) for role in cx.catalog.roles.values() =>
         rolname: name = &role.name, rolsuper: bool = role.superuser, rolinherit: bool = role.inherit,
         rolcreaterole: bool = role.create_role || role.superuser, rolcreatedb: bool = role.create_db || role.superuser,
-        rolcanlogin: bool = role.login, rolreplication: bool = role.superuser, rolconnlimit: int4 = -1,
-        rolpassword: text = "********", rolvaliduntil: timestamptz = expiry(role),
+        rolcanlogin: bool = role.login, rolreplication: bool = role.replication || role.superuser,
+        rolconnlimit: int4 = -1, rolpassword: text = "********", rolvaliduntil: timestamptz = expiry(role),
         rolbypassrls: bool = role.bypass_rls || role.superuser, rolconfig: _text = settings(cx, None, Some(&role.name)),
         oid: oid = cx.role(&role.name),
     };
     let users = declare! { pg_user(cx) for role in cx.catalog.roles.values().filter(|role| role.login) =>
         usename: name = &role.name, usesysid: oid = cx.role(&role.name),
         usecreatedb: bool = role.create_db || role.superuser, usesuper: bool = role.superuser,
-        userepl: bool = role.superuser, usebypassrls: bool = role.bypass_rls || role.superuser,
+        userepl: bool = role.replication || role.superuser, usebypassrls: bool = role.bypass_rls || role.superuser,
         passwd: text = "********", valuntil: timestamptz = expiry(role),
         useconfig: _text = settings(cx, None, Some(&role.name)),
     };

@@ -59,7 +59,7 @@ fn owned_database<'c>(binder: &Binder<'c>, name: &str) -> Result<&'c Database> {
 /// Checks that the current role can become `role`.
 pub(super) fn check_member(binder: &Binder<'_>, role: &str) -> Result<()> {
     binder.catalog.role_named(role)?;
-    let is_member = binder.catalog.is_member(&binder.identity.current_user, role);
+    let is_member = binder.catalog.can_set_role(&binder.identity.current_user, role);
     if is_member { Ok(()) } else { Err(denied(format!("must be member of role \"{role}\""))) }
 }
 

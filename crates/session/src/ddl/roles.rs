@@ -4,13 +4,13 @@
 
 use super::{Binder, BoundDdl, plain_name};
 use atoll_model::{
-    Catalog, CatalogCommand, DatabaseId, Error, ErrorKind, Grant, GrantObject, Privileges, Result, RoleChange,
-    Securable, SqlType, Value, text,
+    Catalog, CatalogCommand, DatabaseId, Error, ErrorKind, Grant, GrantObject, MembershipOptions, Privileges, Result,
+    RoleChange, Securable, SqlType, Value, text,
 };
 use atoll_ports::scram;
 use atoll_query::access::Identity;
 use atoll_sql::syntax::tree::{
-    GrantChange, Name, ObjectAction, ObjectKind, Phrase, RoleAttribute, RoleName, RoleOption, Statement,
+    GrantChange, MembershipOption, Name, ObjectAction, ObjectKind, RoleAttribute, RoleName, RoleOption, Statement,
 };
 
 /// Binds a statement about roles. Returns `None` for any other statement.
@@ -64,7 +64,14 @@ pub(super) fn check_granted_by(granted_by: Option<&RoleName>, identity: &Identit
 }
 
 fn membership(members: &[RoleName], with_option: bool) -> GrantChange {
-    GrantChange { revoke: false, grantees: members.to_vec(), with_option, granted_by: None, cascade: false }
+    GrantChange {
+        revoke: false,
+        grantees: members.to_vec(),
+        with_option,
+        options: vec![],
+        granted_by: None,
+        cascade: false,
+    }
 }
 
 fn create_role(name: &str, if_not_exists: bool, options: &[RoleOption], binder: &Binder<'_>) -> Result<BoundDdl> {
@@ -86,7 +93,8 @@ fn with_memberships(mut bound: BoundDdl, name: &str, options: &[RoleOption], bin
         let RoleOption::InRoles(roles) = option else { continue };
         for role in roles {
             let (role, grantor) = (role_name(role, binder.identity)?, binder.identity.current_user.to_string());
-            bound.apply(CatalogCommand::GrantRole { role, member: name.into(), admin: false, grantor });
+            let options = MembershipOptions::default();
+            bound.apply(CatalogCommand::GrantRole { role, member: name.into(), admin: false, options, grantor });
         }
     }
     Ok(bound)
@@ -121,30 +129,39 @@ fn revoke_redundant_connect(catalog: &Catalog, role: &str, bound: &mut BoundDdl)
 
 fn change_membership(roles: &[Name], change: &GrantChange, binder: &Binder<'_>) -> Result<BoundDdl> {
     // As in PostgreSQL 15, no membership depends on another, so CASCADE has no effect.
-    let GrantChange { revoke, ref grantees, with_option, ref granted_by, cascade: _ } = *change;
-    check_granted_by(granted_by.as_ref(), binder.identity)?;
+    let GrantChange { revoke, ref grantees, with_option, ref options, ref granted_by, cascade: _ } = *change;
     let (catalog, identity) = (binder.catalog, binder.identity);
+    if !catalog.is_superuser(&identity.current_user) {
+        check_granted_by(granted_by.as_ref(), identity)?;
+    }
+    let grantor = role_name(granted_by.as_ref().unwrap_or(&RoleName::CurrentUser), identity)?;
+    let value = |name: MembershipOption| options.iter().find(|(own, _)| *own == name).map(|(_, value)| *value);
+    let removes_admin = value(MembershipOption::Admin) == Some(false);
+    let options = MembershipOptions { inherit: value(MembershipOption::Inherit), set: value(MembershipOption::Set) };
     let mut bound = BoundDdl::empty(if revoke { "REVOKE ROLE" } else { "GRANT ROLE" });
     for role in roles {
         for member in grantees {
             let (role, member) = (role.to_string(), role_name(member, identity)?);
             let existing = catalog.access.members.get(&role).and_then(|members| members.get(&member));
             let roles_exist = catalog.roles.contains_key(&role) && catalog.roles.contains_key(&member);
-            if roles_exist && !revoke && existing.is_some_and(|m| m.admin || !with_option) {
+            if roles_exist
+                && !revoke
+                && change.options.is_empty()
+                && existing.is_some_and(|m| m.options.are_unset() && (m.admin || !with_option))
+            {
                 bound.notice("00000", format!("role \"{member}\" is already a member of role \"{role}\""));
             }
             if roles_exist && revoke && existing.is_none() {
                 bound.warning("01000", format!("role \"{member}\" is not a member of role \"{role}\""));
             }
+            if removes_admin {
+                let (role, member, options) = (role.clone(), member.clone(), MembershipOptions::default());
+                bound.apply(CatalogCommand::RevokeRole { role, member, admin_only: true, options });
+            }
             bound.apply(if revoke {
-                CatalogCommand::RevokeRole { role, member, admin_only: with_option }
+                CatalogCommand::RevokeRole { role, member, admin_only: with_option, options }
             } else {
-                CatalogCommand::GrantRole {
-                    role,
-                    member,
-                    admin: with_option,
-                    grantor: identity.current_user.to_string(),
-                }
+                CatalogCommand::GrantRole { role, member, admin: with_option, options, grantor: grantor.clone() }
             });
         }
     }
@@ -163,10 +180,7 @@ fn role_change(options: &[RoleOption]) -> Result<RoleChange> {
                 RoleAttribute::CreateRole => change.create_role = Some(value),
                 RoleAttribute::CreateDatabase => change.create_db = Some(value),
                 RoleAttribute::BypassRowSecurity => change.bypass_rls = Some(value),
-                RoleAttribute::Replication if !value => {}
-                RoleAttribute::Replication => {
-                    return unsupported(attribute.keywords());
-                }
+                RoleAttribute::Replication => change.replication = Some(value),
             },
             RoleOption::Password(password) => change.password = Some(password.as_ref().map(|text| text.0.to_string())),
             RoleOption::ValidUntil(time) => change.valid_until = Some(expiry_time(time)?),

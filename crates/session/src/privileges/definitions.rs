@@ -310,7 +310,7 @@ fn check_transfer(catalog: &Catalog, role: &str, object: Securable, owner: &str)
     if !catalog.roles.contains_key(owner) || catalog.owner(object) == owner {
         return Ok(());
     }
-    if !catalog.is_member(role, owner) {
+    if !catalog.can_set_role(role, owner) {
         return Err(insufficient_privilege(format!("must be member of role \"{owner}\"")));
     }
     match catalog.location_of(object) {

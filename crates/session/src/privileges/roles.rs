@@ -27,7 +27,7 @@ pub(crate) fn check_set_role(catalog: &Catalog, user: &str, role: Option<&str>) 
         Some(role) if !catalog.roles.contains_key(role) => {
             Err(Error::new(ErrorKind::InvalidParameterValue, format!("role \"{role}\" does not exist")))
         }
-        Some(role) if !catalog.is_member(user, role) => {
+        Some(role) if !catalog.can_set_role(user, role) => {
             Err(insufficient_privilege(format!("permission denied to set role \"{role}\"")))
         }
         _ => Ok(()),
@@ -41,6 +41,9 @@ pub(super) fn check_create_role(name: &str, attributes: &RoleChange, catalog: &C
     }
     if attributes.bypass_rls == Some(true) {
         return Err(insufficient_privilege("must be superuser to create bypassrls users"));
+    }
+    if attributes.replication == Some(true) {
+        return Err(insufficient_privilege("must be superuser to create replication users"));
     }
     if name == atoll_model::ADMIN_ROLE {
         return Err(insufficient_privilege(format!("must be superuser to create role \"{name}\"")));
@@ -75,6 +78,11 @@ pub(super) fn check_alter_role(name: &str, attributes: &RoleChange, catalog: &Ca
     }
     if !catalog.roles.contains_key(name) {
         return Ok(());
+    }
+    if attributes.replication == Some(true) || catalog.roles.get(name).is_some_and(|own| own.replication) {
+        return Err(insufficient_privilege(
+            "must be superuser to alter replication roles or change replication attribute",
+        ));
     }
     if attributes.bypass_rls.is_some() {
         return Err(insufficient_privilege("must be superuser to change bypassrls attribute"));

@@ -7,7 +7,9 @@
 //! - A role cannot be dropped while it owns an object or appears in an access control list.
 
 use super::{limits, names};
-use crate::catalog::{AccessControl, BOOTSTRAP_ROLE, Catalog, Membership, Role, RoleChange, Securable};
+use crate::catalog::{
+    AccessControl, BOOTSTRAP_ROLE, Catalog, Membership, MembershipOptions, Role, RoleChange, Securable,
+};
 use crate::{DatabaseId, Error, ErrorKind, PUBLIC_SCHEMA, RelationId, RelationName, Result};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -133,35 +135,58 @@ impl Catalog {
             .hint("Make another role a superuser first."))
     }
 
-    pub(super) fn grant_role(&mut self, role: &str, member: &str, admin: bool, grantor: &str) -> Result<()> {
+    pub(super) fn grant_role(
+        &mut self,
+        role: &str,
+        member: &str,
+        admin: bool,
+        options: MembershipOptions,
+        grantor: &str,
+    ) -> Result<()> {
         self.role_named(role)?;
         self.role_named(member)?;
         self.role_named(grantor)?;
         // Follow only explicit memberships when looking for a cycle, because a superuser is implicitly a member of
         // every role.
-        if self.reachable_roles(role, |_| true).contains(member) {
+        if self.reachable_roles(role, |_, _| true).contains(member) {
             return Err(Error::new(
                 ErrorKind::InvalidGrant,
                 format!("role \"{role}\" is a member of role \"{member}\""),
             ));
         }
+        let mut membership = Membership { grantor: grantor.into(), admin, options };
+        if let Some(old) = self.access.members.get(role).and_then(|members| members.get(member)) {
+            // A grantor changes its own grant, but only adds to that of another. All superusers count as one grantor.
+            let is_own = old.grantor == grantor || (self.is_superuser(&old.grantor) && self.is_superuser(grantor));
+            membership.options = if is_own { options.or(old.options) } else { options.union(old.options) };
+            membership.admin |= old.admin;
+            if membership.admin == old.admin {
+                membership.grantor.clone_from(&old.grantor);
+            }
+        }
         let members = self.access.members.entry(role.into()).or_default();
         if !members.contains_key(member) {
             limits::check("members of a role", members.len(), limits::MAX_ROLES)?;
         }
-        let admin = admin || members.get(member).is_some_and(|m| m.admin);
-        members.insert(member.into(), Membership { grantor: grantor.into(), admin });
+        members.insert(member.into(), membership);
         Ok(())
     }
 
-    pub(super) fn revoke_role(&mut self, role: &str, member: &str, admin_only: bool) -> Result<()> {
+    pub(super) fn revoke_role(
+        &mut self,
+        role: &str,
+        member: &str,
+        admin_only: bool,
+        options: MembershipOptions,
+    ) -> Result<()> {
         self.role_named(role)?;
         self.role_named(member)?;
         let Some(members) = self.access.members.get_mut(role) else { return Ok(()) };
-        if !admin_only {
+        if !admin_only && options.are_unset() {
             members.remove(member);
         } else if let Some(membership) = members.get_mut(member) {
-            membership.admin = false;
+            membership.admin &= !admin_only;
+            membership.options = options.or(membership.options);
         }
         if members.is_empty() {
             self.access.members.remove(role);
@@ -301,6 +326,7 @@ fn apply_attributes(role: &mut Role, attributes: &RoleChange) {
     role.create_role = attributes.create_role.unwrap_or(role.create_role);
     role.create_db = attributes.create_db.unwrap_or(role.create_db);
     role.bypass_rls = attributes.bypass_rls.unwrap_or(role.bypass_rls);
+    role.replication = attributes.replication.unwrap_or(role.replication);
     if let Some(password) = &attributes.password {
         role.password.clone_from(password);
     }

@@ -136,6 +136,7 @@ impl<'a> Inquiry<'a> {
         for word in self.privileges.split(',').map(str::trim) {
             any |= match word.to_ascii_uppercase().as_str() {
                 "MEMBER" => catalog.is_member(member, role),
+                "SET" => catalog.can_set_role(member, role),
                 "USAGE" => catalog.has_privileges_of_role(member, role),
                 "MEMBER WITH GRANT OPTION"
                 | "MEMBER WITH ADMIN OPTION"

@@ -27,7 +27,13 @@ fn revoke_command(from: Grant, cascade: bool) -> CatalogCommand {
 
 fn member(role: &str, member: &str) -> CatalogCommand {
     let (role, member) = (role.into(), member.into());
-    CatalogCommand::GrantRole { role, member, admin: false, grantor: BOOTSTRAP_ROLE.into() }
+    CatalogCommand::GrantRole {
+        role,
+        member,
+        admin: false,
+        options: Default::default(),
+        grantor: BOOTSTRAP_ROLE.into(),
+    }
 }
 
 fn set_owner_command(relation: &str, owner: &str) -> CatalogCommand {
@@ -109,7 +115,12 @@ fn members_inherit_role_privileges() {
     assert!(!s.catalog.may_become_administrator("ann"));
     s.ok(member(BOOTSTRAP_ROLE, "ann"));
     assert!(!s.catalog.is_superuser("ann") && s.catalog.may_become_administrator("ann"));
-    s.ok(CatalogCommand::RevokeRole { role: "staff".into(), member: "bob".into(), admin_only: false });
+    s.ok(CatalogCommand::RevokeRole {
+        role: "staff".into(),
+        member: "bob".into(),
+        admin_only: false,
+        options: Default::default(),
+    });
     assert!(!s.catalog.is_member("cem", "staff"));
 }
 

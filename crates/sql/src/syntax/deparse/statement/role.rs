@@ -50,12 +50,17 @@ pub(super) fn write_grant_role(f: &mut Formatter<'_>, roles: &[Name], change: &G
 /// Writes GRANT or REVOKE of `subject`. `option` is the word before OPTION.
 fn write_change(f: &mut Formatter<'_>, change: &GrantChange, option: &str, subject: impl Display) -> fmt::Result {
     let grantees = Commas(&change.grantees);
-    match (change.revoke, change.with_option) {
+    let revoked = change.options.first().filter(|_| change.revoke);
+    let option = revoked.map_or(option, |(name, _)| name.keywords());
+    match (change.revoke, change.with_option || revoked.is_some()) {
         (false, false) => write!(f, "GRANT {subject} TO {grantees}"),
         (false, true) => write!(f, "GRANT {subject} TO {grantees} WITH {option} OPTION"),
         (true, false) => write!(f, "REVOKE {subject} FROM {grantees}"),
         (true, true) => write!(f, "REVOKE {option} OPTION FOR {subject} FROM {grantees}"),
     }?;
+    for (index, (name, value)) in change.options.iter().enumerate().filter(|_| !change.revoke) {
+        write!(f, "{} {} {value}", if index > 0 || change.with_option { "," } else { " WITH" }, name.keywords())?;
+    }
     write_optional(f, " GRANTED BY ", change.granted_by.as_ref())?;
     write_if(f, change.cascade, " CASCADE")
 }

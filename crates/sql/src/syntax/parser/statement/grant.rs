@@ -8,7 +8,7 @@ use crate::syntax::Keyword;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::parser::{Parser, names};
 use crate::syntax::tree::{
-    Grant, GrantChange, GrantTarget, Name, ObjectClass, ObjectKind, ObjectName, Privilege, Statement,
+    Grant, GrantChange, GrantTarget, MembershipOption, Name, ObjectClass, ObjectKind, ObjectName, Privilege, Statement,
 };
 use atoll_model::{Error, ErrorKind, Result};
 
@@ -38,17 +38,23 @@ const GRANTABLE: &[ObjectKind] = {
 pub(super) fn grant(p: &mut Parser) -> Result<Statement> {
     let mut change = verb(p)?;
     let for_privileges = change.with_option;
-    let for_roles = change.revoke && !for_privileges && eat(p, "ADMIN OPTION FOR");
-    change.with_option |= for_roles;
+    let for_roles = change.revoke && !for_privileges && words::at_nth(p, 1, "OPTION FOR");
+    if for_roles {
+        match words::phrase::<MembershipOption>(p)? {
+            MembershipOption::Admin => change.with_option = true,
+            other => change.options.push((other, false)),
+        }
+        words::expect(p, "OPTION FOR")?;
+    }
     let privileges = privileges(p)?;
     let is_all = privileges.iter().any(|privilege| privilege.name.is_none());
     if for_privileges || is_all || (!for_roles && p.at(Keyword::On)) {
         p.expect(Keyword::On)?;
         let target = target(p)?;
-        let change = grantees(p, change, "WITH GRANT OPTION", true)?;
+        let change = grantees(p, change, grant_option, true)?;
         return Ok(Statement::Grant(Box::new(Grant { privileges, target, change })));
     }
-    let change = grantees(p, change, "WITH ADMIN OPTION", true)?;
+    let change = grantees(p, change, membership_options, true)?;
     if privileges.iter().any(|privilege| !privilege.columns.is_empty()) {
         return Err(Error::new(ErrorKind::InvalidGrant, "column names cannot be included in GRANT/REVOKE ROLE"));
     }
@@ -59,22 +65,51 @@ pub(super) fn grant(p: &mut Parser) -> Result<Statement> {
 fn verb(p: &mut Parser) -> Result<GrantChange> {
     let revoke = words::one_of(p, [("GRANT", false), ("REVOKE", true)])?;
     let with_option = revoke && clause(p, "GRANT OPTION FOR")?;
-    Ok(GrantChange { revoke, grantees: Vec::new(), with_option, granted_by: None, cascade: false })
+    Ok(GrantChange { revoke, grantees: Vec::new(), with_option, options: Vec::new(), granted_by: None, cascade: false })
 }
 
 /// Parses the clauses from TO or FROM to the end into `change`.
-fn grantees(p: &mut Parser, mut change: GrantChange, option: &str, allows_grantor: bool) -> Result<GrantChange> {
+fn grantees(
+    p: &mut Parser,
+    mut change: GrantChange,
+    options: fn(&mut Parser, &mut GrantChange) -> Result<()>,
+    allows_grantor: bool,
+) -> Result<GrantChange> {
     p.expect(if change.revoke { Keyword::From } else { Keyword::To })?;
     change.grantees = p.comma_list(|p| {
         p.eat(Keyword::Group);
         role::role_name(p)
     })?;
-    change.with_option |= !change.revoke && clause(p, option)?;
+    if !change.revoke && p.eat(Keyword::With) {
+        options(p, &mut change)?;
+    }
     if allows_grantor {
         change.granted_by = words::after(p, "GRANTED BY", role::role_name)?;
     }
     change.cascade = change.revoke && words::cascade(p);
     Ok(change)
+}
+
+fn grant_option(p: &mut Parser, change: &mut GrantChange) -> Result<()> {
+    change.with_option = true;
+    words::expect(p, "GRANT OPTION")
+}
+
+fn membership_options(p: &mut Parser, change: &mut GrantChange) -> Result<()> {
+    loop {
+        let name: MembershipOption = words::phrase(p)?;
+        let value = words::one_of(p, [("OPTION", true), ("TRUE", true), ("FALSE", false)])?;
+        change.options.retain(|(earlier, _)| *earlier != name);
+        if name == MembershipOption::Admin {
+            change.with_option = value;
+        }
+        if (name, value) != (MembershipOption::Admin, true) {
+            change.options.push((name, value));
+        }
+        if !p.eat(',') {
+            return Ok(());
+        }
+    }
 }
 
 fn privileges(p: &mut Parser) -> Result<Vec<Privilege>> {
@@ -131,7 +166,7 @@ pub(super) fn alter_default_privileges(p: &mut Parser) -> Result<Statement> {
     let privileges = privileges(p)?;
     p.expect(Keyword::On)?;
     let class = words::among(p, &[C::Tables, C::Sequences, C::Functions, C::Routines, C::Types, C::Schemas])?;
-    let change = grantees(p, change, "WITH GRANT OPTION", false)?;
+    let change = grantees(p, change, grant_option, false)?;
     let grant = Box::new(Grant { privileges, target: GrantTarget::Future(class), change });
     Ok(Statement::AlterDefaultPrivileges { roles, schemas, grant })
 }

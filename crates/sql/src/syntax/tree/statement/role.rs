@@ -56,8 +56,18 @@ pub struct GrantChange {
     pub grantees: Vec<RoleName>,
     /// WITH GRANT OPTION or WITH ADMIN OPTION. In REVOKE, only the option is revoked.
     pub with_option: bool,
+    /// The other options of a membership. In REVOKE, the option that is turned off.
+    pub options: Vec<(MembershipOption, bool)>,
     pub granted_by: Option<RoleName>,
     pub cascade: bool,
+}
+
+phrases! {
+    MembershipOption {
+        Admin = "ADMIN",
+        Inherit = "INHERIT",
+        Set = "SET",
+    }
 }
 
 #[derive(Clone, PartialEq, Debug)]
