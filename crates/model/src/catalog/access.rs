@@ -243,6 +243,12 @@ impl AccessControl {
     pub fn is_empty(&self) -> bool {
         *self == AccessControl::default()
     }
+
+    /// Returns true if MAINTAIN is granted on an existing or future table.
+    pub(super) fn grants_maintain(&self) -> bool {
+        let lists = self.lists.values().chain(self.defaults.iter().map(|default| &default.entries));
+        lists.flatten().any(|entry| entry.privileges.contains(Privileges::MAINTAIN))
+    }
 }
 
 impl Catalog {
@@ -417,6 +423,12 @@ impl Catalog {
         }
     }
 
+    /// Returns true if `role` may analyze, reindex or refresh a relation.
+    pub fn may_maintain(&self, role: &str, relation: RelationId) -> bool {
+        self.has_privileges_of_role(role, self.owner_of(relation))
+            || self.privileges_of(role, Securable::Relation(relation)).contains(Privileges::MAINTAIN)
+    }
+
     /// Returns the grantor to record when `role` grants privileges, and the privileges that this grantor can grant.
     /// Corresponds to PostgreSQL's `select_best_grantor`.
     ///
@@ -425,7 +437,8 @@ impl Catalog {
     pub fn grantor_for(&self, role: &str, object: Securable, requested: Privileges) -> (String, Privileges) {
         let owner = self.owner(object);
         if self.has_privileges_of_role(role, owner) {
-            return (owner.to_owned(), self.applicable_privileges(object));
+            let all = self.applicable_privileges(object);
+            return (owner.to_owned(), all.union(all.nameable().intersection(requested)));
         }
         let mut list = self.effective_acl(object);
         if let Securable::Column(relation, _) = object {

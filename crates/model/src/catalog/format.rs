@@ -20,7 +20,7 @@ impl Catalog {
         let mut defaults = self.session_defaults.iter().map(|default| default.name.as_str());
         let minimum = newest(&[
             (11, self.cluster_settings.need_format_11()),
-            (11, self.roles.values().any(|role| role.replication)),
+            (11, self.roles.values().any(|role| role.replication) || self.access.grants_maintain()),
             (11, self.access.members.values().any(|members| members.values().any(|own| !own.options.are_unset()))),
             (CLUSTER_SETTINGS_FORMAT, !self.cluster_settings.are_unset() || self.default_groups().next().is_some()),
             (9, !self.repositories.is_empty()),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct Privileges(u16);
 
 /// Each privilege with its ACL letter and its name, in the order in which PostgreSQL prints them.
-const NAMES: [(Privileges, char, &str); 12] = [
+const NAMES: [(Privileges, char, &str); 13] = [
     (Privileges::INSERT, 'a', "INSERT"),
     (Privileges::SELECT, 'r', "SELECT"),
     (Privileges::UPDATE, 'w', "UPDATE"),
@@ -23,6 +23,7 @@ const NAMES: [(Privileges, char, &str); 12] = [
     (Privileges::CREATE, 'C', "CREATE"),
     (Privileges::TEMPORARY, 'T', "TEMPORARY"),
     (Privileges::CONNECT, 'c', "CONNECT"),
+    (Privileges::MAINTAIN, 'm', "MAINTAIN"),
 ];
 
 impl Privileges {
@@ -52,6 +53,8 @@ impl Privileges {
     pub const TEMPORARY: Privileges = Privileges(1024);
     /// CONNECT to a database.
     pub const CONNECT: Privileges = Privileges(2048);
+    /// MAINTAIN on a table. Default lists and GRANT ALL omit it, as in PostgreSQL 15, and an owner always has it.
+    pub const MAINTAIN: Privileges = Privileges(4096);
     /// All privileges that apply to databases.
     pub const DATABASE: Privileges = Privileges(256 | 1024 | 2048);
     /// All privileges that apply to columns.
@@ -62,6 +65,12 @@ impl Privileges {
     pub const SEQUENCE: Privileges = Privileges(1 | 4 | 128);
     /// All privileges that apply to schemas.
     pub const SCHEMA: Privileges = Privileges(128 | 256);
+
+    /// Given all privileges of a kind of object, returns those that a statement can name for it.
+    #[must_use]
+    pub fn nameable(self) -> Privileges {
+        if self == Privileges::TABLE { self.union(Privileges::MAINTAIN) } else { self }
+    }
 
     /// Returns the union of the two sets.
     #[must_use]

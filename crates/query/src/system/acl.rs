@@ -46,6 +46,8 @@ pub(crate) fn has_any(
         let role = role.unwrap_or_default();
         any |= if with_grant_option {
             catalog.grantor_for(role, object, privilege).1.contains(privilege)
+        } else if let (Securable::Relation(id), true) = (object, privilege == Privileges::MAINTAIN) {
+            catalog.may_maintain(role, id)
         } else {
             catalog.privileges_of(role, object).contains(privilege)
         };
@@ -65,7 +67,7 @@ pub(crate) fn parse_privileges(valid_privileges: Privileges, text: &str) -> Resu
                 Some(name) => (name.trim(), true),
                 None => (word.as_str(), false),
             };
-            let privilege = Privileges::from_name(name).filter(|p| valid_privileges.contains(*p));
+            let privilege = Privileges::from_name(name).filter(|p| valid_privileges.nameable().contains(*p));
             privilege.map(|p| (p, with_grant_option)).ok_or_else(|| {
                 let original_word =
                     text.split(',').find(|w| w.trim().to_ascii_uppercase() == word).unwrap_or(text).trim();

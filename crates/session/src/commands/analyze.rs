@@ -51,8 +51,10 @@ impl Analyzer<'_> {
 
     fn may_analyze(&self, table: RelationId) -> bool {
         let (catalog, role) = (&self.catalog, &*self.identity.current_user);
-        let owners = [catalog.owner_of(table), catalog.owner(Securable::Database(self.identity.database))];
-        catalog.is_administrator(role) || owners.iter().any(|owner| catalog.has_privileges_of_role(role, owner))
+        let database_owner = catalog.owner(Securable::Database(self.identity.database));
+        catalog.is_administrator(role)
+            || catalog.may_maintain(role, table)
+            || catalog.has_privileges_of_role(role, database_owner)
     }
 
     /// Returns the named tables, or else the permanent tables of the database that the role may analyze.

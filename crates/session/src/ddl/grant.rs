@@ -57,7 +57,7 @@ fn bind_privileges(binder: &Binder<'_>, grant: &tree::Grant, bound: &mut BoundDd
     let (whole, by_column): (Vec<_>, Vec<_>) = grant.privileges.iter().partition(|p| p.columns.is_empty());
     for object in targets {
         let noun = catalog.default_kind(object).map_or(catalog.kind_and_name(object).0, DefaultKind::noun);
-        let requested = parse_privileges(whole.iter().copied(), catalog.applicable_privileges(object), noun)?;
+        let requested = parse_privileges(whole.iter().copied(), catalog.applicable_privileges(object), noun, change)?;
         if !requested.is_empty() {
             change_privileges(binder, grant, object, None, requested, bound)?;
         }
@@ -87,7 +87,7 @@ fn change_columns(
                 Error::new(ErrorKind::UndefinedColumn, message)
             })?;
             let sum = requested.entry(*column).or_default();
-            *sum = sum.union(parse_privileges([*privilege], Privileges::COLUMN, "column")?);
+            *sum = sum.union(parse_privileges([*privilege], Privileges::COLUMN, "column", &grant.change)?);
         }
     }
     requested.into_iter().try_for_each(|((column, name), requested)| {
@@ -156,14 +156,17 @@ fn parse_privileges<'p>(
     privileges: impl IntoIterator<Item = &'p Privilege>,
     applicable: Privileges,
     kind: &str,
+    change: &GrantChange,
 ) -> Result<Privileges> {
     let mut requested = Privileges::NONE;
     for privilege in privileges {
-        let Some(name) = privilege.name.as_deref() else { return Ok(applicable) };
+        let Some(name) = privilege.name.as_deref() else {
+            return Ok(if change.revoke { applicable.nameable() } else { applicable });
+        };
         let keyword = name.to_ascii_uppercase();
         let privilege = Privileges::from_name(&keyword)
             .ok_or_else(|| Error::new(ErrorKind::Syntax, format!("unrecognized privilege type \"{name}\"")))?;
-        if !applicable.contains(privilege) {
+        if !applicable.nameable().contains(privilege) {
             return Err(Error::new(ErrorKind::InvalidGrant, format!("invalid privilege type {keyword} for {kind}")));
         }
         requested = requested.union(privilege);
@@ -191,7 +194,7 @@ fn default_privileges(
     if grant.privileges.iter().any(|privilege| !privilege.columns.is_empty()) {
         return invalid("default privileges cannot be set for columns");
     }
-    let privileges = parse_privileges(&grant.privileges, kind.privileges(), kind.noun())?;
+    let privileges = parse_privileges(&grant.privileges, kind.privileges(), kind.noun(), &grant.change)?;
     let mut bound = BoundDdl::empty("ALTER DEFAULT PRIVILEGES");
     for role in roles.iter().chain(roles.is_empty().then_some(&RoleName::CurrentUser)) {
         let role = role_name(role, binder.identity)?;

@@ -215,7 +215,9 @@ pub(crate) fn reindex_targets(binder: &Binder<'_>, reindex: &Reindex) -> Result<
     };
     let mut targets = Vec::new();
     for table in tables.into_iter().filter(|table| table.name.system_name().is_none()) {
-        binder.check_owner(table.id, "table", &table.name)?;
+        if !catalog.may_maintain(&binder.identity.current_user, table.id) {
+            binder.check_owner(table.id, "table", &table.name)?;
+        }
         let indexes = table.indexes.iter().filter(|index| reindex.scope != ReindexScope::Index || index.name == name);
         targets.extend(indexes.map(|index| (table.clone(), index.clone())));
     }

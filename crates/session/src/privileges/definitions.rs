@@ -204,6 +204,11 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         CatalogCommand::CreateTopic { table, .. } | CatalogCommand::CreateMaterialized { table, .. } => {
             check_create_table(table, catalog, role)
         }
+        CatalogCommand::Refresh { name, .. }
+            if catalog.secured_relation(name).is_some_and(|id| catalog.may_maintain(role, id)) =>
+        {
+            Ok(())
+        }
         CatalogCommand::SetRetention { topic: name, .. }
         | CatalogCommand::SetUnknownFields { topic: name, .. }
         | CatalogCommand::Refresh { name, .. }

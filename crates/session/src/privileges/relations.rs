@@ -126,7 +126,7 @@ pub(crate) fn check_lock(
         TableLockMode::RowShare | TableLockMode::RowExclusive => changes.union(Privileges::INSERT),
         _ => changes,
     };
-    check_relation(context, role, name, any_of)
+    check_relation(context, role, name, any_of.union(Privileges::MAINTAIN))
 }
 
 /// Checks that a role has at least one of the privileges `any_of` on a sequence.

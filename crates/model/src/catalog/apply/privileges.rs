@@ -132,7 +132,7 @@ impl Catalog {
         let mut list = list.clone();
         let grantors: Vec<String> =
             list.iter().filter(|e| e.grantee.as_deref() == Some(role)).map(|e| e.grantor.clone()).collect();
-        let all = self.applicable_privileges(object);
+        let all = self.applicable_privileges(object).nameable();
         for grantor in grantors {
             revoke_recursively(&mut list, &owner, Some(role), &grantor, all, false, true)?;
         }

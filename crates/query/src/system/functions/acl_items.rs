@@ -11,10 +11,11 @@ use atoll_sql::types::{Array, Datum};
 
 /// All of PostgreSQL's privileges, in its order.
 #[rustfmt::skip]
-const PRIVILEGES: [(char, &str); 14] = [
+const PRIVILEGES: [(char, &str); 15] = [
     ('a', "INSERT"), ('r', "SELECT"), ('w', "UPDATE"), ('d', "DELETE"), ('D', "TRUNCATE"), ('x', "REFERENCES"),
     ('t', "TRIGGER"), ('X', "EXECUTE"), ('U', "USAGE"), ('C', "CREATE"), ('T', "TEMPORARY"), ('c', "CONNECT"),
     ('s', "SET"), ('A', "ALTER SYSTEM"),
+    ('m', "MAINTAIN"),
 ];
 
 pub(super) fn lookup(name: &str) -> Option<Code> {
