@@ -117,6 +117,7 @@ pub struct Tls(Arc<RwLock<Acceptors>>);
 struct Acceptors {
     sql: TlsAcceptor,
     http: TlsAcceptor,
+    channel_binding: Option<Vec<u8>>,
 }
 
 /// An error in a certificate or key.
@@ -153,8 +154,10 @@ impl Tls {
         Ok(())
     }
 
-    pub(crate) fn sql(&self) -> TlsAcceptor {
-        self.0.read().sql.clone()
+    /// Returns the acceptor together with the channel binding data of its certificate, which a reload changes.
+    pub(crate) fn sql(&self) -> (TlsAcceptor, Option<Vec<u8>>) {
+        let acceptors = self.0.read();
+        (acceptors.sql.clone(), acceptors.channel_binding.clone())
     }
 
     pub(crate) fn http(&self) -> TlsAcceptor {
@@ -170,6 +173,7 @@ impl Acceptors {
         if chain.is_empty() {
             return Err(TlsError::Pem { what: "certificate", why: "the file contains no certificate".to_string() });
         }
+        let channel_binding = atoll_tls::channel_binding(&chain[0]);
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|e| TlsError::Pem { what: "key", why: e.to_string() })?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)
@@ -181,6 +185,6 @@ impl Acceptors {
         sql.alpn_protocols = vec![b"postgresql".to_vec()];
         let mut http = config;
         http.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Acceptors { sql: Arc::new(sql).into(), http: Arc::new(http).into() })
+        Ok(Acceptors { sql: Arc::new(sql).into(), http: Arc::new(http).into(), channel_binding })
     }
 }

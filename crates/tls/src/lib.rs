@@ -2,7 +2,11 @@
 //!
 //! `prefer` (the default) and `require` encrypt but accept any certificate, so they protect against eavesdropping but
 //! not against a man-in-the-middle. With `sslrootcert`, the certificate must be signed by that CA. `verify-full` also
-//! checks the host name.
+//! checks the host name. `sslrootcert=system` trusts the operating system's CAs, and implies `verify-full`.
+
+mod binding;
+
+pub use binding::channel_binding;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,6 +19,9 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{
     self, CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
 };
+
+/// The value of `sslrootcert` that stands for the operating system's CAs.
+pub const SYSTEM_ROOTS: &str = "system";
 
 /// The certificate options of a connection string that the driver's parser does not support.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,11 +57,33 @@ impl Options {
                 _ => rest.push(parameter),
             }
         }
+        if options.root.as_deref() == Some(SYSTEM_ROOTS) {
+            // Anyone can get a certificate from a public CA, so only the host name identifies the server.
+            if query
+                .split('&')
+                .any(|parameter| parameter.strip_prefix("sslmode=").is_some_and(|mode| mode != "verify-full"))
+            {
+                return Err("sslrootcert=system requires sslmode=verify-full".into());
+            }
+            if !std::mem::replace(&mut options.verify, true) {
+                rest.push("sslmode=require");
+            }
+        }
         if (options.verify || verify_ca) && options.root.is_none() {
-            return Err("sslmode=verify-full and verify-ca require sslrootcert=FILE".into());
+            return Err("sslmode=verify-full and verify-ca require sslrootcert=FILE or sslrootcert=system".into());
         }
         let separator = if rest.is_empty() { "" } else { "?" };
         Ok((options, format!("{head}{separator}{}", rest.join("&"))))
+    }
+
+    /// Like [`Options::client_config`], but announces PostgreSQL's protocol, as `sslnegotiation=direct` requires.
+    ///
+    /// # Errors
+    /// Those of [`Options::client_config`].
+    pub fn postgres_config(&self) -> Result<ClientConfig, String> {
+        let mut config = self.client_config()?;
+        config.alpn_protocols = vec![b"postgresql".to_vec()];
+        Ok(config)
     }
 
     /// Builds the rustls client configuration.
@@ -82,13 +111,24 @@ impl Options {
     }
 }
 
-/// Reads trusted CA certificates from a PEM file.
+/// Returns the operating system's usable CA certificates. `SSL_CERT_FILE` and `SSL_CERT_DIR` override their location.
+pub fn system_certificates() -> Vec<CertificateDer<'static>> {
+    let mut certificates = rustls_native_certs::load_native_certs().certs;
+    certificates.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
+    certificates
+}
+
+/// Reads trusted CA certificates from a PEM file, or those of [the system](SYSTEM_ROOTS).
 ///
 /// # Errors
 /// Fails if the file cannot be read or contains no valid certificate.
 pub fn roots(file: &Path) -> Result<RootCertStore, String> {
     let fail = |e: &dyn std::fmt::Display| format!("{}: {e}", file.display());
     let mut store = RootCertStore::empty();
+    if file == Path::new(SYSTEM_ROOTS) {
+        store.add_parsable_certificates(system_certificates());
+        return if store.is_empty() { Err(fail(&"no CA certificates are installed")) } else { Ok(store) };
+    }
     for certificate in CertificateDer::pem_file_iter(file).map_err(|e| fail(&e))? {
         store.add(certificate.map_err(|e| fail(&e))?).map_err(|e| fail(&e))?;
     }
@@ -163,5 +203,8 @@ mod tests {
         );
         assert!(take("postgres://h/d?sslmode=verify-full").is_err());
         assert!(take("postgres://h/d?sslmode=verify-ca").is_err());
+        let system = Options { root: Some("system".into()), verify: true };
+        assert_eq!(take("postgres://h/d?sslrootcert=system"), Ok((system, "postgres://h/d?sslmode=require".into())));
+        assert!(take("postgres://h/d?sslrootcert=system&sslmode=require").is_err());
     }
 }

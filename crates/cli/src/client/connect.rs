@@ -12,7 +12,7 @@ use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
-use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::config::{ChannelBinding, Host, SslMode, SslNegotiation};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
@@ -20,6 +20,9 @@ use super::{Client, ClientError, ServerError, Stream};
 
 /// Default timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An open connection, with its channel binding data if it has any.
+type Opened = (Box<dyn Stream>, Option<Vec<u8>>);
 
 /// Connection parameters: the server address, credentials and TLS options.
 #[derive(Clone, Debug)]
@@ -71,6 +74,9 @@ impl Target {
         if config.get_hosts().len() > 1 {
             return Err(to_error("multiple hosts are not supported".into()));
         }
+        if config.get_ssl_negotiation() == SslNegotiation::Direct && config.get_ssl_mode() != SslMode::Require {
+            return Err(to_error("sslnegotiation=direct requires sslmode=require or stronger".into()));
+        }
         let password = config
             .get_password()
             .map(<[u8]>::to_vec)
@@ -109,16 +115,16 @@ impl Target {
         self.address.to_string()
     }
 
-    async fn open(&self) -> Result<Box<dyn Stream>, ClientError> {
+    async fn open(&self) -> Result<Opened, ClientError> {
         let to_error = |reason: String| ClientError::Connect { address: self.address.to_string(), reason };
         let opening = async {
-            Ok::<Box<dyn Stream>, io::Error>(match &self.address {
+            Ok::<Opened, io::Error>(match &self.address {
                 Address::Tcp(host, port) => {
                     let stream = TcpStream::connect((host.as_str(), *port)).await?;
                     stream.set_nodelay(true)?;
                     self.negotiate_tls(stream, host).await?
                 }
-                Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
+                Address::Unix(path) => (Box::new(UnixStream::connect(path).await?) as Box<dyn Stream>, None),
             })
         };
         let timeout = self.config.get_connect_timeout().copied().unwrap_or(CONNECT_TIMEOUT);
@@ -129,30 +135,34 @@ impl Target {
     }
 
     /// Negotiates TLS if the server supports it and `sslmode` allows it.
-    async fn negotiate_tls(&self, mut stream: TcpStream, host: &str) -> io::Result<Box<dyn Stream>> {
+    async fn negotiate_tls(&self, mut stream: TcpStream, host: &str) -> io::Result<Opened> {
         let mode = self.config.get_ssl_mode();
-        if mode == SslMode::Disable {
-            return Ok(Box::new(stream));
+        let mut encrypts = mode != SslMode::Disable;
+        if encrypts && self.config.get_ssl_negotiation() != SslNegotiation::Direct {
+            let mut request = BytesMut::new();
+            frontend::ssl_request(&mut request);
+            stream.write_all(&request).await?;
+            // Read exactly one byte, so that plaintext injected after it is not treated as coming from the server.
+            encrypts = stream.read_u8().await? == b'S';
         }
-        let mut request = BytesMut::new();
-        frontend::ssl_request(&mut request);
-        stream.write_all(&request).await?;
-        // Read exactly one byte, so that plaintext injected after it is not treated as coming from the server.
-        match stream.read_u8().await? {
-            b'S' => {
-                let config = self.tls.client_config().map_err(io::Error::other)?;
-                let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-                let connector = TlsConnector::from(Arc::new(config));
-                Ok(Box::new(connector.connect(name, stream).await?))
-            }
-            _ if mode == SslMode::Require => Err(io::Error::other("server does not support SSL, but SSL was required")),
-            _ => Ok(Box::new(stream)),
+        if !encrypts && mode == SslMode::Require {
+            return Err(io::Error::other("server does not support SSL, but SSL was required"));
         }
+        if !encrypts {
+            return Ok((Box::new(stream), None));
+        }
+        let config = self.tls.postgres_config().map_err(io::Error::other)?;
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let binding = certificate.and_then(|certificate| tls::channel_binding(certificate));
+        Ok((Box::new(stream), binding))
     }
 
     /// Connects and authenticates.
     pub async fn connect(&self) -> Result<Client, ClientError> {
-        let mut client = Client::new(self.open().await?);
+        let (stream, binding) = self.open().await?;
+        let mut client = Client::new(stream);
         let name = self.config.get_application_name().unwrap_or("atoll");
         let mut parameters = vec![
             ("user", self.user()),
@@ -166,7 +176,7 @@ impl Target {
         parameters.extend(self.date_style.map(|style| ("DateStyle", style)));
         frontend::startup_message(parameters, &mut client.output)?;
         client.flush().await?;
-        self.authenticate(&mut client).await?;
+        self.authenticate(&mut client, binding).await?;
         loop {
             match client.message().await? {
                 Message::BackendKeyData(body) => {
@@ -192,7 +202,7 @@ impl Target {
         ClientError::Connect { address: self.address.to_string(), reason: error.to_string() }
     }
 
-    async fn authenticate(&self, client: &mut Client) -> Result<(), ClientError> {
+    async fn authenticate(&self, client: &mut Client, binding: Option<Vec<u8>>) -> Result<(), ClientError> {
         let require_password = || {
             self.password.as_deref().ok_or_else(|| ClientError::Connect {
                 address: self.address.to_string(),
@@ -202,10 +212,24 @@ impl Target {
                 ),
             })
         };
+        let binding = binding.filter(|_| self.config.get_channel_binding() != ChannelBinding::Disable);
+        // True until the server has proved that it is the other end of the TLS connection.
+        let mut needs_binding = self.config.get_channel_binding() == ChannelBinding::Require;
+        let no_binding = || ClientError::Connect {
+            address: self.address.to_string(),
+            reason: "channel binding is required, but the server did not use it".into(),
+        };
         let mut scram: Option<sasl::ScramSha256> = None;
         let no_exchange = || ClientError::Unexpected("SASL message received before the exchange started");
         loop {
             match client.message().await? {
+                Message::AuthenticationOk
+                | Message::AuthenticationCleartextPassword
+                | Message::AuthenticationMd5Password(_)
+                    if needs_binding =>
+                {
+                    return Err(no_binding());
+                }
                 Message::AuthenticationOk => return Ok(()),
                 Message::AuthenticationCleartextPassword => {
                     frontend::password_message(require_password()?, &mut client.output)?;
@@ -215,13 +239,22 @@ impl Target {
                     frontend::password_message(hash.as_bytes(), &mut client.output)?;
                 }
                 Message::AuthenticationSasl(body) => {
-                    if !body.mechanisms().any(|m| Ok(m == sasl::SCRAM_SHA_256))? {
+                    let offers_binding = body.mechanisms().any(|m| Ok(m == sasl::SCRAM_SHA_256_PLUS))?;
+                    let (mechanism, channel) = match binding.clone() {
+                        Some(data) if offers_binding => {
+                            (sasl::SCRAM_SHA_256_PLUS, sasl::ChannelBinding::tls_server_end_point(data))
+                        }
+                        _ if needs_binding => return Err(no_binding()),
+                        Some(_) => (sasl::SCRAM_SHA_256, sasl::ChannelBinding::unrequested()),
+                        None => (sasl::SCRAM_SHA_256, sasl::ChannelBinding::unsupported()),
+                    };
+                    if !body.mechanisms().any(|m| Ok(m == mechanism))? {
                         return Err(ClientError::Unexpected(
                             "none of the server's SASL authentication mechanisms are supported",
                         ));
                     }
-                    let exchange = sasl::ScramSha256::new(require_password()?, sasl::ChannelBinding::unsupported());
-                    frontend::sasl_initial_response(sasl::SCRAM_SHA_256, exchange.message(), &mut client.output)?;
+                    let exchange = sasl::ScramSha256::new(require_password()?, channel);
+                    frontend::sasl_initial_response(mechanism, exchange.message(), &mut client.output)?;
                     scram = Some(exchange);
                 }
                 Message::AuthenticationSaslContinue(body) => {
@@ -231,6 +264,7 @@ impl Target {
                 }
                 Message::AuthenticationSaslFinal(body) => {
                     scram.as_mut().ok_or_else(no_exchange)?.finish(body.data())?;
+                    needs_binding = false;
                 }
                 Message::ErrorResponse(body) => {
                     return Err(self.connect_error(ServerError::read(body.fields())?));
@@ -256,7 +290,7 @@ pub struct CancelToken {
 impl CancelToken {
     /// Sends a cancel request. The statement fails with 57014 unless it has already finished.
     pub async fn cancel(&self) -> Result<(), ClientError> {
-        let mut stream = self.target.open().await?;
+        let (mut stream, _) = self.target.open().await?;
         let mut request = BytesMut::new();
         frontend::cancel_request(self.process, self.secret, &mut request);
         stream.write_all(&request).await?;

@@ -32,7 +32,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("atoll-query", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-sql"]),
     ("atoll-backup", &["atoll-macros", "atoll-model", "atoll-ports"]),
     ("atoll-session", &["atoll-backup", "atoll-macros", "atoll-model", "atoll-ports", "atoll-query", "atoll-sql"]),
-    ("atoll-front", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-sql"]),
+    ("atoll-front", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-sql", "atoll-tls"]),
     ("atoll-cli", &["atoll-tls"]),
     ("atoll-bench", &["atoll-model", "atoll-cli", "atoll-http"]),
     (

@@ -142,5 +142,19 @@ fn tls_can_be_required_and_certificates_are_reloaded() -> io::Result<()> {
     cluster.wait_for_log_line(1, &["reloaded the certificate", "clients"])?;
     cluster.wait_for_log_line(1, &["reloaded the certificate", "other nodes"])?;
     assert!(trusts(&live.join("ca.pem"))? && !trusts(&old)?);
+
+    // Channel binding uses the new certificate, and needs a password.
+    let url =
+        |user: &str, query: &str| format!("postgres://{user}@127.0.0.1:{}/atoll?{query}", server.address().port());
+    let shell = |user: &str, query: &str, sql: &str| -> io::Result<bool> {
+        let mut command = atoll_e2e::server::atoll_command()?;
+        command.env("SSL_CERT_FILE", live.join("ca.pem")).args(["sql", "-c", sql]).arg(url(user, query));
+        Ok(command.status()?.success())
+    };
+    assert!(shell("atoll", "sslmode=require", "CREATE ROLE app LOGIN PASSWORD 'secret'")?);
+    let hosted = "sslrootcert=system&sslnegotiation=direct&channel_binding=require";
+    assert!(shell("app:secret", hosted, "SELECT 1")? && !shell("atoll", hosted, "SELECT 1")?);
+    let bound = url("app:secret", "sslmode=require&channel_binding=require");
+    assert!(Command::new("psql").args(["-Xc", "SELECT 1", &bound]).status()?.success());
     Ok(())
 }

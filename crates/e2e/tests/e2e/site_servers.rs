@@ -207,6 +207,9 @@ fn verifies_certificate_against_sslrootcert() {
             std::os::unix::fs::chown(file, Some(uid), Some(gid)).expect("should change the file's owner");
         }
     }
+    run(&mut connect(&server), "CREATE ROLE hosted LOGIN SUPERUSER PASSWORD 'secret'");
+    let rules = "host all hosted all scram-sha-256\nhost all all all trust\nlocal all all trust\n";
+    std::fs::write(data.join("pg_hba.conf"), rules).expect("should write the file");
     for setting in ["ssl=on", "ssl_cert_file=own/node-1.pem", "ssl_key_file=own/node-1-key.pem"] {
         server.add_setting(setting);
     }
@@ -227,4 +230,7 @@ fn verifies_certificate_against_sslrootcert() {
             "{url}: {result:?}"
         );
     }
+    let url = format!("postgres://hosted:secret@{}/postgres?sslmode=require&channel_binding=require", server.address());
+    run(&mut client, &format!("CREATE SITE bound ENGINE postgres OPTIONS (url '{url}', schema 'bound')"));
+    run(&mut client, "CREATE TABLE bound (id int PRIMARY KEY) WITH (sites = 'bound')");
 }

@@ -1,4 +1,4 @@
-//! The server side of SCRAM-SHA-256 (RFC 5802 and RFC 7677), without channel binding.
+//! The server side of SCRAM-SHA-256 (RFC 5802 and RFC 7677), with optional channel binding.
 //!
 //! Invariant: an unknown user goes through a full *mock* exchange, with a salt derived from the user name, which fails
 //! only at the end. The exchange does not reveal whether a user exists.
@@ -8,8 +8,19 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use std::num::NonZeroU32;
 
-/// The only mechanism offered.
+/// The mechanism without channel binding.
 pub(super) const MECHANISM: &str = "SCRAM-SHA-256";
+/// The mechanism with channel binding.
+pub(super) const BOUND_MECHANISM: &str = "SCRAM-SHA-256-PLUS";
+
+/// What the choice of the mechanism says about channel binding.
+#[derive(Clone, Copy)]
+pub(super) enum Binding<'a> {
+    NotOffered,
+    Declined,
+    /// The client must prove that it sees this data.
+    Selected(&'a [u8]),
+}
 
 /// The reason why an exchange failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,8 +36,8 @@ pub(super) struct Exchange {
     verifier: Verifier,
     /// True for a mock exchange, which always fails.
     is_mock: bool,
-    /// The `gs2-header`, which the client must repeat in its final message.
-    header: String,
+    /// The `gs2-header` and the channel binding data, which the client must repeat in its final message.
+    header: Vec<u8>,
     nonce: String,
     client_first_bare: String,
     server_first: String,
@@ -48,13 +59,20 @@ impl Exchange {
     pub(super) fn start(
         verifier: Verifier,
         mock: bool,
+        binding: Binding<'_>,
         client_first: &str,
     ) -> Result<Result<Exchange, ScramError>, NoRandomness> {
         let nonce = BASE64.encode(random::<18>()?);
-        Ok(Self::with_nonce(verifier, mock, client_first, &nonce))
+        Ok(Self::with_nonce(verifier, mock, binding, client_first, &nonce))
     }
 
-    fn with_nonce(verifier: Verifier, is_mock: bool, client_first: &str, nonce: &str) -> Result<Exchange, ScramError> {
+    fn with_nonce(
+        verifier: Verifier,
+        is_mock: bool,
+        binding: Binding<'_>,
+        client_first: &str,
+        nonce: &str,
+    ) -> Result<Exchange, ScramError> {
         let malformed = ScramError::Malformed;
         // The gs2-header holds the channel binding flag and the authorization identity. As in PostgreSQL, authorization
         // identities are not supported.
@@ -62,11 +80,16 @@ impl Exchange {
         let (Some(flag), Some(identity), Some(bare)) = (parts.next(), parts.next(), parts.next()) else {
             return Err(malformed("incomplete SCRAM client-first message"));
         };
-        match flag {
-            "n" | "y" => {}
-            _ if flag.starts_with("p=") => return Err(malformed("SCRAM channel binding was not offered")),
+        let data: &[u8] = match (flag, binding) {
+            ("p=tls-server-end-point", Binding::Selected(data)) => data,
+            ("n" | "y", Binding::NotOffered) | ("n", Binding::Declined) => &[],
+            // The client supports channel binding but saw no offer, so the offer was removed on the way.
+            ("y", Binding::Declined) => return Err(malformed("SCRAM channel binding negotiation error")),
+            (_, Binding::NotOffered) if flag.starts_with("p=") => {
+                return Err(malformed("SCRAM channel binding was not offered"));
+            }
             _ => return Err(malformed("unexpected SCRAM channel binding flag")),
-        }
+        };
         if !identity.is_empty() {
             return Err(malformed("SCRAM authorization identities are not supported"));
         }
@@ -85,7 +108,7 @@ impl Exchange {
         Ok(Exchange {
             verifier,
             is_mock,
-            header: format!("{flag},{identity},"),
+            header: [format!("{flag},{identity},").as_bytes(), data].concat(),
             nonce,
             client_first_bare: bare.to_string(),
             server_first,
@@ -104,7 +127,7 @@ impl Exchange {
         let mut attributes = without_proof.split(',');
         let binding =
             attributes.next().and_then(|a| a.strip_prefix("c=")).ok_or(malformed("SCRAM channel binding expected"))?;
-        if BASE64.decode(binding).ok().as_deref() != Some(self.header.as_bytes()) {
+        if BASE64.decode(binding).ok().as_deref() != Some(self.header.as_slice()) {
             return Err(malformed("unexpected SCRAM channel binding"));
         }
         if attributes.next().and_then(|a| a.strip_prefix("r=")) != Some(self.nonce.as_str()) {
@@ -134,7 +157,8 @@ mod tests {
         let salt = BASE64.decode("W22ZaJ0SNY7soEsUEjb6gQ==").expect("base64");
         let verifier = Verifier::derive("pencil", &salt, NonZeroU32::new(4096).expect("nonzero"));
         let server_nonce = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
-        Exchange::with_nonce(verifier, false, "n,,n=user,r=rOprNGfwEbeRWgbNEkqO", server_nonce).expect("well-formed")
+        Exchange::with_nonce(verifier, false, Binding::NotOffered, "n,,n=user,r=rOprNGfwEbeRWgbNEkqO", server_nonce)
+            .expect("well-formed")
     }
 
     #[test]
@@ -171,6 +195,22 @@ mod tests {
     }
 
     #[test]
+    fn rejects_another_channel_and_a_removed_offer() {
+        let start = |binding: Binding<'_>, first: &str| {
+            Exchange::with_nonce(mock_verifier(&[1; 32], "x"), true, binding, first, "b")
+        };
+        assert!(start(Binding::Declined, "y,,n=,r=a").is_err());
+        assert!(start(Binding::Selected(b"own"), "n,,n=,r=a").is_err());
+        let exchange = start(Binding::Selected(b"own"), "p=tls-server-end-point,,n=,r=a").expect("well-formed");
+        let finish = |data: &str| {
+            let channel = BASE64.encode(format!("p=tls-server-end-point,,{data}"));
+            exchange.finish(&format!("c={channel},r=ab,p={}", BASE64.encode([0_u8; 32])))
+        };
+        assert_eq!(finish("own"), Err(ScramError::AuthenticationFailed));
+        assert!(matches!(finish("other"), Err(ScramError::Malformed(_))));
+    }
+
+    #[test]
     fn mock_salt_is_stable_per_user() {
         let verifier = mock_verifier(&[7; 32], "nobody");
         assert_eq!(verifier, mock_verifier(&[7; 32], "nobody"));
@@ -181,7 +221,7 @@ mod tests {
         #[test]
         fn arbitrary_messages_do_not_panic(first in "([npy],|p=x,)?,?(n=,)?(r=)?.{0,20}", last in "(c=biws,)?(r=)?.{0,30}(,p=)?.{0,50}") {
             let verifier = mock_verifier(&[1; 32], "x");
-            if let Ok(exchange) = Exchange::with_nonce(verifier, true, &first, "n") {
+            if let Ok(exchange) = Exchange::with_nonce(verifier, true, Binding::NotOffered, &first, "n") {
                 prop_assert!(exchange.finish(&last).is_err());
             }
         }

@@ -7,7 +7,7 @@ use super::backend;
 use super::channel::Channel;
 use super::connection::Connection;
 use super::frontend::{Fields, protocol_violation, startup_packet};
-use super::scram::{Exchange, MECHANISM, ScramError, mock_verifier};
+use super::scram::{BOUND_MECHANISM, Binding, Exchange, MECHANISM, ScramError, mock_verifier};
 use super::server::{Server, too_many_clients_error};
 use super::stop::Stop;
 use super::stream::ClientStream;
@@ -40,6 +40,8 @@ pub(super) struct PendingConnection {
     packet: Bytes,
     /// Input received after the packet.
     input: BytesMut,
+    /// The channel binding data of a TLS connection.
+    binding: Option<Vec<u8>>,
 }
 
 /// The outcome of a successful startup.
@@ -59,9 +61,9 @@ pub(super) async fn start(
     database: &dyn Database,
     server: &Server,
 ) -> Result<StartupOutcome, (Stop, Box<Channel>)> {
-    let PendingConnection { stream, client, packet, input } = pending;
+    let PendingConnection { stream, client, packet, input, binding } = pending;
     let mut channel = Box::new(Channel::new(stream, input, MAX_SASL_BYTES, &server.shutdown, &server.abort));
-    match negotiate(&mut channel, client, database, server, &packet).await {
+    match negotiate(&mut channel, client, database, server, &packet, binding.as_deref()).await {
         Ok(Some((session, process_id, permit))) => {
             channel.limit = server.limits.max_message_bytes;
             let connection = Connection {
@@ -90,9 +92,12 @@ impl PendingConnection {
     /// Negotiates TLS if the client requests it, and reads the startup packet.
     pub(super) async fn accept(socket: TcpStream, address: SocketAddr, server: &Server) -> Result<Self, Stop> {
         let mut first = [0u8];
+        let mut binding = None;
         let mut stream = if socket.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE {
             let tls = server.tls.clone().ok_or(Stop::Disconnected)?;
-            let stream = tls.sql().accept(socket).await?;
+            let (acceptor, data) = tls.sql();
+            binding = data;
+            let stream = acceptor.accept(socket).await?;
             if stream.get_ref().1.alpn_protocol() != Some(b"postgresql") {
                 return Err(Stop::Disconnected);
             }
@@ -115,7 +120,7 @@ impl PendingConnection {
             let is_encryption_request = matches!(code, SSL_REQUEST | GSS_REQUEST);
             if !is_encryption_request {
                 let client = Client { address, tls: matches!(stream, ClientStream::Tls(_)) };
-                return Ok(PendingConnection { stream, client, packet, input });
+                return Ok(PendingConnection { stream, client, packet, input, binding });
             }
             match (stream, &server.tls) {
                 (ClientStream::Plain(mut socket), Some(tls)) if code == SSL_REQUEST => {
@@ -124,7 +129,9 @@ impl PendingConnection {
                         return Err(Stop::Disconnected);
                     }
                     socket.write_all(b"S").await?;
-                    stream = ClientStream::Tls(Box::new(tls.sql().accept(socket).await?));
+                    let (acceptor, data) = tls.sql();
+                    binding = data;
+                    stream = ClientStream::Tls(Box::new(acceptor.accept(socket).await?));
                 }
                 (mut plain, _) => {
                     plain.write_all(b"N").await?;
@@ -144,6 +151,7 @@ async fn negotiate(
     database: &dyn Database,
     server: &Server,
     packet: &[u8],
+    binding: Option<&[u8]>,
 ) -> Result<Option<Established>, Stop> {
     let mut fields = Fields::new(packet);
     let version = fields.i32().map_err(Stop::Fatal)?;
@@ -173,7 +181,7 @@ async fn negotiate(
     if startup.database.is_empty() {
         startup.database.clone_from(&startup.user);
     }
-    authenticate(channel, client, database, server, &startup.user).await?;
+    authenticate(channel, client, database, server, &startup.user, binding).await?;
     // Take a permit only after authentication, so that unauthenticated clients cannot exhaust the session limit.
     let permit =
         server.session_permits.clone().try_acquire_owned().map_err(|_| Stop::Fatal(too_many_clients_error()))?;
@@ -262,6 +270,7 @@ async fn authenticate(
     database: &dyn Database,
     server: &Server,
     user: &str,
+    binding: Option<&[u8]>,
 ) -> Result<(), Stop> {
     let mock = || (mock_verifier(&server.mock_secret, user), true);
     let (verifier, is_mock) = match database.credentials(user) {
@@ -284,15 +293,17 @@ async fn authenticate(
         ScramError::Malformed(reason) => Stop::Fatal(protocol_violation(reason)),
         ScramError::AuthenticationFailed => auth_failed(),
     };
-    let mut mechanisms = MECHANISM.as_bytes().to_vec();
-    mechanisms.extend_from_slice(&[0, 0]);
-    backend::authentication(&mut channel.out, 10, &mechanisms);
+    let bound = binding.map(|_| format!("{BOUND_MECHANISM}\0")).unwrap_or_default();
+    backend::authentication(&mut channel.out, 10, format!("{bound}{MECHANISM}\0\0").as_bytes());
     let message = sasl_message(channel).await?;
     let mut fields = Fields::new(&message);
     let mechanism = fields.text().map_err(Stop::Fatal)?;
-    if mechanism != MECHANISM {
-        return Err(Stop::Fatal(protocol_violation("client selected an invalid SASL authentication mechanism")));
-    }
+    let binding = match (mechanism, binding) {
+        (BOUND_MECHANISM, Some(data)) => Binding::Selected(data),
+        (MECHANISM, Some(_)) => Binding::Declined,
+        (MECHANISM, None) => Binding::NotOffered,
+        _ => return Err(Stop::Fatal(protocol_violation("client selected an invalid SASL authentication mechanism"))),
+    };
     // A length of -1 means no initial response, but SCRAM requires one.
     let len = fields.i32().map_err(Stop::Fatal)?;
     let first = fields.rest();
@@ -300,7 +311,7 @@ async fn authenticate(
         return Err(Stop::Fatal(protocol_violation("malformed SASL initial response")));
     }
     let first = utf8(first).map_err(Stop::Fatal)?;
-    let exchange = Exchange::start(verifier, is_mock, first)
+    let exchange = Exchange::start(verifier, is_mock, binding, first)
         .map_err(|e| Stop::Fatal(Error::internal(e.to_string())))?
         .map_err(fatal)?;
     backend::authentication(&mut channel.out, 11, exchange.server_first().as_bytes());

@@ -118,7 +118,11 @@ impl MysqlOptions {
                 self.tls.client_config()?;
                 SslOpts::default()
                     .with_disable_built_in_roots(true)
-                    .with_root_certs(vec![PathBuf::from(root).into()])
+                    .with_root_certs(if root == tls::SYSTEM_ROOTS {
+                        tls::system_certificates().iter().map(|certificate| certificate.to_vec().into()).collect()
+                    } else {
+                        vec![PathBuf::from(root).into()]
+                    })
                     .with_danger_skip_domain_validation(skips_name)
                     .with_danger_tls_hostname_override(skips_name.then_some(UNCHECKED_SERVER_NAME))
             }

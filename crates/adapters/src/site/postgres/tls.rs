@@ -23,7 +23,7 @@ impl Tls {
     /// # Errors
     /// A message that names the root certificate file if it cannot be used.
     pub(super) fn new(options: &Options) -> Result<Self, String> {
-        Ok(Tls(Arc::new(options.client_config()?)))
+        Ok(Tls(Arc::new(options.postgres_config()?)))
     }
 }
 
@@ -68,7 +68,9 @@ pub struct Encrypted<S>(client::TlsStream<S>);
 
 impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Encrypted<S> {
     fn channel_binding(&self) -> ChannelBinding {
-        ChannelBinding::none()
+        let certificate = self.0.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let binding = certificate.and_then(|certificate| atoll_tls::channel_binding(certificate));
+        binding.map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
     }
 }
 
