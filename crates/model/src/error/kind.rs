@@ -184,10 +184,16 @@ kinds! {
     InvalidSampleSeed = "2202G", "invalid_tablesample_repeat";
     /// An invalid argument of TABLESAMPLE.
     InvalidSampleArgument = "2202H", "invalid_tablesample_argument";
+    /// A JSON object has a key twice, although its keys must be unique.
+    DuplicateJsonKey = "22030", "duplicate_json_object_key_value";
     /// An invalid argument of datetime() in a JSON path.
     InvalidJsonDatetime = "22031", "invalid_argument_for_sql_json_datetime_function";
     /// An invalid array subscript in a JSON path.
     InvalidJsonSubscript = "22033", "invalid_sql_json_subscript";
+    /// The path of JSON_VALUE or JSON_QUERY finds several values.
+    MultipleJsonItems = "22034", "more_than_one_sql_json_item";
+    /// The path of JSON_VALUE or JSON_QUERY finds no value.
+    NoJsonItem = "22035", "no_sql_json_item";
     /// A JSON path applies a numeric method to another kind of value.
     NonNumericJsonItem = "22036", "non_numeric_sql_json_item";
     /// A JSON path requires exactly one value.
@@ -200,6 +206,8 @@ kinds! {
     JsonNumberNotFound = "2203B", "sql_json_number_not_found";
     /// A JSON path requires an object.
     JsonObjectNotFound = "2203C", "sql_json_object_not_found";
+    /// The path of JSON_VALUE finds an array or an object.
+    JsonScalarRequired = "2203F", "sql_json_scalar_required";
     /// A character cannot be represented in the target encoding.
     UntranslatableCharacter = "22P05", "untranslatable_character";
     /// A malformed name.

@@ -39,6 +39,8 @@ pub(crate) struct Annotations {
     pub keys: Vec<Arc<Table>>,
     /// The merged names of each join, by the address of its node, because a join has no position.
     pub joins: HashMap<usize, Vec<Name>>,
+    /// True if the tree has syntax or functions that release 0.3.0 lacks.
+    pub has_newer_sql: bool,
     /// The composite type and the field behind each column of a function in FROM.
     fields: HashMap<ColumnId, (Type, usize)>,
 }
@@ -145,7 +147,15 @@ pub(super) fn literal(b: &mut Binder<'_>, position: Position, ty: &Type) {
 /// Records the function that the name at `position` refers to.
 pub(super) fn function(b: &mut Binder<'_>, position: Position, call: &FunctionCall) {
     if let Some(annotations) = at(b, position) {
+        annotations.has_newer_sql |= call.function.is_newer();
         annotations.functions.insert(position.0, function_oid(call));
+    }
+}
+
+/// Records syntax that release 0.3.0 lacks.
+pub(super) fn newer_sql(b: &mut Binder<'_>) {
+    if let Some(annotations) = &mut b.annotations {
+        annotations.has_newer_sql = true;
     }
 }
 

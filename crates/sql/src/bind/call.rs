@@ -5,7 +5,8 @@ use super::candidates::{self, Candidate};
 use super::coerce::{self, Path};
 use super::overload::{self, Failure};
 use super::{
-    aggregate, annotations, constructor, expr, extension, indirection, lenient, routine, type_call, type_name, window,
+    aggregate, annotations, constructor, expr, extension, indirection, json, lenient, routine, type_call, type_name,
+    window,
 };
 use crate::algebra::{Callee, Expr, ExprKind, FunctionCall};
 use crate::catalog::{self, CastContext, CastMethod, Category, Function, FunctionKind, TypeId};
@@ -49,6 +50,7 @@ pub(super) fn plain(name: &str, position: Position) -> tree::FunctionCall {
         within_group: false,
         filter: None,
         over: None,
+        json: None,
     }
 }
 
@@ -73,6 +75,9 @@ fn resolve(
     mut arguments: Vec<Expr>,
     is_in_from: bool,
 ) -> Result<Expr> {
+    if let Some(function) = tree::JsonFunction::named(&syntax.name).filter(|_| syntax.json.is_some()) {
+        return json::bind(b, function, syntax, arguments);
+    }
     check_arguments(syntax, arguments.len())?;
     let actual = overload::types_of(&arguments);
     let is_built_in = type_name::is_built_in(b.schema, &syntax.name)?;
@@ -94,6 +99,11 @@ fn resolve(
     }
     if let Some(call) = type_call::bind(b, syntax, &mut arguments)? {
         return Ok(call);
+    }
+    // `t.name` is also tried as a call, but has no written arguments.
+    let is_undefined = all.is_empty() && syntax.arguments.len() == arguments.len();
+    if let Some(function) = json::without_clauses(syntax).filter(|_| is_undefined) {
+        return json::bind(b, function, syntax, arguments);
     }
     if is_built_in && let Some(call) = extension::bind(b, syntax, &mut arguments, is_in_from)? {
         return Ok(call);

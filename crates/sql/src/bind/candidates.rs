@@ -120,6 +120,10 @@ pub(super) fn find(schema: &dyn Schema, syntax: &tree::FunctionCall, count: usiz
             visible.push((rank, candidate));
         }
     }
+    // A call that meant an application's function keeps that meaning, even if a newer overload matches better.
+    if visible.iter().any(|(_, candidate)| matches!(candidate.callee, Callee::Defined(_))) {
+        visible.retain(|(_, candidate)| !matches!(candidate.callee, Callee::BuiltIn(own) if own.is_newer()));
+    }
     Ok(visible.into_iter().map(|(_, candidate)| candidate).collect())
 }
 

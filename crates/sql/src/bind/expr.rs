@@ -117,6 +117,7 @@ fn is(b: &mut Binder<'_>, operand: &tree::Expr, test: IsTest, negated: bool) -> 
             }
             value => value.test(Test::Null),
         },
+        IsTest::Json { shape, unique_keys } => super::json::test(b, operand, shape, unique_keys)?,
         IsTest::True => condition(b, operand, &format!("IS {not}TRUE"))?.test(Test::True),
         IsTest::False => condition(b, operand, &format!("IS {not}FALSE"))?.test(Test::False),
         IsTest::Unknown => condition(b, operand, &format!("IS {not}UNKNOWN"))?.test(Test::Null),

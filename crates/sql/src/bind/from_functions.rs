@@ -16,6 +16,9 @@ use std::sync::Arc;
 type Function<'a> = (Name, Expr, &'a [ColumnType]);
 
 pub(super) fn bind(b: &mut Binder<'_>, syntax: &FromFunctions) -> Result<Source> {
+    if let Some(source) = super::json::table::bind(b, syntax)? {
+        return Ok(source);
+    }
     // Functions can always read earlier items, with or without LATERAL.
     let mut functions =
         from::laterally(b, true, |b| clause::within(b, Clause::FromFunction, |b| bind_calls(b, syntax)))?;

@@ -29,6 +29,7 @@ mod indirection;
 mod insert;
 mod installed;
 mod join;
+mod json;
 mod lenient;
 mod locking;
 mod operator;

@@ -36,6 +36,11 @@ pub struct Function {
 }
 
 impl Function {
+    /// Returns true for a function of PostgreSQL 16 to 18 that release 0.3.0 lacks.
+    pub fn is_newer(&self) -> bool {
+        (13_800..14_000).contains(&self.oid)
+    }
+
     /// Returns true if the result can depend on `default_text_search_config` or on a parameter of an extension.
     pub fn reads_search_settings(&self) -> bool {
         let is_search = self.name.starts_with("ts_") || matches!(self.result, TypeId::TSVECTOR | TypeId::TSQUERY);

@@ -137,6 +137,7 @@ pub fn call(function: &str, arguments: impl IntoIterator<Item = Expr>) -> Expr {
         within_group: false,
         filter: None,
         over: None,
+        json: None,
     };
     ExprKind::Call(Box::new(call)).into()
 }

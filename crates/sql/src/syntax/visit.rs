@@ -5,8 +5,9 @@
 
 use super::tree::{
     Assignment, ColumnType, ConflictAction, ConflictTarget, Dml, Expr, ExprKind, FrameBound, FromItem, FunctionCall,
-    GroupItem, Identifier, Insert, JoinCondition, Merge, MergeAction, Over, PathStep, QualifiedName, QuantifiedSource,
-    Query, QueryBody, RowFilter, Select, SortKey, Target, TargetColumn, TargetTable, TypeName, Window, With,
+    GroupItem, Identifier, Insert, JoinCondition, JsonBehavior, JsonColumn, JsonHandling, Merge, MergeAction, Over,
+    PathStep, QualifiedName, QuantifiedSource, Query, QueryBody, RowFilter, Select, SortKey, Target, TargetColumn,
+    TargetTable, TypeName, Window, With,
 };
 use crate::stack::grow;
 
@@ -135,6 +136,33 @@ fn call(v: &mut impl Visitor, call: &mut FunctionCall) {
     exprs(v, call.filter.as_mut());
     if let Some(Over::Window(window)) = &mut call.over {
         v.window(window);
+    }
+    if let Some(json) = &mut call.json {
+        json.passing.iter_mut().for_each(|variable| v.expr(&mut variable.value));
+        json_columns(v, &mut json.columns);
+        json.returning.iter_mut().for_each(|ty| v.type_name(ty));
+        json_defaults(v, &mut json.handling);
+    }
+}
+
+fn json_columns(v: &mut impl Visitor, columns: &mut [JsonColumn]) {
+    for column in columns {
+        match column {
+            JsonColumn::Ordinality(_) => {}
+            JsonColumn::Typed { ty, handling, .. } => {
+                v.type_name(ty);
+                json_defaults(v, handling);
+            }
+            JsonColumn::Nested { columns, .. } => grow(|| json_columns(v, columns)),
+        }
+    }
+}
+
+fn json_defaults(v: &mut impl Visitor, handling: &mut JsonHandling) {
+    for behavior in [&mut handling.on_empty, &mut handling.on_error] {
+        if let Some(JsonBehavior::Default(value)) = behavior {
+            v.expr(value);
+        }
     }
 }
 

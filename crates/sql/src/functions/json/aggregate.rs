@@ -4,6 +4,7 @@
 
 use super::convert::{Writer, key_text, to_jsonb};
 use super::invalid_argument;
+use super::validate::UniqueKeys;
 use crate::functions::registry::Registry;
 use crate::functions::{Accumulator, Call};
 use crate::types::json::Member;
@@ -16,6 +17,14 @@ pub(super) fn register(registry: &mut Registry) {
     registry.aggregate_with_nulls(&["json_object_agg(any,any)"], create::<JsonObject>);
     registry.aggregate_with_nulls(&["jsonb_agg(anyelement)"], create::<JsonbArray>);
     registry.aggregate_with_nulls(&["jsonb_object_agg(any,any)"], create::<JsonbObject>);
+    registry.aggregate_with_nulls(&["json_agg_strict"], create::<Strict<JsonArray>>);
+    registry.aggregate_with_nulls(&["jsonb_agg_strict"], create::<Strict<JsonbArray>>);
+    registry.aggregate_with_nulls(&["json_object_agg_strict"], create::<Strict<JsonObject>>);
+    registry.aggregate_with_nulls(&["json_object_agg_unique"], create::<Unique<JsonObject>>);
+    registry.aggregate_with_nulls(&["json_object_agg_unique_strict"], create::<Unique<Strict<JsonObject>>>);
+    registry.aggregate_with_nulls(&["jsonb_object_agg_strict"], create::<Strict<JsonbObject>>);
+    registry.aggregate_with_nulls(&["jsonb_object_agg_unique"], create::<Unique<JsonbObject>>);
+    registry.aggregate_with_nulls(&["jsonb_object_agg_unique_strict"], create::<Unique<Strict<JsonbObject>>>);
 }
 
 fn create<T: Accumulator + Default + 'static>() -> Box<dyn Accumulator> {
@@ -119,5 +128,53 @@ impl Accumulator for JsonbObject {
             return Ok(Datum::Null);
         }
         Jsonb::object(self.members.clone()).map(Datum::Jsonb)
+    }
+}
+
+/// Skips the rows whose value is NULL.
+#[derive(Default)]
+struct Strict<T> {
+    inner: T,
+    /// The result if all rows so far were skipped.
+    empty: Option<&'static str>,
+}
+
+impl<T: Accumulator> Accumulator for Strict<T> {
+    fn add(&mut self, call: &Call<'_>) -> Result<()> {
+        self.empty = Some(match call.arguments {
+            [Datum::Null] => "[]",
+            [_, Datum::Null] => key(call).map(|_| "{  }")?,
+            _ => return self.inner.add(call),
+        });
+        Ok(())
+    }
+
+    fn finish(&self, call: &Call<'_>) -> Result<Datum> {
+        match (self.inner.finish(call)?, self.empty) {
+            (Datum::Null, Some(empty)) => Datum::parse(empty, call.result_type, call.settings()),
+            (result, _) => Ok(result),
+        }
+    }
+}
+
+/// Rejects a repeated key.
+#[derive(Default)]
+struct Unique<T> {
+    inner: T,
+    keys: UniqueKeys,
+    size: usize,
+}
+
+impl<T: Accumulator> Accumulator for Unique<T> {
+    fn add(&mut self, call: &Call<'_>) -> Result<()> {
+        let key = key(call)?;
+        self.size += key.len();
+        check_value_size(self.size)?;
+        self.keys.add(key)?;
+        self.inner.add(call)
+    }
+
+    fn finish(&self, call: &Call<'_>) -> Result<Datum> {
+        self.inner.finish(call)
     }
 }

@@ -3,6 +3,7 @@
 //! Invariant: the `json` variants use PostgreSQL's spacing, and keep duplicate keys in order.
 
 use super::convert::{Writer, jsonb_object, key_text, to_jsonb};
+use super::validate::UniqueKeys;
 use super::{invalid_argument, wrong_dimensions};
 use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions};
@@ -15,6 +16,11 @@ pub(super) fn register(registry: &mut Registry) {
         "jsonb_build_array" | "jsonb_build_array_noargs" () => build_array(call, Target::Jsonb)?;
         "json_build_object" | "json_build_object_noargs" () => build_object(call, Target::Json)?;
         "jsonb_build_object" | "jsonb_build_object_noargs" () => build_object(call, Target::Jsonb)?;
+        "sql_json_array" (skips_nulls: bool) =>
+            json_array(call.variadic_arguments(1).unwrap_or_default(), skips_nulls, call.settings())?;
+        "sql_json_elements" (rows: &Array) =>
+            (!rows.elements().is_empty()).then(|| json_array(rows.elements(), true, call.settings())).transpose()?;
+        "sql_json_object" (skips_nulls: bool, unique_keys: bool) => standard_object(call, skips_nulls, unique_keys)?;
         "json_object" (pairs: &Array) => from_pairs(call, pairs, Target::Json)?;
         "jsonb_object" (pairs: &Array) => from_pairs(call, pairs, Target::Jsonb)?;
         "json_object_two_arg" (keys: &Array, values: &Array) => from_arrays(call, keys, values, Target::Json)?;
@@ -34,11 +40,15 @@ fn build_array(call: &Call<'_>, target: Target) -> Result<Datum> {
     if target == Target::Jsonb {
         return Jsonb::try_array(values.iter().map(|value| to_jsonb(value, call.settings()))).map(Datum::Jsonb);
     }
+    json_array(values, false, call.settings())
+}
+
+fn json_array(values: &[Datum], skips_nulls: bool, settings: &Settings) -> Result<Datum> {
     let mut writer = Writer::default();
     writer.raw("[")?;
-    for (position, value) in values.iter().enumerate() {
+    for (position, value) in values.iter().filter(|value| !(skips_nulls && value.is_null())).enumerate() {
         writer.raw(if position > 0 { ", " } else { "" })?;
-        writer.value(value, call.settings())?;
+        writer.value(value, settings)?;
     }
     writer.raw("]")?;
     Ok(writer.finish())
@@ -60,6 +70,28 @@ fn build_object(call: &Call<'_>, target: Target) -> Result<Datum> {
     }
     let members: Vec<(&str, &Datum)> = members.iter().map(|(key, value)| (key.as_str(), *value)).collect();
     object(members, target, call.settings())
+}
+
+/// Builds the result of `JSON_OBJECT`. Even the key of a skipped member must be unique.
+fn standard_object(call: &Call<'_>, skips_nulls: bool, unique_keys: bool) -> Result<Datum> {
+    let (mut keys, mut members) = (UniqueKeys::default(), Vec::new());
+    for [key, value] in call.variadic_arguments(2).unwrap_or_default().as_chunks::<2>().0 {
+        if key.is_null() {
+            return Err(null_key());
+        }
+        let key = key_text(key, call.settings())?;
+        if unique_keys {
+            keys.add(key.clone())?;
+        }
+        if !(skips_nulls && value.is_null()) {
+            members.push((key, value));
+        }
+    }
+    object(members.iter().map(|(key, value)| (key.as_str(), *value)).collect(), Target::Json, call.settings())
+}
+
+fn null_key() -> Error {
+    Error::new(ErrorKind::NullValueNotAllowed, "null value not allowed for object key")
 }
 
 fn null_key_argument(position: usize, target: Target) -> Error {
@@ -97,7 +129,6 @@ fn shape_error(message: &'static str) -> Error {
 
 /// Creates an object from elements of `text[]` arguments.
 fn text_object<'a>(call: &Call<'_>, pairs: impl Iterator<Item = (&'a Datum, &'a Datum)>, to: Target) -> Result<Datum> {
-    let null_key = || Error::new(ErrorKind::NullValueNotAllowed, "null value not allowed for object key");
     let mut members = Vec::new();
     for (key, value) in pairs {
         members.push((key.get::<Option<&str>>()?.ok_or_else(null_key)?, value));

@@ -9,6 +9,7 @@ mod extract;
 mod modify;
 mod path;
 mod populate;
+mod validate;
 mod value;
 
 pub use convert::to_jsonb;
@@ -25,6 +26,7 @@ pub(super) fn register(registry: &mut Registry) {
     modify::register(registry);
     path::register(registry);
     populate::register(registry);
+    validate::register(registry);
 }
 
 fn invalid_argument(message: impl Into<Cow<'static, str>>) -> Error {

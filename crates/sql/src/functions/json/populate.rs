@@ -149,7 +149,13 @@ fn convert_fields(
 }
 
 /// Converts the value of `key`, or an array element within it, to the type `ty`.
-fn convert(json: Value<'_>, ty: &Type, key: &str, base: Option<&Record>, settings: &Settings) -> Result<Datum> {
+pub(super) fn convert(
+    json: Value<'_>,
+    ty: &Type,
+    key: &str,
+    base: Option<&Record>,
+    settings: &Settings,
+) -> Result<Datum> {
     match (json.kind(), json, ty.id) {
         (Kind::Null, ..) => Ok(Datum::Null),
         (_, Value::Jsonb(value), TypeId::JSONB) => Ok(Datum::Jsonb(value.clone())),

@@ -24,12 +24,15 @@ impl Display for FunctionCall {
         }
         write_if(f, self.star, "*")?;
         write_if(f, self.distinct, "DISTINCT ")?;
-        if let Some((last, others)) = self.arguments.split_last() {
+        if let Some(json) = &self.json {
+            super::json::write_arguments(f, &self.arguments, json)?;
+        } else if let Some((last, others)) = self.arguments.split_last() {
             others.iter().try_for_each(|argument| write!(f, "{argument}, "))?;
             write_if(f, self.variadic, "VARIADIC ")?;
             last.fmt(f)?;
         }
         write_list(f, if self.within_group { ") WITHIN GROUP (ORDER BY " } else { " ORDER BY " }, &self.order_by)?;
+        write_optional(f, "", self.json.as_ref())?;
         f.write_str(")")?;
         if let Some(filter) = &self.filter {
             write!(f, " FILTER (WHERE {filter})")?;

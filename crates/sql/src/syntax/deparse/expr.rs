@@ -7,7 +7,8 @@ use super::{Commas, OperatorName, Quoted, separated, special, write_optional, wr
 use crate::stack::grow;
 use crate::syntax::parser::precedence::Precedence;
 use crate::syntax::tree::{
-    Expr, ExprKind, IsTest, LikeKind, Literal, PathStep, QualifiedName, QuantifiedSource, Query, SessionValue, TypeName,
+    Expr, ExprKind, IsTest, JsonShape, LikeKind, Literal, PathStep, QualifiedName, QuantifiedSource, Query,
+    SessionValue, TypeName,
 };
 use std::fmt::{self, Display, Formatter};
 
@@ -250,12 +251,18 @@ impl Display for Literal {
 
 impl Display for IsTest {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
+        let text = match self {
             IsTest::Null => "NULL",
             IsTest::True => "TRUE",
             IsTest::False => "FALSE",
             IsTest::Unknown => "UNKNOWN",
-        })
+            IsTest::Json { shape, unique_keys } => {
+                f.write_str("JSON")?;
+                write_optional(f, " ", (*shape != JsonShape::Value).then_some(shape.keyword()))?;
+                if *unique_keys { " WITH UNIQUE KEYS" } else { "" }
+            }
+        };
+        f.write_str(text)
     }
 }
 

@@ -7,6 +7,7 @@ mod call;
 mod dml;
 mod expr;
 mod from;
+mod json;
 mod layout;
 mod query;
 mod special;

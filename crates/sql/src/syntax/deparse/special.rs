@@ -37,11 +37,13 @@ pub(super) fn write_call(f: &mut Formatter<'_>, call: &FunctionCall) -> fmt::Res
 
 /// Returns true if a call has nothing but positional arguments.
 pub(super) fn is_plain(call: &FunctionCall) -> bool {
-    let FunctionCall { name: _, arguments, star, distinct, variadic, order_by, within_group, filter, over } = call;
+    let FunctionCall { name: _, arguments, star, distinct, variadic, order_by, within_group, filter, over, json } =
+        call;
     !(*star || *distinct || *variadic || *within_group)
         && order_by.is_empty()
         && filter.is_none()
         && over.is_none()
+        && json.is_none()
         && arguments.iter().all(|argument| argument.name.is_none())
 }
 

@@ -4,10 +4,10 @@
 
 use super::expr::expr;
 use super::names::{function_name, system_name};
-use super::{Parser, clauses, constant, lenient, window};
+use super::{Parser, clauses, constant, json, lenient, window};
 use crate::syntax::Keyword as K;
 use crate::syntax::lexer::TokenKind;
-use crate::syntax::tree::{Argument, Expr, ExprKind, FunctionCall, Position, QualifiedName};
+use crate::syntax::tree::{Argument, Expr, ExprKind, FunctionCall, JsonFunction, Position, QualifiedName};
 use atoll_model::{ErrorKind, Result};
 
 /// The places of the syntax that is valid in a call but not in the modifiers of a type.
@@ -22,7 +22,8 @@ pub(super) fn call_or_constant(p: &mut Parser, name: QualifiedName) -> Result<Ex
     let has_all = p.at_nth(1, K::All);
     let mut call = new_call(name, Vec::new());
     let places = p.parenthesized(|p| arguments(p, &mut call))?;
-    if p.at_string() && !(has_all || call.distinct || call.variadic || call.arguments.is_empty()) {
+    if p.at_string() && call.json.is_none() && !(has_all || call.distinct || call.variadic || call.arguments.is_empty())
+    {
         for (place, clause) in [(places.named_argument, "parameter name"), (places.order_by, "ORDER BY")] {
             if let Some(position) = place {
                 return Err(p.error_at(ErrorKind::Syntax, format!("type modifier cannot have {clause}"), position));
@@ -59,6 +60,9 @@ fn arguments(p: &mut Parser, call: &mut FunctionCall) -> Result<CallOnlySyntax> 
     }
     call.distinct = p.eat(K::Distinct);
     let has_quantifier = call.distinct || p.eat(K::All);
+    if let Some(function) = JsonFunction::named(&call.name).filter(|_| !has_quantifier) {
+        return json::arguments(p, function, call).map(|()| places);
+    }
     loop {
         call.variadic = !has_quantifier && p.eat(K::Variadic);
         if places.named_argument.is_none() && at_named_argument(p) {
@@ -122,6 +126,7 @@ pub(super) fn new_call(name: QualifiedName, arguments: Vec<Argument>) -> Box<Fun
         within_group: false,
         filter: None,
         over: None,
+        json: None,
     })
 }
 

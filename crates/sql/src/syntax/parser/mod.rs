@@ -10,6 +10,7 @@ mod cursor;
 pub(super) mod dml;
 pub(super) mod expr;
 mod from;
+mod json;
 mod lenient;
 pub(super) mod names;
 pub(super) mod precedence;

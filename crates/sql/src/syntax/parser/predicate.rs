@@ -5,7 +5,7 @@
 use super::expr::{Context, expr, restricted_expr, right_operand};
 use super::names::unqualified;
 use super::precedence::Precedence;
-use super::{Parser, call, query, special};
+use super::{Parser, call, json, query, special};
 use crate::syntax::Keyword as K;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::tree::{Expr, ExprKind, IsTest, LikeKind, Name, Position, QualifiedName, QuantifiedSource};
@@ -28,6 +28,9 @@ pub(super) fn is_test(p: &mut Parser, operand: Expr, context: Context) -> Result
         }
         Some(K::Document) => return Err(p.error_at(ErrorKind::NotSupported, "IS DOCUMENT is not supported", position)),
         _ if context == Context::Restricted => return Err(p.unexpected()),
+        _ if p.eat_word("json") => {
+            return Ok(ExprKind::Is { operand: Box::new(operand), test: json::test(p), negated });
+        }
         Some(K::Null) => IsTest::Null,
         Some(K::True) => IsTest::True,
         Some(K::False) => IsTest::False,

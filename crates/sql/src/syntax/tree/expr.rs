@@ -2,7 +2,7 @@
 //!
 //! Invariant: parentheses leave no node. Chains of AND or OR are flat, so their length does not add depth.
 
-use super::{Identifier, Name, Position, QualifiedName, Query, TypeName};
+use super::{Identifier, JsonClauses, JsonShape, Name, Position, QualifiedName, Query, TypeName};
 use smol_str::SmolStr;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -142,6 +142,7 @@ pub enum IsTest {
     True,
     False,
     Unknown,
+    Json { shape: JsonShape, unique_keys: bool },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -190,6 +191,7 @@ pub struct FunctionCall {
     pub within_group: bool,
     pub filter: Option<Expr>,
     pub over: Option<Over>,
+    pub json: Option<Box<JsonClauses>>,
 }
 
 #[derive(Clone, PartialEq, Debug)]

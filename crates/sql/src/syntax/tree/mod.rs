@@ -9,11 +9,13 @@
 
 mod dml;
 mod expr;
+mod json;
 mod query;
 mod statement;
 
 pub use dml::*;
 pub use expr::*;
+pub use json::*;
 pub use query::*;
 pub use statement::*;
 

@@ -18,7 +18,7 @@ const TIME_TEMPLATES: [&str; 6] =
 /// A date, a time or a timestamp.
 #[derive(Clone)]
 pub(super) struct Datetime {
-    value: Datum,
+    pub(super) value: Datum,
     /// The zone offset in the input, in seconds. A timestamp is displayed with it, not in the session's time zone.
     offset: Option<i32>,
 }

@@ -8,6 +8,7 @@ mod evaluate;
 mod method;
 mod object_ids;
 mod predicate;
+mod sql_json;
 mod state;
 
 use crate::functions::Call;
@@ -19,6 +20,7 @@ use state::{Context, Item, Scope, Sink, suppress};
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
         "jsonb_path_exists" | "jsonb_path_exists_opr" () => exists(call, false)?;
+        "sql_json_find" () => sql_json::find(call)?;
         "jsonb_path_exists_tz" () => exists(call, true)?;
         "jsonb_path_match" | "jsonb_path_match_opr" () => matches(call, false)?;
         "jsonb_path_match_tz" () => matches(call, true)?;
@@ -29,6 +31,7 @@ pub(super) fn register(registry: &mut Registry) {
     }
     set_functions! { registry, call;
         "jsonb_path_query" () => single_column(query(call, false)?.into_iter());
+        "sql_json_rows" () => single_column(sql_json::rows(call)?.into_iter());
         "jsonb_path_query_tz" () => single_column(query(call, true)?.into_iter());
     }
 }
@@ -55,11 +58,14 @@ fn query(call: &Call<'_>, use_zone: bool) -> Result<Vec<Jsonb>> {
     let scope = Scope::new(&context, is_silent(call)?);
     let mut sink = Sink::new(false);
     suppress(evaluate::evaluate(scope, &context.tree.expr, &[], &mut sink), scope.silent)?;
-    let to_jsonb = |item: Item| match item {
+    Ok(sink.items.into_iter().map(|item| to_jsonb(call, item)).collect())
+}
+
+fn to_jsonb(call: &Call<'_>, item: Item) -> Jsonb {
+    match item {
         Item::Json(value) => value,
         Item::Datetime(value) => Jsonb::String(value.to_text(call.settings()).into()),
-    };
-    Ok(sink.items.into_iter().map(to_jsonb).collect())
+    }
 }
 
 fn matches(call: &Call<'_>, use_zone: bool) -> Result<Option<bool>> {

@@ -112,6 +112,7 @@ fn write_bare(p: &mut Page, expr: &Expr) {
         K::Least(arguments) => function(p, "LEAST", arguments),
         K::Grouping(arguments) => function(p, "GROUPING", arguments),
         K::NullIf(left, right) => function(p, "NULLIF", &[&**left, &**right]),
+        K::Call(syntax) if syntax.json.is_some() => p.show(expr),
         K::Call(syntax) => special_call(p, syntax).unwrap_or_else(|| call(p, syntax)),
         K::Between { .. } | K::InList { .. } | K::Like { .. } | K::Literal(_) | K::Parameter(_) => p.show(expr),
         K::Column(_) if p.is_domain_check => p.put("VALUE"),

@@ -31,7 +31,7 @@ mod tests;
 mod trigger;
 mod unsupported;
 mod utility;
-mod words;
+pub(super) mod words;
 
 pub(in crate::syntax) use function::body as function_body;
 pub(in crate::syntax) use option::storage_options;

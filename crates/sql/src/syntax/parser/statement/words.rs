@@ -18,7 +18,7 @@ pub(super) fn at(p: &Parser, phrase: &str) -> bool {
 }
 
 /// Consumes all of `phrase` or nothing.
-pub(super) fn eat(p: &mut Parser, phrase: &str) -> bool {
+pub(in crate::syntax::parser) fn eat(p: &mut Parser, phrase: &str) -> bool {
     let found = at(p, phrase);
     if found {
         phrase.split(' ').for_each(|_| p.advance());
@@ -36,7 +36,10 @@ pub(super) fn clause(p: &mut Parser, phrase: &str) -> Result<bool> {
 }
 
 /// Consumes the phrase that matches the most words, and returns its value. An incomplete match is a syntax error.
-pub(super) fn choose<'a, T>(p: &mut Parser, choices: impl IntoIterator<Item = (&'a str, T)>) -> Result<Option<T>> {
+pub(in crate::syntax::parser) fn choose<'a, T>(
+    p: &mut Parser,
+    choices: impl IntoIterator<Item = (&'a str, T)>,
+) -> Result<Option<T>> {
     let mut best = None;
     let mut best_rank = (0, true);
     for (phrase, value) in choices {
