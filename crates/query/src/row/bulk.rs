@@ -97,6 +97,7 @@ impl BulkInsert {
             overriding: None,
             source: None,
             on_conflict: None,
+            row_aliases: tree::RowAliases::default(),
             returning: Vec::new(),
         })
     }

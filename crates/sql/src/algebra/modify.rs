@@ -20,6 +20,9 @@ pub struct Modify {
     pub new_row: Vec<ColumnId>,
     /// The output column `xmax` of INSERT … ON CONFLICT: 0 for an inserted row, and 1 for an updated one.
     pub xmax: Option<ColumnId>,
+    /// The output column that tells what MERGE or an upsert has done: `INSERT`, `UPDATE` or `DELETE`. If it is present,
+    /// the [conflicting row](Modify::conflicting_row) is also part of the output.
+    pub applied: Option<ColumnId>,
     /// The actions with their conditions. The first one whose condition is true applies.
     pub actions: Vec<(Option<Expr>, Action)>,
     /// True if a second change to the same row is an error, as in MERGE. Otherwise it is skipped.
@@ -33,6 +36,12 @@ pub struct Modify {
 }
 
 impl Modify {
+    /// Returns the columns that receive the stored row in ON CONFLICT DO UPDATE. They are stale after an insert.
+    pub fn conflicting_row(&self) -> Option<&[ColumnId]> {
+        let [(_, Action::Insert(_, Some(on_conflict)))] = self.actions.as_slice() else { return None };
+        on_conflict.update.as_ref().map(|update| update.existing.as_slice())
+    }
+
     /// Removes the checks of domains, which have no name, except for those of the columns with these indexes.
     pub fn check_domains_of(&mut self, indexes: &[usize]) {
         let is_listed = |column| indexes.iter().any(|index| self.new_row[*index] == column);

@@ -358,7 +358,8 @@ impl Relation {
             }
             Relation::Modify(input, modify) => {
                 input.append_columns(out);
-                out.extend(modify.new_row.iter().chain(&modify.xmax));
+                out.extend(modify.new_row.iter().chain(&modify.xmax).chain(&modify.applied));
+                out.extend(modify.applied.and(modify.conflicting_row()).unwrap_or_default());
             }
             Relation::Join(join) => {
                 join.left.append_columns(out);

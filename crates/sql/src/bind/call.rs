@@ -102,6 +102,9 @@ fn resolve(
     }
     // `t.name` is also tried as a call, but has no written arguments.
     let is_undefined = all.is_empty() && syntax.arguments.len() == arguments.len();
+    if is_undefined && *syntax == plain("merge_action", syntax.name.position) {
+        return super::returning::merge_action(b, syntax.name.position);
+    }
     if let Some(function) = json::without_clauses(syntax).filter(|_| is_undefined) {
         return json::bind(b, function, syntax, arguments);
     }

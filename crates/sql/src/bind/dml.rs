@@ -6,9 +6,10 @@ use super::insert::{self, ColumnList};
 use super::query::{self, Output};
 use super::scope::{self, Item, Visibility};
 use super::target_table::TargetTable;
-use super::{assign, from, with};
+use super::{annotations, assign, from, with};
 use crate::algebra::{Action, ExistingRow, Expr, JoinKind, Modify, Relation, Test};
-use crate::syntax::tree::{self, Dml, FromItem, MergeAction, Position, RowFilter};
+use crate::catalog::TypeId;
+use crate::syntax::tree::{self, Dml, FromItem, MergeAction, MergeMatch, Position, RowFilter};
 use atoll_model::{Error, ErrorKind, Result, TriggerEvent};
 
 /// Binds a statement in a scope of its own.
@@ -18,7 +19,6 @@ pub(super) fn statement(b: &mut Binder<'_>, statement: &Dml) -> Result<Output> {
         Dml::Insert(syntax) => change(b, syntax.with.as_ref(), |b| insert::bind(b, syntax)),
         Dml::Update(syntax) => change(b, syntax.with.as_ref(), |b| update(b, syntax)),
         Dml::Delete(syntax) => change(b, syntax.with.as_ref(), |b| delete(b, syntax)),
-        Dml::Merge(_) if b.scopes.level() > 0 => Err(Error::unsupported("MERGE not supported in WITH query")),
         Dml::Merge(syntax) => change(b, syntax.with.as_ref(), |b| merge(b, syntax)),
     }
 }
@@ -61,7 +61,7 @@ fn update(b: &mut Binder<'_>, update: &tree::Update) -> Result<Output> {
     let input = affected_rows(b, &mut table, &update.from, update.filter.as_ref())?;
     let assignments = assign::assignments(b, &table, &update.assignments, &old_row(&table)?.columns)?;
     let modify = table.modify(b, vec![(None, Action::Update(assignments))])?;
-    table.returning(b, input, modify, &update.returning)
+    table.returning(b, input, modify, &update.row_aliases, &update.returning)
 }
 
 fn delete(b: &mut Binder<'_>, delete: &tree::Delete) -> Result<Output> {
@@ -69,42 +69,65 @@ fn delete(b: &mut Binder<'_>, delete: &tree::Delete) -> Result<Output> {
     b.accesses[table.access].delete = true;
     let input = affected_rows(b, &mut table, &delete.using, delete.filter.as_ref())?;
     let modify = table.modify(b, vec![(None, Action::Delete)])?;
-    table.returning(b, input, modify, &delete.returning)
+    table.returning(b, input, modify, &delete.row_aliases, &delete.returning)
 }
 
 fn merge(b: &mut Binder<'_>, merge: &tree::Merge) -> Result<Output> {
     check_merge(merge)?;
+    let has = |when: MergeMatch| merge.clauses.iter().any(|clause| clause.when == when);
+    if has(MergeMatch::OnlyTarget) || !merge.returning.is_empty() || b.scopes.level() > 1 {
+        annotations::newer_sql(b);
+    }
     let mut table = TargetTable::open(b, &merge.target, None)?;
     let (source, _) = from::list(b, None, std::slice::from_ref(&merge.source))?;
-    let (scan, item) = table.scan(b)?;
-    let source_items = b.scopes.current().items.clone();
-    let all_items = [source_items.clone(), vec![item]].concat();
-    scope::check_distinct_names(&source_items, &all_items[source_items.len()..])?;
-    b.scopes.current().items = all_items.clone();
+    // This column is NULL for a target row without a match.
+    let in_source = has(MergeMatch::OnlyTarget).then(|| b.new_column(TypeId::BOOL));
+    let source = source.map(in_source.map(|column| (column, Expr::constant(true, TypeId::BOOL))).into_iter().collect());
+    let (scan, target) = table.scan(b)?;
+    let mut items = vec![target];
+    items.extend(b.scopes.current().items.drain(..).map(|item| Item { presence: item.presence.or(in_source), ..item }));
+    scope::check_distinct_names(&items[1..], &items[..1])?;
+    b.scopes.current().items = items.clone();
     let condition = clause::condition(b, Clause::JoinCondition, Some(&merge.condition))?;
-    let kind = if merge.clauses.iter().all(|clause| clause.matched) { JoinKind::Inner } else { JoinKind::Left };
-    let input = from::combine(source, kind, scan, Expr::conjunction(condition.into_iter().collect()));
+    let condition = Expr::conjunction(condition.into_iter().collect());
+    let input = match (has(MergeMatch::OnlySource), has(MergeMatch::OnlyTarget)) {
+        (false, false) => from::combine(source, JoinKind::Inner, scan, condition),
+        (true, false) => from::combine(source, JoinKind::Left, scan, condition),
+        (false, true) => from::combine(scan, JoinKind::Left, source, condition),
+        (true, true) => from::combine(source, JoinKind::Full, scan, condition),
+    };
 
-    let mut actions = Vec::new();
+    let (in_target, mut actions) = (Some(old_row(&table)?.row_id), Vec::new());
     for clause in &merge.clauses {
-        // A source row without a match has no target row to refer to.
-        b.scopes.current().items = if clause.matched { all_items.clone() } else { source_items.clone() };
-        let unmatched = b.columns.reference(old_row(&table)?.row_id, Position::default()).test(Test::Null);
-        let mut conditions = vec![if clause.matched { unmatched.negated() } else { unmatched }];
+        let visible = match clause.when {
+            MergeMatch::Matched => &items[..],
+            MergeMatch::OnlySource => &items[1..],
+            MergeMatch::OnlyTarget => &items[..1],
+        };
+        b.scopes.current().items = visible.to_vec();
+        let mut conditions = Vec::new();
+        for (column, absent_when) in [(in_target, MergeMatch::OnlySource), (in_source, MergeMatch::OnlyTarget)] {
+            let Some(column) = column else { continue };
+            let is_absent = b.columns.reference(column, Position::default()).test(Test::Null);
+            conditions.push(if clause.when == absent_when { is_absent } else { is_absent.negated() });
+        }
         conditions.extend(clause::condition(b, Clause::MergeCondition, clause.condition.as_ref())?);
         actions.push((Some(Expr::conjunction(conditions)), merge_action(b, &table, &clause.action)?));
     }
-    let modify = Modify { rejects_second_change: true, ..table.modify(b, actions)? };
-    table.returning(b, input, modify, &[])
+    let applied = (!merge.returning.is_empty()).then(|| b.new_column(TypeId::TEXT));
+    let modify = Modify { rejects_second_change: true, applied, ..table.modify(b, actions)? };
+    let scope = b.scopes.current();
+    (scope.items, scope.merge_action) = (items, applied);
+    table.returning(b, input, modify, &merge.row_aliases, &merge.returning)
 }
 
 fn check_merge(merge: &tree::Merge) -> Result<()> {
     if merge.with.as_ref().is_some_and(|with| with.recursive) {
         return Err(Error::new(ErrorKind::Syntax, "WITH RECURSIVE is not supported for MERGE statement"));
     }
-    let mut is_exhausted = [false; 2];
+    let mut is_exhausted = [false; 3];
     for clause in &merge.clauses {
-        if std::mem::replace(&mut is_exhausted[usize::from(clause.matched)], clause.condition.is_none()) {
+        if std::mem::replace(&mut is_exhausted[clause.when as usize], clause.condition.is_none()) {
             return Err(Error::new(
                 ErrorKind::Syntax,
                 "unreachable WHEN clause specified after unconditional WHEN clause",

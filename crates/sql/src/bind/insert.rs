@@ -36,7 +36,7 @@ pub(super) fn bind(b: &mut Binder<'_>, insert: &tree::Insert) -> Result<Output> 
         modify.checks.extend(assertions.into_iter().map(|assertion| (tree::Name::default(), assertion)));
     }
     b.scopes.current().items.clear();
-    table.returning(b, input, modify, &insert.returning)
+    table.returning(b, input, modify, &insert.row_aliases, &insert.returning)
 }
 
 /// Returns the rows of a VALUES list without other clauses, in which DEFAULT is allowed.

@@ -41,6 +41,7 @@ pub mod procedural;
 mod query;
 mod recursion;
 mod reference;
+mod returning;
 mod routine;
 mod row_address;
 mod row_expression;

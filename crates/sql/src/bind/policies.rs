@@ -70,7 +70,9 @@ impl Policies {
         }
         for (row, columns) in checked {
             if modify.row_checks.iter().all(|check| check.row != row) {
-                modify.row_checks.extend(self.checks(b, row, columns, is_merge)?);
+                // A row that MERGE inserts and returns is checked as for INSERT … RETURNING.
+                let is_returned = row == CheckedRow::Inserted && modify.applied.is_some();
+                modify.row_checks.extend(self.checks(b, row, columns, is_merge && !is_returned)?);
             }
         }
         let Some(old_row) = old_row else { return Ok(()) };

@@ -129,6 +129,8 @@ pub(super) struct QueryScope {
     pub aggregates: Aggregates,
     pub windows: Windows,
     pub set_calls: SetCalls,
+    /// The value of `merge_action()`, in the RETURNING list of MERGE.
+    pub merge_action: Option<ColumnId>,
 }
 
 impl QueryScope {

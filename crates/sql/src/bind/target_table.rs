@@ -8,7 +8,7 @@ use super::policies::Policies;
 use super::query::Output;
 use super::scope::Item;
 use super::updatable::{self, UpdatableView, ViewRow};
-use super::{assign, constructor, domain, from, rules, type_name};
+use super::{assign, constructor, domain, from, returning, rules, type_name};
 use crate::algebra::{
     Action, CheckedRow, Column, ColumnDefault, ColumnId, ExistingRow, Expr, ExprKind, Modify, Relation, RowCheck, Table,
 };
@@ -179,6 +179,7 @@ impl TargetTable {
             old_row,
             new_row,
             xmax: None,
+            applied: None,
             actions,
             rejects_second_change: false,
             generated,
@@ -215,9 +216,10 @@ impl TargetTable {
         b: &mut Binder<'_>,
         mut input: Relation,
         mut modify: Modify,
+        aliases: &tree::RowAliases,
         list: &[tree::Target],
     ) -> Result<Output> {
-        let (mut item, computed) = self.item(b, &modify.new_row)?;
+        let (mut item, mut computed) = self.item(b, &modify.new_row)?;
         // Applications tell the inserted rows of an upsert by `xmax = 0`.
         let is_upsert = matches!(modify.actions.as_slice(), [(_, Action::Insert(_, Some(_)))]);
         if is_upsert && item.columns.iter().all(|(name, _)| name != "xmax") {
@@ -226,6 +228,11 @@ impl TargetTable {
         }
         let items = &mut b.scopes.current().items;
         items.splice(..items.len().min(1), [item]);
+        if modify.rejects_second_change {
+            // In MERGE, `*` has the columns of the source first.
+            items.rotate_left(1);
+        }
+        computed.extend(returning::declare_versions(b, self, &mut modify, aliases, list)?);
         let targets = clause::within(b, Clause::Returning, |b| constructor::target_list(b, list))?;
         self.record_view_accesses(b);
         if let Some(policies) = Policies::of(b, self.access)? {

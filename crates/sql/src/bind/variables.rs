@@ -56,7 +56,7 @@ pub fn variable_field<'t>(record: &str, ty: &'t Type, field: &str) -> Result<(us
     found.ok_or_else(|| Error::new(ErrorKind::UndefinedColumn, format!("record \"{record}\" has no field \"{field}\"")))
 }
 
-fn in_scope<'a>(b: &Binder<'a>) -> Option<&'a dyn Variables> {
+pub(super) fn in_scope<'a>(b: &Binder<'a>) -> Option<&'a dyn Variables> {
     b.schema.variables().filter(|_| b.scopes.outwards().all(|(_, scope)| !scope.isolated))
 }
 

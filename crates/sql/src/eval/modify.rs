@@ -169,7 +169,7 @@ async fn insert<'a>(
         let id = m.backend.insert(table, row)?;
         m.changed.insert((table.oid, id));
     }
-    Ok(true)
+    Ok(report(m, modify, "INSERT"))
 }
 
 async fn resolve_conflict<'a>(
@@ -235,7 +235,7 @@ async fn update<'a>(
     if table.view.is_none() {
         m.backend.update(table, id, row, &assigned)?;
     }
-    Ok(true)
+    Ok(report(m, modify, "UPDATE"))
 }
 
 async fn delete<'a>(m: &mut Machine<'a>, modify: &'a Modify, id: &RowId, row: &[Datum]) -> Result<bool> {
@@ -252,7 +252,15 @@ async fn delete<'a>(m: &mut Machine<'a>, modify: &'a Modify, id: &RowId, row: &[
     if table.view.is_none() {
         m.backend.delete(table, id)?;
     }
-    Ok(true)
+    Ok(report(m, modify, "DELETE"))
+}
+
+/// Sets [`Modify::applied`]. Returns true.
+fn report(m: &mut Machine<'_>, modify: &Modify, action: &str) -> bool {
+    if let Some(column) = modify.applied {
+        m.set(column, action.into());
+    }
+    true
 }
 
 /// Leaves a row unchanged at a trigger's request, so that a later input row can still change it. Returns false.

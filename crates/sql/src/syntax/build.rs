@@ -4,8 +4,8 @@
 
 use super::tree::{
     Alias, Argument, Assignment, Delete, Dml, Expr, ExprKind, FromItem, FunctionCall, Identifier, Insert, IsTest,
-    Literal, Position, QualifiedName, Query, QueryBody, RowFilter, Select, TableReference, Target, TargetColumn,
-    TargetTable, Update,
+    Literal, Position, QualifiedName, Query, QueryBody, RowAliases, RowFilter, Select, TableReference, Target,
+    TargetColumn, TargetTable, Update,
 };
 
 impl From<ExprKind> for Expr {
@@ -187,6 +187,7 @@ pub fn insert<'a>(table: QualifiedName, columns: impl IntoIterator<Item = &'a st
         overriding: None,
         source: Some(source),
         on_conflict: None,
+        row_aliases: RowAliases::default(),
         returning: vec![],
     }
 }
@@ -194,11 +195,26 @@ pub fn insert<'a>(table: QualifiedName, columns: impl IntoIterator<Item = &'a st
 /// Builds `UPDATE table SET assignments [WHERE filter]`.
 pub fn update(table: QualifiedName, assignments: Vec<Assignment>, filter: Option<Expr>) -> Update {
     let filter = filter.map(RowFilter::Condition);
-    Update { with: None, target: target_table(table), assignments, from: vec![], filter, returning: vec![] }
+    Update {
+        with: None,
+        target: target_table(table),
+        assignments,
+        from: vec![],
+        filter,
+        row_aliases: RowAliases::default(),
+        returning: vec![],
+    }
 }
 
 /// Builds `DELETE FROM table [WHERE filter]`.
 pub fn delete(table: QualifiedName, filter: Option<Expr>) -> Delete {
     let filter = filter.map(RowFilter::Condition);
-    Delete { with: None, target: target_table(table), using: vec![], filter, returning: vec![] }
+    Delete {
+        with: None,
+        target: target_table(table),
+        using: vec![],
+        filter,
+        row_aliases: RowAliases::default(),
+        returning: vec![],
+    }
 }

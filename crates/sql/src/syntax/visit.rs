@@ -340,4 +340,5 @@ fn merge(v: &mut impl Visitor, merge: &mut Merge) {
             }
         }
     }
+    v.targets(&mut merge.returning);
 }

@@ -8,7 +8,7 @@ use super::query::write_with;
 use super::{Commas, Quoted, write_list, write_optional};
 use crate::syntax::tree::{
     Assignment, ConflictAction, ConflictTarget, Delete, Dml, ExprKind, IndexElement, Insert, Merge, MergeAction,
-    MergeClause, OnConflict, Overriding, RowFilter, TargetColumn, TargetTable, Update,
+    MergeClause, MergeMatch, OnConflict, Overriding, RowAliases, RowFilter, Target, TargetColumn, TargetTable, Update,
 };
 use std::fmt::{self, Display, Formatter};
 
@@ -34,7 +34,20 @@ impl Display for Insert {
             None => f.write_str(" DEFAULT VALUES")?,
         }
         write_optional(f, " ", self.on_conflict.as_ref())?;
-        write_list(f, " RETURNING ", &self.returning)
+        write_returning(f, &self.row_aliases, &self.returning)
+    }
+}
+
+fn write_returning(f: &mut Formatter<'_>, aliases: &RowAliases, list: &[Target]) -> fmt::Result {
+    let rows = [("OLD", &aliases.old), ("NEW", &aliases.new)];
+    let aliases: Vec<String> = rows
+        .iter()
+        .filter_map(|(row, alias)| alias.as_deref().map(|alias| format!("{row} AS {}", Quoted(alias))))
+        .collect();
+    if aliases.is_empty() {
+        write_list(f, " RETURNING ", list)
+    } else {
+        write!(f, " RETURNING WITH ({}) {}", Commas(&aliases), Commas(list))
     }
 }
 
@@ -98,7 +111,7 @@ impl Display for Update {
         write!(f, "UPDATE {} SET {}", self.target, Commas(&self.assignments))?;
         write_list(f, " FROM ", &self.from)?;
         write_optional(f, " WHERE ", self.filter.as_ref())?;
-        write_list(f, " RETURNING ", &self.returning)
+        write_returning(f, &self.row_aliases, &self.returning)
     }
 }
 
@@ -108,7 +121,7 @@ impl Display for Delete {
         write!(f, "DELETE FROM {}", self.target)?;
         write_list(f, " USING ", &self.using)?;
         write_optional(f, " WHERE ", self.filter.as_ref())?;
-        write_list(f, " RETURNING ", &self.returning)
+        write_returning(f, &self.row_aliases, &self.returning)
     }
 }
 
@@ -116,13 +129,18 @@ impl Display for Merge {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write_with(f, self.with.as_ref())?;
         write!(f, "MERGE INTO {} USING {} ON {}", self.target, self.source, self.condition)?;
-        self.clauses.iter().try_for_each(|clause| write!(f, " {clause}"))
+        self.clauses.iter().try_for_each(|clause| write!(f, " {clause}"))?;
+        write_returning(f, &self.row_aliases, &self.returning)
     }
 }
 
 impl Display for MergeClause {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.matched { "WHEN MATCHED" } else { "WHEN NOT MATCHED" })?;
+        f.write_str(match self.when {
+            MergeMatch::Matched => "WHEN MATCHED",
+            MergeMatch::OnlySource => "WHEN NOT MATCHED",
+            MergeMatch::OnlyTarget => "WHEN NOT MATCHED BY SOURCE",
+        })?;
         write_optional(f, " AND ", self.condition.as_ref())?;
         match &self.action {
             MergeAction::Nothing => f.write_str(" THEN DO NOTHING"),

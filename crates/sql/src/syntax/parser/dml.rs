@@ -9,7 +9,8 @@ use super::{Parser, clauses, from, primary, query, select, statement};
 use crate::syntax::Keyword as K;
 use crate::syntax::tree::{
     Assignment, ConflictAction, ConflictTarget, Delete, Dml, Expr, ExprKind, IndexElement, Insert, Merge, MergeAction,
-    MergeClause, OnConflict, Overriding, RowFilter, TableReference, Target, TargetColumn, TargetTable, Update, With,
+    MergeClause, MergeMatch, OnConflict, Overriding, RowAliases, RowFilter, TableReference, Target, TargetColumn,
+    TargetTable, Update, With,
 };
 use atoll_model::Result;
 
@@ -52,8 +53,8 @@ fn insert(p: &mut Parser, with: Option<With>) -> Result<Dml> {
         (columns, overriding(p)?, Some(query::query(p)?))
     };
     let on_conflict = on_conflict(p)?;
-    let returning = returning(p)?;
-    Ok(Dml::Insert(Box::new(Insert { with, target, columns, overriding, source, on_conflict, returning })))
+    let (row_aliases, returning) = returning(p)?;
+    Ok(Dml::Insert(Box::new(Insert { with, target, columns, overriding, source, on_conflict, row_aliases, returning })))
 }
 
 fn overriding(p: &mut Parser) -> Result<Option<Overriding>> {
@@ -108,25 +109,18 @@ pub(in crate::syntax) fn index_element(p: &mut Parser) -> Result<IndexElement> {
 
 fn update(p: &mut Parser, with: Option<With>) -> Result<Dml> {
     p.expect(K::Update)?;
-    Ok(Dml::Update(Box::new(Update {
-        with,
-        target: target_table(p)?,
-        assignments: assignments(p)?,
-        from: from::optional_list(p, K::From)?,
-        filter: p.optional(K::Where, row_filter)?,
-        returning: returning(p)?,
-    })))
+    let (target, assignments) = (target_table(p)?, assignments(p)?);
+    let (from, filter) = (from::optional_list(p, K::From)?, p.optional(K::Where, row_filter)?);
+    let (row_aliases, returning) = returning(p)?;
+    Ok(Dml::Update(Box::new(Update { with, target, assignments, from, filter, row_aliases, returning })))
 }
 
 fn delete(p: &mut Parser, with: Option<With>) -> Result<Dml> {
     p.expect_all(&[K::Delete, K::From])?;
-    Ok(Dml::Delete(Box::new(Delete {
-        with,
-        target: target_table(p)?,
-        using: from::optional_list(p, K::Using)?,
-        filter: p.optional(K::Where, row_filter)?,
-        returning: returning(p)?,
-    })))
+    let target = target_table(p)?;
+    let (using, filter) = (from::optional_list(p, K::Using)?, p.optional(K::Where, row_filter)?);
+    let (row_aliases, returning) = returning(p)?;
+    Ok(Dml::Delete(Box::new(Delete { with, target, using, filter, row_aliases, returning })))
 }
 
 fn merge(p: &mut Parser, with: Option<With>) -> Result<Dml> {
@@ -140,18 +134,25 @@ fn merge(p: &mut Parser, with: Option<With>) -> Result<Dml> {
     while p.at(K::When) {
         clauses.push(merge_clause(p)?);
     }
-    Ok(Dml::Merge(Box::new(Merge { with, target, source, condition, clauses })))
+    let (row_aliases, returning) = returning(p)?;
+    Ok(Dml::Merge(Box::new(Merge { with, target, source, condition, clauses, row_aliases, returning })))
 }
 
 fn merge_clause(p: &mut Parser) -> Result<MergeClause> {
     p.expect(K::When)?;
     let matched = !p.eat(K::Not);
     p.expect(K::Matched)?;
+    let when = if matched {
+        MergeMatch::Matched
+    } else {
+        let sides = [("BY SOURCE", MergeMatch::OnlyTarget), ("BY TARGET", MergeMatch::OnlySource)];
+        statement::words::choose(p, sides)?.unwrap_or(MergeMatch::OnlySource)
+    };
     let condition = p.optional(K::And, expr)?;
     p.expect(K::Then)?;
     let action = if p.eat_phrase(&[K::Do, K::Nothing])? {
         MergeAction::Nothing
-    } else if !matched {
+    } else if when == MergeMatch::OnlySource {
         merge_insert(p)?
     } else if p.eat(K::Delete) {
         MergeAction::Delete
@@ -159,7 +160,7 @@ fn merge_clause(p: &mut Parser) -> Result<MergeClause> {
         p.expect(K::Update)?;
         MergeAction::Update(assignments(p)?)
     };
-    Ok(MergeClause { matched, condition, action })
+    Ok(MergeClause { when, condition, action })
 }
 
 fn merge_insert(p: &mut Parser) -> Result<MergeAction> {
@@ -209,6 +210,23 @@ fn row_filter(p: &mut Parser) -> Result<RowFilter> {
     }
 }
 
-fn returning(p: &mut Parser) -> Result<Vec<Target>> {
-    if p.eat(K::Returning) { p.comma_list(select::target) } else { Ok(Vec::new()) }
+fn returning(p: &mut Parser) -> Result<(RowAliases, Vec<Target>)> {
+    let mut aliases = RowAliases::default();
+    if !p.eat(K::Returning) {
+        return Ok((aliases, Vec::new()));
+    }
+    if p.at_nth(1, '(') && p.eat(K::With) {
+        p.parenthesized_list(|p| {
+            let alias = match p.keyword() {
+                Some(K::Old) if aliases.old.is_none() => &mut aliases.old,
+                Some(K::New) if aliases.new.is_none() => &mut aliases.new,
+                _ => return Err(p.unexpected()),
+            };
+            p.advance();
+            p.expect(K::As)?;
+            *alias = Some(p.col_id()?);
+            Ok(())
+        })?;
+    }
+    Ok((aliases, p.comma_list(select::target)?))
 }

@@ -35,6 +35,7 @@ pub struct Insert {
     /// `None` for DEFAULT VALUES.
     pub source: Option<Query>,
     pub on_conflict: Option<OnConflict>,
+    pub row_aliases: RowAliases,
     pub returning: Vec<Target>,
 }
 
@@ -101,6 +102,7 @@ pub struct Update {
     pub assignments: Vec<Assignment>,
     pub from: Vec<FromItem>,
     pub filter: Option<RowFilter>,
+    pub row_aliases: RowAliases,
     pub returning: Vec<Target>,
 }
 
@@ -110,6 +112,7 @@ pub struct Delete {
     pub target: TargetTable,
     pub using: Vec<FromItem>,
     pub filter: Option<RowFilter>,
+    pub row_aliases: RowAliases,
     pub returning: Vec<Target>,
 }
 
@@ -120,11 +123,13 @@ pub struct Merge {
     pub source: FromItem,
     pub condition: Expr,
     pub clauses: Vec<MergeClause>,
+    pub row_aliases: RowAliases,
+    pub returning: Vec<Target>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct MergeClause {
-    pub matched: bool,
+    pub when: MergeMatch,
     pub condition: Option<Expr>,
     pub action: MergeAction,
 }
@@ -140,4 +145,20 @@ pub enum MergeAction {
         overriding: Option<Overriding>,
         values: Vec<Expr>,
     },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MergeMatch {
+    Matched,
+    /// `NOT MATCHED [BY TARGET]`
+    OnlySource,
+    /// `NOT MATCHED BY SOURCE`
+    OnlyTarget,
+}
+
+/// `RETURNING WITH (OLD AS old, NEW AS new)`
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct RowAliases {
+    pub old: Option<Name>,
+    pub new: Option<Name>,
 }
