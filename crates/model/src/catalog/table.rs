@@ -68,6 +68,9 @@ pub struct Column {
     pub declared: Option<super::DeclaredType>,
     /// NOT NULL.
     pub not_null: bool,
+    /// The name of the NOT NULL constraint, if it was given one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_null_name: Option<String>,
     /// DEFAULT, as SQL.
     pub default: Option<String>,
     /// The value for rows written before the column was added. This is the default at that time, evaluated once.
@@ -92,6 +95,7 @@ impl Column {
             name: name.into(),
             ty,
             not_null: false,
+            not_null_name: None,
             default: None,
             missing: Value::Null,
             collation: None,

@@ -6,8 +6,8 @@
 use super::column_type::{self, TypeChange};
 use super::steps::CatalogPreview;
 use super::{
-    Binder, BoundDdl, alter_column, alter_constraint, alter_options, cascade, object, partition, partition_member,
-    rebuild, rename, rules,
+    Binder, BoundDdl, alter_column, alter_constraint, alter_options, cascade, not_null, object, partition,
+    partition_member, rebuild, rename, rules,
 };
 use atoll_model::{CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectId, Result, Table, TableChange};
 use atoll_sql::syntax::tree::{
@@ -37,7 +37,9 @@ impl Pass {
             TableAction::DropColumn { name, if_exists, .. } if *if_exists || table.position_of(name).is_some() => {
                 Pass::Drop
             }
-            TableAction::DropConstraint { name, if_exists, .. } if *if_exists || table.has_constraint(name) => {
+            TableAction::DropConstraint { name, if_exists, .. }
+                if *if_exists || table.has_constraint(name) || not_null::column_of(table, name).is_some() =>
+            {
                 Pass::Drop
             }
             TableAction::AlterColumn { name, action, .. } => match **action {
@@ -161,6 +163,10 @@ fn bind_action(binder: &Binder<'_>, table: &Table, action: &TableAction, bound: 
         TableAction::DropColumn { name, if_exists: true, .. } if table.position_of(name).is_none() => {
             skip("00000", "column", name, "does not exist")
         }
+        TableAction::DropConstraint { name, .. } if let Some(column) = not_null::column_of(table, name) => {
+            alter_column::alter_column(binder, table, column, &ColumnAction::DropNotNull, bound)
+        }
+        TableAction::ValidateConstraint(name) if not_null::column_of(table, name).is_some() => Ok(()),
         TableAction::DropConstraint { name, if_exists: true, .. } if !table.has_constraint(name) => {
             skip("00000", "constraint", name, "does not exist")
         }
@@ -210,7 +216,8 @@ fn alter_fragment(
         TableAction::DropConstraint { name, .. }
         | TableAction::ValidateConstraint(name)
         | TableAction::AlterConstraint { name, .. }
-            if table.partition_member(name).map_or(!table.has_constraint(name), |own| own.fragment == fragment) =>
+            if not_null::column_of(table, name).is_none()
+                && table.partition_member(name).map_or(!table.has_constraint(name), |own| own.fragment == fragment) =>
         {
             bind_action(binder, table, action, bound)
         }

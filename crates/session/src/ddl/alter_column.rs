@@ -3,6 +3,7 @@
 //! Invariant: a new column rewrites the table only if its value differs between rows. Otherwise the existing rows read
 //! one constant, which the catalog stores.
 
+use super::column_type::{self, TypeChange};
 use super::steps::CatalogPreview;
 use super::{
     Binder, BoundDdl, CopyRole, alter_constraint, cascade, column, expression, generated, rebuild, sequence, validation,
@@ -110,6 +111,13 @@ pub(super) fn alter_column(
         }
         DropExpression { if_exists } if !is_generated => {
             return not_applicable(*if_exists, "is not a stored generated column");
+        }
+        ColumnAction::SetExpression(_) if !is_generated => return not_applicable(false, "is not a generated column"),
+        ColumnAction::SetExpression(value) => {
+            let mut new = NewColumn { expression: Some(value.to_string()), ..rebuild::same_type(stored) };
+            generated::bind_in(binder, &atoll_query::schema::row_of(binder.catalog, table)?, &mut new)?;
+            column_type::apply(binder, table, &[TypeChange::of_values(binder, stored, value)?], bound)?;
+            TableChange::SetExpression { column, expression: new.expression.unwrap_or_default() }
         }
         DropIdentity { if_exists } if !is_identity => return not_applicable(*if_exists, "is not an identity column"),
         AlterIdentity(_) if !is_identity => return not_applicable(false, "is not an identity column"),

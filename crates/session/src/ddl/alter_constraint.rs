@@ -4,7 +4,7 @@
 
 use super::constraint::{self, TableConstraint};
 use super::steps::CatalogPreview;
-use super::{Binder, BoundDdl, column, index, index_constraint, partition_member, rebuild, validation};
+use super::{Binder, BoundDdl, column, index, index_constraint, not_null, partition_member, rebuild, validation};
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, Error, ErrorKind, NewIndex, ObjectCommand, ObjectId, Result, Table, TableChange,
     choose_name,
@@ -32,6 +32,12 @@ pub(super) fn add(
     column: Option<&str>,
     bound: &mut BoundDdl,
 ) -> Result<()> {
+    if let ConstraintKind::NotNullColumn(name) = &syntax.kind {
+        return not_null::add(binder, table, fragment, syntax, name, bound);
+    }
+    if let Some(change) = not_null::naming(binder, syntax, column) {
+        bound.alter(table, change);
+    }
     index_constraint::warn_of_immediate_primary_key(syntax, bound);
     let mut preview = CatalogPreview::new(binder, bound);
     let resolved = if let ConstraintKind::PrimaryKey(key) | ConstraintKind::Unique(key) = &syntax.kind

@@ -100,6 +100,7 @@ pub(super) fn define(binder: &Binder<'_>, table: &RelationName, definition: &Col
             }
             ConstraintKind::Generated(expr) => column.expression = Some(expr.to_string()),
             ConstraintKind::Check(_)
+            | ConstraintKind::NotNullColumn(_)
             | ConstraintKind::Unique(_)
             | ConstraintKind::PrimaryKey(_)
             | ConstraintKind::Exclude(_)

@@ -59,6 +59,12 @@ impl TypeChange {
         Ok(change)
     }
 
+    /// Returns the change that recomputes a column and keeps its type.
+    pub(super) fn of_values(binder: &Binder<'_>, old: &Column, value: &Expr) -> Result<Self> {
+        let ty = ColumnType::of(binder.catalog, &old.ty, old.declared)?;
+        Ok(TypeChange { old: old.clone(), new: rebuild::same_type(old), ty, value: value.clone(), is_cast: false })
+    }
+
     fn check_value(&self, binder: &Binder<'_>, table: &Table, has_using: bool) -> Result<()> {
         // USING has the restrictions of a CHECK constraint.
         let row = binder.definitions.relation(&table.name)?.ok_or_else(|| undefined_table(&table.name))?;

@@ -52,6 +52,7 @@ pub(super) fn resolve<'a>(
         ConstraintKind::Exclude(key) => TableConstraint::Unique(index_constraint::exclusion(name, key, deferral)?),
         ConstraintKind::Null
         | ConstraintKind::NotNull
+        | ConstraintKind::NotNullColumn(_)
         | ConstraintKind::Default(_)
         | ConstraintKind::Identity(_)
         | ConstraintKind::Generated(_) => return Ok(None),

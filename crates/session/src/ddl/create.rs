@@ -6,14 +6,14 @@
 use super::options::{self, TableOptions};
 use super::steps::CatalogPreview;
 use super::{
-    Binder, BoundDdl, alter_constraint, column, constraint, fragment, index, index_constraint, like, own_name,
-    placement, topic, types, validation, view,
+    Binder, BoundDdl, alter_constraint, column, constraint, fragment, index, index_constraint, like, not_null,
+    own_name, placement, topic, types, validation, view,
 };
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, EVENT_AT, EVENT_ID, Error, ErrorKind, NewColumn, NewFragmentation, NewTable,
     ObjectCommand, RelationName, Result, SiteEngine, SqlType, TableChange,
 };
-use atoll_sql::syntax::tree::{Constraint, CreateTable, LikeOption, ObjectKind, TableElement};
+use atoll_sql::syntax::tree::{Constraint, ConstraintKind, CreateTable, LikeOption, ObjectKind, TableElement};
 
 /// Binds the statement. If it has a query, `columns` holds the query's result columns.
 pub(crate) fn create_table(
@@ -109,8 +109,12 @@ fn constrain_fragment(
     Ok(bound)
 }
 
-/// Records the storage parameters of a new table, and the comments that it copies.
+/// Records the storage parameters and the names of NOT NULL constraints of a new table, and the comments that it copies.
 fn annotate(binder: &Binder<'_>, name: &RelationName, create: &CreateTable, bound: &mut BoundDdl) -> Result<()> {
+    for change in constraints(&create.elements).filter_map(|(syntax, column)| not_null::naming(binder, syntax, column))
+    {
+        bound.cascade(CatalogCommand::AlterTable { table: name.clone(), change });
+    }
     let mut parameters = options::pairs(&create.options);
     parameters.retain(|(name, _)| options::is_storage_parameter(name));
     if !parameters.is_empty() {
@@ -214,6 +218,9 @@ fn constraints(elements: &[TableElement]) -> impl Iterator<Item = (&Constraint, 
 
 fn add_constraints(binder: &Binder<'_>, table: &mut NewTable, elements: &[TableElement]) -> Result<()> {
     for (constraint, column) in constraints(elements) {
+        if let ConstraintKind::NotNullColumn(name) = &constraint.kind {
+            not_null::declare(table, name)?;
+        }
         if let Some(constraint) = constraint::resolve(binder, &table.name, constraint, column)? {
             constraint::add(binder, table, constraint)?;
         }

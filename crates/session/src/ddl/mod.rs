@@ -37,6 +37,7 @@ pub(crate) mod layout;
 mod leaderless;
 mod like;
 mod names;
+mod not_null;
 mod object;
 mod options;
 mod owner;

@@ -47,6 +47,13 @@ impl Catalog {
                     return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
                 }
                 column.not_null = *not_null;
+                column.not_null_name.take_if(|_| !not_null);
+            }
+            TableChange::NameNotNull { column, name } => {
+                column_mut(&mut table, column)?.not_null_name = Some(name.clone())
+            }
+            TableChange::SetExpression { column, expression } => {
+                column_mut(&mut table, column)?.expression = Some(expression.clone())
             }
             TableChange::SetType(new) => rebuild::set_type(column_mut(&mut table, &new.name)?, new),
             TableChange::DropExpression(column) => column_mut(&mut table, column)?.expression = None,

@@ -110,6 +110,7 @@ impl Catalog {
             declared: new.declared,
             collation: new.collation.clone(),
             not_null: new.not_null || generated.is_some(),
+            not_null_name: None,
             default: new.default.clone(),
             expression: new.expression.clone(),
             missing: new.missing.clone(),

@@ -372,4 +372,18 @@ pub enum TableChange {
         /// The column's sequence.
         sequence: NewSequence,
     },
+    /// Names the NOT NULL constraint of a column.
+    NameNotNull {
+        /// The column.
+        column: String,
+        /// The name of the constraint.
+        name: String,
+    },
+    /// ALTER COLUMN SET EXPRESSION, after the rows have been rewritten.
+    SetExpression {
+        /// The generated column.
+        column: String,
+        /// The expression, as SQL.
+        expression: String,
+    },
 }

@@ -56,7 +56,7 @@ macro_rules! positional {
 }
 
 positional!(columns: Column { id, name, ty, not_null, default, missing, generated, hidden }
-    without { declared, collation, expression });
+    without { declared, collation, expression, not_null_name });
 positional!(indexes: Index { id, name, columns, unique, constraint } without { definition, hidden, invalid, covering });
 positional!(checks: Check { name, expression } without { not_valid });
 positional!(foreign_keys: ForeignKey { name, columns, parent, parent_columns, on_delete, on_update }

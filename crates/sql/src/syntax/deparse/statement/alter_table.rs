@@ -98,6 +98,7 @@ impl Display for ColumnAction {
             ColumnAction::DropDefault => f.write_str("DROP DEFAULT"),
             ColumnAction::SetNotNull => f.write_str("SET NOT NULL"),
             ColumnAction::DropNotNull => f.write_str("DROP NOT NULL"),
+            ColumnAction::SetExpression(value) => write!(f, "SET EXPRESSION AS ({value})"),
             ColumnAction::DropExpression { if_exists } => write!(f, "DROP EXPRESSION{}", when(*if_exists, IF_EXISTS)),
             ColumnAction::AddIdentity(identity) => write!(f, "ADD {identity}"),
             ColumnAction::AlterIdentity(changes) => separated(f, changes, " ", |f, change| change.fmt(f)),

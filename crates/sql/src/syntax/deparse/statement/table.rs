@@ -79,6 +79,7 @@ impl Display for Constraint {
         match &self.kind {
             ConstraintKind::Null => f.write_str("NULL"),
             ConstraintKind::NotNull => f.write_str("NOT NULL"),
+            ConstraintKind::NotNullColumn(column) => write!(f, "NOT NULL {}", Quoted(column)),
             ConstraintKind::Default(value) if matches!(value.kind, ExprKind::Literal(_)) => {
                 write!(f, "DEFAULT {value}")
             }

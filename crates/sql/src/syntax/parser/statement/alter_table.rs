@@ -44,6 +44,9 @@ fn action(p: &mut Parser) -> Result<TableAction> {
         drop_column(p)?
     } else if eat(p, "ALTER CONSTRAINT") {
         let name = p.col_id()?;
+        if p.at_word("enforced") || p.at(Keyword::Inherit) {
+            return Err(p.unsupported(&format!("ALTER CONSTRAINT … {}", p.token_text().to_uppercase())));
+        }
         TableAction::AlterConstraint {
             name,
             attributes: constraint::attributes(p, "FOREIGN KEY", &[Attribute::Deferrable])?,
@@ -57,7 +60,7 @@ fn action(p: &mut Parser) -> Result<TableAction> {
     } else if eat(p, "SET TABLESPACE") {
         TableAction::SetTablespace(p.col_id()?)
     } else if eat(p, "SET ACCESS METHOD") {
-        TableAction::SetAccessMethod(p.col_id()?)
+        TableAction::SetAccessMethod(if p.eat(Keyword::Default) { "heap".into() } else { p.col_id()? })
     } else if p.eat(Keyword::Set) {
         TableAction::SetOptions(option::storage_options(p)?)
     } else if p.eat(Keyword::Reset) {
@@ -136,6 +139,8 @@ fn column_action(p: &mut Parser) -> Result<ColumnAction> {
         ColumnAction::SetNotNull
     } else if eat(p, "DROP DEFAULT") {
         ColumnAction::DropDefault
+    } else if eat(p, "SET EXPRESSION AS") {
+        ColumnAction::SetExpression(p.parenthesized(expr::expr)?)
     } else if eat(p, "DROP EXPRESSION") {
         ColumnAction::DropExpression { if_exists: clause(p, "IF EXISTS")? }
     } else if eat(p, "DROP IDENTITY") {
@@ -147,11 +152,11 @@ fn column_action(p: &mut Parser) -> Result<ColumnAction> {
         p.expect(Keyword::As)?;
         ColumnAction::AddIdentity(constraint::identity(p, always)?)
     } else if eat(p, "SET STATISTICS") {
-        ColumnAction::SetStatistics(words::signed_integer(p)?)
+        ColumnAction::SetStatistics(if p.eat(Keyword::Default) { -1 } else { words::signed_integer(p)? })
     } else if eat(p, "SET STORAGE") {
-        ColumnAction::SetStorage(p.col_id()?)
+        ColumnAction::SetStorage(table::name_or_default(p)?)
     } else if eat(p, "SET COMPRESSION") {
-        ColumnAction::SetCompression(table::compression_method(p)?)
+        ColumnAction::SetCompression(table::name_or_default(p)?)
     } else if p.at_nth(1, '(') && p.eat(Keyword::Set) {
         ColumnAction::SetOptions(option::storage_options(p)?)
     } else if p.eat(Keyword::Reset) {

@@ -86,6 +86,7 @@ impl AttributeSet {
 pub(super) fn attributes(p: &mut Parser, kind: &str, supported: &[Attribute]) -> Result<ConstraintAttributes> {
     let mut set = AttributeSet::default();
     loop {
+        enforcement(p)?;
         let position = p.position();
         let Some(attribute) = words::optional_phrase(p)? else { break };
         set.add(p, attribute, position)?;
@@ -110,6 +111,9 @@ pub(super) fn column_constraints(p: &mut Parser) -> Result<(Option<QualifiedName
     let mut constraints: Vec<Constraint> = Vec::new();
     let mut set = AttributeSet::default();
     loop {
+        if !constraints.is_empty() {
+            enforcement(p)?;
+        }
         let position = p.position();
         if p.eat(Keyword::Collate) {
             if collation.replace(names::any_name(p)?).is_some() {
@@ -136,6 +140,27 @@ pub(super) fn column_constraints(p: &mut Parser) -> Result<(Option<QualifiedName
     }
 }
 
+/// Parses `[ENFORCED]`, which every constraint is.
+fn enforcement(p: &mut Parser) -> Result<()> {
+    if words::at(p, "NOT ENFORCED") {
+        return Err(p.unsupported("NOT ENFORCED"));
+    }
+    p.eat_word("enforced");
+    Ok(())
+}
+
+/// Parses a column of a key, and rejects the temporal forms.
+fn key_column(p: &mut Parser) -> Result<Name> {
+    if p.at_word("period") && p.at_col_id_nth(1) {
+        return Err(p.unsupported("PERIOD in a foreign key"));
+    }
+    let name = p.col_id()?;
+    if words::at(p, "WITHOUT OVERLAPS") {
+        return Err(p.unsupported("WITHOUT OVERLAPS").hint("Use an exclusion constraint."));
+    }
+    Ok(name)
+}
+
 fn is_deferrable(kind: &ConstraintKind) -> bool {
     matches!(kind, ConstraintKind::Unique(_) | ConstraintKind::PrimaryKey(_) | ConstraintKind::ForeignKey(_))
 }
@@ -145,6 +170,7 @@ fn column_constraint(p: &mut Parser) -> Result<Option<Constraint>> {
     let name = p.optional(Keyword::Constraint, Parser::col_id)?;
     let mut attributes = ConstraintAttributes::default();
     let kind = if eat(p, "NOT NULL") {
+        attributes.no_inherit = eat(p, "NO INHERIT");
         ConstraintKind::NotNull
     } else if p.eat(Keyword::Null) {
         ConstraintKind::Null
@@ -184,7 +210,9 @@ fn generated(p: &mut Parser) -> Result<ConstraintKind> {
         return identity(p, always).map(ConstraintKind::Identity);
     }
     let value = p.parenthesized(expr::expr)?;
-    p.expect(Keyword::Stored)?;
+    if !p.eat(Keyword::Stored) {
+        p.eat_word("virtual");
+    }
     if !always {
         return Err(p.error_at(
             ErrorKind::Syntax,
@@ -210,6 +238,7 @@ pub(super) fn identity(p: &mut Parser, always: bool) -> Result<Identity> {
 pub(super) fn at_table_constraint(p: &Parser) -> bool {
     match p.keyword() {
         Some(Keyword::Constraint | Keyword::Check | Keyword::Unique | Keyword::Primary | Keyword::Foreign) => true,
+        Some(Keyword::Not) => p.at_nth(1, Keyword::Null),
         // A column can be named `exclude`.
         Some(Keyword::Exclude) => p.at_nth(1, '(') || p.at_nth(1, Keyword::Using),
         _ => false,
@@ -226,11 +255,13 @@ pub(super) fn table_constraint(p: &mut Parser) -> Result<Constraint> {
         (ConstraintKind::Unique(unique_key(p, true)?), attributes(p, "UNIQUE", &[Deferrable])?)
     } else if clause(p, "PRIMARY KEY")? {
         (ConstraintKind::PrimaryKey(unique_key(p, false)?), attributes(p, "PRIMARY KEY", &[Deferrable])?)
+    } else if eat(p, "NOT NULL") {
+        (ConstraintKind::NotNullColumn(p.col_id()?), attributes(p, "NOT NULL", &[NotValid, NoInherit])?)
     } else if p.eat(Keyword::Exclude) {
         (ConstraintKind::Exclude(exclusion(p)?), attributes(p, "EXCLUDE", &[Deferrable])?)
     } else {
         words::expect(p, "FOREIGN KEY")?;
-        let columns = p.parenthesized_list(Parser::col_id)?;
+        let columns = p.parenthesized_list(key_column)?;
         (references(p, columns)?, attributes(p, "FOREIGN KEY", &[Deferrable, NotValid])?)
     };
     Ok(Constraint { name, kind, attributes, position })
@@ -241,7 +272,7 @@ fn unique_key(p: &mut Parser, nullable: bool) -> Result<Box<UniqueKey>> {
         return Ok(Box::new(UniqueKey { existing_index: Some(p.col_id()?), ..UniqueKey::default() }));
     }
     let nulls_not_distinct = nullable && nulls_not_distinct(p)?;
-    let columns = p.parenthesized_list(Parser::col_id)?;
+    let columns = p.parenthesized_list(key_column)?;
     let include = included_columns(p)?;
     Ok(Box::new(UniqueKey { columns, nulls_not_distinct, index: index_parameters(p, include)?, existing_index: None }))
 }

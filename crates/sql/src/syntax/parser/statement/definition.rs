@@ -153,6 +153,12 @@ pub(super) fn domain_action(p: &mut Parser) -> Result<DomainAction> {
         return expr::expr(p).map(DomainAction::SetDefault);
     }
     if p.eat(Keyword::Add) {
+        if eat(p, "NOT NULL") {
+            return Ok(DomainAction::SetNotNull);
+        }
+        if p.at(Keyword::Constraint) && words::at_nth(p, 2, "NOT NULL") {
+            return Err(p.unsupported("adding a named NOT NULL constraint to a domain"));
+        }
         return Ok(DomainAction::AddConstraint(Box::new(constraint::table_constraint(p)?)));
     }
     if eat(p, "DROP CONSTRAINT") {

@@ -110,13 +110,15 @@ fn element(p: &mut Parser) -> Result<TableElement> {
 pub(super) fn column_definition(p: &mut Parser) -> Result<Box<ColumnDefinition>> {
     let name = p.identifier()?;
     let ty = Some(types::type_name(p)?);
-    let compression = p.optional(Keyword::Compression, compression_method)?;
+    // As in ALTER COLUMN, the storage mode has no effect.
+    p.optional(Keyword::Storage, name_or_default)?;
+    let compression = p.optional(Keyword::Compression, name_or_default)?;
     let foreign_options = option::foreign_options(p)?;
     let (collation, constraints) = constraint::column_constraints(p)?;
     Ok(Box::new(ColumnDefinition { name, ty, compression, foreign_options, collation, constraints }))
 }
 
-pub(super) fn compression_method(p: &mut Parser) -> Result<Name> {
+pub(super) fn name_or_default(p: &mut Parser) -> Result<Name> {
     if p.at(Keyword::Default) { p.col_label() } else { p.col_id() }
 }
 

@@ -127,6 +127,7 @@ pub enum ColumnAction {
     DropDefault,
     SetNotNull,
     DropNotNull,
+    SetExpression(Expr),
     DropExpression { if_exists: bool },
     AddIdentity(Identity),
     AlterIdentity(Vec<IdentityChange>),

@@ -109,9 +109,11 @@ pub struct ConstraintAttributes {
 pub enum ConstraintKind {
     Null,
     NotNull,
+    /// The table constraint `NOT NULL column`.
+    NotNullColumn(Name),
     Default(Expr),
     Identity(Identity),
-    /// `GENERATED ALWAYS AS (…) STORED`
+    /// `GENERATED ALWAYS AS (…) [STORED | VIRTUAL]`. The expression is immutable, so both kinds are stored.
     Generated(Expr),
     Check(Expr),
     Unique(Box<UniqueKey>),
