@@ -158,3 +158,13 @@ fn tls_can_be_required_and_certificates_are_reloaded() -> io::Result<()> {
     assert!(Command::new("psql").args(["-Xc", "SELECT 1", &bound]).status()?.success());
     Ok(())
 }
+
+#[test]
+fn transaction_timeout_ends_the_session_and_rolls_back() {
+    let server = Atoll::start();
+    let (idle, other) = (&mut connect(&server), &mut connect(&server));
+    run(other, "CREATE TABLE t (id int PRIMARY KEY)");
+    run(idle, "BEGIN; INSERT INTO t VALUES (1); SET transaction_timeout = 200");
+    assert_ends_with(idle, "25P04");
+    run(other, "INSERT INTO t VALUES (1)");
+}

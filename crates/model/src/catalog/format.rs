@@ -23,6 +23,7 @@ impl Catalog {
             (11, self.roles.values().any(|role| role.replication) || self.access.grants_maintain()),
             (11, self.access.members.values().any(|members| members.values().any(|own| !own.options.are_unset()))),
             (CLUSTER_SETTINGS_FORMAT, !self.cluster_settings.are_unset() || self.default_groups().next().is_some()),
+            (11, self.session_defaults.iter().any(|own| own.name == "transaction_timeout" && own.value != "0")),
             (9, !self.repositories.is_empty()),
             (9, defaults.any(|name| matches!(name, "idle_session_timeout" | "log_min_duration_statement"))),
             (8, self.uses_namespaces() || self.uses_namespace_privileges() || !self.session_defaults.is_empty()),

@@ -272,6 +272,8 @@ kinds! {
     IdleSessionTimeout = "57P05", "idle_session_timeout";
     /// The session was idle in a transaction for longer than its timeout.
     IdleInTransactionTimeout = "25P03", "idle_in_transaction_session_timeout";
+    /// The transaction lasted longer than its timeout.
+    TransactionTimeout = "25P04", "transaction_timeout";
     /// The current transaction is aborted and accepts only ROLLBACK.
     InFailedTransaction = "25P02", "in_failed_sql_transaction";
     /// The statement requires a transaction block.

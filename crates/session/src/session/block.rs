@@ -3,6 +3,7 @@
 //! Invariant: a rollback restores the settings of the point that it returns to.
 
 use super::replay::Replay;
+use super::timer::TransactionTimer;
 use super::transaction::{self, CurrentTransaction};
 use crate::privileges::AuthorizationContext;
 use crate::services::idempotency::Transactions;
@@ -28,6 +29,7 @@ pub(super) struct TransactionBlock {
     pub(super) is_implicit: bool,
     /// Set while the transaction consists of one statement that can be repeated.
     pub(super) replay: Option<Replay>,
+    pub(super) timer: TransactionTimer,
     /// True on a node of a cluster.
     pub(super) is_clustered: bool,
     /// The options of the transaction block, if BEGIN or SET TRANSACTION has chosen them.
@@ -48,6 +50,7 @@ impl TransactionBlock {
                 Box::new(state.advisory.lister()),
             ),
             replay: None,
+            timer: TransactionTimer::default(),
             is_clustered: state.shared.cluster.term() != 0,
             state: Arc::new(state),
             current: CurrentTransaction::default(),
@@ -231,8 +234,15 @@ impl TransactionBlock {
         self.current.begin_block(|| self.state.begin(options));
     }
 
+    /// Applies `transaction_timeout` to the current or next transaction.
+    pub(super) fn start_timer(&mut self) {
+        let timeout = self.settings().transaction_timeout();
+        self.timer.ensure(&self.state, timeout);
+    }
+
     /// Commits or rolls back the transaction. Returns true if it has committed, which a failed one does not.
     pub(super) async fn end(&mut self, commit: bool) -> Result<bool> {
+        self.timer.stop();
         self.apply_pending_settings();
         let committed = if commit {
             self.commit().await

@@ -25,6 +25,7 @@ mod shipping;
 mod show;
 mod snapshot;
 mod template;
+mod timer;
 mod transaction;
 mod utility;
 
@@ -193,6 +194,7 @@ impl Session for SqlSession {
         block.replay = None;
         let is_first = block.current.txn().is_none();
         let can_replay = block.is_clustered && is_first && portal.bound.dml_plan().is_some();
+        block.start_timer();
         let mut runner = Runner { block, cursors, superuser_cache };
         let result = interruptible(pin!(runner.run(portal)), interrupted(&state.canceller, timeout)).await;
         if result.is_err() && control::is_commit(&portal.bound.syntax.statement) {
@@ -229,6 +231,11 @@ impl Session for SqlSession {
 
     async fn sync(&mut self, failed: bool) -> Result<()> {
         self.block.is_implicit = false;
+        if self.block.current.is_explicit() {
+            self.block.start_timer()
+        } else {
+            self.block.timer.stop()
+        }
         let result = if self.block.current.is_explicit() {
             Ok(())
         } else if let Some(replay) = self.block.replay.take().filter(|_| !failed && !self.block.current.is_failed()) {

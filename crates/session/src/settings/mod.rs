@@ -437,6 +437,11 @@ impl Settings {
         self.parsed.statement_timeout
     }
 
+    /// Returns `transaction_timeout`. Zero means no timeout.
+    pub(crate) fn transaction_timeout(&self) -> Duration {
+        self.parsed.transaction_timeout
+    }
+
     /// Returns how long the client may be idle, if that is limited.
     pub(crate) fn idle_timeout(&self, is_in_transaction: bool) -> Option<Duration> {
         let timeout =

@@ -13,6 +13,7 @@ use std::time::Duration;
 pub(super) struct ParsedSettings {
     pub(super) lock_timeout: Duration,
     pub(super) statement_timeout: Duration,
+    pub(super) transaction_timeout: Duration,
     pub(super) idle_timeout: Duration,
     pub(super) idle_in_transaction_timeout: Duration,
     pub(super) slow_statement_threshold: Option<Duration>,
@@ -35,6 +36,7 @@ impl ParsedSettings {
         ParsedSettings {
             lock_timeout: time("lock_timeout"),
             statement_timeout: time("statement_timeout"),
+            transaction_timeout: time("transaction_timeout"),
             idle_timeout: time("idle_session_timeout"),
             idle_in_transaction_timeout: time("idle_in_transaction_session_timeout"),
             slow_statement_threshold: parse_duration(&values["log_min_duration_statement"]),

@@ -97,11 +97,10 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         | "idle_session_timeout"
         | "log_min_duration_statement"
         | "statement_timeout"
+        | "transaction_timeout"
         | "atoll.cache_ttl"
         | "idle_in_transaction_session_timeout"
         | "deadlock_timeout" => parse_duration(&lower).map(format_duration).ok_or_else(invalid),
-        // The scripts of `pg_dump` 17 and later switch this timeout off.
-        "transaction_timeout" if lower != "0" => Err(Error::unsupported("transaction_timeout is not supported")),
         "synchronous_commit" => match lower.as_str() {
             "on" | "off" | "local" | "remote_write" | "remote_apply" => Ok(lower),
             "true" | "yes" | "1" => Ok("on".into()),
