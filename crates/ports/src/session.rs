@@ -62,7 +62,7 @@ pub trait Database: Send + Sync {
     }
 
     /// Records a completed endpoint request, for `atoll.endpoints`.
-    fn record_endpoint_request(&self, endpoint: atoll_model::RelationId, elapsed: std::time::Duration, failed: bool) {
+    fn record_endpoint_request(&self, endpoint: RelationId, elapsed: std::time::Duration, failed: bool) {
         let _ = (endpoint, elapsed, failed);
     }
 
@@ -484,6 +484,8 @@ pub enum Execution {
 
 /// The destination of a `COPY … FROM STDIN`.
 pub struct CopyIn {
+    /// The options that apply only to input.
+    pub input: CopyInput,
     /// Format and its options.
     pub options: CopyOptions,
     /// The table's name, for error messages (`COPY users, line 7`).
@@ -512,6 +514,21 @@ pub trait RowSink: Send {
     /// # Errors
     /// As `push`.
     async fn finish(self: Box<Self>) -> Result<u64>;
+}
+
+/// The options that only COPY FROM has.
+#[derive(Clone, Debug, Default)]
+pub struct CopyInput {
+    /// For `ON_ERROR ignore`, the number of rows with invalid values that may be skipped. Otherwise zero.
+    pub reject_limit: u64,
+    /// True if the client is told how many rows were skipped.
+    pub reports_count: bool,
+    /// True if the client is told which rows were skipped.
+    pub reports_rows: bool,
+    /// csv: the indexes of the columns in which even a quoted field can be NULL.
+    pub force_null: Vec<usize>,
+    /// csv: the indexes of the columns in which an unquoted field is never NULL.
+    pub force_not_null: Vec<usize>,
 }
 
 /// The options of COPY, as PostgreSQL documents them.

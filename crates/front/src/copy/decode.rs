@@ -8,7 +8,7 @@ use crate::params::utf8;
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
 use atoll_model::{Error, ErrorKind, Result, Zone};
-use atoll_ports::session::{CopyFormat, CopyOptions, ResultColumn};
+use atoll_ports::session::{CopyFormat, CopyInput, CopyOptions, ResultColumn};
 use std::borrow::Cow;
 
 /// Rows per batch. Large enough to amortize the per-batch overhead and to let the engine work in parallel.
@@ -22,6 +22,9 @@ const LINE_ENDING_SCAN_BYTES: usize = 64 << 10;
 /// Maximum number of input characters quoted in an error's context.
 const MAX_EXCERPT_CHARS: usize = 100;
 
+/// Maximum number of skipped rows that are reported individually.
+const MAX_REPORTED_ROWS: usize = 1000;
+
 /// An error and its location in the data, such as `COPY users, line 7, column age: "x"`.
 #[derive(Debug)]
 pub struct CopyError {
@@ -34,6 +37,11 @@ pub struct CopyError {
 /// Decodes the data of one COPY into batches.
 pub struct Decoder {
     options: CopyOptions,
+    input: CopyInput,
+    /// The builders on which a row is tried first, if invalid rows are skipped. Their contents are discarded.
+    trial: Vec<Builder>,
+    skipped_rows: u64,
+    notices: Vec<String>,
     table: String,
     pub(super) columns: Vec<ResultColumn>,
     schema: SchemaRef,
@@ -83,6 +91,10 @@ impl Decoder {
         Ok(Decoder {
             skip_header: options.header || options.format == CopyFormat::Binary,
             options,
+            input: CopyInput::default(),
+            trial: Vec::new(),
+            skipped_rows: 0,
+            notices: Vec::new(),
             table,
             columns,
             schema,
@@ -103,6 +115,21 @@ impl Decoder {
     #[must_use]
     pub fn with_time_zone(self, zone: Zone) -> Self {
         Decoder { zone, ..self }
+    }
+
+    /// Sets the options that only COPY FROM has.
+    #[must_use]
+    pub fn with_input(self, input: CopyInput) -> Self {
+        Decoder { input, ..self }
+    }
+
+    /// Returns the messages about the rows that were skipped.
+    pub fn into_notices(mut self) -> Vec<String> {
+        if self.skipped_rows > 0 && self.input.reports_count {
+            let rows = if self.skipped_rows == 1 { "row was" } else { "rows were" };
+            self.notices.push(format!("{} {rows} skipped due to data type incompatibility", self.skipped_rows));
+        }
+        self.notices
     }
 
     /// Consumes input until a batch is full or the input is exhausted. Unconsumed bytes remain in `input`.
@@ -305,15 +332,54 @@ impl Decoder {
             let error = Error::new(ErrorKind::InvalidEncoding, "invalid byte sequence for encoding \"UTF8\": 0x00");
             return Err(self.add_context(error, None, None));
         }
-        match self.options.format {
-            CopyFormat::Text => self.decode_text_fields(text)?,
-            CopyFormat::Csv => self.decode_csv_fields(text)?,
-            CopyFormat::Binary => {}
+        if self.input.reject_limit == 0 || self.try_fields(text)? {
+            self.decode_fields(text)?;
+            self.rows += 1;
+            self.bytes += body.len();
         }
         self.line += newlines;
-        self.rows += 1;
-        self.bytes += body.len();
         Ok(())
+    }
+
+    fn decode_fields(&mut self, line: &str) -> Result<(), CopyError> {
+        if self.options.format == CopyFormat::Csv {
+            self.decode_csv_fields(line)
+        } else {
+            self.decode_text_fields(line)
+        }
+    }
+
+    /// Returns false if a row must be skipped. A builder cannot take back the values that precede an invalid one.
+    fn try_fields(&mut self, line: &str) -> Result<bool, CopyError> {
+        if self.trial.is_empty() || self.rows == 0 {
+            self.trial = self.columns.iter().map(|column| Builder::new(&column.ty)).collect();
+        }
+        std::mem::swap(&mut self.builders, &mut self.trial);
+        let decoded = self.decode_fields(line);
+        std::mem::swap(&mut self.builders, &mut self.trial);
+        let Err(failure) = decoded else { return Ok(true) };
+        self.trial.clear();
+        let (kind, limit) = (failure.error.kind(), self.input.reject_limit);
+        if !kind.sqlstate().starts_with("22") || matches!(kind, ErrorKind::BadCopyFormat | ErrorKind::InvalidEncoding) {
+            return Err(failure);
+        }
+        if self.skipped_rows == limit {
+            let message = format!("skipped more than REJECT_LIMIT ({limit}) rows due to data type incompatibility");
+            return Err(CopyError { error: Error::new(ErrorKind::InvalidText, message), ..failure });
+        }
+        self.skipped_rows += 1;
+        if self.input.reports_rows && self.notices.len() < MAX_REPORTED_ROWS {
+            self.notices.push(format!("skipping row due to data type incompatibility at {}", failure.context));
+        }
+        Ok(false)
+    }
+
+    /// Returns a CSV field, unless it stands for NULL.
+    fn csv_value<'f>(&self, column: usize, field: &'f str, is_quoted: bool) -> Option<&'f str> {
+        let CopyInput { force_null, force_not_null, .. } = &self.input;
+        let is_null = field == self.options.null
+            && if is_quoted { force_null.contains(&column) } else { !force_not_null.contains(&column) };
+        (!is_null).then_some(field)
     }
 
     /// Rejects a line ending that differs from the first line's, because it would become part of a value.
@@ -391,7 +457,7 @@ impl Decoder {
             let end = memchr::memchr2(delimiter, quote, &bytes[from..]).map(|i| i + from);
             if end.is_none_or(|end| bytes[end] != quote) {
                 let field = &line[from..end.unwrap_or(bytes.len())];
-                let value = (field != self.options.null).then_some(field);
+                let value = self.csv_value(column, field, false);
                 self.push(column, value, line)?;
                 next = end;
             } else if end == Some(from)
@@ -400,7 +466,8 @@ impl Decoder {
                 && bytes.get(close + 1).is_none_or(|after| *after == delimiter && delimiter != quote)
             {
                 // The whole field is quoted and has no escapes, so it needs no copy.
-                self.push(column, Some(&line[from + 1..close]), line)?;
+                let value = self.csv_value(column, &line[from + 1..close], true);
+                self.push(column, value, line)?;
                 next = Some(close + 1).filter(|after| *after < bytes.len());
             } else {
                 let mut field = Vec::new();
@@ -427,7 +494,7 @@ impl Decoder {
                 }
                 // The field is still valid UTF-8, because only ASCII bytes were removed.
                 let field = utf8(&field).map_err(|e| self.add_context(e, None, Some(line)))?;
-                let value = (any_quotes || field != self.options.null).then_some(field);
+                let value = self.csv_value(column, field, any_quotes);
                 self.push(column, value, line)?;
                 next = end;
             }

@@ -5,7 +5,7 @@ use crate::cells::{Cell, columns_of};
 use arrow_array::RecordBatch;
 use arrow_schema::{Schema, SchemaRef};
 use atoll_model::{ErrorKind, SqlType, Value, Zone};
-use atoll_ports::session::{CopyFormat, CopyOptions, ResultColumn};
+use atoll_ports::session::{CopyFormat, CopyInput, CopyOptions, ResultColumn};
 use proptest::prelude::*;
 use std::sync::Arc;
 
@@ -347,4 +347,27 @@ fn binary_output_uses_the_reported_type() {
     encode::write_row(&options(CopyFormat::Binary), &[oid, date], cells.into_iter(), &Zone::UTC, &mut out)
         .expect("valid values");
     assert_eq!(out, [0, 2, 0, 0, 0, 4, 0, 0, 0, 7, 0, 0, 0, 4, 0x80, 0, 0, 0]);
+}
+
+#[test]
+fn skips_invalid_rows_and_forces_nulls() {
+    let run = |mut data: &[u8]| {
+        let (columns, schema) = columns(&[SqlType::Text, SqlType::Int4]);
+        let input = CopyInput {
+            reject_limit: 1,
+            reports_count: true,
+            reports_rows: true,
+            force_null: vec![1],
+            force_not_null: vec![0],
+        };
+        let mut decoder =
+            Decoder::new(options(CopyFormat::Csv), "t".into(), columns, schema).expect("decoder").with_input(input);
+        decoder.decode(&mut data).map_err(|failure| failure.error.kind())?;
+        let batch = decoder.finish().expect("valid end").expect("rows");
+        let nulls = [0, 1].map(|index| batch.column(index).null_count());
+        Ok::<_, ErrorKind>((batch.num_rows(), nulls, decoder.into_notices().len()))
+    };
+    assert_eq!(run(b"a,1\nb,x\n,\"\"\n"), Ok((2, [0, 1], 2)));
+    assert_eq!(run(b"a,x\nb,x\n"), Err(ErrorKind::InvalidText));
+    assert_eq!(run(b"a,1,2\n"), Err(ErrorKind::BadCopyFormat));
 }

@@ -13,7 +13,7 @@ use crate::cells::{Cell, Column, columns_of};
 use crate::copy::{Decoder, encode};
 use crate::metrics::StatementKind;
 use atoll_model::{Error, ErrorKind, Result, Value};
-use atoll_ports::session::{BatchStream, Canceller, CopyFormat, CopyIn, CopyOptions, ResultColumn};
+use atoll_ports::session::{BatchStream, Canceller, CopyFormat, CopyIn, CopyOptions, Notice, ResultColumn};
 use futures::StreamExt;
 use std::vec;
 
@@ -187,9 +187,10 @@ impl Connection {
     }
 
     async fn copy_in_rows(&mut self, copy: CopyIn) -> Result<u64, Stop> {
-        let CopyIn { options, table, columns, schema, sink, spread_after } = copy;
+        let CopyIn { input, options, table, columns, schema, sink, spread_after } = copy;
         let (width, format) = (columns.len(), options.format);
-        let mut decoder = Decoder::new(options, table, columns, schema)?.with_time_zone(self.session.zone());
+        let mut decoder =
+            Decoder::new(options, table, columns, schema)?.with_input(input).with_time_zone(self.session.zone());
         backend::copy_response(&mut self.channel.out, b'G', width, format);
         self.channel.mark_all_due();
         self.channel.send_due().await?;
@@ -206,6 +207,9 @@ impl Connection {
             }
         }
         read?;
+        for message in decoder.into_notices() {
+            backend::notice(&mut self.channel.out, &Notice::new("NOTICE", "00000", message));
+        }
         Ok(self.channel.drive(&self.canceller, pipeline.finish()).await??)
     }
 

@@ -5,7 +5,7 @@
 use crate::statement::StatementContext;
 use arrow_schema::Schema;
 use atoll_model::{Error, ErrorKind, Result, text};
-use atoll_ports::session::{CopyFormat, CopyIn, CopyOptions, Execution, ResultColumn};
+use atoll_ports::session::{CopyFormat, CopyIn, CopyInput, CopyOptions, Execution, ResultColumn};
 use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan};
 use atoll_query::{datums, rows, user_types};
 use atoll_sql::syntax::build;
@@ -29,12 +29,12 @@ pub(crate) async fn run(
     if filter.is_some() {
         return Err(Error::unsupported("COPY FROM with a WHERE clause is not supported"));
     }
-    let options = copy_options(options)?;
+    let options = copy_options(options, *from)?;
     let (plan, parameters) = match relation {
         CopyRelation::Table { name, columns } => {
             let columns = &super::computed::copied_columns(cx, name, columns)?;
             if *from {
-                return copy_from(cx, name, columns, options).await;
+                return copy_from(cx, name, columns, options, &statement.options).await;
             }
             let targets = columns.iter().map(|name| build::column(name)).chain(columns.is_empty().then(build::star));
             (authorized_plan(cx, &build::select(targets, build::table(name.clone()), None).into())?, Vec::new())
@@ -59,6 +59,7 @@ async fn copy_from(
     name: &QualifiedName,
     names: &[Name],
     options: CopyOptions,
+    written: &[UtilityOption],
 ) -> Result<Execution> {
     let plan = authorized_plan(cx, &BulkInsert::statement(name.clone(), names))?;
     super::triggers::check_copy_target(&plan)?;
@@ -69,6 +70,7 @@ async fn copy_from(
     };
     let columns = positions.iter().map(|at| user_types::input_column(plan.definitions.catalog(), &table.columns[*at]));
     let columns: Vec<ResultColumn> = columns.collect::<Result<_>>()?;
+    let input = input_options(written, options.format, &columns)?;
     let schema = rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)));
     let has_triggers = row::TriggeredCopy::is_needed(&plan, table);
     let threshold = super::large_load::copy_threshold(table, &positions, &*cx.txn, &*cx.shared.cluster);
@@ -81,6 +83,7 @@ async fn copy_from(
         )
     };
     Ok(Execution::CopyIn(Box::new(CopyIn {
+        input,
         options,
         table: table.name.to_string(),
         columns,
@@ -90,7 +93,7 @@ async fn copy_from(
     })))
 }
 
-fn copy_options(options: &[UtilityOption]) -> Result<CopyOptions> {
+fn copy_options(options: &[UtilityOption], is_input: bool) -> Result<CopyOptions> {
     let (mut format, mut header) = (CopyFormat::Text, None);
     let (mut delimiter, mut null, mut quote, mut escape) = (None, None, b'"', None);
     for option in options {
@@ -110,7 +113,11 @@ fn copy_options(options: &[UtilityOption]) -> Result<CopyOptions> {
             "encoding" => {
                 return Err(Error::unsupported(format!("COPY encoding \"{}\" is not supported", string(option)?)));
             }
-            name @ ("force_quote" | "force_not_null" | "force_null") => {
+            "on_error" | "reject_limit" | "force_not_null" | "force_null" if !is_input => {
+                return Err(invalid(format!("COPY {} cannot be used with COPY TO", option.name.to_uppercase())));
+            }
+            "on_error" | "reject_limit" | "force_not_null" | "force_null" | "log_verbosity" => {}
+            name @ ("force_quote" | "default") => {
                 return Err(Error::unsupported(format!("COPY option {} is not supported", name.to_uppercase())));
             }
             name => return Err(Error::new(ErrorKind::Syntax, format!("option \"{name}\" not recognized"))),
@@ -129,6 +136,53 @@ fn copy_options(options: &[UtilityOption]) -> Result<CopyOptions> {
         quote,
         escape: escape.unwrap_or(quote),
     })
+}
+
+fn input_options(options: &[UtilityOption], format: CopyFormat, columns: &[ResultColumn]) -> Result<CopyInput> {
+    let (mut input, mut ignores, mut limit) = (CopyInput { reports_count: true, ..CopyInput::default() }, false, None);
+    for option in options {
+        match (option.name.as_str(), string(option).unwrap_or_default().to_lowercase().as_str()) {
+            ("on_error", "ignore") if format == CopyFormat::Binary => {
+                return Err(Error::new(ErrorKind::Syntax, "only ON_ERROR STOP is allowed in BINARY mode"));
+            }
+            ("on_error", "ignore") => ignores = true,
+            ("on_error", "stop") | ("log_verbosity", "default") => {}
+            ("log_verbosity", "silent") => input.reports_count = false,
+            ("log_verbosity", "verbose") => input.reports_rows = true,
+            ("reject_limit", value) if let Ok(rows @ 1..) = value.parse::<u64>() => limit = Some(rows),
+            (name @ ("on_error" | "log_verbosity" | "reject_limit"), value) => {
+                return Err(invalid(format!("COPY {} \"{value}\" not recognized", name.to_uppercase())));
+            }
+            ("force_null", _) => input.force_null = forced_columns(option, format, columns)?,
+            ("force_not_null", _) => input.force_not_null = forced_columns(option, format, columns)?,
+            _ => {}
+        }
+    }
+    if ignores {
+        input.reject_limit = limit.unwrap_or(u64::MAX);
+    } else if limit.is_some() {
+        return Err(invalid("COPY REJECT_LIMIT requires ON_ERROR to be set to IGNORE".to_owned()));
+    }
+    Ok(input)
+}
+
+fn forced_columns(option: &UtilityOption, format: CopyFormat, columns: &[ResultColumn]) -> Result<Vec<usize>> {
+    let keyword = option.name.to_uppercase();
+    let index = |name: &str| {
+        columns.iter().position(|column| column.name == name).ok_or_else(|| {
+            Error::new(ErrorKind::InvalidColumnReference, format!("{keyword} column \"{name}\" not referenced by COPY"))
+        })
+    };
+    match &option.value {
+        _ if format != CopyFormat::Csv => Err(Error::unsupported(format!("COPY {keyword} requires CSV mode"))),
+        Some(OptionValue::Star) => Ok((0..columns.len()).collect()),
+        Some(OptionValue::List(names)) => names.iter().map(Name::as_str).map(index).collect(),
+        _ => Err(invalid(format!("argument to option \"{}\" must be a list of column names", option.name))),
+    }
+}
+
+fn invalid(message: String) -> Error {
+    Error::new(ErrorKind::InvalidParameterValue, message)
 }
 
 fn copy_format(name: &str) -> Result<CopyFormat> {

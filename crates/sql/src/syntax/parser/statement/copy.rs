@@ -55,6 +55,8 @@ fn new_option(p: &mut Parser) -> Result<UtilityOption> {
     let name = p.col_label()?;
     let value = if p.eat('*') {
         Some(OptionValue::Star)
+    } else if p.at(Keyword::Default) {
+        Some(OptionValue::String(p.col_label()?))
     } else if p.at('(') {
         Some(OptionValue::List(p.parenthesized_list(option::boolean_or_string)?))
     } else {
@@ -78,7 +80,7 @@ fn old_option(p: &mut Parser) -> Result<Option<UtilityOption>> {
     } else if eat(p, "ENCODING") {
         ("encoding", Some(OptionValue::String(p.string()?)))
     } else if let Some(name) = words::choose(p, with_columns)? {
-        let all = name == "force_quote" && p.eat('*');
+        let all = p.eat('*');
         (name, Some(if all { OptionValue::Star } else { OptionValue::List(p.comma_list(Parser::col_id)?) }))
     } else {
         return Ok(None);
