@@ -58,6 +58,9 @@ impl ExplainOptions {
                 };
                 continue;
             }
+            if matches!(name.as_str(), "memory" | "serialize") {
+                return Err(Error::unsupported(format!("EXPLAIN option {} is not supported", name.to_uppercase())));
+            }
             let on = match argument.as_deref() {
                 None | Some("true" | "on" | "1") => true,
                 Some("false" | "off" | "0") => false,

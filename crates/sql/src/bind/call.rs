@@ -18,6 +18,30 @@ use std::sync::Arc;
 
 const MAX_ARGUMENTS: usize = 100;
 
+/// Functions of PostgreSQL 16 to 18 that the catalog does not declare.
+const UNSUPPORTED_FUNCTIONS: &[&str] = &[
+    "casefold",
+    "erf",
+    "erfc",
+    "gamma",
+    "has_largeobject_privilege",
+    "icu_unicode_version",
+    "jsonb_populate_record_valid",
+    "lgamma",
+    "pg_basetype",
+    "pg_clear_attribute_stats",
+    "pg_clear_relation_stats",
+    "pg_column_toast_chunk_id",
+    "pg_get_acl",
+    "pg_input_error_info",
+    "pg_restore_attribute_stats",
+    "pg_restore_relation_stats",
+    "to_regtypemod",
+    "unicode_assigned",
+    "unicode_version",
+    "xmltext",
+];
+
 /// Returns the built-in function with the given signature.
 pub(super) fn built_in(name: &str, arguments: &[TypeId]) -> Result<&'static Function> {
     let function = catalog::functions_named(name).iter().find(|function| function.arguments == arguments);
@@ -111,6 +135,10 @@ fn resolve(
     if is_built_in && let Some(call) = extension::bind(b, syntax, &mut arguments, is_in_from)? {
         return Ok(call);
     }
+    if is_undefined && is_built_in && UNSUPPORTED_FUNCTIONS.contains(&syntax.name.name.as_str()) {
+        let message = format!("function {} is not supported", describe(syntax, &actual));
+        return Err(error_at(syntax.name.position, ErrorKind::NotSupported, message));
+    }
     let declared = |types: &[Type]| {
         let built_in =
             candidates::choose(schema, &all, types).ok().filter(|chosen| matches!(chosen.callee, Callee::BuiltIn(_)));
@@ -141,6 +169,9 @@ pub(super) fn bind_candidate(
         }
         let (call, result) = routine::bind_call(b, defined, candidate, arguments, position)?;
         return finish(b, syntax, call, result);
+    }
+    if function.implementation == "pg_input_is_valid" {
+        return type_call::input_is_valid(b, arguments, position);
     }
     check_implemented(b, function, position)?;
     if function.arguments == [TypeId::ANYELEMENT] && !syntax.within_group && lenient::is_enabled(b) {

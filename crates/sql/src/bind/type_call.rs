@@ -3,12 +3,12 @@
 //! Invariant: the name of a type is tried only if no function matches.
 
 use super::binder::Binder;
-use super::{call, coerce, constructor, domain, set_calls, type_name};
-use crate::algebra::{Expr, ExprKind, FunctionCall, Relation};
+use super::{annotations, call, coerce, constructor, domain, reference, set_calls, type_name};
+use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall, Relation, Test};
 use crate::catalog::{CastContext, TypeId};
-use crate::syntax::tree;
+use crate::syntax::{parse_type, tree};
 use crate::types::{Datum, Type};
-use atoll_model::Result;
+use atoll_model::{Error, Result};
 
 /// Binds a call that is named after a user-defined type. Takes the arguments if it returns an expression.
 pub(super) fn bind(b: &mut Binder<'_>, syntax: &tree::FunctionCall, arguments: &mut Vec<Expr>) -> Result<Option<Expr>> {
@@ -40,6 +40,24 @@ pub(super) fn bind(b: &mut Binder<'_>, syntax: &tree::FunctionCall, arguments: &
         call::built_in("make_range", &[TypeId::ANYELEMENT, TypeId::ANYELEMENT, TypeId::TEXT])?
     };
     Ok(Some(Expr::new(ExprKind::Call(FunctionCall::new(function, values)), ty, position)))
+}
+
+/// Binds `pg_input_is_valid(text, type)`.
+pub(super) fn input_is_valid(b: &mut Binder<'_>, mut arguments: Vec<Expr>, position: tree::Position) -> Result<Expr> {
+    let Some(Datum::Text(name)) = arguments.last().and_then(Expr::as_constant) else {
+        return Err(Error::unsupported("pg_input_is_valid is supported only with a constant type name"));
+    };
+    let ty = parse_type(name).and_then(|name| type_name::resolve(b.schema, &name)).map_err(Error::without_position)?;
+    // A stored definition would not follow a user-defined type that is renamed or dropped.
+    if ty.has_constraints() || (ty.user.is_some() && b.annotations.is_some()) {
+        return Err(Error::unsupported(format!("pg_input_is_valid is not supported for type {} here", ty.name())));
+    }
+    annotations::newer_sql(b);
+    let text = coerce::implicitly(b, arguments.remove(0), TypeId::TEXT, "call")?;
+    let operand = Expr::new(ExprKind::Operand, TypeId::TEXT, position);
+    let value = coerce::wrap(Conversion::NullOnError, coerce::via_text(b, operand.clone(), &ty)?, ty);
+    let is_valid = reference::unless_null(operand, value.test(Test::Null).negated());
+    Ok(Expr::new(ExprKind::Let(Box::new(text), Box::new(is_valid)), TypeId::BOOL, position))
 }
 
 /// Returns true for the functions that read the fields of a row from a document.

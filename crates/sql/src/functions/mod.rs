@@ -19,6 +19,7 @@ mod json;
 mod network;
 mod number;
 mod pattern;
+mod random;
 mod range;
 mod registry;
 mod string;
@@ -49,6 +50,7 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
     network::register(&mut registry);
     number::register(&mut registry);
     pattern::register(&mut registry);
+    random::register(&mut registry);
     range::register(&mut registry);
     string::register(&mut registry);
     text_search::register(&mut registry);

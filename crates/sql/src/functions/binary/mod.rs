@@ -10,7 +10,7 @@ mod position;
 
 use super::Environment;
 use crate::functions::registry::{Registry, scalar_functions};
-use crate::types::{Datum, TimestampTz, Uuid};
+use crate::types::{Datum, Interval, TimestampTz, Uuid};
 use atoll_model::{Error, ErrorKind, Result};
 use md5::Md5;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
@@ -31,12 +31,34 @@ pub(super) fn register(registry: &mut Registry) {
             binary_format(value);
         "gen_random_bytes" | "pg_random_bytes" (count: i32) => random_bytes(count, call.environment)?;
         "gen_random_uuid" | "pg_random_uuid" | "uuid_generate_v4" () => random_uuid(call.environment);
+        "crc32" (data: &[u8]) => crc(data, 0xEDB8_8320);
+        "crc32c" (data: &[u8]) => crc(data, 0x82F6_3B78);
+        "uuidv7_interval" (shift: Interval) => shifted_uuid(shift, call.environment)?;
+        "uuid_extract_version" (uuid: Uuid) => (uuid.0[8] >> 6 == 2).then_some(i16::from(uuid.0[6] >> 4));
         "uuid_extract_timestamp" (uuid: Uuid) => uuid.unix_micros().map(TimestampTz::from_unix_micros);
     }
     bits::register(registry);
     bytes::register(registry);
     character_set::register(registry);
     encoding::register(registry);
+}
+
+/// Computes the 32-bit CRC with a polynomial whose bits are reversed.
+fn crc(data: &[u8], polynomial: u32) -> i64 {
+    let add = |crc: u32, byte: &u8| (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ ((crc & 1) * polynomial));
+    i64::from(!data.iter().fold(u32::MAX, add))
+}
+
+/// Returns a version 7 UUID for the current time plus `shift`.
+fn shifted_uuid(shift: Interval, environment: &dyn Environment) -> Result<Uuid> {
+    let time = environment.clock_time().checked_add(shift, &environment.settings().zone)?;
+    let micros = u64::try_from(time.micros().saturating_sub(TimestampTz::from_unix_micros(0).micros()));
+    let Some(micros) = micros.ok().filter(|micros| micros / 1000 < (1 << 48)) else {
+        return Err(Error::new(ErrorKind::InvalidParameterValue, "timestamp out of range for UUID version 7"));
+    };
+    let mut uuid = random_uuid(environment);
+    uuid.0[..8].copy_from_slice(&(((micros / 1000) << 16) | 0x7000 | (micros % 1000 * 4096 / 1000)).to_be_bytes());
+    Ok(uuid)
 }
 
 fn binary_format(value: &Datum) -> Vec<u8> {

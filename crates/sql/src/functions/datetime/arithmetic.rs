@@ -3,6 +3,7 @@
 //! Invariant: adding to an infinite value leaves it unchanged, and a difference with an infinite value is an error.
 
 use super::justify::justify_hours;
+use super::truncate::zone_named;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::datetime::calendar::{CivilDate, DAY};
 use crate::types::datetime::out_of_range;
@@ -35,6 +36,10 @@ pub(super) fn register(registry: &mut Registry) {
         "date_mi_interval" | "time_mi_interval" | "timetz_mi_interval" | "timestamp_mi_interval"
             | "timestamptz_mi_interval" | "interval_mi"
             (value: &Datum, span: Interval) => subtract(value, span, &call.settings().zone)?;
+        "timestamptz_pl_interval_at_zone" (value: &Datum, span: Interval, zone: &str) =>
+            add(value, span, &zone_named(zone)?)?;
+        "timestamptz_mi_interval_at_zone" (value: &Datum, span: Interval, zone: &str) =>
+            subtract(value, span, &zone_named(zone)?)?;
 
         "interval_um" (span: Interval) => span.checked_neg()?;
         "interval_mul" (span: Interval, factor: f64) => span.multiply(factor)?;

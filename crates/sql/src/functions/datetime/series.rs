@@ -2,6 +2,7 @@
 //!
 //! Invariant: each value is the previous one plus the step, so a day that was clamped to a month's end stays clamped.
 
+use super::truncate::zone_named;
 use crate::functions::registry::{Registry, Rows, set_functions};
 use crate::types::datetime::zone::UTC;
 use crate::types::{Datum, Interval, TimeZone, Timestamp, TimestampTz};
@@ -13,6 +14,8 @@ pub(super) fn register(registry: &mut Registry) {
             series(start.assume_utc(), stop.assume_utc(), step, &UTC, |value| Datum::Timestamp(value.without_zone()))?;
         "generate_series_timestamptz" (start: TimestampTz, stop: TimestampTz, step: Interval) =>
             series(start, stop, step, &call.settings().zone, Datum::TimestampTz)?;
+        "generate_series_timestamptz_at_zone" (start: TimestampTz, stop: TimestampTz, step: Interval, zone: &str) =>
+            series(start, stop, step, &zone_named(zone)?, Datum::TimestampTz)?;
     }
 }
 

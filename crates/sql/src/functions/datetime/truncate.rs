@@ -68,8 +68,11 @@ fn truncate_in_zone(unit: &str, instant: TimestampTz, zone_name: &str) -> Result
     if !instant.is_finite() {
         return Ok(instant);
     }
-    let zone = ZoneReference::resolve(zone_name)?.into_zone().ok_or_else(|| ZoneReference::unknown(zone_name))?;
-    truncate(&UnitName::new(unit, TIMESTAMP_TZ), instant, &zone)
+    truncate(&UnitName::new(unit, TIMESTAMP_TZ), instant, &zone_named(zone_name)?)
+}
+
+pub(super) fn zone_named(name: &str) -> Result<TimeZone> {
+    ZoneReference::resolve(name)?.into_zone().ok_or_else(|| ZoneReference::unknown(name))
 }
 
 fn truncate_interval(name: &UnitName, span: Interval) -> Result<Interval> {

@@ -27,6 +27,10 @@ pub(super) fn register(registry: &mut Registry) {
         "int4smaller" (a: i32, b: i32) => a.min(b);
         "int8smaller" (a: i64, b: i64) => a.min(b);
         "oidsmaller" (a: u32, b: u32) => a.min(b);
+        "to_bin32" (a: i32) => format!("{a:b}");
+        "to_bin64" (a: i64) => format!("{a:b}");
+        "to_oct32" (a: i32) => format!("{a:o}");
+        "to_oct64" (a: i64) => format!("{a:o}");
         "to_hex32" (a: i32) => format!("{a:x}");
         "to_hex64" (a: i64) => format!("{a:x}");
     }

@@ -211,3 +211,16 @@ pub fn may_contain_password(text: &str) -> bool {
         || text.contains("secret_key")
         || ["site", "repository", "backup", "restore"].iter().any(has_options)
 }
+
+/// Returns the value of a hexadecimal, octal or binary literal of up to 128 bits.
+pub(super) fn prefixed_integer(token: &str) -> Option<u128> {
+    let radix = match token.get(..2)? {
+        "0x" | "0X" => 16,
+        "0o" | "0O" => 8,
+        "0b" | "0B" => 2,
+        _ => return None,
+    };
+    u128::from_str_radix(&token[2..].replace('_', ""), radix)
+        .ok()
+        .filter(|_| !token.ends_with('_') && !token.contains("__"))
+}

@@ -3,7 +3,7 @@
 //! Invariant: a token is the longest text that any lexical rule matches, and it ends at a character boundary.
 
 use super::string::{self, Quoting};
-use super::{MAX_NAME_BYTES, Token, TokenKind, ValueIndex, error_near, escape, truncate_identifier};
+use super::{MAX_NAME_BYTES, Token, TokenKind, ValueIndex, error_near, escape, prefixed_integer, truncate_identifier};
 use crate::syntax::{Keyword, Notice};
 use atoll_model::Result;
 use smol_str::SmolStr;
@@ -205,29 +205,28 @@ impl<'a> Scanner<'a> {
     fn number(&mut self) -> Result<TokenKind> {
         const JUNK: &str = "trailing junk after numeric literal";
         let start = self.offset;
-        self.skip_digits();
-        let plain_end = self.offset;
-        // Underscores can separate digits, as in PostgreSQL 16.
-        while matches!(self.rest(), [b'_', b'0'..=b'9', ..]) {
-            self.offset += 1;
-            self.skip_digits();
+        if let [b'0', b'x' | b'X' | b'o' | b'O' | b'b' | b'B', ..] = self.rest() {
+            self.skip_while(continues_word);
+            let value = prefixed_integer(&self.text[start..self.offset]);
+            let value = value.ok_or_else(|| error_near(JUNK, self.text, start..self.offset))?;
+            return Ok(i32::try_from(value).map_or(TokenKind::Number, TokenKind::Integer));
         }
-        let has_separators = self.offset > plain_end;
+        self.skip_separated_digits();
         if matches!(self.rest(), [b'.', ..]) && !matches!(self.rest(), [b'.', b'.', ..]) {
             self.offset += 1;
-            self.skip_digits();
+            self.skip_separated_digits();
         }
         match self.rest() {
             [b'e' | b'E', b'0'..=b'9', ..] | [b'e' | b'E', b'+' | b'-', b'0'..=b'9', ..] => {
                 self.offset += 2;
-                self.skip_digits();
+                self.skip_separated_digits();
             }
             [b'e' | b'E', b'+' | b'-', ..] => return Err(error_near(JUNK, self.text, start..self.offset + 2)),
             _ => {}
         }
         self.reject_junk(start, JUNK)?;
         let digits = &self.text[start..self.offset];
-        let integer = if has_separators { digits.replace('_', "").parse::<i32>() } else { digits.parse::<i32>() };
+        let integer = if digits.contains('_') { digits.replace('_', "").parse::<i32>() } else { digits.parse::<i32>() };
         Ok(integer.map_or(TokenKind::Number, TokenKind::Integer))
     }
 
@@ -243,6 +242,17 @@ impl<'a> Scanner<'a> {
 
     fn skip_digits(&mut self) {
         self.skip_while(|byte| byte.is_ascii_digit());
+    }
+
+    /// Skips digits, and single underscores between them.
+    fn skip_separated_digits(&mut self) {
+        self.skip_digits();
+        while matches!(self.rest(), [b'_', b'0'..=b'9', ..])
+            && self.text[..self.offset].ends_with(|last: char| last.is_ascii_digit())
+        {
+            self.offset += 1;
+            self.skip_digits();
+        }
     }
 
     /// Fails if a word directly follows the token at `start`.

@@ -4,7 +4,7 @@
 
 use super::{Parser, names, types};
 use crate::syntax::Keyword as K;
-use crate::syntax::lexer::TokenKind;
+use crate::syntax::lexer::{TokenKind, prefixed_integer};
 use crate::syntax::tree::{Expr, ExprKind, Literal, Position, QualifiedName, TypeName};
 use atoll_model::Result;
 use smol_str::{SmolStr, format_smolstr};
@@ -28,6 +28,9 @@ pub(super) fn unambiguous(p: &mut Parser) -> Result<Option<Expr>> {
         TokenKind::String(_) => return string(p).map(Some),
         TokenKind::Bits(_) => return Ok(Some(literal(Literal::Bits(p.bit_string()?), position))),
         TokenKind::Integer(value) => Literal::Integer(value),
+        TokenKind::Number if let Some(value) = prefixed_integer(p.token_text()) => {
+            Literal::Number(value.to_string().into())
+        }
         TokenKind::Number => Literal::Number(p.token_text().chars().filter(|c| *c != '_').collect()),
         TokenKind::Keyword(K::Null) => Literal::Null,
         TokenKind::Keyword(K::True) => Literal::Bool(true),

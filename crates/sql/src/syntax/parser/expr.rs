@@ -197,6 +197,7 @@ fn infix_operation(p: &mut Parser, left: Expr, level: Precedence, context: Conte
     let kind = match level {
         Precedence::Is => predicate::is_test(p, left, context)?,
         Precedence::Predicate => predicate::keyword_predicate(p, left)?,
+        Precedence::TimeZone if p.eat_all(&[K::At, K::Local]) => call::system_call("timezone", vec![left], position),
         Precedence::TimeZone => {
             p.expect_all(&[K::At, K::Time, K::Zone])?;
             call::system_call("timezone", vec![right_operand(p, level, context)?, left], position)

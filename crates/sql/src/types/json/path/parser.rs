@@ -395,6 +395,9 @@ impl<'a> Parser<'a> {
         let Token::Word(word) = &self.token else { return self.string().map(Step::Member) };
         let word = word.clone();
         self.advance()?;
+        if self.at("(") && NEWER_METHODS.split(' ').any(|name| word.eq_ignore_ascii_case(name)) {
+            return Err(Error::unsupported(format!("jsonpath item method .{word}() is not supported")));
+        }
         let method = Method::ALL.into_iter().find(|method| word.eq_ignore_ascii_case(method.name()));
         if (method.is_none() && !word.eq_ignore_ascii_case("datetime")) || !self.accept("(")? {
             return Ok(Step::Member(word));
@@ -409,6 +412,9 @@ impl<'a> Parser<'a> {
         Ok(step)
     }
 }
+
+/// The item methods that PostgreSQL 17 added.
+const NEWER_METHODS: &str = "bigint boolean date decimal integer number string time time_tz timestamp timestamp_tz";
 
 /// Checks the flags of `like_regex`, and returns them in the order in which they are printed.
 fn canonical_flags(flags: &str) -> Result<String> {
