@@ -33,6 +33,9 @@ fn table_column(b: &mut Binder<'_>, names: &[Name], position: Position) -> Resul
         return match b.scopes.item(None, name, position)?.cloned() {
             Some(item) => row_of_item(b, &item, position),
             None => lenient::output_column(b, name)?.ok_or_else(|| {
+                if name == "system_user" {
+                    return error_at(position, ErrorKind::NotSupported, "SYSTEM_USER is not supported");
+                }
                 let items = b.scopes.outwards().flat_map(|(_, scope)| scope.visible_items());
                 with_similar_column(missing(format!("\"{name}\"")), name, items)
             }),

@@ -64,6 +64,9 @@ fn variable_type(s: &mut State<'_>) -> Result<VariableType> {
     let mut qualifiers = names.clone();
     let name = QualifiedName { name: qualifiers.pop().unwrap_or_default(), qualifiers, position };
     s.p.expect('%')?;
+    if s.p.at_nth(1, '[') || s.p.at_word_nth(1, "array") {
+        return Err(s.p.unsupported("an array of %TYPE or %ROWTYPE"));
+    }
     if s.p.eat_word("rowtype") {
         return Ok(VariableType::Row(name));
     }

@@ -53,7 +53,7 @@ pub(super) fn maintenance(p: &mut Parser) -> Result<Statement> {
     let options = option::options_or_keywords(p, keywords)?;
     let mut tables = Vec::new();
     if !p.at_statement_end() {
-        tables = p.comma_list(|p| Ok((names::qualified_name(p)?, names::optional_column_names(p)?)))?;
+        tables = p.comma_list(|p| Ok((from::table_reference(p)?.name, names::optional_column_names(p)?)))?;
     }
     let arguments = Maintenance { options, tables };
     Ok(if is_vacuum { Statement::Vacuum(arguments) } else { Statement::Analyze(arguments) })
@@ -67,6 +67,9 @@ pub(super) fn reindex(p: &mut Parser) -> Result<Statement> {
     let position = p.position();
     let name = match scope {
         ReindexScope::Index | ReindexScope::Table => names::qualified_name(p)?,
+        ReindexScope::Database | ReindexScope::System if p.at_statement_end() => {
+            return Err(p.unsupported("REINDEX without a database name"));
+        }
         _ => names::unqualified(p.col_id()?, position),
     };
     Ok(Statement::Reindex(Box::new(Reindex { scope, name, options })))
