@@ -7,6 +7,7 @@ use atoll_e2e::server::{Server, postgres_programs};
 use atoll_e2e::sql_helpers::{await_query_result, connect, rows, run};
 use atoll_e2e::wire::Client;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const SHORTEST_RETENTION: &str = "ALTER CLUSTER SET snapshot_retention = '1s'";
@@ -153,6 +154,33 @@ fn snapshots_on_three_nodes_survive_layout_changes_and_retention_until_the_disk_
 
     open_snapshot_of_wide_table(admin, &mut late);
     exceed_disk_limit(admin, &mut late);
+}
+
+/// Such inserts lock no row, and can be visible at the target of a move while they are only prepared at its source.
+#[test]
+#[ignore = "long tier: saturates the CPU for three nodes"]
+fn moves_on_three_nodes_keep_concurrent_inserts_without_a_key() {
+    let cluster = &Cluster::start(3);
+    let admin = &mut connect(cluster);
+    run(admin, "CREATE TABLE events (n int) WITH (fragments = 1, sites = 'default_1')");
+    let inserted: usize = std::thread::scope(|scope| {
+        let moves = Arc::new(scope.spawn(|| {
+            (1..=12).for_each(|round| run(admin, &format!("MOVE FRAGMENT events TO default_{}", round % 3 + 1)));
+        }));
+        let writers = [1, 2, 3].map(|id| {
+            let (moves, mut client) = (moves.clone(), connect(cluster.node(id)));
+            scope.spawn(move || {
+                let mut count = 0;
+                while !moves.is_finished() {
+                    run(&mut client, "INSERT INTO events VALUES (1)");
+                    count += 1_usize;
+                }
+                count
+            })
+        });
+        writers.into_iter().map(|writer| writer.join().expect("writer should not fail")).sum()
+    });
+    assert_eq!(rows(admin, "SELECT count(*) FROM events"), [inserted.to_string()]);
 }
 
 /// Replaces one megabyte.
