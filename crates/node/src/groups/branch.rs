@@ -10,7 +10,7 @@
 //! to hold the locks of all prepared transactions at once, and a MySQL server has no other modes.
 
 use super::check::{self, MemberSnapshots};
-use super::clock::{Scope, row_hash};
+use super::clock::{Awaited, Scope, row_hash};
 use super::entry::{Image, Lock, Op};
 use super::footprint::Footprint;
 use super::leader::{BranchGuard, Leader, MemberHandle};
@@ -200,6 +200,18 @@ impl GroupBranch {
         self.leader().map(drop)
     }
 
+    /// Returns the prepared transactions that may have inserted rows without locking them, which a hidden key allows.
+    /// The caller can know such a row from another replica, where its transaction has already finished.
+    fn unlocked_inserts(&self, replica: &Replica) -> Option<Awaited> {
+        let leader = self.leader.as_ref().filter(|_| replica.table.has_hidden_key())?;
+        leader.clock.prepared_in(Scope::Fragment(replica.fragment)).map(Awaited::Prepared)
+    }
+
+    async fn wait_for_row(&self, inserts: Awaited, replica: &Replica, key: &[Value]) -> Result<()> {
+        let (leader, row) = (self.leader()?, Scope::Row(replica.fragment, row_hash(replica.fragment, key)));
+        if leader.clock.admits(inserts, row) { Ok(()) } else { Box::pin(leader.wait_for_commits(inserts, row)).await }
+    }
+
     /// Waits until a whole replica may be read, and returns the member's replica.
     async fn readable(&self, replica: &Replica) -> Result<Replica> {
         if let Some(reads) = &self.reads {
@@ -233,6 +245,10 @@ impl GroupBranch {
         }
         Ok((guard, work))
     }
+}
+
+fn is_absent(row: &LockedRow) -> bool {
+    row.locked && row.row.is_none()
 }
 
 fn new_row_size(change: &RowChange) -> usize {
@@ -320,7 +336,18 @@ impl Branch for GroupBranch {
     ) -> Result<Vec<LockedRow>> {
         self.begin_change().await?;
         let mode = self.supported_mode(mode);
-        let rows = self.handle.call(self.branch.lock(&self.member_replica(replica), keys, mode, wait)).await?;
+        let (inserts, member_replica) = (self.unlocked_inserts(replica), self.member_replica(replica));
+        let mut rows = self.handle.call(self.branch.lock(&member_replica, keys, mode, wait)).await?;
+        if let Some(inserts) = inserts
+            && rows.iter().any(is_absent)
+        {
+            for (key, row) in keys.iter().zip(&rows) {
+                if is_absent(row) {
+                    self.wait_for_row(inserts, replica, key).await?;
+                }
+            }
+            rows = self.handle.call(self.branch.lock(&member_replica, keys, mode, wait)).await?;
+        }
         let locked_keys = keys.iter().zip(&rows).filter(|(_, row)| row.locked && row.row.is_some());
         let locked_keys: Vec<Vec<Value>> = locked_keys.map(|(key, _)| key.clone()).collect();
         if !locked_keys.is_empty() {
@@ -343,6 +370,9 @@ impl Branch for GroupBranch {
     ) -> Result<Option<Row>> {
         self.begin_change().await?;
         let mode = self.supported_mode(mode);
+        if let Some(inserts) = self.unlocked_inserts(replica).filter(|_| index.is_none()) {
+            self.wait_for_row(inserts, replica, values).await?;
+        }
         let row = self.handle.call(self.branch.find_unique(&self.member_replica(replica), index, values, mode)).await?;
         if !values.iter().any(Value::is_null) {
             let work = &mut self.record.lock().work;
@@ -362,6 +392,13 @@ impl Branch for GroupBranch {
         }
         row_limit::check(&self.handle, &replica.table, &changes).await?;
         self.check_free_space(replica)?;
+        if let Some(inserts) = self.unlocked_inserts(replica) {
+            for change in &changes {
+                if let RowChange::Update { old, .. } | RowChange::Delete(old) = change {
+                    self.wait_for_row(inserts, replica, &replica.table.key_of(old)).await?;
+                }
+            }
+        }
         if let Some(footprint) = self.record.lock().work.claim_rows(&self.handle, replica.fragment) {
             footprint.add_changes(&replica.table, &changes);
         }

@@ -98,18 +98,8 @@ impl Reader {
     async fn wait(&self, scope: Scope) -> Result<()> {
         self.complete().await?;
         let Snapshot::At(at) = self.current() else { return Ok(()) };
-        let (Leader { handle, clock, .. }, awaited) = (&*self.leader, Awaited::Through(at));
         self.leader.require_node_log()?;
-        let waiting = async {
-            timeout(WAIT_TIMEOUT, clock.wait(awaited, scope)).await.is_ok()
-                || (clock.awaits_load(awaited, scope)
-                    && timeout(LOAD_WAIT_TIMEOUT, clock.wait(awaited, scope)).await.is_ok())
-        };
-        if handle.call(waiting.map(Ok)).await? {
-            return Ok(());
-        }
-        let error = handle.driver.unavailable("a transaction that has written the requested rows is in doubt");
-        Err(error.hint("Run SELECT * FROM atoll.in_doubt to see the prepared transactions."))
+        self.leader.wait_for_commits(Awaited::Through(at), scope).await
     }
 }
 
@@ -206,6 +196,21 @@ impl BranchReads {
 }
 
 impl Leader {
+    /// Waits until the awaited commits that write within `scope` have ended.
+    pub(super) async fn wait_for_commits(&self, awaited: Awaited, scope: Scope) -> Result<()> {
+        let Leader { handle, clock, .. } = self;
+        let waiting = async {
+            timeout(WAIT_TIMEOUT, clock.wait(awaited, scope)).await.is_ok()
+                || (clock.awaits_load(awaited, scope)
+                    && timeout(LOAD_WAIT_TIMEOUT, clock.wait(awaited, scope)).await.is_ok())
+        };
+        if handle.call(waiting.map(Ok)).await? {
+            return Ok(());
+        }
+        let error = handle.driver.unavailable("a transaction that has written the requested rows is in doubt");
+        Err(error.hint("Run SELECT * FROM atoll.in_doubt to see the prepared transactions."))
+    }
+
     /// Fails if the group's log cannot store timestamps yet.
     pub(super) fn require_node_log(&self) -> Result<()> {
         if self.handle.driver.uses_node_log {
