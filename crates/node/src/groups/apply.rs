@@ -98,7 +98,7 @@ async fn announce_commits(driver: &Driver, member: &Member, log: &NodeLog) -> Re
         member_state.applied < index || member_state.problem.is_some()
     };
     loop {
-        let due = driver.wait_until(|state| Some(limit(state)).filter(|index| is_behind(state, *index))).await;
+        let due = driver.wait_to_apply(|state| Some(limit(state)).filter(|index| is_behind(state, *index))).await;
         let is_requested = timeout(COMMIT_NOTICE_DELAY, member.apply_requested.notified()).await.is_ok();
         if !is_requested && !driver.with_state(|state| is_behind(state, due)) {
             continue;
@@ -127,7 +127,7 @@ async fn apply_loop(driver: &Driver, member: &Member) -> Result<std::convert::In
         let last_applicable = |state: &DriverState| {
             Some(state.apply_limit().min(state.log.progress(id)?.matched)).filter(|last| *last > index)
         };
-        let last = timeout(CHECKPOINT_INTERVAL, driver.wait_until(last_applicable)).await;
+        let last = timeout(CHECKPOINT_INTERVAL, driver.wait_to_apply(last_applicable)).await;
         if last_report.elapsed() >= CHECKPOINT_INTERVAL {
             driver.update_state(|state| state.log.record_checkpoint(id, checkpoint));
             last_report = Instant::now();

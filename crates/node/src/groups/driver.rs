@@ -52,6 +52,8 @@ pub(super) struct Driver {
     /// Like `changed`, but only during a conflict or a joint phase, so that commits do not wake its waiters.
     roster_outdated: Notify,
     outcome_queued: Notify,
+    /// Like `changed`, but also when the leader has finished a batch, which concerns only the appliers.
+    apply_limit_changed: Notify,
     marker_counter: AtomicU64,
 }
 
@@ -88,6 +90,7 @@ impl Driver {
             changed: Notify::new(),
             roster_outdated: Notify::new(),
             outcome_queued: Notify::new(),
+            apply_limit_changed: Notify::new(),
             marker_counter: AtomicU64::new(0),
         })
     }
@@ -150,6 +153,7 @@ impl Driver {
             self.roster_outdated.notify_waiters();
         }
         self.changed.notify_waiters();
+        self.apply_limit_changed.notify_waiters();
         outcome
     }
 
@@ -161,6 +165,11 @@ impl Driver {
     /// Like [`Driver::wait_until`], for a value that exists only during a conflict or a joint phase.
     pub(super) async fn wait_for_roster_change<T>(&self, find: impl FnMut(&DriverState) -> Option<T>) -> T {
         self.wait_on(&self.roster_outdated, find).await
+    }
+
+    /// Like [`Driver::wait_until`], for a value that depends on [`DriverState::apply_limit`].
+    pub(super) async fn wait_to_apply<T>(&self, find: impl FnMut(&DriverState) -> Option<T>) -> T {
+        self.wait_on(&self.apply_limit_changed, find).await
     }
 
     async fn wait_on<T>(&self, signal: &Notify, mut find: impl FnMut(&DriverState) -> Option<T>) -> T {
@@ -345,7 +354,7 @@ pub(super) async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> Result
 impl Drop for LoggedEntry<'_> {
     fn drop(&mut self) {
         if self.driver.state.lock().finish_on_leader(self.index) {
-            self.driver.changed.notify_waiters();
+            self.driver.apply_limit_changed.notify_waiters();
         }
     }
 }

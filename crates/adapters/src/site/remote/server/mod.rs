@@ -9,6 +9,7 @@
 //! nodes while the server is [closed](SiteServer::close).
 
 mod commits;
+mod inline;
 mod requests;
 mod scan;
 mod session;
@@ -79,8 +80,9 @@ pub trait SiteHost: Send + Sync {
     fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>>;
 }
 
-/// The RPC handler of the [`Sites`](atoll_ports::transport::Service::Sites) service. Point reads outside a branch run
-/// on the caller if it is an event loop. All other work runs on the runtime in which the server was created.
+/// The RPC handler of the [`Sites`](atoll_ports::transport::Service::Sites) service. Point reads outside a branch, and
+/// small branches in replica groups, run on the caller if it is an event loop. All other work runs on the runtime in
+/// which the server was created.
 pub struct SiteServer(Arc<SharedState>);
 
 /// The state that all streams share.
@@ -108,6 +110,8 @@ struct SharedState {
     /// The time until which point reads are sent to the workers, in microseconds since `started_at`. Set after a slow
     /// read, which probably went to disk.
     offload_reads_until: AtomicU64,
+    /// The same time for branches.
+    offload_branches_until: AtomicU64,
 }
 
 impl SiteServer {
@@ -130,6 +134,7 @@ impl SiteServer {
             started_at: Instant::now(),
             last_used_micros: AtomicU64::new(0),
             offload_reads_until: AtomicU64::new(0),
+            offload_branches_until: AtomicU64::new(0),
         })))
     }
 
@@ -287,12 +292,22 @@ impl RpcHandler for SiteServer {
     }
 
     async fn handle_stream(&self, _: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
-        let (sender, session, opening) = StreamSession::open(&self.0, opening)?;
+        let (sender, mut session, opening) = StreamSession::open(&self.0, opening)?;
         let (server, is_shared) = (self.0.clone(), session.is_shared());
-        let serving = async move { server.serve_stream(sender, session, opening, stream).await };
         // A caller that is not an event loop also renews the node's lease, so it must not wait for the disk.
-        if is_shared && current_event_loop().is_some() {
+        let is_on_event_loop = current_event_loop().is_some();
+        let is_admitted = sender.epoch == *self.0.epoch.borrow();
+        let revoked = if is_on_event_loop && is_admitted && !is_shared { session.start_inline() } else { None };
+        let mut serving = Box::pin(async move { server.serve_stream(sender, session, opening, stream).await });
+        if is_shared && is_on_event_loop {
             return serving.await;
+        }
+        if let Some(revoked) = revoked {
+            tokio::select! {
+                biased;
+                _ = revoked => {}
+                outcome = &mut serving => return outcome,
+            }
         }
         match self.0.workers.spawn(serving).await {
             Ok(outcome) => outcome,

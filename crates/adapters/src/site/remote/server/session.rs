@@ -8,6 +8,7 @@
 //! back. A commit or prepare in progress completes first.
 
 use super::SharedState;
+use super::inline::InlinePermit;
 use super::requests::{self, ResponseBody};
 use super::scan::{self, ScanChunk, ScanTask};
 use crate::site::remote::definitions::PinnedDefinitions;
@@ -15,7 +16,7 @@ use crate::site::remote::frames::{Inbox, Outbox};
 use crate::site::remote::wire::{
     self, BranchStatus, Command, Greeting, NO_BRANCH, Notification, ReplicaRef, Request, SenderHeader, StreamHeader,
 };
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, SiteEngine};
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::site::Branch;
 use atoll_ports::transport::RpcStream;
@@ -26,7 +27,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// The interval between reports of the lock owners that the branch is waiting for.
 const BLOCKER_REPORT_INTERVAL: Duration = Duration::from_millis(50);
@@ -63,6 +64,8 @@ pub(super) struct StreamSession {
     /// The branch's lock owner ID as last reported.
     reported_owner: Option<u64>,
     out: Outbox,
+    /// Present while a branch runs on the event loop.
+    inline: Option<InlinePermit>,
 }
 
 impl StreamSession {
@@ -92,6 +95,7 @@ impl StreamSession {
             reported_blockers: vec![],
             reported_owner: None,
             out: Outbox::default(),
+            inline: None,
         };
         Ok((sender, session, message))
     }
@@ -101,6 +105,16 @@ impl StreamSession {
         self.header.site == NO_BRANCH
     }
 
+    /// Lets a branch in a group of embedded members start on the event loop. The result resolves when it must leave.
+    pub(super) fn start_inline(&mut self) -> Option<oneshot::Receiver<()>> {
+        let site = self.server.host.site(self.header.site, self.sender.epoch).ok()?;
+        (site.engine() == SiteEngine::Quorum && site.capacity().is_none()).then(|| {
+            let (permit, revoked) = InlinePermit::new();
+            self.inline = Some(permit);
+            revoked
+        })
+    }
+
     /// Executes the client's commands until it closes the stream.
     pub(super) async fn serve(mut self, mut message: Bytes, rpc_stream: RpcStream) -> Result<()> {
         let RpcStream { outgoing, mut incoming } = rpc_stream;
@@ -108,7 +122,16 @@ impl StreamSession {
         self.server.record_use();
         loop {
             while let Some(frame) = inbox.next_frame(&mut message)? {
-                self.execute(wire::read(&mut &frame[..])?).await?;
+                let command: Command<'static> = wire::read(&mut &frame[..])?;
+                if self.inline.take_if(|permit| !permit.allows(&self.server, &command, frame.len())).is_some() {
+                    // The next poll is on a worker.
+                    tokio::task::yield_now().await;
+                }
+                let start_micros = self.inline.as_ref().map(|_| self.server.now());
+                self.execute(command).await?;
+                if let Some((permit, start_micros)) = self.inline.as_ref().zip(start_micros) {
+                    permit.record(&self.server, start_micros);
+                }
             }
             while let Some(message) = self.out.peek_message() {
                 if outgoing.send(message).await.is_err() {
