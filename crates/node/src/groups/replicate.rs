@@ -36,6 +36,11 @@ const GC_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a member without data is sealed again while the group cannot start, in case its disk has been
 /// restored.
 const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which a busy group collects batches for a follower that its quorum does not need. A commit waits at most
+/// this long if another follower stalls meanwhile.
+const SPARE_FOLLOWER_DELAY: Duration = Duration::from_millis(10);
+/// Number of open branches from which a group counts as busy.
+const BUSY_BRANCHES: usize = 3;
 
 /// Runs until the member is removed from the group.
 pub(super) async fn run(driver: Arc<Driver>, id: SiteId) {
@@ -76,6 +81,7 @@ async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, background: &mut Joi
         let mut applied = None;
         let response = unless_member_fails(background, perform(driver, member, &request, &mut applied)).await;
         let response = response.inspect_err(|error| report_failure(driver, member, &request, error))?;
+        let is_spare = is_spare_follower(driver, id, &request, &response);
         let starts_following = matches!(request, Request::Align { .. });
         driver.update_state(|state| {
             if let (Request::Append { first, .. }, Some(progress)) = (&request, state.log.progress(id))
@@ -101,7 +107,29 @@ async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, background: &mut Joi
             background.spawn(row_limit::watch(driver.clone(), member.clone()));
             background.spawn(collect_garbage(driver.clone(), member.clone()));
         }
+        if is_spare {
+            sleep(SPARE_FOLLOWER_DELAY).await;
+        }
     }
+}
+
+/// Returns true if a busy group has committed an append before this follower's response, and the follower keeps up.
+fn is_spare_follower(driver: &Driver, id: SiteId, request: &Request, response: &MemberResponse) -> bool {
+    let Request::Append { last, .. } = *request else { return false };
+    let is_late = |state: &DriverState| {
+        state.log.committed() >= last
+            && state.leader() != Some(id)
+            && state.log.progress(id).is_some_and(Progress::votes)
+    };
+    driver.is_on_nodes
+        && *response == MemberResponse::Appended(last)
+        && driver.with_state(is_late)
+        && driver
+            .setup
+            .leader_slot
+            .status()
+            .serving()
+            .is_some_and(|leader| leader.handle.open_branch_count() >= BUSY_BRANCHES)
 }
 
 /// Runs `work`, unless a background task first reports that the member has failed.
