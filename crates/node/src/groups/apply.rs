@@ -52,6 +52,14 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
         if error.kind() == ErrorKind::SiteUnavailable {
             member.probe_requested.notify_one();
         }
+        // The applier has reached the outcome of a parallel commit that the leader's busy store has yet to write.
+        if error.kind() == ErrorKind::LockTimeout
+            && driver.uses_node_log
+            && driver.setup.leader_slot.is_led_by(member.id())
+        {
+            sleep(RETRY_DELAY).await;
+            continue;
+        }
         // These errors can occur once if an in-flight transaction of an earlier leader or applier has just committed,
         // so they are reported only if they repeat.
         let may_be_transient = matches!(error.kind(), ErrorKind::SerializationFailure | ErrorKind::UniqueViolation);

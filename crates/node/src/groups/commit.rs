@@ -163,23 +163,23 @@ impl Leader {
             .unwrap_or_else(|_| Err(driver.unavailable("too few members responded")))
     }
 
-    /// Recreates a transaction that an earlier leader prepared. `markers` are those that the member has.
-    pub(super) async fn inherit(
-        &self,
-        name: PreparedName,
-        work: Arc<TransactionWork>,
-        markers: &[CommitMarker],
-    ) -> Result<()> {
+    /// Recreates a transaction that an earlier leader prepared.
+    pub(super) async fn inherit(&self, name: PreparedName, work: Arc<TransactionWork>) -> Result<()> {
         let (MemberHandle { driver, member, is_resident, .. }, options) = (&self.handle, BranchOptions::default());
         let branch = self.handle.begin(options).await?;
         let in_flight = self.in_flight.register_inherited(work.footprint.on_leader(*is_resident));
         let staged = if let Some(log) = &member.node_log {
-            let (marker, origin) = match work.parallel_ballot() {
-                Some(Ballot { marker, .. }) if markers.contains(marker) => (*marker, Origin::Applied),
-                Some(Ballot { marker, .. }) => (*marker, Origin::Inherited),
-                None => (driver.next_marker(), Origin::Here),
-            };
+            let reused = work.parallel_ballot().map(|ballot| ballot.marker);
+            let marker = reused.unwrap_or_else(|| driver.next_marker());
             self.handle.call(Box::pin(self.import(log, &*branch, &work, marker))).await?;
+            // The import has locked the marker, so no earlier local commit is still in progress.
+            let origin = if reused.is_none() {
+                Origin::Here
+            } else if self.handle.call(member.log().markers()).await?.contains(&marker) {
+                Origin::Applied
+            } else {
+                Origin::Inherited
+            };
             let pending =
                 work.ballot.as_ref().map(|ballot| self.clock.inherit(ballot.vote.proposal, work.writes.clone()));
             let mut staged = StagedCommit::new(self.handle.clone(), branch, work, marker, in_flight, None, pending);

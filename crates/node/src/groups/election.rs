@@ -272,10 +272,8 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
         defined: defined.into(),
         serializable: Default::default(),
     };
-    let has_parallel_commits = in_doubt.values().any(|(_, work)| work.parallel_ballot().is_some());
-    let markers = if has_parallel_commits { handle.call(member.log().markers()).await? } else { vec![] };
     for (name, (_, work)) in in_doubt {
-        leader.inherit(name, work, &markers).await?;
+        leader.inherit(name, work).await?;
     }
     Ok(leader)
 }
