@@ -1,16 +1,18 @@
-//! Makes compactions yield to statements. The LSM engine has no rate limit, so a compaction filter that keeps every
-//! entry pauses its thread. Between pauses it [yields](super::priority), which also favors loads that are still running.
+//! Makes compactions yield to statements. The LSM engine has no rate limit, so a compaction filter pauses its thread.
+//! Between pauses it [yields](super::priority), which also favors loads that are still running. The filter keeps every
+//! entry, except those of a fragment that is being [purged](super::purge).
 //!
 //! Invariant: a compaction pauses only while nothing is about to wait for it: its tree has few runs in level 0, a
-//! worker is free, and no purge is dropping files. Test: `compactions_pause_unless_they_are_awaited`.
+//! worker is free, and no urgent purge is dropping files. Test: `compactions_pause_unless_they_are_awaited`.
 
-use super::priority::{ENTRIES_PER_CHECK, Yielder};
+use super::priority::{ENTRIES_PER_CHECK, Priority, Yielder};
 use super::store::Store;
 use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
-use fjall::{AbstractTree as _, AnyTree, Keyspace};
+use fjall::{AbstractTree as _, AnyTree, Keyspace, Slice};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::ops::{Bound, RangeBounds as _};
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -25,6 +27,15 @@ const MAX_PACED_L0_RUNS: usize = 6;
 type PauseFn = Box<dyn FnMut(Duration) -> Duration + Send>;
 type FactoryFn = Arc<dyn Fn(&str) -> Option<Arc<dyn Factory>> + Send + Sync>;
 
+pub(super) type KeyBounds = (Bound<Slice>, Bound<Slice>);
+
+/// Keys that compactions discard while this exists. Nothing may write values to them meanwhile.
+pub(super) struct PurgedRange {
+    keyspace: String,
+    keys: KeyBounds,
+    priority: Priority,
+}
+
 /// The pacing of one store's compactions. It ends when this is dropped.
 #[derive(Default)]
 pub(crate) struct Compactions {
@@ -34,8 +45,7 @@ pub(crate) struct Compactions {
     pacer: Mutex<Option<PauseFn>>,
     /// Has a weak reference for each running compaction.
     running: Arc<()>,
-    /// Has a weak reference for each caller that waits for compactions.
-    waiting: Arc<()>,
+    purged: Mutex<Vec<Weak<PurgedRange>>>,
 }
 
 impl Compactions {
@@ -58,9 +68,24 @@ impl Compactions {
         self.trees.lock().insert(keyspace.name().to_string(), (keyspace.tree.clone(), keyspace.path().to_path_buf()));
     }
 
-    /// Suspends all pauses until the result is dropped.
-    pub(super) fn hurry(&self) -> Weak<()> {
-        Arc::downgrade(&self.waiting)
+    /// Makes a tree's compactions discard `keys`, and run with `priority`, until the result is dropped.
+    pub(super) fn discard(&self, keyspace: &Keyspace, keys: KeyBounds, priority: Priority) -> Arc<PurgedRange> {
+        let range = Arc::new(PurgedRange { keyspace: keyspace.name().to_string(), keys, priority });
+        let mut purged = self.purged.lock();
+        purged.retain(|range| range.strong_count() > 0);
+        purged.push(Arc::downgrade(&range));
+        range
+    }
+
+    /// Only the caller of [`Compactions::discard`] keeps a range alive once the lock is released.
+    fn map_purged<T>(&self, keyspace: &str, map: impl Fn(&PurgedRange) -> T) -> Vec<T> {
+        let purged = self.purged.lock();
+        purged
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|range| range.keyspace == keyspace)
+            .map(|range| map(&range))
+            .collect()
     }
 
     fn tree(&self, keyspace: &str) -> Option<(AnyTree, PathBuf)> {
@@ -72,7 +97,7 @@ impl Compactions {
         let pause = self.pacer.lock().as_mut().map(|pacer| pacer(worked));
         // The first worker does not compact, and spins while no other one is free.
         let may_pause = Arc::weak_count(&self.running) + 1 < self.workers
-            && Arc::weak_count(&self.waiting) == 0
+            && !self.map_purged(keyspace, |range| range.priority.is_low()).contains(&false)
             && self.tree(keyspace).is_some_and(|(tree, _)| tree.l0_run_count() <= MAX_PACED_L0_RUNS);
         pause.filter(|_| may_pause)
     }
@@ -97,15 +122,18 @@ impl Factory for FilterFactory {
 
     // The engine holds the tree's locks during this call.
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(Compaction {
+        let mut compaction = Box::new(Compaction {
             all: self.all.0.clone(),
             keyspace: self.keyspace.clone(),
             entries: 0,
             started_at: SystemTime::now(),
             resumed_at: Instant::now(),
             yielder: None,
+            discarded: Vec::new(),
             _running: self.all.0.upgrade().map(|all| Arc::downgrade(&all.running)),
-        })
+        });
+        compaction.update_discarded();
+        compaction
     }
 }
 
@@ -118,14 +146,25 @@ struct Compaction {
     resumed_at: Instant,
     /// Absent during a step that must hurry.
     yielder: Option<Yielder>,
+    /// A range may stay here after its purge, because the compaction's input has no later writes.
+    discarded: Vec<KeyBounds>,
     _running: Option<Weak<()>>,
 }
 
+impl Compaction {
+    fn update_discarded(&mut self) {
+        let ranges = self.all.upgrade().map(|all| all.map_purged(&self.keyspace, |range| range.keys.clone()));
+        self.discarded = ranges.unwrap_or_default();
+    }
+}
+
 impl CompactionFilter for Compaction {
-    fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
+    fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
+        let is_discarded = self.discarded.iter().any(|keys| keys.contains(item.key()));
+        let verdict = if is_discarded { Verdict::Destroy } else { Verdict::Keep };
         self.entries += 1;
         if !self.entries.is_multiple_of(ENTRIES_PER_CHECK) {
-            return Ok(Verdict::Keep);
+            return Ok(verdict);
         }
         // Waiting for the processor does not count as work.
         self.resumed_at += self.yielder.as_mut().map_or(Duration::ZERO, Yielder::yield_if_due);
@@ -134,8 +173,9 @@ impl CompactionFilter for Compaction {
             std::thread::sleep(pause.unwrap_or_default());
             self.resumed_at = Instant::now();
             self.yielder = pause.map(|_| Yielder::start());
+            self.update_discarded();
         }
-        Ok(Verdict::Keep)
+        Ok(verdict)
     }
 
     // The engine next syncs the last output file under a lock that every read needs. This leaves little to write then.
@@ -179,7 +219,10 @@ mod tests {
         *all.pacer.lock() = Some(Box::new(|worked| worked));
         let pauses = || all.record_step("site", STEP) == Some(STEP);
 
-        let purge = all.hurry();
+        let priority = Priority::low();
+        let purge = all.discard(&keyspace, (Bound::Unbounded, Bound::Unbounded), priority.clone());
+        assert!(pauses());
+        priority.raise();
         assert!(!pauses());
         drop(purge);
         let mut running = Vec::from([&all.running; 3].map(Arc::downgrade));

@@ -1,23 +1,27 @@
 //! Deletes key ranges. The LSM engine has no range tombstones, so a large fragment loses the SSTables that contain only
-//! its keys, and the remaining keys are deleted one by one.
+//! its keys, and running compactions discard its other keys. If those are a good part of a small tree, the whole tree is
+//! compacted. Any remaining keys are deleted one by one.
 //!
 //! Invariants:
 //! - Dropping SSTables never lowers a tree's highest flushed sequence number. Recovery replays the journal from that
 //!   number, and would restore the keys. Test: `large_fragment_is_purged_by_file_and_stays_purged`.
 //! - No SSTable is dropped for a purge after a later purge has returned, so the range can be filled again.
 //!   Test: `large_fragment_is_purged_by_file_and_stays_purged`.
+//! - Compactions discard only keys that were written before the purge ended.
+//!   Test: `keys_in_shared_files_are_purged_by_compaction`.
 
+use super::compaction::KeyBounds;
 use super::error::lsm_error;
 use super::priority::{Priority, Yielder};
-use super::store::{Space, Store};
+use super::store::{Shared, Space, Store};
 use super::txn::{Txn, TxnOptions};
 use atoll_model::{Error, Result};
-use fjall::{AbstractTree as _, AnyTree, Keyspace, Slice};
+use fjall::{AbstractTree as _, AnyTree, Keyspace, Readable as _, Slice};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::RwLock;
 
 /// The number of keys that a purge deletes per commit.
@@ -26,7 +30,17 @@ const CHUNK_KEYS: usize = 2_000;
 /// A key of no fragment, which is rewritten to hold a higher sequence number than the dropped SSTables.
 const ANCHOR_KEY: &[u8] = &[0];
 
-/// How long a purge waits for flushes and compactions before it gives up dropping SSTables.
+/// The number of entries that take as long to compact as one key takes to delete, including its later compactions.
+const DELETE_COST: usize = 6;
+
+/// The fewest keys for which a purge compacts a tree.
+const MIN_COMPACTED_KEYS: usize = 5_000;
+
+/// The largest tree that a purge compacts. Its other compactions wait meanwhile.
+const MAX_COMPACTED_ENTRIES: usize = 8_000_000;
+const MAX_COMPACTED_BYTES: u64 = 1 << 30;
+
+/// How long an urgent purge waits for flushes and compactions before it gives up dropping SSTables.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -115,8 +129,12 @@ impl Store {
             && let Some(next) = fragment.checked_add(1)
             && purge.delete_chunk().await?
         {
-            purge.drop_files(Slice::new(&next.to_be_bytes())).await?;
             purge.priority = priority;
+            purge.drop_files(Slice::new(&next.to_be_bytes())).await?;
+            let deleted = purge.finish().await?;
+            // A compaction may have discarded keys after the files were dropped.
+            self.shared.snapshots.row_cache.clear(self.timestamp());
+            return Ok(deleted);
         }
         purge.finish().await
     }
@@ -190,15 +208,17 @@ impl<'a> Purge<'a> {
         txn.require_durable();
         txn.put(self.space, ANCHOR_KEY, &[])?;
         txn.commit().await?;
-        let (shared, keyspace) = (self.store.shared.clone(), self.space.keyspace.clone());
-        let range = (self.from.clone(), Bound::Excluded(end));
+        let files = FilePurge {
+            shared: self.store.shared.clone(),
+            keyspace: self.space.keyspace.clone(),
+            keys: (self.from.clone(), Bound::Excluded(end)),
+            priority: self.priority.clone(),
+            has_free_space: self.store.check_free_space(self.space.keyspace.disk_space()).is_ok(),
+        };
         let task = tokio::task::spawn_blocking(move || {
             // The task outlives a purge that is cancelled.
             let _guard = guard;
-            let _hurry = shared.compactions.hurry();
-            flush_and_drop(&keyspace, range).map_err(|error| lsm_error("purging", keyspace.path(), &error))?;
-            // Publish a snapshot without the files.
-            shared.await_round().map(|timestamp| shared.snapshots.row_cache.clear(timestamp))
+            files.run()
         });
         task.await.map_err(|error| Error::internal(format!("could not drop the files of a fragment: {error}")))?
     }
@@ -216,19 +236,67 @@ impl<'a> Purge<'a> {
     }
 }
 
-/// Flushes the anchor and drops the SSTables within `range`, unless the tree stays busy.
-fn flush_and_drop(keyspace: &Keyspace, range: (Bound<Slice>, Bound<Slice>)) -> fjall::Result<()> {
-    keyspace.rotate_memtable()?;
-    let started = Instant::now();
-    while started.elapsed() < SETTLE_TIMEOUT {
-        // The engine would wait for a compaction itself, but block its workers meanwhile.
-        let is_compacting = matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting());
-        if keyspace.sealed_memtable_count() == 0 && !is_compacting {
-            return Ok(keyspace.tree.drop_range::<Slice, _>(range)?);
+/// The part of a purge that works on SSTables. It blocks its thread.
+struct FilePurge {
+    shared: Arc<Shared>,
+    keyspace: Keyspace,
+    keys: KeyBounds,
+    priority: Priority,
+    /// True if the disk has room for a copy of the tree.
+    has_free_space: bool,
+}
+
+impl FilePurge {
+    /// Flushes the anchor and removes the keys from the SSTables, unless the tree stays busy.
+    fn run(&self) -> Result<()> {
+        let keyspace = &self.keyspace;
+        let failed = |error: fjall::Error| lsm_error("purging", keyspace.path(), &error);
+        keyspace.rotate_memtable().map_err(failed)?;
+        if !self.wait_until(|| keyspace.sealed_memtable_count() == 0) {
+            return Ok(());
         }
-        std::thread::sleep(SETTLE_INTERVAL);
+        let _discarding = self.shared.compactions.discard(keyspace, self.keys.clone(), self.priority.clone());
+        // The engine would wait for a compaction itself, but block its workers meanwhile.
+        let is_settled = || !matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting());
+        if self.wait_until(is_settled) {
+            keyspace.tree.drop_range::<Slice, _>(self.keys.clone()).map_err(|error| failed(error.into()))?;
+            self.publish()?;
+            if self.is_worth_compacting() && self.wait_until(is_settled) {
+                keyspace.major_compact().map_err(failed)?;
+            }
+        }
+        self.publish()
     }
-    Ok(())
+
+    /// Publishes a snapshot without the removed keys.
+    fn publish(&self) -> Result<()> {
+        self.shared.await_round().map(|timestamp| self.shared.snapshots.row_cache.clear(timestamp))
+    }
+
+    /// Returns false on a timeout.
+    fn wait_until(&self, condition: impl Fn() -> bool) -> bool {
+        let mut remaining = SETTLE_TIMEOUT;
+        while !condition() {
+            if remaining.is_zero() {
+                return false;
+            }
+            std::thread::sleep(SETTLE_INTERVAL);
+            // Compactions take longer while they yield.
+            remaining =
+                remaining.saturating_sub(if self.priority.is_low() { SETTLE_INTERVAL / 8 } else { SETTLE_INTERVAL });
+        }
+        true
+    }
+
+    fn is_worth_compacting(&self) -> bool {
+        let entries = self.keyspace.approximate_len();
+        if !self.has_free_space || entries > MAX_COMPACTED_ENTRIES || self.keyspace.disk_space() > MAX_COMPACTED_BYTES {
+            return false;
+        }
+        let (published, mut yielder) = (self.shared.published.load_full(), Yielder::start());
+        let remaining = published.snapshot.range(&self.keyspace, self.keys.clone());
+        remaining.inspect(|_| yielder.step(&self.priority)).nth(MIN_COMPACTED_KEYS.max(entries / DELETE_COST)).is_some()
+    }
 }
 
 #[cfg(test)]
@@ -249,6 +317,30 @@ mod tests {
         keys.into_iter().try_for_each(|key| txn.put(space, &key, b"x"))?;
         txn.record_size_change(space, 5, 1, 1 << 30);
         txn.commit().await
+    }
+
+    #[tokio::test]
+    async fn keys_in_shared_files_are_purged_by_compaction() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let open = || Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() });
+        {
+            let store = open()?;
+            let space = store.space("main")?;
+            write(&store, &space, (0..8000).map(|row| key(5, row)).chain([key(4, 0), key(6, 0)])).await?;
+            let old = store.begin(TxnOptions::default());
+            assert!(old.get(&space, &key(5, 4500))?.is_some());
+            assert_eq!(store.purge_fragment(&space, 5, 0).await?, CHUNK_KEYS as u64);
+            assert!(store.view(space.clone()).get(&key(5, 4500))?.is_none());
+            store.trim_memory(0)?;
+            assert_eq!(keys(&old, &space)?.len(), 8002);
+            write(&store, &space, [key(5, 4000)]).await?;
+            space.keyspace.rotate_memtable_and_wait()?;
+            space.keyspace.major_compact()?;
+        }
+        let store = open()?;
+        let space = store.space("main")?;
+        assert_eq!(keys(&store.begin(TxnOptions::default()), &space)?, [key(4, 0), key(5, 4000), key(6, 0)]);
+        Ok(())
     }
 
     #[tokio::test]
