@@ -140,7 +140,7 @@ fn check_merge(merge: &tree::Merge) -> Result<()> {
 fn merge_action(b: &mut Binder<'_>, table: &TargetTable, action: &MergeAction) -> Result<Action> {
     Ok(match action {
         MergeAction::Nothing => {
-            b.accesses[table.access].select.get_or_insert_default();
+            b.accesses[table.named().1].select.get_or_insert_default();
             Action::Nothing
         }
         MergeAction::Delete => {

@@ -46,10 +46,7 @@ impl TargetTable {
         let mut table = type_name::table(b.schema, name)?;
         let (mut access, mut views) = (b.new_access(&table), Vec::new());
         while table.view.is_some() {
-            let event = event.ok_or_else(|| {
-                Error::unsupported(format!("cannot execute MERGE on relation \"{}\"", table.name))
-                    .detail("This operation is not supported for views.")
-            })?;
+            let event = event.map_or_else(|| merge_event(b, &table), Ok)?;
             if b.schema.rules().is_some_and(|rules| rules.has_instead_trigger(&table, event)) {
                 break;
             }
@@ -256,6 +253,17 @@ impl TargetTable {
             *select = reads.then_some(select.take().unwrap_or_default());
         }
     }
+}
+
+/// Returns the event for which MERGE opens a view.
+fn merge_event(b: &mut Binder<'_>, view: &Table) -> Result<TriggerEvent> {
+    super::annotations::newer_sql(b);
+    let has_trigger = |event| b.schema.rules().is_some_and(|rules| rules.has_instead_trigger(view, event));
+    if [TriggerEvent::Insert, TriggerEvent::Update, TriggerEvent::Delete].into_iter().any(has_trigger) {
+        return Err(Error::unsupported(format!("cannot execute MERGE on relation \"{}\"", view.name))
+            .detail("This operation is not supported for views with INSTEAD OF triggers."));
+    }
+    Ok(TriggerEvent::Update)
 }
 
 fn bind_default(b: &mut Binder<'_>, syntax: &tree::Expr, column: &Column) -> Result<Expr> {
