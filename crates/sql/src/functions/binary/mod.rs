@@ -31,6 +31,7 @@ pub(super) fn register(registry: &mut Registry) {
             binary_format(value);
         "gen_random_bytes" | "pg_random_bytes" (count: i32) => random_bytes(count, call.environment)?;
         "gen_random_uuid" | "pg_random_uuid" | "uuid_generate_v4" () => random_uuid(call.environment);
+        "bytea_reverse" (data: &[u8]) => data.iter().rev().copied().collect::<Vec<u8>>();
         "crc32" (data: &[u8]) => crc(data, 0xEDB8_8320);
         "crc32c" (data: &[u8]) => crc(data, 0x82F6_3B78);
         "uuidv7_interval" (shift: Interval) => shifted_uuid(shift, call.environment)?;
