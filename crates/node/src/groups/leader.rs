@@ -291,6 +291,12 @@ impl LeaderSlot {
         status.vacant_since.map_or(status.leader.is_none(), |since| since.elapsed() >= LEADER_WAIT_TIMEOUT)
     }
 
+    /// Returns the leader if it can serve a request without a wait.
+    pub(super) fn ready_leader(&self) -> Option<Arc<Leader>> {
+        let leader = self.0.borrow().serving().cloned();
+        leader.filter(|leader| !leader.handle.member.site.is_down())
+    }
+
     /// Returns the leader, waiting a limited time for one if necessary.
     pub(super) async fn leader(&self) -> Option<Arc<Leader>> {
         let leader = self.wait_for_serving().await?;

@@ -19,7 +19,7 @@ use atoll_model::{
 use atoll_ports::group::{MEMBER_TABLE_BIT, MemberId};
 use atoll_ports::site::{Branch, BranchOptions, Capacity, Replica, Site};
 use parking_lot::RwLock;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
@@ -41,7 +41,7 @@ pub(super) struct Member {
     owner: LogOwner,
     /// This member's versions of the table definitions, keyed by the memory address of the original definition. Each
     /// entry retains that definition, so that its address cannot be reused.
-    tables: RwLock<HashMap<usize, [Arc<Table>; 2]>>,
+    tables: RwLock<BTreeMap<usize, [Arc<Table>; 2]>>,
 }
 
 impl Member {

@@ -182,6 +182,14 @@ impl GroupSite {
     }
 
     pub(super) async fn leader(&self) -> Result<Arc<Leader>> {
+        match self.leader_slot.ready_leader() {
+            Some(leader) if !self.supervised.stopped.is_cancelled() => Ok(leader),
+            // Boxing keeps the future of every request small.
+            _ => Box::pin(self.wait_for_leader()).await,
+        }
+    }
+
+    async fn wait_for_leader(&self) -> Result<Arc<Leader>> {
         let is_blocked = self.leader_slot.is_vacant() && self.supervised.blocking_error().is_some();
         if !is_blocked
             && let Some(Some(leader)) = self.supervised.stopped.run_until_cancelled(self.leader_slot.leader()).await
