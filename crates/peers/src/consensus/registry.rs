@@ -32,6 +32,9 @@ pub trait Registry: Send + Sync {
     /// Returns the position of the last entry in this node's log.
     fn position(&self) -> Position;
 
+    /// Returns the index of the last entry that this node has applied.
+    fn applied_index(&self) -> u64;
+
     /// Returns the voting members.
     fn voters(&self) -> Vec<NodeId>;
 
@@ -68,6 +71,10 @@ impl Registry for Consensus {
     fn position(&self) -> Position {
         let last = self.log.last();
         last.map_or_else(Position::default, |last| Position { epoch: last.leader_id.term, index: last.index })
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.peer.replica.timestamp().0
     }
 
     fn voters(&self) -> Vec<NodeId> {

@@ -23,7 +23,7 @@ use std::time::Duration;
 /// The protocol version that introduced [`ElectionRequest::Confirm`].
 const CONFIRM_VERSION: u8 = 4;
 
-/// The time after which a coordinator that still lacks an entry of another node's log counts as stuck.
+/// The time after which a coordinator that has not applied an entry of another node's log counts as stuck.
 const MAX_LOG_DELAY: Duration = Duration::from_secs(10);
 
 /// The coordinator's record of the nodes that ask it.
@@ -31,7 +31,7 @@ const MAX_LOG_DELAY: Duration = Duration::from_secs(10);
 pub(super) struct Followers {
     /// The time of each member's last confirmation.
     confirmed_at: BTreeMap<NodeId, Time>,
-    /// A position that this node's log has not reached, and the time at which another node reported it.
+    /// A position that this node has not applied, and the time at which another node reported it.
     awaited: Option<(Position, Time)>,
 }
 
@@ -58,7 +58,8 @@ impl Coordination {
         if self.held_epoch() != Some(epoch) || is_degraded.load(Ordering::Relaxed) || !registry.has_node_lease() {
             return false;
         }
-        let (members, voters, own_position) = (registry.member_ids(), registry.voters(), registry.position());
+        let (members, voters) = (registry.member_ids(), registry.voters());
+        let own_position = Position { index: registry.applied_index(), ..registry.position() };
         let mut followers = self.followers.lock();
         if !followers.keeps_up(now, own_position, position) {
             return false;

@@ -86,6 +86,10 @@ impl Registry for Replica {
         Position { epoch: 1, index: self.applied.load(Ordering::Relaxed) as u64 }
     }
 
+    fn applied_index(&self) -> u64 {
+        self.position().index
+    }
+
     fn voters(&self) -> Vec<NodeId> {
         self.voters.clone()
     }
