@@ -112,7 +112,9 @@ pub(crate) async fn host_call(
     let (answer, draws) = database.run_call(txn.clone(), &call.statement).await;
     // The caller's own attempt finds out whether it can retry after the failure of a site.
     let is_served = || txn.failed_replica_site().is_none() && node.sites.hosts.local(call.scope.site).is_some();
-    let answer = answer.filter(|answer| answer.result.is_ok() || is_served());
+    // Unlike a guest, the caller can still read a fragment that has moved since its snapshot.
+    let is_current = || node.catalog.latest().version == call.scope.catalog;
+    let answer = answer.filter(|answer| answer.result.is_ok() || (is_served() && is_current()));
     let outcome = match answer.zip(effects(&txn)) {
         Some((answer, effects)) => CallOutcome::Answered(Box::new(answer), effects),
         None => CallOutcome::Declined(draws),
