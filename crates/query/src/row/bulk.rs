@@ -14,7 +14,7 @@ use crate::access::Identity;
 use crate::schema::Definitions;
 use crate::{datums, rows};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Generated, Result, Row, SqlType, Table, Value};
+use atoll_model::{Error, ErrorKind, Generated, Result, Row, SiteEngine, SqlType, Table, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock};
 use atoll_ports::session::RowSink;
 use atoll_ports::site::{KeyRange, RowChange, ScanRequest};
@@ -130,6 +130,21 @@ impl BulkInsert {
         self.constraints.remove_checks();
         for position in 0..source.fragments.len() {
             let (fragment, mut after) = (FragmentRef { table: source.clone(), position }, Bound::Unbounded);
+            if is_embedded(&self.cx, &fragment) {
+                // A scan without a limit can read column segments, and freezes the transaction's writes only once.
+                let mut scan = self.cx.txn.scan(&fragment, scan_request(positions.to_vec(), Bound::Unbounded, None))?.1;
+                let (mut batches, mut rows, mut bytes) = (Vec::new(), 0, 0);
+                while let Some(batch) = scan.try_next().await? {
+                    (rows, bytes) = (rows + batch.num_rows(), bytes + batch.get_array_memory_size());
+                    batches.push(batch);
+                    if rows >= SCAN_ROWS || bytes >= SCAN_BYTES {
+                        self.write_batches(&std::mem::take(&mut batches)).await?;
+                        (rows, bytes) = (0, 0);
+                    }
+                }
+                self.write_batches(&batches).await?;
+                continue;
+            }
             while let batches @ [.., last] = read_batches(&self.cx, &fragment, after).await?.as_slice() {
                 let value = |at: usize| rows::value_at(last.column(at), last.num_rows() - 1, &source.columns[at].ty);
                 after = Bound::Excluded(source.key_positions().into_iter().map(value).collect::<Result<_>>()?);
@@ -224,17 +239,21 @@ impl BulkInsert {
     }
 }
 
+fn is_embedded(cx: &RunContext, fragment: &FragmentRef) -> bool {
+    let (catalog, replicas) = (cx.txn.catalog(), &fragment.table.fragments[fragment.position].replicas);
+    let mut sites = replicas.iter().flat_map(|site| catalog.storage_sites(*site));
+    sites.all(|id| catalog.sites.get(&id).is_some_and(|site| site.engine == SiteEngine::Embedded))
+}
+
+fn scan_request(columns: Vec<usize>, lower: Bound<Vec<Value>>, limit: Option<usize>) -> ScanRequest {
+    let range = KeyRange { lower, upper: Bound::Unbounded };
+    ScanRequest { columns, index: None, range, reverse: false, limit, batch_size: WRITE_CHUNK_ROWS }
+}
+
 /// Reads the next rows of a fragment in non-empty batches. The scan ends here, because an external database cannot
 /// write while one is open.
 async fn read_batches(cx: &RunContext, fragment: &FragmentRef, lower: Bound<Vec<Value>>) -> Result<Vec<RecordBatch>> {
-    let request = ScanRequest {
-        columns: (0..fragment.table.columns.len()).collect(),
-        index: None,
-        range: KeyRange { lower, upper: Bound::Unbounded },
-        reverse: false,
-        limit: Some(SCAN_ROWS),
-        batch_size: WRITE_CHUNK_ROWS,
-    };
+    let request = scan_request((0..fragment.table.columns.len()).collect(), lower, Some(SCAN_ROWS));
     let (mut scan, mut batches, mut bytes) = (cx.txn.scan(fragment, request)?.1, Vec::new(), 0);
     while bytes < SCAN_BYTES
         && let Some(batch) = scan.try_next().await?
