@@ -31,6 +31,11 @@ use std::time::{Duration, Instant};
 /// The number of loads that write their SSTables at the same time.
 const MAX_WRITING_LOADS: usize = 4;
 
+/// The largest load that starts early, and the multiple of its size that must be free. If it does not commit, its files
+/// remain until the store next opens.
+const MAX_EARLY_BYTES: u64 = 512 << 20;
+const EARLY_SPACE_FACTOR: u64 = 16;
+
 /// The interval at which an idle committer checks the deferred requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -63,6 +68,25 @@ fn start(shared: &Shared, writes: &WriteSet, stamp: u64) -> Ingestion {
     )
 }
 
+/// Returns true if a load may write its SSTables before it asks to commit.
+pub(crate) fn may_start_early(shared: &Shared, writes: &WriteSet) -> bool {
+    let bytes = writes.bytes() as u64 + writes.spilled();
+    writes.has_bulk_load()
+        // Later changes to existing keys must not alter what is ingested.
+        && writes.parts().iter().all(|part| !part.fresh)
+        && bytes <= MAX_EARLY_BYTES
+        && fs4::available_space(&shared.dir).is_ok_and(|free| free / EARLY_SPACE_FACTOR > bytes.max(shared.options.disk_reserve))
+}
+
+/// Starts to write the SSTables of an open transaction, unless too many others are doing so.
+pub(crate) fn start_early(shared: &Shared, writes: &WriteSet, stamp: u64) {
+    let mut writing = shared.early_loads.lock();
+    writing.retain(|writers| writers.strong_count() > 0);
+    if writing.len() < MAX_WRITING_LOADS {
+        writing.push(writes.ingestion.get_or_init(|| start(shared, writes, stamp)).writers());
+    }
+}
+
 /// The requests that wait for their SSTables to be written. Until they are resumed, they have no place in the commit
 /// order.
 #[derive(Default)]
@@ -79,7 +103,13 @@ impl DeferredLoads {
         if writes.ingestion.get().is_none() && self.writing.len() < MAX_WRITING_LOADS {
             self.writing.push(writes.ingestion.get_or_init(|| start(shared, writes, stamp)).writers());
         }
-        writes.ingestion.get().is_some_and(|ingestion| ingestion.writers().strong_count() == 0)
+        let Some(writers) = writes.ingestion.get().map(Ingestion::writers) else { return false };
+        let is_written = writers.strong_count() == 0;
+        // A load that has started early is not listed yet.
+        if !is_written && !self.writing.iter().any(|listed| listed.ptr_eq(&writers)) {
+            self.writing.push(writers);
+        }
+        is_written
     }
 
     pub(crate) fn push(&mut self, request: Request) {

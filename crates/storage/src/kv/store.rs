@@ -45,7 +45,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -106,6 +106,8 @@ pub(crate) struct Shared {
     pub(crate) tracker: Arc<Tracker>,
     pub(crate) queue: Mutex<Queue>,
     pub(crate) wake: Condvar,
+    /// The threads of the loads that [`bulk::start_early`] has started.
+    pub(crate) early_loads: Mutex<Vec<Weak<()>>>,
     /// The error with which writes are rejected, once the store has stopped accepting them.
     pub(crate) write_error: OnceLock<Error>,
     /// The number of open serializable transactions.
@@ -216,6 +218,7 @@ impl Store {
             sizes: Sizes::default(),
             queue: Mutex::default(),
             wake: Condvar::new(),
+            early_loads: Mutex::default(),
             write_error: OnceLock::new(),
             serializable: AtomicUsize::new(0),
             min_clock: AtomicU64::new(0),

@@ -214,6 +214,10 @@ impl WriteSet {
         let (memory, transaction_bytes) = (self.share(shared), shared.options.transaction_bytes);
         let (fresh, size) = (state != KeyState::Unknown, key.len() + payload.map_or(0, <[u8]>::len));
         invariant!(!(fresh && is_stamped(key)), "a stamped key is never bulk-loaded");
+        if fresh {
+            // SSTables that were started early would lack the key.
+            self.ingestion.take();
+        }
         if let Some(thread) = &self.spilling
             && (thread.is_finished() || self.buffered() > memory / 8 * 3 || self.bytes() + size > limit)
         {
@@ -322,6 +326,7 @@ impl WriteSet {
     pub(crate) fn rollback_to(&mut self, savepoint: u64) {
         let Some(position) = usize::try_from(savepoint).ok().filter(|m| *m < self.savepoints.len()) else { return };
         self.savepoints.truncate(position + 1);
+        self.ingestion.take();
         // If the spill has failed, its layers are still in memory.
         let _ = self.finish_spill();
         let Savepoint { undo, loads, deltas, .. } = &self.savepoints[position];

@@ -228,3 +228,30 @@ async fn load_in_memory_conflicts_only_with_readers_of_its_keys() -> TestResult 
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn load_that_is_ingested_early_commits_its_final_writes() -> TestResult {
+    for (inserts, rolls_back) in [(false, false), (true, false), (false, true)] {
+        let dir = tempfile::tempdir()?;
+        let (store, space) = open(dir.path())?;
+        let txn = store.begin(TxnOptions::default());
+        txn.delete(&space, b"absent")?;
+        let mut expected = load(&txn, &space, 0..4000).await?;
+        let savepoint = txn.savepoint();
+        let later = load(&txn, &space, 4000..8000).await?;
+        txn.start_ingestion().await?;
+        if rolls_back {
+            txn.rollback_to(savepoint);
+        } else {
+            expected.extend(later);
+        }
+        if inserts {
+            expected.extend(load(&txn, &space, 8000..8100).await?);
+        }
+        txn.delete(&space, &key(3999))?;
+        expected.remove(&key(3999));
+        txn.commit().await?;
+        assert_contents(&store.begin(TxnOptions::default()), &space, &expected)?;
+    }
+    Ok(())
+}

@@ -33,6 +33,10 @@ impl EmbeddedBranch {
                 let export = txn.export(&keys.space, with_locks);
                 // This fails if the branch has lost its writes or its locks, which the export would then lack.
                 keys.mark(txn, marker).await?;
+                // A prepared transaction is more likely to abort.
+                if export.has_load() && !with_locks {
+                    txn.start_ingestion().await?;
+                }
                 self.next_piece(export).await
             }
             PhysicalRequest::ExportNext | PhysicalRequest::Copy => {
