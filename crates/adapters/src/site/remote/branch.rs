@@ -366,8 +366,24 @@ impl Branch for RemoteBranch {
     }
 
     async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
-        self.call_for_replica(replica, |replica| Request::UpdateRow(replica, Cow::Borrowed(key), Cow::Borrowed(set)))
-            .await
+        // Every engine stores the result of integer arithmetic as it is.
+        let is_exact = set.iter().all(|(position, expr)| match (expr, replica.table.columns.get(*position)) {
+            (SiteExpr::Arithmetic(.., ty), Some(column)) => *ty == column.ty,
+            _ => false,
+        });
+        if !is_exact || self.node.peer.protocol_version() < SHIPPING_VERSION {
+            let request = |replica| Request::UpdateRow(replica, Cow::Borrowed(key), Cow::Borrowed(set));
+            return self.call_for_replica(replica, request).await;
+        }
+        // The request itself clears the cache twice. Any further change may have outdated its row.
+        let generation = self.state.lock().locked_rows.generation() + 2;
+        let request = |replica| Request::UpdateAndRead(replica, Cow::Borrowed(key), Cow::Borrowed(set));
+        let updated: Option<Option<Row>> = self.call_for_replica(replica, request).await?;
+        let exists = updated.is_some();
+        if let Some(row) = updated.flatten() {
+            self.state.lock().locked_rows.insert_written(generation, replica, row);
+        }
+        Ok(exists)
     }
 
     async fn update_returning(

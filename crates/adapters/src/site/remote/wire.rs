@@ -170,6 +170,9 @@ pub(super) enum Request<'a> {
     Vote(VoteRequest),
     /// `CallOutcome`. Since version 11.
     Call(Box<Cow<'a, ShippedCall>>),
+    /// `Option<Option<Row>>`: `None` if the row does not exist, and otherwise its new version if that is small. Since
+    /// version 11.
+    UpdateAndRead(ReplicaRef, Cow<'a, [Value]>, Cow<'a, [(usize, SiteExpr)]>),
 }
 
 impl Request<'_> {

@@ -59,6 +59,7 @@ fn is_short(command: &Command<'_>) -> bool {
             Request::Get(..)
                 | Request::FindUnique(..)
                 | Request::UpdateRow(..)
+                | Request::UpdateAndRead(..)
                 | Request::UpdateReturning(..)
                 | Request::Vote(_)
         ),

@@ -1,7 +1,7 @@
 //! Executes requests and builds their responses.
 
 use super::SharedState;
-use super::update::update_row;
+use super::update::{small_new_row, update_row};
 use crate::site::remote::wire::{Outcome, Request, RowRequest, SenderHeader, SiteRequest};
 use atoll_model::{CommitTime, Error, ParticipantId, Result, Row, SiteEngine, Timestamp, Value};
 use atoll_ports::digest::Digest;
@@ -31,6 +31,7 @@ pub(super) enum ResponseBody {
     Call(atoll_ports::calls::CallOutcome),
     Change(Option<atoll_ports::site::RowChange>),
     Row(Option<Row>),
+    Updated(Option<Option<Row>>),
     Rows(Vec<Result<Option<Row>>>),
     Locked(Vec<LockedRow>),
     Time(Timestamp),
@@ -90,6 +91,9 @@ pub(super) async fn handle_branch_request(
         }
         Request::UpdateRow(replica_ref, key, set) => ResponseBody::Flag(
             update_row(&*branch, &replica(replica_ref)?, key.into_owned(), &set, |_| ()).await?.is_some(),
+        ),
+        Request::UpdateAndRead(replica_ref, key, set) => ResponseBody::Updated(
+            update_row(&*branch, &replica(replica_ref)?, key.into_owned(), &set, small_new_row).await?,
         ),
         Request::UpdateReturning(replica_ref, key, set) => ResponseBody::Change(
             update_row(&*branch, &replica(replica_ref)?, key.into_owned(), &set, Clone::clone).await?,

@@ -4,9 +4,12 @@
 //! therefore give the same results and overflow errors here as in the executor.
 
 use crate::site::remote::wire::malformed_message;
-use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
+use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::query::{Arithmetic, SiteExpr};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
+
+/// The size up to which returning an updated row costs much less than a request to read it.
+const MAX_RETURNED_BYTES: usize = 1024;
 
 /// Locks the row with the given key and applies the assignments. Returns what `report` makes of the change, or
 /// `None` if the row does not exist.
@@ -28,6 +31,12 @@ pub(super) async fn update_row<T>(
     let reported = report(&change);
     branch.apply(replica, vec![change]).await?;
     Ok(Some(reported))
+}
+
+/// Returns the updated row, unless it is large.
+pub(super) fn small_new_row(change: &RowChange) -> Option<Row> {
+    let RowChange::Update { new, .. } = change else { return None };
+    (new.iter().map(Value::size).sum::<usize>() <= MAX_RETURNED_BYTES).then(|| new.clone())
 }
 
 fn evaluate(row: &[Value], expr: &SiteExpr) -> Result<Value> {
