@@ -10,6 +10,7 @@ mod commit;
 mod compaction;
 mod error;
 mod export;
+mod free_space;
 mod ingest;
 mod journal;
 mod load;

@@ -18,6 +18,7 @@ use super::bulk;
 use super::commit::Committer;
 use super::compaction::Compactions;
 use super::error::{io_error, lsm_error, panic_text};
+use super::free_space::FreeSpace;
 use super::journal;
 use super::locks::{LockTable, coordinator_changed, is_superseded};
 use super::memtables::{self, Snapshots};
@@ -47,7 +48,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const FORMAT: &str = "atoll-storage 1\n";
 /// The format of a store whose replica groups may use the node log. Releases before 0.4.0 reject it.
@@ -175,6 +176,7 @@ pub struct Store {
     shrink_cache: OnceLock<Box<dyn Fn(u64) + Send + Sync>>,
     pub(super) purge_locks: PurgeLocks,
     log: NodeLog,
+    free_space: FreeSpace,
 }
 
 impl Store {
@@ -247,6 +249,7 @@ impl Store {
             committer: Mutex::new(Some(thread)),
             shrink_cache: OnceLock::new(),
             purge_locks: PurgeLocks::default(),
+            free_space: FreeSpace::default(),
             log,
         })
     }
@@ -408,10 +411,8 @@ impl Store {
     /// `DiskFull`.
     pub fn check_free_space(&self, bytes: u64) -> Result<()> {
         let needed = self.shared.options.disk_reserve.saturating_mul(2).saturating_add(bytes);
-        match fs4::available_space(&self.shared.dir) {
-            Ok(free) if free < needed => Err(super::commit::disk_full_error(&self.shared, needed)),
-            _ => Ok(()),
-        }
+        let is_free = self.free_space.has(needed, Instant::now(), || fs4::available_space(&self.shared.dir));
+        if is_free { Ok(()) } else { Err(super::commit::disk_full_error(&self.shared, needed)) }
     }
 
     /// Frees the memtables that no snapshot reads, and at least `excess` bytes of the column cache. Returns the size of
