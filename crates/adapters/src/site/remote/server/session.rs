@@ -139,6 +139,7 @@ impl StreamSession {
                 }
                 self.out.mark_sent();
             }
+            let may_be_blocked = self.branch.is_some() && !self.calls.is_empty();
             tokio::select! {
                 biased;
                 next = incoming.next() => match next {
@@ -156,7 +157,7 @@ impl StreamSession {
                         self.scans.remove(&number);
                     }
                 }
-                () = async { tokio::time::sleep(BLOCKER_REPORT_INTERVAL).await }, if !self.calls.is_empty() => self.report_blockers()?,
+                () = async { tokio::time::sleep(BLOCKER_REPORT_INTERVAL).await }, if may_be_blocked => self.report_blockers()?,
             }
         }
     }
