@@ -9,6 +9,7 @@ use atoll_model::{Catalog, CatalogVersion, FragmentId, IndexId, NodeId, Result, 
 use atoll_ports::cluster::TransactionInfo;
 use atoll_ports::site::Site;
 use atoll_ports::supervisor::JobHandle;
+use atoll_ports::ticks;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -34,7 +35,7 @@ pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
     let mut sweep = Sweep { catalog: Arc::new(Catalog::initial()), indexes: vec![], readers: None };
     let (mut delay, mut began_at) = (POLL_INTERVAL, Instant::now());
     loop {
-        tokio::time::sleep(delay).await;
+        ticks::pause(delay).await;
         let Some(node) = node.upgrade().filter(|node| node.role.minority.is_none() && !node.coordinator.has_ended())
         else {
             return;

@@ -10,6 +10,7 @@ use crate::term::NodeRequest;
 use atoll_model::{CatalogVersion, Error, Result};
 use atoll_ports::pacing::Pacer;
 use atoll_ports::supervisor::JobHandle;
+use atoll_ports::ticks;
 use futures::future::try_join_all;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -22,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
     let mut delay = POLL_INTERVAL;
     loop {
-        tokio::time::sleep(delay).await;
+        ticks::pause(delay).await;
         let Some(node) = node.upgrade() else { return };
         delay = job.record_round(purge_ready(&node).await, POLL_INTERVAL);
     }

@@ -30,7 +30,8 @@ pub(super) async fn run(allocator: Weak<Allocator>, job: JobHandle) {
         let outcome = Box::pin(healer.step(&allocator)).await;
         drop(allocator);
         let delay = outcome.inspect(|_| job.record_success()).unwrap_or_else(|error| job.record_failure(&error));
-        sleep(delay).await;
+        // A shortened wait for the next move would end before that move is due.
+        if delay == POLL_INTERVAL { ticks::pause(delay).await } else { sleep(delay).await }
     }
 }
 

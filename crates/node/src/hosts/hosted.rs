@@ -9,12 +9,13 @@ use crate::term::NodeRequest;
 use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId};
 use atoll_ports::group::GroupElection;
 use atoll_ports::site::Site as _;
+use atoll_ports::ticks;
 use atoll_protocol::Backoff;
 use atoll_protocol::hosts::{Assignment, Assignments, HostRequest, Release};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Interval between checks for whether the group should move.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -212,7 +213,7 @@ async fn wait_for_leader(hosts: &Arc<GroupHosts>, group: SiteId) -> Option<Strin
 /// Moves the group to its preferred leader when that fails no transaction. Runs until the group stops.
 pub(super) async fn run(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>) {
     let (handover, mut failures, mut backoff_end) = (Handover::of(&group.site), 0_u32, Instant::now());
-    while timeout(CHECK_INTERVAL, group.site.stopped()).await.is_err() {
+    while timeout_at(ticks::end_of_pause(Instant::now(), CHECK_INTERVAL), group.site.stopped()).await.is_err() {
         group.leave_degraded_disk(&hosts).await;
         if group.next_move(&hosts, Urgency::Optional(MIN_DRAIN_TIMEOUT)).await.is_none() {
             continue;

@@ -88,7 +88,7 @@ pub(super) fn log_failure(replica: &Replica, outcome: Result<()>) {
 pub(super) async fn expire(replicator: Weak<Replicator>, job: JobHandle) {
     let mut delay = EXPIRY_INTERVAL;
     loop {
-        sleep(delay).await;
+        ticks::pause(delay).await;
         let Some(replicator) = replicator.upgrade() else { return };
         let layout = replicator.layout.load_full();
         let mut tables: Vec<_> = layout.fragments.values().map(|fragment_info| fragment_info.table.id).collect();

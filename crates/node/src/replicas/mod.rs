@@ -38,11 +38,13 @@ use atoll_model::{Error, FragmentId, Result, SiteId};
 use atoll_ports::cluster::MoveInfo;
 use atoll_ports::site::Site;
 use atoll_ports::supervisor::JobId;
+use atoll_ports::ticks;
 use checkpoint::BackfillCheckpoint;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// Interval between checks for new work.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -139,7 +141,7 @@ pub(crate) async fn run(manager: Weak<ReplicaManager>, epoch: u64) {
             start_tasks(&manager);
             manager.node.serving.wake.clone()
         };
-        let _ = tokio::time::timeout(POLL_INTERVAL, wake.notified()).await;
+        let _ = timeout_at(ticks::end_of_pause(Instant::now(), POLL_INTERVAL), wake.notified()).await;
     }
 }
 

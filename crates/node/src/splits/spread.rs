@@ -15,6 +15,7 @@ use atoll_model::{Catalog, Error, ErrorKind, LayoutRequest, RelationId, Result, 
 use atoll_ports::cluster::{SiteInfo as _, TransactionInfo};
 use atoll_ports::site::Isolation;
 use atoll_ports::supervisor::JobHandle;
+use atoll_ports::ticks;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -61,7 +62,7 @@ struct Spreader {
 pub(super) async fn run(manager: Weak<SplitManager>, job: JobHandle) {
     let (mut spreader, mut delay) = (Spreader::default(), CHECK_INTERVAL);
     loop {
-        tokio::time::sleep(delay).await;
+        ticks::pause(delay).await;
         let Some(manager) = manager.upgrade() else { return };
         if spreader.measured_at.is_none_or(|time| time.elapsed() >= CPU_INTERVAL) {
             spreader.busy_tables = spreader.find_busy_tables(&manager.node).await;
