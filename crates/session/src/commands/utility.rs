@@ -61,10 +61,8 @@ pub(crate) async fn run(
         (Statement::CreateTable(create), Some(plan)) => {
             super::materialized::create_table_as(cx, create, text, plan, &parameters).await
         }
-        (Statement::Lock { no_wait: true, .. }, _) => Err(Error::unsupported("LOCK TABLE ... NOWAIT is not supported")
-            .hint("Use SET LOCAL lock_timeout before LOCK TABLE.")),
-        (Statement::Lock { tables, mode, no_wait: false }, _) => {
-            lock_tables(cx, tables, *mode).await?;
+        (Statement::Lock { tables, mode, no_wait }, _) => {
+            lock_tables(cx, tables, *mode, *no_wait).await?;
             done("LOCK TABLE")
         }
         (Statement::SetConstraints { names, deferred }, _) => {
@@ -84,12 +82,21 @@ pub(crate) fn explain_columns() -> Vec<ResultColumn> {
 
 /// Executes LOCK TABLE. Modes that do not conflict with writers take no lock, because reads need none and writes take
 /// their own. A lock always covers a whole table, so ONLY makes no difference.
-async fn lock_tables(cx: &StatementContext, tables: &[TableReference], mode: TableLockMode) -> Result<()> {
+async fn lock_tables(
+    cx: &StatementContext,
+    tables: &[TableReference],
+    mode: TableLockMode,
+    no_wait: bool,
+) -> Result<()> {
     let lock = match mode {
         TableLockMode::AccessShare | TableLockMode::RowShare => None,
         TableLockMode::RowExclusive => Some(TableLock::Write),
         _ => Some(TableLock::Exclusive),
     };
+    if no_wait && lock.is_some() {
+        return Err(Error::unsupported("LOCK TABLE ... NOWAIT is not supported in this mode")
+            .hint("Use SET LOCAL lock_timeout before LOCK TABLE."));
+    }
     let names = tables.iter().map(|table| catalog_name(cx, &table.name)).collect::<Result<Vec<_>>>()?;
     for name in &names {
         privileges::check_lock(&cx.authorization(), &cx.identity().current_user, name, mode)?;
