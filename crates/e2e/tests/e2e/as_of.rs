@@ -71,6 +71,9 @@ fn check_past_reads(writer: &mut Client, reader: &mut Client) -> TestResult {
         assert_fails(reader, "UPDATE t SET n = 1", "25006");
     }
 
+    assert_fails(reader, &format!("BEGIN {past}; SELECT * FROM t FOR UPDATE"), "25006");
+    run(reader, "BEGIN READ ONLY; SELECT * FROM t FOR UPDATE; COMMIT");
+
     run(reader, &format!("CREATE TABLE earlier AS SELECT * FROM t {past}"));
     assert_eq!(rows(reader, "SELECT count(*), sum(n) FROM earlier"), ORIGINAL);
     assert_fails(reader, &format!("SELECT * FROM earlier {past}"), "72000");
@@ -192,20 +195,19 @@ fn system_time_is_rejected_where_it_cannot_apply() {
 }
 
 #[test]
-fn read_only_transaction_locks_only_temporary_rows() {
+fn read_only_transaction_locks_rows_unless_it_reads_the_past() {
     let server = Atoll::start();
     let client = &mut connect(&server);
     create(client, "");
-    run(client, "CREATE TEMPORARY TABLE scratch AS TABLE t");
+    let time = now(client);
     for sql in [
         "SELECT * FROM t WHERE id = 1 FOR UPDATE",
-        "SELECT * FROM t WHERE n < 0 FOR KEY SHARE",
-        "DECLARE c CURSOR FOR SELECT * FROM t FOR SHARE",
+        "DECLARE c CURSOR FOR SELECT * FROM t FOR SHARE; FETCH c",
         "DO 'BEGIN PERFORM FROM t FOR UPDATE; END'",
     ] {
-        assert_fails(client, &format!("BEGIN READ ONLY; {sql}"), "25006");
+        run(client, &format!("BEGIN READ ONLY; {sql}; COMMIT"));
+        assert_fails(client, &format!("BEGIN AS OF SYSTEM TIME '{time}'; {sql}"), "25006");
     }
-    run(client, "BEGIN READ ONLY; SELECT * FROM scratch JOIN t USING (id) FOR UPDATE OF scratch; COMMIT");
 }
 
 #[test]

@@ -260,8 +260,11 @@ impl CatalogView<'_> {
         self.node.replicator()?.check_not_stale((fragment.id, site))
     }
 
-    /// Checks that a fragment's rows are still locked on the same replicas. The caller must hold the table's lock.
+    /// Checks that a fragment's rows can be locked, on the same replicas. The caller must hold the table's lock.
     pub(super) fn check_locks(&self, table: &Arc<Table>, fragment_index: usize) -> Result<()> {
+        if self.snapshot_state.current().is_some_and(|snapshot| matches!(snapshot.origin, Origin::Past(_))) {
+            return Err(Error::new(ErrorKind::ReadOnlyTransaction, "cannot lock rows with AS OF SYSTEM TIME"));
+        }
         if self.is_newest_definition(table) {
             return Ok(());
         }

@@ -54,7 +54,6 @@ async fn run_with_triggers(
     parameters: &[Datum],
     max_rows: Option<usize>,
 ) -> Result<Outcome> {
-    plan.check_locks(&*cx.txn)?;
     for table in &plan.targets {
         if cx.txn.options().read_only {
             // This raises the error before any row is locked.

@@ -423,7 +423,6 @@ impl Backend for TransactionBackend<'_> {
         if let Source::System(_) | Source::Input = self.plan.source(table)? {
             return Ok(Locked::Unchanged);
         }
-        self.plan.check_locks(&*self.cx.txn)?;
         let table = self.plan.table(table)?;
         if let Some(filter) = &mut self.lock_filter
             && filter.skips(table.table.id, id).await?

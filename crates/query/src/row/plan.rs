@@ -280,26 +280,6 @@ impl RowPlan {
         self.writes() || self.locks_rows || self.summary.calls_volatile_routines
     }
 
-    /// Checks that a read-only transaction locks only rows of temporary tables.
-    ///
-    /// # Errors
-    /// `ReadOnlyTransaction`.
-    pub fn check_locks(&self, txn: &dyn Transaction) -> Result<()> {
-        if !self.locks_rows || !txn.options().read_only {
-            return Ok(());
-        }
-        let is_temporary = |table: &algebra::Table| {
-            self.table(table).is_ok_and(|stored| self.catalog.is_temporary(stored.table.name.schema()))
-        };
-        let rejected = self.algebra.root.operators().into_iter().find_map(|operator| match operator {
-            Relation::Lock(_, locks) => locks.iter().find(|lock| !is_temporary(&lock.table)),
-            _ => None,
-        });
-        let Some(lock) = rejected else { return Ok(()) };
-        let message = format!("cannot execute SELECT {} in a read-only transaction", lock.strength);
-        Err(Error::new(ErrorKind::ReadOnlyTransaction, message))
-    }
-
     /// Returns false if an index of a scanned table is newer than the transaction's snapshot. Only the scans of the row
     /// executor on this node can avoid such an index.
     pub(super) fn can_use_all_indexes(&self, txn: &dyn Transaction) -> bool {

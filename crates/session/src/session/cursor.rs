@@ -82,7 +82,6 @@ impl Cursors {
             let message = format!("session cannot have more than {MAX_CURSORS} cursors");
             return Err(Error::new(ErrorKind::ProgramLimit, message));
         }
-        plan.check_locks(&*cx.txn)?;
         // Each FETCH has its own timeout.
         let interrupt = Interrupt::new(cx.view.session.canceller.clone(), Duration::ZERO);
         let run = RunContext { interrupt, ..cx.run_context() };
