@@ -16,7 +16,7 @@ use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::stored_table::StoredTable;
 use crate::{datums, metrics};
-use atoll_model::{Error, Result, Row, SqlType, Value};
+use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::cluster::{Cluster, TableLock, Transaction};
 use atoll_ports::session::Execution;
 use atoll_ports::site::{LockMode, LockWait, RowChange};
@@ -151,8 +151,10 @@ impl Run<'_> {
                 let ty = &table.columns[*position].ty;
                 set.push((*position, formula.bind(ty, &|value| Ok(self.value(value, ty)?.unwrap_or(Value::Null)))?));
             }
-            if let Some(is_found) = self.cx.txn.update_row(&stored.fragment(fragments.start), &key, &set).await? {
-                return Ok(is_found);
+            match self.cx.txn.update_row(&stored.fragment(fragments.start), &key, &set).await {
+                Ok(Some(is_found)) => return Ok(is_found),
+                Ok(None) => {}
+                Err(error) => return Box::pin(self.ignore_later_insert(error, &key, fragments)).await.map(|()| false),
             }
         }
         let Some(old) = self.lock(key, fragments, LockMode::NoKeyExclusive).await? else { return Ok(false) };
@@ -184,7 +186,12 @@ impl Run<'_> {
         let mut restarts = Restarts::default();
         loop {
             for position in fragments.clone() {
-                let mut locked = txn.lock(&stored.fragment(position), &keys, mode, LockWait::Wait).await?;
+                let mut locked = match txn.lock(&stored.fragment(position), &keys, mode, LockWait::Wait).await {
+                    Ok(locked) => locked,
+                    Err(error) => {
+                        return Box::pin(self.ignore_later_insert(error, &keys[0], fragments)).await.map(|()| None);
+                    }
+                };
                 if let Some(row) = locked.pop().and_then(|locked| locked.row) {
                     return Ok(Some(row));
                 }
@@ -196,6 +203,15 @@ impl Run<'_> {
             restarts.count().await?;
             txn.begin_statement().await?;
         }
+    }
+
+    /// Returns the error of a row lock, unless it is a conflict with a row that the snapshot lacks. The statement does
+    /// not match such a row. An external database may have aborted the transaction, so its errors always count.
+    async fn ignore_later_insert(&self, error: Error, key: &[Value], fragments: Range<usize>) -> Result<()> {
+        let is_conflict = error.kind() == ErrorKind::SerializationFailure
+            && error.message().ends_with("due to concurrent update")
+            && crate::schema::is_embedded(&self.plan.catalog, &self.point.table.table);
+        if is_conflict && !self.is_in_snapshot(key, fragments).await? { Ok(()) } else { Err(error) }
     }
 
     async fn is_in_snapshot(&self, key: &[Value], fragments: Range<usize>) -> Result<bool> {
