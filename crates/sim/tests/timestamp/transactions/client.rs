@@ -63,11 +63,15 @@ pub struct Client {
 }
 
 const SERIALIZABLE: usize = 0;
+const TWO_PHASE_COMMIT: [Step; 6] = [RequestVotes, AwaitVotes, EnterWindow, AwaitWindow, Decide, CommitExternally];
 
 fn random_steps(kind: usize, rng: &mut Rng) -> Vec<Step> {
     let [a, b, c] = [(); 3].map(|()| rng.below(KEYS));
     let (own, rival) = (RIVALS[a % 2], RIVALS[1 - a % 2]);
     let writes = match (kind, rng.below(4)) {
+        // The first commits far above its proposals, and the second can then overwrite what it has read.
+        (SERIALIZABLE, 0) => return [[Snapshot, Get(0), Update(c)].as_slice(), &TWO_PHASE_COMMIT].concat(),
+        (SERIALIZABLE, 1) => vec![Snapshot, Update(0)],
         (SERIALIZABLE, _) => vec![Snapshot, Get(a), Get(b), Update(c)],
         (1, 0 | 1) => vec![Snapshot, Get(a), Update(b), Update(c)],
         (1, _) => vec![Get(a), Update(b), Update(c)],
@@ -81,18 +85,7 @@ fn random_steps(kind: usize, rng: &mut Rng) -> Vec<Step> {
         (4, 1) => return vec![Snapshot, GetFromFollower(a), GetFromFollower(b)],
         (4, _) => return vec![Snapshot, Get(a), Get(b), Get(c)],
         (_, 0 | 1) => return vec![BeginExternalRead, AwaitWindow, Snapshot, ReadExternally, EndExternalRead, Get(a)],
-        _ => {
-            return vec![
-                Update(a),
-                Update(b),
-                RequestVotes,
-                AwaitVotes,
-                EnterWindow,
-                AwaitWindow,
-                Decide,
-                CommitExternally,
-            ];
-        }
+        _ => return [[Update(a), Update(b)].as_slice(), &TWO_PHASE_COMMIT].concat(),
     };
     [writes, vec![RequestVotes, AwaitVotes, Decide]].concat()
 }

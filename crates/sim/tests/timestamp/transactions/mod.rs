@@ -58,7 +58,7 @@ fn invariants_hold_through_all_faults() -> Result<(), String> {
             Err(format!("{:#?}", history.violations))
         }
     };
-    explore(campaign, |commits: &usize| *commits >= 5000, run).map(drop)
+    explore(campaign, |commits: &usize| *commits >= 20_000, run).map(drop)
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn each_mutation_breaks_an_invariant() {
     ] {
         let breaks =
             |seed| World::run(Run { seed, trace: Trace::Off }, Some(mutation)).violations.contains_key(&invariant);
-        let runs = (0..20_000).position(breaks).unwrap_or_else(|| panic!("{mutation:?} does not break {invariant:?}"));
+        let runs = (0..100_000).position(breaks).unwrap_or_else(|| panic!("{mutation:?} does not break {invariant:?}"));
         println!("{mutation:?} breaks {invariant:?} after {runs} runs");
     }
 }
