@@ -188,17 +188,17 @@ fn rolling_upgrade_of_three_nodes_keeps_isolation() {
         let workload = Workload::new(cluster.node(1), &[cluster.node(1).address()], SHARDED, level.0);
         let history = workload.run(|| {
             for id in [2, 3] {
-                workload.await_commits(50);
+                workload.await_commits(20 * rounds());
                 upgrade(&mut cluster, id);
             }
             let sql = "SELECT count(*) FROM lists AS OF SYSTEM TIME '-1s'";
             let switched = cluster.eventually("reads use timestamps", |client| client.query(sql).map(|_| true));
             switched.expect("cluster should switch");
-            workload.await_commits(50);
+            workload.await_commits(20 * rounds());
         });
         assert_allowed(&history, (level.0, allowed));
 
         let workload = Workload::new(&cluster, &addresses(&cluster), SHARDED, level.0);
-        assert_allowed(&workload.run(|| workload.await_commits(200)), level);
+        assert_allowed(&workload.run(|| workload.await_commits(40 * rounds())), level);
     }
 }
