@@ -81,7 +81,7 @@ const BUDGETS: [(&str, u16, &str, Cost); 35] = [
     ("spread", 1, RANGE_SUM, Cost { requests: 3, flushes: 0 }),
     ("spread", 1, KEY_LIST, Cost { requests: 3, flushes: 0 }),
     ("spread", 1, FIRST_ROWS, Cost { requests: 3, flushes: 0 }),
-    ("spread", 1, ROW_JOIN, Cost { requests: 12, flushes: 0 }),
+    ("spread", 1, ROW_JOIN, Cost { requests: 7, flushes: 0 }),
     ("scratch", 3, TEMPORARY_TABLE, Cost { requests: 0, flushes: 0 }),
     ("names", 1, UNIQUE_INSERT, Cost { requests: 3, flushes: 0 }),
     ("names", 1, UPSERT, Cost { requests: 5, flushes: 0 }),
