@@ -45,7 +45,7 @@ impl Splitter {
     pub fn push(&mut self, line: &str) -> Vec<Piece> {
         self.line += 1;
         let mut pieces = Vec::new();
-        if self.is_empty() && line.trim_start().starts_with('\\') {
+        if line.trim_start().starts_with('\\') && has_only_comments(&self.text) {
             self.clear();
             pieces.push(Piece::Meta(line.trim().to_owned(), self.line));
             return pieces;
@@ -166,8 +166,7 @@ impl Splitter {
     pub fn finish(&mut self) -> Option<Piece> {
         let text = std::mem::take(&mut self.text);
         self.clear();
-        let only_comments = text.split(['\n', '\r']).all(|l| l.trim().is_empty() || l.trim_start().starts_with("--"));
-        (!only_comments).then(|| Piece::Statement(text.trim_end().to_owned(), self.first_line))
+        (!has_only_comments(&text)).then(|| Piece::Statement(text.trim_end().to_owned(), self.first_line))
     }
 
     /// Returns the character that psql's prompt shows for the current lexer state.
@@ -182,6 +181,10 @@ impl Splitter {
             _ => '-',
         }
     }
+}
+
+fn has_only_comments(text: &str) -> bool {
+    text.split(['\n', '\r']).all(|line| line.trim().is_empty() || line.trim_start().starts_with("--"))
 }
 
 fn is_in_name(c: char) -> bool {
