@@ -137,7 +137,8 @@ fn shipped_statements_behave_as_at_the_leader() -> TestResult {
     check_locks(local, remote);
     check_timeout(remote);
     check_batched_lookups(remote);
-    check_calls(local, remote, other)?;
+    // A session that has called `setseed` ships no calls.
+    check_calls(local, &mut connect(other), other)?;
     Ok(())
 }
 
