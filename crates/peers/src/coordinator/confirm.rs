@@ -61,7 +61,8 @@ impl Coordination {
         let (members, voters) = (registry.member_ids(), registry.voters());
         let own_position = Position { index: registry.applied_index(), ..registry.position() };
         let mut followers = self.followers.lock();
-        if !followers.keeps_up(now, own_position, position) {
+        // A removed node notices its removal only once it has no coordinator.
+        if !members.contains(&from) || !followers.keeps_up(now, own_position, position) {
             return false;
         }
         followers.confirmed_at.extend([(from, now), (self.incarnation.node, now)]);
