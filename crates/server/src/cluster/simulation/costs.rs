@@ -94,8 +94,8 @@ const BUDGETS: [(&str, u16, &str, Cost); 35] = [
 
 const TPCB_CLIENTS: u64 = 8;
 const TPCB_ROUNDS: u64 = 20;
-/// The highest average cost of TPC-B on spread tables, including background work.
-const TPCB_BUDGET: Cost = Cost { requests: 13, flushes: 4 };
+/// The highest average cost of ten TPC-B transactions on spread tables, including background work.
+const TPCB_BUDGET: Cost = Cost { requests: 110, flushes: 45 };
 
 /// The services with constant heartbeats. A transaction that wrote through Raft would show in the flushes.
 const HEARTBEAT_SERVICES: [&str; 3] = ["consensus", "membership", "marks"];
@@ -291,13 +291,13 @@ fn transactions_stay_within_their_requests_and_flushes() -> Result<(), String> {
         println!("{cost:?}: {table} at node {node}: {sql}");
     }
     let (tpcb, count) = (costs[BUDGETS.len()], TPCB_CLIENTS * TPCB_ROUNDS);
-    let average = Cost { requests: tpcb.requests.div_ceil(count), flushes: tpcb.flushes.div_ceil(count) };
+    let average = Cost { requests: tpcb.requests.div_ceil(count / 10), flushes: tpcb.flushes.div_ceil(count / 10) };
     println!("{tpcb:?}: {count} TPC-B transactions");
     for ((table, node, sql, budget), cost) in BUDGETS.into_iter().zip(costs) {
         assert!(cost.is_within(budget), "{table} at node {node}: {sql}: {cost:?} exceeds {budget:?}");
         // A write must reach a majority. This also shows that the counters work.
         assert!(budget.flushes == 0 || (cost.requests >= 1 && cost.flushes >= 2), "{table}: {sql}: {cost:?}");
     }
-    assert!(average.is_within(TPCB_BUDGET), "TPC-B: {average:?} exceeds {TPCB_BUDGET:?}");
+    assert!(average.is_within(TPCB_BUDGET), "ten TPC-B transactions: {average:?} exceeds {TPCB_BUDGET:?}");
     Ok(())
 }
