@@ -154,7 +154,7 @@ impl DriverState {
         self.queue.push_back(Proposal { entry, bytes, has_ddl, commit_sender: Some(commit_sender) });
     }
 
-    /// Queues the outcome of a parallel commit, for which nobody waits.
+    /// Queues the outcome of a parallel commit. The caller does not wait for its replication.
     pub(super) fn enqueue_outcome(&mut self, entry: Entry, bytes: Vec<u8>) {
         self.queue.push_back(Proposal { entry: Some(entry), bytes, has_ddl: false, commit_sender: None });
     }

@@ -103,7 +103,7 @@ impl Reader {
     }
 }
 
-/// The queued scans and snapshot changes of a branch. Whoever waits for one runs those before it.
+/// The queued scans and snapshot changes of a branch. A task that awaits a step first runs the earlier steps.
 #[derive(Default)]
 struct Steps(Mutex<VecDeque<Shared<BoxFuture<'static, ()>>>>);
 
