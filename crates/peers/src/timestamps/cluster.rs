@@ -221,19 +221,25 @@ impl ClusterTimestamps {
         choosing.await.map_err(|panic| Error::internal(panic.to_string()))?
     }
 
-    /// Adopts the latest choice, and requests a new one if necessary.
-    async fn check(&self) -> Result<()> {
+    /// Adopts the latest choice of servers, and requests a new one if necessary. This also happens periodically. On the
+    /// coordinator, success means that the servers tolerate as many failures as the running voters allow.
+    ///
+    /// # Errors
+    /// Returns `SiteUnavailable` if too few nodes respond.
+    pub async fn update_servers(&self) -> Result<()> {
         let TimestampContext { consensus, coordination, members, .. } = &self.context;
         let is_coordinator = coordination.held_epoch().is_some();
-        let Some(choice) = self.replicated_choice()? else {
-            if is_coordinator && consensus.voters().len() >= MIN_FAULT_TOLERANT_SERVERS {
-                self.adopt(self.choose(Occasion::Formed).await?)?;
+        let is_running = |node: &NodeId| *node == members.me().node || members.is_alive(*node);
+        let running_voters = || consensus.voters().into_iter().filter(is_running).count();
+        let choice = match self.replicated_choice()? {
+            Some(choice) => choice,
+            None if is_coordinator && running_voters() >= MIN_FAULT_TOLERANT_SERVERS => {
+                self.choose(Occasion::Formed).await?
             }
-            return Ok(());
+            None => return Ok(()),
         };
         let (generation, is_outdated) = (choice.generation.number, is_coordinator && choice.is_outdated(consensus));
-        let is_running = |node: &NodeId| *node == members.me().node || members.is_alive(*node);
-        let can_grow = is_coordinator && choice.can_grow_to(consensus.voters().into_iter().filter(is_running).count());
+        let can_grow = is_coordinator && choice.can_grow_to(running_voters());
         let current = self.adopt(choice)?;
         current.quorum.prefer_nearest();
         // A sealed (permanently stopped) server also requests a new choice, in case the coordinator that sealed it
@@ -280,7 +286,7 @@ async fn follow_server_choice(this: Weak<ClusterTimestamps>) {
     loop {
         ticks::pause(CHECK_INTERVAL).await;
         let Some(this) = this.upgrade() else { return };
-        if let Err(error) = this.check().await {
+        if let Err(error) = this.update_servers().await {
             tracing::debug!(%error, "could not update the timestamp servers");
         }
     }

@@ -145,6 +145,13 @@ impl Links for TermLinks {
     }
 
     async fn remove_node(&self, node: NodeId) -> Result<()> {
-        self.terms.consensus.remove(node).await
+        self.terms.consensus.remove(node).await?;
+        // Until a removed timestamp server is replaced, the service survives one failure fewer.
+        if node != self.terms.me
+            && let Err(error) = self.terms.timestamps.update_servers().await
+        {
+            tracing::info!(%error, "could not replace the removed timestamp server yet; retrying");
+        }
+        Ok(())
     }
 }

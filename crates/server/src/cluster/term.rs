@@ -302,7 +302,7 @@ async fn maintain_member_sites(terms: Arc<TermManager>, node: Arc<Node>, job: Jo
         let members: Vec<NodeId> = changes.borrow_and_update().iter().map(|m| m.node).collect();
         let mut result = Ok(());
         for member in members.into_iter().filter(|member| terms.members.is_alive(*member)) {
-            result = ensure_site(&node, member).await.and(result);
+            result = ensure_site(&node, &terms.timestamps, member).await.and(result);
         }
         let (all_created, delay) = (result.is_ok(), job.record_round(result, RETRY_DELAY));
         tokio::select! {
@@ -318,10 +318,13 @@ fn has_site(node: &Node, member: NodeId) -> bool {
 }
 
 /// Creates an embedded site on a member that has none.
-async fn ensure_site(node: &Arc<Node>, member: NodeId) -> Result<()> {
+async fn ensure_site(node: &Arc<Node>, timestamps: &ClusterTimestamps, member: NodeId) -> Result<()> {
     if has_site(node, member) {
         return Ok(());
     }
+    // Commits need timestamps. Replicas on the new site would therefore promise to survive a failure that the earlier
+    // timestamp servers do not survive.
+    timestamps.update_servers().await?;
     let transaction = node.begin(BranchOptions::default());
     let options = [(Definition::NODE.to_owned(), member.to_string())].into();
     let name = format!("node{member}");
