@@ -163,7 +163,11 @@ fn counter_is_exact_despite_retries_and_partitions() {
         start_time.elapsed()
     );
     assert!(dropped * 100 > total * DROPPED_RESPONSE_PERCENT / 2, "too few responses were dropped");
-    assert!(detected_duplicates > 0, "no replica detected a duplicate request");
     shared_cluster.await_rows(&NODES, "SELECT n FROM hits", &[total.to_string()]);
     shared_cluster.assert_converges_to("hits", "SELECT n FROM hits", &[total.to_string()]);
+    // The clients' retries race with the replication of their requests. After convergence, every node must detect one.
+    for id in NODES {
+        let retry = "SET atoll.request_id = 'request-0'; UPDATE hits SET n = n + 1 WHERE id = 1";
+        assert_eq!(shared_cluster.error_sqlstate(id, retry), "23505", "on node {id}");
+    }
 }
