@@ -156,6 +156,33 @@ fn snapshots_on_three_nodes_survive_layout_changes_and_retention_until_the_disk_
     exceed_disk_limit(admin, &mut late);
 }
 
+/// A statement takes its snapshot at its first read, which can be long after it was planned.
+#[test]
+fn statement_on_three_nodes_does_not_read_an_index_that_was_dropped_before_its_snapshot() {
+    let cluster = Cluster::start(3);
+    let (reader, writer) = (&mut connect(cluster.node(2)), &mut connect(cluster.node(3)));
+    for (table, placement) in [("sharded", SHARDED), ("plain", "")] {
+        create(writer, table, placement);
+        run(writer, "SELECT pg_advisory_lock(1)");
+        let sql = format!(
+            "SELECT concat(pg_advisory_xact_lock(1), (SELECT id FROM {table} WHERE n = 105), '/',
+                           (SELECT n FROM {table} WHERE id = 5))"
+        );
+        let result = std::thread::scope(|scope| {
+            let query = scope.spawn(|| reader.query(&sql));
+            await_query_result(writer, "SELECT count(*) FROM pg_locks WHERE NOT granted", &["1"]);
+            run(writer, &format!("DROP INDEX {table}_n_idx"));
+            run(writer, &format!("UPDATE {table} SET n = n + 100"));
+            run(writer, "SELECT pg_advisory_unlock(1)");
+            query.join().expect("the reader should not panic")
+        });
+        match result {
+            Ok(reply) => assert!(matches!(reply.scalar(), Some("5/105" | "/5")), "{table}: {:?}", reply.scalar()),
+            Err(error) => assert_eq!(error.sqlstate(), Some("40001"), "{table}: {error}"),
+        }
+    }
+}
+
 /// Such inserts lock no row, and can be visible at the target of a move while they are only prepared at its source.
 #[test]
 #[ignore = "long tier: saturates the CPU for three nodes"]

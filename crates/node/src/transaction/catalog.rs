@@ -1,6 +1,6 @@
 //! A transaction's view of the catalog, and the checks that this view is still valid.
 //!
-//! Invariant: a transaction reads a replica only if that replica was serving when the snapshot was taken.
+//! Invariant: a transaction reads a replica or an index only if it was serving when the snapshot was taken.
 
 use super::locks::LockSet;
 use super::pending_catalog::CatalogOverlay;
@@ -13,8 +13,34 @@ use crate::snapshot_registry::{Origin, Snapshot, TablePart};
 use crate::snapshots::definitions::check_readable;
 use atoll_model::{Catalog, Error, ErrorKind, Footprint, IndexId, RelationId, Result, SiteEngine, SiteId, Table};
 use atoll_ports::cluster::PrivateObjects;
+use atoll_ports::site::ScanRequest;
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
+
+/// The secondary indexes on which a read depends.
+#[derive(Clone, Copy)]
+pub(super) enum UsedIndexes {
+    None,
+    One(IndexId),
+    /// The plan runs elsewhere, and may use any valid index.
+    Any,
+}
+
+impl UsedIndexes {
+    pub(super) fn of(request: &ScanRequest) -> Self {
+        request.index.map_or(UsedIndexes::None, UsedIndexes::One)
+    }
+
+    /// Returns true if a later catalog has the table, but lacks one of these indexes.
+    fn has_dropped(self, table: &Table, later: &Catalog) -> bool {
+        let is_dropped = |index| later.tables.get(&table.id).is_some_and(|current| current.index(index).is_none());
+        match self {
+            UsedIndexes::None => false,
+            UsedIndexes::One(index) => is_dropped(index),
+            UsedIndexes::Any => table.valid_indexes().any(|index| is_dropped(index.id)),
+        }
+    }
+}
 
 /// The catalog that a transaction sees.
 #[derive(Clone)]
@@ -187,11 +213,18 @@ impl CatalogView<'_> {
     /// Checks, after a snapshot is taken, that the replica was serving the fragment at that time.
     pub(super) async fn confirm_serves(&self, table: &Arc<Table>, fragment_index: usize, site: SiteId) -> Result<()> {
         self.node.role.confirm_term().await?;
-        self.check_serves(table, fragment_index, site)
+        self.check_serves(table, fragment_index, site, UsedIndexes::None)
     }
 
-    /// Like [`CatalogView::confirm_serves`], for a caller that has just checked the node's lease.
-    pub(super) fn check_serves(&self, table: &Arc<Table>, fragment_index: usize, site: SiteId) -> Result<()> {
+    /// Like [`CatalogView::confirm_serves`], for a caller that has just checked the node's lease. Also checks that
+    /// writers were still maintaining the indexes.
+    pub(super) fn check_serves(
+        &self,
+        table: &Arc<Table>,
+        fragment_index: usize,
+        site: SiteId,
+        indexes: UsedIndexes,
+    ) -> Result<()> {
         self.check_replica_complete(table, fragment_index, site)?;
         let snapshot = self.snapshot_state.current();
         if let Some(snapshot) = &snapshot {
@@ -203,6 +236,10 @@ impl CatalogView<'_> {
         let mut catalog = self.node.catalog.current.load_full();
         if let Some(snapshot) = snapshot.filter(|_| self.keeps_history(&catalog, table, fragment_index, site)) {
             catalog = snapshot.later_catalog.clone();
+        }
+        // An external database maintains the indexes that it uses.
+        if catalog.is_stored_embedded(site) && indexes.has_dropped(table, &catalog) {
+            return Err(self.stale_read_error(definition_changed_error(table)));
         }
         self.check_route(&catalog, table, fragment_index, |current| !current.is_lost && current.reads.contains(&site))
     }
@@ -323,8 +360,12 @@ impl CatalogView<'_> {
         let error = Error::new(ErrorKind::SerializationFailure, format!("{change} since the statement began"))
             .hint("Retry the transaction.")
             .table(&table.name);
+        Err(self.stale_read_error(error))
+    }
+
+    fn stale_read_error(&self, error: Error) -> Error {
         // A transaction without table locks has only read, so it has had no effect yet.
-        Err(if self.lock_set.is_empty() { error.before_any_effect() } else { error })
+        if self.lock_set.is_empty() { error.before_any_effect() } else { error }
     }
 }
 

@@ -4,7 +4,7 @@
 
 use super::Txn;
 use super::branches::{Branches, transaction_ended_error};
-use super::catalog::CatalogView;
+use super::catalog::{CatalogView, UsedIndexes};
 use super::leaderless::{LeaderlessAccess, LeaderlessState};
 use super::snapshots::Snapshots;
 use super::usage::Usage;
@@ -123,8 +123,8 @@ impl Reader<'_> {
         let replica = self.replica_for_read(fragment)?;
         let site = replica.site;
         let open = self.node.sites.get(site)?;
-        let (table, fragment_index) = (fragment.table.clone(), fragment.position);
-        let check_serves = move |catalog: &CatalogView<'_>| catalog.check_serves(&table, fragment_index, site);
+        let (table, fragment_index, indexes) = (fragment.table.clone(), fragment.position, UsedIndexes::of(&request));
+        let check_serves = move |catalog: &CatalogView<'_>| catalog.check_serves(&table, fragment_index, site, indexes);
         let batches = self.read_at(&open, check_serves, move |branch| scan(branch, &replica, request))?;
         if fragment.table.fragments[fragment.position].replicas.len() == 1 && open.site.engine() != SiteEngine::Quorum {
             return Ok((site, batches));
@@ -147,7 +147,9 @@ impl Reader<'_> {
             self.node.meters.count_scan(table, *fragment_index, None);
         }
         let check_serves = move |catalog: &CatalogView<'_>| {
-            fragments.iter().try_for_each(|(table, fragment_index)| catalog.check_serves(table, *fragment_index, site))
+            fragments.iter().try_for_each(|(table, fragment_index)| {
+                catalog.check_serves(table, *fragment_index, site, UsedIndexes::Any)
+            })
         };
         let batches = self.read_at(&open, check_serves, move |branch| branch.query(query))?;
         Ok(self.track_scan(&open, batches))

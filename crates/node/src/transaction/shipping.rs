@@ -3,6 +3,7 @@
 //! Invariant: a shipped query holds the table locks, and passes the checks, of the reads and locks that it replaces.
 
 use super::Txn;
+use super::catalog::UsedIndexes;
 use crate::route::{self, missing_fragment_error};
 use atoll_model::{Error, Result, SiteId};
 use atoll_ports::cluster::{FragmentRef, TableLock};
@@ -20,8 +21,9 @@ pub(super) async fn run(
     let replicas = tables.iter().map(|own| route::replica(&own.table, 0, site)).collect::<Result<Vec<_>>>()?;
     txn.snapshots().announce(site);
     let branch = txn.snapshots().branch_for_read(site).await?;
+    let mut indexes = UsedIndexes::Any;
     let result = if query.lock_wait.is_some() {
-        Box::pin(lock_tables(txn, site, &*branch, tables)).await?;
+        indexes = Box::pin(lock_tables(txn, site, &*branch, tables)).await?;
         txn.node.deadlocks().with_deadlock_detection(txn.id, branch.run_shipped(&replicas, query)).await
     } else {
         branch.run_shipped(&replicas, query).await
@@ -29,29 +31,40 @@ pub(super) async fn run(
     let result = txn.branches().detect_site_failure(site, result)?;
     // The branch takes its snapshot with the request, so the replicas are checked afterwards.
     txn.node.role.confirm_term().await?;
-    result.reads.iter().try_for_each(|read| check_read(txn, site, tables, read))?;
+    result.reads.iter().try_for_each(|read| check_read(txn, site, tables, read, indexes))?;
     Ok(result)
 }
 
-/// Keeps the replicas in place on which the query will lock rows.
-async fn lock_tables(txn: &Txn, site: SiteId, branch: &dyn Branch, tables: &[ShippedTable]) -> Result<()> {
-    let locker = txn.locker();
+/// Keeps the replicas in place on which the query will lock rows. Returns the indexes that remain to be checked.
+async fn lock_tables(txn: &Txn, site: SiteId, branch: &dyn Branch, tables: &[ShippedTable]) -> Result<UsedIndexes> {
+    let (locker, mut unchecked) = (txn.locker(), UsedIndexes::Any);
     for ShippedTable { table, is_locked } in tables {
         if !is_locked {
             continue;
         }
         let mut acquire = pin!(locker.acquire_table_lock(table.id, TableLock::Write));
         if poll_immediate(acquire.as_mut()).await.transpose()?.is_none() {
-            // The holder of the lock may replace the fragments that the plan reads, so take the snapshot now.
-            let snapshot = async { txn.branches().detect_site_failure(site, branch.take_snapshot().await) };
+            // The lock's holder may replace the fragments and indexes that the plan reads, so take the snapshot now.
+            let indexes = std::mem::replace(&mut unchecked, UsedIndexes::None);
+            let snapshot = async {
+                txn.branches().detect_site_failure(site, branch.take_snapshot().await)?;
+                txn.node.role.confirm_term().await?;
+                tables.iter().try_for_each(|own| txn.catalog_view().check_serves(&own.table, 0, site, indexes))
+            };
             try_join(acquire, snapshot).await?;
         }
         (0..table.fragments.len()).try_for_each(|position| txn.catalog_view().check_locks(table, position))?;
     }
-    Ok(())
+    Ok(unchecked)
 }
 
-fn check_read(txn: &Txn, site: SiteId, tables: &[ShippedTable], read: &ShippedRead) -> Result<()> {
+fn check_read(
+    txn: &Txn,
+    site: SiteId,
+    tables: &[ShippedTable],
+    read: &ShippedRead,
+    indexes: UsedIndexes,
+) -> Result<()> {
     let unknown = || Error::internal("a shipped query has read an unknown table");
     let (table, position) = (&tables.get(read.table).ok_or_else(unknown)?.table, read.position);
     table.check_not_lost(table.fragments.get(position).ok_or_else(|| missing_fragment_error(table, position))?)?;
@@ -60,5 +73,5 @@ fn check_read(txn: &Txn, site: SiteId, tables: &[ShippedTable], read: &ShippedRe
         ReadAccess::Key(key) => txn.node.meters.count_key(table, position, key),
         ReadAccess::Scan(request) => txn.node.meters.count_scan(table, position, Some(request)),
     }
-    txn.catalog_view().check_serves(table, position, site)
+    txn.catalog_view().check_serves(table, position, site, indexes)
 }

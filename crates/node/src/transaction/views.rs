@@ -5,6 +5,7 @@
 
 use super::Txn;
 use super::branches::transaction_ended_error;
+use super::catalog::UsedIndexes;
 use super::reader::{Reader, ScanGuard};
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
 use atoll_ports::cluster::FragmentRef;
@@ -78,7 +79,7 @@ pub(super) async fn share(
         let Some(node) = reader.node.sites.node_of_participant(holder) else { continue };
         for ((position, replica), token) in request.positions.iter().zip(&request.replicas).zip(tokens) {
             let fragment = &fragments[*position];
-            reader.catalog.check_serves(&fragment.table, fragment.position, replica.site)?;
+            reader.catalog.check_serves(&fragment.table, fragment.position, replica.site, UsedIndexes::Any)?;
             reader.record_read(fragment);
             reader.node.meters.count_scan(&fragment.table, fragment.position, None);
             locations[*position] = Some(ViewLocation { node, token });
