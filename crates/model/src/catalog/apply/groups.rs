@@ -53,7 +53,19 @@ impl Catalog {
         // Check only new or altered groups. An existing group may legitimately fail the check: when a standalone server
         // becomes a cluster, the embedded members of its groups are all on one node.
         let is_changed = |group: &&Site| before.sites.get(&group.id).is_none_or(|old| old.options != group.options);
-        self.groups().filter(is_changed).try_for_each(|group| self.check_members(group))?;
+        for group in self.groups().filter(is_changed) {
+            self.check_members(group)?;
+            // Embedded members replicate stored bytes, and external ones rows.
+            if before.sites.contains_key(&group.id)
+                && before.is_stored_embedded(group.id) != self.is_stored_embedded(group.id)
+            {
+                return Err(invalid(format!(
+                    "replica group \"{}\" cannot change between embedded and external members",
+                    group.name
+                ))
+                .hint("Create another group, and move the fragments to it."));
+            }
+        }
         let group_members: BTreeMap<SiteId, Vec<SiteId>> =
             self.groups().map(|g| (g.id, self.storage_sites(g.id))).collect();
         let checked_tables = if self.sites == checked.sites { checked.tables.clone() } else { PersistentMap::new() };

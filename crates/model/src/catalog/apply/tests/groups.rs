@@ -135,6 +135,12 @@ fn members_must_share_an_engine_and_be_on_different_nodes() {
         script.ok(site(name, SiteEngine::Embedded, &[("node", node)]));
     }
     assert_eq!(script.error_of(group("h", "n1, n2, n2b")), "22023 members \"n2\" and \"n2b\" are on the same node");
+    script.ok(site("n3", SiteEngine::Embedded, &[("node", "3")]));
+    script.ok(group("h", "n1, n2, n3"));
+    for (name, members) in [("g", "n1, n2, n3"), ("h", "m1, m2, m3")] {
+        let expected = format!("22023 replica group \"{name}\" cannot change between embedded and external members");
+        assert_eq!(script.error_of(set_members(name, members)), expected);
+    }
 }
 
 #[test]
