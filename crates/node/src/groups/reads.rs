@@ -9,6 +9,7 @@
 
 use super::clock::{Awaited, Scope};
 use super::leader::Leader;
+use crate::term::TimestampHold;
 use atoll_model::{CommitTime, Error, ErrorKind, FragmentId, Result};
 use atoll_ports::site::{Branch, Isolation};
 use futures::future::{BoxFuture, Shared};
@@ -16,7 +17,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -42,6 +43,8 @@ struct Reader {
     branch: Arc<dyn Branch>,
     isolation: Isolation,
     snapshot: Mutex<Snapshot>,
+    /// The first timestamp that the leader has chosen. A cursor can read at it after its statement has ended.
+    oldest: OnceLock<TimestampHold>,
 }
 
 impl Reader {
@@ -85,11 +88,12 @@ impl Reader {
     /// Replaces an incomplete snapshot.
     async fn complete(&self) -> Result<()> {
         if self.current() == Snapshot::Incomplete {
-            let now = self.leader.now().await?;
+            let hold = Box::pin(self.leader.term()?.hold_now()).await?;
             let mut snapshot = self.snapshot.lock();
             if *snapshot == Snapshot::Incomplete {
-                self.branch.read_at(now);
-                *snapshot = Snapshot::At(now);
+                self.branch.read_at(hold.at);
+                *snapshot = Snapshot::At(hold.at);
+                self.oldest.get_or_init(|| hold);
             }
         }
         Ok(())
@@ -138,7 +142,8 @@ impl BranchReads {
             || leader.clock.prepared_in(Scope::Group).is_some()
             || (!leader.handle.is_resident && leader.uses_timestamps());
         let snapshot = if is_incomplete { Snapshot::Incomplete } else { Snapshot::Native };
-        let reader = Arc::new(Reader { leader, branch, isolation, snapshot: Mutex::new(snapshot) });
+        let reader =
+            Arc::new(Reader { leader, branch, isolation, snapshot: Mutex::new(snapshot), oldest: OnceLock::new() });
         BranchReads { reader, steps: Arc::default() }
     }
 

@@ -33,7 +33,8 @@ pub(super) async fn run(node: Weak<NodeContext>) {
     loop {
         ticks::pause(INTERVAL).await;
         let Some(node) = node.upgrade().filter(|node| !node.coordinator.has_ended()) else { return };
-        let oldest = node.active.all().iter().filter_map(|txn| txn.oldest_snapshot()).min();
+        let chosen_by_leaders = node.role.term.as_ref().and_then(|term| term.oldest_held());
+        let oldest = node.active.all().iter().filter_map(|txn| txn.oldest_snapshot()).chain(chosen_by_leaders).min();
         let horizon = oldest.into_iter().chain(node.snapshots.oldest_hold()).fold(start_of_period(&node), Ord::min);
         let Some(term) = &node.role.term else {
             retain(&node, horizon);

@@ -38,6 +38,7 @@ pub(crate) mod wire;
 pub use links::{ElectedCoordinator, Links};
 pub(crate) use locks::{ClusterLock, ClusterLockGuard};
 pub(crate) use reads::{RemoteReader, RemoteWatch};
+pub(crate) use timestamps::TimestampHold;
 pub(crate) use view::View;
 pub(crate) use wire::{NodeRequest, ReadInstruction, Resource};
 

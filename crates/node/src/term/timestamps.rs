@@ -6,9 +6,9 @@ use super::Term;
 use atoll_model::{CommitTime, NodeId, Result};
 use atoll_protocol::Incarnation;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 #[derive(Default)]
 pub(super) struct TimestampState {
@@ -18,6 +18,20 @@ pub(super) struct TimestampState {
     highest: AtomicU64,
     /// The time at which this node first saw each member, by incarnation number.
     join_times: Mutex<BTreeMap<u32, u64>>,
+    /// The timestamps of the [`TimestampHold`]s. The service issues each only once.
+    held: Mutex<BTreeSet<CommitTime>>,
+}
+
+/// Keeps the row versions of a snapshot that no transaction knows, until it is dropped.
+pub(crate) struct TimestampHold {
+    term: Arc<Term>,
+    pub(crate) at: CommitTime,
+}
+
+impl Drop for TimestampHold {
+    fn drop(&mut self) {
+        self.term.timestamps.held.lock().remove(&self.at);
+    }
 }
 
 impl Term {
@@ -42,6 +56,21 @@ impl Term {
         let micros = self.links.timestamp().await?.0;
         self.timestamps.highest.fetch_max(micros, Ordering::Relaxed);
         Ok(CommitTime::at(micros))
+    }
+
+    /// Like [`Term::now`], for a snapshot that a group's leader chooses.
+    ///
+    /// # Errors
+    /// `SiteUnavailable`.
+    pub(crate) async fn hold_now(self: &Arc<Self>) -> Result<TimestampHold> {
+        let at = self.now().await?;
+        self.timestamps.held.lock().insert(at);
+        Ok(TimestampHold { term: self.clone(), at })
+    }
+
+    /// Returns the oldest timestamp of a [`TimestampHold`].
+    pub(crate) fn oldest_held(&self) -> Option<CommitTime> {
+        self.timestamps.held.lock().first().copied()
     }
 
     /// Returns true if the service is known to have reached `at`.
