@@ -137,6 +137,16 @@ fn check_exported_snapshots(first: &dyn Server, second: &dyn Server) -> TestResu
     assert_eq!(rows(importer, TOTAL), ORIGINAL);
     assert_fails(importer, "UPDATE t SET n = 0 WHERE id = 1", "40001");
     assert_fails(importer, &format!("{begin}; {import}"), "22023");
+
+    // The exporter's definition has none of the earlier rows, which must still be known after the table is dropped.
+    run(importer, "CREATE TABLE emptied AS SELECT 1 AS n");
+    let time = now(importer);
+    run(importer, "TRUNCATE emptied");
+    run(exporter, &format!("BEGIN AS OF SYSTEM TIME '{time}'"));
+    let id = rows(exporter, "SELECT pg_export_snapshot()").concat();
+    run(importer, "DROP TABLE emptied");
+    run(importer, &format!("{begin} READ ONLY; SET TRANSACTION SNAPSHOT '{id}'"));
+    assert_fails(importer, "TABLE emptied", "72000");
     Ok(())
 }
 

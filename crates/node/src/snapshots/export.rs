@@ -5,9 +5,9 @@
 use crate::context::NodeContext;
 use crate::indexed_catalog::IndexedCatalog;
 use crate::persist;
-use crate::snapshot_registry::{ExportedSnapshot, Origin, Snapshot};
+use crate::snapshot_registry::{ExportedSnapshot, Origin, Snapshot, TablePart};
 use crate::term::NodeRequest;
-use atoll_model::{CATALOG_FORMAT, CatalogVersion, CommitTime, Error, ErrorKind, Result};
+use atoll_model::{CATALOG_FORMAT, CatalogVersion, CommitTime, Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::SnapshotId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -21,7 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct SnapshotMessage {
     at: CommitTime,
     last_incarnation: u32,
-    is_past: bool,
+    /// Present for AS OF SYSTEM TIME. The stored times may no longer include the tables of `catalog`.
+    definition_times: Option<Vec<((RelationId, TablePart), CommitTime)>>,
     /// `None` for the catalog that the recipient has.
     catalog: Option<Vec<u8>>,
     /// `None` if it equals `catalog`.
@@ -43,7 +44,10 @@ pub(crate) fn respond(
     Ok(Some(SnapshotMessage {
         at: snapshot.at,
         last_incarnation: snapshot.last_incarnation,
-        is_past: matches!(snapshot.origin, Origin::Past(_)),
+        definition_times: match &snapshot.origin {
+            Origin::Past(times) => Some(times.iter().map(|(part, since)| (*part, *since)).collect()),
+            _ => None,
+        },
         catalog: encode(&catalog, known)?,
         later_catalog: encode(&snapshot.later_catalog, catalog.version)?,
     }))
@@ -60,11 +64,8 @@ pub(crate) async fn import(node: &NodeContext, id: SnapshotId) -> Result<(Snapsh
     };
     let catalog = decode(message.catalog, &latest)?;
     let later_catalog = decode(message.later_catalog, &catalog)?;
-    let origin = if message.is_past {
-        Origin::Past(super::definitions::load(node, latest.version).await?)
-    } else {
-        Origin::Imported
-    };
+    let origin =
+        message.definition_times.map_or(Origin::Imported, |times| Origin::Past(Arc::new(times.into_iter().collect())));
     Ok((Snapshot { at: message.at, later_catalog, last_incarnation: message.last_incarnation, origin }, catalog))
 }
 
