@@ -402,12 +402,23 @@ pub struct ResultColumn {
     pub is_oid: bool,
     /// The type that clients see, if `ty` only carries its text format.
     pub codec: Option<Arc<dyn TypeCodec>>,
+    /// The column of a table or view, if the result column is a plain reference to one.
+    pub origin: Option<ColumnOrigin>,
+}
+
+/// A column of a table or view, as `pg_attribute` identifies it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ColumnOrigin {
+    /// The relation's OID (`attrelid`).
+    pub relation: u32,
+    /// The column's number (`attnum`).
+    pub number: i16,
 }
 
 impl ResultColumn {
     /// Creates a column that is not an OID.
     pub fn new(name: impl Into<String>, ty: SqlType) -> Self {
-        ResultColumn { name: name.into(), ty, is_oid: false, codec: None }
+        ResultColumn { name: name.into(), ty, is_oid: false, codec: None, origin: None }
     }
 }
 

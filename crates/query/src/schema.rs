@@ -153,6 +153,17 @@ impl Definitions {
         })
     }
 
+    /// Returns the OID under which `pg_class` lists a relation. It does not list those of the schema `atoll`.
+    pub(crate) fn class_oid(&self, table: &algebra::Table) -> Option<u32> {
+        if table.schema == catalogs::ATOLL || table.oid == INPUT_OID {
+            return None;
+        }
+        match self.source(table) {
+            Ok(Source::Fragment(stored, position)) => Some(stored.fragments[position].id.0),
+            _ => Some(table.oid),
+        }
+    }
+
     /// Checks that a table can be read. The binder does not, because a refresh must be able to name its target.
     ///
     /// # Errors

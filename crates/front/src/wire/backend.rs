@@ -156,8 +156,9 @@ pub(super) fn row_description(out: &mut Vec<u8>, columns: &[ResultColumn], forma
         o.extend_from_slice(&(columns.len() as u16).to_be_bytes());
         for (i, column) in columns.iter().enumerate() {
             write_cstring(o, &column.name);
-            // The table OID and attribute number are not available, so send zeros.
-            o.extend_from_slice(&[0; 6]);
+            let (relation, number) = column.origin.map_or((0, 0), |origin| (origin.relation, origin.number));
+            o.extend_from_slice(&relation.to_be_bytes());
+            o.extend_from_slice(&number.to_be_bytes());
             let oid = match &column.ty {
                 SqlType::Array(_) if column.is_oid => OID_ARRAY,
                 _ if column.is_oid => OID,

@@ -15,7 +15,7 @@ use crate::schema::{Caller, CatalogSchema, Definitions, Source};
 use crate::{catalogs, datums};
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value};
 use atoll_ports::cluster::{Cluster, Transaction};
-use atoll_ports::session::{ParameterType, ResultColumn};
+use atoll_ports::session::{ColumnOrigin, ParameterType, ResultColumn};
 use atoll_sql::algebra::{self, Action, Command, Conversion, Expr, ExprKind, Relation, TableAccess};
 use atoll_sql::bind::{Context, Variables};
 use atoll_sql::catalog::{TypeId, Volatility};
@@ -184,7 +184,7 @@ impl RowPlan {
         let is_plain = row_ids.is_empty() && !summary.needs_frame() && !algebra.accesses.iter().any(is_indirect);
         let point = Point::of(&algebra.root, &sources).filter(|_| is_plain && algebra.system_times.is_empty());
         let mut plan = RowPlan {
-            columns: algebra.output.iter().flatten().map(result_column).collect(),
+            columns: algebra.output.iter().flatten().map(|column| result_column(column, definitions)).collect(),
             parameter_types: algebra.parameters.iter().enumerate().map(parameter_type).collect(),
             declared_types: options.declared_types.to_vec(),
             catalog: definitions.catalog().clone(),
@@ -389,9 +389,13 @@ impl RowPlan {
     }
 }
 
-fn result_column(column: &algebra::OutputColumn) -> ResultColumn {
+fn result_column(column: &algebra::OutputColumn, definitions: &Definitions) -> ResultColumn {
     let result = datums::result_column(column);
-    ResultColumn { is_oid: result.is_oid || catalogs::is_object_id(column), ..result }
+    // Like the binder, `pg_attribute` numbers the visible columns without gaps.
+    let origin = column.origin.as_ref().and_then(|(table, index)| {
+        Some(ColumnOrigin { relation: definitions.class_oid(table)?, number: i16::try_from(*index + 1).ok()? })
+    });
+    ResultColumn { is_oid: result.is_oid || catalogs::is_object_id(column), origin, ..result }
 }
 
 /// Returns the type of a parameter, or `None` if it is inferred. No client is trusted to have checked a domain.

@@ -8,7 +8,7 @@ use super::from::Source;
 use super::query::Projection;
 use super::scope::Item;
 use super::{dml, recursion, subquery};
-use crate::algebra::{CommonTable, CommonTableId, Relation};
+use crate::algebra::{ColumnId, CommonTable, CommonTableId, Relation};
 use crate::syntax::tree::{self, Dml, Name, Position, QualifiedName};
 use crate::types::Field;
 use atoll_model::{Error, ErrorKind, Result};
@@ -33,9 +33,10 @@ pub(super) enum State {
         hidden: usize,
         referenced: bool,
     },
-    /// `fields` is `None` for a change without RETURNING.
+    /// `fields` is `None` for a change without RETURNING. `sources` are the columns that define the fields.
     Bound {
         fields: Option<Vec<Field>>,
+        sources: Vec<ColumnId>,
         correlated: bool,
     },
 }
@@ -134,7 +135,8 @@ fn define(
         }
     };
     let correlated = !subquery::outer_columns(b, &relation).is_empty() || subquery::reads_correlated_table(&relation);
-    let state = State::Bound { fields: Some(fields).filter(|fields| !modifies || !fields.is_empty()), correlated };
+    let fields = Some(fields).filter(|fields| !modifies || !fields.is_empty());
+    let state = State::Bound { fields, sources: relation.columns(), correlated };
     Ok((CommonTable { id, relation, materialized: table.materialized, correlated, modifies }, state))
 }
 
@@ -168,13 +170,19 @@ pub(super) fn reference(b: &mut Binder<'_>, name: &QualifiedName) -> Result<Opti
     let Some((level, index)) = found else { return Ok(None) };
     b.system_times.check_common_table(level, name)?;
     let entry = &mut b.scopes.at(level).common_tables[index];
-    let (id, is_recursive) = match entry.state {
-        State::InRecursiveTerm { id, .. } => (id, true),
-        _ => (entry.id, false),
+    let (id, is_recursive, sources) = match &entry.state {
+        State::InRecursiveTerm { id, .. } => (*id, true, Vec::new()),
+        State::Bound { sources, .. } => (entry.id, false, sources.clone()),
+        _ => (entry.id, false, Vec::new()),
     };
     let (fields, hidden_columns, correlated) = columns_of(entry, barrier, name.position)?;
     b.scopes.current().aggregates.in_recursive_term |= is_recursive;
     let named: Vec<_> = fields.into_iter().map(|field| (field.name, b.new_column(field.ty))).collect();
+    for ((_, column), source) in named.iter().zip(sources) {
+        // Clients of earlier releases read the IDs in Atoll's views as `bigint` through WITH, and otherwise as `oid`.
+        let origin = b.columns.info(source).origin.clone().filter(|(table, _)| table.schema != "atoll");
+        b.columns.info_mut(*column).origin = origin;
+    }
     let scan = Relation::CommonTableScan { id, columns: named.iter().map(|(_, column)| *column).collect(), correlated };
     Ok(Some(Source::new(scan, Item { hidden_columns, ..Item::new(Some(name.name.clone()), named) })))
 }
@@ -187,7 +195,7 @@ fn columns_of(
 ) -> Result<(Vec<Field>, usize, bool)> {
     let name = &entry.name;
     let place = match (&mut entry.state, barrier) {
-        (State::Bound { fields: Some(fields), correlated }, _) => return Ok((fields.clone(), 0, *correlated)),
+        (State::Bound { fields: Some(fields), correlated, .. }, _) => return Ok((fields.clone(), 0, *correlated)),
         (State::Bound { fields: None, .. }, _) => {
             let message = format!("WITH query \"{name}\" does not have a RETURNING clause");
             return Err(error_at(position, ErrorKind::NotSupported, message));
