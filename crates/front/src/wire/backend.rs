@@ -254,7 +254,7 @@ pub(super) enum Severity {
     Fatal,
 }
 
-/// Writes an ErrorResponse. `context` is the CONTEXT field, such as `COPY t, line 3`.
+/// Writes an ErrorResponse. `context` is the last line of the CONTEXT field, such as `COPY t, line 3`.
 pub(super) fn error(out: &mut Vec<u8>, severity: Severity, error: &Error, context: Option<&str>) {
     message(out, b'E', |o| {
         let severity = match severity {
@@ -278,18 +278,17 @@ pub(super) fn error(out: &mut Vec<u8>, severity: Severity, error: &Error, contex
         if let Some(position) = error.position_in_statement() {
             field(b'P', &position.to_string());
         }
-        if let Some(context) = context {
-            field(b'W', context);
-        }
-        if let Some(table) = error.table_name() {
-            field(b't', table);
+        // A client keeps only one field of each kind.
+        let lines: Vec<&str> = error.context_text().into_iter().chain(context).collect();
+        if !lines.is_empty() {
+            field(b'W', &lines.join("\n"));
         }
         for (tag, value) in [
-            (b'n', error.constraint_name()),
-            (b'W', error.context_text()),
             (b's', error.schema_name()),
+            (b't', error.table_name()),
             (b'c', error.column_name()),
             (b'd', error.data_type_name()),
+            (b'n', error.constraint_name()),
             (b'R', error.routine_name()),
         ] {
             value.into_iter().for_each(|value| field(tag, value));
@@ -332,6 +331,13 @@ mod tests {
         for unchanged in ["INSERT 0", "SELECT", "CANCEL MOVE", "SPLIT FRAGMENT"] {
             assert_eq!(wire_tag(unchanged), unchanged);
         }
+    }
+
+    #[test]
+    fn context_lines_share_one_field() {
+        let mut out = Vec::new();
+        error(&mut out, Severity::Error, &Error::internal("failed").within("a trigger"), Some("COPY t, line 3"));
+        assert!(out.ends_with(b"\0Mfailed\0Wa trigger\nCOPY t, line 3\0\0"), "{}", out.escape_ascii());
     }
 
     #[test]

@@ -67,7 +67,7 @@ pub use shipping::ShippedPlans;
 pub use system_time::resolve_system_time;
 pub use tracking::{RowTracker, RowTrackers};
 pub use triggers::{BUILT_IN_TRIGGER_FUNCTIONS, TriggeredCopy, fire_deferred_triggers, fire_truncate_triggers};
-pub use violations::redact_violation;
+pub use violations::{redact_violation, with_table_schema};
 
 use crate::access::SessionAccess;
 use crate::broker::ExternalServices;

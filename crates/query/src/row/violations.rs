@@ -1,10 +1,11 @@
-//! Removes the values that a role may not read from constraint violations.
+//! Completes constraint violations for the client, and removes the values that its role may not read.
 //!
 //! Invariant: a detail keeps its values only if the role has SELECT on their columns and no policy applies to it. An
 //! error names its table without the schema, so this must hold for every table that the error may concern.
 
 use super::plan::RowPlan;
 use crate::access::Identity;
+use crate::names;
 use atoll_model::{Catalog, ColumnId, DetailValues, Error, ErrorKind, Privileges, RelationId, Securable, Table};
 use atoll_ports::cluster::Transaction;
 use std::collections::BTreeSet;
@@ -17,16 +18,17 @@ impl RowPlan {
     }
 }
 
-/// Returns `error` without the values that the role may not read. `targets` are the tables that the statement changes,
-/// and are empty for deferred constraints.
+/// Returns `error` with all its fields, but without the values that the role may not read. `targets` are the tables
+/// that the statement changes, and are empty for deferred constraints.
 pub fn redact_violation(error: Error, txn: &dyn Transaction, identity: &Identity, targets: &[Arc<Table>]) -> Error {
     let is_violation = error.kind() == ErrorKind::CheckOptionViolation || error.kind().sqlstate().starts_with("23");
     // The error of a statement in a routine has been checked for the role that ran it.
-    if !is_violation || error.detail_text().is_none() || error.context_text().is_some() {
+    if !is_violation || error.context_text().is_some() {
         return error;
     }
     let (catalog, role) = (txn.latest_catalog(), &*identity.current_user);
-    if catalog.is_superuser(role) {
+    let error = with_routine(with_table_schema(error, &catalog, identity, targets));
+    if error.detail_text().is_none() || catalog.is_superuser(role) {
         return error;
     }
     let may_read = |id: RelationId, columns: &[ColumnId]| {
@@ -56,6 +58,30 @@ pub fn redact_violation(error: Error, txn: &dyn Transaction, identity: &Identity
     }
 }
 
+/// Adds the schema to a violation that names only its table, as those of sites and other nodes do. The schema stays
+/// unset if the violation may concern tables of several schemas. `targets` are as for [`redact_violation`].
+pub fn with_table_schema(error: Error, catalog: &Catalog, identity: &Identity, targets: &[Arc<Table>]) -> Error {
+    let lacks_schema = error.table_name().is_some() && error.schema_name().is_none();
+    // The error of a routine does not concern the targets of its caller.
+    if !lacks_schema || !error.kind().sqlstate().starts_with("23") || error.context_text().is_some() {
+        return error;
+    }
+    match possible_tables(&error, catalog, identity, targets).as_slice() {
+        [table] => error.schema(names::qualified(catalog, &table.name).0),
+        _ => error,
+    }
+}
+
+/// Names the function in which PostgreSQL detects that a changed row violates a constraint.
+fn with_routine(error: Error) -> Error {
+    match error.kind() {
+        ErrorKind::UniqueViolation => error.routine("_bt_check_unique"),
+        ErrorKind::ForeignKeyViolation => error.routine("ri_ReportViolation"),
+        ErrorKind::ExclusionViolation => error.routine("check_exclusion_or_unique_constraint"),
+        _ => error,
+    }
+}
+
 /// Returns the tables that a violation may concern. The error of an external database may name no table.
 fn possible_tables<'a>(
     error: &Error,
@@ -66,9 +92,13 @@ fn possible_tables<'a>(
     let all = catalog.tables.values().map(Arc::as_ref);
     let mut tables: Vec<&Table> =
         all.filter(|table| catalog.database_of(table.name.schema()) == identity.database).collect();
-    if !targets.is_empty() {
+    let mut reached: BTreeSet<RelationId> = match error.detail_values() {
+        DetailValues::Key { table, .. } => BTreeSet::from([*table]),
+        _ => targets.iter().map(|table| table.id).collect(),
+    };
+    if !reached.is_empty() {
         // A change can cascade to the tables that reference its target.
-        let (mut reached, mut count): (BTreeSet<_>, _) = (targets.iter().map(|table| table.id).collect(), 0);
+        let mut count = 0;
         while count < reached.len() {
             count = reached.len();
             for table in &tables {

@@ -5,7 +5,7 @@
 
 use crate::ddl::DdlStep;
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, DdlLock, DdlScope, Footprint, ObjectId, RelationId, Result};
+use atoll_model::{Catalog, DdlLock, DdlScope, Footprint, ObjectId, RelationId, Result, Table};
 use atoll_ports::site::Isolation;
 use atoll_query::references;
 use atoll_query::schema::Definitions;
@@ -68,14 +68,19 @@ pub(super) async fn lock_relations(cx: &StatementContext, ids: &[RelationId]) ->
 /// Locks the table of ALTER TABLE or CREATE INDEX before the statement is bound, because it may name a column that the
 /// lock's holder is adding. Returns true if the name must be resolved again.
 pub(super) async fn lock_target(cx: &StatementContext, statement: &Statement) -> Result<bool> {
-    let name = match statement {
-        Statement::AlterTable(alter) => &alter.table.name,
-        Statement::CreateIndex(create) => &create.table.name,
-        _ => return Ok(false),
-    };
-    let name = cx.with_binder(|binder| binder.relation_name(name)).ok();
-    match name.and_then(|name| Some(cx.catalog().table(name)?.id)) {
+    match target(cx, statement).map(|table| table.id) {
         Some(table) if !cx.txn.options().read_only => lock_relations(cx, &[table]).await,
         _ => Ok(false),
     }
+}
+
+/// Returns the table of ALTER TABLE or CREATE INDEX.
+pub(super) fn target(cx: &StatementContext, statement: &Statement) -> Option<Arc<Table>> {
+    let name = match statement {
+        Statement::AlterTable(alter) => &alter.table.name,
+        Statement::CreateIndex(create) => &create.table.name,
+        _ => return None,
+    };
+    let name = cx.with_binder(|binder| binder.relation_name(name)).ok()?;
+    cx.catalog().table(name).cloned()
 }

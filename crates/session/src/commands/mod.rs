@@ -61,8 +61,14 @@ async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) 
         }
     };
     let tag = bound.tag;
-    steps::execute(cx, bound).await?;
+    steps::execute(cx, bound).await.map_err(|error| with_table_schema(cx, statement, error))?;
     Ok(done(tag))
+}
+
+/// Adds the schema to an error about the existing rows of a table.
+fn with_table_schema(cx: &StatementContext, statement: &Statement, error: Error) -> Error {
+    let target = locks::target(cx, statement);
+    atoll_query::row::with_table_schema(error, &cx.catalog(), cx.identity(), target.as_slice())
 }
 
 fn done(tag: &'static str) -> Execution {

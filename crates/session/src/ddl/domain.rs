@@ -177,11 +177,12 @@ fn validate(catalog: &Catalog, ty: &UserType, check: Option<&DomainCheck>) -> Re
             lateral: false,
         };
         let query = build::select([build::integer(1)], values, Some(violation.clone()));
+        let error = Error::new(kind, format!("column \"{name}\" of table \"{table}\" contains {problem}"));
         steps.push(DdlStep::Check {
             locked_tables: vec![table.clone()],
             query: Query { limit: Some(build::integer(1)), ..query }.into(),
             owner: Some(catalog.owner_of(ty.id).to_owned()),
-            error: Error::new(kind, format!("column \"{name}\" of table \"{table}\" contains {problem}")),
+            error: error.schema(catalog.schema_name(table.schema())).table(table).column(name),
         });
     }
     Ok(steps)

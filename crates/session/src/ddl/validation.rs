@@ -37,7 +37,7 @@ pub(super) fn not_null(catalog: &Catalog, table: &RelationName, column: &str) ->
 
 pub(crate) fn contains_nulls(table: &str, column: &str) -> Error {
     let message = format!("column \"{column}\" of relation \"{table}\" contains null values");
-    Error::new(ErrorKind::NotNullViolation, message).table(table)
+    Error::new(ErrorKind::NotNullViolation, message).table(table).column(column)
 }
 
 /// Returns a step that validates a CHECK constraint, given its stored text.
@@ -83,10 +83,11 @@ fn foreign_key(catalog: &Catalog, child: &Table, rows: &RelationName, parent: &T
     let is_orphan = build::and([has_key, build::not(has_parent)]);
 
     let message = format!("insert or update on table \"{rows}\" violates foreign key constraint \"{}\"", key.name);
+    let error = Error::new(ErrorKind::ForeignKeyViolation, message).table(rows).constraint(&key.name);
     DdlStep::Check {
         locked_tables: vec![child.name.clone(), parent.name.clone()],
         query: first_row(build::aliased_table(table_name(catalog, rows), "child"), Some(is_orphan)).into(),
         owner: None,
-        error: Error::new(ErrorKind::ForeignKeyViolation, message).table(rows).constraint(&key.name),
+        error: error.routine("ri_ReportViolation"),
     }
 }

@@ -50,13 +50,18 @@ impl Table {
     pub fn not_null_violation(&self, index: usize, row: &[Datum], settings: &Settings) -> Error {
         let (column, table) = (&self.columns[index].name, &self.name);
         let message = format!("null value in column \"{column}\" of relation \"{table}\" violates not-null constraint");
-        self.with_failing_row(Error::new(ErrorKind::NotNullViolation, message).column(column.as_str()), row, settings)
+        let error = Error::new(ErrorKind::NotNullViolation, message).column(column.as_str());
+        self.with_violating_row(error, row, settings)
     }
 
     /// Returns the error for a row that violates a CHECK constraint.
     pub fn check_violation(&self, name: &str, row: &[Datum], settings: &Settings) -> Error {
         let message = format!("new row for relation \"{}\" violates check constraint \"{name}\"", self.name);
-        self.with_failing_row(Error::new(ErrorKind::CheckViolation, message).constraint(name), row, settings)
+        self.with_violating_row(Error::new(ErrorKind::CheckViolation, message).constraint(name), row, settings)
+    }
+
+    fn with_violating_row(&self, error: Error, row: &[Datum], settings: &Settings) -> Error {
+        self.with_failing_row(error, row, settings).routine("ExecConstraints")
     }
 
     pub(crate) fn with_failing_row(&self, error: Error, row: &[Datum], settings: &Settings) -> Error {

@@ -31,8 +31,13 @@ fn value(b: &mut Binder<'_>, syntax: &tree::Expr) -> Result<Value> {
 
 /// Converts a value for storage in a column.
 pub(super) fn to_column(b: &mut Binder<'_>, value: Expr, name: &str, ty: &Type) -> Result<Expr> {
-    convert(b, value, ty, |source| {
+    let converted = convert(b, value, ty, |source| {
         format!("column \"{name}\" is of type {} but expression is of type {source}", ty.name())
+    });
+    // postgres.js prepares a statement again after an error of this routine, because the column may have changed.
+    converted.map_err(|error| match error.kind() {
+        ErrorKind::DatatypeMismatch => error.routine("transformAssignedExpr"),
+        _ => error,
     })
 }
 

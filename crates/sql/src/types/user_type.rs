@@ -85,13 +85,15 @@ impl fmt::Display for UserType {
 impl Domain {
     /// Returns the error for a value of the domain `ty` that violates the check with this index, or else NOT NULL.
     pub(crate) fn violation(ty: &Type, check: Option<usize>) -> Error {
-        match check.and_then(|index| ty.domain()?.checks.get(index)) {
+        let error = match check.and_then(|index| ty.domain()?.checks.get(index)) {
             Some((name, _)) => {
                 let message = format!("value for domain {ty} violates check constraint \"{name}\"");
                 Error::new(ErrorKind::CheckViolation, message).constraint(name.as_str())
             }
             None => Error::new(ErrorKind::NotNullViolation, format!("domain {ty} does not allow null values")),
-        }
+        };
+        let Some(domain) = &ty.user else { return error };
+        error.schema(domain.schema.as_str()).data_type(domain.name.as_str())
     }
 }
 

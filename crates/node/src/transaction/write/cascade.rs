@@ -316,7 +316,7 @@ fn check_not_null(table: &Table, row: &Row) -> Result<()> {
             let (column, table) = (&column.name, table.name.as_str());
             let message =
                 format!("null value in column \"{column}\" of relation \"{table}\" violates not-null constraint");
-            Err(Error::new(ErrorKind::NotNullViolation, message).table(table))
+            Err(Error::new(ErrorKind::NotNullViolation, message).table(table).column(column))
         },
     )
 }

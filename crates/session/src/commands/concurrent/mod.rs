@@ -6,7 +6,7 @@
 mod build;
 mod phase;
 
-use super::{data_steps, done, steps};
+use super::{data_steps, done, steps, with_table_schema};
 use crate::ddl::{self, Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
@@ -47,11 +47,12 @@ pub(crate) async fn run(cx: &StatementContext, statement: &Statement, text: &str
     cx.with_binder(|binder| privileges::check_before_binding(statement, &cx.authorization(), binder))?;
     let bind =
         |binder: &Binder<'_>| ddl::bind(statement, binder)?.ok_or_else(|| Error::internal("statement is not DDL"));
-    match statement {
+    let result = match statement {
         Statement::Reindex(statement) => reindex(cx, statement).await.map(|()| done("REINDEX")),
         Statement::CreateIndex(_) => create_index(cx, text, &bind).await.map(|()| done("CREATE INDEX")),
         _ => validate(cx, text, &bind).await.map(|()| done("ALTER TABLE")),
-    }
+    };
+    result.map_err(|error| with_table_schema(cx, statement, error))
 }
 
 type Bind<'a> = &'a (dyn Fn(&Binder<'_>) -> Result<BoundDdl> + Sync);

@@ -47,7 +47,8 @@ pub(super) async fn raise(i: &mut Interpreter<'_>, raise: &Raise) -> Result<()> 
         send(&i.frame.cx, Notice { detail, hint, ..Notice::new(severity, sqlstate, message) });
         return Ok(());
     }
-    Err(fields.into_iter().fold(Error::with_sqlstate(sqlstate, message), |error, (field, value)| match field {
+    let error = Error::with_sqlstate(sqlstate, message).routine("exec_stmt_raise");
+    Err(fields.into_iter().fold(error, |error, (field, value)| match field {
         ErrorField::Errcode | ErrorField::Message => error,
         ErrorField::Detail => error.detail(value),
         ErrorField::Hint => error.hint(value),
