@@ -242,6 +242,12 @@ impl Parameters {
         self.declared.get(index) == Some(&true)
     }
 
+    /// Returns true if the client declared `$number` as `void`.
+    pub fn is_void(&self, number: u32) -> bool {
+        let index = (number as usize).checked_sub(1);
+        index.is_some_and(|index| self.is_declared(index) && self.types[index].id == TypeId::VOID)
+    }
+
     /// Adds a parameter that the statement's text does not number, and returns its index.
     pub fn add(&mut self, ty: Type) -> usize {
         self.types.push(ty);

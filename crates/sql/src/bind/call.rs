@@ -80,12 +80,29 @@ pub(super) fn plain(name: &str, position: Position) -> tree::FunctionCall {
 
 /// Binds a call of any kind of function. `is_in_from` is true if the call is itself an item of FROM.
 pub(super) fn bind(b: &mut Binder<'_>, syntax: &tree::FunctionCall, is_in_from: bool) -> Result<Expr> {
+    let shortened = without_void_parameters(b, syntax);
+    let syntax = shortened.as_ref().unwrap_or(syntax);
     let standard = lenient::standard_call(b, syntax);
     let syntax = standard.as_ref().unwrap_or(syntax);
     let ordered = if syntax.within_group { syntax.order_by.as_slice() } else { &[] };
     let written = syntax.arguments.iter().map(|argument| &argument.value).chain(ordered.iter().map(|key| &key.expr));
     let arguments = written.map(|argument| expr::bind(b, argument)).collect::<Result<_>>()?;
     resolve(b, syntax, arguments, is_in_from)
+}
+
+/// Removes the arguments that are parameters of type `void`, if there are any. pgJDBC passes one for the result of a
+/// function and for each of its OUT parameters.
+fn without_void_parameters(b: &Binder<'_>, syntax: &tree::FunctionCall) -> Option<tree::FunctionCall> {
+    let is_void = |argument: &tree::Argument| match argument.value.kind {
+        tree::ExprKind::Parameter(number) => argument.name.is_none() && b.parameters.is_void(number),
+        _ => false,
+    };
+    if syntax.within_group || syntax.json.is_some() || !syntax.arguments.iter().any(is_void) {
+        return None;
+    }
+    let mut call = syntax.clone();
+    call.arguments.retain(|argument| !is_void(argument));
+    Some(call)
 }
 
 /// Binds a call whose arguments, followed by the keys of WITHIN GROUP, are already bound.

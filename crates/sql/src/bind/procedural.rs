@@ -7,7 +7,7 @@ use super::clause::{self, Clause};
 use super::query::{Output, Target};
 use super::{Context, call, candidates, coerce, indirection, overload, routine, type_name};
 use crate::algebra::{Callee, Command, Expr, ExprKind, Plan, Relation};
-use crate::catalog::{CastContext, FunctionKind};
+use crate::catalog::{CastContext, FunctionKind, TypeId};
 use crate::syntax::tree::{self, Name, PathStep, Position, QualifiedName};
 use crate::types::{Collation, Datum, Type};
 use atoll_model::{Error, ErrorKind, Result, RoutineKind};
@@ -19,8 +19,10 @@ use std::sync::Arc;
 /// Those of resolving the call and of binding its arguments.
 pub fn procedure_call(context: Context<'_>, call: &tree::Expr, parameters: &[Option<Type>]) -> Result<Plan> {
     let tree::ExprKind::Call(syntax) = &call.kind else { return Err(Error::internal("CALL has no procedure")) };
+    // pgJDBC declares OUT parameters as `void`. A procedure has arguments for them, so their types are inferred.
+    let parameters: Vec<_> = parameters.iter().map(|ty| ty.clone().filter(|ty| ty.id != TypeId::VOID)).collect();
     let mut procedure = None;
-    let plan = context.plan(Command::Select, parameters, |b| {
+    let plan = context.plan(Command::Select, &parameters, |b| {
         b.in_query(|b| {
             let arguments = syntax.arguments.iter().map(|argument| clause::bind_in(b, Clause::Call, &argument.value));
             let arguments = arguments.collect::<Result<Vec<_>>>()?;
