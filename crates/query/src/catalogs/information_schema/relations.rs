@@ -13,7 +13,9 @@ pub(super) fn tables() -> Vec<Declaration> {
     let catalog = declare! { information_schema_catalog_name(cx) for name in [cx.database()].iter() =>
         catalog_name: text = *name,
     };
-    let schemata = declare! { schemata(cx) for (name, oid) in schemas(cx) =>
+    // Doctrine would take the schema `atoll` for the one that `"$user"` names, and then find no tables.
+    let schemata = declare! { schemata(cx)
+        for (name, oid) in schemas(cx).into_iter().filter(|(_, oid)| *oid != def::ATOLL) =>
         catalog_name: text = cx.database(), schema_name: text = name,
         schema_owner: text = cx.catalog.owner_of(RelationId(oid)), default_character_set_catalog: text,
         default_character_set_schema: text, default_character_set_name: text, sql_path: text,
