@@ -1,13 +1,13 @@
 //! The SQL engine that the listeners connect to.
 //!
-//! Invariant: a session is opened only for a role that may log in.
+//! Invariant: a session is opened only for a role that may log in, and within the limits of its role and database.
 
 use crate::jobs;
 use crate::session::{CallHost, SqlSession};
 use crate::settings::Settings;
 use crate::shared::{EngineOptions, EngineShared};
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, CatalogVersion, Error, ErrorKind, RelationId, Result};
+use atoll_model::{Catalog, CatalogVersion, DatabaseId, Error, ErrorKind, RelationId, Result, Role};
 use atoll_ports::calls::{CallAnswer, CallStatement, SequenceDraws};
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::objects::ObjectStore;
@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 const MAX_INITIAL_SETTINGS: u64 = 64;
 
 /// The key of cached initial settings: the catalog version, user, role, and the settings that the client requested.
-type StartupKey = (CatalogVersion, atoll_model::DatabaseId, String, Option<String>, Vec<(String, String)>);
+type StartupKey = (CatalogVersion, DatabaseId, String, Option<String>, Vec<(String, String)>);
 
 /// The SQL engine.
 pub struct SqlEngine {
@@ -56,6 +56,27 @@ impl SqlEngine {
         self.shared.workers.get_or_init(Handle::current);
         jobs::start(&self.shared);
     }
+
+    /// Checks CONNECTION LIMIT. Call it after the new session has been registered, so that two concurrent clients
+    /// cannot both take the last place.
+    fn check_connection_limits(&self, catalog: &Catalog, role: &Role, database: DatabaseId) -> Result<()> {
+        if role.superuser {
+            return Ok(());
+        }
+        let sessions = &self.shared.sessions;
+        let too_many = |kind: &str, name: &str| {
+            Error::new(ErrorKind::TooManyConnections, format!("too many connections for {kind} \"{name}\""))
+        };
+        let limit = role.connection_limit;
+        if limit.is_some_and(|limit| sessions.count_clients(|user, _| user == role.name) > limit as usize) {
+            return Err(too_many("role", &role.name));
+        }
+        let limit = catalog.databases.get(&database).and_then(|database| database.connection_limit);
+        if limit.is_some_and(|limit| sessions.count_clients(|_, own| own == database) > limit as usize) {
+            return Err(too_many("database", catalog.database_name(database)));
+        }
+        Ok(())
+    }
 }
 
 #[dyn_async]
@@ -69,11 +90,14 @@ impl Database for SqlEngine {
             ));
         };
         let database = crate::privileges::check_connect(&catalog, &startup.user, &startup.database)?;
+        let open = |settings: Arc<Settings>, notices: Vec<Notice>| -> Result<Box<dyn Session>> {
+            let session = SqlSession::new(&self.shared, startup.process_id, settings, notices);
+            self.check_connection_limits(&catalog, role, database)?;
+            Ok(Box::new(session.with_client(startup.client)))
+        };
         let key = (catalog.version, database, startup.user.clone(), startup.role.clone(), startup.settings.clone());
         if let Some(settings) = self.initial_settings.get(&key) {
-            return Ok(Box::new(
-                SqlSession::new(&self.shared, startup.process_id, settings, vec![]).with_client(startup.client),
-            ));
+            return open(settings, vec![]);
         }
         let mut settings = self.shared.default_settings(&startup.user, role.superuser);
         settings.set_database(database);
@@ -104,7 +128,7 @@ impl Database for SqlEngine {
         if notices.is_empty() {
             self.initial_settings.insert(key, settings.clone());
         }
-        Ok(Box::new(SqlSession::new(&self.shared, startup.process_id, settings, notices).with_client(startup.client)))
+        open(settings, notices)
     }
 
     fn catalog(&self) -> Arc<Catalog> {

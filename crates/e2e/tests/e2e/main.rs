@@ -15,6 +15,7 @@ mod cluster;
 mod colocated_joins;
 mod command_line;
 mod concurrent_ddl;
+mod connection_limits;
 mod consumer_batches;
 mod consumers;
 mod cors;

@@ -51,6 +51,9 @@ pub struct Role {
     /// The password's expiry time in microseconds since the Unix epoch, or `None` if it never expires.
     #[serde(default)]
     pub valid_until: Option<i64>,
+    /// The maximum number of the role's sessions on each node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connection_limit: Option<u32>,
 }
 
 fn default_true() -> bool {
@@ -71,6 +74,7 @@ impl Role {
             bypass_rls: false,
             replication: false,
             valid_until: None,
+            connection_limit: None,
         }
     }
 }
@@ -97,6 +101,8 @@ pub struct RoleChange {
     pub password: Option<Option<String>>,
     /// VALID UNTIL. `Some(None)` means that the password never expires.
     pub valid_until: Option<Option<i64>>,
+    /// CONNECTION LIMIT. `Some(None)` removes the limit.
+    pub connection_limit: Option<Option<u32>>,
 }
 
 impl fmt::Debug for RoleChange {
@@ -111,6 +117,7 @@ impl fmt::Debug for RoleChange {
             .field("replication", &self.replication)
             .field("password", &self.password.as_ref().map(Option::is_some))
             .field("valid_until", &self.valid_until)
+            .field("connection_limit", &self.connection_limit)
             .finish()
     }
 }

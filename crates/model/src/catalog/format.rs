@@ -21,6 +21,8 @@ impl Catalog {
         let minimum = newest(&[
             (11, self.cluster_settings.need_format_11()),
             (11, self.roles.values().any(|role| role.replication) || self.access.grants_maintain()),
+            (11, self.roles.values().any(|role| role.connection_limit.is_some())),
+            (11, self.databases.values().any(|database| database.connection_limit.is_some())),
             (11, self.access.members.values().any(|members| members.values().any(|own| !own.options.are_unset()))),
             (CLUSTER_SETTINGS_FORMAT, !self.cluster_settings.are_unset() || self.default_groups().next().is_some()),
             (11, self.session_defaults.iter().any(|own| own.name == "transaction_timeout" && own.value != "0")),

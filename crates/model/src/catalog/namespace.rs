@@ -26,6 +26,9 @@ pub struct Database {
     pub name: String,
     /// False if new sessions are rejected.
     pub allows_connections: bool,
+    /// The maximum number of the database's sessions on each node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connection_limit: Option<u32>,
 }
 
 /// The initial value of a setting, from `ALTER ROLE … SET` or `ALTER DATABASE … SET`.
@@ -52,6 +55,9 @@ pub enum NamespaceCommand {
         owner: String,
         /// False if new sessions are rejected.
         allows_connections: bool,
+        /// See [`Database::connection_limit`].
+        #[serde(default)]
+        connection_limit: Option<u32>,
     },
     /// Replaces the database that has this ID.
     AlterDatabase(Database),
@@ -122,7 +128,8 @@ pub struct SessionKey {
 
 pub(super) fn initial_databases() -> BTreeMap<DatabaseId, Arc<Database>> {
     let id = DatabaseId::DEFAULT;
-    [(id, Arc::new(Database { id, name: DEFAULT_DATABASE.into(), allows_connections: true }))].into()
+    let database = Database { id, name: DEFAULT_DATABASE.into(), allows_connections: true, connection_limit: None };
+    [(id, Arc::new(database))].into()
 }
 
 pub(super) fn initial_schemas() -> PersistentMap<SchemaId, Arc<Schema>> {

@@ -20,7 +20,8 @@ pub(super) fn tables() -> Vec<Declaration> {
         oid: oid = database.id.0, datname: name = &database.name,
         datdba: oid = cx.role(cx.catalog.owner(Securable::Database(database.id))), encoding: int4 = UTF8,
         datlocprovider: char = 'c', datistemplate: bool = false, datallowconn: bool = database.allows_connections,
-        datconnlimit: int4 = -1, datfrozenxid: xid = 0, datminmxid: xid = 1, dattablespace: oid = DEFAULT_TABLESPACE,
+        datconnlimit: int4 = database.connection_limit.map_or(-1, u32::cast_signed),
+        datfrozenxid: xid = 0, datminmxid: xid = 1, dattablespace: oid = DEFAULT_TABLESPACE,
         datcollate: text = "C", datctype: text = "C", daticulocale: text, datcollversion: text,
         datacl: _aclitem = cx.acl(Securable::Database(database.id)),
     };

@@ -14,7 +14,8 @@ pub(super) fn tables() -> Vec<Declaration> {
         rolname: name = &role.name, rolsuper: bool = role.superuser, rolinherit: bool = role.inherit,
         rolcreaterole: bool = role.create_role || role.superuser, rolcreatedb: bool = role.create_db || role.superuser,
         rolcanlogin: bool = role.login, rolreplication: bool = role.replication || role.superuser,
-        rolconnlimit: int4 = -1, rolpassword: text = "********", rolvaliduntil: timestamptz = expiry(role),
+        rolconnlimit: int4 = role.connection_limit.map_or(-1, u32::cast_signed),
+        rolpassword: text = "********", rolvaliduntil: timestamptz = expiry(role),
         rolbypassrls: bool = role.bypass_rls || role.superuser, rolconfig: _text = settings(cx, None, Some(&role.name)),
         oid: oid = cx.role(&role.name),
     };

@@ -2,7 +2,7 @@
 //!
 //! Invariant: these statements are authorized here, when they are bound.
 
-use super::roles::role_name;
+use super::roles::{self, role_name};
 use super::{Binder, BoundDdl, cascade, plain_name};
 use crate::settings::{self, Settings};
 use atoll_model::text::parse_bool;
@@ -95,16 +95,24 @@ fn create_schema(binder: &Binder<'_>, create: &CreateSchema) -> Result<BoundDdl>
 
 fn create_database(binder: &Binder<'_>, name: &str, options: &[UtilityOption]) -> Result<BoundDdl> {
     let (mut owner, mut allows_connections) = (binder.identity.current_user.to_string(), true);
+    let mut connection_limit = None;
     for (option, value) in option_values(options) {
         match option {
             "owner" => owner = value,
             "allow_connections" => allows_connections = parse_bool(&value)?,
+            "connection_limit" => connection_limit = parse_connection_limit(&value)?,
             _ => check_fixed_option(option, &value)?,
         }
     }
     check_create_db(binder, "create")?;
     check_member(binder, &owner)?;
-    Ok(single("CREATE DATABASE", NamespaceCommand::CreateDatabase { name: name.into(), owner, allows_connections }))
+    let command = NamespaceCommand::CreateDatabase { name: name.into(), owner, allows_connections, connection_limit };
+    Ok(single("CREATE DATABASE", command))
+}
+
+fn parse_connection_limit(value: &str) -> Result<Option<u32>> {
+    let invalid = |_| Error::new(ErrorKind::Syntax, "connection_limit requires an integer value");
+    roles::connection_limit(value.parse::<i32>().map_err(invalid)?)
 }
 
 /// Returns the options whose value is not DEFAULT.
@@ -122,7 +130,6 @@ fn check_fixed_option(option: &str, value: &str) -> Result<()> {
         "locale" | "lc_collate" | "lc_ctype" => &["c", "posix", "c.utf8", "c.utf-8"],
         "locale_provider" => &["libc"],
         "tablespace" => &["pg_default"],
-        "connection_limit" => &["-1"],
         "is_template" => &["false", "off", "0"],
         "strategy" => &["wal_log", "file_copy"],
         "icu_locale" | "collation_version" | "oid" => &[],
@@ -142,9 +149,13 @@ fn alter_database(binder: &Binder<'_>, database: &Database, action: &DatabaseAct
             return change_default(binder, "ALTER DATABASE", Some(database.id), None, change);
         }
         DatabaseAction::Options(options) => {
+            if options.iter().any(|option| option.name == "connection_limit" && option.value.is_none()) {
+                altered.connection_limit = None;
+            }
             for (option, value) in option_values(options) {
                 match option {
                     "allow_connections" => altered.allows_connections = parse_bool(&value)?,
+                    "connection_limit" => altered.connection_limit = parse_connection_limit(&value)?,
                     _ => check_fixed_option(option, &value)?,
                 }
             }

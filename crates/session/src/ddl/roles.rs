@@ -169,7 +169,6 @@ fn change_membership(roles: &[Name], change: &GrantChange, binder: &Binder<'_>) 
 }
 
 fn role_change(options: &[RoleOption]) -> Result<RoleChange> {
-    let unsupported = |option: &str| Err(Error::unsupported(format!("role option {option} is not supported")));
     let mut change = RoleChange::default();
     for option in options {
         match option {
@@ -184,13 +183,10 @@ fn role_change(options: &[RoleOption]) -> Result<RoleChange> {
             },
             RoleOption::Password(password) => change.password = Some(password.as_ref().map(|text| text.0.to_string())),
             RoleOption::ValidUntil(time) => change.valid_until = Some(expiry_time(time)?),
-            // Memberships are bound to separate commands, and -1 means no limit.
-            RoleOption::InRoles(_)
-            | RoleOption::Members(_)
-            | RoleOption::Admins(_)
-            | RoleOption::ConnectionLimit(-1) => {}
-            RoleOption::ConnectionLimit(_) => return unsupported("CONNECTION LIMIT"),
-            RoleOption::SystemId(_) => return unsupported("SYSID"),
+            RoleOption::ConnectionLimit(limit) => change.connection_limit = Some(connection_limit(*limit)?),
+            // Memberships are bound to separate commands.
+            RoleOption::InRoles(_) | RoleOption::Members(_) | RoleOption::Admins(_) => {}
+            RoleOption::SystemId(_) => return Err(Error::unsupported("role option SYSID is not supported")),
         }
     }
     if let Some(Some(password)) = &mut change.password
@@ -199,6 +195,14 @@ fn role_change(options: &[RoleOption]) -> Result<RoleChange> {
         *password = scram::verifier(password).map_err(|_| Error::internal("could not generate random salt"))?;
     }
     Ok(change)
+}
+
+/// Converts the value of CONNECTION LIMIT, for which -1 means no limit.
+pub(super) fn connection_limit(limit: i32) -> Result<Option<u32>> {
+    if limit < -1 {
+        return Err(Error::new(ErrorKind::InvalidParameterValue, format!("invalid connection limit: {limit}")));
+    }
+    Ok(u32::try_from(limit).ok())
 }
 
 fn expiry_time(time: &str) -> Result<Option<i64>> {

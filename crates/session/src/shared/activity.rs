@@ -4,7 +4,7 @@
 
 use crate::settings::Settings;
 use crate::stats::normalized_text;
-use atoll_model::{Error, ErrorKind};
+use atoll_model::{DatabaseId, Error, ErrorKind};
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{LockInfo, SessionInfo, Signal};
 use atoll_ports::session::{Canceller, TransactionStatus};
@@ -30,6 +30,7 @@ type LockLister = Box<dyn Fn() -> HashSet<LockInfo> + Send + Sync>;
 struct SessionEntry {
     process_id: i32,
     user: Arc<str>,
+    database: DatabaseId,
     started_at: i64,
     canceller: Arc<Canceller>,
     mailbox: Arc<Mailbox>,
@@ -81,6 +82,7 @@ impl Sessions {
         let entry = Arc::new(SessionEntry {
             process_id,
             user: settings.identity().session_user.clone(),
+            database: settings.identity().database,
             started_at: now,
             mailbox: mailbox.clone(),
             locks,
@@ -90,6 +92,11 @@ impl Sessions {
         });
         self.0.lock().insert(process_id, entry.clone());
         ActivityHandle { sessions: self.clone(), entry }
+    }
+
+    /// Counts the sessions of clients for whose user and database `matches` is true.
+    pub(crate) fn count_clients(&self, matches: impl Fn(&str, DatabaseId) -> bool) -> usize {
+        self.0.lock().values().filter(|entry| entry.process_id >= 0 && matches(&entry.user, entry.database)).count()
     }
 
     /// Signals a session. Returns false if it has ended.
@@ -123,7 +130,7 @@ impl SessionEntry {
             node: None,
             process_id: self.process_id,
             user: self.user.to_string(),
-            database: activity.settings.identity().database,
+            database: self.database,
             application: shorten(activity.settings.get("application_name").unwrap_or_default()),
             client: activity.client,
             state: activity.state.into(),

@@ -7,8 +7,8 @@
 
 use super::{limits, names};
 use crate::{
-    AccessEntry, Catalog, Database, DatabaseId, Error, ErrorKind, NamedObject, NamespaceCommand, PUBLIC_SCHEMA,
-    Privileges, RelationId, Result, Schema, SchemaId, Securable, SessionDefault, SessionKey, Table, Tag,
+    AccessEntry, Catalog, DEFAULT_DATABASE, Database, DatabaseId, Error, ErrorKind, NamedObject, NamespaceCommand,
+    PUBLIC_SCHEMA, Privileges, RelationId, Result, Schema, SchemaId, Securable, SessionDefault, SessionKey, Table, Tag,
 };
 use std::sync::Arc;
 
@@ -18,16 +18,20 @@ const MAX_NAMESPACES: usize = 16_384;
 impl Catalog {
     pub(super) fn change_namespace(&mut self, command: &NamespaceCommand) -> Result<()> {
         match command {
-            NamespaceCommand::CreateDatabase { name, owner, allows_connections } => {
+            NamespaceCommand::CreateDatabase { name, owner, allows_connections, connection_limit } => {
                 limits::check("databases", self.databases.len(), MAX_NAMESPACES)?;
                 let id = DatabaseId(self.fresh_id()?);
-                self.put_database(Database { id, name: name.clone(), allows_connections: *allows_connections })?;
+                let (allows_connections, connection_limit) = (*allows_connections, *connection_limit);
+                self.put_database(Database { id, name: name.clone(), allows_connections, connection_limit })?;
                 self.change_owner(Securable::Database(id), owner)?;
                 let public = self.create_schema(id, PUBLIC_SCHEMA, owner, None)?;
                 self.store_acl(public, AccessEntry::default_list(owner, Privileges::SCHEMA, Privileges::USAGE));
             }
             NamespaceCommand::AlterDatabase(database) => {
-                self.check_user_database(database.id)?;
+                let stays_available = database.name == DEFAULT_DATABASE && database.allows_connections;
+                if database.id != DatabaseId::DEFAULT || !stays_available {
+                    self.check_user_database(database.id)?;
+                }
                 self.put_database(database.clone())?;
             }
             NamespaceCommand::DropDatabase(id) => {

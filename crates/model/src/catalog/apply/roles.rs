@@ -331,4 +331,5 @@ fn apply_attributes(role: &mut Role, attributes: &RoleChange) {
         role.password.clone_from(password);
     }
     role.valid_until = attributes.valid_until.unwrap_or(role.valid_until);
+    role.connection_limit = attributes.connection_limit.unwrap_or(role.connection_limit);
 }

@@ -98,6 +98,7 @@ fn commands_do_not_visit_unrelated_objects() -> Result<()> {
             name: "d".into(),
             owner: BOOTSTRAP_ROLE.into(),
             allows_connections: true,
+            connection_limit: None,
         };
         catalog = catalog.apply(&CatalogCommand::Namespace(database))?;
         for number in 0..2000 {
