@@ -35,10 +35,52 @@ public class Jdbc {
             metadata(c.getMetaData());
             types(c);
             transactions(c, s);
+            origins(s);
+            calls(c, s);
             addedColumn(c, s);
             s.execute("DROP TABLE jd_child, jd_parent");
         }
         System.out.println("ok");
+    }
+
+    /** The driver looks up the table and column that a result column comes from. */
+    static void origins(Statement s) throws SQLException {
+        ResultSetMetaData m = s.executeQuery("WITH c AS (SELECT id, big FROM jd_child) "
+            + "SELECT name AS label, c.*, score + 1 FROM jd_parent, c").getMetaData();
+        assertEqual(row("jd_parent", "jd_child", ""), row(m.getTableName(1), m.getTableName(2), m.getTableName(4)));
+        assertEqual("name", ((org.postgresql.PGResultSetMetaData) m).getBaseColumnName(1));
+        assertEqual(30, m.getPrecision(1));
+        assertEqual(List.of(true, false), List.of(m.isAutoIncrement(2), m.isAutoIncrement(3)));
+        assertEqual(ResultSetMetaData.columnNoNulls, m.isNullable(1));
+        assertEqual(ResultSetMetaData.columnNullable, m.isNullable(3));
+    }
+
+    static void calls(Connection c, Statement s) throws SQLException {
+        s.execute("CREATE FUNCTION jd_next(n int) RETURNS int LANGUAGE sql AS 'SELECT n + 1'");
+        s.execute("CREATE FUNCTION jd_split(OUT half int, n int, OUT rest int) LANGUAGE sql AS 'SELECT n / 2, n % 2'");
+        try (CallableStatement next = c.prepareCall("{? = call jd_next(?)}");
+                CallableStatement split = c.prepareCall("{call jd_split(?, ?, ?)}")) {
+            for (int k = 0; k < 8; k++) {
+                next.registerOutParameter(1, Types.INTEGER);
+                next.setInt(2, k);
+                next.execute();
+                assertEqual(k + 1, next.getInt(1));
+                split.registerOutParameter(1, Types.INTEGER);
+                split.setInt(2, k);
+                split.registerOutParameter(3, Types.INTEGER);
+                split.execute();
+                assertEqual(List.of(k / 2, k % 2), List.of(split.getInt(1), split.getInt(3)));
+            }
+        }
+        s.execute("CREATE PROCEDURE jd_twice(n int, OUT d int) LANGUAGE plpgsql AS 'BEGIN d := 2 * n; END'");
+        try (CallableStatement twice = c.prepareCall("CALL jd_twice(?, ?)")) {
+            twice.setInt(1, 4);
+            twice.registerOutParameter(2, Types.INTEGER);
+            twice.execute();
+            assertEqual(8, twice.getInt(2));
+        }
+        s.execute("DROP FUNCTION jd_next, jd_split");
+        s.execute("DROP PROCEDURE jd_twice");
     }
 
     /** The driver prepares a named statement again when its columns have changed. */

@@ -215,6 +215,21 @@ impl Client {
         self.read_response()
     }
 
+    /// Sends encoded messages, and returns those that the server sends before `ReadyForQuery`.
+    pub fn exchange(&mut self, request: &[u8]) -> io::Result<Vec<backend::Message>> {
+        self.stream.write_all(request)?;
+        let mut messages = Vec::new();
+        loop {
+            match self.receive()? {
+                backend::Message::ReadyForQuery(body) => {
+                    self.status = body.status();
+                    return Ok(messages);
+                }
+                message => messages.push(message),
+            }
+        }
+    }
+
     /// Runs `COPY ... FROM STDIN` and sends `data` as its input.
     pub fn copy_in(&mut self, sql: &str, data: &[u8]) -> Result<Reply, Error> {
         frontend::query(sql, &mut self.output)?;

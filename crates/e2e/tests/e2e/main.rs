@@ -55,6 +55,7 @@ mod malformed_input;
 mod manual;
 mod memory_budget;
 mod memory_defaults;
+mod messages;
 mod monitoring;
 mod namespaces;
 mod notifications;
