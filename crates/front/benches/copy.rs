@@ -22,6 +22,7 @@ fn options(format: CopyFormat) -> CopyOptions {
         header: false,
         quote: b'"',
         escape: b'"',
+        force_quote: Vec::new(),
     }
 }
 

@@ -540,6 +540,8 @@ pub struct CopyInput {
     pub force_null: Vec<usize>,
     /// csv: the indexes of the columns in which an unquoted field is never NULL.
     pub force_not_null: Vec<usize>,
+    /// True if the header line must have the names of the columns, in their order.
+    pub matches_header: bool,
 }
 
 /// The options of COPY, as PostgreSQL documents them.
@@ -557,6 +559,8 @@ pub struct CopyOptions {
     pub quote: u8,
     /// csv: the escape character within quotes.
     pub escape: u8,
+    /// csv output: the indexes of the columns in which every value but NULL is quoted, in ascending order.
+    pub force_quote: Vec<usize>,
 }
 
 /// The formats of COPY.

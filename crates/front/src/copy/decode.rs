@@ -60,8 +60,18 @@ pub struct Decoder {
     /// True if lines end with CR LF. Determined from the first line.
     crlf: Option<bool>,
     pub(super) skip_header: bool,
+    /// Present while the header line is decoded for HEADER MATCH.
+    header: Option<Header>,
     /// True once the end-of-data marker `\.` has been read. Further input is ignored.
     pub(super) ended: bool,
+}
+
+/// The fields of a header line.
+#[derive(Default)]
+struct Header {
+    /// One field for each column. Further ones are only counted.
+    names: Vec<Option<String>>,
+    count: usize,
 }
 
 /// The line terminator: a line feed, unless the start of the data has carriage returns and no line feed.
@@ -107,6 +117,7 @@ impl Decoder {
             bytes: 0,
             line_ending: LineEnding::Undetermined { cr: false },
             crlf: None,
+            header: None,
             ended: false,
         })
     }
@@ -208,6 +219,9 @@ impl Decoder {
             }
             let last = std::mem::take(&mut self.carry);
             self.decode_record(&last)?;
+        }
+        if self.skip_header && self.input.matches_header {
+            self.check_header(b"")?;
         }
         self.ended = true;
         if self.rows == 0 { Ok(None) } else { self.finish_batch().map(Some) }
@@ -319,6 +333,9 @@ impl Decoder {
             return Err(self.add_context(error.hint(hint), None, None));
         }
         if std::mem::take(&mut self.skip_header) {
+            if self.input.matches_header {
+                self.check_header(body)?;
+            }
             self.line += newlines;
             return Ok(());
         }
@@ -339,6 +356,33 @@ impl Decoder {
         }
         self.line += newlines;
         Ok(())
+    }
+
+    /// Checks that the header line names the columns.
+    fn check_header(&mut self, body: &[u8]) -> Result<(), CopyError> {
+        use std::mem::take;
+        let line = utf8(body).map_err(|e| self.add_context(e, None, None))?;
+        self.header = Some(Header { names: vec![None; self.columns.len()], count: 0 });
+        // Without columns and their options, every field goes to the header.
+        let saved = (take(&mut self.columns), take(&mut self.builders), take(&mut self.input));
+        let decoded = self.decode_fields(line);
+        (self.columns, self.builders, self.input) = saved;
+        let Header { names, count } = self.header.take().unwrap_or_default();
+        decoded?;
+        let differs = |index: &usize| names[*index].as_ref() != Some(&self.columns[*index].name);
+        let message = if count != names.len() {
+            format!("wrong number of fields in header line: got {count}, expected {}", names.len())
+        } else if let Some(index) = (0..count).find(differs) {
+            let found = match &names[index] {
+                Some(name) => format!("\"{name}\""),
+                None => format!("null value (\"{}\")", self.options.null),
+            };
+            let expected = &self.columns[index].name;
+            format!("column name mismatch in header line field {}: got {found}, expected \"{expected}\"", index + 1)
+        } else {
+            return Ok(());
+        };
+        Err(self.add_context(Error::new(ErrorKind::BadCopyFormat, message), None, Some(line)))
     }
 
     fn decode_fields(&mut self, line: &str) -> Result<(), CopyError> {
@@ -508,10 +552,7 @@ impl Decoder {
 
     #[inline]
     fn push(&mut self, column: usize, value: Option<&str>, line: &str) -> Result<(), CopyError> {
-        let Some(builder) = self.builders.get_mut(column) else {
-            let error = Error::new(ErrorKind::BadCopyFormat, "extra data after last expected column");
-            return Err(self.add_context(error, None, Some(line)));
-        };
+        let Some(builder) = self.builders.get_mut(column) else { return self.push_without_column(value, line) };
         match value {
             None => self.push_null(column, Some(line)),
             Some(text) => {
@@ -523,6 +564,20 @@ impl Decoder {
                 pushed.map_err(|e| self.add_context(e, Some(column), Some(text)))
             }
         }
+    }
+
+    /// Handles a field that no column takes, which is an error outside the header.
+    #[cold]
+    fn push_without_column(&mut self, value: Option<&str>, line: &str) -> Result<(), CopyError> {
+        let Some(header) = &mut self.header else {
+            let error = Error::new(ErrorKind::BadCopyFormat, "extra data after last expected column");
+            return Err(self.add_context(error, None, Some(line)));
+        };
+        if let Some(name) = header.names.get_mut(header.count) {
+            *name = value.map(str::to_owned);
+        }
+        header.count += 1;
+        Ok(())
     }
 
     /// Appends NULL to `column`, which must be a valid index. Fails if the column is NOT NULL.

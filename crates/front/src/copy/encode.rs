@@ -15,7 +15,7 @@ pub(crate) fn write_header(options: &CopyOptions, columns: &[ResultColumn], out:
         return;
     }
     let cells = columns.iter().map(|c| Cell::Text(&c.name));
-    write_fields(options, cells.map(|cell| (&SqlType::Text, cell)), &Zone::UTC, out);
+    write_fields(options, &[], cells.map(|cell| (&SqlType::Text, cell)), &Zone::UTC, out);
 }
 
 /// Writes the binary trailer. The other formats have none.
@@ -39,12 +39,13 @@ pub(crate) fn write_row<'a>(
     if options.format == CopyFormat::Binary {
         return binary::write_row(columns, cells, zone, out);
     }
-    write_fields(options, columns.iter().map(|c| &c.ty).zip(cells), zone, out);
+    write_fields(options, &options.force_quote, columns.iter().map(|c| &c.ty).zip(cells), zone, out);
     Ok(())
 }
 
 fn write_fields<'a>(
     options: &CopyOptions,
+    force_quote: &[usize],
     cells: impl Iterator<Item = (&'a SqlType, Cell<'a>)>,
     zone: &Zone,
     out: &mut Vec<u8>,
@@ -62,7 +63,7 @@ fn write_fields<'a>(
         write_text(ty, cell, zone, out);
         match options.format {
             CopyFormat::Text => escape_text(options, field_start, out),
-            CopyFormat::Csv => quote_csv(options, field_start, out),
+            CopyFormat::Csv => quote_csv(options, force_quote.binary_search(&i).is_ok(), field_start, out),
             CopyFormat::Binary => {}
         }
     }
@@ -98,10 +99,10 @@ fn escape_text(options: &CopyOptions, field_start: usize, out: &mut Vec<u8>) {
     }
 }
 
-fn quote_csv(options: &CopyOptions, field_start: usize, out: &mut Vec<u8>) {
+fn quote_csv(options: &CopyOptions, is_forced: bool, field_start: usize, out: &mut Vec<u8>) {
     let field = &out[field_start..];
     let special = |b: u8| b == options.delimiter || b == options.quote || b == b'\n' || b == b'\r';
-    if field != options.null.as_bytes() && !field.iter().any(|b| special(*b)) {
+    if !is_forced && field != options.null.as_bytes() && !field.iter().any(|b| special(*b)) {
         return;
     }
     let raw = out.split_off(field_start);

@@ -18,6 +18,7 @@ fn options(format: CopyFormat) -> CopyOptions {
         header: false,
         quote: b'"',
         escape: b'"',
+        force_quote: Vec::new(),
     }
 }
 
@@ -359,6 +360,7 @@ fn skips_invalid_rows_and_forces_nulls() {
             reports_rows: true,
             force_null: vec![1],
             force_not_null: vec![0],
+            matches_header: false,
         };
         let mut decoder =
             Decoder::new(options(CopyFormat::Csv), "t".into(), columns, schema).expect("decoder").with_input(input);

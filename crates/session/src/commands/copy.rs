@@ -21,20 +21,17 @@ pub(crate) async fn run(
     statement: &CopyStatement,
     query: Option<(Arc<RowPlan>, Vec<Datum>)>,
 ) -> Result<Execution> {
-    let CopyStatement { relation, from, location, options, filter } = statement;
+    let CopyStatement { relation, from, location, options, filter: _ } = statement;
     if *location != CopyLocation::Client {
         return Err(Error::unsupported("COPY with a server-side file or program is not supported")
             .hint("Use COPY ... FROM STDIN or TO STDOUT (psql's \\copy), or `atoll load`."));
     }
-    if filter.is_some() {
-        return Err(Error::unsupported("COPY FROM with a WHERE clause is not supported"));
-    }
-    let options = copy_options(options, *from)?;
+    let mut options = copy_options(options, *from)?;
     let (plan, parameters) = match relation {
         CopyRelation::Table { name, columns } => {
             let columns = &super::computed::copied_columns(cx, name, columns)?;
             if *from {
-                return copy_from(cx, name, columns, options, &statement.options).await;
+                return copy_from(cx, name, columns, options, statement).await;
             }
             let targets = columns.iter().map(|name| build::column(name)).chain(columns.is_empty().then(build::star));
             (authorized_plan(cx, &build::select(targets, build::table(name.clone()), None).into())?, Vec::new())
@@ -45,6 +42,10 @@ pub(crate) async fn run(
         return Err(Error::unsupported("COPY query must have a RETURNING clause"));
     }
     let columns = plan.columns.clone();
+    if let Some(option) = statement.options.iter().rfind(|option| option.name == "force_quote") {
+        options.force_quote = forced_columns(option, options.format, &columns)?;
+        options.force_quote.sort_unstable();
+    }
     let stream = cx.cancellable(row::run_to_batches(plan, cx.run_context(), parameters).await?);
     Ok(Execution::CopyOut { options, columns, schema: Arc::new(Schema::empty()), stream })
 }
@@ -59,7 +60,7 @@ async fn copy_from(
     name: &QualifiedName,
     names: &[Name],
     options: CopyOptions,
-    written: &[UtilityOption],
+    statement: &CopyStatement,
 ) -> Result<Execution> {
     let plan = authorized_plan(cx, &BulkInsert::statement(name.clone(), names))?;
     super::triggers::check_copy_target(&plan)?;
@@ -70,13 +71,16 @@ async fn copy_from(
     };
     let columns = positions.iter().map(|at| user_types::input_column(plan.definitions.catalog(), &table.columns[*at]));
     let columns: Vec<ResultColumn> = columns.collect::<Result<_>>()?;
-    let input = input_options(written, options.format, &columns)?;
+    let input = input_options(&statement.options, options.format, &columns)?;
     let schema = rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)));
-    let has_triggers = row::TriggeredCopy::is_needed(&plan, table);
+    let filter = statement.filter.as_ref();
+    let runs_as_insert = filter.is_some() || row::TriggeredCopy::is_needed(&plan, table);
     let threshold = super::large_load::copy_threshold(table, &positions, &*cx.txn, &*cx.shared.cluster);
-    let spread_after = threshold.filter(|_| !has_triggers).map(|bytes| (table.id, bytes));
-    let sink: Box<dyn atoll_ports::session::RowSink> = if has_triggers {
-        Box::new(row::TriggeredCopy::new(cx.run_context(), &plan, table, &positions).await?)
+    let spread_after = threshold.filter(|_| !runs_as_insert).map(|bytes| (table.id, bytes));
+    let sink: Box<dyn atoll_ports::session::RowSink> = if runs_as_insert {
+        let copy = row::TriggeredCopy::new(cx.run_context(), &plan, table, &positions, filter).await?;
+        cx.authorize(copy.plan())?;
+        Box::new(copy)
     } else {
         Box::new(
             BulkInsert::new(cx.run_context(), &plan.definitions, cx.identity(), table, positions).await?.within(&plan),
@@ -104,7 +108,10 @@ fn copy_options(options: &[UtilityOption], is_input: bool) -> Result<CopyOptions
             "quote" => quote = byte(option)?,
             "escape" => escape = Some(byte(option)?),
             "header" if string(option).is_ok_and(|value| value.eq_ignore_ascii_case("match")) => {
-                return Err(Error::unsupported("COPY option HEADER MATCH is not supported"));
+                if !is_input {
+                    return Err(Error::unsupported("cannot use \"match\" with HEADER in COPY TO"));
+                }
+                header = Some(true);
             }
             "header" => header = Some(boolean(option)?),
             // Rows never need freezing, so the option has nothing to save.
@@ -116,10 +123,11 @@ fn copy_options(options: &[UtilityOption], is_input: bool) -> Result<CopyOptions
             "on_error" | "reject_limit" | "force_not_null" | "force_null" if !is_input => {
                 return Err(invalid(format!("COPY {} cannot be used with COPY TO", option.name.to_uppercase())));
             }
-            "on_error" | "reject_limit" | "force_not_null" | "force_null" | "log_verbosity" => {}
-            name @ ("force_quote" | "default") => {
-                return Err(Error::unsupported(format!("COPY option {} is not supported", name.to_uppercase())));
+            "force_quote" if is_input => {
+                return Err(Error::unsupported("COPY FORCE_QUOTE cannot be used with COPY FROM"));
             }
+            "on_error" | "reject_limit" | "force_not_null" | "force_null" | "force_quote" | "log_verbosity" => {}
+            "default" => return Err(Error::unsupported("COPY option DEFAULT is not supported")),
             name => return Err(Error::new(ErrorKind::Syntax, format!("option \"{name}\" not recognized"))),
         }
     }
@@ -135,6 +143,7 @@ fn copy_options(options: &[UtilityOption], is_input: bool) -> Result<CopyOptions
         header: header.unwrap_or(false),
         quote,
         escape: escape.unwrap_or(quote),
+        force_quote: Vec::new(),
     })
 }
 
@@ -153,6 +162,7 @@ fn input_options(options: &[UtilityOption], format: CopyFormat, columns: &[Resul
             (name @ ("on_error" | "log_verbosity" | "reject_limit"), value) => {
                 return Err(invalid(format!("COPY {} \"{value}\" not recognized", name.to_uppercase())));
             }
+            ("header", value) => input.matches_header = value == "match",
             ("force_null", _) => input.force_null = forced_columns(option, format, columns)?,
             ("force_not_null", _) => input.force_not_null = forced_columns(option, format, columns)?,
             _ => {}

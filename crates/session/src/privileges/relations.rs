@@ -76,6 +76,8 @@ fn secured_relation(table: &algebra::Table, definitions: &Definitions) -> Result
     Ok(match definitions.source(table)? {
         Source::Table(stored) | Source::Broker(stored) => Some((stored.id, stored.name.clone())),
         Source::Fragment(stored, _) => Some(with_name(stored.id)),
+        // A transition table has no schema, and is unrelated to a table of the same name.
+        Source::Input if table.schema.is_empty() => None,
         Source::Input => definitions.catalog().secured_relation(&name).map(with_name),
         Source::System(_) => None,
     })

@@ -41,6 +41,7 @@ pub(super) enum Clause {
     IndexPredicate,
     Generation,
     SystemTime,
+    CopyCondition,
 }
 
 impl Clause {
@@ -76,6 +77,7 @@ impl Clause {
             Clause::IndexPredicate => "index predicates",
             Clause::Generation => "column generation expressions",
             Clause::SystemTime => "AS OF SYSTEM TIME",
+            Clause::CopyCondition => "COPY FROM WHERE conditions",
         }
     }
 
@@ -94,6 +96,7 @@ impl Clause {
 
     pub fn allows_subqueries(self) -> bool {
         !matches!(self, Clause::IndexKey | Clause::IndexPredicate | Clause::Generation | Clause::SystemTime)
+            && self != Clause::CopyCondition
             && !matches!(
                 self,
                 Clause::Default | Clause::Check | Clause::Execute | Clause::Call | Clause::TriggerCondition
@@ -123,6 +126,7 @@ pub(super) fn condition(b: &mut Binder<'_>, clause: Clause, expr: Option<&tree::
         Clause::MergeCondition | Clause::TriggerCondition => "WHEN",
         Clause::Policy => "POLICY",
         Clause::Check => "CHECK",
+        Clause::CopyCondition => "WHERE",
         _ => clause.name(),
     };
     coerce::to_boolean(b, condition, construct).map(Some)

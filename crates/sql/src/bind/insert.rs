@@ -6,7 +6,7 @@ use super::clause::{self, Clause};
 use super::query::{self, Output};
 use super::scope::Item;
 use super::target_table::TargetTable;
-use super::{conflict_target, domain, from, set_calls, updatable};
+use super::{collation, conflict_target, domain, from, set_calls, updatable};
 use crate::algebra::{Action, ColumnDefault, ConflictUpdate, Expr, OnConflict, Relation};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, ConflictAction, Identifier, Overriding, Position, QueryBody, TargetColumn};
@@ -14,10 +14,11 @@ use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result, TriggerEvent};
 use std::borrow::Cow;
 
-pub(super) fn bind(b: &mut Binder<'_>, insert: &tree::Insert) -> Result<Output> {
+/// Binds an INSERT. `filter` is the WHERE clause of COPY FROM.
+pub(super) fn bind(b: &mut Binder<'_>, insert: &tree::Insert, filter: Option<&tree::Expr>) -> Result<Output> {
     let table = TargetTable::open(b, &insert.target, Some(TriggerEvent::Insert))?;
     let list = ColumnList::new(&table, &insert.columns, insert.overriding)?;
-    let (input, row) = match &insert.source {
+    let (mut input, mut row) = match &insert.source {
         None => (Relation::Unit, list.complete_row(b, Vec::new(), true)?),
         Some(source) => match plain_values(source) {
             Some([row]) => single_row(b, &list, row)?,
@@ -25,6 +26,9 @@ pub(super) fn bind(b: &mut Binder<'_>, insert: &tree::Insert) -> Result<Output> 
             None => from_query(b, &list, source)?,
         },
     };
+    if let Some(filter) = filter {
+        input = filter_rows(b, &table, input, &mut row, filter)?;
+    }
     let on_conflict = insert.on_conflict.as_ref().map(|clause| bind_on_conflict(b, &table, clause)).transpose()?;
     let mut modify = table.modify(b, vec![(None, Action::Insert(row, on_conflict.map(Box::new)))])?;
     if insert.overriding == Some(Overriding::StoredValue) {
@@ -37,6 +41,36 @@ pub(super) fn bind(b: &mut Binder<'_>, insert: &tree::Insert) -> Result<Output> 
     }
     b.scopes.current().items.clear();
     table.returning(b, input, modify, &insert.row_aliases, &insert.returning)
+}
+
+/// Keeps the rows of `input` whose new `row` satisfies a condition. The values that the condition reads are computed
+/// before it, and `row` then refers to them.
+fn filter_rows(
+    b: &mut Binder<'_>,
+    table: &TargetTable,
+    input: Relation,
+    row: &mut [Expr],
+    syntax: &tree::Expr,
+) -> Result<Relation> {
+    let columns = from::new_row(b, &table.table);
+    let (item, _) = table.item(b, &columns)?;
+    b.scopes.current().items = vec![item];
+    let (condition, mut computed) = (clause::condition(b, Clause::CopyCondition, Some(syntax))?, Vec::new());
+    for index in b.accesses[table.access].select.clone().unwrap_or_default() {
+        let column = &table.table.columns[index];
+        if matches!(column.default, Some(ColumnDefault::Generated(_))) {
+            let message = "generated columns are not supported in COPY FROM WHERE conditions";
+            return Err(Error::new(ErrorKind::InvalidColumnReference, message)
+                .detail(format!("Column \"{}\" is a generated column.", column.name)));
+        }
+        let reference = b.columns.reference(columns[index], Position::default());
+        let mut value = std::mem::replace(&mut row[index], reference);
+        if let Some(own) = &column.collation {
+            value = collation::assign(b, value, own.clone())?;
+        }
+        computed.push((columns[index], value));
+    }
+    Ok(input.map(computed).filter(condition))
 }
 
 /// Returns the rows of a VALUES list without other clauses, in which DEFAULT is allowed.

@@ -77,7 +77,7 @@ use crate::algebra::{self, Command, OutputColumn, Plan, Relation, Table};
 use crate::catalog::{Function, TypeId};
 use crate::syntax::tree::{self, Name, Position};
 use crate::types::{Settings, Type};
-use atoll_model::{Error, Result};
+use atoll_model::{Error, ErrorKind, Result};
 use binder::Binder;
 use clause::Clause;
 use query::Output;
@@ -197,6 +197,18 @@ impl Context<'_> {
                 _ => error,
             })
         })
+    }
+
+    /// Binds the INSERT that COPY FROM stands for. `filter` sees each new row with its defaults, before any trigger.
+    ///
+    /// # Errors
+    /// As for [`Context::statement`].
+    pub fn copy_from(self, insert: &tree::Insert, filter: Option<&tree::Expr>) -> Result<Plan> {
+        let plan = self.plan(Command::Insert, &[], |b| dml::copy_from(b, insert, filter))?;
+        match plan.parameters.len() {
+            0 => Ok(plan),
+            number => Err(Error::new(ErrorKind::UndefinedParameter, format!("there is no parameter ${number}"))),
+        }
     }
 
     /// Binds an expression without column references as a query with one row. The value is converted as for an

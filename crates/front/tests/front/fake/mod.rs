@@ -199,6 +199,7 @@ fn copy_options(sql: &str) -> CopyOptions {
         header: sql.contains("HEADER"),
         quote: b'"',
         escape: b'"',
+        force_quote: Vec::new(),
     }
 }
 

@@ -1,4 +1,5 @@
-//! COPY FROM into a table with triggers or disabled foreign keys, which runs as `INSERT … SELECT` over the copied rows.
+//! COPY FROM with a WHERE clause, or into a table with triggers or disabled foreign keys. It runs as `INSERT … SELECT`
+//! over the copied rows.
 //!
 //! Invariant: if the table has statement or AFTER triggers, all rows form one statement.
 
@@ -7,7 +8,7 @@ use crate::row::plan::{BindOptions, RowPlan};
 use crate::row::{RunContext, Usage, attempts};
 use crate::{datums, rows, schema};
 use atoll_macros::dyn_async;
-use atoll_model::{Column, Result, SqlType, Table, TriggerEvent, TriggerTiming};
+use atoll_model::{Column, Error, Result, SqlType, Table, TriggerEvent, TriggerTiming};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::session::RowSink;
 use atoll_sql::algebra;
@@ -40,10 +41,17 @@ impl TriggeredCopy {
     /// Locks the target of an authorized INSERT, for rows that have the columns at `positions`.
     ///
     /// # Errors
-    /// Those of locking the table.
-    pub async fn new(cx: RunContext, insert: &RowPlan, table: &Arc<Table>, positions: &[usize]) -> Result<Self> {
+    /// Those of locking the table, and of binding `filter`.
+    pub async fn new(
+        cx: RunContext,
+        insert: &RowPlan,
+        table: &Arc<Table>,
+        positions: &[usize],
+        filter: Option<&tree::Expr>,
+    ) -> Result<Self> {
         cx.txn.lock_table(table, TableLock::Write).await?;
-        let target = insert.summary.rules.table(table.id)?.table.clone();
+        // The statement may name a single fragment of the table.
+        let target = &insert.accesses().first().ok_or_else(|| Error::internal("COPY FROM has no target"))?.table;
         let columns: Vec<Column> = positions.iter().map(|position| table.columns[*position].clone()).collect();
         let names = || columns.iter().map(|column| column.name.as_str());
         let typed = names().filter_map(|name| target.column_index(name)).map(|index| target.columns[index].clone());
@@ -51,15 +59,22 @@ impl TriggeredCopy {
 
         let source = build::select([build::star()], build::table(build::name(INPUT)), None);
         let statement = build::insert(build::qualified_name(&target.schema, &target.name), names(), source);
-        let statement = tree::Dml::from(tree::Insert { overriding: Some(tree::Overriding::SystemValue), ..statement });
+        let statement = tree::Insert { overriding: Some(tree::Overriding::SystemValue), ..statement };
         let transition_tables = &[TransitionTable { table: input.clone(), rows: Arc::default() }];
         let options = BindOptions { transition_tables, ..BindOptions::default() };
-        let plan = RowPlan::bind(&statement, &insert.definitions, &insert.identity, options)?;
+        let (definitions, identity) = (&insert.definitions, &insert.identity);
+        let plan = RowPlan::new(definitions, identity, options, &|context, _| context.copy_from(&statement, filter))
+            .map_err(Error::without_position)?;
 
         let mut triggers = insert.summary.rules.triggers(table.id).filter(|t| t.events.contains(&TriggerEvent::Insert));
         let is_one_statement = triggers.any(|trigger| !trigger.for_each_row || trigger.timing == TriggerTiming::After);
         let (rows, usage, count) = Default::default();
         Ok(TriggeredCopy { cx, plan, input, columns, is_one_statement, rows, usage, count })
+    }
+
+    /// Returns the statement that inserts the rows. The caller must authorize it, because it may read columns.
+    pub fn plan(&self) -> &RowPlan {
+        &self.plan
     }
 
     async fn insert(&mut self) -> Result<()> {

@@ -56,6 +56,11 @@ pub(super) fn bind(b: &mut Binder<'_>, mut operand: Expr, name: &QualifiedName) 
         return Ok(operand);
     }
     coerce::resolve_unknown(b, &mut operand)?;
+    assign(b, operand, collation)
+}
+
+/// Gives a value a collation.
+pub(super) fn assign(b: &mut Binder<'_>, mut operand: Expr, collation: Collation) -> Result<Expr> {
     let index = b.collations.iter().position(|other| *other == collation).unwrap_or_else(|| {
         b.collations.push(collation);
         b.collations.len() - 1

@@ -1,0 +1,108 @@
+//! Tests of WHERE, FORCE_QUOTE and HEADER MATCH in COPY, whose data the sqllogictest scripts cannot carry.
+
+use atoll_e2e::server::{Atoll, PostgreSql, Server};
+use atoll_e2e::sql_helpers::{connect, rows, run};
+use atoll_e2e::wire::{Client, Error};
+
+#[test]
+fn copy_options_on_postgresql() {
+    check_all(&PostgreSql::start());
+}
+
+#[test]
+fn copy_options_on_atoll() {
+    check_all(&Atoll::start());
+}
+
+fn check_all(server: &dyn Server) {
+    let client = &mut connect(server);
+    check_where(client);
+    check_where_privileges(client);
+    check_force_quote(client);
+    check_header_match(client);
+}
+
+/// Returns the command tag, or the SQLSTATE of the error.
+fn copy_in(client: &mut Client, sql: &str, data: &str) -> String {
+    client.copy_in(sql, data.as_bytes()).map_or_else(|error| sqlstate(&error), |reply| reply.tag)
+}
+
+/// Returns the data, or the SQLSTATE of the error.
+fn copy_out(client: &mut Client, sql: &str) -> String {
+    client.copy_out(sql).map_or_else(|error| sqlstate(&error), |data| String::from_utf8_lossy(&data).into_owned())
+}
+
+fn sqlstate(error: &Error) -> String {
+    error.sqlstate().unwrap_or("connection lost").to_owned()
+}
+
+fn check_where(client: &mut Client) {
+    run(client, "CREATE TABLE t (id serial PRIMARY KEY, a int CHECK (a > 0), b text DEFAULT 'x')");
+    // The condition sees the defaults, which are computed once. A skipped row violates no constraint.
+    let sql = "COPY t (a) FROM STDIN WHERE a > 0 AND t.b = 'x' AND id <> 4";
+    assert_eq!(copy_in(client, sql, "-1\n\\N\n30\n40\n50\n"), "COPY 2");
+    assert_eq!(rows(client, "SELECT * FROM t ORDER BY id"), ["3,30,x", "5,50,x"]);
+    let many: Vec<String> = (100..9100).map(|id| format!("{id},1,y\n")).collect();
+    assert_eq!(copy_in(client, "COPY t FROM STDIN (FORMAT csv) WHERE id % 1000 = 0", &many.concat()), "COPY 9");
+    assert_eq!(copy_in(client, "COPY t FROM STDIN WHERE true", "1\t1\tx\n3\t1\tx\n"), "23505");
+    assert_eq!(rows(client, "SELECT count(*) FROM t"), ["11"]);
+    for (condition, expected) in
+        [("a IN (SELECT 1)", "0A000"), ("sum(a) > 0", "42803"), ("a", "42804"), ("c = 1", "42703"), ("a = $1", "42P02")]
+    {
+        assert_eq!(copy_in(client, &format!("COPY t FROM STDIN WHERE {condition}"), ""), expected, "{condition}");
+    }
+
+    // The condition comes before the triggers.
+    run(
+        client,
+        "CREATE TABLE negated (a int);
+         CREATE FUNCTION negate() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.a = -NEW.a; RETURN NEW; END';
+         CREATE TRIGGER negate BEFORE INSERT ON negated FOR EACH ROW EXECUTE FUNCTION negate()",
+    );
+    assert_eq!(copy_in(client, "COPY negated FROM STDIN WHERE a > 0", "1\n-2\n"), "COPY 1");
+    assert_eq!(rows(client, "SELECT a FROM negated"), ["-1"]);
+}
+
+fn check_where_privileges(client: &mut Client) {
+    run(
+        client,
+        "CREATE TABLE loaded (a int, b int); CREATE ROLE copy_loader;
+         GRANT INSERT, SELECT (a) ON loaded TO copy_loader; SET ROLE copy_loader",
+    );
+    assert_eq!(copy_in(client, "COPY loaded FROM STDIN WHERE a = 1", "1\t1\n2\t2\n"), "COPY 1");
+    assert_eq!(copy_in(client, "COPY loaded FROM STDIN WHERE b = 1", ""), "42501");
+    run(client, "RESET ROLE; DROP TABLE loaded; DROP ROLE copy_loader");
+}
+
+fn check_force_quote(client: &mut Client) {
+    run(client, r#"CREATE TABLE q (a int, b text, c text); INSERT INTO q VALUES (1, 'x"y', NULL)"#);
+    for (sql, expected) in [
+        ("COPY q TO STDOUT (FORMAT csv, HEADER, FORCE_QUOTE *)", "a,b,c\n\"1\",\"x\"\"y\",\n"),
+        ("COPY (SELECT 1 AS a, 2 AS b, 3 AS c) TO STDOUT CSV FORCE QUOTE c, a", "\"1\",2,\"3\"\n"),
+        ("COPY q (a) TO STDOUT (FORMAT csv, FORCE_QUOTE (b))", "42P10"),
+        ("COPY q TO STDOUT (FORCE_QUOTE *)", "0A000"),
+    ] {
+        assert_eq!(copy_out(client, sql), expected, "{sql}");
+    }
+    assert_eq!(copy_in(client, "COPY q FROM STDIN (FORMAT csv, FORCE_QUOTE *)", ""), "0A000");
+}
+
+fn check_header_match(client: &mut Client) {
+    run(client, r#"CREATE TABLE h (a int, "b,c" text)"#);
+    for (data, expected) in [
+        ("a,\"b,c\"\n1,x\n", "COPY 1"),
+        ("\"a\",\"b,c\"\r\n1,x\r\n", "COPY 1"),
+        ("a,\"b,c\"", "COPY 0"),
+        ("A,\"b,c\"\n1,x\n", "22P04"),
+        ("\"b,c\",a\n1,2\n", "22P04"),
+        ("a,\"b,c\",d\n1,x\n", "22P04"),
+        ("a\n1,x\n", "22P04"),
+        ("a,\n1,x\n", "22P04"),
+        ("", "22P04"),
+    ] {
+        assert_eq!(copy_in(client, "COPY h FROM STDIN (FORMAT csv, HEADER MATCH)", data), expected, "{data}");
+    }
+    assert_eq!(copy_in(client, r#"COPY h ("b,c", a) FROM STDIN (HEADER match)"#, "b,c\ta\nx\t1\n"), "COPY 1");
+    assert_eq!(rows(client, "SELECT * FROM h"), ["1,x"; 3]);
+    assert_eq!(copy_out(client, "COPY h TO STDOUT (HEADER MATCH)"), "0A000");
+}
