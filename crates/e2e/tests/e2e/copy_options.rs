@@ -17,7 +17,7 @@ fn copy_options_on_atoll() {
 fn check_all(server: &dyn Server) {
     let client = &mut connect(server);
     check_where(client);
-    check_where_privileges(client);
+    check_privileges(client);
     check_force_quote(client);
     check_header_match(client);
 }
@@ -63,7 +63,9 @@ fn check_where(client: &mut Client) {
     assert_eq!(rows(client, "SELECT a FROM negated"), ["-1"]);
 }
 
-fn check_where_privileges(client: &mut Client) {
+fn check_privileges(client: &mut Client) {
+    // The copied rows are an internal table of the same name.
+    run(client, "CREATE TABLE copied (a int)");
     run(
         client,
         "CREATE TABLE loaded (a int, b int); CREATE ROLE copy_loader;
@@ -71,7 +73,13 @@ fn check_where_privileges(client: &mut Client) {
     );
     assert_eq!(copy_in(client, "COPY loaded FROM STDIN WHERE a = 1", "1\t1\n2\t2\n"), "COPY 1");
     assert_eq!(copy_in(client, "COPY loaded FROM STDIN WHERE b = 1", ""), "42501");
-    run(client, "RESET ROLE; DROP TABLE loaded; DROP ROLE copy_loader");
+    run(client, "RESET ROLE; REVOKE INSERT ON loaded FROM copy_loader");
+    run(client, "GRANT INSERT (a) ON loaded TO copy_loader; SET ROLE copy_loader");
+    assert_eq!(copy_in(client, "COPY loaded (a) FROM STDIN", "1\n"), "COPY 1");
+    for sql in ["COPY loaded FROM STDIN", "COPY loaded (b) FROM STDIN"] {
+        assert_eq!(copy_in(client, sql, ""), "42501", "{sql}");
+    }
+    run(client, "RESET ROLE; DROP TABLE loaded, copied; DROP ROLE copy_loader");
 }
 
 fn check_force_quote(client: &mut Client) {

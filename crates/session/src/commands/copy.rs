@@ -4,7 +4,7 @@
 
 use crate::statement::StatementContext;
 use arrow_schema::Schema;
-use atoll_model::{Error, ErrorKind, Result, text};
+use atoll_model::{Error, ErrorKind, Privileges, Result, Securable, Table, text};
 use atoll_ports::session::{CopyFormat, CopyIn, CopyInput, CopyOptions, Execution, ResultColumn};
 use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan};
 use atoll_query::{datums, rows, user_types};
@@ -69,6 +69,7 @@ async fn copy_from(
         [] => datums::visible_positions(table),
         _ => names.iter().filter_map(|name| table.position_of(name)).collect(),
     };
+    check_columns(cx, table, &positions)?;
     let columns = positions.iter().map(|at| user_types::input_column(plan.definitions.catalog(), &table.columns[*at]));
     let columns: Vec<ResultColumn> = columns.collect::<Result<_>>()?;
     let input = input_options(&statement.options, options.format, &columns)?;
@@ -95,6 +96,15 @@ async fn copy_from(
         sink,
         spread_after,
     })))
+}
+
+/// Checks INSERT on each copied column. The plan has no values, so the privilege on any column satisfies it.
+fn check_columns(cx: &StatementContext, table: &Table, positions: &[usize]) -> Result<()> {
+    let (auth, role) = (cx.authorization(), &*cx.identity().current_user);
+    positions.iter().try_for_each(|position| {
+        let column = Securable::Column(table.id, table.columns[*position].id);
+        auth.catalog_for(table.id).check_privileges(role, column, Privileges::INSERT)
+    })
 }
 
 fn copy_options(options: &[UtilityOption], is_input: bool) -> Result<CopyOptions> {
