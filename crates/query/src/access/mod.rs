@@ -115,6 +115,12 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn prepared_statements(&self) -> Vec<Row>;
     /// Returns the rows of `pg_cursors`.
     fn cursors(&self) -> Vec<Row>;
+    /// Implements WHERE CURRENT OF: returns the `ctid` that the cursor's row of a table has now, or NULL if that row is
+    /// deleted.
+    ///
+    /// # Errors
+    /// 34000 if the cursor does not exist, and 24000 or 0A000 if it identifies no row of the table.
+    fn cursor_address(&self, cursor: &str, table: RelationId) -> Result<Datum>;
     /// Returns the service that lists and signals the sessions of all nodes. It checks no privileges.
     fn monitor(&self) -> Arc<dyn Monitor>;
     /// Returns true if the current role may view and cancel the statements of `user`.

@@ -28,6 +28,8 @@ struct State {
     has_started: bool,
     /// What the query has produced before it was fetched.
     ahead: VecDeque<Result<Row>>,
+    /// The row IDs of the last row that was fetched.
+    last_ids: Row,
     usage: Usage,
 }
 
@@ -53,12 +55,21 @@ impl LockingCursor {
     pub fn open(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> (LockingCursor, BatchStream) {
         let tracker = cx.nesting.trackers.track_tables(plan);
         let unread = output::generate(|sink| produce(plan.clone(), cx, parameters, tracker.clone(), sink).boxed());
-        let (ahead, usage) = (VecDeque::new(), Usage::default());
-        let state =
-            Arc::new(Mutex::new(State { plan: plan.clone(), tracker, unread, has_started: false, ahead, usage }));
+        let (ahead, last_ids, usage) = (VecDeque::new(), Row::new(), Usage::default());
+        let state = State { plan: plan.clone(), tracker, unread, has_started: false, ahead, last_ids, usage };
+        let state = Arc::new(Mutex::new(state));
         let cursor = LockingCursor(state.clone());
         let fetched = stream::poll_fn(move |context| state.lock().poll_fetch(context));
         (cursor, output::batches(&plan.columns, fetched.boxed()))
+    }
+
+    /// Returns a tracker of the last row that was fetched, and the index that the row has there.
+    ///
+    /// # Errors
+    /// 22023 for an invalid row ID.
+    pub fn track_last_row(&self) -> Result<(Arc<RowTracker>, usize)> {
+        let state = self.0.lock();
+        Ok((state.tracker.clone(), state.tracker.add_result_row(&state.last_ids)?))
     }
 
     /// Ends the query's scans, so that later statements cannot affect them. Unless the query reads all rows before it
@@ -76,7 +87,9 @@ impl State {
         let width = self.plan.columns.len();
         while let Some(row) = self.ahead.pop_front() {
             let mut row = row?;
-            if !self.tracker.skips_ids(&row.split_off(width))? {
+            let ids = row.split_off(width);
+            if !self.tracker.skips_ids(&ids)? {
+                self.last_ids = ids;
                 return Poll::Ready(Some(Ok(Chunk { rows: vec![row], is_last: false })));
             }
         }
@@ -84,7 +97,9 @@ impl State {
             return Poll::Ready(None);
         };
         self.has_started = true;
-        chunk.rows.iter_mut().for_each(|row| row.truncate(width));
+        for row in &mut chunk.rows {
+            self.last_ids = row.split_off(width);
+        }
         Poll::Ready(Some(Ok(chunk)))
     }
 

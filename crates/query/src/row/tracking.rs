@@ -26,23 +26,25 @@ pub struct RowTrackers(Mutex<Vec<Weak<RowTracker>>>);
 pub struct RowTracker {
     /// The table of each row ID that the query returns, if it is a stored table.
     tables: Vec<Option<RelationId>>,
-    /// For each result row and each of the `tables`, an index in [`State::rows`].
-    origins: Vec<Option<usize>>,
     skips_changed_rows: bool,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
+    /// For each result row and each of the tracker's tables, an index in `rows`.
+    origins: Vec<Option<usize>>,
     rows: Vec<TrackedRow>,
     by_key: HashMap<Key, usize>,
+    /// If all rows are tracked, those in `rows` by the key that they had when the query began.
+    by_first_key: HashMap<Key, usize>,
     /// The earlier states of rows. It has at most one entry for each write of the transaction.
     undo_log: Vec<(usize, TrackedRow)>,
     /// The savepoints since the query, each with the length that the log had.
     savepoints: Vec<(u64, usize)>,
     /// True once the query's transaction has ended. PostgreSQL fetches all remaining rows at that point.
     is_held: bool,
-    /// True if the query is still running, so that any row may be in its result. Rows then keep their first key.
+    /// True if the query is still running, so that any row may be in its result.
     tracks_all_rows: bool,
 }
 
@@ -63,28 +65,24 @@ impl RowTrackers {
             return Ok(None);
         }
         let tables = tables(plan);
-        let (mut origins, mut state) = (Vec::new(), State::default());
+        let mut state = State::default();
         for row in rows {
             for (id, table) in row.drain(plan.columns.len()..).zip(&tables) {
-                origins.push(match table {
+                let origin = match table {
                     Some(table) if !id.is_null() => Some(state.add((*table, row_id::key_bytes(id.get()?)?.into()))),
                     _ => None,
-                });
+                };
+                state.origins.push(origin);
             }
         }
         let skips_changed_rows = skips_changed_rows(plan);
-        Ok(Some(self.add(RowTracker { tables, origins, skips_changed_rows, state: Mutex::new(state) })))
+        Ok(Some(self.add(RowTracker { tables, skips_changed_rows, state: Mutex::new(state) })))
     }
 
     /// Tracks all rows of the tables that a query locks, for [`RowTracker::is_changed`].
     pub(super) fn track_tables(&self, plan: &RowPlan) -> Arc<RowTracker> {
         let state = Mutex::new(State { tracks_all_rows: true, ..State::default() });
-        self.add(RowTracker {
-            tables: tables(plan),
-            origins: Vec::new(),
-            skips_changed_rows: skips_changed_rows(plan),
-            state,
-        })
+        self.add(RowTracker { tables: tables(plan), skips_changed_rows: skips_changed_rows(plan), state })
     }
 
     fn add(&self, tracker: RowTracker) -> Arc<RowTracker> {
@@ -156,7 +154,7 @@ impl RowTracker {
     /// Returns true if the session has updated or deleted the row with this ID since [`RowTrackers::track_tables`].
     pub(super) fn is_changed(&self, table: RelationId, id: &[u8]) -> Result<bool> {
         let (key, state): (Key, _) = ((table, row_id::key_bytes(id)?.into()), self.state.lock());
-        Ok(state.by_key.get(&key).is_some_and(|index| state.rows[*index].is_changed))
+        Ok(state.by_first_key.get(&key).is_some_and(|index| state.rows[*index].is_changed))
     }
 
     /// Like [`RowTracker::skips`], for a running query's result row with these IDs.
@@ -171,23 +169,36 @@ impl RowTracker {
         Ok(false)
     }
 
-    fn origins(&self, row: usize) -> &[Option<usize>] {
-        &self.origins[row * self.tables.len()..][..self.tables.len()]
+    /// Adds a result row of a running query, given its IDs. Returns its index.
+    pub(super) fn add_result_row(&self, ids: &[Value]) -> Result<usize> {
+        let (mut state, mut origins) = (self.state.lock(), vec![None; self.tables.len()]);
+        for ((id, table), origin) in ids.iter().zip(&self.tables).zip(&mut origins) {
+            if let (Value::Bytea(id), Some(table)) = (id, table) {
+                *origin = Some(state.original((*table, row_id::key_bytes(id)?.into())));
+            }
+        }
+        let index = state.origins.len().checked_div(origins.len()).unwrap_or(0);
+        state.origins.extend(origins);
+        Ok(index)
+    }
+
+    fn origins<'s>(&self, state: &'s State, row: usize) -> &'s [Option<usize>] {
+        &state.origins[row * self.tables.len()..][..self.tables.len()]
     }
 
     /// Returns true if a fetch passes over the result row with this index. As in PostgreSQL, a locking query omits the
     /// rows that its own transaction has updated or deleted since the query began.
     pub fn skips(&self, row: usize) -> bool {
         let state = self.state.lock();
-        self.skips_changed_rows && self.origins(row).iter().flatten().any(|index| state.rows[*index].is_changed)
+        self.skips_changed_rows && self.origins(&state, row).iter().flatten().any(|index| state.rows[*index].is_changed)
     }
 
     /// Returns the current `ctid` of the row of `table` behind a result row, or NULL if that row is deleted. Returns
     /// `None` unless the query identifies exactly one row of the table.
     pub fn address(&self, row: usize, table: RelationId) -> Option<Datum> {
-        let mut found = self.origins(row).iter().zip(&self.tables).filter(|(_, own)| **own == Some(table));
-        let (Some((Some(index), _)), None) = (found.next(), found.next()) else { return None };
         let state = self.state.lock();
+        let mut found = self.origins(&state, row).iter().zip(&self.tables).filter(|(_, own)| **own == Some(table));
+        let (Some((Some(index), _)), None) = (found.next(), found.next()) else { return None };
         Some(state.rows[*index].key.as_ref().map_or(Datum::Null, |(_, key)| row_address::of_key(key).into()))
     }
 }
@@ -198,6 +209,16 @@ impl State {
             self.rows.push(TrackedRow { key: Some(key), is_changed: false });
             self.rows.len() - 1
         })
+    }
+
+    /// Returns the row that had `key` when the running query began.
+    fn original(&mut self, key: Key) -> usize {
+        if let Some(index) = self.by_first_key.get(&key) {
+            return *index;
+        }
+        let index = self.add(key.clone());
+        self.by_first_key.insert(key, index);
+        index
     }
 
     fn record<'c>(&mut self, table: &Table, changes: impl Iterator<Item = &'c RowChange>) -> Result<()> {
@@ -213,11 +234,13 @@ impl State {
                 RowChange::Delete(old) => (old, None),
             };
             let key = key_of(old)?;
-            if self.tracks_all_rows {
-                changed.push((self.add(key.clone()), TrackedRow { key: Some(key), is_changed: true }));
-            } else if let Some(index) = self.by_key.get(&key) {
-                changed.push((*index, TrackedRow { key: new.map(key_of).transpose()?, is_changed: true }));
-            }
+            let index = match self.by_key.get(&key).copied() {
+                Some(index) => index,
+                // A row that has taken the key of a tracked one is newer than the query.
+                None if self.tracks_all_rows && !self.by_first_key.contains_key(&key) => self.original(key),
+                None => continue,
+            };
+            changed.push((index, TrackedRow { key: new.map(key_of).transpose()?, is_changed: true }));
         }
         for (index, row) in changed {
             let earlier = self.replace(index, row);

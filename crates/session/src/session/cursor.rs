@@ -6,6 +6,7 @@
 
 use super::cursor_rows::CursorRows;
 use crate::routines;
+use crate::statement::current_row::{CurrentRow, SharedRow};
 use crate::statement::{SessionState, StatementContext};
 use arrow_schema::Schema;
 use atoll_model::{Error, ErrorKind, Result, Row, Value, Zone};
@@ -48,6 +49,24 @@ struct Cursor {
     savepoint_depth: usize,
     /// The source of the rows, if the query locks them as they are fetched.
     locking: Option<LockingCursor>,
+    current: Arc<SharedRow>,
+}
+
+impl Cursor {
+    /// Tells the session's statements which row the cursor is on.
+    fn publish_position(&self) {
+        let row = match (&self.locking, self.rows.rows_ahead()) {
+            // Identifying the rows of every cursor would slow down those that only read.
+            (None, _) => Err(Error::unsupported("WHERE CURRENT OF is supported only for a cursor that locks its rows")
+                .hint("Declare the cursor with FOR UPDATE, and without WITH HOLD.")),
+            (Some(_), None) => Ok(None),
+            (Some(locking), Some(0)) => {
+                locking.track_last_row().map(|(tracker, index)| Some(CurrentRow { tracker: Some(tracker), index }))
+            }
+            (Some(_), Some(_)) => Err(Error::unsupported("WHERE CURRENT OF is not supported after a backward move")),
+        };
+        *self.current.lock() = row;
+    }
 }
 
 impl Cursors {
@@ -101,10 +120,13 @@ impl Cursors {
             is_committed: false,
             savepoint_depth: cx.view.savepoints,
             locking,
+            current: Arc::new(SharedRow::new(Ok(None))),
         };
         if reads_all {
             cursor.rows.materialize().await?;
         }
+        cursor.publish_position();
+        self.session.declared_rows.lock().add(name, &cursor.current);
         self.declared.insert(name.to_string(), cursor);
         Ok(())
     }
@@ -119,6 +141,7 @@ impl Cursors {
                 .and_then(|rows| routines::client_rows(&cursor.columns, &rows, zone, "FETCH"));
         };
         let stream = cursor.rows.fetch(direction).await?;
+        cursor.publish_position();
         Ok(Execution::Batches {
             columns: cursor.columns.clone(),
             schema: Arc::new(Schema::empty()),
@@ -130,7 +153,11 @@ impl Cursors {
     /// Executes MOVE.
     pub(super) async fn skip(&mut self, name: &str, direction: FetchDirection) -> Result<Execution> {
         let count = match self.declared.get_mut(name) {
-            Some(cursor) => cursor.rows.skip(direction).await?,
+            Some(cursor) => {
+                let count = cursor.rows.skip(direction).await?;
+                cursor.publish_position();
+                count
+            }
             None => self.session.routine_cursors.lock().get(name)?.fetch(direction)?.len(),
         };
         Ok(Execution::Done { tag: "MOVE", rows: Some(count as u64) })

@@ -76,6 +76,11 @@ impl CursorRows {
         self.travel(direction, &mut covered).await.map(|()| covered.count)
     }
 
+    /// Returns the number of rows that the query has produced after the current one, if the cursor is on a row.
+    pub(super) fn rows_ahead(&self) -> Option<usize> {
+        self.produced.checked_sub(self.position).filter(|_| self.position > 0)
+    }
+
     /// Reads all remaining rows into memory.
     pub(super) async fn materialize(&mut self) -> Result<()> {
         while self.read().await? {

@@ -5,6 +5,7 @@
 mod advisory;
 mod cancel;
 pub(crate) mod channels;
+pub(crate) mod current_row;
 mod locate;
 mod named;
 mod pending;

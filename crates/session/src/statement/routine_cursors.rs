@@ -4,6 +4,7 @@
 //! - A cursor holds all its rows, and ends with its transaction.
 //! - Rows are numbered from 1. Position 0 is before the first row. A row that is skipped gets no number.
 
+use super::current_row::CurrentRow;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_query::row::RowTracker;
 use atoll_sql::syntax::tree::FetchDirection;
@@ -15,14 +16,6 @@ use std::sync::Arc;
 /// Maximum size of the rows in all these cursors of a session.
 const MAX_BYTES: usize = 1 << 30;
 const MAX_CURSORS: usize = 10_000;
-
-/// The row on which a cursor is positioned.
-#[derive(Clone)]
-pub(crate) struct CurrentRow {
-    pub(crate) tracker: Option<Arc<RowTracker>>,
-    /// The index in the query's result.
-    pub(crate) index: usize,
-}
 
 pub(crate) struct RoutineCursor {
     pub(crate) columns: Arc<RowType>,

@@ -3,6 +3,7 @@
 //! Invariant: the state holds no result stream. A stream refers to the state, so that would be a reference cycle.
 
 use super::advisory::AdvisoryLocks;
+use super::current_row::DeclaredRows;
 use super::named::NamedStatements;
 use super::pending::PendingSettings;
 use super::routine_cursors::RoutineCursors;
@@ -41,6 +42,7 @@ pub(crate) struct SessionState {
     pub(super) routines: &'static dyn RoutineRunner,
     pub(crate) routine_cache: Arc<Mutex<RoutineCache>>,
     pub(crate) routine_cursors: Mutex<RoutineCursors>,
+    pub(crate) declared_rows: Mutex<DeclaredRows>,
     /// The size of the messages that routines have raised since the client last received notices.
     pub(crate) raised_bytes: AtomicUsize,
     /// The notices that have not been sent to the client yet.
@@ -74,6 +76,7 @@ impl SessionState {
             routines,
             routine_cache: Arc::default(),
             routine_cursors: Mutex::default(),
+            declared_rows: Mutex::default(),
             raised_bytes: AtomicUsize::new(0),
             notices: Mutex::new(notices),
             sequences: Mutex::default(),

@@ -3,7 +3,7 @@
 //! Invariant: an operation on a sequence, a table or another session checks the privileges of the current role.
 
 use super::locate::locate;
-use super::{SessionState, StatementContext};
+use super::{SessionState, StatementContext, current_row};
 use crate::batch_plan;
 use crate::privileges::{self, AuthorizationContext};
 use crate::settings::{self, Settings};
@@ -197,6 +197,11 @@ impl SessionAccess for SessionView {
 
     fn cursors(&self) -> Vec<Row> {
         self.cursors.clone()
+    }
+
+    fn cursor_address(&self, cursor: &str, table: RelationId) -> Result<Datum> {
+        let (row, catalog) = (self.session.current_row(cursor)?, self.txn.catalog());
+        current_row::address(cursor, row, Some(table), catalog.relation_name(table).map_or("", |name| name.as_str()))
     }
 
     fn monitor(&self) -> Arc<dyn Monitor> {

@@ -6,7 +6,7 @@ use super::insert::{self, ColumnList};
 use super::query::{self, Output};
 use super::scope::{self, Item, Visibility};
 use super::target_table::TargetTable;
-use super::{annotations, assign, from, with};
+use super::{annotations, assign, from, row_address, with};
 use crate::algebra::{Action, ExistingRow, Expr, JoinKind, Modify, Relation, Test};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, Dml, FromItem, MergeAction, MergeMatch, Position, RowFilter};
@@ -50,11 +50,13 @@ fn affected_rows(
     b.scopes.current().items.push(Item { visibility: Visibility::ForbiddenLateral, ..item });
     let (relation, _) = from::list(b, Some(scan), others)?;
     let condition = match filter {
-        Some(RowFilter::CurrentOf(_)) => return Err(Error::unsupported("WHERE CURRENT OF is not supported")),
-        Some(RowFilter::Condition(condition)) => Some(condition),
+        Some(RowFilter::CurrentOf(cursor)) => {
+            Some(row_address::current_of(b, table.named().0, old_row(table)?.row_id, cursor)?)
+        }
+        Some(RowFilter::Condition(condition)) => clause::condition(b, Clause::Where, Some(condition))?,
         None => None,
     };
-    Ok(relation.filter(clause::condition(b, Clause::Where, condition)?))
+    Ok(relation.filter(condition))
 }
 
 fn old_row(table: &TargetTable) -> Result<&ExistingRow> {

@@ -1,14 +1,16 @@
-//! The system column `ctid`.
+//! The system column `ctid`, and WHERE CURRENT OF, which compares it with the address of a cursor's row.
 //!
-//! Invariant: its value reveals the key of its row, so it needs the privilege to read all columns.
+//! Invariant: an address reveals the key of its row, so reading one needs the privilege to read all columns.
 
 use super::binder::{Binder, error_at};
 use super::scope::Item;
 use super::{call, reference};
-use crate::algebra::Expr;
+use crate::algebra::{self, ColumnId, Expr, ExprKind, Table};
+use crate::catalog::TypeId;
 use crate::syntax::build;
 use crate::syntax::tree::{FunctionCall, Name, Position};
-use atoll_model::{ErrorKind, Result};
+use crate::types::Datum;
+use atoll_model::{Error, ErrorKind, Result};
 
 /// Binds a reference that names no ordinary column, if it is the `ctid` of a stored table.
 pub(super) fn bind(b: &mut Binder<'_>, table: Option<&Name>, name: &str, position: Position) -> Result<Option<Expr>> {
@@ -27,4 +29,23 @@ pub(super) fn bind(b: &mut Binder<'_>, table: Option<&Name>, name: &str, positio
     b.columns.info_mut(row_id).label = item.name.clone().map(|table| (table, name.into()));
     let function = FunctionCall { name: build::qualified_name("atoll", "row_address"), ..call::plain("", position) };
     call::apply(b, &function, vec![b.columns.reference(row_id, position)]).map(Some)
+}
+
+/// Binds WHERE CURRENT OF for the row of `table` whose ID is in `row_id`. The statement cannot see the addresses.
+pub(super) fn current_of(b: &Binder<'_>, table: &Table, row_id: ColumnId, cursor: &str) -> Result<Expr> {
+    if table.view.is_some() {
+        return Err(Error::unsupported("WHERE CURRENT OF on a view is not implemented"));
+    }
+    let position = Position::default();
+    let apply = |name: &str, arguments: Vec<Expr>| -> Result<Expr> {
+        let types: Vec<TypeId> = arguments.iter().map(|argument| argument.ty.id).collect();
+        let function = call::built_in(name, &types)?;
+        call::check_implemented(b, function, position)?;
+        Ok(Expr::new(ExprKind::Call(algebra::FunctionCall::new(function, arguments)), function.result, position))
+    };
+    // No expression of a user has the type `internal`, so only this clause can call the function.
+    let (cursor, table) =
+        (Expr::constant(cursor, TypeId::INTERNAL), Expr::constant(Datum::Oid(table.oid), TypeId::OID));
+    let current = apply("cursor_address", vec![cursor, table])?;
+    apply("tideq", vec![apply("row_address", vec![b.columns.reference(row_id, position)])?, current])
 }

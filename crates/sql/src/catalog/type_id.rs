@@ -41,7 +41,7 @@ type_ids! {
     ANYCOMPATIBLEARRAY = 5078 "anycompatiblearray", ANYCOMPATIBLENONARRAY = 5079 "anycompatiblenonarray",
     ANYCOMPATIBLERANGE = 5080 "anycompatiblerange", XID = 28 "xid", XID8 = 5069 "xid8", ACLITEM = 1033 "aclitem",
     PG_NODE_TREE = 194 "pg_node_tree", REGNAMESPACE = 4089 "regnamespace", REGROLE = 4096 "regrole",
-    REGPROCEDURE = 2202 "regprocedure",
+    REGPROCEDURE = 2202 "regprocedure", INTERNAL = 2281 "internal",
     REFCURSOR = 1790 "refcursor", TRIGGER = 2279 "trigger", TSVECTOR = 3614 "tsvector", TSQUERY = 3615 "tsquery",
     REGCONFIG = 3734 "regconfig", REGDICTIONARY = 3769 "regdictionary", CITEXT = 14_100 "citext",
     HSTORE = 14_200 "hstore", LTREE = 14_300 "ltree", LQUERY = 14_302 "lquery", LTXTQUERY = 14_304 "ltxtquery",

@@ -23,6 +23,9 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
             Ok(Datum::Bool(cx.catalog.is_temporary(schema) && temporary_schema(cx) != Some(schema)))
         },
         "row_address" => |_, call| crate::row_address::of(call.argument(0)?).map(Datum::from),
+        "cursor_address" => {
+            |cx, call| cx.session.cursor_address(call.argument(0)?, atoll_model::RelationId(call.argument(1)?))
+        }
         "pg_trigger_depth" => |cx, _| Ok(Datum::Int4(cx.session.trigger_depth() as i32)),
         "row_security_active" => |cx, call| {
             let table = atoll_model::RelationId(objects::relation(cx, call.argument(0)?)?);

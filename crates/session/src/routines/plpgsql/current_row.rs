@@ -1,11 +1,10 @@
-//! WHERE CURRENT OF.
-//!
-//! Invariant: the statement changes the latest version of the cursor's row, even if that has another key.
+//! WHERE CURRENT OF with a cursor variable. The cursor of a FOR loop has no name under which the session knows it.
 
 use super::commands::opened_name;
 use super::interpreter::Interpreter;
 use crate::routines::convert::Typed;
-use atoll_model::{Error, RelationId, Result};
+use crate::statement::current_row::address;
+use atoll_model::{RelationId, Result};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::plpgsql::CurrentOf;
 use atoll_sql::syntax::tree::QualifiedName;
@@ -19,16 +18,10 @@ fn table_id(i: &Interpreter<'_>, name: &QualifiedName) -> Option<RelationId> {
 pub(super) fn locate(i: &mut Interpreter<'_>, current: &CurrentOf) -> Result<()> {
     let row = match i.loop_rows.iter().rfind(|(cursor, _)| *cursor == current.cursor) {
         Some((_, row)) => Some(row.clone()),
-        None => i.frame.cx.view.session.routine_cursors.lock().get(opened_name(i, current.cursor)?)?.current_row(),
-    };
-    let problem = match row.map(|row| row.tracker?.address(row.index, table_id(i, &current.table)?)) {
-        Some(Some(address)) => {
-            i.variables[current.address] = Typed::new(address, TypeId::TID);
-            return Ok(());
-        }
-        Some(None) => format!("a simply updatable scan of table \"{}\"", current.table.name),
-        None => "positioned on a row".to_owned(),
+        None => i.frame.cx.view.session.current_row(opened_name(i, current.cursor)?)?,
     };
     let cursor = &i.body.program.variables[current.cursor].name;
-    Err(Error::with_sqlstate("24000", format!("cursor \"{cursor}\" is not {problem}")))
+    let found = address(cursor, row, table_id(i, &current.table), &current.table.name)?;
+    i.variables[current.address] = Typed::new(found, TypeId::TID);
+    Ok(())
 }

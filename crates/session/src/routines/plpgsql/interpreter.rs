@@ -6,7 +6,7 @@ use super::Body;
 use crate::routines::convert::{self, Typed};
 use crate::routines::frame::Frame;
 use crate::routines::statements::{self, Names, Output, Source};
-use crate::statement::routine_cursors::CurrentRow;
+use crate::statement::current_row::CurrentRow;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::algebra::{Routine, RowIds};
 use atoll_sql::bind::variable_field;

@@ -5,7 +5,7 @@
 use super::interpreter::{Flow, Interpreter, null_error};
 use super::{commands, control};
 use crate::routines::convert::Typed;
-use crate::statement::routine_cursors::CurrentRow;
+use crate::statement::current_row::CurrentRow;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_query::row::RowTracker;
 use atoll_sql::algebra::RowIds;
