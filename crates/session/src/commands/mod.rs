@@ -11,6 +11,7 @@ pub(crate) mod copy;
 mod data_steps;
 mod deferred;
 pub(crate) mod large_load;
+mod lock_table;
 mod locks;
 pub(crate) mod materialized;
 mod namespaces;

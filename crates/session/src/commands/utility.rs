@@ -2,16 +2,13 @@
 //!
 //! Invariant: the caller has checked the privileges of the statement's plan. Each command checks any others.
 
+use crate::ddl;
 use crate::statement::StatementContext;
-use crate::{ddl, privileges};
-use atoll_model::{Error, ErrorKind, RelationName, Result, SYSTEM_SCHEMA, SqlType, Value};
-use atoll_ports::cluster::TableLock;
+use atoll_model::{Error, Result, SqlType, Value};
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_query::read::ExplainOptions;
 use atoll_query::row::{self, RowPlan};
-use atoll_sql::syntax::tree::{
-    CopyRelation, Dml, QualifiedName, Statement, TableLockMode, TableReference, TableSource,
-};
+use atoll_sql::syntax::tree::{CopyRelation, Dml, Statement, TableSource};
 use atoll_sql::types::Datum;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -62,7 +59,7 @@ pub(crate) async fn run(
             super::materialized::create_table_as(cx, create, text, plan, &parameters).await
         }
         (Statement::Lock { tables, mode, no_wait }, _) => {
-            lock_tables(cx, tables, *mode, *no_wait).await?;
+            super::lock_table::run(cx, tables, *mode, *no_wait).await?;
             done("LOCK TABLE")
         }
         (Statement::SetConstraints { names, deferred }, _) => {
@@ -78,49 +75,4 @@ pub(crate) async fn run(
 
 pub(crate) fn explain_columns() -> Vec<ResultColumn> {
     vec![ResultColumn::new("QUERY PLAN", SqlType::Text)]
-}
-
-/// Executes LOCK TABLE. Modes that do not conflict with writers take no lock, because reads need none and writes take
-/// their own. A lock always covers a whole table, so ONLY makes no difference.
-async fn lock_tables(
-    cx: &StatementContext,
-    tables: &[TableReference],
-    mode: TableLockMode,
-    no_wait: bool,
-) -> Result<()> {
-    let lock = match mode {
-        TableLockMode::AccessShare | TableLockMode::RowShare => None,
-        TableLockMode::RowExclusive => Some(TableLock::Write),
-        _ => Some(TableLock::Exclusive),
-    };
-    if no_wait && lock.is_some() {
-        return Err(Error::unsupported("LOCK TABLE ... NOWAIT is not supported in this mode")
-            .hint("Use SET LOCAL lock_timeout before LOCK TABLE."));
-    }
-    let names = tables.iter().map(|table| catalog_name(cx, &table.name)).collect::<Result<Vec<_>>>()?;
-    for name in &names {
-        privileges::check_lock(&cx.authorization(), &cx.identity().current_user, name, mode)?;
-    }
-    for name in names {
-        let catalog = cx.catalog();
-        let table = match (catalog.table(&name), catalog.fragment(&name)) {
-            (Some(table), _) | (_, Some((table, _))) => table,
-            _ if catalog.names.contains_key(&name) => {
-                return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a table")));
-            }
-            _ => return Err(ddl::undefined_table(&name)),
-        };
-        if let Some(lock) = lock {
-            cx.txn.lock_table(table, lock).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Returns the catalog's name for a table of a user schema or of `atoll`.
-fn catalog_name(cx: &StatementContext, name: &QualifiedName) -> Result<RelationName> {
-    match name.qualifiers.as_slice() {
-        [schema] if schema == "atoll" => Ok(RelationName::public(&format!("{SYSTEM_SCHEMA}{}", name.name))),
-        _ => cx.with_binder(|binder| binder.relation_name(name)),
-    }
 }
