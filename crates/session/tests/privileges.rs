@@ -445,3 +445,38 @@ async fn every_statement_that_uses_a_table_is_checked() -> TestResult {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn predefined_roles_give_no_further_access() -> TestResult {
+    let fixture = TestServer::new().await?;
+    let mut atoll = fixture.session("atoll").await?;
+    atoll
+        .run(
+            "CREATE ROLE ann LOGIN IN ROLE pg_read_all_data, pg_write_all_data, pg_maintain;
+             CREATE ROLE boss LOGIN CREATEROLE; CREATE TABLE a (n int); CREATE TOPIC events (n int);
+             CREATE CONSUMER c ON events AS INSERT INTO a SELECT n FROM events",
+        )
+        .await?;
+    let (mut ann, mut boss) = (fixture.session("ann").await?, fixture.session("boss").await?);
+    ann.run("INSERT INTO a VALUES (1); SELECT * FROM a; SELECT * FROM events").await?;
+    for sql in ["SELECT * FROM atoll.waiting_c", "DELETE FROM atoll.rejected_c", "TRUNCATE a", "CREATE SITE s"] {
+        assert_eq!(ann.error_sqlstate(sql).await, "42501", "{sql}");
+    }
+    for sql in [
+        "GRANT pg_read_all_data TO boss",
+        "CREATE ROLE mole LOGIN IN ROLE pg_monitor",
+        "GRANT ann TO boss",
+        "ALTER ROLE ann PASSWORD 'x'",
+        "ALTER ROLE ann SET search_path = x",
+        "SET ROLE pg_read_all_data",
+    ] {
+        assert_eq!(boss.error_sqlstate(sql).await, "42501", "{sql}");
+    }
+    // A view would read its tables with the privileges of its owner.
+    atoll.run("GRANT CREATE ON SCHEMA public TO boss").await?;
+    boss.run("CREATE VIEW v AS SELECT * FROM a").await?;
+    for owner in ["pg_read_all_data", "pg_database_owner"] {
+        assert_eq!(boss.error_sqlstate(&format!("ALTER VIEW v OWNER TO {owner}")).await, "0A000", "{owner}");
+    }
+    Ok(())
+}

@@ -9,7 +9,7 @@
 //! - Every entry refers to existing roles: [`Catalog::apply`](super::Catalog::apply) does not drop a role that is still
 //!   referenced.
 
-use super::{Catalog, DefaultPrivileges, NamedObject, Privileges};
+use super::{Catalog, DefaultPrivileges, NamedObject, PREDEFINED_MEMBERSHIPS, Privileges};
 use crate::{ColumnId, DatabaseId, PersistentMap, RelationId, RelationName, SchemaId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -363,7 +363,7 @@ impl Catalog {
     /// Returns the roles whose privileges `role` has: the role itself and those that it belongs to through INHERIT.
     pub fn inherited_roles(&self, role: &str) -> BTreeSet<&str> {
         self.reachable_roles(role, |member, options| {
-            options.inherit.unwrap_or_else(|| self.roles.get(member).is_some_and(|r| r.inherit))
+            options.inherit.unwrap_or_else(|| self.role(member).is_some_and(|r| r.inherit))
         })
     }
 
@@ -398,10 +398,15 @@ impl Catalog {
         should_follow: impl Fn(&str, MembershipOptions) -> bool,
     ) -> BTreeSet<&str> {
         let mut reachable = BTreeSet::new();
-        let Some((role, _)) = self.roles.get_key_value(role) else { return reachable };
-        reachable.insert(role.as_str());
-        let mut pending = vec![role.as_str()];
+        let Some(role) = self.role(role) else { return reachable };
+        reachable.insert(role.name.as_str());
+        let mut pending = vec![role.name.as_str()];
         while let Some(member) = pending.pop() {
+            for (parent_role, own_member) in PREDEFINED_MEMBERSHIPS {
+                if own_member == member && reachable.insert(parent_role) {
+                    pending.push(parent_role);
+                }
+            }
             for (parent_role, members) in &self.access.members {
                 if members.get(member).is_some_and(|own| should_follow(member, own.options))
                     && reachable.insert(parent_role)
@@ -419,11 +424,15 @@ impl Catalog {
             return self.applicable_privileges(object);
         }
         let roles = self.inherited_roles(role);
-        let applies = |e: &&AccessEntry| e.grantee.as_deref().is_none_or(|g| roles.contains(g));
+        let is_held = |grantee: &str| roles.contains(grantee) || roles.contains(self.resolve_role(grantee, object));
+        let applies = |e: &&AccessEntry| e.grantee.as_deref().is_none_or(is_held);
         let sum = |entries: &[AccessEntry]| {
             entries.iter().filter(applies).fold(Privileges::NONE, |sum, e| sum.union(e.privileges))
         };
-        let on = |object| self.stored_acl(object).map_or_else(|| sum(&self.effective_acl(object)), |list| sum(list));
+        let on = |object| {
+            let granted = self.stored_acl(object).map_or_else(|| sum(&self.effective_acl(object)), |list| sum(list));
+            granted.union(self.implied_privileges(&roles, object))
+        };
         match object {
             Securable::Column(id, _) => on(object).union(on(Securable::Relation(id)).intersection(Privileges::COLUMN)),
             _ => on(object),

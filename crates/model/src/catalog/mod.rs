@@ -32,6 +32,7 @@ mod merge;
 mod namespace;
 mod object;
 mod policy;
+mod predefined_roles;
 mod privileges;
 mod relation_name;
 mod repartition;
@@ -71,6 +72,9 @@ pub use materialized::*;
 pub use namespace::*;
 pub use object::*;
 pub use policy::*;
+pub use predefined_roles::{
+    PREDEFINED_MEMBERSHIPS, READ_ALL_STATS_ROLE, SIGNAL_BACKEND_ROLE, check_role_is_alterable, predefined_role_oid,
+};
 pub use privileges::Privileges;
 pub use relation_name::RelationName;
 pub use repartition::*;
@@ -104,7 +108,8 @@ use std::sync::Arc;
 /// - 8 adds databases, schemas, user-defined types, routines, triggers, policies and special indexes.
 /// - 9 adds repositories, the change log, changefeeds, and online changes of layouts and indexes.
 /// - 10 adds cluster settings and default groups.
-/// - 11 adds unspread tables and their settings, and more role attributes, membership options and privileges.
+/// - 11 adds unspread tables and their settings, predefined roles, and more role attributes, membership options and
+///   privileges.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 11;

@@ -123,8 +123,12 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn cursor_address(&self, cursor: &str, table: RelationId) -> Result<Datum>;
     /// Returns the service that lists and signals the sessions of all nodes. It checks no privileges.
     fn monitor(&self) -> Arc<dyn Monitor>;
-    /// Returns true if the current role may view and cancel the statements of `user`.
+    /// Returns true if the current role may view all that the sessions and jobs of `user` do, including their values.
     fn can_monitor(&self, user: &str) -> bool;
+    /// Like [`SessionAccess::can_monitor`], for activity and statistics without credentials.
+    fn sees_activity_of(&self, user: &str) -> bool;
+    /// Returns true if the current role may cancel and terminate the sessions of `user`.
+    fn can_signal(&self, user: &str) -> bool;
     /// Implements `pg_notify(…)`.
     ///
     /// # Errors

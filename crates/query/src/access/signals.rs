@@ -11,7 +11,7 @@ use atoll_ports::monitor::{SessionInfo, Signal};
 /// # Errors
 /// `InsufficientPrivilege`, or an error from contacting the target's node.
 pub async fn send_signal(sender: &dyn SessionAccess, target: &SessionInfo, signal: Signal) -> Result<bool> {
-    if !sender.can_monitor(&target.user) {
+    if !sender.can_signal(&target.user) {
         let message = match signal {
             Signal::Cancel => "must be a member of the role whose query is being canceled",
             Signal::Terminate => "must be a member of the role whose process is being terminated",

@@ -5,12 +5,12 @@
 use super::declare::{declare, list, nonempty};
 use super::table::{Context, Declaration};
 use crate::system::acl;
-use atoll_model::{DatabaseId, DefaultKind, Role, SqlType, Value};
+use atoll_model::{BOOTSTRAP_ROLE, Catalog, DatabaseId, DefaultKind, PREDEFINED_MEMBERSHIPS, Role, SqlType, Value};
 use atoll_sql::types::Datum;
 use std::collections::BTreeSet;
 
 pub(super) fn tables() -> Vec<Declaration> {
-    let roles = declare! { pg_roles(cx) for role in cx.catalog.roles.values() =>
+    let roles = declare! { pg_roles(cx) for role in cx.catalog.all_roles() =>
         rolname: name = &role.name, rolsuper: bool = role.superuser, rolinherit: bool = role.inherit,
         rolcreaterole: bool = role.create_role || role.superuser, rolcreatedb: bool = role.create_db || role.superuser,
         rolcanlogin: bool = role.login, rolreplication: bool = role.replication || role.superuser,
@@ -26,10 +26,9 @@ pub(super) fn tables() -> Vec<Declaration> {
         passwd: text = "********", valuntil: timestamptz = expiry(role),
         useconfig: _text = settings(cx, None, Some(&role.name)),
     };
-    let members = declare! { pg_auth_members(cx) for (role, (member, membership))
-        in cx.catalog.access.members.iter().flat_map(|(role, members)| members.iter().map(move |own| (role, own))) =>
-        roleid: oid = cx.role(role), member: oid = cx.role(member), grantor: oid = cx.role(&membership.grantor),
-        admin_option: bool = membership.admin,
+    let members = declare! { pg_auth_members(cx) for (role, member, grantor, admin) in memberships(cx.catalog) =>
+        roleid: oid = cx.role(role), member: oid = cx.role(member), grantor: oid = cx.role(grantor),
+        admin_option: bool = admin,
     };
     let session_defaults = declare! { pg_db_role_setting(cx) for (database, role)
         in cx.catalog.session_defaults.iter().map(|own| (own.database, own.role.as_ref())).collect::<BTreeSet<_>>() =>
@@ -49,6 +48,17 @@ pub(super) fn tables() -> Vec<Declaration> {
         defaclacl: _aclitem = list(own.entries.iter().map(acl::format_entry)),
     };
     vec![roles, users, members, session_defaults, default_privileges]
+}
+
+/// Returns the role, the member, the grantor and the ADMIN OPTION of each membership.
+fn memberships(catalog: &Catalog) -> Vec<(&str, &str, &str, bool)> {
+    let mut all = PREDEFINED_MEMBERSHIPS.map(|(role, member)| (role, member, BOOTSTRAP_ROLE, false)).to_vec();
+    for (role, members) in &catalog.access.members {
+        all.extend(
+            members.iter().map(|(member, own)| (role.as_str(), member.as_str(), own.grantor.as_str(), own.admin)),
+        );
+    }
+    all
 }
 
 fn expiry(role: &Role) -> Option<Datum> {

@@ -1,6 +1,6 @@
 //! Views of the sessions of all nodes and of their locks.
 //!
-//! Invariant: a session's client, state and statement are shown only to roles that may monitor its user.
+//! Invariant: a session's client, state and statement are shown only to roles that may see its user's activity.
 
 use super::table::{Context, Declaration, async_table, b, o, optional_node, t, time};
 use crate::access::toggle_database;
@@ -8,6 +8,7 @@ use crate::rows::number;
 use atoll_model::{Row, Value};
 use atoll_ports::advisory::AdvisoryKey;
 use atoll_ports::monitor::{LockInfo, LockTarget, SessionInfo};
+use atoll_sql::syntax::may_contain_password;
 use futures::FutureExt as _;
 
 const ACTIVITY: &str = "datid:oid datname:name pid:int4 leader_pid:int4 usesysid:oid usename:name \
@@ -52,11 +53,14 @@ async fn rows(cx: Context<'_>, needs_blockers: bool, rows_of: fn(&Context<'_>, &
 
 /// Returns the session if the current role may see its details.
 fn details<'a>(cx: &Context<'_>, session: &'a SessionInfo) -> Option<&'a SessionInfo> {
-    cx.session.can_monitor(&session.user).then_some(session)
+    cx.session.sees_activity_of(&session.user).then_some(session)
 }
 
-fn query_text(details: Option<&SessionInfo>) -> Value {
-    t(details.map_or("<insufficient privilege>", |session| session.query.as_str()))
+/// Returns a session's statement. `pg_read_all_stats` does not suffice for one that may have a password or a URL.
+fn query_text(cx: &Context<'_>, details: Option<&SessionInfo>) -> Value {
+    let is_secret = |query: &str| may_contain_password(query) || query.contains("://");
+    let shown = details.filter(|session| !is_secret(&session.query) || cx.session.can_monitor(&session.user));
+    t(shown.map_or("<insufficient privilege>", |session| session.query.as_str()))
 }
 
 fn activity_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
@@ -87,7 +91,7 @@ fn activity_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
         session.transaction_id.map_or(Value::Null, number),
         Value::Null,
         Value::Null,
-        query_text(details),
+        query_text(cx, details),
         t(if session.process_id < 0 { "background worker" } else { "client backend" }),
     ]
 }
@@ -106,7 +110,7 @@ fn session_row(cx: &Context<'_>, session: &SessionInfo) -> Row {
         session.transaction_id.map_or(Value::Null, number),
         time(session.transaction_started_at),
         Value::Array(session.blocked_by.iter().copied().map(Value::Int4).collect()),
-        query_text(details),
+        query_text(cx, details),
     ]
 }
 

@@ -5,7 +5,9 @@
 
 use super::{CatalogSchema, Source, input_table};
 use crate::access::{Identity, TransitionTable};
-use atoll_model::{Catalog, Error, ErrorKind, Policy, RelationId, Result, TriggerEvent, TriggerTiming, ViewOptions};
+use atoll_model::{
+    Catalog, Error, ErrorKind, Policy, RelationId, Result, Securable, TriggerEvent, TriggerTiming, ViewOptions,
+};
 use atoll_sql::algebra::{Column, Table};
 use atoll_sql::bind::Rules;
 use atoll_sql::syntax::tree::Name;
@@ -25,9 +27,10 @@ pub(crate) fn transition_table(name: &str, columns: Vec<Column>) -> Arc<Table> {
 
 /// Returns the policies that apply to a role, or `None` if row-level security does not restrict it.
 pub fn applicable_policies(catalog: &Catalog, table: RelationId, role: &str) -> Option<Vec<Arc<Policy>>> {
-    let applies = |policy: &&Arc<Policy>| {
-        policy.roles.is_empty() || policy.roles.iter().any(|other| catalog.has_privileges_of_role(role, other))
+    let has_role = |other: &str| {
+        role == other || catalog.has_privileges_of_role(role, catalog.resolve_role(other, Securable::Relation(table)))
     };
+    let applies = |policy: &&Arc<Policy>| policy.roles.is_empty() || policy.roles.iter().any(|other| has_role(other));
     catalog
         .is_row_security_active(table, role)
         .then(|| catalog.policies_of(table).iter().filter(applies).cloned().collect())

@@ -2,7 +2,7 @@
 
 use atoll_model::{
     BOOTSTRAP_ROLE, Catalog, ColumnId, FragmentBounds, Fragmentation, NamedObject, RangeBound, RelationId, Replication,
-    SqlType, Table, Value,
+    SqlType, Table, Value, predefined_role_oid,
 };
 use atoll_sql::syntax::quote_identifier;
 
@@ -24,13 +24,15 @@ pub const SCHEMAS: [(&str, u32); 3] =
 
 /// Returns the name of the role with this OID.
 pub fn role_by_oid(catalog: &Catalog, oid: u32) -> Option<&str> {
-    catalog.roles.keys().map(String::as_str).find(|name| role_oid(catalog, name) == oid)
+    catalog.all_roles().map(|role| role.name.as_str()).find(|name| role_oid(catalog, name) == oid)
 }
 
 /// Returns the OID of a role.
 pub fn role_oid(catalog: &Catalog, name: &str) -> u32 {
     if name == BOOTSTRAP_ROLE {
         OWNER
+    } else if let Some(oid) = predefined_role_oid(name) {
+        oid
     } else {
         12_000 + catalog.roles.keys().position(|n| n == name).unwrap_or_default() as u32
     }

@@ -8,7 +8,7 @@ use crate::settings::{self, Settings};
 use atoll_model::text::parse_bool;
 use atoll_model::{
     Catalog, CatalogCommand, Database, DatabaseId, Error, ErrorKind, NamespaceCommand, ObjectId, Privileges,
-    RelationId, Result, Securable, SessionDefault,
+    RelationId, Result, Securable, SessionDefault, check_role_is_alterable,
 };
 use atoll_query::access::Identity;
 use atoll_query::names::is_system_schema;
@@ -221,17 +221,14 @@ pub(crate) fn drop_silently(binder: &Binder<'_>, objects: &[ObjectId], tag: &'st
 }
 
 fn check_role_setting(binder: &Binder<'_>, role: Option<&str>, database: Option<&str>) -> Result<()> {
+    role.map_or(Ok(()), check_role_is_alterable)?;
     let (catalog, current) = (binder.catalog, binder.catalog.role_named(&binder.identity.current_user)?);
     match (role.map(|role| catalog.role_named(role)).transpose()?, database) {
         _ if current.superuser => Ok(()),
         (None, None) => Err(denied("must be superuser to alter settings globally")),
         (None, Some(database)) => owned_database(binder, database).map(drop),
         (Some(role), _) if role.superuser => Err(denied("must be superuser to alter superusers")),
-        (Some(role), _)
-            if role == current || (current.create_role && !catalog.may_become_administrator(&role.name)) =>
-        {
-            Ok(())
-        }
+        (Some(role), _) if role == current || (current.create_role && !catalog.is_protected_role(&role.name)) => Ok(()),
         (Some(_), _) => Err(denied("permission denied")),
     }
 }

@@ -106,7 +106,7 @@ fn drop_roles(roles: &[RoleName], if_exists: bool, binder: &Binder<'_>) -> Resul
         let RoleName::Named(name) = role else {
             return Err(Error::new(ErrorKind::InvalidParameterValue, "cannot use special role specifier in DROP ROLE"));
         };
-        if if_exists && !binder.catalog.roles.contains_key(name.as_str()) {
+        if if_exists && binder.catalog.role(name).is_none() {
             bound.notice("00000", format!("role \"{name}\" does not exist, skipping"));
         } else {
             revoke_redundant_connect(binder.catalog, name, &mut bound);
@@ -143,7 +143,7 @@ fn change_membership(roles: &[Name], change: &GrantChange, binder: &Binder<'_>) 
         for member in grantees {
             let (role, member) = (role.to_string(), role_name(member, identity)?);
             let existing = catalog.access.members.get(&role).and_then(|members| members.get(&member));
-            let roles_exist = catalog.roles.contains_key(&role) && catalog.roles.contains_key(&member);
+            let roles_exist = catalog.role(&role).is_some() && catalog.role(&member).is_some();
             if roles_exist
                 && !revoke
                 && change.options.is_empty()

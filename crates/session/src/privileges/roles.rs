@@ -1,6 +1,7 @@
 //! Privilege checks for creating, altering and dropping roles, and for granting membership in them.
 //!
-//! Invariant: CREATEROLE never suffices to gain the privileges of a superuser or a cluster administrator.
+//! Invariant: CREATEROLE never suffices to gain the privileges of a superuser, a cluster administrator or a
+//! predefined role.
 
 use super::insufficient_privilege;
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, RoleChange};
@@ -24,7 +25,7 @@ pub(super) fn check_not_removing_own_role(command: &CatalogCommand, identity: &I
 /// Checks that a session's user may switch to a role.
 pub(crate) fn check_set_role(catalog: &Catalog, user: &str, role: Option<&str>) -> Result<()> {
     match role {
-        Some(role) if !catalog.roles.contains_key(role) => {
+        Some(role) if catalog.role(role).is_none() => {
             Err(Error::new(ErrorKind::InvalidParameterValue, format!("role \"{role}\" does not exist")))
         }
         Some(role) if !catalog.can_set_role(user, role) => {
@@ -56,7 +57,7 @@ pub(super) fn check_remove_role(action: &str, name: &str, catalog: &Catalog, rol
     if catalog.is_superuser(name) {
         return Err(insufficient_privilege(format!("must be superuser to {action} superusers")));
     }
-    if catalog.may_become_administrator(name) {
+    if catalog.is_protected_role(name) {
         return Err(superuser_required(action, name));
     }
     Ok(())
@@ -90,7 +91,7 @@ pub(super) fn check_alter_role(name: &str, attributes: &RoleChange, catalog: &Ca
     if catalog.is_superuser(name) || attributes.superuser.is_some() {
         return Err(insufficient_privilege("must be superuser to alter superuser roles or change superuser attribute"));
     }
-    if catalog.may_become_administrator(name) {
+    if catalog.is_protected_role(name) {
         return Err(superuser_required("alter", name));
     }
     if catalog.roles.get(role).is_some_and(|r| r.create_role) {
@@ -104,20 +105,19 @@ pub(super) fn check_alter_role(name: &str, attributes: &RoleChange, catalog: &Ca
 /// 15, where CREATEROLE can alter and grant members of superuser roles, and so escalate to superuser.
 fn superuser_required(action: &str, role: &str) -> Error {
     insufficient_privilege(format!("must be superuser to {action} role \"{role}\"")).detail(format!(
-        "The role is {0}, a member of that role, or a member of a superuser role.",
+        "The role is {0}, or a member of that role, of a predefined role or of a superuser role.",
         atoll_model::ADMIN_ROLE
     ))
 }
 
-/// Checks that `role` may grant or revoke membership in `granted`. CREATEROLE is sufficient unless `granted` can
-/// administer the cluster, which requires ADMIN OPTION or a superuser.
+/// Checks that `role` may grant or revoke membership in `granted`. CREATEROLE is sufficient unless `granted` is
+/// [protected](Catalog::is_protected_role), which requires ADMIN OPTION or a superuser.
 pub(super) fn check_grant_membership(granted: &str, catalog: &Catalog, role: &str) -> Result<()> {
     if catalog.is_superuser(granted) && !catalog.is_superuser(role) {
         return Err(insufficient_privilege("must be superuser to alter superusers"));
     }
-    let may_manage =
-        catalog.roles.get(role).is_some_and(|r| r.create_role) && !catalog.may_become_administrator(granted);
-    if may_manage || !catalog.roles.contains_key(granted) || catalog.can_grant_membership(role, granted) {
+    let may_manage = catalog.roles.get(role).is_some_and(|r| r.create_role) && !catalog.is_protected_role(granted);
+    if may_manage || catalog.role(granted).is_none() || catalog.can_grant_membership(role, granted) {
         return Ok(());
     }
     Err(insufficient_privilege(format!("must have admin option on role \"{granted}\"")))

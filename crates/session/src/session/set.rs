@@ -109,7 +109,7 @@ fn set_session_user(block: &mut TransactionBlock, user: Option<&str>, local: boo
         (block.authorization(block.catalog()), block.settings().authenticated_user().to_owned());
     let (catalog, user) = (auth.current(), user.unwrap_or(&authenticated));
     if user != authenticated {
-        if !catalog.roles.contains_key(user) {
+        if catalog.role(user).is_none() {
             return Err(Error::new(ErrorKind::InvalidParameterValue, format!("role \"{user}\" does not exist")));
         }
         if !catalog.is_superuser(&authenticated) {

@@ -9,7 +9,8 @@ use crate::privileges::{self, AuthorizationContext};
 use crate::settings::{self, Settings};
 use crate::shared::EngineShared;
 use atoll_model::{
-    Consumer, Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Row, Securable, Sequence, SiteId, Table,
+    Consumer, Error, ErrorKind, FragmentId, Privileges, READ_ALL_STATS_ROLE, RelationId, Result, Row,
+    SIGNAL_BACKEND_ROLE, Securable, Sequence, SiteId, Table,
 };
 use atoll_ports::cluster::Transaction;
 use atoll_ports::mailbox::Mailbox;
@@ -214,6 +215,18 @@ impl SessionAccess for SessionView {
         catalog.is_administrator(role) || catalog.has_privileges_of_role(role, user)
     }
 
+    fn sees_activity_of(&self, user: &str) -> bool {
+        self.can_monitor(user)
+            || self.authorization_context().current().has_privileges_of_role(self.role(), READ_ALL_STATS_ROLE)
+    }
+
+    fn can_signal(&self, user: &str) -> bool {
+        let auth = self.authorization_context();
+        let catalog = auth.current();
+        self.can_monitor(user)
+            || (catalog.has_privileges_of_role(self.role(), SIGNAL_BACKEND_ROLE) && !catalog.is_superuser(user))
+    }
+
     fn notify(&self, channel: &str, payload: &str) -> Result<()> {
         super::channels::notify(self, channel, payload)
     }
@@ -223,7 +236,7 @@ impl SessionAccess for SessionView {
     }
 
     fn statements(&self) -> Vec<StatementTotals> {
-        self.shared().statement_stats.statements(|user| self.can_monitor(user))
+        self.shared().statement_stats.statements(|user| self.sees_activity_of(user))
     }
 
     fn history(&self) -> Vec<HistoryPeriod> {

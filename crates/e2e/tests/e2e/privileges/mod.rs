@@ -3,6 +3,7 @@
 mod databases;
 mod interfaces;
 mod maintenance;
+mod predefined_roles;
 mod search_path;
 mod snapshots;
 mod tls_clients;

@@ -7,8 +7,10 @@
 //! - A role cannot be dropped while it owns an object or appears in an access control list.
 
 use super::{limits, names};
+use crate::catalog::predefined_roles::{DATABASE_OWNER_ROLE, is_predefined};
 use crate::catalog::{
-    AccessControl, BOOTSTRAP_ROLE, Catalog, Membership, MembershipOptions, Role, RoleChange, Securable,
+    AccessControl, BOOTSTRAP_ROLE, Catalog, Membership, MembershipOptions, PREDEFINED_MEMBERSHIPS, Role, RoleChange,
+    Securable, check_role_is_alterable,
 };
 use crate::{DatabaseId, Error, ErrorKind, PUBLIC_SCHEMA, RelationId, RelationName, Result};
 use std::collections::BTreeMap;
@@ -31,12 +33,14 @@ impl Catalog {
     }
 
     pub(super) fn alter_role(&mut self, name: &str, attributes: &RoleChange) -> Result<()> {
+        check_role_is_alterable(name)?;
         let role = self.roles.get_mut(name).ok_or_else(|| names::no_role(name))?;
         apply_attributes(Arc::make_mut(role), attributes);
         self.check_superuser_remains()
     }
 
     pub(super) fn rename_role(&mut self, name: &str, to: &str) -> Result<()> {
+        check_role_is_alterable(name)?;
         let role = Role { name: to.into(), ..Role::clone(self.role_named(name)?) };
         if name == BOOTSTRAP_ROLE {
             return Err(Error::unsupported(format!("role \"{name}\" cannot be renamed")));
@@ -64,7 +68,7 @@ impl Catalog {
 
     pub(super) fn drop_role(&mut self, name: &str) -> Result<()> {
         self.role_named(name)?;
-        if name == BOOTSTRAP_ROLE {
+        if is_required(name) {
             return Err(Error::new(
                 ErrorKind::DependentObjects,
                 format!("cannot drop role {name} because it is required by the database system"),
@@ -123,7 +127,7 @@ impl Catalog {
     /// # Errors
     /// `UndefinedObject` if the role does not exist.
     pub fn role_named(&self, name: &str) -> Result<&Arc<Role>> {
-        self.roles.get(name).ok_or_else(|| names::no_role(name))
+        self.role(name).ok_or_else(|| names::no_role(name))
     }
 
     /// Checks that at least one superuser can still log in.
@@ -146,6 +150,13 @@ impl Catalog {
         self.role_named(role)?;
         self.role_named(member)?;
         self.role_named(grantor)?;
+        check_not_fixed(role, member)?;
+        if role == DATABASE_OWNER_ROLE {
+            return Err(Error::unsupported(format!("role \"{role}\" cannot have explicit members")));
+        }
+        if member == DATABASE_OWNER_ROLE {
+            return Err(Error::unsupported(format!("role \"{member}\" cannot be a member of any role")));
+        }
         // Follow only explicit memberships when looking for a cycle, because a superuser is implicitly a member of
         // every role.
         if self.reachable_roles(role, |_, _| true).contains(member) {
@@ -181,6 +192,7 @@ impl Catalog {
     ) -> Result<()> {
         self.role_named(role)?;
         self.role_named(member)?;
+        check_not_fixed(role, member)?;
         let Some(members) = self.access.members.get_mut(role) else { return Ok(()) };
         if !admin_only && options.are_unset() {
             members.remove(member);
@@ -202,11 +214,14 @@ impl Catalog {
     /// Changes an object's owner, and replaces the old owner in the access control lists of the object, its columns and
     /// its sequences.
     pub(super) fn change_owner(&mut self, object: Securable, owner: &str) -> Result<()> {
-        if let (Securable::Schema(schema), "pg_database_owner") = (object, owner) {
+        if let (Securable::Schema(schema), DATABASE_OWNER_ROLE) = (object, owner) {
             let owner = self.owner(Securable::Database(self.database_of(schema))).to_owned();
             return self.change_owner(object, &owner);
         }
         self.role_named(owner)?;
+        if is_predefined(owner) {
+            return Err(Error::unsupported(format!("predefined role \"{owner}\" cannot own objects")));
+        }
         let (id, old_owner) = (object.key(), self.owner(object).to_owned());
         if old_owner == owner {
             return Ok(());
@@ -273,7 +288,7 @@ impl Catalog {
     pub(super) fn reassign_owned(&mut self, database: DatabaseId, from: &str, to: &str) -> Result<()> {
         self.role_named(from)?;
         self.role_named(to)?;
-        if from == BOOTSTRAP_ROLE {
+        if is_required(from) {
             return Err(Error::new(
                 ErrorKind::DependentObjects,
                 format!(
@@ -294,7 +309,7 @@ impl Catalog {
     pub(super) fn revoke_all(&mut self, database: DatabaseId, role: &str) -> Result<()> {
         self.role_named(role)?;
         // The bootstrap role owns objects implicitly, so they do not appear in `owners`.
-        if role == BOOTSTRAP_ROLE {
+        if is_required(role) {
             return Err(Error::new(
                 ErrorKind::DependentObjects,
                 format!("cannot drop objects owned by role {role} because they are required by the database system"),
@@ -311,6 +326,20 @@ impl Catalog {
         }
         Ok(())
     }
+}
+
+/// Returns true for the roles that every catalog has.
+fn is_required(role: &str) -> bool {
+    role == BOOTSTRAP_ROLE || is_predefined(role)
+}
+
+fn check_not_fixed(role: &str, member: &str) -> Result<()> {
+    if PREDEFINED_MEMBERSHIPS.contains(&(role, member)) {
+        return Err(Error::unsupported(format!(
+            "membership of role \"{member}\" in role \"{role}\" cannot be changed"
+        )));
+    }
+    Ok(())
 }
 
 fn rename_key<T>(map: &mut BTreeMap<String, T>, from: &str, to: &str) {

@@ -45,7 +45,7 @@ fn put_trigger(catalog: &mut Catalog, relation: RelationId, relation_name: &str,
 
 fn put_policy(catalog: &mut Catalog, table: RelationId, table_name: &str, policy: &Policy) -> Result<()> {
     names::check(&policy.name)?;
-    if let Some(role) = policy.roles.iter().find(|role| !catalog.roles.contains_key(*role)) {
+    if let Some(role) = policy.roles.iter().find(|role| catalog.role(role).is_none()) {
         return Err(names::no_role(role));
     }
     let mut security = catalog.row_security.remove(&table).unwrap_or_default();

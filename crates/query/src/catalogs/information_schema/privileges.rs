@@ -35,8 +35,11 @@ pub(super) fn tables() -> Vec<Declaration> {
         routine_name: text = own.object, privilege_type: text = own.privilege, is_grantable: text = own.is_grantable,
     };
     let roles = declare! { enabled_roles(cx)
-        for name in cx.catalog.roles.keys().filter(|name| cx.catalog.has_privileges_of_role(cx.user, name)) =>
-        role_name: text = name,
+        for role in cx.catalog.all_roles().filter(|role| {
+            let database = Securable::Database(cx.reader.path.database());
+            cx.catalog.has_privileges_of_role(cx.user, cx.catalog.resolve_role(&role.name, database))
+        }) =>
+        role_name: text = &role.name,
     };
     let views = [("role_table_grants", tables), ("role_column_grants", columns), ("role_routine_grants", routines)];
     views.into_iter().flat_map(|(name, view)| [view, Declaration { name, ..view }]).chain([roles]).collect()

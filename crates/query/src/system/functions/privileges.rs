@@ -21,7 +21,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "has_type_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_object(cx, TypeId::REGTYPE),
         "has_function_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_object(cx, TypeId::REGPROCEDURE),
         "has_database_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_database(cx.catalog),
-        "pg_has_role" => |cx, call| Inquiry::read(cx, call, 2)?.on_role(cx.catalog),
+        "pg_has_role" => |cx, call| Inquiry::read(cx, call, 2)?.on_role(cx.catalog, cx.identity.database),
         _ => return None,
     };
     Some(code)
@@ -130,14 +130,15 @@ impl<'a> Inquiry<'a> {
         ))
     }
 
-    fn on_role(&self, catalog: &Catalog) -> Result<Datum> {
+    fn on_role(&self, catalog: &Catalog, database: DatabaseId) -> Result<Datum> {
         let (member, role) = (self.role.unwrap_or_default(), role_name(catalog, self.object)?);
+        let resolved = if member == role { role } else { catalog.resolve_role(role, Securable::Database(database)) };
         let mut any = false;
         for word in self.privileges.split(',').map(str::trim) {
             any |= match word.to_ascii_uppercase().as_str() {
-                "MEMBER" => catalog.is_member(member, role),
+                "MEMBER" => catalog.is_member(member, resolved),
                 "SET" => catalog.can_set_role(member, role),
-                "USAGE" => catalog.has_privileges_of_role(member, role),
+                "USAGE" => catalog.has_privileges_of_role(member, resolved),
                 "MEMBER WITH GRANT OPTION"
                 | "MEMBER WITH ADMIN OPTION"
                 | "USAGE WITH GRANT OPTION"

@@ -69,7 +69,7 @@ pub(super) fn install(catalog: &mut Catalog, source: &Catalog, tables: Vec<Table
     for (role, members) in access.members {
         for (member, membership) in members {
             // The backup has no membership in a role that it does not know, so these cannot form a cycle.
-            if !source.roles.contains_key(&member) {
+            if source.role(&member).is_none() {
                 catalog.access.members.entry(role.clone()).or_default().insert(member, membership);
             }
         }

@@ -205,3 +205,35 @@ fn reads_catalog_without_owners() {
         serde_json::from_value(serde_json::to_value(&s.catalog).expect("written")).expect("read");
     assert_eq!(round_tripped, s.catalog);
 }
+
+#[test]
+fn predefined_roles_imply_privileges_and_need_format_11() {
+    let with_member = |role: &str| {
+        let mut s = Script::with_roles();
+        assert!(s.catalog.written_format() < 11 && !s.catalog.is_protected_role("bob"));
+        s.ok(member(role, "staff"));
+        s.ok(member("staff", "bob"));
+        assert!(s.catalog.written_format() == 11 && s.catalog.is_protected_role("bob"));
+        s
+    };
+    for (role, on_table, on_sequence) in [
+        ("pg_read_all_data", "r", "r"),
+        ("pg_write_all_data", "awd", "w"),
+        ("pg_maintain", "m", ""),
+        ("pg_monitor", "", ""),
+    ] {
+        let s = with_member(role);
+        assert_eq!([s.acl_letters("bob", "t"), s.acl_letters("bob", "t_n_seq")], [on_table, on_sequence], "{role}");
+        assert_eq!(s.acl_letters("cem", "t"), "");
+    }
+    let s = with_member("pg_monitor");
+    assert!(s.catalog.has_privileges_of_role("bob", "pg_read_all_stats"));
+    assert!(s.error_of(member("bob", "pg_read_all_stats")).starts_with("0LP01"));
+    assert!(s.error_of(set_owner_command("t", "pg_monitor")).starts_with("0A000"));
+
+    let mut s = Script::with_roles();
+    s.ok(grant_command("t", Privileges::SELECT, "ann", Some("pg_database_owner")));
+    assert_eq!((s.catalog.written_format(), s.acl_letters("bob", "t")), (11, String::new()));
+    s.ok(member(BOOTSTRAP_ROLE, "bob"));
+    assert_eq!(s.acl_letters("bob", "t"), "r");
+}
