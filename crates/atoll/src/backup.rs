@@ -10,6 +10,7 @@ use atoll_model::{Error, ErrorKind, Repository, Result, SqlType, Value, text};
 use atoll_tools::backup::{BucketArgs, CreateArgs, EXIT_USAGE, JobProgress, PROGRESS_INTERVAL, create};
 use clap::{Args, Subcommand};
 use std::io::{self, Write as _};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 #[derive(Args)]
@@ -47,9 +48,7 @@ struct RepositoryArgs {
 
 impl RepositoryArgs {
     async fn connect(&self) -> Result<RepositoryStore> {
-        let store = self.options.open(&self.location)?;
-        store.objects().check().await?;
-        Ok(store)
+        self.options.open(&self.location).await
     }
 }
 
@@ -58,15 +57,24 @@ impl RepositoryArgs {
 pub struct LocationArgs {
     #[command(flatten)]
     bucket: BucketArgs,
+    /// The repository is encrypted with the keys in this file
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
 }
 
 impl LocationArgs {
     /// Opens a bucket or a directory, whose path may be relative.
-    pub fn open(&self, url: &str) -> Result<RepositoryStore> {
+    pub async fn open(&self, url: &str) -> Result<RepositoryStore> {
         let path = std::path::absolute(url).ok().filter(|_| !url.contains("://"));
         let url = path.as_deref().and_then(|path| path.to_str()).unwrap_or(url);
-        let repository = Repository::at(url, self.bucket.options(url))?;
-        Ok(RepositoryStore::new(&repository.name, atoll_adapters::objects::open_repository(&repository)?))
+        let mut options = self.bucket.options(url);
+        if self.key_file.is_some() {
+            options.insert("encrypted".to_owned(), "on".to_owned());
+        }
+        let repository = Repository::at(url, options)?;
+        let objects = atoll_adapters::objects::open_repository(&repository)?;
+        objects.check().await?;
+        RepositoryStore::open(&repository, objects, self.key_file.as_deref()).await
     }
 }
 

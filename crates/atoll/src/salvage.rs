@@ -53,8 +53,7 @@ pub async fn run(args: SalvageArgs) -> ExitCode {
 }
 
 async fn write_backup(args: &SalvageArgs) -> Result<SalvageReport> {
-    let repository = args.location.open(&args.to)?;
-    repository.objects().check().await?;
+    let repository = args.location.open(&args.to).await?;
     let parent = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new()
         .prefix("atoll-salvage-")

@@ -34,6 +34,9 @@ pub struct ServeArgs {
     /// Set the password of user atoll from this file, if no role has a password yet
     #[arg(long, env = "ATOLL_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
+    /// Read the keys for encrypted backup repositories from this file
+    #[arg(long, env = "ATOLL_BACKUP_KEY_FILE", value_name = "FILE")]
+    backup_key_file: Option<PathBuf>,
     /// This node's ID in its cluster; without one, the server runs standalone
     #[arg(long, env = "ATOLL_NODE_ID", value_name = "N")]
     pub node_id: Option<u16>,
@@ -171,6 +174,7 @@ impl ServeArgs {
         set(&mut c.http_addr, self.http_addr);
         set(&mut c.cors_origins, self.cors_origins.as_deref().map(parse_origins).transpose()?);
         set(&mut c.password_file, self.password_file.map(Some));
+        set(&mut c.backup_key_file, self.backup_key_file.map(Some));
         set(&mut c.node_id, self.node_id.map(Some));
         set(&mut c.join, self.join);
         c.join = split_join_list(c.join);
@@ -304,6 +308,7 @@ mod tests {
         config.limits.spill_dir = Some("s".into());
         config.node_id = Some(1);
         config.password_file = Some("p".into());
+        config.backup_key_file = Some("k".into());
         config.cluster.advertise = Some("a".into());
         config.cluster.ca = Some("a".into());
         config.cluster.cert = Some("c".into());

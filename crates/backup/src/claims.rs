@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-const PREFIX: &str = "claims/";
+pub(crate) const PREFIX: &str = "claims/";
 
 /// A cluster's claim to one location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ impl Claim {
 
     /// Wraps a directory, so that a write fails if the directory is unmounted before, during or after it.
     pub fn guard(self, store: &RepositoryStore) -> RepositoryStore {
-        RepositoryStore::new(store.name(), Arc::new(GuardedDirectory { store: store.clone(), claim: self }))
+        store.with_objects(Arc::new(GuardedDirectory { store: store.clone(), claim: self }))
     }
 }
 

@@ -7,6 +7,7 @@ use crate::blobs::{self, BlobStores, CONCURRENT_BLOBS};
 use crate::chunk::{ChunkEncoder, EncodedChunk};
 use crate::envelope;
 use crate::job::{Progress, blocking, now, task_error};
+use crate::log::LogArchive;
 use crate::manifest::{
     BACKUP_FORMAT, BackupSummary, Chunk, ID_TIME_FORMAT, Manifest, ObjectRef, SUMMARIES, data_prefix, sha256,
     split_data_name, time_of_id,
@@ -94,7 +95,7 @@ pub async fn create_backup(
     result
 }
 
-/// Returns the names of the objects that a backup may reuse, by checksum.
+/// Returns the names of the objects that a backup may reuse, by fingerprint.
 async fn reusable_objects(store: &RepositoryStore, cluster: ClusterId) -> Result<HashMap<String, String>> {
     let (mut newest, mut listed) = (String::new(), HashSet::new());
     for (id, bytes) in store.summary_sizes().await?.into_iter().rev() {
@@ -109,10 +110,10 @@ async fn reusable_objects(store: &RepositoryStore, cluster: ClusterId) -> Result
     }
     let (mut entries, mut reusable) = (store.list(&data_prefix(cluster)), HashMap::new());
     while let Some(entry) = entries.try_next().await? {
-        if let Some((id, checksum)) = split_data_name(&entry.name)
+        if let Some((id, fingerprint)) = split_data_name(&entry.name)
             && (id > newest.as_str() || listed.contains(&entry.name))
         {
-            reusable.insert(checksum.to_owned(), entry.name.clone());
+            reusable.insert(fingerprint.to_owned(), entry.name.clone());
         }
     }
     Ok(reusable)
@@ -129,14 +130,14 @@ struct Uploader {
 impl Uploader {
     async fn upload(&self, encode: impl FnOnce() -> Result<Vec<u8>> + Send + 'static) -> Result<ObjectRef> {
         let (sha256, content) = blocking(move || encode().map(|content| (sha256(&content), content))).await?;
-        let bytes = content.len() as u64;
+        let (bytes, fingerprint) = (content.len() as u64, self.store.fingerprint(&sha256));
         // Without the comparison, a damaged object would spread to all later backups.
-        if let Some(name) = self.reusable.get(&sha256)
+        if let Some(name) = self.reusable.get(&fingerprint)
             && self.store.read(name, bytes).await.is_ok_and(|stored| stored == content)
         {
             return Ok(ObjectRef { name: name.clone(), bytes, sha256 });
         }
-        let name = format!("{}{sha256}", self.prefix);
+        let name = format!("{}{fingerprint}", self.prefix);
         self.store.write(&name, content).await?;
         Ok(ObjectRef { name, bytes, sha256 })
     }
@@ -165,6 +166,13 @@ impl BackupWriter<'_> {
         let manifest =
             Manifest { catalog: moment.catalog.without_secrets(), sequences: moment.sequences.clone(), tables };
         self.write_blobs(&manifest, sources).await?;
+        // Without DDL, the log would need an earlier key forever.
+        if self.options.full
+            && self.store.is_encrypted()
+            && let Some(position) = moment.log
+        {
+            LogArchive::new(self.store.objects().clone(), position.log).rewrite_catalogs(position.stamp).await?;
+        }
         self.progress.set_phase("writing the manifest");
         let summary = BackupSummary {
             id,

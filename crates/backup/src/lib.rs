@@ -8,12 +8,15 @@
 //! | `blobs/CLUSTER/OBJECT` | The content of a blob |
 //! | `log/STAMP/…` | The change [`log`] that was turned on at this stamp |
 //!
+//! An encrypted repository has the same objects below `encrypted/`.
+//!
 //! Invariant: the content of an object never changes, and every byte that is read is covered by a checksum.
 
 pub mod blobs;
 mod chunk;
 mod claims;
 mod create;
+mod encryption;
 pub mod envelope;
 pub mod feed;
 mod job;
@@ -33,6 +36,7 @@ mod verify;
 pub use blobs::BlobStores;
 pub use claims::{Claim, Claims};
 pub use create::{BackupOptions, create_backup, last_attempt, next_backup_id};
+pub use encryption::KeyFile;
 pub use job::{Progress, ProgressReport, blocking, now};
 pub use listing::{ListedBackup, list_backups};
 pub use manifest::{BackupSummary, Chunk, Manifest, ObjectRef, sha256};

@@ -101,7 +101,7 @@ pub(crate) fn data_prefix(cluster: ClusterId) -> String {
     format!("data/{:016x}/", cluster.0)
 }
 
-/// Splits the name of a chunk or manifest into the ID of the backup that wrote it, and its checksum.
+/// Splits the name of a chunk or manifest into the ID of the backup that wrote it, and its fingerprint.
 pub(crate) fn split_data_name(name: &str) -> Option<(&str, &str)> {
     name.rsplit('/').next()?.split_once('_')
 }

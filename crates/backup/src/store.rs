@@ -3,10 +3,11 @@
 //! Invariant: a missing, short or altered object is a `DataCorrupted` error that names it. A store that is merely
 //! unreachable never causes that error.
 
+use crate::encryption::{EncryptedStore, Key, check_unencrypted};
 use crate::job::blocking;
 use crate::manifest::{BACKUP_FORMAT, BackupSummary, Chunk, Manifest, ObjectRef, SUMMARIES, sha256, time_of_id};
 use crate::{chunk, envelope};
-use atoll_model::{CATALOG_FORMAT, Error, ErrorKind, Result, Row, Table};
+use atoll_model::{CATALOG_FORMAT, Error, ErrorKind, Repository, Result, Row, Table};
 use atoll_ports::objects::{ObjectEntry, ObjectStore};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -14,6 +15,7 @@ use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::path::Path;
 use std::sync::Arc;
 
 /// The number of summaries that are read at a time.
@@ -24,12 +26,45 @@ const CONCURRENT_SUMMARIES: usize = 16;
 pub struct RepositoryStore {
     name: Arc<str>,
     objects: Arc<dyn ObjectStore>,
+    /// The key with which `objects` encrypts, if it does.
+    key: Option<Arc<Key>>,
 }
 
 impl RepositoryStore {
-    /// Wraps an object store. The name appears in errors.
-    pub fn new(name: &str, objects: Arc<dyn ObjectStore>) -> Self {
-        RepositoryStore { name: name.into(), objects }
+    /// Opens a repository whose directory or bucket is `objects`. Only an encrypted repository uses `key_file`.
+    ///
+    /// # Errors
+    /// - `NotInPrerequisiteState` if the option `encrypted` does not match the contents of the location.
+    /// - `ConfigurationFile` if the key is missing or wrong.
+    pub async fn open(repository: &Repository, objects: Arc<dyn ObjectStore>, key_file: Option<&Path>) -> Result<Self> {
+        let location = RepositoryStore::new(&repository.name, objects);
+        if !repository.is_encrypted() {
+            check_unencrypted(&location).await?;
+            return Ok(location);
+        }
+        let encrypted = EncryptedStore::open(location.clone(), key_file).await?;
+        let key = Some(encrypted.current_key().clone());
+        Ok(RepositoryStore { name: location.name, objects: Arc::new(encrypted), key })
+    }
+
+    /// Wraps an object store as it is. The name appears in errors.
+    pub(crate) fn new(name: &str, objects: Arc<dyn ObjectStore>) -> Self {
+        RepositoryStore { name: name.into(), objects, key: None }
+    }
+
+    /// Returns the same repository, accessed through a wrapper around its object store.
+    pub(crate) fn with_objects(&self, objects: Arc<dyn ObjectStore>) -> Self {
+        RepositoryStore { name: self.name.clone(), objects, key: self.key.clone() }
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.key.is_some()
+    }
+
+    /// Returns the text that stands for a checksum in the name of an object. It changes with the key, so a backup
+    /// reuses no chunk of an earlier key.
+    pub(crate) fn fingerprint(&self, checksum: &str) -> String {
+        self.key.as_ref().map_or_else(|| checksum.to_owned(), |key| key.conceal(checksum))
     }
 
     /// Returns the repository's name.
@@ -37,7 +72,7 @@ impl RepositoryStore {
         &self.name
     }
 
-    /// Returns the underlying store.
+    /// Returns the underlying store. In an encrypted repository, it encrypts and decrypts.
     pub fn objects(&self) -> &Arc<dyn ObjectStore> {
         &self.objects
     }

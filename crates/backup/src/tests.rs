@@ -59,7 +59,7 @@ impl BackupSnapshot for FakeSnapshot {
     }
 }
 
-async fn back_up(
+pub(crate) async fn back_up(
     store: &RepositoryStore,
     (cluster, second): (u64, i64),
     keys: impl IntoIterator<Item = i32>,
@@ -73,7 +73,7 @@ async fn back_up(
     crate::create_backup(store, &snapshot, &blobs, BackupOptions::default(), &Progress::default()).await
 }
 
-async fn verify_all(store: &RepositoryStore) -> Result<usize> {
+pub(crate) async fn verify_all(store: &RepositoryStore) -> Result<usize> {
     Ok(crate::verify_backups(store, store.backups().await?, &Progress::default()).await?.len())
 }
 

@@ -355,6 +355,8 @@ pub struct Atoll {
     /// A statement that is run at the start of each connection.
     connection_setup_sql: Option<&'static str>,
     has_tiny_segments: bool,
+    /// Additional environment variables of the process.
+    settings: Vec<(&'static str, String)>,
 }
 
 impl Atoll {
@@ -384,6 +386,7 @@ impl Atoll {
             disk,
             connection_setup_sql: None,
             has_tiny_segments,
+            settings: vec![],
         };
         atoll.restart().unwrap_or_else(|e| panic!("could not start a private Atoll: {e}"));
         atoll
@@ -411,6 +414,7 @@ impl Atoll {
                 .arg(self.data())
                 .args(["--sql-addr", &self.sql.to_string(), "--http-addr", &self.http.to_string()])
                 .envs(self.has_tiny_segments.then_some((TINY_SEGMENTS, "1")))
+                .envs(self.settings.clone())
                 .current_dir(self.directory.path())
                 .stdin(Stdio::null())
                 .stdout(output.try_clone()?)
@@ -420,6 +424,15 @@ impl Atoll {
         wait_until_ready(&mut process, &log, || Client::connect(self.sql, "atoll", "atoll"))?;
         self.process = Some(process);
         Ok(())
+    }
+
+    /// Like [`Atoll::restart`], with environment variables that also apply to later restarts.
+    ///
+    /// # Errors
+    /// If it does not start.
+    pub fn restart_with(&mut self, settings: Vec<(&'static str, String)>) -> io::Result<()> {
+        self.settings = settings;
+        self.restart()
     }
 
     /// Starts a server whose data directory is a dedicated file system of `megabytes`. Returns `None` if mounting is

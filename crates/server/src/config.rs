@@ -33,6 +33,8 @@ pub struct ServeConfig {
     pub cors_origins: Vec<CorsOrigin>,
     /// A file whose first line is the initial password of the user `atoll`. Used only if no role has a password yet.
     pub password_file: Option<PathBuf>,
+    /// A file with the keys for encrypted backup repositories.
+    pub backup_key_file: Option<PathBuf>,
     /// This node's ID in its cluster. Without one, the process is a standalone server.
     pub node_id: Option<u16>,
     /// Nodes of the cluster to join, as `host:port`. May include this node. A node without a cluster founds one if the
@@ -186,6 +188,7 @@ impl Default for ServeConfig {
             http_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 8080)).into(),
             cors_origins: vec![],
             password_file: None,
+            backup_key_file: None,
             node_id: None,
             join: vec![],
             spare: false,
@@ -366,6 +369,7 @@ mod tests {
         all.node_id = Some(1);
         all.zone = Some("z".into());
         all.password_file = Some("p".into());
+        all.backup_key_file = Some("k".into());
         all.cluster.advertise = Some("a".into());
         all.cluster.ca = Some("a".into());
         all.cluster.cert = Some("c".into());

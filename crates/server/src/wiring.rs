@@ -218,6 +218,10 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
     let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(config);
     tracing::info!(%total, %queries, %columns, %blocks, "memory sizes");
     resources::lock().memory_total_bytes = Some(total.0);
+    if let Some(path) = &config.backup_key_file {
+        // Otherwise a mistake would show only when this node becomes the coordinator.
+        atoll_backup::KeyFile::read(path).await?;
+    }
     let store = open_store(config).await?;
     crate::reclaim::start(Arc::downgrade(&store), MemorySizes::of(config));
     let (backend, front) = match config.node_id {
@@ -287,6 +291,7 @@ pub fn sql_engine(node: Arc<dyn Cluster>, workspace: Workspace, config: &ServeCo
         max_connections: config.limits.connections,
         plan_cache_size: config.cache.plans,
         statistics: config.statistics,
+        backup_key_file: config.backup_key_file.clone(),
         resources: resources::latest,
         result_cache_bytes: config.cache.answers.0,
     };

@@ -5,8 +5,9 @@
 
 use super::{LogArchive, damaged, open_envelope};
 use crate::{blocking, envelope};
-use atoll_model::{CATALOG_FORMAT, Catalog, CatalogDelta, Error, Result};
+use atoll_model::{CATALOG_FORMAT, Catalog, CatalogDelta, Error, ErrorKind, Result};
 use atoll_ports::change_log::Stamp;
+use atoll_ports::objects::ObjectEntry;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
@@ -84,6 +85,28 @@ impl LogArchive {
         catalog.ok_or_else(|| damaged(&self.catalog_name(stamp), "it does not match the catalog that it follows"))
     }
 
+    /// Writes the catalog that applies at a stamp again, with the others of its period. They then have the current key.
+    pub(crate) async fn rewrite_catalogs(&self, stamp: Stamp) -> Result<()> {
+        let entries: Vec<ObjectEntry> = self.store.list(&format!("{}catalogs/", self.prefix())).try_collect().await?;
+        let last = entries.iter().filter_map(stamp_of).filter(|own| *own <= stamp).max();
+        let Some(directory) = last.map(|last| self.directory("catalogs", last)) else { return Ok(()) };
+        for entry in &entries {
+            if !entry.name.starts_with(&directory) || stamp_of(entry).is_none() {
+                continue;
+            }
+            let rewrite = async {
+                let content = self.store.read(&entry.name, 0..entry.bytes).await?;
+                self.store.write(&entry.name, content).await
+            };
+            match rewrite.await {
+                // A damaged catalog or a lost key must not prevent backups. Verification reports both.
+                Err(error) if matches!(error.kind(), ErrorKind::DataCorrupted | ErrorKind::ConfigurationFile) => {}
+                rewritten => rewritten?,
+            }
+        }
+        Ok(())
+    }
+
     async fn read_stored(&self, stamp: Stamp) -> Result<Stored> {
         let name = self.catalog_name(stamp);
         let entry = self.find(&name).await?.ok_or_else(|| damaged(&name, "it is missing"))?;
@@ -102,4 +125,8 @@ impl LogArchive {
         })
         .await
     }
+}
+
+fn stamp_of(entry: &ObjectEntry) -> Option<Stamp> {
+    Stamp::parse(entry.name.rsplit('/').next()?)
 }

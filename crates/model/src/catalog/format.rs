@@ -27,6 +27,7 @@ impl Catalog {
             (11, self.uses_predefined_roles()),
             (CLUSTER_SETTINGS_FORMAT, !self.cluster_settings.are_unset() || self.default_groups().next().is_some()),
             (11, self.session_defaults.iter().any(|own| own.name == "transaction_timeout" && own.value != "0")),
+            (11, self.repositories.values().any(|repository| repository.options.contains_key("encrypted"))),
             (9, !self.repositories.is_empty()),
             (9, defaults.any(|name| matches!(name, "idle_session_timeout" | "log_min_duration_statement"))),
             (8, self.uses_namespaces() || self.uses_namespace_privileges() || !self.session_defaults.is_empty()),

@@ -110,6 +110,11 @@ impl Repository {
         self.option("log").is_some_and(|value| text::parse_bool(value).unwrap_or(false))
     }
 
+    /// Returns true if the repository's objects are encrypted. The keys are in each node's configuration.
+    pub fn is_encrypted(&self) -> bool {
+        self.option("encrypted").is_some_and(|value| text::parse_bool(value).unwrap_or(false))
+    }
+
     /// Returns the maximum size in bytes of the unarchived change log at one participant.
     pub fn max_log(&self) -> u64 {
         self.option("max_log").and_then(parse_size).unwrap_or(DEFAULT_MAX_LOG)
@@ -126,7 +131,8 @@ impl Repository {
             return Err(invalid("the URL of a repository must be an absolute path or the address of a bucket".into())
                 .hint("Use a URL such as '/mnt/backups' or 'https://host/bucket'."));
         }
-        let valid = [&["url"][..], &POLICY_OPTIONS[..], if is_bucket { &BUCKET_OPTIONS[..] } else { &[] }].concat();
+        let valid = [&["url", "encrypted"][..], &POLICY_OPTIONS[..], if is_bucket { &BUCKET_OPTIONS[..] } else { &[] }]
+            .concat();
         for (name, value) in &self.options {
             let expected = match name.as_str() {
                 name if !valid.contains(&name) => {
@@ -134,7 +140,7 @@ impl Repository {
                         .detail(format!("Valid options for this URL are: {}.", valid.join(", "))));
                 }
                 "every" | "keep" if parse_duration(value).is_none() => "an interval of at least 1 second",
-                "log" if text::parse_bool(value).is_err() => "a Boolean value",
+                "log" | "encrypted" if text::parse_bool(value).is_err() => "a Boolean value",
                 "max_log" if parse_size(value).is_none() => "a size such as '10GB'",
                 _ => continue,
             };

@@ -12,7 +12,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         Declaration {
             name: "repositories",
             columns: "name:text location:text every:text keep:text log:bool last_backup_at:timestamptz \
-                      next_backup_at:timestamptz last_error:text",
+                      next_backup_at:timestamptz last_error:text encrypted:bool",
             rows: RowGenerator::Fallible(|cx| rows(cx, BackupView::Repositories).boxed()),
         },
         Declaration {

@@ -34,13 +34,21 @@ impl Location {
         let (catalog, records) = (engine.cluster.catalog(), engine.cluster.job_store());
         let named = catalog.repositories.values().find(|other| other.id == repository.id);
         let named = named.or_else(|| catalog.repositories.values().find(|other| other.has_location_of(repository)));
+        // While the location is empty, only the catalog knows whether it is to be encrypted.
+        if let Some(named) = named
+            && named.is_encrypted() != repository.is_encrypted()
+        {
+            let message = format!("option \"encrypted\" does not match repository \"{}\"", named.name);
+            return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
+                .hint("That repository has the same location. Refer to it by its name."));
+        }
         let key = named.map(|named| format!("{CLAIM_PREFIX}{}", named.id));
         let (mut recorded, mut has_backups) = (None, false);
         if let Some((named, key)) = named.zip(key.as_ref()) {
             recorded = records.get(key).await?.and_then(|json| serde_json::from_slice::<Claim>(&json).ok());
             has_backups = recorded.is_none() && RepositoryState::load(&*records, named).await?.last_backup_at.is_some();
         }
-        let store = engine.repository(repository)?;
+        let store = engine.repository(repository).await?;
         let claims = Box::pin(Claims::read(&store, engine.cluster.backups().cluster())).await?;
         Ok(Location { store, claims, key, recorded, has_backups })
     }
@@ -106,7 +114,8 @@ pub(super) async fn record_unnamed_backup(engine: &EngineShared, repository: &Re
     let (records, path) = (engine.cluster.job_store(), repository.location());
     let stored = records.get(DIRECTORIES_KEY).await?;
     let mut paths: Vec<String> = stored.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
-    let has_lost_backups = paths.contains(&path) && list_backups(&engine.repository(repository)?).await?.len() == 1;
+    let store = engine.repository(repository).await?;
+    let has_lost_backups = paths.contains(&path) && list_backups(&store).await?.len() == 1;
     let warning = has_lost_backups.then(|| {
         Notice::new("WARNING", "01000", format!("the earlier backups in \"{path}\" are missing")).hint(
             "Check that the directory is mounted on this node. After CREATE REPOSITORY, such a backup fails."
@@ -121,18 +130,40 @@ pub(super) async fn record_unnamed_backup(engine: &EngineShared, repository: &Re
 
 /// Lists the backups. A repository that is missing from its location is an error, and not an empty list.
 pub(crate) async fn list(engine: &EngineShared, repository: &Repository) -> Result<Vec<ListedBackup>> {
-    let backups = list_backups(&engine.repository(repository)?).await?;
+    let backups = list_backups(&engine.repository(repository).await?).await?;
     if backups.is_empty() {
         Location::read(engine, repository).await?.check_identity()?;
     }
     Ok(backups)
 }
 
-/// Returns a warning if a repository calls for automatic backups, but belongs to another cluster.
-pub(crate) async fn foreign_warning(engine: &EngineShared, repository: &Repository) -> Option<Notice> {
-    let store =
-        engine.repository(repository).ok().filter(|_| repository.every().is_some() || repository.is_logged())?;
-    let error = Box::pin(Claims::read(&store, engine.cluster.backups().cluster())).await.ok()?.check_writer().err()?;
+/// Checks that a new repository matches the encryption of its location and this node's keys. Returns the notices for
+/// its creator. The location need not be readable yet.
+pub(crate) async fn check_new(engine: &EngineShared, repository: &Repository) -> Result<Vec<Notice>> {
+    let mut notices: Vec<Notice> = unencrypted_notice(engine, repository).into_iter().collect();
+    match engine.repository(repository).await {
+        Ok(store) if repository.every().is_some() || repository.is_logged() => {
+            notices.extend(foreign_warning(engine, &store).await);
+        }
+        Err(error) if matches!(error.kind(), ErrorKind::ConfigurationFile | ErrorKind::NotInPrerequisiteState) => {
+            return Err(error);
+        }
+        _ => {}
+    }
+    Ok(notices)
+}
+
+/// Returns a notice for an operator who may believe that a key file alone encrypts a repository.
+pub(super) fn unencrypted_notice(engine: &EngineShared, repository: &Repository) -> Option<Notice> {
+    (engine.has_backup_keys() && !repository.options.contains_key("encrypted")).then(|| {
+        Notice::new("NOTICE", "00000", format!("repository \"{}\" is not encrypted", repository.name))
+            .hint("Only repositories with the option encrypted 'on' use backup_key_file.")
+    })
+}
+
+/// Returns a warning if a repository belongs to another cluster.
+async fn foreign_warning(engine: &EngineShared, store: &RepositoryStore) -> Option<Notice> {
+    let error = Box::pin(Claims::read(store, engine.cluster.backups().cluster())).await.ok()?.check_writer().err()?;
     let message = format!("{}, so this cluster can only restore from it", error.message());
     Some(Notice::new("WARNING", "01000", message).hint(error.hint_text()?.to_owned()))
 }

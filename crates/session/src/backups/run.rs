@@ -3,7 +3,7 @@
 //! Invariant: the ID of an attempt is durable before the attempt writes anything. A later ID under this cluster's name
 //! therefore shows that a copy of the cluster writes to the same repository.
 
-use super::access::{open_for_backup, record_unnamed_backup};
+use super::access::{open_for_backup, record_unnamed_backup, unencrypted_notice};
 use super::state::RepositoryState;
 use crate::shared::EngineShared;
 use atoll_backup::log::check_own_log;
@@ -40,11 +40,12 @@ pub(crate) async fn back_up(
     progress.set_phase("waiting for another backup");
     let _lock = with_retries(|| source.lock()).await?;
     let state = RepositoryState::load(&*records, repository).await?;
-    let (mut store, is_established) = (engine.repository(repository)?, state.last_backup_at.is_some());
+    let (mut opened, is_established) = (None::<RepositoryStore>, state.last_backup_at.is_some());
     let write = async {
         progress.set_phase("reading the repository");
-        store.objects().check().await?;
-        store = open_for_backup(engine, repository, take_over).await?;
+        engine.check_repository(repository).await?;
+        let store = open_for_backup(engine, repository, take_over).await?;
+        opened = Some(store.clone());
         let run = BackupRun { engine, source, records: &*records, store: &store, is_established, full, progress };
         with_retries(|| run.attempt()).await
     };
@@ -52,6 +53,7 @@ pub(crate) async fn back_up(
     let mut state = match &result {
         Ok(backup) => {
             tracing::info!(repository = repository.name, backup = backup.id, rows = backup.rows, "backup is complete");
+            notices.extend(unencrypted_notice(engine, repository));
             RepositoryState::after_success(backup)
         }
         Err(error) => state.after_failure(error),
@@ -67,9 +69,9 @@ pub(crate) async fn back_up(
         }
         return result;
     };
-    if let (Ok(backup), Some(keep)) = (&result, repository.keep()) {
+    if let (Ok(backup), Some(store), Some(keep)) = (&result, &opened, repository.keep()) {
         progress.set_phase("removing expired backups");
-        if let Err(error) = Box::pin(atoll_backup::apply_retention(&store, backup, keep)).await {
+        if let Err(error) = Box::pin(atoll_backup::apply_retention(store, backup, keep)).await {
             let error = error.context("could not remove expired backups");
             tracing::warn!(repository = repository.name, "{error}");
             notices.push(Notice::new("WARNING", "01000", error.to_string()));

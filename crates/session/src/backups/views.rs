@@ -84,6 +84,7 @@ fn repository_row(status: RepositoryStatus) -> Row {
         time(status.last_backup_at),
         time(status.next_backup_at),
         text(status.last_error),
+        Value::Bool(repository.is_encrypted()),
     ]
 }
 

@@ -67,7 +67,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 let before = cx.catalog();
                 ownership::apply_as_owner(&cx.txn, command.clone(), &cx.identity().current_user).await?;
                 cx.shared.external.prepare(&cx.catalog(), command).await?;
-                Box::pin(warn_of_foreign_repository(cx, command)).await;
+                Box::pin(check_new_repository(cx, command)).await?;
                 cx.view.session.nesting.check_unused(&before, &cx.catalog(), tag)?;
                 deferred::check_no_pending_events(cx, &before, command, tag)?;
                 deferred::warn_of_immediate_keys(cx, &before, command);
@@ -105,11 +105,13 @@ fn recheck_privileges(cx: &StatementContext, steps: &[DdlStep], checked: &Catalo
     if latest.version <= checked.version { Ok(()) } else { privileges::check_steps(steps, &latest, cx.identity()) }
 }
 
-async fn warn_of_foreign_repository(cx: &StatementContext, command: &CatalogCommand) {
+async fn check_new_repository(cx: &StatementContext, command: &CatalogCommand) -> Result<()> {
     if let CatalogCommand::Repository(atoll_model::RepositoryChange::Create { name, .. }) = command
         && let Ok(repository) = cx.catalog().repository(name)
-        && let Some(warning) = crate::backups::access::foreign_warning(&cx.shared, repository).await
     {
-        cx.notice(warning);
+        for notice in crate::backups::access::check_new(&cx.shared, repository).await? {
+            cx.notice(notice);
+        }
     }
+    Ok(())
 }

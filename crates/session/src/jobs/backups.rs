@@ -53,7 +53,7 @@ async fn awaits_restore(engine: &EngineShared, repository: &Repository) -> bool 
     if catalog.tables.values().any(is_user_table) {
         return false;
     }
-    let newest = async { engine.repository(repository)?.find(None).await }.await;
+    let newest = async { engine.repository(repository).await?.find(None).await }.await;
     !newest.is_err_and(|error| error.kind() == ErrorKind::UndefinedObject)
 }
 

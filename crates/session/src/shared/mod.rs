@@ -18,7 +18,8 @@ use crate::job_state::Jobs;
 use crate::settings::Settings;
 use crate::stats::StatementStats;
 use activity::Sessions;
-use atoll_model::{Blob, Catalog, Error, ErrorKind, Result};
+use atoll_backup::RepositoryStore;
+use atoll_model::{Blob, Catalog, Error, ErrorKind, Repository, Result};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::objects::ObjectStore;
 use atoll_ports::services::Services;
@@ -27,6 +28,7 @@ use atoll_query::broker::ExternalServices;
 use atoll_query::read::{Engine, PartialAggregateCache, Workspace};
 use atoll_query::schema::Definitions;
 use results::ResultCache;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -49,6 +51,8 @@ pub struct EngineOptions {
     pub result_cache_bytes: u64,
     /// True if statement statistics are collected.
     pub statistics: bool,
+    /// The file with the keys for encrypted repositories. It is read at each use.
+    pub backup_key_file: Option<PathBuf>,
     /// Returns the latest sample of the server's resource usage.
     pub resources: fn() -> atoll_ports::monitor::Resources,
 }
@@ -132,9 +136,21 @@ secret_key '...').",
         Box::new(move |blob: &Blob| engine.objects(ObjectStoreRef::Blob(blob)))
     }
 
-    /// Opens a repository, without accessing it.
-    pub(crate) fn repository(&self, repository: &atoll_model::Repository) -> Result<atoll_backup::RepositoryStore> {
-        Ok(atoll_backup::RepositoryStore::new(&repository.name, self.external.services()?.repository(repository)?))
+    /// Checks that a repository's bucket is reachable and accepts the credentials.
+    pub(crate) async fn check_repository(&self, repository: &Repository) -> Result<()> {
+        let objects = self.external.services()?.repository(repository)?;
+        objects.check().await
+    }
+
+    /// Opens a repository, with this node's keys if it is encrypted.
+    pub(crate) async fn repository(&self, repository: &Repository) -> Result<RepositoryStore> {
+        let objects = self.external.services()?.repository(repository)?;
+        Box::pin(RepositoryStore::open(repository, objects, self.options.backup_key_file.as_deref())).await
+    }
+
+    /// Returns true if this node has keys for encrypted repositories.
+    pub(crate) fn has_backup_keys(&self) -> bool {
+        self.options.backup_key_file.is_some()
     }
 
     /// Returns the binder's view of a catalog.

@@ -164,6 +164,7 @@ impl Folder {
             server.try_into().map_err(|e: toml::de::Error| invalid(format!("[server]: {}", e.message())))?;
         config.data = self.0.join(&config.data);
         config.password_file = config.password_file.map(|file| self.0.join(file));
+        config.backup_key_file = config.backup_key_file.map(|file| self.0.join(file));
         let ports = config.http_addr.all().iter().chain([&config.sql_addr]).map(|address| address.port());
         if ports.into_iter().any(|port| port == 0) {
             return Err(invalid(

@@ -74,6 +74,27 @@ fn repository_with_literal_keys_keeps_them() -> TestResult {
 }
 
 #[test]
+fn encrypted_bucket_is_restored_unless_it_is_damaged() -> TestResult {
+    let (mock, mut atoll, keys) = (MockS3::start()?, Atoll::start(), tempfile::NamedTempFile::new()?);
+    std::fs::write(keys.path(), "5a".repeat(32))?;
+    atoll.terminate()?;
+    atoll.restart_with(vec![("ATOLL_BACKUP_KEY_FILE", keys.path().display().to_string())])?;
+    let client = &mut connect(&atoll);
+    let location = format!("'http://{}/films' OPTIONS ({CREDENTIALS}, encrypted 'on')", mock.address);
+    run(client, "CREATE TABLE t AS SELECT md5(n::text) AS v FROM generate_series(1, 10000) n");
+    run(client, &format!("BACKUP TO {location}"));
+    run(client, &format!("RESTORE TABLE t AS u FROM {location}"));
+    assert_eq!(rows(client, "SELECT count(*) FROM t NATURAL JOIN u"), ["10000"]);
+    let intact = mock.state().objects.clone();
+    for (key, bytes) in intact.iter().filter(|(_, bytes)| bytes.starts_with(b"ATOLLENC")) {
+        mock.state().objects.insert(key.clone(), bytes[..bytes.len() - 1].to_vec());
+        assert_eq!(expect_sql_error(client, &format!("VERIFY BACKUP IN {location}")).0, "XX001", "{key}");
+        mock.state().objects.insert(key.clone(), bytes.clone());
+    }
+    Ok(())
+}
+
+#[test]
 fn backup_that_is_not_listed_fails() -> TestResult {
     let (mock, atoll) = (MockS3::start()?, Atoll::start());
     mock.state().hides_objects = true;

@@ -1,6 +1,6 @@
 //! Creates, alters and drops repositories.
 //!
-//! Invariant: a repository's location never changes, and at most one repository receives the change log.
+//! Invariant: a repository's location and encryption never change, and at most one repository receives the change log.
 
 use super::{limits, names};
 use crate::catalog::{Catalog, OptionChange, Repository, RepositoryChange};
@@ -28,6 +28,11 @@ pub(super) fn apply(catalog: &mut Catalog, change: &RepositoryChange) -> Result<
             if new.location() != old.location() {
                 let message = format!("cannot change the location of repository \"{name}\"");
                 return Err(Error::new(ErrorKind::InvalidParameterValue, message).hint("Create another repository."));
+            }
+            if new.is_encrypted() != old.is_encrypted() {
+                let message = format!("cannot change the encryption of repository \"{name}\"");
+                return Err(Error::new(ErrorKind::InvalidParameterValue, message)
+                    .hint("Create another repository at a new location."));
             }
             insert(catalog, new)
         }

@@ -109,10 +109,9 @@ impl Request {
         progress: &Arc<Progress>,
         notices: &mut Vec<Notice>,
     ) -> Result<Execution> {
-        let store = cx.shared.repository(&self.repository)?;
         // A backup makes this check itself, in order to record its failure.
         if !matches!(self.action, BackupAction::Create(_)) {
-            store.objects().check().await?;
+            cx.shared.check_repository(&self.repository).await?;
         }
         let rows = match &self.action {
             BackupAction::Create(_) => {
@@ -123,10 +122,12 @@ impl Request {
                 access::list(cx.shared, &self.repository).await?.into_iter().map(backup_row).collect()
             }
             BackupAction::Verify { id, all, .. } => {
+                let store = cx.shared.repository(&self.repository).await?;
                 let backups = backups_to_verify(&store, id.as_deref(), *all).await?;
                 verify_backups(&store, backups, progress).await?.into_iter().map(verified_row).collect()
             }
             BackupAction::Restore(statement) => {
+                let store = cx.shared.repository(&self.repository).await?;
                 return Box::pin(restore::run(cx, &store, statement, progress, notices)).await;
             }
         };

@@ -1,0 +1,140 @@
+//! Tests of encrypted repositories.
+
+use super::{Vault, await_archive};
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::http::request;
+use atoll_e2e::server::{Atoll, atoll_command};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+const VARIABLE: &str = "ATOLL_BACKUP_KEY_FILE";
+const OLD_KEY: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
+const NEW_KEY: &str = "ffeeddccbbaa99887766554433221100ffeeddccbbaa99887766554433221100";
+
+/// Atomically replaces a key file, and returns its path.
+fn write_keys(directory: &Path, name: &str, keys: &[&str]) -> io::Result<String> {
+    let (temporary, path) = (directory.join("temporary"), directory.join(name));
+    fs::write(&temporary, keys.join("\n"))?;
+    fs::rename(&temporary, &path).map(|()| path.display().to_string())
+}
+
+fn start_with_keys(file: &str) -> io::Result<Atoll> {
+    let mut atoll = Atoll::start();
+    atoll.terminate()?;
+    atoll.restart_with(vec![(VARIABLE, file.to_owned())]).map(|()| atoll)
+}
+
+/// Returns the content of each file below a path.
+fn contents(path: &Path) -> io::Result<BTreeMap<PathBuf, Vec<u8>>> {
+    if path.is_file() {
+        return Ok(BTreeMap::from([(path.to_owned(), fs::read(path)?)]));
+    }
+    let mut all = BTreeMap::new();
+    for entry in fs::read_dir(path)? {
+        all.extend(contents(&entry?.path())?);
+    }
+    Ok(all)
+}
+
+/// Runs `atoll backup`, checks its exit code, and returns all of its output.
+#[track_caller]
+fn backup_command(arguments: &[&str], code: i32) -> io::Result<String> {
+    let output = atoll_command()?.arg("backup").args(arguments).output()?;
+    assert_eq!(output.status.code(), Some(code), "{arguments:?}: {output:?}");
+    Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[test]
+fn rows_blobs_and_the_log_are_encrypted_and_outlive_their_first_key() -> io::Result<()> {
+    let (keys, vault) = (tempfile::tempdir()?, Vault::new());
+    let mut original = start_with_keys(&write_keys(keys.path(), "server", &[OLD_KEY])?)?;
+    let (client, url) = (&mut connect(&original), &vault.url);
+    run(client, "CREATE TABLE confidential AS SELECT 1 AS id");
+    let upload = request(original.http_address(), &["POST /blobs", "Content-Type: image/png"], b"confidential")?;
+    let blob = upload.field("id").expect("the response has an ID");
+    run(client, &format!("CREATE REPOSITORY vault OPTIONS (url {url}, encrypted 'on', log 'on')"));
+    await_query_result(client, "SELECT encrypted, last_backup_at IS NOT NULL FROM atoll.repositories", &["t,t"]);
+    run(client, "INSERT INTO confidential VALUES (2)");
+    await_archive(client);
+
+    write_keys(keys.path(), "server", &[NEW_KEY, OLD_KEY])?;
+    await_archive(client);
+    run(client, "BACKUP TO vault WITH (full = true)");
+    let backup = rows(client, "SELECT max(backup) FROM atoll.backups").concat();
+    run(client, "INSERT INTO confidential VALUES (3)");
+    await_archive(client);
+    run(client, "VERIFY BACKUP ALL IN vault");
+    original.kill();
+
+    let log = fs::read_to_string(original.log())?;
+    assert!(!log.contains(OLD_KEY) && !log.contains(NEW_KEY));
+    for (file, bytes) in contents(vault.directory.path())? {
+        let is_barrier = file.ends_with("19700101-000000.000-0000");
+        assert!(bytes.is_empty() || bytes.starts_with(b"ATOLLENC") || is_barrier, "{}", file.display());
+        assert!(!String::from_utf8_lossy(&bytes).contains("confidential"), "{}", file.display());
+    }
+
+    let (path, both) = (vault.directory.path().display().to_string(), keys.path().join("server").display().to_string());
+    let new = write_keys(keys.path(), "new", &[NEW_KEY])?;
+    assert!(backup_command(&["list", &path], 1)?.contains("is encrypted"));
+    assert!(backup_command(&["list", &path, "--key-file", &both], 0)?.contains("restorable until"));
+    backup_command(&["verify", &path, "--all", "--key-file", &both], 0)?;
+    assert!(backup_command(&["verify", &path, "--all", "--key-file", &new], 1)?.contains("needs key"));
+
+    let target = start_with_keys(&new)?;
+    let client = &mut connect(&target);
+    assert_eq!(expect_sql_error(client, &format!("RESTORE FROM {url}")).0, "55000");
+    run(client, &format!("RESTORE FROM {url} OPTIONS (encrypted 'on') AS OF 'latest' WITH (backup = '{backup}')"));
+    assert_eq!(rows(client, "TABLE confidential ORDER BY 1"), ["1", "2", "3"]);
+    assert_eq!(request(target.http_address(), &[&format!("GET /blobs/{blob}")], b"")?.text(), "confidential");
+    Ok(())
+}
+
+#[test]
+fn nodes_without_the_key_write_nothing() -> io::Result<()> {
+    let (keys, vault) = (tempfile::tempdir()?, Vault::new());
+    let files = [write_keys(keys.path(), "right", &[OLD_KEY])?, write_keys(keys.path(), "wrong", &[NEW_KEY])?];
+    let cluster = Cluster::start_with(3, &|node| {
+        files.get(node.id - 1).map(|file| (VARIABLE, file.clone())).into_iter().collect()
+    });
+    let [right, wrong, keyless] = &mut [1, 2, 3].map(|id| connect(cluster.node(id)));
+    let create = format!("CREATE REPOSITORY vault OPTIONS (url {}, encrypted 'on')", vault.url);
+    let unencrypted = format!("BACKUP TO {} WITH (take_over = true)", vault.url);
+    run(right, "CREATE TABLE t AS SELECT 1 AS id");
+    assert_eq!(expect_sql_error(keyless, &create).0, "F0000");
+    run(right, &create);
+    await_query_result(keyless, "SELECT name FROM atoll.repositories", &["vault"]);
+    assert_eq!(expect_sql_error(keyless, "BACKUP TO vault").0, "F0000");
+    assert_eq!(expect_sql_error(keyless, &unencrypted).0, "55000");
+    assert!(contents(vault.directory.path())?.is_empty());
+
+    run(right, "BACKUP TO vault");
+    let before = contents(vault.directory.path())?;
+    for client in [wrong, keyless] {
+        for sql in ["BACKUP TO vault", "VERIFY BACKUP IN vault", "RESTORE TABLE t AS u FROM vault"] {
+            assert_eq!(expect_sql_error(client, sql).0, "F0000", "{sql}");
+        }
+        assert_eq!(expect_sql_error(client, &unencrypted).0, "55000");
+    }
+    assert_eq!(contents(vault.directory.path())?, before);
+    run(right, "RESTORE TABLE t AS u FROM vault");
+    assert_eq!(rows(right, "TABLE u"), ["1"]);
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs the last release: scripts/test --upgrade"]
+fn release_before_the_rolling_upgrade_rejects_an_encrypted_repository() -> io::Result<()> {
+    let (keys, vault) = (tempfile::tempdir()?, Vault::new());
+    let atoll = start_with_keys(&write_keys(keys.path(), "server", &[OLD_KEY])?)?;
+    run(&mut connect(&atoll), &format!("BACKUP TO {} OPTIONS (encrypted 'on')", vault.url));
+    let (before, earlier) = (contents(vault.directory.path())?, Cluster::start_earlier(1));
+    let client = &mut connect(&earlier);
+    for (statement, expected) in [("RESTORE FROM", "0A000"), ("VERIFY BACKUP IN", "0A000"), ("BACKUP TO", "58030")] {
+        assert_eq!(expect_sql_error(client, &format!("{statement} {}", vault.url)).0, expected, "{statement}");
+    }
+    assert_eq!(contents(vault.directory.path())?, before);
+    Ok(())
+}
