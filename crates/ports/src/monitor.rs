@@ -7,10 +7,12 @@ use crate::supervisor::JobStatus;
 use atoll_macros::dyn_async;
 use atoll_model::{DatabaseId, NodeId, RelationId, Result};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
-/// Observes and signals all nodes. A node that does not respond is omitted. A standalone server has no node ID.
+/// Observes and signals all nodes. A node that does not respond is omitted, except from [`NodeReports`]. A standalone
+/// server has no node ID.
 #[dyn_async]
 pub trait Monitor: Send + Sync {
     /// Registers the source of this node's reports, which also serves later terms.
@@ -40,6 +42,9 @@ pub trait Monitor: Send + Sync {
     /// Returns each node's recent activity.
     async fn history(&self) -> Vec<(Option<NodeId>, Vec<HistoryPeriod>)>;
 
+    /// Returns each node's [`LocalMonitor::statement_history`].
+    async fn statement_history(&self) -> NodeReports<Option<StatementHistory>>;
+
     /// Returns each node's background jobs.
     async fn jobs(&self) -> Vec<(Option<NodeId>, Vec<JobStatus>)>;
 
@@ -60,6 +65,31 @@ pub trait LocalMonitor: Send + Sync {
 
     /// Returns the activity of the last day, oldest first.
     fn history(&self) -> Vec<HistoryPeriod>;
+
+    /// Returns the statements of the last day, or `None` if statistics are turned off.
+    fn statement_history(&self) -> Option<StatementHistory>;
+}
+
+/// An entry for every node of the cluster, including those that are down.
+pub type NodeReports<T> = BTreeMap<Option<NodeId>, Result<T, NoReport>>;
+
+/// The reason why a node has sent no report.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NoReport {
+    /// The node is down or unreachable.
+    NoResponse,
+    /// The node's release does not know the request.
+    NotUpgraded,
+}
+
+impl NoReport {
+    /// Returns the name shown in system views.
+    pub fn name(self) -> &'static str {
+        match self {
+            NoReport::NoResponse => "no response",
+            NoReport::NotUpgraded => "not upgraded",
+        }
+    }
 }
 
 /// A request to another session.
@@ -186,4 +216,69 @@ pub struct HistoryPeriod {
     pub cpu_percent: Option<f64>,
     /// The resident memory.
     pub memory_bytes: Option<u64>,
+}
+
+/// The statements that a node's clients have run. Times are in microseconds since the Unix epoch.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StatementHistory {
+    /// The time at which the node began to record.
+    pub since: i64,
+    /// The intervals, oldest first. Idle ones may be missing.
+    pub intervals: Vec<StatementInterval>,
+}
+
+impl StatementHistory {
+    /// The time for which an interval is kept after its end.
+    pub const RETENTION_MICROS: i64 = 24 * 3_600_000_000;
+}
+
+/// The calls that have ended during an interval.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct StatementInterval {
+    /// The start.
+    pub began: i64,
+    /// The end, which is in the future for the current interval.
+    pub ended: i64,
+    /// The calls of the most expensive statements.
+    pub statements: BTreeMap<Arc<StatementKey>, CallTotals>,
+    /// All other calls, without a plan.
+    pub rest: CallTotals,
+}
+
+/// A statement of one role in one database.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct StatementKey {
+    /// A hash of the role and of the whole normalized text.
+    pub id: i64,
+    /// The database.
+    pub database: DatabaseId,
+    /// The role.
+    pub user: String,
+    /// The start of the normalized text.
+    pub text: String,
+}
+
+/// The sum of one or more calls.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct CallTotals {
+    /// The number of calls.
+    pub calls: u64,
+    /// The number of those that failed.
+    pub failed: u64,
+    /// The number of rows returned or changed.
+    pub rows: u64,
+    /// The number of fragments accessed.
+    pub fragments: u64,
+    /// The total duration, including lock waits.
+    pub total_micros: u64,
+    /// The number of calls that waited for a lock.
+    pub lock_waits: u64,
+    /// The total duration of their waits.
+    pub lock_wait_micros: u64,
+    /// The duration of the slowest call.
+    pub max_micros: u64,
+    /// The end of that call.
+    pub slowest_at: i64,
+    /// The outline of that call's plan.
+    pub plan: Option<Arc<str>>,
 }

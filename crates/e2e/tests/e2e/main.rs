@@ -92,6 +92,7 @@ mod small_plans;
 mod snapshots;
 mod splits;
 mod stale_state;
+mod statement_history;
 mod tpch;
 mod triggers;
 mod tutorial;

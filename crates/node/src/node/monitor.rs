@@ -8,7 +8,8 @@ use crate::term::{NodeRequest, Resource};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::monitor::{
-    HistoryPeriod, LocalMonitor, LockInfo, LockTarget, Monitor, Resources, SessionInfo, Signal,
+    HistoryPeriod, LocalMonitor, LockInfo, LockTarget, Monitor, NoReport, NodeReports, Resources, SessionInfo, Signal,
+    StatementHistory,
 };
 use atoll_ports::supervisor::{self, JobStatus};
 use atoll_protocol::locks::Mode;
@@ -30,6 +31,8 @@ struct Responses<T> {
     reports: Vec<(Option<NodeId>, T)>,
     /// The error from a node that did not respond, although its release supports the request.
     failure: Option<Error>,
+    /// The nodes whose release does not support the request.
+    outdated: Vec<NodeId>,
 }
 
 impl ClusterMonitor {
@@ -54,6 +57,7 @@ impl ClusterMonitor {
             MonitorRequest::Resources => wire::encode(epoch, &local.resources()),
             MonitorRequest::History => wire::encode(epoch, &local.history()),
             MonitorRequest::Jobs => wire::encode(epoch, &supervisor::jobs()),
+            MonitorRequest::StatementHistory => wire::encode(epoch, &local.statement_history()),
         }
     }
 
@@ -91,7 +95,7 @@ impl ClusterMonitor {
     }
 
     async fn gather<T: DeserializeOwned>(&self, own: Option<T>, request: MonitorRequest) -> Responses<T> {
-        let mut failure = None;
+        let (mut failure, mut outdated) = (None, Vec::new());
         let mut reports = Vec::from_iter(own.map(|report| (self.me(), report)));
         if let Some(term) = &self.node.role.term {
             let request = NodeRequest::Monitor(request);
@@ -101,18 +105,28 @@ impl ClusterMonitor {
             for (peer, response) in peers.into_iter().zip(responses) {
                 match response {
                     Ok(report) => reports.push((Some(peer), report)),
-                    Err(error) if error.kind() == ErrorKind::NotSupported => {}
+                    Err(error) if error.kind() == ErrorKind::NotSupported => outdated.push(peer),
                     Err(error) => failure = Some(error),
                 }
             }
         }
         reports.sort_by_key(|(node, _)| *node);
-        Responses { reports, failure }
+        Responses { reports, failure, outdated }
+    }
+
+    /// Like [`Self::gather`], with an entry for each node that has not responded or is not in the term.
+    async fn gather_all<T: DeserializeOwned>(&self, own: Option<T>, request: MonitorRequest) -> NodeReports<T> {
+        let Responses { reports, outdated, .. } = self.gather(own, request).await;
+        let mut all = NodeReports::<T>::new();
+        all.extend(self.node.sites.nodes().iter().map(|member| (Some(member.node), Err(NoReport::NoResponse))));
+        all.extend(outdated.into_iter().map(|node| (Some(node), Err(NoReport::NotUpgraded))));
+        all.extend(reports.into_iter().map(|(node, report)| (node, Ok(report))));
+        all
     }
 
     async fn gather_sessions(&self, process_id: Option<i32>) -> (Vec<SessionInfo>, Option<Error>) {
         let own = self.local().map(|local| self.local_sessions(&*local, process_id));
-        let Responses { reports, failure } = self.gather(own, MonitorRequest::Sessions(process_id)).await;
+        let Responses { reports, failure, .. } = self.gather(own, MonitorRequest::Sessions(process_id)).await;
         (reports.into_iter().flat_map(|(_, sessions)| sessions).collect(), failure)
     }
 }
@@ -178,6 +192,11 @@ impl Monitor for ClusterMonitor {
     async fn history(&self) -> Vec<(Option<NodeId>, Vec<HistoryPeriod>)> {
         let own = self.local().map(|local| local.history());
         self.gather(own, MonitorRequest::History).await.reports
+    }
+
+    async fn statement_history(&self) -> NodeReports<Option<StatementHistory>> {
+        let own = self.local().map(|local| local.statement_history());
+        self.gather_all(own, MonitorRequest::StatementHistory).await
     }
 
     async fn jobs(&self) -> Vec<(Option<NodeId>, Vec<JobStatus>)> {

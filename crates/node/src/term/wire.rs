@@ -243,6 +243,8 @@ pub(crate) enum MonitorRequest {
     History,
     /// Response: `Vec<JobStatus>`.
     Jobs,
+    /// Response: `Option<StatementHistory>`.
+    StatementHistory,
 }
 
 impl NodeRequest {
@@ -257,7 +259,7 @@ impl NodeRequest {
             NodeRequest::CatalogFormat => 8,
             NodeRequest::Notify(..) => 9,
             NodeRequest::CatalogDelta(..) | NodeRequest::DiscardSequenceRange(_) | NodeRequest::Waiters(_) => 11,
-            NodeRequest::Monitor(MonitorRequest::Jobs) => 12,
+            NodeRequest::Monitor(MonitorRequest::Jobs | MonitorRequest::StatementHistory) => 12,
             NodeRequest::InterruptLayoutChange(_) | NodeRequest::Monitor(_) => 10,
             NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,
             NodeRequest::Ping | NodeRequest::ForCoordinator(_) => 11,

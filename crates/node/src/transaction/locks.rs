@@ -72,6 +72,10 @@ impl LockSet {
         (held, *self.awaited.lock())
     }
 
+    pub(super) fn awaits_cluster_lock(&self) -> bool {
+        self.awaited.lock().is_some()
+    }
+
     pub(super) fn release(&self, manager: &TableLockManager) {
         self.table_locks.lock().clear();
         self.cluster_locks.lock().clear();

@@ -217,6 +217,12 @@ impl Transaction for Txn {
         self.usage().take_used_replicas()
     }
 
+    fn is_waiting_for_lock(&self) -> bool {
+        self.lock_set.awaits_cluster_lock()
+            || !self.node.table_locks.blockers(self.id).is_empty()
+            || self.branch_set.all().iter().any(|(_, branch)| !branch.blocked_by().is_empty())
+    }
+
     fn start_recording_reads(&self) {
         self.usage().start_recording();
     }

@@ -251,6 +251,10 @@ pub trait Transaction: Send + Sync {
     /// Returns and clears the sorted list of replicas that the statement has accessed.
     fn take_replica_accesses(&self) -> Vec<ReplicaAccess>;
 
+    /// Returns true if the transaction is known to wait for a table lock or a row lock. Another node reports a wait
+    /// only after a delay, and an external database never does.
+    fn is_waiting_for_lock(&self) -> bool;
+
     /// Starts recording the fragments that the statement reads.
     fn start_recording_reads(&self);
 

@@ -14,7 +14,7 @@ pub(crate) use advisory::toggle_database;
 pub use advisory::{AdvisoryCall, AdvisoryScope};
 pub use random::RandomGenerator;
 pub use signals::send_signal;
-pub use totals::{StatementTotals, Totals};
+pub use totals::{HIDDEN_TEXT, StatementTotals, Totals};
 pub use triggers::{TransitionTable, TriggerCall};
 
 use atoll_model::{Consumer, DatabaseId, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};

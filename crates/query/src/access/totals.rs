@@ -1,6 +1,10 @@
 //! Snapshots of the statistics of statements and endpoints.
 
 use super::FilterColumns;
+use atoll_model::DatabaseId;
+
+/// What a role sees instead of the text of a statement whose user it may not monitor.
+pub const HIDDEN_TEXT: &str = "<insufficient privilege>";
 
 /// A snapshot of call statistics.
 #[derive(Clone, Copy, Default, Debug)]
@@ -40,6 +44,10 @@ impl Totals {
 /// A snapshot of one statement's statistics.
 #[derive(Debug)]
 pub struct StatementTotals {
+    /// A hash of the role and the text, unless the text is hidden.
+    pub id: Option<i64>,
+    /// The database in which the statement ran.
+    pub database: DatabaseId,
     /// The role that ran the statement.
     pub user: String,
     /// The statement's text, with parameters in place of its constants.

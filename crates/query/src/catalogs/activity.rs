@@ -1,6 +1,6 @@
 //! Views of this node's statement statistics and result cache, and of lock waits.
 
-use super::table::{Context, Declaration, async_table, b, o, optional_float, optional_text, t, table};
+use super::table::{Context, Declaration, async_table, b, database_name, o, optional_float, optional_text, t, table};
 use crate::access::StatementTotals;
 use crate::rows::number;
 use crate::system::definitions as def;
@@ -16,13 +16,12 @@ pub(super) fn tables() -> Vec<Declaration> {
              total_exec_time:float8 min_exec_time:float8 max_exec_time:float8 mean_exec_time:float8 \
              stddev_exec_time:float8 rows:int8",
         |s| {
-            let row = |StatementTotals { user, normalized_text, totals, .. }| {
-                let id = Value::Int8(atoll_model::hash_values(&[&t(&user), &t(&normalized_text)]).cast_signed());
+            let row = |StatementTotals { id, database, user, normalized_text, totals, .. }| {
                 vec![
                     o(def::role_oid(s.catalog, &user)),
-                    o(atoll_model::DatabaseId::DEFAULT.0),
+                    o(database.0),
                     b(true),
-                    id,
+                    id.map_or(Value::Null, Value::Int8),
                     t(normalized_text),
                     Value::Null,
                     Value::Null,
@@ -43,7 +42,8 @@ pub(super) fn tables() -> Vec<Declaration> {
 /// Returns the activity views in the schema `atoll`.
 pub(super) fn atoll_views() -> Vec<Declaration> {
     const STATEMENTS: &str = "user_name:text query:text calls:int8 failed:int8 rows:int8 total_ms:float8 \
-    mean_ms:float8 max_ms:float8 last_call:timestamptz p95_ms:float8 fragments:int8 sites:int8 advice:text";
+    mean_ms:float8 max_ms:float8 last_call:timestamptz p95_ms:float8 fragments:int8 sites:int8 advice:text \
+    database:text query_id:int8";
     vec![
         table("cache", "answers:int8 bytes:int8 hits:int8 misses:int8", |s| vec![s.session.cache()]),
         table("cached_answers", "user_name:text query:text bytes:int8 made_at:timestamptz", |s| {
@@ -63,7 +63,7 @@ pub(super) fn atoll_views() -> Vec<Declaration> {
 
 fn statement_row(
     s: &Context<'_>,
-    StatementTotals { user, normalized_text, totals, filter_columns }: StatementTotals,
+    StatementTotals { id, database, user, normalized_text, totals, filter_columns }: StatementTotals,
 ) -> Row {
     let advice = filter_columns
         .iter()
@@ -82,5 +82,7 @@ fn statement_row(
         number(totals.fragments),
         number(totals.sites),
         optional_text(advice),
+        database_name(s.catalog, database),
+        id.map_or(Value::Null, Value::Int8),
     ]
 }

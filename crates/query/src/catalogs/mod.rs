@@ -33,6 +33,7 @@ mod segments;
 mod sequences;
 mod sessions;
 mod show_create;
+mod statement_history;
 mod table;
 mod text;
 mod topics;
@@ -111,6 +112,7 @@ static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
         (ATOLL, sessions::atoll_views()),
         (ATOLL, resources::tables()),
         (ATOLL, jobs::tables()),
+        (ATOLL, statement_history::tables()),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

@@ -3,7 +3,7 @@
 //! Invariant: a session's client, state and statement are shown only to roles that may see its user's activity.
 
 use super::table::{Context, Declaration, async_table, b, o, optional_node, t, time};
-use crate::access::toggle_database;
+use crate::access::{HIDDEN_TEXT, toggle_database};
 use crate::rows::number;
 use atoll_model::{Row, Value};
 use atoll_ports::advisory::AdvisoryKey;
@@ -60,7 +60,7 @@ fn details<'a>(cx: &Context<'_>, session: &'a SessionInfo) -> Option<&'a Session
 fn query_text(cx: &Context<'_>, details: Option<&SessionInfo>) -> Value {
     let is_secret = |query: &str| may_contain_password(query) || query.contains("://");
     let shown = details.filter(|session| !is_secret(&session.query) || cx.session.can_monitor(&session.user));
-    t(shown.map_or("<insufficient privilege>", |session| session.query.as_str()))
+    t(shown.map_or(HIDDEN_TEXT, |session| session.query.as_str()))
 }
 
 fn activity_row(cx: &Context<'_>, session: &SessionInfo) -> Row {

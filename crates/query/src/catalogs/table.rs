@@ -226,6 +226,11 @@ pub(super) fn optional_node(node: Option<atoll_model::NodeId>) -> Value {
     node.map_or(Value::Null, |node| Value::Int8(node.0.into()))
 }
 
+/// Builds the name of a database, or NULL if it has been dropped.
+pub(super) fn database_name(catalog: &Catalog, database: atoll_model::DatabaseId) -> Value {
+    catalog.databases.get(&database).map_or(Value::Null, |database| t(&database.name))
+}
+
 /// Builds a text array.
 pub(super) fn texts(texts: impl IntoIterator<Item = String>) -> Value {
     Value::Array(texts.into_iter().map(Value::Text).collect())

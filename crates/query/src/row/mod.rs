@@ -30,6 +30,7 @@ mod locking_cursor;
 mod lookup;
 mod mixed_order;
 mod nested;
+mod outline;
 mod output;
 mod plan;
 mod point;

@@ -260,6 +260,11 @@ impl RowPlan {
         self.sources.has_system_table() || !self.algebra.system_times.is_empty()
     }
 
+    /// Returns true if the statement reads a system view.
+    pub fn reads_system_view(&self) -> bool {
+        self.sources.has_system_table()
+    }
+
     /// Returns the relations that the statement reads or changes, and the routines that it calls.
     pub fn objects(&self) -> BTreeSet<RelationId> {
         let mut objects = self.summary.scanned.clone();

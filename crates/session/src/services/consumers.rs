@@ -4,7 +4,7 @@
 
 use super::changes_rows;
 use crate::statement::StatementContext;
-use crate::stats::{StatementRun, StatsSlot};
+use crate::stats::{CallPlan, StatementRun, StatsSlot};
 use atoll_model::{Catalog, ConsumerDefinition, EVENT_ID, Error, Result, Row, Table};
 use atoll_query::broker::visible_columns;
 use atoll_query::row::{self, BindOptions, RowPlan, RunContext};
@@ -14,7 +14,7 @@ use atoll_sql::syntax;
 use atoll_sql::syntax::tree::{Dml, Name, Statement};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// One statement of a consumer, with its latest plan.
 pub(crate) struct ConsumerStatement {
@@ -60,11 +60,12 @@ impl ConsumerStatement {
         let run = StatementRun {
             slot: &bound.stats,
             sql: &self.text,
-            plan: &bound.plan,
-            user: &cx.identity().current_user,
+            plan: CallPlan { plan: &bound.plan, values: &[], types: &[] },
+            identity: cx.identity(),
             txn: Some(&cx.txn),
             replica_usage: None,
             started_at,
+            lock_wait: Duration::ZERO,
         };
         cx.shared.statement_stats.record(run, result).map(drop)
     }

@@ -38,7 +38,7 @@ use crate::services::{blobs, idempotency};
 use crate::settings::{self, Settings};
 use crate::shared::EngineShared;
 use crate::statement::{SessionState, StatementContext, interrupted};
-use crate::stats::{ReplicaUsage, StatementRun};
+use crate::stats::{CallPlan, ReplicaUsage, StatementRun};
 use atoll_macros::dyn_async;
 use atoll_model::{Blob, Error, ErrorKind, RelationId, Result, Site, Value, Zone};
 use atoll_ports::interrupt::interruptible;
@@ -132,11 +132,12 @@ impl SqlSession {
         let run = StatementRun {
             slot: &portal.bound.stats,
             sql: &portal.prepared.sql,
-            plan,
-            user: &portal.bound.identity.current_user,
+            plan: CallPlan { plan, values: portal.values, types: portal.types },
+            identity: &portal.bound.identity,
             txn: self.block.current.txn(),
             replica_usage: Some(&self.replica_usage),
             started_at,
+            lock_wait: self.state.lock_waits.take(),
         };
         let execution = self.state.shared.statement_stats.record(run, result)?;
         self.forwarding.apply(&self.block, &self.replica_usage, execution)
@@ -195,8 +196,13 @@ impl Session for SqlSession {
         let is_first = block.current.txn().is_none();
         let can_replay = block.is_clustered && is_first && portal.bound.dml_plan().is_some();
         block.start_timer();
-        let mut runner = Runner { block, cursors, superuser_cache };
+        // Discard the waits of statements that were not counted.
+        state.lock_waits.take();
+        let mut runner = Runner { block, cursors, superuser_cache, rebound: None };
         let result = interruptible(pin!(runner.run(portal)), interrupted(&state.canceller, timeout)).await;
+        // The statistics need the role and the plan with which a query or a change has run.
+        let rebound = runner.rebound.filter(|_| portal.bound.dml_plan().is_some());
+        let portal = Portal { bound: rebound.as_deref().unwrap_or(portal.bound), ..portal };
         if result.is_err() && control::is_commit(&portal.bound.syntax.statement) {
             // COMMIT ends the block even if it is interrupted.
             Box::pin(control::end_transaction(&mut self.block, &mut self.cursors, false)).await?;
@@ -240,7 +246,7 @@ impl Session for SqlSession {
             Ok(())
         } else if let Some(replay) = self.block.replay.take().filter(|_| !failed && !self.block.current.is_failed()) {
             let SqlSession { block, cursors, superuser_cache, .. } = &mut *self;
-            let committed = Box::pin(replay.commit(Runner { block, cursors, superuser_cache })).await;
+            let committed = Box::pin(replay.commit(Runner { block, cursors, superuser_cache, rebound: None })).await;
             control::end_transaction(block, cursors, committed.is_ok()).await.and(committed)
         } else {
             control::end_transaction(&mut self.block, &mut self.cursors, !failed).await.map(drop)

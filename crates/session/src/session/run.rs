@@ -25,6 +25,7 @@ use atoll_query::row::{self, PointContext, RowPlan};
 use atoll_sql::syntax::tree::{Execute, Statement};
 use atoll_sql::types::{self, Datum};
 use futures::{StreamExt, stream};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -42,6 +43,8 @@ pub(super) struct Runner<'a> {
     pub(super) block: &'a mut TransactionBlock,
     pub(super) cursors: &'a mut Cursors,
     pub(super) superuser_cache: &'a mut SuperuserCache,
+    /// The statement as it has run, if it had to be bound again.
+    pub(super) rebound: Option<Arc<Bound>>,
 }
 
 impl Runner<'_> {
@@ -102,6 +105,8 @@ impl Runner<'_> {
         );
         let mut retries = Retries { is_first, is_ddl, can_restart, attempts: 0, waiting_since: None };
         let mut may_ship = self.cursors.is_empty();
+        let may_wait = plan.is_some_and(|plan| plan.writes_or_locks() || plan.has_effects);
+        let state = self.block.state.clone();
         loop {
             let txn = self.block.transaction()?;
             if is_single_read {
@@ -109,7 +114,10 @@ impl Runner<'_> {
             }
             let streamed_plan = plan.filter(|_| is_single_read && self.block.is_clustered);
             let was_short = streamed_plan.is_some_and(|plan| plan.is_likely_short());
-            let Some(result) = self.attempt(&txn, portal, is_first, may_ship).await.transpose() else {
+            let is_waiting = || may_wait && (state.advisory.is_waiting() || txn.is_waiting_for_lock());
+            let result =
+                state.lock_waits.measure(pin!(self.attempt(&txn, portal, is_first, may_ship)), is_waiting).await;
+            let Some(result) = result.transpose() else {
                 may_ship = false;
                 continue;
             };
@@ -150,6 +158,7 @@ impl Runner<'_> {
         let mut portal = portal;
         if !portal.bound.is_valid_for(&catalog, self.block.identity()) {
             rebound = Preparer { block: self.block, cursors: self.cursors, catalog: catalog.clone() }.rebind(portal)?;
+            self.rebound = Some(rebound.clone());
             portal.bound = &rebound;
         }
         self.authorize(portal.bound, catalog)?;

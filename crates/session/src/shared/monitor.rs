@@ -3,7 +3,7 @@
 //! Invariant: reports are complete. The node that shows them checks the reader's privileges.
 
 use super::EngineShared;
-use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Resources, SessionInfo, Signal};
+use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Resources, SessionInfo, Signal, StatementHistory};
 use atoll_query::clock;
 
 impl LocalMonitor for EngineShared {
@@ -21,5 +21,10 @@ impl LocalMonitor for EngineShared {
 
     fn history(&self) -> Vec<HistoryPeriod> {
         self.statement_stats.history.summary(clock::now())
+    }
+
+    fn statement_history(&self) -> Option<StatementHistory> {
+        let stats = &self.statement_stats;
+        (!stats.is_disabled).then(|| stats.statement_history.report(clock::now()))
     }
 }

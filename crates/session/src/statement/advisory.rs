@@ -74,6 +74,11 @@ impl AdvisoryLocks {
         !self.held.lock().locks.is_empty()
     }
 
+    /// Returns true if a running call waits for a lock.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.held.lock().awaited.strong_count() > 0
+    }
+
     /// Checks that the session still holds its locks, and reacquires them after a term change.
     ///
     /// # Errors

@@ -10,6 +10,7 @@ use super::routine_cursors::RoutineCursors;
 use super::routines::{RoutineCache, RoutineRunner};
 use crate::shared::EngineShared;
 use crate::shared::temporary::TemporarySchema;
+use crate::stats::LockWaits;
 use atoll_model::{Error, ErrorKind, RelationId, Result};
 use atoll_ports::calls::{SequenceDraws, SequenceValues};
 use atoll_ports::cluster::Transaction;
@@ -35,6 +36,7 @@ pub(crate) struct SessionState {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) clock: Arc<SessionClock>,
     pub(crate) advisory: AdvisoryLocks,
+    pub(crate) lock_waits: LockWaits,
     pub(crate) nesting: Arc<atoll_query::row::Nesting>,
     pub(crate) temporary: std::sync::OnceLock<TemporarySchema>,
     pub(crate) statements: Mutex<NamedStatements>,
@@ -71,6 +73,7 @@ impl SessionState {
             nesting: Arc::default(),
             temporary: std::sync::OnceLock::new(),
             advisory: AdvisoryLocks::new(shared.cluster.clone()),
+            lock_waits: LockWaits::default(),
             statements: Mutex::default(),
             pending_settings: Mutex::default(),
             routines,

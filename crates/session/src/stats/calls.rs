@@ -2,6 +2,7 @@
 //!
 //! Invariant: a reported percentile is never below the true value, and at most 25% above it.
 
+use atoll_ports::monitor::CallTotals;
 use atoll_query::access::Totals;
 use atoll_query::clock;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,6 +20,27 @@ pub(super) struct Call {
     pub(super) rows: u64,
     pub(super) fragments: u64,
     pub(super) sites: u64,
+    /// The part of `duration` in which the call waited for locks.
+    pub(super) lock_wait: Duration,
+}
+
+impl Call {
+    /// Returns the totals of only this call, which ended at `now`.
+    pub(super) fn totals(self, now: i64) -> CallTotals {
+        let micros = self.duration.as_micros() as u64;
+        CallTotals {
+            calls: 1,
+            failed: self.failed.into(),
+            rows: self.rows,
+            fragments: self.fragments,
+            total_micros: micros,
+            lock_waits: (!self.lock_wait.is_zero()).into(),
+            lock_wait_micros: self.lock_wait.as_micros() as u64,
+            max_micros: micros,
+            slowest_at: now,
+            plan: None,
+        }
+    }
 }
 
 /// Accumulated statistics of calls.

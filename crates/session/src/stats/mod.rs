@@ -5,12 +5,17 @@
 
 mod calls;
 mod history;
+mod lock_waits;
+mod statement_history;
+
+pub(crate) use lock_waits::LockWaits;
 
 use arrow_array::RecordBatch;
-use atoll_model::{Catalog, FragmentId, RelationId, Result, SiteId};
+use atoll_model::{Catalog, DatabaseId, FragmentId, RelationId, Result, SiteId, SqlType, Value, hash_values};
 use atoll_ports::cluster::{ReplicaAccess, Transaction};
+use atoll_ports::monitor::StatementKey;
 use atoll_ports::session::{BatchStream, Execution};
-use atoll_query::access::{FilterColumns, StatementTotals, Totals};
+use atoll_query::access::{FilterColumns, HIDDEN_TEXT, Identity, StatementTotals, Totals};
 use atoll_query::clock;
 use atoll_query::row::RowPlan;
 use atoll_sql::syntax;
@@ -18,6 +23,7 @@ use calls::{Call, CallStats};
 use futures::{Stream, StreamExt};
 use history::History;
 use parking_lot::Mutex;
+use statement_history::{MAX_STORED_BYTES, StatementRecorder, shorten};
 use std::collections::{BTreeMap, HashMap};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -29,20 +35,24 @@ const MAX_STATEMENTS: usize = 5000;
 /// Maximum length in bytes of a statement whose constants are normalized, and of any stored text.
 const MAX_TEXT_BYTES: usize = 16 << 10;
 
+/// A database, a user and a normalized text.
+type EntryKey = (DatabaseId, String, String);
+
 /// The collector of statement, endpoint and replica statistics.
 #[derive(Default)]
 pub(crate) struct StatementStats {
     pub(crate) is_disabled: bool,
-    /// Statement entries by user and normalized text.
-    statements: Mutex<HashMap<(String, String), Arc<StatementEntry>>>,
+    statements: Mutex<HashMap<EntryKey, Arc<StatementEntry>>>,
     endpoints: Mutex<BTreeMap<RelationId, CallStats>>,
     /// The number of statements that have read and written each replica.
     replica_counts: Mutex<BTreeMap<(FragmentId, SiteId), [u64; 2]>>,
     pub(crate) history: History,
+    pub(crate) statement_history: StatementRecorder,
 }
 
 /// The statistics of one statement.
 struct StatementEntry {
+    key: Arc<StatementKey>,
     stats: CallStats,
     filter_columns: Vec<FilterColumns>,
 }
@@ -55,12 +65,28 @@ pub(crate) struct StatsSlot(Mutex<Weak<StatementEntry>>);
 pub(crate) struct StatementRun<'a> {
     pub(crate) slot: &'a StatsSlot,
     pub(crate) sql: &'a str,
-    pub(crate) plan: &'a RowPlan,
-    pub(crate) user: &'a str,
+    pub(crate) plan: CallPlan<'a>,
+    pub(crate) identity: &'a Identity,
     pub(crate) txn: Option<&'a Arc<dyn Transaction>>,
     /// Receives the replicas that the statement has used.
     pub(crate) replica_usage: Option<&'a ReplicaUsage>,
     pub(crate) started_at: Instant,
+    pub(crate) lock_wait: Duration,
+}
+
+/// A plan with the parameters of one call.
+#[derive(Clone, Copy)]
+pub(crate) struct CallPlan<'a> {
+    pub(crate) plan: &'a Arc<RowPlan>,
+    pub(crate) values: &'a [Value],
+    pub(crate) types: &'a [SqlType],
+}
+
+impl CallPlan<'_> {
+    fn outline(self, now: i64) -> String {
+        let parameters = self.plan.parameters(self.values, self.types, now).unwrap_or_default();
+        self.plan.outline(&parameters, MAX_STORED_BYTES)
+    }
 }
 
 impl StatementStats {
@@ -71,11 +97,11 @@ impl StatementStats {
 
     fn entry_for(
         &self,
-        user: &str,
+        identity: &Identity,
         text: String,
         filter_columns: impl FnOnce() -> Vec<FilterColumns>,
     ) -> Arc<StatementEntry> {
-        let key = (user.into(), text);
+        let key = (identity.database, identity.current_user.to_string(), text);
         let mut entries = self.statements.lock();
         if entries.len() >= MAX_STATEMENTS && !entries.contains_key(&key) {
             // Evict the least recently run tenth of the entries.
@@ -84,15 +110,15 @@ impl StatementStats {
             let oldest = last_run_times[last_run_times.len() / 10];
             entries.retain(|_, entry| entry.stats.last() > oldest);
         }
-        entries
-            .entry(key)
-            .or_insert_with(|| {
-                Arc::new(StatementEntry { stats: CallStats::default(), filter_columns: filter_columns() })
-            })
-            .clone()
+        let entry = entries.entry(key).or_insert_with_key(|(database, user, text)| {
+            let id = hash_values(&[&Value::Text(user.clone()), &Value::Text(text.clone())]).cast_signed();
+            let key = Arc::new(StatementKey { id, database: *database, user: user.clone(), text: shorten(text) });
+            Arc::new(StatementEntry { key, stats: CallStats::default(), filter_columns: filter_columns() })
+        });
+        entry.clone()
     }
 
-    /// Resets all statistics except the history.
+    /// Resets all statistics except the histories.
     pub(crate) fn clear(&self) {
         // Reset the entries instead of removing them, because running statements would keep updating the removed ones.
         self.statements.lock().values().for_each(|entry| _ = entry.stats.take());
@@ -111,13 +137,14 @@ impl StatementStats {
 
     /// Returns the statistics of all statements. The text is hidden for users that `is_visible` rejects.
     pub(crate) fn statements(&self, is_visible: impl Fn(&str) -> bool) -> Vec<StatementTotals> {
-        let totals = |((user, normalized_text), entry): (&(String, String), &Arc<StatementEntry>)| {
-            let (normalized_text, filter_columns) = if is_visible(user) {
-                (normalized_text.clone(), entry.filter_columns.clone())
+        let totals = |((database, user, normalized_text), entry): (&EntryKey, &Arc<StatementEntry>)| {
+            let (id, normalized_text, filter_columns) = if is_visible(user) {
+                (Some(entry.key.id), normalized_text.clone(), entry.filter_columns.clone())
             } else {
-                ("<insufficient privilege>".to_owned(), vec![])
+                (None, HIDDEN_TEXT.to_owned(), vec![])
             };
-            StatementTotals { user: user.clone(), normalized_text, totals: entry.stats.totals(), filter_columns }
+            let totals = entry.stats.totals();
+            StatementTotals { id, database: *database, user: user.clone(), normalized_text, totals, filter_columns }
         };
         self.statements.lock().iter().map(totals).filter(|statement| statement.totals.calls > 0).collect()
     }
@@ -145,22 +172,26 @@ impl StatementStats {
         if self.is_disabled {
             return result;
         }
-        let StatementRun { slot, sql, plan, user, txn, replica_usage, started_at } = run;
+        let StatementRun { slot, sql, plan: call_plan, identity, txn, replica_usage, started_at, lock_wait } = run;
+        let (CallPlan { plan, values, types }, call) = (call_plan, Call { lock_wait, ..Call::default() });
         let entry = slot.0.lock().upgrade();
         let entry = entry.unwrap_or_else(|| {
             let filter_columns = || if plan.writes() { Vec::new() } else { plan.filter_columns() };
-            let entry = self.entry_for(user, normalized_text(sql), filter_columns);
+            let entry = self.entry_for(identity, normalized_text(sql), filter_columns);
             *slot.0.lock() = Arc::downgrade(&entry);
             entry
         });
         let mut accesses = txn.map(|txn| txn.take_replica_accesses()).unwrap_or_default();
         let rows = match result {
             Ok(Execution::Batches { columns, schema, stream, tag }) => {
-                let (stats, txn, call) = (self.clone(), txn.map(Arc::downgrade), Call::default());
+                let (stats, txn) = (self.clone(), txn.map(Arc::downgrade));
                 let stream = CountingStream {
                     stream,
                     stats,
                     entry,
+                    plan: plan.clone(),
+                    values: values.to_vec(),
+                    types: types.to_vec(),
                     txn,
                     started_at,
                     call,
@@ -174,11 +205,8 @@ impl StatementStats {
             Ok(Execution::Done { rows, .. }) => rows.unwrap_or_default(),
             _ => 0,
         };
-        self.add(
-            &entry,
-            Call { duration: started_at.elapsed(), failed: result.is_err(), rows, ..Call::default() },
-            &mut accesses,
-        );
+        let call = Call { duration: started_at.elapsed(), failed: result.is_err(), rows, ..call };
+        self.add(&entry, call_plan, call, &mut accesses);
         if let Some(usage) = replica_usage {
             *usage.lock() = accesses;
         }
@@ -192,7 +220,7 @@ impl StatementStats {
         }
     }
 
-    fn add(&self, entry: &StatementEntry, mut call: Call, accesses: &mut Vec<ReplicaAccess>) {
+    fn add(&self, entry: &StatementEntry, plan: CallPlan<'_>, mut call: Call, accesses: &mut Vec<ReplicaAccess>) {
         accesses.sort_unstable();
         accesses.dedup();
         call.fragments = accesses.chunk_by(|a, b| a.fragment == b.fragment).count() as u64;
@@ -200,8 +228,12 @@ impl StatementStats {
         call.sites = accesses.chunk_by(|a, b| a.site == b.site).count() as u64;
         let now = clock::now();
         entry.stats.add(call, now);
-        // Queries that read only system views are left out of the history.
-        if call.failed || !accesses.is_empty() {
+        // Queries that read only system views are left out of the histories.
+        let is_work = call.failed || !accesses.is_empty();
+        if is_work || !plan.plan.reads_system_view() {
+            self.statement_history.record(&entry.key, call.totals(now), || plan.outline(now));
+        }
+        if is_work {
             self.history.current.add(call, now);
             let mut replicas = self.replica_counts.lock();
             accesses.iter().for_each(|access| {
@@ -219,6 +251,9 @@ struct CountingStream {
     stream: BatchStream,
     stats: Arc<StatementStats>,
     entry: Arc<StatementEntry>,
+    plan: Arc<RowPlan>,
+    values: Vec<Value>,
+    types: Vec<SqlType>,
     txn: Option<Weak<dyn Transaction>>,
     started_at: Instant,
     call: Call,
@@ -246,7 +281,8 @@ impl Drop for CountingStream {
         let mut accesses =
             self.txn.as_ref().and_then(Weak::upgrade).map(|txn| txn.take_replica_accesses()).unwrap_or_default();
         accesses.append(&mut self.accesses);
-        self.stats.add(&self.entry, Call { duration: self.started_at.elapsed(), ..self.call }, &mut accesses);
+        let plan = CallPlan { plan: &self.plan, values: &self.values, types: &self.types };
+        self.stats.add(&self.entry, plan, Call { duration: self.started_at.elapsed(), ..self.call }, &mut accesses);
         if let Some(usage) = &self.replica_usage {
             *usage.lock() = accesses;
         }
@@ -290,9 +326,9 @@ mod tests {
 
     #[test]
     fn retains_most_recent_statements() {
-        let stats = StatementStats::default();
+        let (stats, ann) = (StatementStats::default(), Identity::of("ann"));
         for n in 0..MAX_STATEMENTS + 1 {
-            stats.entry_for("ann", format!("SELECT {n}"), Vec::new).stats.add(Call::default(), n as i64);
+            stats.entry_for(&ann, format!("SELECT {n}"), Vec::new).stats.add(Call::default(), n as i64);
         }
         let rows = stats.statements(|user| user == "ann");
         assert!(rows.len() <= MAX_STATEMENTS && rows.len() > MAX_STATEMENTS * 8 / 10, "{}", rows.len());

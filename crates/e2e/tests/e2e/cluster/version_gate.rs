@@ -3,7 +3,7 @@
 use super::TestResult;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::Server;
-use atoll_e2e::sql_helpers::{expect_sql_error, rows};
+use atoll_e2e::sql_helpers::{await_query_result, expect_sql_error, rows};
 
 const STORE_FRACTIONS: [&str; 5] = [
     "INSERT INTO addresses (id, one) SELECT 2, ctid FROM names",
@@ -41,6 +41,8 @@ fn rolling_upgrade_withholds_new_formats_until_it_is_complete() -> TestResult {
     STORE_FRACTIONS.iter().for_each(|sql| assert_eq!(expect_sql_error(client, sql).0, "0A000", "{sql}"));
     assert_eq!(rows(&mut cluster.node(3).connect()?, "SELECT one FROM addresses"), ["(0,2)"]);
     assert!(expect_sql_error(client, VIOLATE_TWO_KEYS).1.contains("first_table"));
+    let gaps = "SELECT node, problem FROM atoll.statement_history WHERE problem <> 'before start'";
+    await_query_result(client, gaps, &["3,not upgraded"]);
 
     cluster.stop(3)?;
     cluster.upgrade(3)?;
