@@ -41,6 +41,7 @@ mod flights;
 mod idempotency;
 mod implicit_blocks;
 mod imported_values;
+mod index_usage;
 mod indexes;
 mod invariants;
 mod isolation;

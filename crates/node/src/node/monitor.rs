@@ -8,8 +8,8 @@ use crate::term::{NodeRequest, Resource};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::monitor::{
-    HistoryPeriod, LocalMonitor, LockInfo, LockTarget, Monitor, NoReport, NodeReports, Resources, SessionInfo, Signal,
-    StatementHistory,
+    HistoryPeriod, IndexUsage, LocalMonitor, LockInfo, LockTarget, Monitor, NoReport, NodeReports, Resources,
+    SessionInfo, Signal, StatementHistory,
 };
 use atoll_ports::supervisor::{self, JobStatus};
 use atoll_protocol::locks::Mode;
@@ -58,6 +58,7 @@ impl ClusterMonitor {
             MonitorRequest::History => wire::encode(epoch, &local.history()),
             MonitorRequest::Jobs => wire::encode(epoch, &supervisor::jobs()),
             MonitorRequest::StatementHistory => wire::encode(epoch, &local.statement_history()),
+            MonitorRequest::IndexUsage => wire::encode(epoch, &local.index_usage()),
         }
     }
 
@@ -197,6 +198,11 @@ impl Monitor for ClusterMonitor {
     async fn statement_history(&self) -> NodeReports<Option<StatementHistory>> {
         let own = self.local().map(|local| local.statement_history());
         self.gather_all(own, MonitorRequest::StatementHistory).await
+    }
+
+    async fn index_usage(&self) -> NodeReports<IndexUsage> {
+        let own = self.local().map(|local| local.index_usage());
+        self.gather_all(own, MonitorRequest::IndexUsage).await
     }
 
     async fn jobs(&self) -> Vec<(Option<NodeId>, Vec<JobStatus>)> {

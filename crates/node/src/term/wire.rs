@@ -245,6 +245,8 @@ pub(crate) enum MonitorRequest {
     Jobs,
     /// Response: `Option<StatementHistory>`.
     StatementHistory,
+    /// Response: `IndexUsage`.
+    IndexUsage,
 }
 
 impl NodeRequest {
@@ -259,7 +261,9 @@ impl NodeRequest {
             NodeRequest::CatalogFormat => 8,
             NodeRequest::Notify(..) => 9,
             NodeRequest::CatalogDelta(..) | NodeRequest::DiscardSequenceRange(_) | NodeRequest::Waiters(_) => 11,
-            NodeRequest::Monitor(MonitorRequest::Jobs | MonitorRequest::StatementHistory) => 12,
+            NodeRequest::Monitor(
+                MonitorRequest::Jobs | MonitorRequest::StatementHistory | MonitorRequest::IndexUsage,
+            ) => 12,
             NodeRequest::InterruptLayoutChange(_) | NodeRequest::Monitor(_) => 10,
             NodeRequest::Stamp | NodeRequest::DrainCommits | NodeRequest::UncapturedWriters(_) => 10,
             NodeRequest::Ping | NodeRequest::ForCoordinator(_) => 11,

@@ -16,6 +16,7 @@ mod declare;
 mod dependencies;
 mod fragments;
 mod groups;
+mod index_usage;
 mod information_schema;
 mod jobs;
 mod leaderless;
@@ -113,6 +114,7 @@ static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
         (ATOLL, resources::tables()),
         (ATOLL, jobs::tables()),
         (ATOLL, statement_history::tables()),
+        (ATOLL, index_usage::atoll_views()),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

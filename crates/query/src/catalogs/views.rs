@@ -33,12 +33,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         n_mod_since_analyze: int8 = table_size(cx, table).2, last_vacuum: timestamptz, last_autovacuum: timestamptz,
         last_analyze: timestamptz, last_autoanalyze: timestamptz,
     };
-    let index_statistics = declare! { pg_stat_user_indexes(cx)
-        for index in cx.reader.entries().flat_map(TableEntry::indexes) =>
-        relid: oid = index.owner.oid(), indexrelid: oid = index.oid,
-        schemaname: name = cx.schema(&index.owner.table.name), relname: name = &index.owner.name(),
-        indexrelname: name = &index.name, idx_scan: int8, idx_tup_read: int8, idx_tup_fetch: int8,
-    };
+    let index_statistics = super::index_usage::index_statistics();
     let block_statistics = declare! { pg_statio_user_tables(cx) for table in cx.reader.tables() =>
         relid: oid = table.id.0, schemaname: name = cx.schema(&table.name), relname: name = &table.name,
         heap_blks_read: int8, heap_blks_hit: int8, idx_blks_read: int8, idx_blks_hit: int8,

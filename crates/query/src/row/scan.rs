@@ -15,6 +15,7 @@ use crate::rows;
 use atoll_macros::dyn_async;
 use atoll_model::{Domain, IndexId, Result, Row, Table};
 use atoll_ports::cluster::FragmentRef;
+use atoll_ports::index_usage;
 use atoll_ports::site::{self, KeyRange, RowChunk, RowStream};
 use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows, TableSize};
 use futures::TryStreamExt;
@@ -301,6 +302,7 @@ impl Reader {
 
     fn open(&self, fragment: &FragmentRef, range: KeyRange, reverse: bool, limit: Option<usize>) -> Result<RowStream> {
         let (columns, &Reader { index, batch_size, .. }) = (self.positions.clone(), self);
+        index_usage::record_scan(fragment.table.id, index);
         self.source.scan_rows(fragment, site::ScanRequest { columns, index, range, reverse, limit, batch_size })
     }
 

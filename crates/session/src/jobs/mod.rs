@@ -20,6 +20,7 @@ mod temporary;
 
 use crate::shared::EngineShared;
 use atoll_model::Catalog;
+use atoll_ports::index_usage;
 use atoll_ports::monitor::LocalMonitor as _;
 use atoll_ports::supervisor::{self, JobHandle, JobId};
 use atoll_ports::ticks;
@@ -128,6 +129,7 @@ async fn schedule(engine: Weak<EngineShared>) {
             if catalog_version.replace(catalog.version) != Some(catalog.version) {
                 engine.statement_stats.retain(&catalog);
                 engine.jobs.retain(&catalog);
+                index_usage::synchronize(&*engine.cluster, clock::now());
             }
             if let Ok(services) = engine.external.services() {
                 services.retain(&catalog.services.values().map(|site| &**site).collect::<Vec<_>>());

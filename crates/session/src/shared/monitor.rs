@@ -3,7 +3,8 @@
 //! Invariant: reports are complete. The node that shows them checks the reader's privileges.
 
 use super::EngineShared;
-use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Resources, SessionInfo, Signal, StatementHistory};
+use atoll_ports::index_usage;
+use atoll_ports::monitor::{HistoryPeriod, IndexUsage, LocalMonitor, Resources, SessionInfo, Signal, StatementHistory};
 use atoll_query::clock;
 
 impl LocalMonitor for EngineShared {
@@ -26,5 +27,9 @@ impl LocalMonitor for EngineShared {
     fn statement_history(&self) -> Option<StatementHistory> {
         let stats = &self.statement_stats;
         (!stats.is_disabled).then(|| stats.statement_history.report(clock::now()))
+    }
+
+    fn index_usage(&self) -> IndexUsage {
+        index_usage::report(&*self.cluster, clock::now())
     }
 }

@@ -15,6 +15,7 @@ use crate::references;
 use crate::route;
 use crate::rows::{self, Describe};
 use atoll_model::{ColumnId, DetailValues, Error, ErrorKind, Exclusion, IndexId, Result, Row, SqlType, Table, Value};
+use atoll_ports::index_usage;
 use atoll_ports::site::{Branch, KeyRange, LockMode, Replica, ScanRequest};
 use deferred::DeferredChecks;
 use exclusion::NewRow;
@@ -403,6 +404,7 @@ pub(super) async fn matching_keys(
             .find_map(|i| prefix(&i.columns).map(|values| (Some(i.id), KeyRange::prefix(values))))
             .unwrap_or((None, KeyRange::ALL)),
     };
+    index_usage::record_scan(table.id, index);
     let key = table.key_positions();
     let scan_positions: Vec<usize> = key.iter().chain(positions).copied().collect();
     let types: Vec<&SqlType> = scan_positions.iter().map(|p| &table.columns[*p].ty).collect();

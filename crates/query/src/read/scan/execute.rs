@@ -8,6 +8,7 @@ use super::{FragmentScanExec, Partition, ScanReader, with_canonical_nan};
 use crate::read::error::external;
 use crate::read::lookup;
 use atoll_model::IndexId;
+use atoll_ports::index_usage;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{KeyRange, ScanFilter, ScanRequest};
 use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
@@ -64,6 +65,7 @@ fn open(
     request: ScanRequest,
     filter: ScanFilter,
 ) -> atoll_model::Result<BatchStream> {
+    index_usage::record_scan(scan.table().id, request.index);
     match &scan.reader {
         ScanReader::Transaction(txn) => txn.scan_filtered(&scan.parts[part].fragment, request, filter),
         ScanReader::Branch(branch, replicas) => branch.scan_filtered(&replicas[part], request, filter),

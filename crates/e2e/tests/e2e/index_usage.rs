@@ -1,0 +1,71 @@
+//! Tests `atoll.index_usage` and `pg_stat_user_indexes.idx_scan`.
+
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::{Atoll, Server};
+use atoll_e2e::sql_helpers::{await_query_result, connect, rows, run};
+use std::io;
+
+const OBJECTS: &str = "
+    CREATE TABLE parent (id int PRIMARY KEY);
+    CREATE TABLE t (id int PRIMARY KEY, a int, b int, c int, u int, p int REFERENCES parent, tags int[]);
+    INSERT INTO parent VALUES (1), (2);
+    INSERT INTO t SELECT i, i, i, i, i, 1, ARRAY[i] FROM generate_series(1, 500) g(i);
+    CREATE INDEX joined ON t (a); CREATE INDEX searched ON t (b); CREATE INDEX unused ON t (c);
+    CREATE UNIQUE INDEX enforcing ON t (u); CREATE INDEX referencing ON t (p);
+    CREATE INDEX terms ON t USING gin (tags)";
+
+const UNUSED: &str = "SELECT name FROM atoll.index_usage WHERE table_name = 't' AND is_unused ORDER BY 1";
+
+fn check_counts(servers: [&dyn Server; 3]) {
+    let admin = &mut connect(servers[0]);
+    OBJECTS.split(';').for_each(|sql| run(admin, sql));
+    await_query_result(admin, UNUSED, &["joined", "referencing", "searched", "terms", "unused"]);
+    for server in servers {
+        let client = &mut connect(server);
+        run(client, "SELECT id FROM t WHERE b = 7");
+        run(client, "SELECT y.c FROM t x JOIN t y ON y.a = x.c WHERE x.id = 3");
+    }
+    let scans = "SELECT indexrelname, idx_scan FROM pg_stat_user_indexes \
+        WHERE indexrelname IN ('searched', 't_pkey', 'unused') ORDER BY 1";
+    assert_eq!(rows(admin, scans), ["searched,3", "t_pkey,-", "unused,0"]);
+    run(admin, "SELECT id FROM t WHERE tags @> ARRAY[9]");
+    run(admin, "DELETE FROM parent WHERE id = 2");
+    assert_eq!(rows(admin, UNUSED), ["unused"]);
+
+    // The count of an index starts with it.
+    run(admin, "DROP INDEX searched");
+    run(admin, "CREATE INDEX searched ON t (b)");
+    let newest = "SELECT name, scans FROM atoll.index_usage WHERE table_name = 't' ORDER BY since DESC, name LIMIT 1";
+    assert_eq!(rows(admin, newest), ["searched,0"]);
+
+    // The batch executor counts too.
+    let enforcing = "SELECT scans > 0, is_unused FROM atoll.index_usage WHERE name = 'enforcing'";
+    assert_eq!(rows(admin, enforcing), ["f,f"]);
+    run(admin, "SET atoll.small_plans = off");
+    run(admin, "SELECT sum(c) FROM t WHERE u IN (7, 8)");
+    assert_eq!(rows(admin, enforcing), ["t,f"]);
+}
+
+#[test]
+fn every_kind_of_scan_counts() {
+    let server = Atoll::start();
+    check_counts([&server as &dyn Server; 3]);
+    let client = &mut connect(&server);
+    run(client, "CREATE TEMP TABLE scratch (n int); CREATE INDEX scratch_n ON scratch (n)");
+    assert!(rows(client, "SELECT 1 FROM atoll.index_usage WHERE name = 'scratch_n' AND is_unused").is_empty());
+}
+
+#[test]
+fn counts_need_all_nodes_and_start_again_with_one() -> io::Result<()> {
+    let mut cluster = Cluster::start(3);
+    check_counts([cluster.node(1), cluster.node(2), cluster.node(3)]);
+    let killed_at = rows(&mut connect(cluster.node(1)), "SELECT now()").concat();
+    let has_usage = |cluster: &Cluster, condition: &str| {
+        let sql = format!("SELECT count(*) FROM atoll.index_usage WHERE name = 'unused' AND {condition}");
+        cluster.eventually(condition, |client| Ok(client.query(&sql)?.scalar() == Some("1")))
+    };
+    cluster.kill(3);
+    has_usage(&cluster, "scans IS NULL AND is_unused IS NULL AND problem = 'node 3: no response'")?;
+    cluster.restart(3)?;
+    has_usage(&cluster, &format!("scans = 0 AND is_unused AND since > '{killed_at}'"))
+}
