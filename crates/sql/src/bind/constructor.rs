@@ -2,8 +2,8 @@
 
 use super::binder::{Binder, error_at};
 use super::query::Target;
-use super::{coerce, column_name, expr, indirection, lenient, reference};
-use crate::algebra::{Expr, ExprKind};
+use super::{annotations, call, coerce, column_name, expr, indirection, lenient, reference};
+use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, ExprKind as Syntax, PathStep, Position};
 use crate::types::{Array, Field, RowType, Type};
@@ -49,6 +49,23 @@ pub(super) fn array(
     let mut array = array_of(elements, if nested { ty.base().clone() } else { coerce::array_type(&ty, position)? });
     array.position = position;
     Ok(array)
+}
+
+/// Binds `ARRAY[…]` as the operand of a cast to `int2vector` or `oidvector`. The value is read from the text of the
+/// elements, which rejects a NULL among them.
+pub(super) fn vector(b: &mut Binder<'_>, elements: &[tree::Expr], target: TypeId, position: Position) -> Result<Expr> {
+    let element_type = Type::from(if target == TypeId::OIDVECTOR { TypeId::OID } else { TypeId::INT2 });
+    let mut values = Vec::with_capacity(elements.len());
+    for element in elements {
+        let value = expr::bind(b, element)?;
+        values.push(coerce::explicitly(b, value, &element_type, position)?);
+    }
+    annotations::newer_sql(b);
+    let mut arguments = vec![array_of(values, coerce::array_type(&element_type, position)?)];
+    arguments.extend([" ", "NULL"].map(|text| Expr::constant(text, TypeId::TEXT)));
+    let join = call::built_in("array_to_string", &[TypeId::ANYARRAY, TypeId::TEXT, TypeId::TEXT])?;
+    let text = Expr::new(ExprKind::Call(FunctionCall::new(join, arguments)), TypeId::TEXT, position);
+    Ok(coerce::wrap(Conversion::ViaText, text, target))
 }
 
 /// Returns an array of converted elements. If all are constants, so is the array.

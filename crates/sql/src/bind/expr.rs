@@ -128,6 +128,9 @@ fn is(b: &mut Binder<'_>, operand: &tree::Expr, test: IsTest, negated: bool) -> 
 fn cast(b: &mut Binder<'_>, operand: &tree::Expr, target: &tree::TypeName, position: Position) -> Result<Expr> {
     let target = type_name::resolve(b.schema, target)?;
     let operand = match &operand.kind {
+        Syntax::Array(elements) if target.id.is_vector() => {
+            constructor::vector(b, elements, target.id, operand.position)?
+        }
         Syntax::Array(elements) if target.id.element().is_some() => {
             constructor::array(b, elements, Some(&target), operand.position)?
         }

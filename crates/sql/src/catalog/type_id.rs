@@ -123,6 +123,11 @@ impl TypeId {
         self.info().array
     }
 
+    /// Returns true for `int2vector` and `oidvector`, which have elements but are not the array type of those.
+    pub fn is_vector(self) -> bool {
+        matches!(self, TypeId::INT2VECTOR | TypeId::OIDVECTOR)
+    }
+
     /// Returns true if values of this type can be sorted and grouped. For `record`, that also depends on the fields.
     pub fn is_ordered(self) -> bool {
         self.element().unwrap_or(self).info().ordered

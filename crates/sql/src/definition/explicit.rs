@@ -162,7 +162,7 @@ impl Expander<'_> {
     /// Returns true for an array constructor whose elements already give it the type `ty`.
     fn is_typed_array(&self, expr: &Expr, ty: &Type) -> bool {
         let (K::Array(elements), Some(element)) = (&expr.kind, ty.element()) else { return false };
-        let is_plain = ty.domain().is_none() && *ty == ty.without_modifier();
+        let is_plain = ty.domain().is_none() && !ty.id.is_vector() && *ty == ty.without_modifier();
         is_plain && !elements.is_empty() && elements.iter().all(|own| self.final_type(own) == Some(element.oid()))
     }
 
