@@ -8,6 +8,7 @@ mod backup;
 mod bench;
 mod blobs;
 mod broken_state;
+mod catalog;
 mod changefeeds;
 mod client_signals;
 mod clients;

@@ -15,7 +15,7 @@ use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan, RunContext};
 use atoll_query::{clock, datums};
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::syntax::parse_query;
-use atoll_sql::syntax::tree::{CreateTable, ObjectKind, QualifiedName};
+use atoll_sql::syntax::tree::{CreateTable, Name, ObjectKind, QualifiedName};
 use atoll_sql::types::{self, Datum, Type};
 use std::sync::Arc;
 
@@ -74,10 +74,26 @@ async fn create_and_populate(
     // With IF NOT EXISTS, the table may be one that another transaction has just created.
     let is_skipped = bound.steps.is_empty();
     steps::execute(cx, BoundDdl { tag: "CREATE TABLE", ..bound }).await?;
+    if !is_skipped {
+        warn_of_object_names(cx, output(plan), &query.columns);
+    }
     if is_skipped || !query.with_data {
         return Ok(Execution::Done { tag, rows: None });
     }
     Ok(Execution::Done { tag: "SELECT", rows: Some(populate(cx, &name, output(plan), rows).await?) })
+}
+
+/// Warns of each new column that has the type `text` instead of `regclass` or another alias of `oid`.
+fn warn_of_object_names(cx: &StatementContext, columns: &[OutputColumn], names: &[Name]) {
+    for (position, OutputColumn { name, ty, .. }) in columns.iter().enumerate() {
+        if ty.user.is_none() && ty.id.element().unwrap_or(ty.id).info().name.starts_with("reg") {
+            let message = format!("column \"{}\" of type {ty} is stored as text", names.get(position).unwrap_or(name));
+            let warning = Notice::new("WARNING", "01000", message)
+                .detail("It holds the names of the objects, and does not change when they are renamed.")
+                .hint("Cast the value to oid or text.");
+            cx.notice(warning);
+        }
+    }
 }
 
 /// Executes REFRESH MATERIALIZED VIEW. Readers see the old rows until it commits. The view is locked only while the

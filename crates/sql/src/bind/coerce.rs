@@ -133,7 +133,7 @@ pub(super) fn via_text(b: &mut Binder<'_>, mut expr: Expr, target: &Type) -> Res
 }
 
 /// Returns true for `regclass` and the other types whose values name an object.
-fn names_object(ty: TypeId) -> bool {
+pub(super) fn names_object(ty: TypeId) -> bool {
     ty.info().category == Category::NUMERIC && ty.info().name.starts_with("reg")
 }
 

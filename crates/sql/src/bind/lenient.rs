@@ -92,6 +92,19 @@ pub(super) fn operand_types<P: Clone + Into<Type>>(
     })
 }
 
+/// Returns the types with which `text` can be tested for equality with an object ID. The text is then read as the name
+/// of an object, by default of a relation. A column stores `regclass` and the other aliases of `oid` as such names.
+pub(super) fn object_name_types(b: &Binder<'_>, operator: &str, actual: &[Type]) -> Option<Vec<Type>> {
+    let position = actual.iter().position(|ty| ty.id == TypeId::TEXT)?;
+    let alias = actual.iter().find_map(|ty| match ty.id {
+        TypeId::OID => Some(TypeId::REGCLASS),
+        id => coerce::names_object(id).then_some(id),
+    })?;
+    let mut types = actual.to_vec();
+    types[position] = alias.into();
+    (matches!(operator, "=" | "<>") && is_enabled(b)).then_some(types)
+}
+
 /// Casts expressions without a common type to the one that a substitution gives them, if there is one.
 pub(super) fn unify(b: &mut Binder<'_>, exprs: &mut [&mut Expr]) -> Result<()> {
     if coerce::reachable_type(exprs.iter().map(|expr| &expr.ty)).is_some() {

@@ -61,7 +61,9 @@ fn lenient_types(
         return Err(error);
     }
     let declared = |types: &[Type]| resolve(b, name, types).ok().map(|operator| operator.operands.clone());
-    lenient::operand_types(b, &name.name, operands, types, declared).ok_or(error)
+    lenient::operand_types(b, &name.name, operands, types, declared)
+        .or_else(|| lenient::object_name_types(b, &name.name, types))
+        .ok_or(error)
 }
 
 fn bind_call(b: &mut Binder<'_>, name: &QualifiedName, mut operands: Vec<Expr>) -> Result<(FunctionCall, Type)> {
