@@ -165,7 +165,7 @@ fn ranges(cx: &Context<'_>) -> Vec<(u32, u32, u32)> {
 
 /// Returns the start of the names of a type's input and output functions, as in `int4in` and `date_in`.
 fn function_prefix(info: &TypeInfo) -> String {
-    const WITH_UNDERSCORE: [&str; 19] = [
+    const WITH_UNDERSCORE: [&str; 20] = [
         "bit",
         "cidr",
         "cstring",
@@ -176,6 +176,7 @@ fn function_prefix(info: &TypeInfo) -> String {
         "jsonb",
         "jsonpath",
         "numeric",
+        "pg_lsn",
         "pg_node_tree",
         "record",
         "time",

@@ -127,6 +127,8 @@ pub(super) fn result_type(ty: &Type, exact_types: bool) -> Option<ColumnType> {
 pub(super) fn storage(ty: &Type) -> Option<ColumnType> {
     let (stored, comparison) = match (native_type(ty), ty.id) {
         _ if is_pseudo(ty) || !datums::is_readable(ty) => return None,
+        // No catalog format has this type, so an older release could open such a column but not read it.
+        _ if ty.any(&|part| part.id == TypeId::PG_LSN) => return None,
         (Some(native), _) => (native, StoredComparison::Order),
         (None, TypeId::OID) => (SqlType::Int8, StoredComparison::Order),
         (None, TypeId::NAME) => (SqlType::Text, StoredComparison::Order),

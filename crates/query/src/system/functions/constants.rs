@@ -2,6 +2,7 @@
 
 use super::Code;
 use crate::system::VERSION;
+use atoll_model::Error;
 use atoll_sql::types::Datum;
 
 pub(super) fn lookup(name: &str) -> Option<Code> {
@@ -25,6 +26,18 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         | "pg_get_partition_constraintdef"
         | "pg_get_statisticsobjdef"
         | "pg_get_statisticsobjdef_columns" => |_, _| Ok(Datum::Null),
+        // Monitoring tools use these in queries over the views of replication, which have no rows.
+        "pg_current_wal_flush_lsn" | "pg_current_wal_insert_lsn" | "pg_current_wal_lsn" => |_, call| {
+            Err(Error::unsupported(format!("function {}() is not supported", call.function.name))
+                .detail("Atoll has no single write-ahead log."))
+        },
+        // As on a primary server of PostgreSQL.
+        "pg_last_wal_receive_lsn" | "pg_last_wal_replay_lsn" | "pg_last_xact_replay_timestamp" => {
+            |_, _| Ok(Datum::Null)
+        }
+        "pg_ls_waldir" | "pg_stat_get_progress_info" => |_, call| Ok(call.records(Vec::new())),
+        // A transaction does not cache statistics.
+        "pg_stat_clear_snapshot" | "pg_stat_force_next_flush" => |_, _| Ok(Datum::Void),
         // Objects of the remaining kinds are always built in.
         _ if name.ends_with("_is_visible") => |_, _| Ok(true.into()),
         _ => return None,

@@ -6,6 +6,7 @@ mod aggregate;
 mod float;
 mod format;
 mod integer;
+mod lsn;
 mod moments;
 mod money;
 mod numeric;
@@ -24,6 +25,7 @@ pub(super) fn register(registry: &mut Registry) {
     float::register(registry);
     format::register(registry);
     integer::register(registry);
+    lsn::register(registry);
     money::register(registry);
     numeric::register(registry);
     point::register(registry);

@@ -1,9 +1,10 @@
-//! The less common types: those of full-text search and of extensions, `money`, `point` and MAC addresses.
+//! The less common types: those of full-text search and of extensions, `money`, `point`, `pg_lsn` and MAC addresses.
 //!
 //! Invariant: the text of a value is canonical and reads back as the same value, so a column can store that text.
 
 mod hstore;
 pub(crate) mod language;
+mod lsn;
 pub(crate) mod ltree;
 mod mac_address;
 mod money;
@@ -17,6 +18,7 @@ pub(crate) mod tsvector;
 
 pub use hstore::Hstore;
 pub use language::Language;
+pub use lsn::Lsn;
 pub use ltree::{Lquery, Ltree, Ltxtquery};
 pub use mac_address::MacAddress;
 pub use money::Money;
@@ -62,6 +64,8 @@ pub enum Extended {
     Point(Arc<Point>),
     /// `tid`
     Tid(Arc<Tid>),
+    /// `pg_lsn`
+    Lsn(Arc<Lsn>),
 }
 
 /// Implements the conversions from and to [`Datum`] for each type that has the name of its variant.
@@ -81,7 +85,7 @@ macro_rules! conversions {
     )*};
 }
 
-conversions!(Hstore, Tid, Ltree, Lquery, Ltxtquery, TsVector, TsQuery, MacAddress, Money, Point);
+conversions!(Hstore, Tid, Ltree, Lquery, Ltxtquery, TsVector, TsQuery, MacAddress, Money, Point, Lsn);
 
 impl Extended {
     /// Returns true if this module reads the values of the type. These include `regconfig` and `regdictionary`.
@@ -89,6 +93,7 @@ impl Extended {
         matches!(ty, TypeId::CITEXT | TypeId::HSTORE | TypeId::LTREE | TypeId::LQUERY | TypeId::LTXTQUERY)
             || matches!(ty, TypeId::TSVECTOR | TypeId::TSQUERY | TypeId::REGCONFIG | TypeId::REGDICTIONARY)
             || matches!(ty, TypeId::MACADDR | TypeId::MACADDR8 | TypeId::MONEY | TypeId::POINT | TypeId::TID)
+            || ty == TypeId::PG_LSN
     }
 
     pub(crate) fn parse(text: &str, ty: TypeId) -> Result<Datum> {
@@ -105,6 +110,7 @@ impl Extended {
             TypeId::MONEY => Money::parse(text)?.into(),
             TypeId::POINT => Point::parse(text)?.into(),
             TypeId::TID => Tid::parse(text)?.into(),
+            TypeId::PG_LSN => Lsn::parse(text)?.into(),
             TypeId::REGCONFIG => Language::of_configuration(text)?.configuration(),
             TypeId::REGDICTIONARY => language::parse_dictionary(text)?,
             _ => return Err(Error::internal(format!("type {ty} has another input function"))),
@@ -117,6 +123,7 @@ impl Extended {
                 Ok(MacAddress::new(bytes, ty).ok_or_else(invalid_binary)?.into())
             }
             (TypeId::MONEY, _) => Ok(Money(i64::from_be_bytes(read_exactly(bytes)?)).into()),
+            (TypeId::PG_LSN, _) => Ok(Lsn(u64::from_be_bytes(read_exactly(bytes)?)).into()),
             (TypeId::TID, _) => Tid::decode(bytes).map(Datum::from),
             (TypeId::POINT, _) => Point::decode(bytes).map(Datum::from),
             (TypeId::HSTORE, _) => Hstore::decode(bytes).map(Datum::from),
@@ -146,6 +153,7 @@ impl Extended {
             Extended::Money(value) => value.write(out),
             Extended::Point(value) => value.write(out),
             Extended::Tid(value) => value.write(out),
+            Extended::Lsn(value) => value.write(out),
         }
     }
 
@@ -164,6 +172,7 @@ impl Extended {
             Extended::TsQuery(value) => value.encode(out),
             Extended::MacAddress(value) => out.extend(&value.0),
             Extended::Money(value) => out.extend(value.0.to_be_bytes()),
+            Extended::Lsn(value) => out.extend(value.0.to_be_bytes()),
             Extended::Point(value) => out.extend(value.0.into_iter().flat_map(f64::to_be_bytes)),
             Extended::Ltree(_) | Extended::Lquery(_) | Extended::Ltxtquery(_) => {
                 out.push(LTREE_FORMAT);
@@ -178,7 +187,7 @@ impl Extended {
             Extended::Citext(text) => text.len(),
             Extended::Hstore(value) => value.size(),
             Extended::Tid(value) => value.size(),
-            Extended::MacAddress(_) | Extended::Money(_) | Extended::Point(_) => size_of::<Point>(),
+            Extended::MacAddress(_) | Extended::Money(_) | Extended::Point(_) | Extended::Lsn(_) => size_of::<Point>(),
             Extended::TsVector(value) => value.size() + size_of_val(value.lexemes()),
             Extended::TsQuery(value) => value.size() + value.nodes().count() * size_of::<TsQuery>(),
             Extended::Ltree(_) | Extended::Lquery(_) | Extended::Ltxtquery(_) => self.text().len(),
@@ -212,6 +221,7 @@ impl Extended {
             Extended::TsQuery(value) => out.extend(counts([value.nodes().count(), value.size()])),
             Extended::Money(value) => return out.extend((value.0 ^ i64::MIN).to_be_bytes()),
             Extended::Tid(value) => return value.append_key(out),
+            Extended::Lsn(value) => return out.extend(value.0.to_be_bytes()),
             // In a path, the dot sorts before every character of a label.
             Extended::Ltree(_)
             | Extended::Lquery(_)
