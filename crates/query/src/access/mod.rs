@@ -87,6 +87,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     fn transaction_id(&self) -> u64;
     /// Implements `now()`: returns the transaction start time in microseconds since the Unix epoch.
     fn transaction_start(&self) -> i64;
+    /// Implements `pg_postmaster_start_time()`: returns the start of this node's process, in the same unit.
+    fn server_start(&self) -> Option<i64>;
     /// Implements `current_setting(…)`. Returns `None` for an unknown setting.
     fn setting(&self, name: &str) -> Option<String>;
     /// Implements `set_config(…)`. `None` resets the setting. Returns the new value.
@@ -188,6 +190,11 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// # Errors
     /// `InsufficientPrivilege` or `InvalidParameterValue`.
     fn position_sequence<'a>(&'a self, sequence: &'a Sequence, value: i64, called: bool) -> BoxFuture<'a, Result<()>>;
+    /// Implements `pg_sequence_last_value(…)`. Returns `None` if the sequence has not been used since its restart.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`, and any error from contacting the coordinator.
+    fn last_allocated<'a>(&'a self, sequence: &'a Sequence) -> BoxFuture<'a, Result<Option<i64>>>;
     /// Allocates consecutive values of a sequence, and returns the first. Privileges are not checked.
     fn draw_values(&self, sequence: RelationId, count: u32) -> BoxFuture<'_, Result<i64>>;
     /// Declares that the statement needs state that a [shipped call](atoll_ports::calls) does not carry.

@@ -10,6 +10,7 @@ mod descriptions;
 pub mod functions;
 mod identifiers;
 pub(crate) mod lookup;
+pub(crate) mod measures;
 pub(crate) mod members;
 pub(crate) mod naming;
 pub(crate) mod operator_classes;

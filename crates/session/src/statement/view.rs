@@ -14,7 +14,7 @@ use atoll_model::{
 };
 use atoll_ports::cluster::Transaction;
 use atoll_ports::mailbox::Mailbox;
-use atoll_ports::monitor::{HistoryPeriod, Monitor};
+use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Monitor};
 use atoll_query::access::{AdvisoryCall, RandomGenerator, SessionAccess, StatementTotals, Totals, TriggerCall};
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::types::Datum;
@@ -117,6 +117,10 @@ impl SessionAccess for SessionView {
 
     fn transaction_start(&self) -> i64 {
         self.transaction_start
+    }
+
+    fn server_start(&self) -> Option<i64> {
+        LocalMonitor::resources(self.shared()).started_at
     }
 
     fn setting(&self, name: &str) -> Option<String> {
@@ -325,6 +329,14 @@ impl SessionAccess for SessionView {
             let value = self.session.draw_values(sequence.id, 1).await?;
             self.record_sequence_value(sequence.id, value);
             Ok(value)
+        })
+    }
+
+    fn last_allocated<'a>(&'a self, sequence: &'a Sequence) -> BoxFuture<'a, Result<Option<i64>>> {
+        Box::pin(async move {
+            self.check_sequence_privilege(sequence, Privileges::USAGE.union(Privileges::SELECT))?;
+            let (value, is_called) = self.shared().cluster.sequences().sequence_position(sequence.id).await?;
+            Ok(is_called.then_some(value))
         })
     }
 

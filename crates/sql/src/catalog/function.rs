@@ -36,7 +36,7 @@ pub struct Function {
 }
 
 impl Function {
-    /// Returns true for a function of PostgreSQL 16 to 18 that release 0.3.0 lacks.
+    /// Returns true for a function that release 0.3.0 does not declare, such as those of PostgreSQL 16 to 18.
     pub fn is_newer(&self) -> bool {
         (13_800..14_000).contains(&self.oid)
     }

@@ -37,7 +37,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         for own in cx.reader.sequences().filter(|own| !is_identity_sequence(cx, own.id)) =>
         sequence_catalog: text = cx.database(), sequence_schema: text = cx.schema(&own.name),
         sequence_name: text = &own.name, data_type: text = own.data_type().to_string(),
-        numeric_precision: int4 = DataType::new(cx, TypeRef::new(own.data_type().pg_oid())).precision(),
+        numeric_precision: int4 = DataType::new(cx, TypeRef::new(own.data_type().pg_oid())).measures.precision(),
         numeric_precision_radix: int4 = 2, numeric_scale: int4 = 0, start_value: text = own.start,
         minimum_value: text = own.min, maximum_value: text = own.max, increment: text = own.increment,
         cycle_option: text = own.cycle,

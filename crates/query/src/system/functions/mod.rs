@@ -7,10 +7,12 @@ mod acl_items;
 mod backends;
 mod constants;
 mod describe;
+mod indexes;
 mod objects;
 mod privileges;
 mod session;
 mod sizes;
+mod standard;
 mod updatable;
 mod waiting;
 
@@ -74,6 +76,8 @@ fn lookup(name: &str) -> Option<Code> {
         .or_else(|| acl_items::lookup(name))
         .or_else(|| sizes::lookup(name))
         .or_else(|| updatable::lookup(name))
+        .or_else(|| indexes::lookup(name))
+        .or_else(|| standard::lookup(name))
         .or_else(|| constants::lookup(name))
 }
 

@@ -10,7 +10,7 @@ use atoll_model::{Error, ErrorKind, RelationId, Result, Sequence};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::QualifiedName;
-use atoll_sql::types::Datum;
+use atoll_sql::types::{Array, Datum};
 
 pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
@@ -19,6 +19,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "to_regclass" | "to_regcollation" | "to_regnamespace" | "to_regproc" | "to_regprocedure" | "to_regrole"
         | "to_regtype" => find_or_null,
         "format_type" => format_type,
+        "oidvectortypes" => type_list,
         "pg_table_is_visible" => |cx, call| Ok(is_visible(reader(cx).relation_by_oid(call.argument(0)?))),
         "pg_function_is_visible" => |cx, call| Ok(is_visible(names::function_name(&reader(cx), call.argument(0)?))),
         "pg_collation_is_visible" => |cx, call| Ok(is_visible(names::collation_name(&reader(cx), call.argument(0)?))),
@@ -47,6 +48,14 @@ fn format_type(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
         Some(0) => "-".into(),
         Some(oid) => reader(cx).format_type(type_ref(oid), call.argument(1)?).map_or_else(|| "???".into(), Datum::from),
     })
+}
+
+fn type_list(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let (reader, mut types) = (reader(cx), Vec::new());
+    for oid in call.argument::<&Array>(0)?.elements() {
+        types.push(names::name(&reader, TypeId::REGTYPE, oid.get()?).unwrap_or_else(|| "???".to_owned()));
+    }
+    Ok(types.join(", ").into())
 }
 
 /// Reads a name or an OID.

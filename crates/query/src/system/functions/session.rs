@@ -6,11 +6,11 @@ use crate::system::settings;
 use crate::uuids;
 use atoll_model::{Error, ErrorKind, Result, SchemaId};
 use atoll_sql::catalog::TypeId;
-use atoll_sql::types::{Array, Datum, Uuid};
+use atoll_sql::types::{Array, Datum, TimestampTz, Uuid};
 
 pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
-        "current_user" => |cx, _| Ok(Datum::from(&*cx.identity.current_user)),
+        "current_user" | "getpgusername" => |cx, _| Ok(Datum::from(&*cx.identity.current_user)),
         "session_user" => |cx, _| Ok(Datum::from(&*cx.identity.session_user)),
         "current_schemas" => {
             |cx, call| Ok(Array::from_elements(TypeId::NAME, current_schemas(cx, call.flag(0))).into())
@@ -34,6 +34,7 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_backend_pid" => |cx, _| Ok(cx.session.process_id().into()),
         "txid_current" | "pg_current_xact_id" => |cx, _| Ok(cx.session.transaction_id().cast_signed().into()),
         "pg_client_encoding" => |cx, _| Ok(cx.session.setting("client_encoding").into()),
+        "pg_postmaster_start_time" => |cx, _| Ok(cx.session.server_start().map(TimestampTz::from_unix_micros).into()),
         "pg_notify" => notify,
         "pg_listening_channels" => |cx, _| {
             let names = cx.session.mailbox().channel_names().into_iter().map(Datum::from);

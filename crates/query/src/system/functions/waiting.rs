@@ -17,6 +17,7 @@ use std::time::Duration;
 pub(super) enum Operation {
     NextValue,
     SetValue,
+    LastAllocated,
     Sleep,
     Advisory,
     Signal(Signal),
@@ -31,6 +32,7 @@ impl Operation {
         Some(match name {
             "nextval" => Operation::NextValue,
             "setval" => Operation::SetValue,
+            "pg_sequence_last_value" => Operation::LastAllocated,
             "pg_sleep" | "pg_sleep_for" | "pg_sleep_until" => Operation::Sleep,
             "pg_cancel_backend" => Operation::Signal(Signal::Cancel),
             "pg_terminate_backend" => Operation::Signal(Signal::Terminate),
@@ -50,6 +52,10 @@ impl Operation {
                 cx.session.advance_sequence(sequence).await.map(Datum::Int8)
             }
             Operation::SetValue => set_value(cx, call).await,
+            Operation::LastAllocated => {
+                let sequence = objects::sequence(cx, call.argument(0)?)?;
+                cx.session.last_allocated(sequence).await.map(Datum::from)
+            }
             Operation::Sleep => sleep(call).await,
             Operation::Advisory => advisory(cx, call).await,
             Operation::Signal(signal) => Box::pin(backends::signal(cx, call, signal)).await,
