@@ -5,19 +5,23 @@
 use super::declare::{declare, list, nonempty};
 use super::relations::classes_of;
 use super::table::{Context, Declaration};
-use crate::system::{definitions as def, print, texts};
+use crate::names::SearchPath;
+use crate::system::{definitions as def, print, texts, with_context};
 use atoll_model::{
     Deferral, ObjectId, Policy, PolicyCommand, RelationId, RelationName, Table, Trigger, TriggerEvent, TriggerFiring,
     TriggerFunction, TriggerTiming,
 };
+use atoll_sql::algebra::OutputColumn;
 use atoll_sql::catalog::functions_named;
+use atoll_sql::syntax::parse_query;
+use atoll_sql::syntax::tree::Dml;
 use atoll_sql::types::Datum;
 
 pub(super) fn tables() -> Vec<Declaration> {
     let rules = declare! { pg_rewrite(cx) for view in classes_of(cx, "vm") =>
         oid: oid = view.oid, rulename: name = "_RETURN", ev_class: oid = view.oid, ev_type: char = '1',
         ev_enabled: char = 'O', is_instead: bool = true, ev_qual: pg_node_tree = "<>",
-        ev_action: pg_node_tree = print::view(cx.reader, view.id, false),
+        ev_action: pg_node_tree = query_tree(cx, view.id),
     };
     let policy_table = declare! { pg_policy(cx) for (table, policy) in policies(cx) =>
         oid: oid = policy.id.0, polname: name = &policy.name, polrelid: oid = table.id.0,
@@ -41,6 +45,26 @@ pub(super) fn tables() -> Vec<Declaration> {
         with_check: text = conditions(cx, table, policy).1,
     };
     vec![trigger_table(), rules, policy_table, policy_view]
+}
+
+/// Returns the part of PostgreSQL's query tree that has the origin of each column of a view. PostgREST parses it to
+/// find the keys of the view.
+fn query_tree(cx: &Context<'_>, view: RelationId) -> String {
+    let entries = result_columns(cx, view).into_iter().flatten().zip(1_u32..).map(|(column, number)| {
+        let (table, origin) = column.origin.map_or((0, 0), |(table, index)| (table.oid, index + 1));
+        format!("{{TARGETENTRY :resno {number} :resorigtbl {table} :resorigcol {origin}}}")
+    });
+    format!("({{QUERY :targetList ({})}})", list(entries).join(" "))
+}
+
+/// Binds the query of a view or materialized view.
+fn result_columns(cx: &Context<'_>, view: RelationId) -> Option<Vec<OutputColumn>> {
+    let catalog = cx.reader.catalog;
+    let materialized = || Some(&catalog.materialized.get(&view)?.query);
+    let text = catalog.views.get(&view).map(|own| &own.query).or_else(materialized)?;
+    let query = Dml::Query(Box::new(parse_query(text).ok()?));
+    let path = SearchPath::stored(catalog, cx.reader.path.database());
+    with_context(cx.reader.relations, &path, None, |context| context.statement(&query, &[])).ok()?.output
 }
 
 fn trigger_table() -> Declaration {

@@ -1,6 +1,6 @@
 //! The functions that clients use with the system catalogs, as far as they depend only on their arguments.
 //!
-//! Invariant: a `pg_node_tree` holds the SQL text of its expression.
+//! Invariant: a `pg_node_tree` for an expression holds its SQL text.
 
 use super::registry::{Registry, Rows, scalar_functions, set_functions};
 use crate::catalog::{self, TypeId};
