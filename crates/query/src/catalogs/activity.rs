@@ -8,13 +8,23 @@ use atoll_model::{Row, Value};
 use atoll_ports::cluster::NodeTransactionId;
 use futures::FutureExt as _;
 
+/// The number of columns after `rows` in `pg_stat_statements`. They count blocks, WAL records and JIT compilations.
+const UNKEPT_COUNTERS: usize = 25;
+
 /// Returns the activity views in `pg_catalog`.
 pub(super) fn tables() -> Vec<Declaration> {
     vec![table(
         "pg_stat_statements",
-        "userid:oid dbid:oid toplevel:bool queryid:int8 query:text plans:int8 total_plan_time:float8 calls:int8 \
-             total_exec_time:float8 min_exec_time:float8 max_exec_time:float8 mean_exec_time:float8 \
-             stddev_exec_time:float8 rows:int8",
+        "userid:oid dbid:oid toplevel:bool queryid:int8 query:text plans:int8 total_plan_time:float8 \
+         min_plan_time:float8 max_plan_time:float8 mean_plan_time:float8 stddev_plan_time:float8 calls:int8 \
+         total_exec_time:float8 min_exec_time:float8 max_exec_time:float8 mean_exec_time:float8 \
+         stddev_exec_time:float8 rows:int8 shared_blks_hit:int8 shared_blks_read:int8 shared_blks_dirtied:int8 \
+         shared_blks_written:int8 local_blks_hit:int8 local_blks_read:int8 local_blks_dirtied:int8 \
+         local_blks_written:int8 temp_blks_read:int8 temp_blks_written:int8 blk_read_time:float8 \
+         blk_write_time:float8 temp_blk_read_time:float8 temp_blk_write_time:float8 wal_records:int8 wal_fpi:int8 \
+         wal_bytes:numeric jit_functions:int8 jit_generation_time:float8 jit_inlining_count:int8 \
+         jit_inlining_time:float8 jit_optimization_count:int8 jit_optimization_time:float8 jit_emission_count:int8 \
+         jit_emission_time:float8",
         |s| {
             let row = |StatementTotals { id, database, user, normalized_text, totals, .. }| {
                 vec![
@@ -23,6 +33,10 @@ pub(super) fn tables() -> Vec<Declaration> {
                     b(true),
                     id.map_or(Value::Null, Value::Int8),
                     t(normalized_text),
+                    Value::Null,
+                    Value::Null,
+                    Value::Null,
+                    Value::Null,
                     Value::Null,
                     Value::Null,
                     number(totals.calls),
@@ -34,7 +48,8 @@ pub(super) fn tables() -> Vec<Declaration> {
                     number(totals.rows),
                 ]
             };
-            s.session.statements().into_iter().map(row).collect()
+            let with_counters = |known: Row| [known, vec![Value::Null; UNKEPT_COUNTERS]].concat();
+            s.session.statements().into_iter().map(row).map(with_counters).collect()
         },
     )]
 }

@@ -6,6 +6,7 @@
 mod activity;
 mod atoll;
 mod attributes;
+mod authid;
 mod backups;
 mod bounds;
 mod builtins;
@@ -35,6 +36,7 @@ mod sequences;
 mod sessions;
 mod show_create;
 mod statement_history;
+mod statistics;
 mod table;
 mod text;
 mod topics;
@@ -84,7 +86,7 @@ const WELL_KNOWN_OIDS: [(&str, u32); 21] = [
 /// The other system tables are numbered from here. The IDs of user objects start at 16,384.
 const FIRST_ASSIGNED_OID: u32 = 13_100;
 
-/// All system tables by OID.
+/// All system tables by OID. Add a table only at the end, because a routine stores the OIDs of its row types.
 static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
     let groups = [
         (PG_CATALOG, relations::tables()),
@@ -101,7 +103,7 @@ static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
         (PG_CATALOG, views::tables()),
         (PG_CATALOG, activity::tables()),
         (PG_CATALOG, sessions::tables()),
-        (PG_CATALOG, unsupported::tables()),
+        (PG_CATALOG, unsupported::tables(unsupported::DEFINITIONS)),
         (INFORMATION_SCHEMA, information_schema::tables()),
         (ATOLL, atoll::tables()),
         (ATOLL, topics::tables()),
@@ -115,6 +117,12 @@ static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
         (ATOLL, jobs::tables()),
         (ATOLL, statement_history::tables()),
         (ATOLL, index_usage::atoll_views()),
+        (PG_CATALOG, authid::tables()),
+        (PG_CATALOG, statistics::tables()),
+        (PG_CATALOG, vec![text::extension_versions()]),
+        (PG_CATALOG, unsupported::tables(unsupported::SERVER_STATE)),
+        (INFORMATION_SCHEMA, information_schema::secondary_tables()),
+        (INFORMATION_SCHEMA, unsupported::tables(unsupported::STANDARD_VIEWS)),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {
@@ -142,17 +150,14 @@ pub(crate) fn by_name(schema: &str, name: &str) -> Option<&'static SystemTable> 
     TABLES.values().find(|table| table.definition().name == name && table.definition().schema == schema)
 }
 
-/// Returns the OID of a system table. `pg_authid` has one too, although it cannot be read.
+/// Returns the OID of a system table.
 pub(crate) fn oid_of(schema: &str, name: &str) -> Option<u32> {
-    well_known_oid(schema, name).or_else(|| Some(by_name(schema, name)?.definition().oid))
+    Some(by_name(schema, name)?.definition().oid)
 }
 
 /// Returns the schema and the name that [`oid_of`] maps to this OID.
 pub(crate) fn name_of(oid: u32) -> Option<(&'static str, &'static str)> {
-    match by_oid(oid).map(SystemTable::definition) {
-        Some(table) => Some((table.schema.as_str(), table.name.as_str())),
-        None => WELL_KNOWN_OIDS.iter().find(|(_, known)| *known == oid).map(|(name, _)| (PG_CATALOG, *name)),
-    }
+    by_oid(oid).map(SystemTable::definition).map(|table| (table.schema.as_str(), table.name.as_str()))
 }
 
 /// Returns true if a result column is an object's ID from a view of the schema `atoll`. Such a column is a `bigint` in
@@ -183,5 +188,13 @@ mod tests {
                 assert!(column.ty.is_supported(), "{}.{}", table.name, column.name);
             }
         }
+    }
+
+    #[test]
+    fn tables_keep_their_oids() {
+        for (name, oid) in WELL_KNOWN_OIDS {
+            assert_eq!(oid_of(PG_CATALOG, name), Some(oid), "{name}");
+        }
+        assert_eq!(oid_of(INFORMATION_SCHEMA, "triggers"), Some(13_220));
     }
 }

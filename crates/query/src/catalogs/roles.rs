@@ -51,7 +51,7 @@ pub(super) fn tables() -> Vec<Declaration> {
 }
 
 /// Returns the role, the member, the grantor and the ADMIN OPTION of each membership.
-fn memberships(catalog: &Catalog) -> Vec<(&str, &str, &str, bool)> {
+pub(super) fn memberships(catalog: &Catalog) -> Vec<(&str, &str, &str, bool)> {
     let mut all = PREDEFINED_MEMBERSHIPS.map(|(role, member)| (role, member, BOOTSTRAP_ROLE, false)).to_vec();
     for (role, members) in &catalog.access.members {
         all.extend(

@@ -2,6 +2,7 @@
 //!
 //! Invariant: the members of extensions and the built-in objects have OIDs below 16384, so `pg_dump` skips them.
 
+use super::declare::declare;
 use super::table::{Context, Declaration, b, o, t, table};
 use crate::system::definitions as def;
 use atoll_model::{RelationId, RelationName, Row, Value};
@@ -21,11 +22,11 @@ pub(super) fn tables() -> Vec<Declaration> {
             extensions,
         ),
         table("pg_available_extensions", "name:name default_version:text installed_version:text comment:text", |cx| {
-            let rows = catalog::extensions().iter().map(|it| {
-                let installed = cx.catalog.extension(cx.reader.path.database(), it.name);
-                vec![t(it.name), t(it.version), installed.map_or(Value::Null, |_| t(it.version)), t(it.description)]
+            let rows = catalog::available_extensions().map(|it| {
+                let installed = if is_installed(cx, it.name) { t(it.version) } else { Value::Null };
+                vec![t(it.name), t(it.version), installed, t(it.description)]
             });
-            rows.chain([vec![t("plpgsql"), t("1.0"), t("1.0"), t("PL/pgSQL procedural language")]]).collect()
+            rows.collect()
         }),
         table(
             "pg_collation",
@@ -42,6 +43,19 @@ pub(super) fn tables() -> Vec<Declaration> {
             |_| Language::all().map(dictionary).collect(),
         ),
     ]
+}
+
+pub(super) fn extension_versions() -> Declaration {
+    declare! { pg_available_extension_versions(cx) for own in catalog::available_extensions() =>
+        name: name = own.name, version: text = own.version, installed: bool = is_installed(cx, own.name),
+        superuser: bool = false, trusted: bool = true, relocatable: bool = !catalog::is_always_installed(own.name),
+        schema: name = catalog::is_always_installed(own.name).then_some(super::PG_CATALOG), requires: _name,
+        comment: text = own.description,
+    }
+}
+
+fn is_installed(cx: &Context<'_>, extension: &str) -> bool {
+    catalog::is_always_installed(extension) || cx.catalog.extension(cx.reader.path.database(), extension).is_some()
 }
 
 /// Returns the OID, name, schema and owner of an object in `pg_catalog`.

@@ -1,14 +1,16 @@
-//! The `pg_catalog` tables for features that Atoll does not have.
+//! The system tables for features that Atoll does not have, and for facts that it does not record.
 //!
 //! Invariant: these tables are always empty. They exist so that the queries of clients bind.
+//! `scripts/check-catalog` has the reason for each.
 
 use super::table::{Declaration, empty};
 
-pub(super) fn tables() -> Vec<Declaration> {
-    EMPTY_CATALOGS.iter().map(|(name, columns)| empty(name, columns)).collect()
+pub(super) fn tables(group: &[(&'static str, &'static str)]) -> Vec<Declaration> {
+    group.iter().map(|&(name, columns)| empty(name, columns)).collect()
 }
 
-const EMPTY_CATALOGS: &[(&str, &str)] = &[
+/// The tables of `pg_catalog` that tools read to describe or dump a database.
+pub(super) const DEFINITIONS: &[(&str, &str)] = &[
     (
         "pg_publication",
         "oid:oid pubname:name pubowner:oid puballtables:bool pubinsert:bool pubupdate:bool pubdelete:bool \
@@ -19,9 +21,9 @@ const EMPTY_CATALOGS: &[(&str, &str)] = &[
     ("pg_publication_tables", "pubname:name schemaname:name tablename:name attnames:name[] rowfilter:text"),
     (
         "pg_subscription",
-        "oid:oid subdbid:oid subskiplsn:text subname:name subowner:oid subenabled:bool subbinary:bool substream:bool \
-         subtwophasestate:char subdisableonerr:bool subconninfo:text subslotname:name subsynccommit:text \
-         subpublications:text[]",
+        "oid:oid subdbid:oid subskiplsn:pg_lsn subname:name subowner:oid subenabled:bool subbinary:bool \
+         substream:bool subtwophasestate:char subdisableonerr:bool subconninfo:text subslotname:name \
+         subsynccommit:text subpublications:text[]",
     ),
     (
         "pg_statistic_ext",
@@ -54,16 +56,23 @@ const EMPTY_CATALOGS: &[(&str, &str)] = &[
     ("pg_seclabel", "objoid:oid classoid:oid objsubid:int4 provider:text label:text"),
     ("pg_event_trigger", "oid:oid evtname:name evtevent:name evtowner:oid evtfoid:oid evtenabled:char evttags:text[]"),
     ("pg_rules", "schemaname:name tablename:name rulename:name definition:text"),
-    ("pg_prepared_xacts", "transaction:oid gid:text prepared:timestamptz owner:name database:name"),
+    ("pg_prepared_xacts", "transaction:xid gid:text prepared:timestamptz owner:name database:name"),
     (
         "pg_replication_slots",
         "slot_name:name plugin:name slot_type:text datoid:oid database:name temporary:bool active:bool \
-         active_pid:int4",
+         active_pid:int4 xmin:xid catalog_xmin:xid restart_lsn:pg_lsn confirmed_flush_lsn:pg_lsn wal_status:text \
+         safe_wal_size:int8 two_phase:bool",
     ),
-    ("pg_stat_replication", "pid:int4 usesysid:oid usename:name application_name:text client_addr:inet state:text"),
+    (
+        "pg_stat_replication",
+        "pid:int4 usesysid:oid usename:name application_name:text client_addr:inet client_hostname:text \
+         client_port:int4 backend_start:timestamptz backend_xmin:xid state:text sent_lsn:pg_lsn write_lsn:pg_lsn \
+         flush_lsn:pg_lsn replay_lsn:pg_lsn write_lag:interval flush_lag:interval replay_lag:interval \
+         sync_priority:int4 sync_state:text reply_time:timestamptz",
+    ),
     (
         "pg_stat_ssl",
-        "pid:int4 ssl:bool version:text cipher:text bits:int4 client_dn:text client_serial:text issuer_dn:text",
+        "pid:int4 ssl:bool version:text cipher:text bits:int4 client_dn:text client_serial:numeric issuer_dn:text",
     ),
     ("pg_stat_gssapi", "pid:int4 gss_authenticated:bool principal:text encrypted:bool"),
     (
@@ -92,8 +101,223 @@ const EMPTY_CATALOGS: &[(&str, &str)] = &[
     ("pg_parameter_acl", "oid:oid parname:text paracl:aclitem[]"),
     (
         "pg_stat_wal_receiver",
-        "pid:int4 status:text receive_start_lsn:text receive_start_tli:int4 written_lsn:text flushed_lsn:text \
-         received_tli:int4 last_msg_send_time:timestamptz last_msg_receipt_time:timestamptz latest_end_lsn:text \
+        "pid:int4 status:text receive_start_lsn:pg_lsn receive_start_tli:int4 written_lsn:pg_lsn flushed_lsn:pg_lsn \
+         received_tli:int4 last_msg_send_time:timestamptz last_msg_receipt_time:timestamptz latest_end_lsn:pg_lsn \
          latest_end_time:timestamptz slot_name:text sender_host:text sender_port:int4 conninfo:text",
     ),
+];
+
+/// The tables of `pg_catalog` with statistics and with the state of the server.
+pub(super) const SERVER_STATE: &[(&str, &str)] = &[
+    (
+        "pg_backend_memory_contexts",
+        "name:text ident:text parent:text level:int4 total_bytes:int8 total_nblocks:int8 free_bytes:int8 \
+         free_chunks:int8 used_bytes:int8",
+    ),
+    ("pg_config", "name:text setting:text"),
+    ("pg_file_settings", "sourcefile:text sourceline:int4 seqno:int4 name:text setting:text applied:bool error:text"),
+    (
+        "pg_hba_file_rules",
+        "line_number:int4 type:text database:text[] user_name:text[] address:text netmask:text auth_method:text \
+         options:text[] error:text",
+    ),
+    ("pg_ident_file_mappings", "line_number:int4 map_name:text sys_name:text pg_username:text error:text"),
+    ("pg_replication_origin", "roident:oid roname:text"),
+    ("pg_replication_origin_status", "local_id:oid external_id:text remote_lsn:pg_lsn local_lsn:pg_lsn"),
+    ("pg_shmem_allocations", "name:text off:int8 size:int8 allocated_size:int8"),
+    (
+        "pg_stat_progress_analyze",
+        "pid:int4 datid:oid datname:name relid:oid phase:text sample_blks_total:int8 sample_blks_scanned:int8 \
+         ext_stats_total:int8 ext_stats_computed:int8 child_tables_total:int8 child_tables_done:int8 \
+         current_child_table_relid:oid",
+    ),
+    (
+        "pg_stat_progress_basebackup",
+        "pid:int4 phase:text backup_total:int8 backup_streamed:int8 tablespaces_total:int8 tablespaces_streamed:int8",
+    ),
+    (
+        "pg_stat_progress_cluster",
+        "pid:int4 datid:oid datname:name relid:oid command:text phase:text cluster_index_relid:oid \
+         heap_tuples_scanned:int8 heap_tuples_written:int8 heap_blks_total:int8 heap_blks_scanned:int8 \
+         index_rebuild_count:int8",
+    ),
+    (
+        "pg_stat_progress_copy",
+        "pid:int4 datid:oid datname:name relid:oid command:text type:text bytes_processed:int8 bytes_total:int8 \
+         tuples_processed:int8 tuples_excluded:int8",
+    ),
+    (
+        "pg_stat_progress_create_index",
+        "pid:int4 datid:oid datname:name relid:oid index_relid:oid command:text phase:text lockers_total:int8 \
+         lockers_done:int8 current_locker_pid:int8 blocks_total:int8 blocks_done:int8 tuples_total:int8 \
+         tuples_done:int8 partitions_total:int8 partitions_done:int8",
+    ),
+    (
+        "pg_stat_progress_vacuum",
+        "pid:int4 datid:oid datname:name relid:oid phase:text heap_blks_total:int8 heap_blks_scanned:int8 \
+         heap_blks_vacuumed:int8 index_vacuum_count:int8 max_dead_tuples:int8 num_dead_tuples:int8",
+    ),
+    (
+        "pg_stat_recovery_prefetch",
+        "stats_reset:timestamptz prefetch:int8 hit:int8 skip_init:int8 skip_new:int8 skip_fpw:int8 skip_rep:int8 \
+         wal_distance:int4 block_distance:int4 io_depth:int4",
+    ),
+    (
+        "pg_stat_replication_slots",
+        "slot_name:text spill_txns:int8 spill_count:int8 spill_bytes:int8 stream_txns:int8 stream_count:int8 \
+         stream_bytes:int8 total_txns:int8 total_bytes:int8 stats_reset:timestamptz",
+    ),
+    (
+        "pg_stat_slru",
+        "name:text blks_zeroed:int8 blks_hit:int8 blks_read:int8 blks_written:int8 blks_exists:int8 flushes:int8 \
+         truncates:int8 stats_reset:timestamptz",
+    ),
+    (
+        "pg_stat_subscription",
+        "subid:oid subname:name pid:int4 relid:oid received_lsn:pg_lsn last_msg_send_time:timestamptz \
+         last_msg_receipt_time:timestamptz latest_end_lsn:pg_lsn latest_end_time:timestamptz",
+    ),
+    (
+        "pg_stat_subscription_stats",
+        "subid:oid subname:name apply_error_count:int8 sync_error_count:int8 stats_reset:timestamptz",
+    ),
+    (
+        "pg_stat_sys_indexes",
+        "relid:oid indexrelid:oid schemaname:name relname:name indexrelname:name idx_scan:int8 idx_tup_read:int8 \
+         idx_tup_fetch:int8",
+    ),
+    (
+        "pg_stat_sys_tables",
+        "relid:oid schemaname:name relname:name seq_scan:int8 seq_tup_read:int8 idx_scan:int8 idx_tup_fetch:int8 \
+         n_tup_ins:int8 n_tup_upd:int8 n_tup_del:int8 n_tup_hot_upd:int8 n_live_tup:int8 n_dead_tup:int8 \
+         n_mod_since_analyze:int8 n_ins_since_vacuum:int8 last_vacuum:timestamptz last_autovacuum:timestamptz \
+         last_analyze:timestamptz last_autoanalyze:timestamptz vacuum_count:int8 autovacuum_count:int8 \
+         analyze_count:int8 autoanalyze_count:int8",
+    ),
+    (
+        "pg_stat_user_functions",
+        "funcid:oid schemaname:name funcname:name calls:int8 total_time:float8 self_time:float8",
+    ),
+    (
+        "pg_stat_xact_sys_tables",
+        "relid:oid schemaname:name relname:name seq_scan:int8 seq_tup_read:int8 idx_scan:int8 idx_tup_fetch:int8 \
+         n_tup_ins:int8 n_tup_upd:int8 n_tup_del:int8 n_tup_hot_upd:int8",
+    ),
+    (
+        "pg_stat_xact_user_functions",
+        "funcid:oid schemaname:name funcname:name calls:int8 total_time:float8 self_time:float8",
+    ),
+    (
+        "pg_statio_sys_indexes",
+        "relid:oid indexrelid:oid schemaname:name relname:name indexrelname:name idx_blks_read:int8 idx_blks_hit:int8",
+    ),
+    ("pg_statio_sys_sequences", "relid:oid schemaname:name relname:name blks_read:int8 blks_hit:int8"),
+    (
+        "pg_statio_sys_tables",
+        "relid:oid schemaname:name relname:name heap_blks_read:int8 heap_blks_hit:int8 idx_blks_read:int8 \
+         idx_blks_hit:int8 toast_blks_read:int8 toast_blks_hit:int8 tidx_blks_read:int8 tidx_blks_hit:int8",
+    ),
+    (
+        "pg_statistic",
+        "starelid:oid staattnum:int2 stainherit:bool stanullfrac:float4 stawidth:int4 stadistinct:float4 \
+         stakind1:int2 stakind2:int2 stakind3:int2 stakind4:int2 stakind5:int2 staop1:oid staop2:oid staop3:oid \
+         staop4:oid staop5:oid stacoll1:oid stacoll2:oid stacoll3:oid stacoll4:oid stacoll5:oid stanumbers1:float4[] \
+         stanumbers2:float4[] stanumbers3:float4[] stanumbers4:float4[] stanumbers5:float4[] stavalues1:text[] \
+         stavalues2:text[] stavalues3:text[] stavalues4:text[] stavalues5:text[]",
+    ),
+    (
+        "pg_statistic_ext_data",
+        "stxoid:oid stxdinherit:bool stxdndistinct:text stxddependencies:text stxdmcv:text stxdexpr:text[]",
+    ),
+    (
+        "pg_stats_ext",
+        "schemaname:name tablename:name statistics_schemaname:name statistics_name:name statistics_owner:name \
+         attnames:name[] exprs:text[] kinds:char[] inherited:bool n_distinct:text dependencies:text \
+         most_common_vals:text[] most_common_val_nulls:bool[] most_common_freqs:float8[] \
+         most_common_base_freqs:float8[]",
+    ),
+    (
+        "pg_stats_ext_exprs",
+        "schemaname:name tablename:name statistics_schemaname:name statistics_name:name statistics_owner:name \
+         expr:text inherited:bool null_frac:float4 avg_width:int4 n_distinct:float4 most_common_vals:text[] \
+         most_common_freqs:float4[] histogram_bounds:text[] correlation:float4 most_common_elems:text[] \
+         most_common_elem_freqs:float4[] elem_count_histogram:float4[]",
+    ),
+    ("pg_subscription_rel", "srsubid:oid srrelid:oid srsubstate:char srsublsn:pg_lsn"),
+];
+
+/// The views of `information_schema`.
+pub(super) const STANDARD_VIEWS: &[(&str, &str)] = &[
+    (
+        "_pg_foreign_data_wrappers",
+        "oid:oid fdwowner:oid fdwoptions:text[] foreign_data_wrapper_catalog:text foreign_data_wrapper_name:text \
+         authorization_identifier:text foreign_data_wrapper_language:text",
+    ),
+    (
+        "_pg_foreign_servers",
+        "oid:oid srvoptions:text[] foreign_server_catalog:text foreign_server_name:text \
+         foreign_data_wrapper_catalog:text foreign_data_wrapper_name:text foreign_server_type:text \
+         foreign_server_version:text authorization_identifier:text",
+    ),
+    ("_pg_foreign_table_columns", "nspname:name relname:name attname:name attfdwoptions:text[]"),
+    (
+        "_pg_foreign_tables",
+        "foreign_table_catalog:text foreign_table_schema:text foreign_table_name:text ftoptions:text[] \
+         foreign_server_catalog:text foreign_server_name:text authorization_identifier:text",
+    ),
+    (
+        "_pg_user_mappings",
+        "oid:oid umoptions:text[] umuser:oid authorization_identifier:text foreign_server_catalog:text \
+         foreign_server_name:text srvowner:text",
+    ),
+    (
+        "column_options",
+        "table_catalog:text table_schema:text table_name:text column_name:text option_name:text option_value:text",
+    ),
+    (
+        "foreign_data_wrapper_options",
+        "foreign_data_wrapper_catalog:text foreign_data_wrapper_name:text option_name:text option_value:text",
+    ),
+    (
+        "foreign_data_wrappers",
+        "foreign_data_wrapper_catalog:text foreign_data_wrapper_name:text authorization_identifier:text \
+         library_name:text foreign_data_wrapper_language:text",
+    ),
+    (
+        "foreign_server_options",
+        "foreign_server_catalog:text foreign_server_name:text option_name:text option_value:text",
+    ),
+    (
+        "foreign_servers",
+        "foreign_server_catalog:text foreign_server_name:text foreign_data_wrapper_catalog:text \
+         foreign_data_wrapper_name:text foreign_server_type:text foreign_server_version:text \
+         authorization_identifier:text",
+    ),
+    (
+        "foreign_table_options",
+        "foreign_table_catalog:text foreign_table_schema:text foreign_table_name:text option_name:text \
+         option_value:text",
+    ),
+    (
+        "foreign_tables",
+        "foreign_table_catalog:text foreign_table_schema:text foreign_table_name:text foreign_server_catalog:text \
+         foreign_server_name:text",
+    ),
+    (
+        "sql_features",
+        "feature_id:text feature_name:text sub_feature_id:text sub_feature_name:text is_supported:text \
+         is_verified_by:text comments:text",
+    ),
+    ("sql_parts", "feature_id:text feature_name:text is_supported:text is_verified_by:text comments:text"),
+    (
+        "transforms",
+        "udt_catalog:text udt_schema:text udt_name:text specific_catalog:text specific_schema:text specific_name:text \
+         group_name:text transform_type:text",
+    ),
+    (
+        "user_mapping_options",
+        "authorization_identifier:text foreign_server_catalog:text foreign_server_name:text option_name:text \
+         option_value:text",
+    ),
+    ("user_mappings", "authorization_identifier:text foreign_server_catalog:text foreign_server_name:text"),
 ];

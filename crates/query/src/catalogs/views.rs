@@ -29,14 +29,16 @@ pub(super) fn tables() -> Vec<Declaration> {
     let table_statistics = declare! { pg_stat_user_tables(cx) for table in cx.reader.tables() =>
         relid: oid = table.id.0, schemaname: name = cx.schema(&table.name), relname: name = &table.name,
         seq_scan: int8, seq_tup_read: int8, idx_scan: int8, idx_tup_fetch: int8, n_tup_ins: int8, n_tup_upd: int8,
-        n_tup_del: int8, n_live_tup: int8 = table_size(cx, table).0, n_dead_tup: int8,
-        n_mod_since_analyze: int8 = table_size(cx, table).2, last_vacuum: timestamptz, last_autovacuum: timestamptz,
-        last_analyze: timestamptz, last_autoanalyze: timestamptz,
+        n_tup_del: int8, n_tup_hot_upd: int8, n_live_tup: int8 = table_size(cx, table).0, n_dead_tup: int8,
+        n_mod_since_analyze: int8 = table_size(cx, table).2, n_ins_since_vacuum: int8, last_vacuum: timestamptz,
+        last_autovacuum: timestamptz, last_analyze: timestamptz, last_autoanalyze: timestamptz, vacuum_count: int8,
+        autovacuum_count: int8, analyze_count: int8, autoanalyze_count: int8,
     };
     let index_statistics = super::index_usage::index_statistics();
     let block_statistics = declare! { pg_statio_user_tables(cx) for table in cx.reader.tables() =>
         relid: oid = table.id.0, schemaname: name = cx.schema(&table.name), relname: name = &table.name,
-        heap_blks_read: int8, heap_blks_hit: int8, idx_blks_read: int8, idx_blks_hit: int8,
+        heap_blks_read: int8, heap_blks_hit: int8, idx_blks_read: int8, idx_blks_hit: int8, toast_blks_read: int8,
+        toast_blks_hit: int8, tidx_blks_read: int8, tidx_blks_hit: int8,
     };
     let statistics = [
         ("pg_stat_all_tables", table_statistics),

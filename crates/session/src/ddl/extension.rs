@@ -9,14 +9,11 @@ use atoll_sql::catalog::{self, Extension};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{CreateExtension, QualifiedName};
 
-/// The extensions whose features every database has.
-const ALWAYS_INSTALLED: [&str; 2] = ["plpgsql", "pg_stat_statements"];
-
 pub(super) fn create(binder: &Binder<'_>, create: &CreateExtension) -> Result<BoundDdl> {
     const TAG: &str = "CREATE EXTENSION";
     // No extension requires another, so CASCADE has no effect.
     let CreateExtension { name, if_not_exists, schema, version, cascade: _ } = create;
-    if ALWAYS_INSTALLED.contains(&name.as_str()) {
+    if catalog::is_always_installed(name) {
         return Ok(BoundDdl::empty(TAG));
     }
     let extension = catalog::extension_named(name).ok_or_else(|| {
@@ -56,7 +53,7 @@ fn not_installed(name: &str, reason: &Error) -> BoundDdl {
 
 pub(super) fn update(binder: &Binder<'_>, name: &str, version: Option<&str>) -> Result<BoundDdl> {
     const TAG: &str = "ALTER EXTENSION";
-    if ALWAYS_INSTALLED.contains(&name) {
+    if catalog::is_always_installed(name) {
         return Ok(BoundDdl::empty(TAG));
     }
     let found = binder.catalog.extension(binder.identity.database, name).zip(catalog::extension_named(name));

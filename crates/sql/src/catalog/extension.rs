@@ -22,6 +22,22 @@ pub struct Extension {
     pub description: &'static str,
 }
 
+/// The extensions whose features every database has. CREATE EXTENSION does nothing for them.
+static ALWAYS_INSTALLED: [Extension; 2] = [
+    Extension { name: "plpgsql", version: "1.0", description: "PL/pgSQL procedural language" },
+    Extension { name: "pg_stat_statements", version: "1.10", description: "statistics of executed statements" },
+];
+
+/// Returns the extensions that CREATE EXTENSION accepts.
+pub fn available_extensions() -> impl Iterator<Item = &'static Extension> {
+    super::extensions().iter().chain(&ALWAYS_INSTALLED)
+}
+
+/// Returns true for an extension whose features every database has.
+pub fn is_always_installed(name: &str) -> bool {
+    ALWAYS_INSTALLED.iter().any(|extension| extension.name == name)
+}
+
 /// Returns the extension that the type, function or operator with this object ID belongs to.
 pub fn extension_of(oid: u32) -> Option<&'static Extension> {
     let index = oid.checked_sub(FIRST_OID).filter(|_| oid < END_OID)? / OIDS_PER_EXTENSION;

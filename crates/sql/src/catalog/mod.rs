@@ -11,7 +11,7 @@ mod function;
 mod load;
 mod type_id;
 
-pub use extension::{Extension, extension_named, extension_of};
+pub use extension::{Extension, available_extensions, extension_named, extension_of, is_always_installed};
 pub use function::{Function, FunctionKind, Operator, Volatility};
 pub use type_id::{Category, TypeId, TypeInfo};
 

@@ -27,7 +27,8 @@ pub(super) fn register(registry: &mut Registry) {
 
 fn available_extensions() -> Rows {
     Box::new(
-        catalog::extensions().iter().map(|own| Ok([own.name, own.version, own.description].map(Datum::from).to_vec())),
+        catalog::available_extensions()
+            .map(|own| Ok([own.name, own.version, own.description].map(Datum::from).to_vec())),
     )
 }
 

@@ -1,0 +1,84 @@
+//! The statistics views that monitoring tools read, apart from those of sessions and statements.
+//!
+//! Invariant: a counter that Atoll does not keep is NULL. Zero counts only events that cannot happen in Atoll, such as
+//! the archiving of a WAL file.
+
+use super::declare::{declare, list};
+use super::table::{Context, Declaration, async_table, o, t};
+use crate::system::members::TableEntry;
+use atoll_model::{Row, Value};
+use atoll_sql::types::{Datum, TimestampTz};
+use futures::FutureExt as _;
+use std::iter::once;
+
+const DATABASES: &str = "datid:oid datname:name numbackends:int4 xact_commit:int8 xact_rollback:int8 blks_read:int8 \
+    blks_hit:int8 tup_returned:int8 tup_fetched:int8 tup_inserted:int8 tup_updated:int8 tup_deleted:int8 \
+    conflicts:int8 temp_files:int8 temp_bytes:int8 deadlocks:int8 checksum_failures:int8 \
+    checksum_last_failure:timestamptz blk_read_time:float8 blk_write_time:float8 session_time:float8 \
+    active_time:float8 idle_in_transaction_time:float8 sessions:int8 sessions_abandoned:int8 sessions_fatal:int8 \
+    sessions_killed:int8 stats_reset:timestamptz";
+
+pub(super) fn tables() -> Vec<Declaration> {
+    let databases = async_table("pg_stat_database", DATABASES, |cx| database_rows(cx).boxed());
+    let conflicts = declare! { pg_stat_database_conflicts(cx) for database in cx.catalog.databases.values() =>
+        datid: oid = database.id.0, datname: name = &database.name, confl_tablespace: int8 = 0, confl_lock: int8 = 0,
+        confl_snapshot: int8 = 0, confl_bufferpin: int8 = 0, confl_deadlock: int8 = 0,
+    };
+    let archiver = declare! { pg_stat_archiver(cx) for _ in once(()) =>
+        archived_count: int8 = 0, last_archived_wal: text, last_archived_time: timestamptz, failed_count: int8 = 0,
+        last_failed_wal: text, last_failed_time: timestamptz, stats_reset: timestamptz = server_start(cx),
+    };
+    // Atoll has neither a checkpointer nor shared buffers. postgres_exporter 0.11 fails if a column is NULL.
+    let writer = declare! { pg_stat_bgwriter(cx) for _ in once(()) =>
+        checkpoints_timed: int8 = 0, checkpoints_req: int8 = 0, checkpoint_write_time: float8 = Datum::Float8(0.0),
+        checkpoint_sync_time: float8 = Datum::Float8(0.0), buffers_checkpoint: int8 = 0, buffers_clean: int8 = 0,
+        maxwritten_clean: int8 = 0, buffers_backend: int8 = 0, buffers_backend_fsync: int8 = 0, buffers_alloc: int8 = 0,
+        stats_reset: timestamptz = server_start(cx),
+    };
+    let log = declare! { pg_stat_wal(_) for _ in once(()) =>
+        wal_records: int8, wal_fpi: int8, wal_bytes: numeric, wal_buffers_full: int8, wal_write: int8, wal_sync: int8,
+        wal_write_time: float8, wal_sync_time: float8, stats_reset: timestamptz,
+    };
+    list([databases, conflicts, archiver, writer, log].into_iter().chain(relation_views()))
+}
+
+fn relation_views() -> Vec<Declaration> {
+    let tables = declare! { pg_stat_xact_user_tables(cx) for table in cx.reader.tables() =>
+        relid: oid = table.id.0, schemaname: name = cx.schema(&table.name), relname: name = &table.name, seq_scan: int8,
+        seq_tup_read: int8, idx_scan: int8, idx_tup_fetch: int8, n_tup_ins: int8, n_tup_upd: int8, n_tup_del: int8,
+        n_tup_hot_upd: int8,
+    };
+    let indexes = declare! { pg_statio_user_indexes(cx)
+        for index in cx.reader.entries().flat_map(TableEntry::indexes) =>
+        relid: oid = index.owner.oid(), indexrelid: oid = index.oid,
+        schemaname: name = cx.schema(&index.owner.table.name), relname: name = &index.owner.name(),
+        indexrelname: name = &index.name, idx_blks_read: int8, idx_blks_hit: int8,
+    };
+    let sequences = declare! { pg_statio_user_sequences(cx) for sequence in cx.reader.sequences() =>
+        relid: oid = sequence.id.0, schemaname: name = cx.schema(&sequence.name), relname: name = &sequence.name,
+        blks_read: int8, blks_hit: int8,
+    };
+    let views = [
+        ("pg_stat_xact_all_tables", tables),
+        ("pg_statio_all_indexes", indexes),
+        ("pg_statio_all_sequences", sequences),
+    ];
+    list(views.into_iter().flat_map(|(name, view)| [view, Declaration { name, ..view }]))
+}
+
+fn server_start(cx: &Context<'_>) -> Datum {
+    cx.session.server_start().map(TimestampTz::from_unix_micros).into()
+}
+
+/// Counts the connections to each database on all nodes.
+async fn database_rows(cx: Context<'_>) -> Vec<Row> {
+    let monitor = cx.cluster.monitor();
+    let sessions = monitor.sessions().await;
+    list(cx.catalog.databases.values().map(|database| {
+        let clients = sessions.iter().filter(|session| session.database == database.id && session.process_id >= 0);
+        let count = Value::Int4(i32::try_from(clients.count()).unwrap_or(i32::MAX));
+        let mut row = vec![o(database.id.0), t(&database.name), count];
+        row.resize(DATABASES.split_whitespace().count(), Value::Null);
+        row
+    }))
+}
