@@ -1,7 +1,21 @@
 //! Tests of the system catalogs that need more than an SQL script.
 
-use atoll_e2e::server::Atoll;
+use atoll_e2e::server::{Atoll, PostgreSql, Server as _, atoll_command};
 use atoll_e2e::sql_helpers::{connect, run};
+use std::process::Command;
+
+/// `ATOLL_BLESS=1` regenerates the page.
+#[test]
+fn catalog_page_matches_the_comparison_with_postgresql() -> std::io::Result<()> {
+    let (atoll, postgres) = (Atoll::start(), PostgreSql::start());
+    let output = Command::new(atoll_e2e::repository().join("scripts/check-catalog"))
+        .args(std::env::var_os("ATOLL_BLESS").map(|_| "--write"))
+        .arg(atoll_command()?.get_program())
+        .args([atoll.url(), postgres.url()])
+        .output()?;
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
 
 #[test]
 fn create_table_as_warns_of_a_column_that_becomes_text() {
