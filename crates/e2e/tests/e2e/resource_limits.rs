@@ -60,8 +60,10 @@ fn exponential_statements_run_on_the_row_executor_or_are_rejected() {
     }
     let doubled_column = nested(25, "(SELECT n + n AS n FROM ", "t", ") q");
     assert_eq!(rows(&mut client, &format!("SELECT min(n) FROM {doubled_column} WHERE n > 0")), ["33554432"]);
-    // Each level holds twice the rows of the one before it.
-    let wide_rows = doubling_cte_query(40).replacen("SELECT n FROM t", "SELECT repeat('x', 1000000) AS n", 1);
+    // Each level holds twice the rows of the one before it, half of them with new values.
+    let wide_rows = doubling_cte_query(40)
+        .replacen("SELECT n FROM t", "SELECT repeat('x', 1000000) AS n", 1)
+        .replace("UNION ALL SELECT n", "UNION ALL SELECT n || 'x'");
     assert_eq!(expect_sql_error(&mut client, &wide_rows).0, "53200");
     // A parser that backtracks would take exponential time to reject this.
     let malformed = format!("SELECT {} AS v FROM t", nested(30, "position(", "s", ", 'a',)"));

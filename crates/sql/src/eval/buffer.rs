@@ -2,11 +2,11 @@
 
 use super::backend::MemoryPool;
 use crate::algebra::Order;
-use crate::types::Datum;
+use crate::types::{Datum, Jsonb};
 use atoll_model::memory::Reservation;
 use atoll_model::{Error, ErrorKind, Result};
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -16,6 +16,8 @@ pub(super) const MAX_BUFFERED_BYTES: usize = 1 << 30;
 const POOL_STEP_BYTES: usize = 1 << 20;
 /// The approximate overhead of a row or a key in a collection.
 const ENTRY_BYTES: usize = 48;
+/// The size from which a value that several rows share is counted only once.
+const MIN_SHARED_BYTES: usize = 256;
 /// The capacity of a new key, which suffices for one integer or timestamp.
 pub(super) const INITIAL_KEY_BYTES: usize = 16;
 
@@ -25,6 +27,8 @@ pub(super) struct Usage {
     own: usize,
     /// Empty if there is a pool, which counts against the node's budget itself.
     memory: Reservation,
+    /// The addresses of the large values that [`Usage::add_row`] has counted.
+    shared: BTreeSet<usize>,
     total: Arc<Total>,
 }
 
@@ -49,17 +53,35 @@ impl Total {
 
 impl Usage {
     pub fn new(pool: Option<Box<dyn MemoryPool>>) -> Usage {
-        Usage { own: 0, memory: Reservation::default(), total: Arc::new(Total { bytes: AtomicUsize::new(0), pool }) }
+        Usage::of(Arc::new(Total { bytes: AtomicUsize::new(0), pool }))
+    }
+
+    fn of(total: Arc<Total>) -> Usage {
+        Usage { own: 0, memory: Reservation::default(), shared: BTreeSet::new(), total }
     }
 
     /// Returns an empty share of the same statement.
     pub fn sibling(&self) -> Usage {
-        Usage { own: 0, memory: Reservation::default(), total: Arc::clone(&self.total) }
+        Usage::of(Arc::clone(&self.total))
     }
 
     /// Counts an entry with a key and values.
     pub fn add(&mut self, key: &[u8], values: &[Datum]) -> Result<()> {
-        let bytes = ENTRY_BYTES + key.len() + values.iter().map(Datum::memory_size).sum::<usize>();
+        self.add_bytes(ENTRY_BYTES + key.len() + values.iter().map(Datum::memory_size).sum::<usize>())
+    }
+
+    /// Like [`Usage::add`], but counts a large value once however many rows share it. Values are recognized by their
+    /// address, so the caller must keep them for as long as it adds rows, or until [`Usage::clear`].
+    pub fn add_row<'v>(&mut self, key: &[u8], values: impl IntoIterator<Item = &'v Datum>) -> Result<()> {
+        let mut bytes = ENTRY_BYTES + key.len();
+        for value in values {
+            let is_counted = address_if_large(value).is_some_and(|address| !self.shared.insert(address));
+            bytes += if is_counted { size_of::<Datum>() } else { value.memory_size() };
+        }
+        self.add_bytes(bytes)
+    }
+
+    pub fn add_bytes(&mut self, bytes: usize) -> Result<()> {
         self.own += bytes;
         let before = self.total.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.total.record_change(before, before + bytes)?;
@@ -72,6 +94,7 @@ impl Usage {
 
     pub fn clear(&mut self) {
         self.memory.resize(0);
+        self.shared.clear();
         let bytes = std::mem::take(&mut self.own);
         let before = self.total.bytes.fetch_sub(bytes, Ordering::Relaxed);
         // This fails only if the statement has already failed for lack of memory.
@@ -83,6 +106,19 @@ impl Drop for Usage {
     fn drop(&mut self) {
         self.clear();
     }
+}
+
+/// Returns the address of the contents that the clones of a large value share.
+fn address_if_large(value: &Datum) -> Option<usize> {
+    let address = match value {
+        Datum::Text(text) | Datum::Bpchar(text) | Datum::Json(text) => text.as_ptr().addr(),
+        Datum::Bytea(bytes) => bytes.as_ptr().addr(),
+        Datum::Array(array) => array.elements().as_ptr().addr(),
+        Datum::Jsonb(Jsonb::Array(elements)) => Arc::as_ptr(elements).addr(),
+        Datum::Jsonb(Jsonb::Object(members)) => Arc::as_ptr(members).addr(),
+        _ => return None,
+    };
+    (value.size() >= MIN_SHARED_BYTES).then_some(address)
 }
 
 /// The keys of the rows that have been seen.
@@ -149,5 +185,24 @@ impl ValueSet {
             _ if self.has_null => Datum::Null,
             _ => Datum::Bool(false),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_value_is_counted_once() -> Result<()> {
+        const BYTES: usize = 100_000;
+        let [first, second] = [(); 2].map(|()| Datum::Text("x".repeat(BYTES).into()));
+        let mut usage = Usage::default();
+        usage.add_row(&[], &[first.clone(), second.clone(), first.clone()])?;
+        usage.add_row(&[], [&second])?;
+        assert_eq!(usage.bytes() / BYTES, 2);
+        usage.clear();
+        usage.add_row(&[], [&first])?;
+        assert_eq!(usage.bytes() / BYTES, 1);
+        Ok(())
     }
 }

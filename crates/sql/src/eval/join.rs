@@ -266,7 +266,7 @@ impl<'a> HashTable<'a> {
         let mut input = operators::open(m, &join.right, hints).await?;
         while table.is_complete && input.advance(m).await? {
             let (index, key, values) = (table.rows.len(), key(m, &right_keys).await?, m.row(columns));
-            table.usage.add(key.as_deref().unwrap_or_default(), &values)?;
+            table.usage.add_row(key.as_deref().unwrap_or_default(), &values)?;
             if let Some(remaining) = &mut max_bytes {
                 *remaining = remaining.saturating_sub(values.iter().map(Datum::memory_size).sum());
                 table.is_complete = *remaining > 0;

@@ -78,12 +78,12 @@ impl<'a> Sort<'a> {
                 self.next_group = Some((key, row));
                 break;
             }
-            self.usage.add(&key, &row)?;
+            self.usage.add_row(&key, &row)?;
             rows.push((key, row));
             if rows.len() >= self.kept.saturating_add(self.kept.max(MIN_SURPLUS_ROWS)) {
                 keep_first(&mut rows, self.kept);
                 self.usage.clear();
-                rows.iter().try_for_each(|(key, row)| self.usage.add(key, row))?;
+                rows.iter().try_for_each(|(key, row)| self.usage.add_row(key, row))?;
             }
         }
         keep_first(&mut rows, self.kept);

@@ -48,7 +48,7 @@ impl<'a> Spool<'a> {
         state.source = Some(source);
         if found? {
             let row = m.row(&state.columns);
-            state.usage.add(&[], &row)?;
+            state.usage.add_row(&[], &row)?;
             state.rows.push(row);
         }
         Ok(())

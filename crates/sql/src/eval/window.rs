@@ -30,7 +30,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, window: &
     let mut input = operators::open(m, input, Hints::default()).await?;
     while input.advance(m).await? {
         let row = read_row(m, window, &columns).await?;
-        usage.add(&row.partition_key, &row.values)?;
+        usage.add_row(&row.partition_key, &row.values)?;
         usage.add(&row.sort_key, std::slice::from_ref(&row.first_sort_value))?;
         rows.push(row);
     }
@@ -45,7 +45,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, window: &
                 arguments.push(aggregate::filtered_arguments(m, &call.call, call.filter.as_ref()).await?);
             }
             let results = Computation { call, partition: &partition, frames: frames.clone(), arguments }.run(m).await?;
-            usage.add(&[], &results)?;
+            usage.add_row(&[], &results)?;
             rows.iter_mut().zip(results).for_each(|(row, result)| row.values.push(result));
         }
     }
