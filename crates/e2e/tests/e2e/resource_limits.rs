@@ -70,6 +70,32 @@ fn exponential_statements_run_on_the_row_executor_or_are_rejected() {
     assert_eq!(expect_sql_error(&mut client, &malformed).0, "42601");
 }
 
+/// The results of each window function together exceed the query memory, unless they are shared or released.
+#[test]
+fn window_results_take_linear_memory() {
+    let (_atoll, mut client) = start();
+    run(&mut client, "CREATE TABLE w (id int PRIMARY KEY, s text)");
+    run(&mut client, "INSERT INTO w SELECT g, repeat('x', 400) FROM generate_series(1, 2000) g");
+    let whole = "SELECT id, array_agg(s) OVER () AS a, jsonb_agg(s) OVER (PARTITION BY id % 2) AS j FROM w";
+    let sizes = "SELECT cardinality(x.a), jsonb_array_length(y.j) FROM q x JOIN q y USING (id) ORDER BY id DESC";
+    assert_eq!(rows(&mut client, &format!("WITH q AS ({whole}) {sizes}")), ["2000,1000"; 2000]);
+    let running = "SELECT octet_length(string_agg(s, '') OVER (ORDER BY id)) FROM w ORDER BY id DESC";
+    let expected: Vec<String> = (1..=2000).rev().map(|id| (400 * id).to_string()).collect();
+    assert_eq!(rows(&mut client, running), expected);
+}
+
+/// Reading each of these frames by itself would take billions of steps.
+#[test]
+fn moving_frames_take_linear_time() {
+    let (_atoll, mut client) = start();
+    let sql = "SELECT sum(later), sum(others), sum(lowest), count(bucket) FROM (
+                 SELECT count(*) OVER (w ROWS BETWEEN 1 FOLLOWING AND UNBOUNDED FOLLOWING) AS later,
+                        sum(g) OVER (w ROWS BETWEEN 40000 PRECEDING AND 40000 FOLLOWING EXCLUDE CURRENT ROW) AS others,
+                        min(g) OVER (w RANGE 20000 PRECEDING) AS lowest, ntile(nullif(g, g)) OVER w AS bucket
+                 FROM generate_series(1, 40000) g WINDOW w AS (ORDER BY g)) q";
+    assert_eq!(rows(&mut client, sql), ["799980000,31999999980000,200030000,0"]);
+}
+
 #[test]
 fn statement_timeout_interrupts_planning() {
     let (_atoll, mut client) = start();

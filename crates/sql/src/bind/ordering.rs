@@ -165,7 +165,18 @@ impl Ordering {
         if self.sort.is_empty() || keys.clone().any(needs_set_call) {
             relation = set_calls::join(relation, std::mem::take(&mut set_calls));
         }
-        let (mut relation, columns) = compute(b, relation, &mut targets, keys);
+        // A sort without a limit holds all its rows, so it gets `length(string_agg(…) OVER w)` instead of the string.
+        let sorts_all_rows = !self.sort.is_empty() && !self.takes_locks && locks.is_empty();
+        let early: Vec<usize> = (0..self.visible)
+            .filter(|index| sorts_all_rows && reads_window_collection(b, &targets[*index].expr))
+            .filter(|index| !needs_set_call(*index) && !targets[*index].expr.is_volatile())
+            .collect();
+        let (mut relation, columns) = compute(b, relation, &mut targets, keys.chain(early.iter().copied()));
+        if !early.is_empty() {
+            // Pruning later removes the columns that nothing above this operator reads.
+            let all = relation.columns();
+            relation = Relation::Project(relation.into(), all);
+        }
         if !self.sort.is_empty() {
             let keys =
                 self.sort.iter().map(|(index, order)| SortKey { expr: targets[*index].expr.clone(), order: *order });
@@ -191,6 +202,16 @@ impl Ordering {
         targets.truncate(self.visible);
         Output { locks, ..Output::new(relation, targets) }
     }
+}
+
+/// Returns true if `expr` reads the result of a window function that may grow with the size of its frame.
+fn reads_window_collection(b: &Binder<'_>, expr: &Expr) -> bool {
+    expr.reads(|column| {
+        let info = b.columns.info(column);
+        info.role == Role::Window
+            && (matches!(info.ty.id, TypeId::TEXT | TypeId::BYTEA | TypeId::JSON | TypeId::JSONB)
+                || info.ty.element().is_some())
+    })
 }
 
 /// Replaces the given targets with columns, and returns the relation that has these columns.

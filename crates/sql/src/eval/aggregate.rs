@@ -215,6 +215,21 @@ impl Running {
         Ok(())
     }
 
+    /// Returns true if [`Running::merge`] works for this aggregate.
+    pub fn can_merge(&self) -> bool {
+        matches!(self, Running::BuiltIn { accumulator, .. } if accumulator.mergeable_state().is_some())
+    }
+
+    /// Adds the rows of another state of the same call.
+    pub fn merge(&mut self, later: &Running) -> Result<()> {
+        match (self, later) {
+            (Running::BuiltIn { accumulator, .. }, Running::BuiltIn { accumulator: later, .. }) => {
+                accumulator.merge(later.as_ref())
+            }
+            _ => Err(Error::internal("a user-defined aggregate cannot merge its states")),
+        }
+    }
+
     pub async fn finish(
         &mut self,
         m: &mut Machine<'_>,

@@ -12,6 +12,7 @@ use atoll_model::{Error, ErrorKind, Result};
 use std::ops::Range;
 
 /// The order of the rows in one partition.
+#[derive(Default)]
 pub(super) struct Partition {
     /// For each row, the index of its peer group: the rows with the same sort keys.
     pub group_of: Vec<usize>,

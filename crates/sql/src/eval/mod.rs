@@ -15,6 +15,7 @@ mod evaluator;
 mod expression;
 mod fold;
 mod frame;
+mod frame_aggregate;
 mod identities;
 mod join;
 mod limit;

@@ -1,23 +1,29 @@
 //! Window functions, and aggregates over window frames.
+//!
+//! Invariant: a result is computed when its row is requested, and is not kept. The results of a running `string_agg`
+//! together have a quadratic size.
 
-use super::aggregate::{self, Running};
-use super::buffer;
-use super::cursor::Cursor;
+use super::aggregate;
+use super::buffer::{self, Usage};
+use super::cursor::{Cursor, Operator};
 use super::expression::evaluate;
 use super::frame::{Frames, Partition};
+use super::frame_aggregate::{Arguments, FrameAggregate};
 use super::machine::Machine;
 use super::operators::{self, Hints};
 use crate::algebra::{ColumnId, Order, Relation, Window, WindowCall};
 use crate::catalog::FunctionKind;
 use crate::types::Datum;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
-use std::ops::Range;
+
+const IGNORING_NULLS: &str = "_ignoring_nulls";
 
 struct Row {
     partition_key: Vec<u8>,
     sort_key: Vec<u8>,
     first_sort_value: Datum,
-    /// The input columns, to which the results are appended.
+    /// The input columns.
     values: Vec<Datum>,
 }
 
@@ -26,7 +32,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, window: &
     for (_, call) in &window.calls {
         frames.push(Frames::new(m, &call.frame).await?);
     }
-    let (mut columns, mut rows, mut usage) = (input.columns(), Vec::new(), m.usage());
+    let (columns, mut rows, mut usage) = (input.columns(), Vec::new(), m.usage());
     let mut input = operators::open(m, input, Hints::default()).await?;
     while input.advance(m).await? {
         let row = read_row(m, window, &columns).await?;
@@ -35,22 +41,80 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, window: &
         rows.push(row);
     }
     rows.sort_by(|a, b| (&a.partition_key, &a.sort_key).cmp(&(&b.partition_key, &b.sort_key)));
-    let partitions: Vec<&mut [Row]> = rows.chunk_by_mut(|a, b| a.partition_key == b.partition_key).collect();
-    for rows in partitions {
-        let partition = describe(rows, window.order_by.first().map(|key| key.order).unwrap_or_default());
-        for ((_, call), frames) in window.calls.iter().zip(&frames) {
-            let mut arguments = Vec::with_capacity(rows.len());
-            for row in rows.iter() {
-                m.set_row(&columns, &row.values);
+    let (rows, partition) = (rows.into_iter(), Partition::default());
+    let operator = Partitions {
+        window,
+        frames,
+        columns,
+        rows,
+        partition,
+        position: 0,
+        computations: Vec::new(),
+        usage: m.usage(),
+    };
+    Ok(Cursor::new(operator).holding(usage))
+}
+
+/// Returns the sorted rows with their results, one partition after another.
+struct Partitions<'a> {
+    window: &'a Window,
+    frames: Vec<Frames<'a>>,
+    columns: Vec<ColumnId>,
+    rows: std::vec::IntoIter<Row>,
+    partition: Partition,
+    /// The index of the next row in `partition`.
+    position: usize,
+    computations: Vec<Computation<'a>>,
+    /// The memory of the arguments in `computations`.
+    usage: Usage,
+}
+
+impl<'a> Partitions<'a> {
+    /// Starts the next partition. Returns false if there is none.
+    async fn start(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        self.computations.clear();
+        self.usage.clear();
+        let rows = self.rows.as_slice().chunk_by(|a, b| a.partition_key == b.partition_key).next();
+        let (Some(rows), window) = (rows, self.window) else { return Ok(false) };
+        self.partition = describe(rows, window.order_by.first().map(|key| key.order).unwrap_or_default());
+        self.position = 0;
+        for ((_, call), frames) in window.calls.iter().zip(&self.frames) {
+            let mut arguments = Arguments::new(call.call.arguments.len(), rows.len());
+            for row in rows {
+                m.set_row(&self.columns, &row.values);
                 arguments.push(aggregate::filtered_arguments(m, &call.call, call.filter.as_ref()).await?);
             }
-            let results = Computation { call, partition: &partition, frames: frames.clone(), arguments }.run(m).await?;
-            usage.add_row(&[], &results)?;
-            rows.iter_mut().zip(results).for_each(|(row, result)| row.values.push(result));
+            count_memory(&mut self.usage, call, &arguments, rows.len())?;
+            self.computations.push(Computation::new(m, call, frames.clone(), arguments, rows.len())?);
         }
+        Ok(true)
     }
-    columns.extend(window.calls.iter().map(|(column, _)| column));
-    Ok(Cursor::over(columns, rows.into_iter().map(|row| row.values).collect()).holding(usage))
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for Partitions<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        if self.position == self.partition.len() && !Box::pin(self.start(m)).await? {
+            return Ok(false);
+        }
+        for (computation, (column, _)) in self.computations.iter_mut().zip(&self.window.calls) {
+            let result = computation.result(m, &self.partition, self.position).await?;
+            m.set(*column, result);
+        }
+        self.position += 1;
+        Ok(self.rows.next().map(|row| m.set_row(&self.columns, &row.values)).is_some())
+    }
+}
+
+/// Counts the memory of a call's arguments. The contents of a column have been counted with their row.
+fn count_memory(usage: &mut Usage, call: &WindowCall, arguments: &Arguments, rows: usize) -> Result<()> {
+    let (exprs, placeholder) = (&call.call.arguments, Datum::Null);
+    let values = (0..rows).flat_map(|row| exprs.iter().enumerate().map(move |(index, expr)| (row, index, expr)));
+    let values = values.map(|(row, index, expr)| match arguments.of(row) {
+        Some(values) if expr.as_column().is_none() => &values[index],
+        _ => &placeholder,
+    });
+    usage.add_row(&[], values)
 }
 
 async fn read_row<'a>(m: &mut Machine<'a>, window: &'a Window, columns: &[ColumnId]) -> Result<Row> {
@@ -79,56 +143,48 @@ fn describe(rows: &[Row], order: Order) -> Partition {
 }
 
 /// One function over one partition.
-struct Computation<'a, 'p> {
+struct Computation<'a> {
     call: &'a WindowCall,
-    partition: &'p Partition,
     frames: Frames<'a>,
-    /// The arguments for each row, or `None` if the filter rejects the row.
-    arguments: Vec<Option<Vec<Datum>>>,
+    arguments: Arguments,
+    /// For `ntile` and IGNORE NULLS, the rows whose first argument is not NULL.
+    present: Vec<usize>,
+    aggregate: Option<FrameAggregate<'a>>,
 }
 
-impl<'a> Computation<'a, '_> {
-    /// Returns the result for each row.
-    async fn run(mut self, m: &mut Machine<'a>) -> Result<Vec<Datum>> {
-        if self.call.call.function.kind == FunctionKind::Window {
-            if let Some(name) = self.call.call.function.name.strip_suffix("_ignoring_nulls") {
-                return self.ignoring_nulls(m, name);
-            }
-            return (0..self.partition.len()).map(|row| self.function(m, row)).collect();
+impl<'a> Computation<'a> {
+    fn new(
+        m: &Machine<'_>,
+        call: &'a WindowCall,
+        frames: Frames<'a>,
+        arguments: Arguments,
+        rows: usize,
+    ) -> Result<Self> {
+        let mut computation = Computation { call, frames, arguments, present: Vec::new(), aggregate: None };
+        let function = &call.call.function;
+        if function.kind != FunctionKind::Window {
+            computation.aggregate = Some(FrameAggregate::new(call, m.usage())?);
+        } else if function.name == "ntile" || function.name.ends_with(IGNORING_NULLS) {
+            let is_present = |row: &usize| computation.argument(*row, 0).is_some_and(|value| !value.is_null());
+            computation.present = (0..rows).filter(is_present).collect();
         }
-        let (call, ty) = (&self.call.call, &self.call.ty);
-        let (mut running, mut added) = (Running::new(call)?, [0..0, 0..0, 0..0]);
-        let mut results: Vec<Datum> = Vec::with_capacity(self.partition.len());
-        for row in 0..self.partition.len() {
-            let frame = self.frames.of(m, self.partition, row)?;
-            if let Some(previous) = results.last().filter(|_| frame == added) {
-                results.push(previous.clone());
-                continue;
-            }
-            // A frame that has only grown at its end continues the previous aggregate.
-            let mut missing = frame.clone();
-            if frame[0].start == added[0].start
-                && added[1..].iter().all(Range::is_empty)
-                && frame[0].end >= added[0].end
-            {
-                missing[0].start = added[0].end.max(added[0].start);
-            } else {
-                running = Running::new(call)?;
-            }
-            for index in missing.into_iter().flatten() {
-                m.step().await?;
-                if let Some(arguments) = &self.arguments[index] {
-                    running.add(m, call, arguments, ty)?;
-                }
-            }
-            added = frame;
-            results.push(running.finish(m, call, &[], ty).await?);
+        Ok(computation)
+    }
+
+    /// Returns the result for a row. The rows must be requested in order.
+    async fn result(&mut self, m: &mut Machine<'a>, partition: &Partition, row: usize) -> Result<Datum> {
+        if let Some(aggregate) = &mut self.aggregate {
+            let frame = self.frames.of(m, partition, row)?;
+            return aggregate.next(m, &self.arguments, frame).await;
         }
-        Ok(results)
+        match self.call.call.function.name.strip_suffix(IGNORING_NULLS) {
+            Some(name) => self.ignoring_nulls(m, name, partition, row),
+            None => self.function(m, partition, row),
+        }
     }
 
     fn argument(&self, row: usize, index: usize) -> Option<&Datum> {
-        self.arguments.get(row)?.as_ref()?.get(index)
+        self.arguments.of(row)?.get(index)
     }
 
     /// Returns an `integer` argument of `row`, which is `default` if the call omits it.
@@ -136,19 +192,19 @@ impl<'a> Computation<'a, '_> {
         self.argument(row, index).map_or(Ok(Some(default)), Datum::get)
     }
 
-    fn function(&mut self, m: &Machine<'_>, row: usize) -> Result<Datum> {
-        let (peers, rows) = (self.partition.peers(row), self.partition.len());
+    fn function(&mut self, m: &Machine<'_>, partition: &Partition, row: usize) -> Result<Datum> {
+        let (peers, rows) = (partition.peers(row), partition.len());
         Ok(match self.call.call.function.name {
             "row_number" => Datum::Int8(row as i64 + 1),
             "rank" => Datum::Int8(peers.start as i64 + 1),
-            "dense_rank" => Datum::Int8(self.partition.group_of[row] as i64 + 1),
+            "dense_rank" => Datum::Int8(partition.group_of[row] as i64 + 1),
             "percent_rank" => Datum::Float8(peers.start as f64 / (rows - 1).max(1) as f64),
             "cume_dist" => Datum::Float8(peers.end as f64 / rows as f64),
-            "ntile" => self.ntile(row)?.into(),
+            "ntile" => self.ntile(row, rows)?.into(),
             "lag" => self.shifted(row, -1)?,
             "lead" => self.shifted(row, 1)?,
             "last_value" => {
-                let last = self.frames.of(m, self.partition, row)?.into_iter().flatten().next_back();
+                let last = self.frames.of(m, partition, row)?.into_iter().flatten().next_back();
                 last.and_then(|last| self.argument(last, 0)).cloned().into()
             }
             "first_value" | "nth_value" => {
@@ -156,35 +212,28 @@ impl<'a> Computation<'a, '_> {
                 let skipped = usize::try_from(number - 1).map_err(|_| {
                     Error::new(ErrorKind::InvalidNthValue, "argument of nth_value must be greater than zero")
                 })?;
-                let nth = self.frames.of(m, self.partition, row)?.into_iter().flatten().nth(skipped);
+                let nth = self.frames.of(m, partition, row)?.into_iter().flatten().nth(skipped);
                 nth.and_then(|nth| self.argument(nth, 0)).cloned().into()
             }
             other => return Err(Error::internal(format!("unknown window function {other}"))),
         })
     }
 
-    /// Computes a function with IGNORE NULLS for each row.
-    fn ignoring_nulls(&mut self, m: &Machine<'_>, name: &str) -> Result<Vec<Datum>> {
-        let rows = 0..self.partition.len();
-        let present: Vec<_> =
-            rows.clone().filter(|row| self.argument(*row, 0).is_some_and(|it| !it.is_null())).collect();
-        let rank = |row: usize| present.partition_point(|other| *other < row);
-        let mut results = Vec::with_capacity(rows.len());
-        for row in rows {
-            let frame = self.frames.of(m, self.partition, row)?;
-            let mut in_frame = frame.into_iter().flat_map(|part| rank(part.start)..rank(part.end));
-            let count = self.count(row, 1, 1)?.and_then(|count| usize::try_from(count - 1).ok());
-            let skipped = count.ok_or_else(|| Error::unsupported("IGNORE NULLS requires a positive offset"))?;
-            let chosen = match name {
-                "lag" => rank(row).checked_sub(skipped + 1),
-                "lead" => Some(rank(row + 1) + skipped),
-                "last_value" => in_frame.next_back(),
-                _ => in_frame.nth(skipped),
-            };
-            let value = chosen.and_then(|chosen| self.argument(*present.get(chosen)?, 0));
-            results.push(Datum::from(value.or(self.argument(row, 2)).cloned()));
-        }
-        Ok(results)
+    /// Computes a function with IGNORE NULLS.
+    fn ignoring_nulls(&mut self, m: &Machine<'_>, name: &str, partition: &Partition, row: usize) -> Result<Datum> {
+        let frame = self.frames.of(m, partition, row)?;
+        let rank = |row: usize| self.present.partition_point(|other| *other < row);
+        let mut in_frame = frame.into_iter().flat_map(|part| rank(part.start)..rank(part.end));
+        let count = self.count(row, 1, 1)?.and_then(|count| usize::try_from(count - 1).ok());
+        let skipped = count.ok_or_else(|| Error::unsupported("IGNORE NULLS requires a positive offset"))?;
+        let chosen = match name {
+            "lag" => rank(row).checked_sub(skipped + 1),
+            "lead" => Some(rank(row + 1) + skipped),
+            "last_value" => in_frame.next_back(),
+            _ => in_frame.nth(skipped),
+        };
+        let value = chosen.and_then(|chosen| self.argument(*self.present.get(chosen)?, 0));
+        Ok(Datum::from(value.or(self.argument(row, 2)).cloned()))
     }
 
     /// Returns the value of the row at a distance in `direction`, or the default if there is no such row.
@@ -195,13 +244,12 @@ impl<'a> Computation<'a, '_> {
     }
 
     /// The number of buckets comes from the first row in which it is not NULL, and the numbering starts there.
-    fn ntile(&self, row: usize) -> Result<Option<i32>> {
-        let first = (0..=row).find(|first| self.argument(*first, 0).is_some_and(|count| !count.is_null()));
-        let Some(first) = first else { return Ok(None) };
+    fn ntile(&self, row: usize, rows: usize) -> Result<Option<i32>> {
+        let Some(first) = self.present.first().copied().filter(|first| *first <= row) else { return Ok(None) };
         let buckets = self.count(first, 0, 1)?.and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
         let buckets = buckets
             .ok_or_else(|| Error::new(ErrorKind::InvalidNtile, "argument of ntile must be greater than zero"))?;
-        let (size, larger, row) = (self.partition.len() / buckets, self.partition.len() % buckets, row - first);
+        let (size, larger, row) = (rows / buckets, rows % buckets, row - first);
         let bucket = if row < larger * (size + 1) { row / (size + 1) } else { (row - larger) / size };
         Ok(Some(bucket as i32 + 1))
     }

@@ -4,7 +4,8 @@
 
 use super::Call;
 use crate::types::Datum;
-use atoll_model::Result;
+use atoll_model::{Error, Result};
+use std::any::Any;
 use std::collections::HashMap;
 
 /// The rows of a set-returning function, with one value for each output column. They are produced on demand.
@@ -25,6 +26,29 @@ pub trait Accumulator: Send {
     /// # Errors
     /// Those of the aggregate.
     fn finish(&self, call: &Call<'_>) -> Result<Datum>;
+
+    /// Returns the state if it has a bounded size, and merging it gives exactly the result of adding its rows. That is
+    /// not true of a sum of floats.
+    fn mergeable_state(&self) -> Option<&dyn Any> {
+        None
+    }
+
+    /// Adds the rows of another state of the same aggregate. They follow the rows of this state.
+    ///
+    /// # Errors
+    /// Those of the aggregate, and XX000 if it has no [`Accumulator::mergeable_state`].
+    fn merge(&mut self, _later: &dyn Accumulator) -> Result<()> {
+        Err(cannot_merge())
+    }
+}
+
+/// Returns the [`Accumulator::mergeable_state`] of an aggregate, which must have the type `T`.
+pub(super) fn state_of<T: Any>(accumulator: &dyn Accumulator) -> Result<&T> {
+    accumulator.mergeable_state().and_then(|state| state.downcast_ref::<T>()).ok_or_else(cannot_merge)
+}
+
+fn cannot_merge() -> Error {
+    Error::internal("an aggregate cannot merge its states")
 }
 
 /// The code of a function.

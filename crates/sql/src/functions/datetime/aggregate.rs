@@ -2,10 +2,11 @@
 //!
 //! Invariant: the result is NULL if there are no rows.
 
-use crate::functions::registry::Registry;
+use crate::functions::registry::{Registry, state_of};
 use crate::functions::{Accumulator, Call};
 use crate::types::{Datum, Interval};
 use atoll_model::Result;
+use std::any::Any;
 
 pub(super) fn register(registry: &mut Registry) {
     registry.aggregate(&["sum(interval)"], || Box::new(IntervalTotal::default()));
@@ -32,5 +33,16 @@ impl Accumulator for IntervalTotal {
             count if self.is_average => self.sum.divide(count as f64).map(Datum::Interval),
             _ => Ok(Datum::Interval(self.sum)),
         }
+    }
+
+    fn mergeable_state(&self) -> Option<&dyn Any> {
+        Some(self)
+    }
+
+    fn merge(&mut self, later: &dyn Accumulator) -> Result<()> {
+        let later = state_of::<Self>(later)?;
+        self.sum = self.sum.checked_add(later.sum)?;
+        self.count += later.count;
+        Ok(())
     }
 }

@@ -2,10 +2,11 @@
 //!
 //! Invariant: only the last two receive NULLs. Without rows, `count` returns 0 and the others return NULL.
 
-use crate::functions::registry::Registry;
+use crate::functions::registry::{Registry, state_of};
 use crate::functions::{Accumulator, Call};
 use crate::types::Datum;
 use atoll_model::Result;
+use std::any::Any;
 use std::cmp::Ordering;
 
 #[rustfmt::skip]
@@ -58,6 +59,15 @@ impl Accumulator for Count {
     fn finish(&self, _: &Call<'_>) -> Result<Datum> {
         Ok(Datum::Int8(self.0))
     }
+
+    fn mergeable_state(&self) -> Option<&dyn Any> {
+        Some(&self.0)
+    }
+
+    fn merge(&mut self, later: &dyn Accumulator) -> Result<()> {
+        self.0 += *state_of::<i64>(later)?;
+        Ok(())
+    }
 }
 
 /// The least or greatest value so far.
@@ -86,19 +96,30 @@ impl Extremum {
             order => order == self.direction,
         })
     }
-}
 
-impl Accumulator for Extremum {
-    fn add(&mut self, call: &Call<'_>) -> Result<()> {
-        let value: &Datum = call.argument(0)?;
-        if self.is_replaced_by(value)? {
+    fn push(&mut self, value: &Datum) -> Result<()> {
+        if !value.is_null() && self.is_replaced_by(value)? {
             self.value = value.clone();
         }
         Ok(())
     }
+}
+
+impl Accumulator for Extremum {
+    fn add(&mut self, call: &Call<'_>) -> Result<()> {
+        self.push(call.argument::<&Datum>(0)?)
+    }
 
     fn finish(&self, _: &Call<'_>) -> Result<Datum> {
         Ok(self.value.clone())
+    }
+
+    fn mergeable_state(&self) -> Option<&dyn Any> {
+        Some(&self.value)
+    }
+
+    fn merge(&mut self, later: &dyn Accumulator) -> Result<()> {
+        self.push(state_of::<Datum>(later)?)
     }
 }
 

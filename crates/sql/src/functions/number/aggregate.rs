@@ -5,11 +5,12 @@
 use super::float::add;
 use super::integer::fit;
 use super::moments::{Moments, Regression};
-use crate::functions::registry::Registry;
+use crate::functions::registry::{Registry, state_of};
 use crate::functions::{Accumulator, Call};
 use crate::types::numeric::statistics::{Sum, SumOfSquares};
 use crate::types::{Datum, FromDatum, Numeric};
 use atoll_model::Result;
+use std::any::Any;
 
 /// Expands to the keys of the named aggregates for the exact or the floating-point types.
 macro_rules! keys {
@@ -31,8 +32,8 @@ pub(super) fn register(registry: &mut Registry) {
 
 fn register_folds(registry: &mut Registry) {
     registry.aggregate(&["sum(int2)", "sum(int4)"], || fold::<i64>(|a, b| fit(a.checked_add(b))));
-    registry.aggregate(&["sum(float4)"], || fold::<f32>(add));
-    registry.aggregate(&["sum(float8)"], || fold::<f64>(add));
+    registry.aggregate(&["sum(float4)"], || Box::new(Fold::<f32> { value: None, combine: add, is_exact: false }));
+    registry.aggregate(&["sum(float8)"], || Box::new(Fold::<f64> { value: None, combine: add, is_exact: false }));
     registry.aggregate(&["bit_and(int2)"], || fold::<i16>(|a, b| Ok(a & b)));
     registry.aggregate(&["bit_and(int4)"], || fold::<i32>(|a, b| Ok(a & b)));
     registry.aggregate(&["bit_and(int8)"], || fold::<i64>(|a, b| Ok(a & b)));
@@ -78,29 +79,47 @@ fn register_regressions(registry: &mut Registry) {
 struct Fold<T> {
     value: Option<T>,
     combine: fn(T, T) -> Result<T>,
+    /// False if `combine` rounds, so that the grouping of the values matters.
+    is_exact: bool,
+}
+
+impl<T: Copy> Fold<T> {
+    fn push(&mut self, next: T) -> Result<()> {
+        self.value = Some(self.value.map_or(Ok(next), |value| (self.combine)(value, next))?);
+        Ok(())
+    }
 }
 
 fn fold<T>(combine: fn(T, T) -> Result<T>) -> Box<dyn Accumulator>
 where
     T: for<'a> FromDatum<'a> + Into<Datum> + Copy + Send + 'static,
 {
-    Box::new(Fold { value: None, combine })
+    Box::new(Fold { value: None, combine, is_exact: true })
 }
 
-impl<T: for<'a> FromDatum<'a> + Into<Datum> + Copy + Send> Accumulator for Fold<T> {
+impl<T: for<'a> FromDatum<'a> + Into<Datum> + Copy + Send + 'static> Accumulator for Fold<T> {
     fn add(&mut self, call: &Call<'_>) -> Result<()> {
-        let next: T = call.argument(0)?;
-        self.value = Some(self.value.map_or(Ok(next), |value| (self.combine)(value, next))?);
-        Ok(())
+        self.push(call.argument::<T>(0)?)
     }
 
     fn finish(&self, _: &Call<'_>) -> Result<Datum> {
         Ok(self.value.map_or(Datum::Null, Into::into))
     }
+
+    fn mergeable_state(&self) -> Option<&dyn Any> {
+        if self.is_exact { Some(&self.value) } else { None }
+    }
+
+    fn merge(&mut self, later: &dyn Accumulator) -> Result<()> {
+        state_of::<Option<T>>(later)?.map_or(Ok(()), |next| self.push(next))
+    }
 }
 
 /// A state from which several aggregates derive their results.
 trait State: Default + Send + 'static {
+    /// Adds the rows of another state, if that is exact.
+    const MERGE: Option<fn(&mut Self, &Self)> = None;
+
     fn add_row(&mut self, call: &Call<'_>) -> Result<()>;
 }
 
@@ -122,6 +141,18 @@ impl<S: State, R: Into<Datum>> Accumulator for Summary<S, R> {
     fn finish(&self, _: &Call<'_>) -> Result<Datum> {
         (self.result)(&self.state).map(Into::into)
     }
+
+    fn mergeable_state(&self) -> Option<&dyn Any> {
+        if S::MERGE.is_some() { Some(&self.state) } else { None }
+    }
+
+    fn merge(&mut self, later: &dyn Accumulator) -> Result<()> {
+        let later = state_of::<S>(later)?;
+        if let Some(merge) = S::MERGE {
+            merge(&mut self.state, later);
+        }
+        Ok(())
+    }
 }
 
 /// Returns the first argument, which is an integer or a `numeric`.
@@ -133,12 +164,16 @@ fn exact_argument(call: &Call<'_>) -> Result<Numeric> {
 }
 
 impl State for Sum {
+    const MERGE: Option<fn(&mut Self, &Self)> = Some(Self::merge);
+
     fn add_row(&mut self, call: &Call<'_>) -> Result<()> {
         exact_argument(call).map(|value| self.push(&value))
     }
 }
 
 impl State for SumOfSquares {
+    const MERGE: Option<fn(&mut Self, &Self)> = Some(Self::merge);
+
     fn add_row(&mut self, call: &Call<'_>) -> Result<()> {
         exact_argument(call).map(|value| self.push(&value))
     }

@@ -6,7 +6,7 @@ use super::Numeric;
 use super::decimal::{Decimal, Rounding, scale_up};
 use super::digits::quotient_scale;
 use atoll_model::Result;
-use num_traits::Signed;
+use num_traits::{Signed, Zero};
 
 /// An exact sum of finite values. Small values are added to `recent` without allocation until it overflows.
 #[derive(Default)]
@@ -33,6 +33,14 @@ impl Total {
         self.earlier = self.earlier.add(value);
     }
 
+    fn merge(&mut self, other: &Total) {
+        self.add_inline(other.recent, other.recent_scale);
+        // Even a zero can increase the scale of the sum.
+        if !other.earlier.mantissa.is_zero() || other.earlier.scale > 0 {
+            self.add_decimal(&other.earlier);
+        }
+    }
+
     fn value(&self) -> Decimal {
         self.earlier.add(&Decimal::new(self.recent, self.recent_scale))
     }
@@ -57,6 +65,12 @@ impl Sum {
         } else {
             self.special += value.class();
         }
+    }
+
+    pub(crate) fn merge(&mut self, other: &Sum) {
+        self.count += other.count;
+        self.finite.merge(&other.finite);
+        self.special += other.special;
     }
 
     /// Returns the sum, or `None` if there are no values.
@@ -91,6 +105,11 @@ impl SumOfSquares {
         } else if let Some(value) = value.decimal() {
             self.squares.add_decimal(&value.mul(&value));
         }
+    }
+
+    pub(crate) fn merge(&mut self, other: &SumOfSquares) {
+        self.values.merge(&other.values);
+        self.squares.merge(&other.squares);
     }
 
     /// Returns the variance of a sample or a population, or `None` if there are too few values.
