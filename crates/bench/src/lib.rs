@@ -22,6 +22,7 @@ mod oltp;
 mod pgbench;
 mod quorum;
 mod report;
+mod reports;
 mod scale;
 mod servers;
 mod sites;
@@ -64,6 +65,9 @@ pub struct BenchArgs {
     /// The TPC-DS scale factor: 1 is about 1 GB
     #[arg(long, default_value_t = 0.1, value_name = "N")]
     tpcds_scale: f64,
+    /// The scale factor of `reports`: 1 is a million rows
+    #[arg(long, default_value_t = 1.0, value_name = "N")]
+    reports_scale: f64,
     /// The scale factor for the demo's reads: 1 is a million rows
     #[arg(long, default_value_t = 1.0, value_name = "N")]
     copy_scale: f64,
@@ -126,6 +130,8 @@ enum Benchmark {
     Tpch,
     /// The 99 queries of TPC-DS, from DuckDB's generator
     Tpcds,
+    /// The dashboard and reporting queries of a shop, by CPU time, also compared with DuckDB
+    Reports,
     /// Atoll over two PostgreSQL servers, compared with one server and with postgres_fdw over both
     Sites,
     /// Point reads through the nodes of a cluster, compared with a standalone server
@@ -243,6 +249,7 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
             Benchmark::Quorum => quorum::run(&pgbench, &args.etcd).await,
             Benchmark::Leaderless => leaderless::run(&pgbench, &args.garage, args.outage_seconds).await,
             Benchmark::Tpcds => analytics::run(tpcds::workload(&args.analytics.python, args.tpcds_scale)?, args).await,
+            Benchmark::Reports => analytics::run(reports::workload(args.reports_scale), args).await,
             _ => tpch::run(args, host.memory).await,
         };
         match tables {

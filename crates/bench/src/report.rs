@@ -75,6 +75,11 @@ pub fn median(values: &[f64]) -> f64 {
     }
 }
 
+/// Returns the geometric mean, or NaN if there are no values.
+pub fn geometric_mean(values: &[f64]) -> f64 {
+    (values.iter().map(|value| value.ln()).sum::<f64>() / values.len() as f64).exp()
+}
+
 /// Formats a ratio with two decimal places.
 pub fn ratio(a: f64, b: f64) -> String {
     if b > 0.0 && a.is_finite() { format!("{:.2}x", a / b) } else { "-".into() }
@@ -111,6 +116,7 @@ mod tests {
         assert_eq!(median(&[3.0, 1.0, 2.0]), 2.0);
         assert_eq!(median(&[1.0, 2.0]), 1.5);
         assert!(median(&[]).is_nan());
+        assert!((geometric_mean(&[2.0, 8.0]) - 4.0).abs() < 1e-9 && geometric_mean(&[]).is_nan());
         assert_eq!(ratio(3.0, 2.0), "1.50x");
         assert_eq!(ratio(1.0, 0.0), "-");
     }

@@ -9,7 +9,7 @@ use std::path::Path;
 use atoll_cli::client::quote_literal;
 
 use super::BenchError;
-use super::analytics::{Data, DuckDb, Lines, Workload};
+use super::analytics::{Data, DuckDb, Lines, Measure, Workload};
 
 /// Returns the workload at a scale factor.
 pub fn workload(python: &Path, scale: f64) -> Result<Workload, BenchError> {
@@ -20,6 +20,7 @@ pub fn workload(python: &Path, scale: f64) -> Result<Workload, BenchError> {
         queries: pairs(&mut generator, "SELECT 'Q' || query_nr, query FROM tpcds_queries() ORDER BY query_nr")?,
         data: Box::new(move || data(generator, scale)),
         update: None,
+        measure: Measure::ElapsedTime,
     })
 }
 

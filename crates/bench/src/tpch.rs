@@ -10,7 +10,7 @@ use tpchgen::generators::{
     RegionGenerator, SupplierGenerator,
 };
 
-use super::analytics::{self, Data, Engine, Lines, Workload};
+use super::analytics::{self, Data, Engine, Lines, Measure, Workload};
 use super::report::Table;
 use super::servers::Server;
 use super::{BenchArgs, BenchError};
@@ -49,6 +49,7 @@ fn workload(scale: f64) -> Workload {
         queries: queries(scale),
         data: Box::new(move || Ok(data(scale))),
         update: Some(Box::new(move |rows| update(scale, rows))),
+        measure: Measure::ElapsedTime,
     }
 }
 
@@ -73,7 +74,6 @@ fn data(scale: f64) -> Data {
     fn table(name: &str, rows: impl Iterator<Item = impl Display> + 'static) -> (String, Lines) {
         (name.to_owned(), Box::new(rows.map(|row| Ok(row.to_string()))))
     }
-    let statements = |kind: &str| SCHEMA.split(';').filter(|sql| sql.contains(kind)).map(str::to_owned).collect();
     let rows = vec![
         table("region", RegionGenerator::new(scale, 1, 1).iter().map(RegionCsv::new)),
         table("nation", NationGenerator::new(scale, 1, 1).iter().map(NationCsv::new)),
@@ -84,7 +84,7 @@ fn data(scale: f64) -> Data {
         table("orders", OrderGenerator::new(scale, 1, 1).iter().map(OrderCsv::new)),
         table("lineitem", LineItemGenerator::new(scale, 1, 1).iter().map(LineItemCsv::new)),
     ];
-    Data { tables: statements("CREATE TABLE"), indexes: statements("CREATE INDEX"), rows }
+    Data::new(SCHEMA, rows)
 }
 
 /// Returns a statement that changes random rows of `lineitem`. No query reads the changed column.

@@ -5,5 +5,6 @@
 pub mod client;
 pub mod free_port;
 pub mod news;
+pub mod random;
 pub mod signals;
 pub mod term;

@@ -5,10 +5,10 @@
 use std::io::Write;
 use std::sync::Arc;
 
+use crate::random::Random;
+
 /// Rows per COPY statement.
 const BATCH_ROWS: u64 = 10_000;
-/// The random seed. Changing it changes every row.
-const SEED: u64 = 0x41_74_6f_6c_6c;
 /// 2026-01-01, in days since 1970-01-01.
 const FIRST_DAY: i64 = 20_454;
 /// The length of the period in which articles are read, in days.
@@ -108,7 +108,7 @@ impl Table {
     }
 
     fn write_row(self, n: u64, scale: Scale, out: &mut Vec<u8>) -> std::io::Result<()> {
-        let mut random = Random::new(self, n);
+        let mut random = Random::new(self as u64, n);
         match self {
             Self::Users => write_user(n, &mut random, out),
             Self::Articles => write_article(n, &mut random, out),
@@ -195,44 +195,6 @@ fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let mp = (5 * doy + 2) / 153;
     let month = if mp < 10 { mp + 3 } else { mp - 9 };
     (yoe + era * 400 + i64::from(month <= 2), month, doy - (153 * mp + 2) / 5 + 1)
-}
-
-/// A SplitMix64 generator (Steele, Lea and Flood, OOPSLA 2014), seeded separately for each row.
-struct Random(u64);
-
-impl Random {
-    fn new(table: Table, row: u64) -> Self {
-        let mut random = Self(SEED ^ (table as u64 + 1).wrapping_mul(0xd6e8_feb8_6659_fd93));
-        // Advance once before mixing in the row number, so that rows of different tables are uncorrelated.
-        let start = random.next();
-        Self(start ^ row.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17))
-    }
-
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    /// Returns a number in `0..n`, using the high half of the product. The bias is less than n / 2^64.
-    fn below(&mut self, n: u64) -> u64 {
-        ((u128::from(self.next()) * u128::from(n)) >> 64) as u64
-    }
-
-    /// Returns a number in `0.0..1.0`.
-    fn fraction(&mut self) -> f64 {
-        (self.next() >> 11) as f64 / (1u64 << 53) as f64
-    }
-
-    fn chance(&mut self, percent: u64) -> bool {
-        self.below(100) < percent
-    }
-
-    fn pick<'a>(&mut self, words: &[&'a str]) -> &'a str {
-        words[self.below(words.len() as u64) as usize]
-    }
 }
 
 const GIVEN: [&str; 16] = [

@@ -183,7 +183,7 @@ async fn compare(
 }
 
 /// Waits for the compactions and log replay that follow a load, which would otherwise count as the cost of queries.
-async fn wait_until_idle(servers: &[Server]) {
+pub(super) async fn wait_until_idle(servers: &[Server]) {
     for _ in 0..MAX_IDLE_WAIT_SECONDS {
         let before = cpu_milliseconds(servers);
         tokio::time::sleep(Duration::from_secs(1)).await;

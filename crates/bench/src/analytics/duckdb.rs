@@ -9,6 +9,9 @@ use std::process::{Child, Command, Stdio};
 use super::results::Timed;
 use crate::{BenchError, unexpected};
 
+/// The start of a comment that DuckDB gets in place of the line before it.
+const REPLACEMENT: &str = "-- DuckDB: ";
+
 /// A connection to a DuckDB database. Its methods block.
 pub struct DuckDb(Child);
 
@@ -24,11 +27,16 @@ impl DuckDb {
         })
     }
 
+    /// Returns the process ID.
+    pub fn process(&self) -> u32 {
+        self.0.id()
+    }
+
     /// Runs a statement.
     pub fn query(&mut self, sql: &str) -> Result<Timed, BenchError> {
         let pipes = self.0.stdin.as_mut().zip(self.0.stdout.as_mut());
         let (input, output) = pipes.ok_or_else(|| unexpected("the pipes to DuckDB are closed"))?;
-        writeln!(input, "{}", serde_json::Value::from(sql))?;
+        writeln!(input, "{}", serde_json::Value::from(in_own_dialect(sql)))?;
         let mut line = String::new();
         BufReader::new(output).read_line(&mut line)?;
         let reply: Result<Timed, String> = serde_json::from_str(&line).map_err(|_| unexpected("DuckDB has exited"))?;
@@ -36,9 +44,31 @@ impl DuckDb {
     }
 }
 
+fn in_own_dialect(sql: &str) -> String {
+    let mut lines = Vec::new();
+    for line in sql.lines() {
+        let replacement = line.trim_start().strip_prefix(REPLACEMENT);
+        if replacement.is_some() {
+            lines.pop();
+        }
+        lines.push(replacement.unwrap_or(line));
+    }
+    lines.join("\n")
+}
+
 impl Drop for DuckDb {
     fn drop(&mut self) {
         // Waiting closes standard input, which ends the process.
         let _ = self.0.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comment_replaces_the_previous_line() {
+        assert_eq!(in_own_dialect("SELECT\n  a\n  -- DuckDB: b\n-- c\nFROM t"), "SELECT\nb\n-- c\nFROM t");
     }
 }

@@ -10,7 +10,7 @@ use atoll_cli::term;
 
 use super::duckdb::DuckDb;
 use super::results::{Timed, texts};
-use crate::servers::Server;
+use crate::servers::{Server, process_tree_cpu_seconds};
 use crate::{BenchError, unexpected};
 
 /// Rows per COPY. They are generated in memory first.
@@ -31,10 +31,19 @@ pub struct Data {
     pub rows: Vec<(String, Lines)>,
 }
 
+impl Data {
+    /// Takes the tables and indexes from a script.
+    pub fn new(schema: &str, rows: Vec<(String, Lines)>) -> Data {
+        let statements = |kind: &str| schema.split(';').filter(|sql| sql.contains(kind)).map(str::to_owned).collect();
+        Data { tables: statements("CREATE TABLE"), indexes: statements("CREATE INDEX"), rows }
+    }
+}
+
 /// A connection to Atoll, PostgreSQL or DuckDB.
 pub struct Engine {
     pub(super) name: &'static str,
     connection: Connection,
+    process: Option<u32>,
     pub(super) load_seconds: Option<f64>,
     pub(super) analyze_seconds: Option<f64>,
 }
@@ -48,19 +57,24 @@ impl Engine {
     /// Connects to a server.
     pub async fn connect(server: &Server) -> Result<Engine, BenchError> {
         let connection = Connection::Server(Box::new(server.target.connect().await?));
-        Ok(Engine::new(server.name, connection))
+        Ok(Engine::new(server.name, server.process(), connection))
     }
 
     pub(super) fn duckdb(duckdb: DuckDb) -> Engine {
-        Engine::new("DuckDB", Connection::DuckDb(duckdb))
+        Engine::new("DuckDB", Some(duckdb.process()), Connection::DuckDb(duckdb))
     }
 
-    fn new(name: &'static str, connection: Connection) -> Engine {
-        Engine { name, connection, load_seconds: None, analyze_seconds: None }
+    fn new(name: &'static str, process: Option<u32>, connection: Connection) -> Engine {
+        Engine { name, connection, process, load_seconds: None, analyze_seconds: None }
     }
 
     pub(super) fn is_server(&self) -> bool {
         matches!(self.connection, Connection::Server(_))
+    }
+
+    /// Returns the CPU time of the engine's processes so far, in steps of 10 ms.
+    pub(super) fn cpu_milliseconds(&self) -> f64 {
+        process_tree_cpu_seconds(self.process) * 1e3
     }
 
     pub(super) async fn query(&mut self, sql: &str) -> Result<Timed, BenchError> {

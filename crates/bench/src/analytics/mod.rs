@@ -26,12 +26,14 @@ pub use results::{difference, texts};
 
 const UPDATED_ROWS_PER_SECOND: u32 = 1000;
 const ROWS_PER_UPDATE: u32 = 50;
+/// The fraction of `--seconds` for which a query is repeated to measure its CPU time.
+const CPU_ROUND_DIVISOR: u32 = 20;
 /// The file that marks the directory of an engine as completely loaded.
 const LOADED: &str = "loaded";
 
-/// The options of `tpch` and `tpcds`.
+/// The options of `tpch`, `tpcds` and `reports`.
 #[derive(Args, Debug)]
-#[command(next_help_heading = "Options of tpch and tpcds")]
+#[command(next_help_heading = "Options of tpch, tpcds and reports")]
 pub struct AnalyticsArgs {
     /// The parts to leave out
     #[arg(long, value_enum, value_delimiter = ',', value_name = "PARTS")]
@@ -77,6 +79,15 @@ enum Part {
 /// Returns a statement that changes this many random rows, and no query's result.
 type Update = Box<dyn Fn(u32) -> String>;
 
+/// What a workload compares.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Measure {
+    /// The elapsed time of single runs, also after a restart and during updates.
+    ElapsedTime,
+    /// The CPU time and the elapsed time of repeated runs.
+    CpuTime,
+}
+
 /// Data and queries.
 pub struct Workload {
     /// The heading of the report.
@@ -89,6 +100,8 @@ pub struct Workload {
     pub data: Box<dyn FnOnce() -> Result<Data, BenchError>>,
     /// The concurrent changes, if the workload has any.
     pub update: Option<Update>,
+    /// What to compare.
+    pub measure: Measure,
 }
 
 /// Runs a workload on servers of its own.
@@ -122,7 +135,15 @@ pub async fn run(workload: Workload, args: &BenchArgs) -> Result<Vec<Table>, Ben
         empty.iter().try_for_each(|engine| fs::write(root.join(engine.name).join(LOADED), ""))?;
     }
 
-    let mut all = series::measure(&mut engines, &queries, args.rounds + 1, options.query_timeout).await?;
+    if workload.measure == Measure::CpuTime {
+        cluster::wait_until_idle(std::slice::from_ref(&atoll)).await;
+        let mut tables = compare_cpu_times(&workload.title, &mut engines, &queries, args).await?;
+        notes.into_iter().for_each(|note| tables[0].note(note));
+        tables.push(load_table(&workload.title, &engines, &root));
+        return Ok(tables);
+    }
+    let mut all =
+        series::measure(&mut engines, &queries, args.rounds + 1, Duration::ZERO, options.query_timeout).await?;
     let warm_up: Vec<_> = all.iter_mut().map(|own| format!("{:.0} ms on {}", own.remove_warm_up(), own.name)).collect();
     notes.push(format!("The warm-up round took {}.", warm_up.join(", ")));
     let (mut loads, mut peak_memory) = (load_table(&workload.title, &engines, &root), atoll.peak_resident_bytes());
@@ -159,6 +180,28 @@ pub async fn run(workload: Workload, args: &BenchArgs) -> Result<Vec<Table>, Ben
     Ok(vec![times, loads])
 }
 
+async fn compare_cpu_times(
+    title: &str,
+    engines: &mut [Engine],
+    queries: &[(String, String)],
+    args: &BenchArgs,
+) -> Result<Vec<Table>, BenchError> {
+    let duration = Duration::from_secs(args.seconds.into()) / CPU_ROUND_DIVISOR;
+    let mut all = series::measure(engines, queries, args.rounds + 1, duration, args.analytics.query_timeout).await?;
+    for own in &mut all {
+        own.remove_warm_up();
+    }
+    let [mut cpu, elapsed] = series::ratio_tables(title, queries, &all);
+    cpu.note(format!(
+        "Milliseconds on one connection: the median of {} rounds after a warm-up round. A round repeats each query for \
+         {} ms on each engine. CPU time includes all processes and threads of an engine, and is counted in steps of \
+         10 ms for each round. A ratio is Atoll's time divided by the other engine's.",
+        args.rounds,
+        duration.as_millis()
+    ));
+    Ok(vec![cpu, elapsed])
+}
+
 /// Returns the directory of an engine, after emptying it if its load was interrupted.
 fn prepare(root: &Path, engine: &str) -> Result<PathBuf, BenchError> {
     let directory = root.join(engine);
@@ -178,7 +221,7 @@ async fn measure_atoll(
 ) -> Result<Series, BenchError> {
     let mut engine = Engine::connect(atoll).await?;
     engine.name = name;
-    Ok(series::measure(&mut [engine], queries, rounds, args.analytics.query_timeout).await?.remove(0))
+    Ok(series::measure(&mut [engine], queries, rounds, Duration::ZERO, args.analytics.query_timeout).await?.remove(0))
 }
 
 async fn keep_updating(

@@ -1,4 +1,4 @@
-//! Tests that `atoll bench oltp` measures what is selected, and reports what it could not measure.
+//! Tests that `atoll bench` measures what is selected, and reports what it could not measure.
 
 use atoll_e2e::require;
 use atoll_e2e::server::{atoll_command, postgres_programs};
@@ -33,6 +33,23 @@ fn missing_tools_are_reported() -> io::Result<()> {
     assert!(!succeeded && report.contains("Nothing was measured"), "{report}");
     for skipped in ["pgbench TPC-B", "sysbench oltp_read_only", "TPC-C", "replicated PostgreSQL"] {
         assert!(report.contains(&format!("**Skipped:** {skipped} needs")), "{report}");
+    }
+    Ok(())
+}
+
+#[test]
+fn reports_have_the_results_of_postgres() -> io::Result<()> {
+    let bin = require!(postgres_programs(), "PostgreSQL");
+    let output = atoll_command()?
+        .args(["bench", "reports", "--reports-scale=0.01", "--rounds=1", "--seconds=1", "--skip=duckdb", "--pg-bin"])
+        .arg(bin)
+        .output()?;
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    for heading in ["Reports, scale 0.01: CPU time", "Reports, scale 0.01: elapsed time"] {
+        let mut rows = table(&report, heading);
+        assert_eq!(rows.pop().map(|means| means[5]), Some("36 of 36 match"), "{report}");
+        assert!(rows.iter().all(|row| row[4] != "0" && row[5] == "as PostgreSQL"), "{report}");
     }
     Ok(())
 }
