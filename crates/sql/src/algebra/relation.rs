@@ -272,6 +272,10 @@ pub struct CommonTableId(pub u32);
 pub struct CommonTable {
     /// The identity.
     pub id: CommonTableId,
+    /// The name, for EXPLAIN.
+    pub name: crate::syntax::tree::Name,
+    /// The names of the columns, for EXPLAIN.
+    pub column_names: Vec<crate::syntax::tree::Name>,
     /// The rows.
     pub relation: Relation,
     /// MATERIALIZED or NOT MATERIALIZED, if one was written.

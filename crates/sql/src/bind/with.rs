@@ -135,9 +135,11 @@ fn define(
         }
     };
     let correlated = !subquery::outer_columns(b, &relation).is_empty() || subquery::reads_correlated_table(&relation);
+    let (name, materialized) = (table.name.name.clone(), table.materialized);
+    let column_names: Vec<Name> = fields.iter().map(|field| field.name.clone()).collect();
     let fields = Some(fields).filter(|fields| !modifies || !fields.is_empty());
     let state = State::Bound { fields, sources: relation.columns(), correlated };
-    Ok((CommonTable { id, relation, materialized: table.materialized, correlated, modifies }, state))
+    Ok((CommonTable { id, name, column_names, relation, materialized, correlated, modifies }, state))
 }
 
 /// Returns the columns of a common table, with the names that its declaration gives them.

@@ -124,6 +124,15 @@ pub trait MemoryPool: Send + Sync {
     fn resize(&self, bytes: usize) -> Result<()>;
 }
 
+/// Measures one run of an operator, including its inputs. It is dropped when the run ends.
+pub trait Meter: Send {
+    /// Called before the operator is opened, and before each row is requested.
+    fn resume(&mut self);
+
+    /// Called after each [`Meter::resume`], unless the operator has failed.
+    fn pause(&mut self, has_row: bool);
+}
+
 /// The database as one statement sees it.
 ///
 /// The evaluator checks NOT NULL and CHECK constraints. The backend checks unique and foreign keys, which it may do
@@ -149,6 +158,11 @@ pub trait Backend: Send {
 
     /// Starts to read the rows that the table had at the start of the statement.
     fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>>;
+
+    /// Returns a meter for a relation that is about to be opened, if the statement is being measured.
+    fn meter(&mut self, _relation: &Relation) -> Option<Box<dyn Meter>> {
+        None
+    }
 
     /// Returns the columns and the rows of a relation if the backend computes it instead of the evaluator.
     fn compute(&mut self, _relation: &Relation) -> Option<(Vec<ColumnId>, Box<dyn TableRows>)> {

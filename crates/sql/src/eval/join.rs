@@ -305,7 +305,7 @@ impl<'a> HashTable<'a> {
 }
 
 /// Returns the left and the right operands of the equalities between the inputs.
-fn equalities<'a>(join: &'a Join, right: &[ColumnId]) -> (Vec<&'a Expr>, Vec<&'a Expr>) {
+pub(super) fn equalities<'a>(join: &'a Join, right: &[ColumnId]) -> (Vec<&'a Expr>, Vec<&'a Expr>) {
     let left = join.left.columns();
     let is_key = |expr: &Expr, own: &[ColumnId], other: &[ColumnId]| {
         expr.reads(|column| own.contains(&column))

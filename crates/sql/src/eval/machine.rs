@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 /// The number of steps between two checks for an interrupt.
-const INTERRUPT_INTERVAL: usize = 1024;
+pub const INTERRUPT_INTERVAL: usize = 1024;
 /// The number of operands of AND or OR that count as one step.
 const OPERANDS_PER_STEP: usize = 16;
 /// The size of the values that operations read or produce between two checks for an interrupt.
@@ -129,6 +129,11 @@ impl<'a> Machine<'a> {
         }
         (self.processed_bytes, self.steps) = (0, INTERRUPT_INTERVAL);
         self.environment.check_interrupt()
+    }
+
+    /// Takes back the last [`Machine::step`].
+    pub fn refund_step(&mut self) {
+        self.steps = self.steps.saturating_sub(1);
     }
 
     /// Counts a unit of work. Occasionally lets other tasks run, and checks whether the statement was cancelled.

@@ -21,8 +21,10 @@ mod join;
 mod limit;
 mod lock;
 mod machine;
+mod measure;
 mod modify;
 mod operators;
+mod preview;
 mod rescan;
 mod routine;
 mod scalar;
@@ -36,12 +38,14 @@ mod subscript;
 mod window;
 
 pub use backend::{
-    Backend, LockRequest, Locked, MemoryPool, Restriction, RowEvent, RowId, ScanRequest, StoredRow, TableRows,
+    Backend, LockRequest, Locked, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, StoredRow, TableRows,
     TableSize,
 };
 pub use detached::{Detached, evaluate_rows};
 pub use evaluator::{Evaluator, evaluate_constant};
 pub use fold::{Constants, SessionCall};
+pub use machine::INTERRUPT_INTERVAL;
+pub use preview::{ScanPreview, constant_value, hash_keys, preview_scans};
 
 use crate::algebra::{ColumnId, Plan, Relation};
 use crate::functions::Environment;

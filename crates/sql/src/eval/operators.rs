@@ -6,7 +6,7 @@ use super::cursor::{Cursor, Operator, Step};
 use super::lock::RowLocks;
 use super::machine::Machine;
 use super::spool::Spool;
-use super::{aggregate, identities, join, limit, modify, scan, sets, sort, source, window};
+use super::{aggregate, identities, join, limit, measure, modify, scan, sets, sort, source, window};
 use crate::algebra::{ColumnId, CommonTable, CommonTableId, Expr, Order, Relation};
 use crate::stack::Growing;
 use crate::types::Datum;
@@ -36,7 +36,7 @@ impl<'a> Hints<'a> {
         Hints { conditions: Vec::new(), is_exact: false, ..self }
     }
 
-    fn below_map(mut self, columns: &'a [(ColumnId, Expr)]) -> Self {
+    pub fn below_map(mut self, columns: &'a [(ColumnId, Expr)]) -> Self {
         for (column, expr) in columns.iter().rev() {
             let keys = self.order.iter_mut().map(|(key, _)| key).chain(self.keys.iter_mut().map(|(key, _)| key));
             keys.filter(|key| *key == column).for_each(|key| *key = expr.as_column().unwrap_or(*key));
@@ -47,6 +47,18 @@ impl<'a> Hints<'a> {
 }
 
 pub(super) fn open<'a, 'm>(
+    m: &'m mut Machine<'a>,
+    relation: &'a Relation,
+    hints: Hints<'a>,
+) -> Growing<'m, Result<Cursor<'a>>> {
+    match m.backend.meter(relation) {
+        Some(meter) => measure::open(m, relation, hints, meter),
+        None => open_unmeasured(m, relation, hints),
+    }
+}
+
+/// `preview_scans` must pass the same hints to each input.
+pub(super) fn open_unmeasured<'a, 'm>(
     m: &'m mut Machine<'a>,
     relation: &'a Relation,
     mut hints: Hints<'a>,

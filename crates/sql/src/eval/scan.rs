@@ -8,7 +8,7 @@ use super::expression::evaluate;
 use super::machine::Machine;
 use super::operators::Hints;
 use super::{rescan, scalar, subquery};
-use crate::algebra::{self, BoundKind, ColumnId, Expr, Relation, Sample, Scan};
+use crate::algebra::{self, Bound, BoundKind, ColumnId, Expr, Order, Relation, Sample, Scan};
 use crate::functions::{Environment, index_terms};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
@@ -39,17 +39,11 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
     }
     let may_hash = hints.keys.is_empty() && rescan::is_worthwhile(scan, &bounds);
     let hashed = if may_hash { rescan::look_up(m, scan, &bounds, &restrictions).await? } else { None };
+    let (order, expected_rows) = requested_order(scan, &bounds, &hints, m.parameters);
     let index_of = |column: &ColumnId| scan.columns.iter().position(|own| own == column);
     let keys = hints.keys.into_iter().filter_map(|(column, values)| Some((index_of(&column)?, one_of(values))));
     restrictions.extend(keys);
-    let computed = |column: &ColumnId| {
-        let (_, expr) = hints.sort_exprs.iter().find(|(own, _)| own == column)?;
-        algebra::indexed_value(scan, &bounds, expr, m.parameters)
-    };
-    let order = hints.order.iter().map_while(|(key, order)| Some((index_of(key).or_else(|| computed(key))?, *order)));
-    let order: Vec<_> = order.collect();
-    let (keys, expected_rows) =
-        (order.len(), hints.expected_rows.filter(|_| hints.order.is_empty() || !order.is_empty()));
+    let keys = order.len();
     let (table, columns, identifies_rows) = (&*scan.table, scan.read.as_slice(), scan.identifies_rows);
     let rows = match hashed {
         Some(rows) => rows,
@@ -62,6 +56,24 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
         Some(sample) => sampled(m, cursor, sample, scan.row_id).await,
         None => Ok(cursor),
     }
+}
+
+/// Returns [`ScanRequest::order`] and [`ScanRequest::expected_rows`].
+pub(super) fn requested_order(
+    scan: &Scan,
+    bounds: &[Bound<'_>],
+    hints: &Hints<'_>,
+    parameters: &[Datum],
+) -> (Vec<(usize, Order)>, Option<usize>) {
+    let index_of = |column: &ColumnId| scan.columns.iter().position(|own| own == column);
+    let computed = |column: &ColumnId| {
+        let (_, expr) = hints.sort_exprs.iter().find(|(own, _)| own == column)?;
+        algebra::indexed_value(scan, bounds, expr, parameters)
+    };
+    let order = hints.order.iter().map_while(|(key, order)| Some((index_of(key).or_else(|| computed(key))?, *order)));
+    let order: Vec<_> = order.collect();
+    let expected_rows = hints.expected_rows.filter(|_| hints.order.is_empty() || !order.is_empty());
+    (order, expected_rows)
 }
 
 /// Announces the scans of a statement that has several, with the restrictions that are known at its start.
@@ -82,7 +94,7 @@ fn try_restriction<'a>(m: &mut Machine<'a>, kind: &BoundKind<'a>) -> Option<Rest
     Some(restriction(kind, values, m.environment))
 }
 
-fn restriction(kind: &BoundKind<'_>, mut values: Vec<Datum>, environment: &dyn Environment) -> Restriction {
+pub(super) fn restriction(kind: &BoundKind<'_>, mut values: Vec<Datum>, environment: &dyn Environment) -> Restriction {
     match (kind, values.first()) {
         (BoundKind::Matches(_, operator, key), Some(value)) => {
             Restriction::Terms(*key, index_terms::of_condition(operator, value, environment))

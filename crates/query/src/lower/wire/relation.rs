@@ -201,7 +201,7 @@ structs! {
     Limit { offset, count, ties }
     RowLock { table, row_id, strength, wait }
     SetOperation { operator, all, left, right, columns }
-    CommonTable { id, relation, materialized, correlated, modifies }
+    CommonTable { id, relation, materialized, correlated, modifies; name, column_names }
     Recursion { id, initial, step, distinct, columns }
     Subquery { kind, relation, value, outer_columns, correlated, digest }
 }
