@@ -9,6 +9,7 @@ pub mod catalogs;
 pub mod clock;
 pub mod collations;
 pub mod datums;
+mod explain;
 mod extensions;
 mod lower;
 mod metrics;

@@ -64,7 +64,7 @@ impl Fixture {
     }
 
     async fn explain(&self, sql: &str) -> Vec<String> {
-        self.query(&format!("EXPLAIN {sql}")).await.unwrap()
+        self.query(&format!("EXPLAIN (INTERNAL) {sql}")).await.unwrap()
     }
 }
 
@@ -145,6 +145,23 @@ async fn results_do_not_depend_on_fragmentation() {
             let expected = one.query(sql).await.unwrap_or_else(|e| panic!("{sql}: {e}"));
             let actual = other.query(sql).await.unwrap_or_else(|e| panic!("{layout:?} {sql}: {e}"));
             assert_eq!(expected, actual, "{layout:?}: {sql}\n{}", other.explain(sql).await.join("\n"));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plans_of_both_executors_count_their_rows_and_have_no_internal_names() {
+    let fixture = new_fixture(Layout::List).await;
+    for sql in QUERIES.iter().chain(ORDERED) {
+        let rows = fixture.query(sql).await.unwrap().len();
+        for executor in ["auto", "rows"] {
+            let explain = format!("SET atoll.executor = '{executor}'; EXPLAIN (ANALYZE, TIMING OFF) {sql}");
+            let lines = fixture.query(&explain).await.unwrap_or_else(|e| panic!("{sql}: {e}"));
+            let plan = lines.join("\n");
+            assert!(lines[0].ends_with(&format!("(actual rows={rows} loops=1)")), "{sql}\n{plan}");
+            for internal in ["@", "#", "?column?", "Exec ", "Exec:", "Int64(", "NaN"] {
+                assert!(!plan.contains(internal), "{sql}\n{plan}");
+            }
         }
     }
 }

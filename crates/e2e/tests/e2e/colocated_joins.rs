@@ -38,7 +38,7 @@ fn results_equal_those_of_unfragmented_tables() -> Result<(), atoll_e2e::wire::E
     for sql in SETUP {
         run(client, sql);
     }
-    let plan = rows(client, "EXPLAIN SELECT * FROM parent p LEFT JOIN child c USING (k)").join("\n");
+    let plan = rows(client, "EXPLAIN (INTERNAL) SELECT * FROM parent p LEFT JOIN child c USING (k)").join("\n");
     assert!(plan.contains("[parent_low]"), "the join should run fragment by fragment:\n{plan}");
 
     let pairs = TABLES.into_iter().flat_map(|left| TABLES.map(|right| (left, right)));

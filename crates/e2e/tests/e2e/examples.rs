@@ -56,7 +56,8 @@ fn news_on_two_postgresql_servers() {
     assert_lines(
         &text,
         &[
-            "SiteQuery: beijing: SELECT",
+            "Site: beijing\n",
+            "Remote SQL: SELECT",
             "What the servers hold",
             "beijing\n",
             "fragment users_bj of table users",

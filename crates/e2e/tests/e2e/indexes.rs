@@ -114,7 +114,7 @@ fn indexes_are_used_and_change_no_result() -> io::Result<()> {
         run(&mut client, &format!("CREATE INDEX ON indexed {keys}"));
     }
     for filter in ["a + b = 1", "a + 1 = 2 AND b = 3", "tags @> '{1}'"] {
-        let plan = rows(&mut client, &format!("EXPLAIN SELECT id FROM indexed WHERE {filter}")).concat();
+        let plan = rows(&mut client, &format!("EXPLAIN (INTERNAL) SELECT id FROM indexed WHERE {filter}")).concat();
         assert!(plan.contains("Scan on indexed (by index)"), "{plan}");
     }
     let orders = ["b", "b DESC", "a + b", "a + 1 DESC, b", "a DESC, b", "a NULLS FIRST, b DESC NULLS LAST"];

@@ -34,6 +34,7 @@ mod dropped_sites;
 mod dumps;
 mod exact_columns;
 mod examples;
+mod explain;
 mod failover_example;
 mod failover_times;
 mod faults;

@@ -87,8 +87,8 @@ fn random_joins_match_the_row_executor() {
     run(&mut reference, "SET atoll.executor = 'rows'");
     for seed in 0..std::env::var("ATOLL_JOIN_QUERIES").map_or(80, |count| count.parse().expect("a number")) {
         let sql = JoinGenerator { rng: Rng::new(seed), aliases: 0 }.query();
-        // Unlike a query, EXPLAIN does not fall back to the row executor if its plan fails.
-        let plan = rows(&mut batches, &format!("EXPLAIN ANALYZE {sql}")).join("\n");
+        // Unlike a query, this EXPLAIN does not fall back to the row executor if its plan fails.
+        let plan = rows(&mut batches, &format!("EXPLAIN (INTERNAL, ANALYZE) {sql}")).join("\n");
         let mut results = [&mut batches, &mut reference].map(|client| rows(client, &sql));
         results.iter_mut().for_each(|rows| rows.sort());
         assert_eq!(results[0], results[1], "seed {seed}: {sql}\n{plan}");
@@ -148,7 +148,7 @@ fn shop(server: &Atoll) -> Client {
 /// Returns the estimated and the actual rows of the operators whose line contains `name`, from the top down.
 fn row_counts(client: &mut Client, sql: &str, name: &str) -> Vec<(u64, u64)> {
     let pattern = Regex::new(&format!(r"{name}.*\(estimated rows=(\d+)\) \(actual rows=(\d+)")).expect("a pattern");
-    let plan = rows(client, &format!("EXPLAIN (ANALYZE, TIMING OFF) {sql}")).join("\n");
+    let plan = rows(client, &format!("EXPLAIN (INTERNAL, ANALYZE, TIMING OFF) {sql}")).join("\n");
     let counts = pattern.captures_iter(&plan).map(|line| [1, 2].map(|at| line[at].parse::<u64>().expect("a number")));
     let counts: Vec<(u64, u64)> = counts.map(Into::into).collect();
     assert!(!counts.is_empty(), "{plan}");
@@ -183,7 +183,7 @@ fn estimates_follow_the_data_and_keep_intermediate_results_small() {
     let correlated =
         "SELECT id, (SELECT max(customer) FROM sales WHERE product = p.id) FROM products p WHERE name = 'rare'";
     assert_eq!(row_counts(&mut client, correlated, "Aggregate")[0].1, 2, "only the needed groups are computed");
-    assert!(!rows(&mut client, &format!("EXPLAIN (COSTS OFF) {correlated}")).concat().contains("estimated"));
+    assert!(!rows(&mut client, &format!("EXPLAIN (INTERNAL, COSTS OFF) {correlated}")).concat().contains("estimated"));
 }
 
 #[test]

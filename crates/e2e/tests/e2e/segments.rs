@@ -85,7 +85,7 @@ fn segment_files(atoll: &Atoll) -> Vec<PathBuf> {
 #[test]
 fn scans_follow_snapshots_and_own_writes() {
     let (atoll, mut writer) = analyzed_server();
-    let plan = rows(&mut writer, &format!("EXPLAIN {}", QUERIES[1])).join("\n");
+    let plan = rows(&mut writer, &format!("EXPLAIN (INTERNAL) {}", QUERIES[1])).join("\n");
     assert!(plan.contains("columns=[], filter=") && !plan.contains("FilterExec"), "{plan}");
     let mut reader = connect(&atoll);
     run(&mut reader, "BEGIN ISOLATION LEVEL REPEATABLE READ");
@@ -160,7 +160,7 @@ fn analyze_needs_the_owner_and_changes_the_access_path() {
     run(&mut client, "VACUUM ANALYZE facts");
     for (kind, uses_index, count) in [(7, true, "8"), (99, false, "33600")] {
         let query = format!("SELECT count(price) FROM facts WHERE kind = {kind}");
-        let plan = rows(&mut client, &format!("EXPLAIN {query}")).join("\n");
+        let plan = rows(&mut client, &format!("EXPLAIN (INTERNAL) {query}")).join("\n");
         assert_eq!(plan.contains("by index"), uses_index, "{plan}");
         assert_eq!(rows(&mut client, &query), [count]);
     }

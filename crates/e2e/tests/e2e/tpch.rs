@@ -155,12 +155,12 @@ fn statements(number: usize) -> Vec<(String, bool)> {
         .collect()
 }
 
-fn run_query(client: &mut Client, number: usize) -> Result<Reply, String> {
+fn run_query(client: &mut Client, number: usize, is_atoll: bool) -> Result<Reply, String> {
     let mut result = Err("no statement returned rows".to_string());
     for (sql, returns_rows) in statements(number) {
-        if returns_rows {
+        if returns_rows && is_atoll {
             // The row executor would return the same rows, many times more slowly.
-            let plan = client.query(&format!("EXPLAIN {sql}")).map_err(|e| e.to_string())?.rows;
+            let plan = client.query(&format!("EXPLAIN (INTERNAL) {sql}")).map_err(|e| e.to_string())?.rows;
             assert!(!plan.contains(&vec![Some("Row executor".to_owned())]), "query {number} is not fully lowered");
         }
         let reply = client.query(&sql).map_err(|e| e.to_string());
@@ -179,10 +179,10 @@ fn compare(atoll: &dyn Server, is_distributed: bool) {
     postgres_client.query("ANALYZE").expect("statistics");
     let mut mismatches = Vec::new();
     for number in 1..=22 {
-        let expected =
-            run_query(&mut postgres_client, number).unwrap_or_else(|e| panic!("query {number} on PostgreSQL: {e}"));
+        let expected = run_query(&mut postgres_client, number, false)
+            .unwrap_or_else(|e| panic!("query {number} on PostgreSQL: {e}"));
         assert!(!expected.rows.is_empty(), "query {number} returns no rows and so tests nothing");
-        let actual = match run_query(&mut atoll_client, number) {
+        let actual = match run_query(&mut atoll_client, number, true) {
             Ok(actual) => actual,
             Err(e) => {
                 mismatches.push(format!("query {number}: {e}"));

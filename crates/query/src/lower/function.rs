@@ -2,10 +2,11 @@
 //!
 //! Invariant: the optimizer knows only whether the function is volatile. It cannot reorder or rewrite what is inside.
 
-use super::codec::{self, Codec};
+use super::codec::{self, Codec, DisplayScale, Form};
 use super::context::SharedEnvironment;
 use super::shortcut::Shortcut;
 use super::value::Value;
+use crate::explain::{Printer, abbreviated};
 use crate::read::external;
 use atoll_sql::algebra::{self, ExprKind};
 use atoll_sql::eval;
@@ -78,6 +79,20 @@ impl RowFunction {
         let volatility = if expr.is_volatile() { Volatility::Volatile } else { Volatility::Immutable };
         let signature = Signature::one_of(vec![TypeSignature::Nullary, TypeSignature::VariadicAny], volatility);
         RowFunction { name, signature, expr, inputs, output, environment }
+    }
+
+    /// Writes the expression as SQL, given the text of each argument of the call.
+    pub fn describe(&self, arguments: &[String]) -> String {
+        let (mut columns, mut next) = (Vec::new(), 0_usize);
+        for codec in &self.inputs {
+            // Nested calls that each repeat their argument would otherwise have a text of exponential size.
+            columns.push(abbreviated(arguments.get(next).cloned().unwrap_or_default()));
+            next += if matches!(codec.form, Form::Decimal(_, DisplayScale::Computed { .. })) { 2 } else { 1 };
+        }
+        let column = |id: algebra::ColumnId| columns.get(id.index()).cloned().unwrap_or_default();
+        let subquery = |_: &algebra::Subquery| String::new();
+        let settings = self.environment.settings();
+        Printer { parameters: &[], settings, column: &column, subquery: &subquery }.print(&self.expr)
     }
 
     fn evaluate(&self, arrays: &[ArrayRef], rows: usize) -> atoll_model::Result<ArrayRef> {

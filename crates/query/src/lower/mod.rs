@@ -29,9 +29,10 @@ pub(crate) use context::Inputs;
 pub use wire::LoweredFunctions;
 
 use atoll_sql::algebra::{self, BoundKind, ColumnId, Reach, Relation};
+use atoll_sql::eval::ScanPreview;
 use atoll_sql::types::Datum;
 use context::Context;
-use datafusion::logical_expr::LogicalPlan;
+use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
 
 /// A subtree of a query as a plan that has not been optimized yet.
 pub(crate) struct Part<'a> {
@@ -85,6 +86,36 @@ pub(crate) fn parts<'a>(plan: &'a algebra::Plan, inputs: Inputs<'_>) -> Vec<Part
         }
     }
     found
+}
+
+/// A scan and its conditions, from which their rows can be estimated.
+pub(crate) struct FilteredScan {
+    pub(crate) scan: TableScan,
+    /// One entry for each condition. A condition has no translation if it reads another table or a subquery.
+    pub(crate) conditions: Vec<Option<Expr>>,
+}
+
+/// Lowers scans that the row evaluator runs, each by itself.
+pub(crate) fn filtered_scans(
+    plan: &algebra::Plan,
+    inputs: Inputs<'_>,
+    previews: &[ScanPreview<'_>],
+) -> Vec<Option<FilteredScan>> {
+    let mut cx = Context::new(plan, inputs);
+    previews.iter().map(|preview| filtered_scan(&mut cx, preview)).collect()
+}
+
+fn filtered_scan(cx: &mut Context<'_>, preview: &ScanPreview<'_>) -> Option<FilteredScan> {
+    cx.begin_part();
+    let node = source::scan(cx, preview.scan)?;
+    let mut conditions = Vec::new();
+    for condition in &preview.conditions {
+        conditions.push(node.scope(cx).condition(&cx.fold(condition)));
+    }
+    // A projection above the scan computes the IDs of its rows.
+    let leaf: &LogicalPlan = &node.plan;
+    let LogicalPlan::TableScan(scan) = leaf.inputs().pop().unwrap_or(leaf) else { return None };
+    Some(FilteredScan { scan: scan.clone(), conditions })
 }
 
 /// Returns true if the row evaluator finds the rows of a filtered scan through an index.

@@ -80,6 +80,23 @@ impl AccessPath {
         !matches!(self.ranges.as_slice(), [r] if r.lower == Bound::Unbounded && r.upper == Bound::Unbounded)
     }
 
+    /// Returns the leading columns of the index that the ranges restrict.
+    pub(crate) fn bounded_columns<'t>(&self, table: &'t Table) -> &'t [ColumnId] {
+        let columns = self.index.and_then(|id| table.index(id)).map_or(&table.key, |index| &index.columns);
+        let length = |bound: &Bound<Vec<Value>>| match bound {
+            Bound::Included(key) | Bound::Excluded(key) => key.len(),
+            Bound::Unbounded => 0,
+        };
+        let lengths = self.ranges.iter().map(|range| length(&range.lower).max(length(&range.upper)));
+        &columns[..lengths.fold(self.equality_columns, usize::max).min(columns.len())]
+    }
+
+    /// Returns the name of the index or of the primary key. A table without one is stored in the order of `ctid`.
+    pub(crate) fn index_name<'t>(&self, table: &'t Table) -> &'t str {
+        let index = self.index.and_then(|id| table.index(id)).map(|index| index.name.as_str());
+        index.or(table.primary_key.as_deref()).unwrap_or("ctid")
+    }
+
     /// Returns the access path over the key `columns` that the domains select, or `None` if they do not restrict that
     /// key.
     pub(crate) fn for_key(columns: &[ColumnId], index: Option<IndexId>, domains: &Domains) -> Option<Self> {

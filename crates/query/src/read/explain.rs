@@ -1,15 +1,14 @@
-//! EXPLAIN: shows a statement's plan, the sites that it reads and, with ANALYZE, its execution statistics.
+//! EXPLAIN (INTERNAL): shows DataFusion's operators, the sites that they read and, with ANALYZE, their statistics.
 //!
 //! Invariant: without ANALYZE and COSTS the text depends only on the plan, so tests can compare it.
 
 use super::engine::PhysicalPlan;
 use super::exchange::runtime::{QueryTasks, StageProfile};
-use super::localize::Reduction;
 use super::profile::{self, OperatorProfile, StageTree};
 use super::scan::FragmentScanExec;
 use super::sites::SiteQueryExec;
-use atoll_model::{Catalog, Error, ErrorKind, Result, SiteId};
-use atoll_sql::syntax::tree::{OptionValue, UtilityOption};
+use crate::explain::{ExplainOptions, Reads, SiteReads};
+use atoll_model::{Catalog, Error, Result, SiteId};
 use datafusion::physical_plan::ExecutionPlan;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,84 +16,6 @@ use std::time::Duration;
 
 /// The node type of the row evaluator's operators in JSON.
 const ROW_OPERATOR: &str = "RowOperator";
-
-/// The options of EXPLAIN.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ExplainOptions {
-    /// Execute the statement and report actual statistics.
-    pub analyze: bool,
-    /// Also show the logical plan.
-    pub(crate) verbose: bool,
-    /// Show estimated row counts.
-    pub(crate) costs: bool,
-    /// Show timings with ANALYZE.
-    pub(crate) timing: bool,
-    /// Show totals after the plan.
-    pub(crate) summary: bool,
-    /// Use JSON output.
-    pub(crate) json: bool,
-}
-
-impl ExplainOptions {
-    /// Reads the options of a statement.
-    ///
-    /// # Errors
-    /// `Syntax` for an unknown option, `InvalidParameterValue` for an invalid value.
-    pub fn parse(options: &[UtilityOption]) -> Result<Self> {
-        let mut out = ExplainOptions { costs: true, timing: true, summary: true, ..ExplainOptions::default() };
-        for UtilityOption { name, value, .. } in options {
-            let argument = value.as_ref().map(|value| match value {
-                OptionValue::String(text) => text.to_ascii_lowercase(),
-                other => other.to_string(),
-            });
-            if name == "format" {
-                out.json = match argument.as_deref() {
-                    None | Some("text") => false,
-                    Some("json") => true,
-                    Some(other) => {
-                        return Err(Error::unsupported(format!("EXPLAIN format \"{other}\" is not supported"))
-                            .hint("Use FORMAT TEXT or FORMAT JSON."));
-                    }
-                };
-                continue;
-            }
-            if matches!(name.as_str(), "memory" | "serialize") {
-                return Err(Error::unsupported(format!("EXPLAIN option {} is not supported", name.to_uppercase())));
-            }
-            let on = match argument.as_deref() {
-                None | Some("true" | "on" | "1") => true,
-                Some("false" | "off" | "0") => false,
-                Some(other) => {
-                    return Err(Error::new(
-                        ErrorKind::InvalidParameterValue,
-                        format!("{name} requires a Boolean value, not \"{other}\""),
-                    ));
-                }
-            };
-            match name.as_str() {
-                "analyze" => out.analyze = on,
-                "verbose" => out.verbose = on,
-                "costs" => out.costs = on,
-                "timing" => out.timing = on,
-                "summary" => out.summary = on,
-                // Accepted and ignored, because PostgreSQL tools send these options.
-                "buffers" | "wal" | "settings" | "generic_plan" => {}
-                other => return Err(Error::new(ErrorKind::Syntax, format!("unrecognized EXPLAIN option \"{other}\""))),
-            }
-        }
-        Ok(out)
-    }
-}
-
-/// The reads that a plan performs at one site.
-#[derive(Default)]
-struct SiteReads {
-    /// The statements sent to the site.
-    statements: Vec<String>,
-    fragments: Vec<String>,
-    rows: usize,
-    bytes: usize,
-}
 
 /// An operator of the row evaluator, or a whole plan of DataFusion.
 pub(crate) enum Step {
@@ -119,7 +40,7 @@ pub(crate) struct Report<'a> {
 #[derive(Default)]
 struct Profile {
     operators: Vec<OperatorProfile>,
-    sites: BTreeMap<SiteId, SiteReads>,
+    reads: Reads,
 }
 
 impl<'a> Report<'a> {
@@ -157,29 +78,18 @@ impl<'a> Report<'a> {
         self.steps.iter().filter_map(|(_, step)| if let Step::Batches(plan) = step { Some(plan) } else { None })
     }
 
-    fn reductions(&self) -> impl Iterator<Item = &Reduction> {
-        self.plans().flat_map(|plan| &plan.localized.reductions)
+    fn has_summary(&self) -> bool {
+        self.options.summary.unwrap_or(true)
     }
 
     fn text(&self, profile: Profile) -> Vec<String> {
-        let mut lines = vec![];
-        for r in self.reductions() {
-            lines.push(self.reduction(r));
-        }
-        for (site, reads) in profile.sites {
-            let name = self.site(site);
-            let mut line = format!("Site {name}: reads {}", reads.fragments.join(", "));
-            if self.options.analyze {
-                line.push_str(&format!(" (shipped {} rows, {} bytes)", reads.rows, reads.bytes));
-            }
-            lines.push(line);
-        }
+        let mut lines = profile.reads.lines(self.catalog, self.options.analyze);
         lines.extend(profile.operators.iter().map(|operator| self.line(operator)));
-        if self.options.summary && (self.options.analyze || self.options.verbose) && self.options.timing {
+        if self.has_summary() && (self.options.analyze || self.options.verbose) && self.options.timing {
             lines.push(format!("Planning Time: {:.3} ms", millis(self.planning)));
         }
         if let Some((time, rows)) = self.execution
-            && self.options.summary
+            && self.has_summary()
         {
             lines.push(if self.options.timing {
                 format!("Execution Time: {:.3} ms, {rows} rows", millis(time))
@@ -190,39 +100,26 @@ impl<'a> Report<'a> {
         lines
     }
 
-    fn reduction(&self, r: &Reduction) -> String {
-        let kept: Vec<&str> =
-            r.kept.iter().map(|fragment_index| r.table.fragments[*fragment_index].name.as_str()).collect();
-        let name = if r.name == *r.table.name { r.name.clone() } else { format!("{} {}", r.table.name, r.name) };
-        let list = if kept.is_empty() { "none".to_owned() } else { kept.join(", ") };
-        let mut line = format!("Fragments of {name}: {} of {} ({list})", r.kept.len(), r.total);
-        if r.kept.len() < r.total && !r.predicates.is_empty() {
-            line.push_str(&format!(", others pruned by {}", r.predicates.join(" AND ")));
-        }
-        line
-    }
-
-    fn site(&self, id: SiteId) -> String {
-        self.catalog.site_name(id)
-    }
-
     async fn profile(&self) -> Result<Profile> {
-        let Profile { mut operators, mut sites } = Profile::default();
+        let Profile { mut operators, mut reads } = Profile::default();
         for ((depth, step), tasks) in self.steps.iter().zip(&self.tasks) {
-            let stages = if let Some(tasks) = tasks { tasks.profile().await? } else { Vec::new() };
-            collect_task_reads(&stages, &mut sites);
+            let stages = if let Some(tasks) = tasks { tasks.profile(None).await? } else { Vec::new() };
+            collect_task_reads(&stages, &mut reads.sites);
             let own = match step {
                 Step::Rows(line) => {
                     vec![OperatorProfile { name: ROW_OPERATOR.to_owned(), detail: line.clone(), ..Default::default() }]
                 }
                 Step::Batches(plan) => {
-                    collect_site_reads(&plan.operators, &mut sites);
+                    for reduction in &plan.localized.reductions {
+                        reads.tables.push(reduction.fragments(reduction.scan.filters.iter().map(ToString::to_string)));
+                    }
+                    collect_site_reads(&plan.operators, &mut reads.sites);
                     profile::operators(&plan.operators, &plan.estimates)
                 }
             };
             StageTree { stages, combines_tasks: !self.options.verbose, output: &mut operators }.append(own, *depth);
         }
-        Ok(Profile { operators, sites })
+        Ok(Profile { operators, reads })
     }
 
     fn line(&self, operator: &OperatorProfile) -> String {
@@ -245,30 +142,11 @@ impl<'a> Report<'a> {
     }
 
     fn json(&self, profile: Profile) -> Result<Vec<String>> {
-        let fragments: Vec<_> = self
-            .reductions()
-            .map(|r| {
-                serde_json::json!({
-                    "Table": r.table.name, "Alias": r.name, "Of": r.total, "Reduced By": r.predicates,
-                    "Kept": r.kept.iter().map(|entry| r.table.fragments[*entry].name.clone()).collect::<Vec<_>>(),
-                })
-            })
-            .collect();
-        let sites: Vec<_> = profile
-            .sites
-            .into_iter()
-            .map(|(id, entry)| {
-                let mut site = serde_json::json!({ "Site": self.site(id), "Fragments": entry.fragments, "Statements": entry.statements });
-                if self.options.analyze {
-                    site["Shipped Rows"] = entry.rows.into();
-                    site["Shipped Bytes"] = entry.bytes.into();
-                }
-                site
-            })
-            .collect();
+        let Profile { operators, reads } = profile;
+        let (fragments, sites) = (reads.fragments_json(), reads.sites_json(self.catalog, self.options.analyze));
         let mut document =
-            serde_json::json!({ "Plan": self.json_tree(&profile.operators), "Fragments": fragments, "Sites": sites });
-        if self.options.summary {
+            serde_json::json!({ "Plan": self.json_tree(&operators), "Fragments": fragments, "Sites": sites });
+        if self.has_summary() {
             document["Planning Time"] = millis(self.planning).into();
             if let Some((time, _)) = self.execution {
                 document["Execution Time"] = millis(time).into();
@@ -303,7 +181,7 @@ fn arrow(depth: usize) -> String {
 }
 
 /// Adds the fragments that tasks read. The output of a task counts as shipped from its first site.
-fn collect_task_reads(stages: &[StageProfile], sites: &mut BTreeMap<SiteId, SiteReads>) {
+pub(super) fn collect_task_reads(stages: &[StageProfile], sites: &mut BTreeMap<SiteId, SiteReads>) {
     for (task, fragments) in stages.iter().flat_map(|stage| &stage.tasks) {
         for (position, (site, fragment)) in fragments.iter().enumerate() {
             let reads = sites.entry(*site).or_default();
@@ -316,7 +194,7 @@ fn collect_task_reads(stages: &[StageProfile], sites: &mut BTreeMap<SiteId, Site
     }
 }
 
-fn collect_site_reads(plan: &Arc<dyn ExecutionPlan>, sites: &mut BTreeMap<SiteId, SiteReads>) {
+pub(super) fn collect_site_reads(plan: &Arc<dyn ExecutionPlan>, sites: &mut BTreeMap<SiteId, SiteReads>) {
     if let Some(scan) = plan.downcast_ref::<FragmentScanExec>() {
         for (partition, part) in scan.parts().iter().enumerate() {
             let reads = sites.entry(part.site).or_default();

@@ -1,4 +1,4 @@
-//! The interface through which the exchange encodes the functions that lowering creates.
+//! The interface through which the exchange encodes, and EXPLAIN describes, the functions that lowering creates.
 //!
 //! Invariant: a decoded function has the name, signature and results of the encoded one.
 
@@ -16,4 +16,9 @@ pub trait FunctionCodec: Send + Sync {
     /// # Errors
     /// `ProtocolViolation` if the encoding is invalid.
     fn decode(&self, bytes: &[u8], interrupt: &Interrupt) -> Result<ScalarUDF>;
+
+    /// Writes a call as SQL, for EXPLAIN. Returns `None` if the function's name describes it.
+    fn describe(&self, _function: &ScalarUDF, _arguments: &[String]) -> Option<String> {
+        None
+    }
 }

@@ -7,6 +7,7 @@
 
 use super::table::{AtollTable, Binding};
 use super::{join, partition_wise, sites};
+use crate::explain::TableFragments;
 use atoll_model::Table;
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use datafusion::common::Result;
@@ -26,8 +27,23 @@ pub(crate) struct Reduction {
     pub(crate) kept: Vec<usize>,
     /// The number of fragments before reduction.
     pub(crate) total: usize,
-    /// The predicates used for pruning, as SQL-like text.
-    pub(crate) predicates: Vec<String>,
+    /// The scan, whose filters were used for pruning.
+    pub(crate) scan: TableScan,
+    /// The name of the table whose join has pruned further fragments.
+    pub(crate) partner: Option<String>,
+}
+
+impl Reduction {
+    /// Describes the reduction, given the text of each filter.
+    pub(super) fn fragments(&self, filters: impl Iterator<Item = String>) -> TableFragments {
+        TableFragments {
+            table: self.table.clone(),
+            alias: self.name.clone(),
+            kept: self.kept.clone(),
+            total: self.total,
+            predicates: filters.chain(self.partner.iter().map(|name| format!("join with {name}"))).collect(),
+        }
+    }
 }
 
 /// A localized plan.
@@ -68,13 +84,12 @@ pub(crate) fn localize(
         let LogicalPlan::TableScan(mut scan) = node else { return Ok(Transformed::no(node)) };
         let Some(table) = table_of(&scan) else { return Ok(Transformed::no(LogicalPlan::TableScan(scan))) };
         let context = contexts.next().filter(|context| context.table == scan.table_name);
-        let mut predicates: Vec<String> = scan.filters.iter().map(|f| f.to_string()).collect();
-        let mut kept = table.reduce(&scan.filters);
+        let (mut kept, mut partner) = (table.reduce(&scan.filters), None);
         if let Some(join_reduction) = context.as_ref().and_then(|context| context.join_reduction.as_ref()) {
             let before = kept.len();
             kept.retain(|fragment_index| join_reduction.kept.contains(fragment_index));
             if kept.len() < before {
-                predicates.push(format!("join with {}", join_reduction.partner_name));
+                partner = Some(join_reduction.partner_name.clone());
             }
         }
         reductions.push(Reduction {
@@ -82,7 +97,8 @@ pub(crate) fn localize(
             name: context.map_or_else(|| scan.table_name.to_string(), |context| context.name),
             kept: kept.clone(),
             total: table.all_fragments().len(),
-            predicates,
+            scan: scan.clone(),
+            partner,
         });
         if kept.is_empty() {
             let schema = scan.projected_schema.clone();

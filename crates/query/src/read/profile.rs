@@ -72,7 +72,7 @@ pub(super) fn operators(plan: &Arc<dyn ExecutionPlan>, estimates: &OperatorEstim
     operators
 }
 
-fn actual_rows(plan: &Arc<dyn ExecutionPlan>) -> Option<usize> {
+pub(super) fn actual_rows(plan: &Arc<dyn ExecutionPlan>) -> Option<usize> {
     plan.metrics()?
         .output_rows()
         .or_else(|| plan.downcast_ref::<FragmentScanExec>().map(|scan| scan.total_shipped().0))

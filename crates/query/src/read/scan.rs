@@ -91,20 +91,20 @@ pub(crate) struct FragmentScanExec {
     columns: Vec<usize>,
     /// The column domains derived from the query's predicates.
     domains: Arc<Domains>,
-    access: AccessPath,
+    pub(super) access: AccessPath,
     limit: Option<usize>,
     batch_size: usize,
     /// The predicate that `conditions` evaluate, for EXPLAIN.
-    predicate: Option<Arc<dyn PhysicalExpr>>,
+    pub(super) predicate: Option<Arc<dyn PhysicalExpr>>,
     conditions: Vec<Condition>,
     /// The dynamic filters.
-    filters: Vec<Arc<dyn PhysicalExpr>>,
+    pub(super) filters: Vec<Arc<dyn PhysicalExpr>>,
     /// The conditions of `filters`, or `None` if they reject every row. The first partition to start converts them.
     dynamic_conditions: Arc<OnceCell<Option<Vec<Condition>>>>,
     /// One entry for each part, once the scan has dynamic filters.
     lookups: Arc<[SharedLookup]>,
     /// The access path chosen for dynamic filter lookups, once one has been used.
-    lookup_path: Arc<OnceLock<AccessPath>>,
+    pub(super) lookup_path: Arc<OnceLock<AccessPath>>,
     metrics: ExecutionPlanMetricsSet,
     properties: Arc<PlanProperties>,
 }
@@ -193,7 +193,7 @@ impl FragmentScanExec {
         }
     }
 
-    fn table(&self) -> &Table {
+    pub(super) fn table(&self) -> &Table {
         &self.parts[0].fragment.table
     }
 

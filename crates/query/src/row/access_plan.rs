@@ -9,7 +9,7 @@ use super::{computed, mixed_order};
 use crate::read::{AccessPath, narrow_domain};
 use crate::{datums, schema};
 use atoll_model::{Column, ColumnId, Domain, HiddenValue, Index, SqlType, Table, Value};
-use atoll_sql::algebra::{Order, ROW_ADDRESS};
+use atoll_sql::algebra::{BoundKind, Order, ROW_ADDRESS};
 use atoll_sql::eval::{Restriction, ScanRequest};
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -47,6 +47,28 @@ pub(super) fn domains(table: &StoredTable, restrictions: &[(usize, Restriction)]
         narrow_domain(&mut domains, column.id, domain);
     }
     domains
+}
+
+/// Adds a bound whose value is not known yet, for EXPLAIN. The domains can then choose an index, but no fragments.
+pub(super) fn assume_bound(table: &StoredTable, number: usize, kind: &BoundKind<'_>, domains: &mut Domains) {
+    if number == ROW_ADDRESS {
+        return;
+    }
+    let (column, any) = (table.restricted_column(number), Value::Bool(true));
+    let (lower, upper) = match domains.iter().find(|(id, _)| *id == column.id) {
+        Some((_, Domain::Values(_))) => return,
+        Some((_, Domain::Range(lower, upper))) => (lower.clone(), upper.clone()),
+        None => (Bound::Unbounded, Bound::Unbounded),
+    };
+    let domain = match kind {
+        BoundKind::Above(..) if has_stored_order(column) => Domain::Range(Bound::Included(any), upper),
+        BoundKind::Below(..) if has_stored_order(column) => Domain::Range(lower, Bound::Included(any)),
+        BoundKind::Above(..) | BoundKind::Below(..) | BoundKind::Matches(..) => return,
+        _ if schema::is_searchable(column) || schema::is_exact_composite(column) => Domain::Values(vec![any]),
+        _ => return,
+    };
+    domains.retain(|(id, _)| *id != column.id);
+    domains.push((column.id, domain));
 }
 
 /// Returns true if every site orders the values of a column as SQL does.

@@ -26,7 +26,7 @@ use atoll_ports::site::{LockMode, LockWait};
 use atoll_sql::algebra::{self, LockStrength, Modify, Relation, RoutineCall, UniqueKey};
 use atoll_sql::catalog::Function;
 use atoll_sql::eval::{
-    Backend, LockRequest, Locked, MemoryPool, Restriction, RowEvent, RowId, ScanRequest, StoredRow, TableRows,
+    Backend, LockRequest, Locked, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, StoredRow, TableRows,
     TableSize,
 };
 use atoll_sql::types::Datum;
@@ -277,6 +277,18 @@ impl Backend for TransactionBackend<'_> {
         let scan = TableScan::start(cx, table, &request, is_eager);
         self.fragments_read += scan.fragments;
         Ok(self.registered(block_range::checked(Box::new(scan), plan, cx, table, &request.restrictions), false))
+    }
+
+    fn meter(&mut self, relation: &Relation) -> Option<Box<dyn Meter>> {
+        let observer = self.cx.observer_of(self.plan)?;
+        // An attempt with parts or with shipped rows has already begun its record.
+        if std::ptr::eq(relation, &self.plan.algebra.root)
+            && self.shipped.is_none()
+            && self.parts.as_ref().is_none_or(Parts::is_empty)
+        {
+            observer.record_restart();
+        }
+        Some(observer.meter(relation))
     }
 
     fn compute(&mut self, relation: &Relation) -> Option<(Vec<algebra::ColumnId>, Box<dyn TableRows>)> {

@@ -8,7 +8,7 @@ use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::{RunContext, output};
 use crate::lower::{self, PartColumn};
-use crate::read::{self, PhysicalPlan, Refresh, SampleUse};
+use crate::read::{self, PhysicalPlan, PlannedPart, Refresh, SampleUse};
 use crate::system::functions;
 use crate::{datums, rows};
 use atoll_macros::dyn_async;
@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The planned parts of a query that the evaluator has not asked for yet.
 #[derive(Default)]
@@ -44,6 +45,14 @@ struct Part {
     computed: Option<Mutex<BatchStream>>,
 }
 
+/// What EXPLAIN needs of a part, also after it has run.
+pub(super) struct PartSummary {
+    pub(super) plan: PlannedPart,
+    /// The position of each column among those of the plan.
+    pub(super) columns: Vec<(ColumnId, usize)>,
+    pub(super) is_grouped: bool,
+}
+
 impl Parts {
     pub(super) async fn plan(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Parts> {
         Parts::plan_with(plan, cx, parameters, false).await
@@ -58,7 +67,11 @@ impl Parts {
         sorts_groups: bool,
     ) -> Result<Parts> {
         plan.declare_reads(&*cx.txn, false);
+        let observed_since = cx.observer.is_some().then(Instant::now);
         let mut parts = Parts::plan_with(plan, cx, parameters, sorts_groups).await?;
+        if let Some((observer, started_at)) = cx.observer_of(plan).zip(observed_since) {
+            observer.record_parts(parts.summaries(), started_at.elapsed());
+        }
         let root = &plan.algebra.root;
         let exposed = if plan.has_effects { root.operators() } else { streamed_operators(root) };
         for relation in exposed {
@@ -123,6 +136,16 @@ impl Parts {
         for part in self.parts.values_mut() {
             cx.engine.add_estimates(&mut part.plan, sample_use(plan)).boxed().await;
         }
+    }
+
+    /// Returns a summary of each part, by the address of its relation. No part may have been started.
+    pub(super) fn summaries(&self) -> HashMap<usize, PartSummary> {
+        let summary = |part: &Part| PartSummary {
+            plan: PlannedPart::new(&part.plan),
+            columns: part.columns.iter().map(|column| (column.id, column.arrays[0])).collect(),
+            is_grouped: part.is_grouped,
+        };
+        self.parts.iter().map(|(relation, part)| (*relation, summary(part))).collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -197,11 +220,11 @@ fn streamed_operators(root: &Relation) -> Vec<&Relation> {
     streamed
 }
 
-fn sample_use(plan: &RowPlan) -> SampleUse {
+pub(super) fn sample_use(plan: &RowPlan) -> SampleUse {
     if plan.algebra.accesses.iter().any(|access| access.is_barrier) { SampleUse::Forbidden } else { SampleUse::Allowed }
 }
 
-fn address(relation: &Relation) -> usize {
+pub(super) fn address(relation: &Relation) -> usize {
     std::ptr::from_ref(relation).addr()
 }
 

@@ -1,4 +1,5 @@
-//! EXPLAIN for the row executor: one line for each operator that does more than compute or select columns.
+//! The entry point of EXPLAIN, and the row executor's part of EXPLAIN (INTERNAL). That format has one line for each
+//! operator that does more than compute or select columns.
 
 use super::batch::Parts;
 use super::plan::RowPlan;
@@ -15,13 +16,16 @@ use std::time::Instant;
 /// The depth beyond which lines are not indented further, so that the text stays linear in the size of the plan.
 const MAX_INDENT: usize = 64;
 
-/// Explains a statement as it runs if it is large.
+/// Explains a statement. The internal format shows it as it runs if it is large.
 pub async fn explain(
     plan: &Arc<RowPlan>,
     cx: RunContext,
     parameters: &[Datum],
     options: &ExplainOptions,
 ) -> Result<Vec<String>> {
+    if !options.internal {
+        return super::describe::explain(plan, cx, parameters, options).boxed().await;
+    }
     let started_at = Instant::now();
     let cx = cx.at_system_times(plan, parameters).await?.unwrap_or(cx);
     // A small change runs on the row executor, but only the parts show its fragments and sites.

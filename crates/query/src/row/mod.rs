@@ -19,6 +19,7 @@ mod computed;
 mod conflicts;
 mod constant;
 mod constraints;
+mod describe;
 mod environment;
 mod explain;
 mod full_scan;
@@ -30,6 +31,7 @@ mod locking_cursor;
 mod lookup;
 mod mixed_order;
 mod nested;
+mod observer;
 mod outline;
 mod output;
 mod plan;
@@ -60,6 +62,7 @@ pub use index_build::IndexBuild;
 pub use load_size::load_bytes;
 pub use locking_cursor::LockingCursor;
 pub use nested::{NestedOptions, NestedResult, Nesting, run_nested};
+pub use observer::Observer;
 pub use plan::{BindOptions, RowPlan};
 pub use point::{PointContext, run_point};
 pub use query::query_rows;
@@ -133,6 +136,8 @@ pub struct RunContext {
     pub partials: Option<Arc<PartialAggregateCache>>,
     /// One context for each AS OF SYSTEM TIME clause. Empty until the statement starts.
     pub past: Vec<RunContext>,
+    /// Present under EXPLAIN ANALYZE.
+    pub observer: Option<Arc<Observer>>,
 }
 
 impl RunContext {

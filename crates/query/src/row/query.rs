@@ -50,6 +50,16 @@ impl Budget {
             suitability::reads_short_ranges(plan).then_some(Budget::REMOTE)
         }
     }
+
+    /// Returns true if a query with these estimates is expected to finish.
+    pub(super) fn admits(self, steps: f64, scans: f64) -> bool {
+        allows_steps(self.checks, steps) && scans <= self.scans as f64
+    }
+}
+
+/// Returns true if the evaluator can take this many steps within a number of checks for an interrupt.
+pub(super) fn allows_steps(checks: u32, steps: f64) -> bool {
+    steps < f64::from(checks + 1) * eval::INTERRUPT_INTERVAL as f64
 }
 
 /// Runs a query row by row. Returns `None` if it exceeds the budget of a small query.

@@ -1,12 +1,13 @@
 //! What scans and lookups read from: a transaction, or the bare branch of a [shipped query](super::shipping).
 //!
-//! Invariant: both return the same rows for the same request.
+//! Invariant: all return the same rows for the same request.
 
-use super::RunContext;
+use super::{Observer, RunContext};
 use atoll_model::{IndexId, Result, Row, Table, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_ports::shipping::{ReadAccess, ShippedRead};
 use atoll_ports::site::{Branch, FragmentStatistics, Replica, RowStream, ScanRequest, Site};
+use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -27,6 +28,8 @@ pub(super) trait ScanContext {
 /// What a running scan reads.
 pub(super) enum RowSource {
     Transaction(Arc<dyn Transaction>),
+    /// A transaction whose reads EXPLAIN ANALYZE counts.
+    Observed(Arc<dyn Transaction>, Arc<Observer>),
     Branch(Arc<BranchReader>),
 }
 
@@ -34,6 +37,13 @@ impl RowSource {
     pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>> {
         match self {
             RowSource::Transaction(txn) => txn.get(fragment, key).await,
+            RowSource::Observed(txn, observer) => {
+                let row = txn.get(fragment, key).await?;
+                // The size of the whole row would reveal the lengths of values that the role may not read.
+                let found = row.as_ref().map(|_| key.to_vec());
+                observer.record_rows(txn.site_for_read(fragment), fragment, found.as_slice());
+                Ok(row)
+            }
             RowSource::Branch(reader) => {
                 reader.record(fragment, || ReadAccess::Key(key.to_vec()));
                 reader.branch.get(&reader.replica(fragment), key).await
@@ -44,6 +54,12 @@ impl RowSource {
     pub(super) fn scan_rows(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<RowStream> {
         match self {
             RowSource::Transaction(txn) => txn.scan_rows(fragment, request),
+            RowSource::Observed(txn, observer) => {
+                let chunks = txn.scan_rows(fragment, request)?;
+                let (site, fragment, observer) = (txn.site_for_read(fragment), fragment.clone(), observer.clone());
+                observer.record_rows(site, &fragment, &[]);
+                Ok(chunks.inspect_ok(move |chunk| observer.record_chunk(site, &fragment, chunk)).boxed())
+            }
             RowSource::Branch(reader) => {
                 reader.record(fragment, || ReadAccess::Scan(request.clone()));
                 reader.branch.scan_rows(&reader.replica(fragment), request)
@@ -54,7 +70,10 @@ impl RowSource {
 
 impl ScanContext for RunContext {
     fn source(&self) -> RowSource {
-        RowSource::Transaction(self.txn.clone())
+        match &self.observer {
+            Some(observer) => RowSource::Observed(self.txn.clone(), observer.clone()),
+            None => RowSource::Transaction(self.txn.clone()),
+        }
     }
 
     fn statistics(&self, table: &Table, position: usize) -> FragmentStatistics {

@@ -27,7 +27,7 @@ use std::sync::Arc;
 const MIN_BATCH_ROWS: usize = 16;
 const MAX_BATCH_ROWS: usize = 1024;
 /// Maximum number of parts that are merged to produce an order. The rows of more parts are sorted instead.
-const MAX_MERGED_PARTS: usize = 64;
+pub(super) const MAX_MERGED_PARTS: usize = 64;
 /// Maximum number of parts that are opened together.
 const MAX_CONCURRENT_PARTS: usize = 24;
 /// The cost of one lookup, in rows that are read sequentially.
@@ -40,6 +40,26 @@ pub(super) fn size(cx: &dyn ScanContext, table: &Table) -> TableSize {
     let fragments = (0..table.fragments.len()).map(|position| cx.statistics(table, position));
     fragments
         .fold(TableSize::default(), |sum, next| TableSize { rows: sum.rows + next.rows, bytes: sum.bytes + next.bytes })
+}
+
+/// Chooses the index and the key ranges of a scan. Removes the domains that the table's sites cannot search by.
+pub(super) fn choose_access(
+    cx: &dyn ScanContext,
+    stored: &StoredTable,
+    request: &ScanRequest<'_>,
+    domains: &mut Domains,
+) -> AccessPlan {
+    let table = &stored.table;
+    domains.retain(|(column, _)| !(crate::schema::needs_embedded_index(table, *column) && cx.is_external(table)));
+    let has_long_list = domains.iter().any(|(_, domain)| matches!(domain, Domain::Values(list) if list.len() > 1));
+    let lookups = if has_long_list { size(cx, table).rows / ROWS_PER_LOOKUP } else { 0 };
+    let max_ranges = lookups.clamp(MIN_RANGE_LIMIT, MAX_RANGE_LIMIT) as usize;
+    AccessPlan::choose(cx, stored, request, domains, max_ranges)
+}
+
+/// Returns the number of key ranges that a scan reads in all its fragments.
+pub(super) fn count_parts(table: &Table, access: &AccessPath, fragments: &[usize]) -> usize {
+    parts(table, access, fragments).len()
 }
 
 /// A running scan of a table.
@@ -109,13 +129,7 @@ impl TableScan {
         is_eager: bool,
     ) -> TableScan {
         let (table, visible, mut domains) = (&stored.table, &stored.visible, domains(stored, &request.restrictions));
-        let is_external = || cx.is_external(table);
-        domains.retain(|(column, _)| !(crate::schema::needs_embedded_index(table, *column) && is_external()));
-        let has_long_list = domains.iter().any(|(_, domain)| matches!(domain, Domain::Values(list) if list.len() > 1));
-        let lookups = if has_long_list { size(cx, table).rows / ROWS_PER_LOOKUP } else { 0 };
-        let max_ranges = lookups.clamp(MIN_RANGE_LIMIT, MAX_RANGE_LIMIT) as usize;
-        let AccessPlan { path: access, order, fixed_keys, covers } =
-            AccessPlan::choose(cx, stored, request, &domains, max_ranges);
+        let AccessPlan { path: access, order, fixed_keys, covers } = choose_access(cx, stored, request, &mut domains);
         let fragments = stored.reduce(&domains);
         let parts = parts(table, &access, &fragments);
         let sort_keys = &request.order[..if parts.len() <= MAX_MERGED_PARTS { order.len() } else { 0 }];
@@ -130,7 +144,7 @@ impl TableScan {
             is_concurrent |= parts.len() > 1 && reads_all_parts && cx.is_remote(&fragment);
         }
         // The scans of an external database share one connection.
-        let is_concurrent = is_concurrent && !is_external();
+        let is_concurrent = is_concurrent && !cx.is_external(table);
         let max_batch_rows = MAX_BATCH_ROWS / if is_concurrent { parts.len().min(MAX_CONCURRENT_PARTS) } else { 1 };
 
         let mut positions: Vec<usize> = request.columns.iter().map(|index| visible[*index]).collect();

@@ -51,7 +51,8 @@ pub(crate) async fn run(
     let done = |tag| Ok(Execution::Done { tag, rows: None });
     match (statement, plan) {
         (Statement::Explain { options, .. }, Some(plan)) => {
-            let lines = row::explain(plan, cx.run_context(), &parameters, &ExplainOptions::parse(options)?).await?;
+            let options = ExplainOptions::parse(options, cx.settings().explains_internally())?;
+            let lines = row::explain(plan, cx.run_context(), &parameters, &options).await?;
             let rows = lines.into_iter().map(|line| vec![Value::Text(line)]).collect();
             Ok(Execution::Rows { columns: explain_columns(), rows, tag: "EXPLAIN" })
         }

@@ -30,6 +30,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("atoll.check_ctid_ranges", "on"),
     ("atoll.distribute", "auto"),
     ("atoll.executor", "auto"),
+    ("atoll.explain_internal", "off"),
     ("atoll.forwarding", "on"),
     (LAST_WRITE, ""),
     ("atoll.read_consistency", "cluster"),

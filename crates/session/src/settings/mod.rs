@@ -481,6 +481,11 @@ impl Settings {
         self.parsed.small_plans
     }
 
+    /// Returns the value of `atoll.explain_internal`.
+    pub(crate) fn explains_internally(&self) -> bool {
+        matches!(self.get("atoll.explain_internal"), Ok("on"))
+    }
+
     /// Returns the value of `atoll.distribute`.
     pub(crate) fn distribution(&self) -> DistributionMode {
         self.parsed.distribution

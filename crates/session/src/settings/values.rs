@@ -81,7 +81,7 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         "atoll.cache_ttl" if lower == "tables" => Ok(lower),
         "atoll.request_id" if value.len() > 255 => Err(invalid().detail("A request ID can be at most 255 bytes long.")),
         "session_replication_role" => require_one_of(&["origin", "replica", "local"]).map(|_| lower.clone()),
-        "atoll.check_ctid_ranges" | "atoll.report_writes" | "row_security" => {
+        "atoll.check_ctid_ranges" | "atoll.explain_internal" | "atoll.report_writes" | "row_security" => {
             Ok(if parse_bool(value).map_err(|_| invalid())? { "on" } else { "off" }.into())
         }
         "atoll.distribute" => require_one_of(&["auto", "on", "off", "shuffle"]).map(|_| lower.clone()),

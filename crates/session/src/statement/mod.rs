@@ -115,6 +115,7 @@ impl StatementContext {
             workers: self.shared.workers.get().cloned(),
             partials: None,
             past: Vec::new(),
+            observer: None,
         }
     }
 

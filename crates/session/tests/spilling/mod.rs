@@ -52,7 +52,7 @@ async fn results_do_not_depend_on_memory() -> TestResult {
             assert!(rows == reference.run(sql).await?, "{sql}");
         }
         for sql in SPILLING.into_iter().filter(|_| !always_parallel) {
-            let plan = client.run(&format!("EXPLAIN ANALYZE {sql}")).await?.join("\n");
+            let plan = client.run(&format!("EXPLAIN (INTERNAL, ANALYZE) {sql}")).await?.join("\n");
             assert!(plan.contains("spilled="), "{sql}\n{plan}");
         }
     }

@@ -56,6 +56,17 @@ impl FunctionCodec for LoweredFunctions {
         };
         function.ok_or_else(|| Error::new(ErrorKind::ProtocolViolation, "invalid function in a distributed query"))
     }
+
+    fn describe(&self, function: &ScalarUDF, arguments: &[String]) -> Option<String> {
+        if let Some(row) = function.inner().downcast_ref::<RowFunction>() {
+            return Some(row.describe(arguments));
+        }
+        match function.inner().downcast_ref::<Primitive>()? {
+            Primitive::OnlyRow => arguments.last().cloned(),
+            Primitive::RowId(_) => Some("ctid".to_owned()),
+            Primitive::MinimalScale => None,
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]

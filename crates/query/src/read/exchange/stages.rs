@@ -100,13 +100,14 @@ impl StageBuilder<'_> {
     fn tasks(&mut self, placed: &Placed) -> Result<Vec<TaskSpec>> {
         if placed.is_in_session {
             let plan = self.session_plan(placed)?;
-            return Ok(vec![TaskSpec { node: placed.nodes[0], reads: self.reads(&plan), plan: TaskPlan::Local(plan) }]);
+            let (node, reads, logical) = (placed.nodes[0], self.reads(&plan), plan.clone());
+            return Ok(vec![TaskSpec { node, plan: TaskPlan::Local(plan), reads, logical }]);
         }
         let mut tasks = Vec::new();
         for (node, plan) in self.plans(placed)? {
             let token = |own: &FragmentRef| self.locations.get(&(own.table.id, own.position)).map(|view| view.token);
             let encoded = TaskPlan::Encoded(codec::encode(&plan, &token, self.functions)?);
-            tasks.push(TaskSpec { node, plan: encoded, reads: self.reads(&plan) });
+            tasks.push(TaskSpec { node, plan: encoded, reads: self.reads(&plan), logical: plan });
         }
         Ok(tasks)
     }

@@ -44,6 +44,11 @@ pub(in crate::read) fn accelerate_condition(expr: PhysicalExprRef, schema: &Sche
     .data()
 }
 
+/// Returns the operation that a kernel has replaced, or else the expression itself.
+pub(in crate::read) fn planned_expr(expr: &PhysicalExprRef) -> &PhysicalExprRef {
+    expr.downcast_ref::<KernelExpr>().map_or(expr, |kernel| &kernel.planned)
+}
+
 #[derive(Debug)]
 enum Kernel {
     Connective(Connective),

@@ -9,7 +9,7 @@ mod min_max;
 pub(crate) mod numeric;
 mod sum;
 
-pub(super) use accelerate::{accelerate, accelerate_condition};
+pub(super) use accelerate::{accelerate, accelerate_condition, planned_expr};
 pub(crate) use arithmetic::{arithmetic_functions, checked_arithmetic};
 pub(crate) use min_max::{MAX, MIN};
 pub(crate) use sum::SUM;

@@ -21,7 +21,7 @@ use std::sync::{Arc, LazyLock};
 pub(crate) const TYPE: SqlType = SqlType::Exact(ExactType::Numeric(None));
 
 /// The metadata entry of a constant key that holds its number.
-const NUMBER: &str = "numeric";
+pub(in crate::read) const NUMBER: &str = "numeric";
 
 pub(in crate::read) static KEY: LazyLock<ScalarUDF> = LazyLock::new(|| {
     let keys = Arc::new(|arguments: &[ColumnarValue]| {

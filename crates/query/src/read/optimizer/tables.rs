@@ -35,6 +35,13 @@ pub(crate) enum SampleUse {
     Forbidden,
 }
 
+/// The estimated result of a scan.
+pub(crate) struct ScanSize {
+    pub(crate) rows: f64,
+    /// The number of distinct values in each column, by its name.
+    pub(crate) distinct: HashMap<String, f64>,
+}
+
 /// The source of statistics for one plan.
 #[derive(Clone, Copy)]
 pub(in crate::read) struct Tables<'a> {
@@ -88,6 +95,25 @@ impl<'a> Tables<'a> {
                 selectivity::filter(Estimate::of_rows(rows), conditions, None)
             }
         }
+    }
+
+    /// Estimates the rows of a scan that satisfy its own filters.
+    pub(in crate::read) fn scan_size(self, scan: &TableScan) -> ScanSize {
+        let estimate = self.scan(scan, &scan.filters.iter().collect::<Vec<_>>());
+        let distinct = estimate.columns.iter().map(|(column, values)| (column.name.clone(), values.distinct));
+        ScanSize { rows: estimate.rows, distinct: distinct.collect() }
+    }
+
+    /// Estimates the rows within the key ranges of a scan.
+    pub(in crate::read) fn read_rows(self, scan: &TableScan) -> f64 {
+        let mut conditions: Vec<&Expr> = Vec::new();
+        if let Some(AtollTable { table, .. }) = table_of(scan) {
+            let keys = access_path(table, scan).bounded_columns(table);
+            let is_key = |name: &str| table.position_of(name).is_some_and(|at| keys.contains(&table.columns[at].id));
+            let reads_keys = |filter: &&Expr| filter.column_refs().iter().all(|column| is_key(&column.name));
+            conditions.extend(scan.filters.iter().filter(reads_keys));
+        }
+        self.scan(scan, &conditions).rows
     }
 
     fn stored(self, cluster: &dyn Cluster, stored: &AtollTable, scan: &TableScan, conditions: &[&Expr]) -> Estimate {

@@ -34,9 +34,10 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{
     DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, StatisticsArgs,
 };
-use futures::{TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// The factor by which a filter, join or grouping is assumed to reduce the row count.
 const ASSUMED_REDUCTION_FACTOR: u64 = 5;
@@ -228,6 +229,21 @@ impl SiteQueryExec {
         self.request.site
     }
 
+    /// Returns the name of that site.
+    pub(crate) fn site_name(&self) -> &str {
+        &self.request.name
+    }
+
+    /// Returns the reason why the parent node was not pushed down.
+    pub(crate) fn reason_not_pushed(&self) -> Option<&str> {
+        self.request.reason_not_pushed.as_deref()
+    }
+
+    /// Returns the dynamic filters.
+    pub(crate) fn filters(&self) -> &[Arc<dyn PhysicalExpr>] {
+        &self.filters
+    }
+
     /// Returns the names of the fragments that the query reads.
     pub(crate) fn fragments(&self) -> Vec<String> {
         let names = |source: &Source| -> Vec<String> {
@@ -296,7 +312,19 @@ impl ExecutionPlan for SiteQueryExec {
             bytes.add(batch.get_array_memory_size());
             futures::future::ready(cast_to_schema(&batch, &expected))
         });
-        Ok(Box::pin(RecordBatchStreamAdapter::new(schema, stream)))
+        // The time of this operator is the time for which it waits for the site.
+        let time = MetricBuilder::new(&self.metrics).elapsed_compute(partition);
+        let (mut batches, mut requested_at) = (Box::pin(stream), None::<Instant>);
+        let timed = stream::poll_fn(move |cx| {
+            let started_at = *requested_at.get_or_insert_with(Instant::now);
+            let next = batches.poll_next_unpin(cx);
+            if next.is_ready() {
+                time.add_duration(started_at.elapsed());
+                requested_at = None;
+            }
+            next
+        });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(schema, timed)))
     }
 
     fn handle_child_pushdown_result(

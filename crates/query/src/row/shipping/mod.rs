@@ -16,7 +16,7 @@ pub(super) use plan::Shipment;
 use super::backend::TransactionBackend;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
-use super::{RunContext, full_scan, output};
+use super::{RunContext, full_scan, output, query};
 use crate::lower::wire::{read_value, write_item, write_value};
 use crate::metrics;
 use crate::read::DistributionMode;
@@ -63,7 +63,12 @@ pub(super) struct ShippedRows {
 
 /// Returns true if `relation` is the part of a plan that is shipped.
 pub(super) fn is_shipped_part(plan: &RowPlan, relation: &Relation) -> bool {
-    plan::shipped_part(plan).is_some_and(|(part, _)| std::ptr::eq(part, relation))
+    shipped_relation(plan).is_some_and(|part| std::ptr::eq(part, relation))
+}
+
+/// Returns the part of a plan that is shipped, if any part is.
+pub(super) fn shipped_relation(plan: &RowPlan) -> Option<&Relation> {
+    plan::shipped_part(plan).map(|(part, _)| part)
 }
 
 impl<'a> Shipper<'a> {
@@ -93,6 +98,11 @@ impl<'a> Shipper<'a> {
         is_ready.then_some(Shipper { plan, cx, parameters, shipment, group, max_checks })
     }
 
+    /// Returns the group, unless its host is expected to decline a statement that takes this many steps.
+    pub(super) fn group_for(&self, steps: f64) -> Option<SiteId> {
+        self.max_checks.is_none_or(|checks| query::allows_steps(checks, steps)).then_some(self.group)
+    }
+
     /// Runs a client's query that does not lock. Returns `None` if the host declines it.
     pub(super) async fn query(self) -> Result<Option<Vec<Row>>> {
         let plan = self.plan;
@@ -110,6 +120,9 @@ impl<'a> Shipper<'a> {
             ShippedOutcome::Rows(count, values) => {
                 let invalid = || Error::new(ErrorKind::ProtocolViolation, "invalid result of a shipped query");
                 let rows = self.decode(count, &values.0).ok_or_else(invalid)?;
+                if let Some(observer) = self.cx.observer_of(self.plan) {
+                    observer.record_shipment(self.group, count, values.0.len());
+                }
                 Shipped::Rows(ShippedRows { rows, columns: self.shipment.columns.clone(), fragments: reads.len() })
             }
             ShippedOutcome::StaleSnapshot => Shipped::StaleSnapshot,

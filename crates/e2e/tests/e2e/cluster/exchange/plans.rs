@@ -66,7 +66,12 @@ const CASES: [(&str, &str, &str); 14] = [
 ];
 
 fn explain(client: &mut Client, sql: &str) -> Result<String, Error> {
-    let lines: Vec<String> = client.query(&format!("EXPLAIN {sql}"))?.rows.into_iter().flatten().flatten().collect();
+    explain_with(client, "INTERNAL", sql)
+}
+
+fn explain_with(client: &mut Client, options: &str, sql: &str) -> Result<String, Error> {
+    let reply = client.query(&format!("EXPLAIN ({options}) {sql}"))?;
+    let lines: Vec<String> = reply.rows.into_iter().flatten().flatten().collect();
     Ok(lines.join("\n"))
 }
 
@@ -90,6 +95,11 @@ fn rows_move_only_where_they_must() -> TestResult {
     while exchanges(&explain(client, LARGE_JOIN)?).is_empty() {
         assert!(started.elapsed() < CLUSTER_TIMEOUT, "{}", explain(client, LARGE_JOIN)?);
         std::thread::sleep(Duration::from_millis(100));
+    }
+    let plan = explain_with(client, "ANALYZE, COSTS OFF, TIMING OFF", LARGE_JOIN)?;
+    assert!(plan.starts_with("Aggregate (actual rows=1 loops=1)") && !plan.contains(['@', '#', '?']), "{plan}");
+    for part in ["->  Gather", "->  Hash Join", "->  Shuffle", "->  Seq Scan on", "Stage: 3", "Nodes: "] {
+        assert!(plan.contains(part), "{part} is missing:\n{plan}");
     }
     let mut failures = Vec::new();
     for (mode, sql, expected) in CASES {

@@ -6,11 +6,12 @@ use super::input::Inputs;
 use super::registry::TaskRegistry;
 use super::task::{LocalTasks, TaskPlan};
 use super::wire::{self, Request, Route, TaskProfile};
+use crate::read::describe::Naming;
 use crate::read::{Interrupt, Workspace};
 use atoll_model::{Error, NodeId, Result, SiteId};
 use atoll_ports::session::BatchStream;
 use atoll_ports::transport::RpcStream;
-use bytes::Bytes;
+use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
 use futures::future::try_join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -33,6 +34,8 @@ pub(in crate::read) struct TaskSpec {
     pub plan: TaskPlan,
     /// The sites and names of the fragments that the task reads, for EXPLAIN.
     pub reads: Vec<(SiteId, String)>,
+    /// The plan before its encoding, from which EXPLAIN estimates the rows.
+    pub logical: LogicalPlan,
 }
 
 /// What EXPLAIN shows of a stage.
@@ -53,6 +56,8 @@ pub(in crate::read) struct QueryTasks {
     local: LocalTasks,
     remote: tokio::sync::Mutex<Vec<(NodeId, RpcStream)>>,
     reads: BTreeMap<(usize, NodeId), Vec<(SiteId, String)>>,
+    /// [`TaskSpec::logical`] for each stage and node.
+    pub logical_plans: BTreeMap<(usize, NodeId), LogicalPlan>,
 }
 
 impl Execution {
@@ -64,10 +69,12 @@ impl Execution {
         let registry = workspace.tasks.as_ref().ok_or_else(|| Error::internal("this server is not in a cluster"))?;
         let (mut routes, mut reads, mut own) = (Vec::new(), BTreeMap::new(), Vec::new());
         let mut others: BTreeMap<NodeId, Vec<(usize, Vec<u8>)>> = BTreeMap::new();
+        let mut logical_plans = BTreeMap::new();
         for (stage, StageSpec { tasks, consumers, hash_columns }) in stages.into_iter().enumerate() {
             routes.push(Route { producers: tasks.iter().map(|task| task.node).collect(), consumers, hash_columns });
             for task in tasks {
                 reads.insert((stage, task.node), task.reads);
+                logical_plans.insert((stage, task.node), task.logical);
                 match task.plan {
                     plan if task.node == registry.links.node => own.push((stage, plan)),
                     TaskPlan::Encoded(plan) => others.entry(task.node).or_default().push((stage, plan)),
@@ -87,7 +94,7 @@ impl Execution {
         };
         let (remote, local) = futures::future::try_join(try_join_all(requests).boxed(), local.boxed()).await?;
         let root_inputs = Inputs::new(registry.clone(), query, routes.clone());
-        let tasks = QueryTasks { routes, root_inputs, local, remote: remote.into(), reads };
+        let tasks = QueryTasks { routes, root_inputs, local, remote: remote.into(), reads, logical_plans };
         Ok(Arc::new(Execution(Mutex::new(Some(Arc::new(tasks))))))
     }
 
@@ -122,10 +129,11 @@ async fn prepare_on(registry: &TaskRegistry, node: NodeId, request: Request) -> 
 
 impl QueryTasks {
     /// Collects the operators and statistics of each stage from its nodes.
-    pub async fn profile(&self) -> Result<Vec<StageProfile>> {
-        let (mut tasks, mut remote) = (self.local.profiles(), self.remote.lock().await);
+    pub async fn profile(&self, naming: Option<&Naming>) -> Result<Vec<StageProfile>> {
+        let request = wire::encode(&naming)?;
+        let (mut tasks, mut remote) = (self.local.profiles(naming), self.remote.lock().await);
         for (node, stream) in remote.iter_mut() {
-            stream.outgoing.send(Bytes::new()).await?;
+            stream.outgoing.send(request.clone()).await?;
             tasks.extend(wire::decode::<Vec<TaskProfile>>(&wire::receive(&mut stream.incoming, *node).await?)?);
         }
         tasks.sort_by_key(|task| task.node);

@@ -5,6 +5,7 @@
 use super::registry::TaskRegistry;
 use super::task::{LocalTasks, TaskPlan, join_error};
 use super::wire::{self, Request};
+use crate::read::describe::Naming;
 use crate::read::exchange::codec;
 use crate::read::{Interrupt, Workspace};
 use atoll_macros::dyn_async;
@@ -38,8 +39,10 @@ impl ExchangeHandler {
                     LocalTasks::prepare(&self.workspace, &self.registry, query, routes.into(), plans, &interrupt)
                         .await?;
                 outgoing.send(Bytes::new()).await?;
-                while let Some(Ok(_)) = incoming.next().await {
-                    outgoing.send(wire::encode(&tasks.profiles())?).await?;
+                while let Some(Ok(request)) = incoming.next().await {
+                    let naming = wire::decode::<Option<Naming>>(&request)?;
+                    let profiles = wire::encode(&tasks.profiles(naming.as_ref()))?;
+                    outgoing.send(profiles).await?;
                 }
                 Ok(())
             }

@@ -6,6 +6,7 @@ use super::input::{Inputs, StageInput};
 use super::outbox::Outbox;
 use super::registry::{Registration, TaskRegistry};
 use super::wire::{self, Route, TaskId, TaskProfile};
+use crate::read::describe::{self, Names, Naming};
 use crate::read::exchange::codec;
 use crate::read::optimizer::OperatorEstimates;
 use crate::read::{Interrupt, Workspace, map_error, profile};
@@ -28,7 +29,7 @@ pub(in crate::read) enum TaskPlan {
 /// The tasks of one query on this node. Dropping it cancels them.
 #[derive(Default)]
 pub(super) struct LocalTasks {
-    tasks: Vec<(Registration, Arc<dyn ExecutionPlan>)>,
+    tasks: Vec<(Registration, Arc<dyn ExecutionPlan>, LogicalPlan)>,
     running: JoinSet<()>,
 }
 
@@ -59,7 +60,7 @@ impl LocalTasks {
             let context = workspace.context(workspace.config(&plan).with_extension(inputs.clone()));
             let Route { consumers, hash_columns, .. } = &routes[stage];
             let outbox = Arc::new(Outbox::new(consumers, hash_columns.as_deref(), &context.runtime_env()));
-            local.tasks.push((registry.register(TaskId { query, stage }, outbox.clone())?, plan.clone()));
+            local.tasks.push((registry.register(TaskId { query, stage }, outbox.clone())?, plan.clone(), logical));
             let run = async move {
                 tokio::select! {
                     outcome = produce(plan, context, &outbox) => outbox.finish(outcome),
@@ -72,11 +73,14 @@ impl LocalTasks {
         Ok(local)
     }
 
-    pub fn profiles(&self) -> Vec<TaskProfile> {
-        let profiles = self.tasks.iter().map(|(Registration { id, outbox, registry }, plan)| TaskProfile {
+    pub fn profiles(&self, naming: Option<&Naming>) -> Vec<TaskProfile> {
+        let profiles = self.tasks.iter().map(|(Registration { id, outbox, registry }, plan, logical)| TaskProfile {
             node: registry.links.node,
             stage: id.stage,
             operators: profile::operators(plan, &OperatorEstimates::default()),
+            tree: naming
+                .map(|naming| describe::operators(plan, logical, Names { naming, functions: registry.functions }).0)
+                .unwrap_or_default(),
             rows: outbox.produced_rows.value(),
             bytes: outbox.produced_bytes.value(),
         });

@@ -4,6 +4,7 @@
 //!
 //! Invariant: only a length of zero ends the rows. A stream that closes before it is an error.
 
+use crate::explain::Tree;
 use crate::read::map_error;
 use crate::read::profile::OperatorProfile;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
@@ -41,7 +42,7 @@ pub(super) struct Route {
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
     /// Plans one task for each of the given stages, and keeps them until the stream ends. An empty message confirms
-    /// it. Each further message asks for the list of their [`TaskProfile`]s.
+    /// it. Each further message has an optional `Naming`, and asks for the list of their [`TaskProfile`]s.
     Prepare { query: u128, routes: Vec<Route>, plans: Vec<(usize, Vec<u8>)> },
     /// Asks for the sender's share of a task's rows.
     Read(TaskId),
@@ -53,6 +54,8 @@ pub(in crate::read) struct TaskProfile {
     pub node: NodeId,
     pub stage: usize,
     pub operators: Vec<OperatorProfile>,
+    /// The same operators in PostgreSQL's vocabulary. Empty unless the request has a `Naming`.
+    pub tree: Tree,
     pub rows: usize,
     pub bytes: usize,
 }

@@ -157,7 +157,7 @@ pub fn indexes(cluster: &SharedCluster, phases: &PhaseSync) {
             actual.sort();
             assert_eq!(actual, expected, "on node {id}, {sql}");
         }
-        let plan = cluster.run(2, &format!("EXPLAIN {sql}")).join("\n");
+        let plan = cluster.run(2, &format!("EXPLAIN (INTERNAL) {sql}")).join("\n");
         assert!(plan.contains(index), "{plan}");
     }
 

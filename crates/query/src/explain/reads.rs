@@ -1,0 +1,104 @@
+//! The fragments and the sites that a plan reads.
+//!
+//! Invariant: the lines and the JSON fields keep their released form, because scripts read them.
+
+use atoll_model::{Catalog, SiteId, Table};
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The result of reduction for one scan.
+pub(crate) struct TableFragments {
+    pub table: Arc<Table>,
+    /// The table's name or alias in the statement.
+    pub alias: String,
+    /// The positions of the remaining fragments.
+    pub kept: Vec<usize>,
+    /// The number of fragments before reduction.
+    pub total: usize,
+    /// The predicates that were used for pruning.
+    pub predicates: Vec<String>,
+}
+
+impl TableFragments {
+    fn kept_names(&self) -> Vec<&str> {
+        self.kept.iter().map(|position| self.table.fragments[*position].name.as_str()).collect()
+    }
+
+    fn line(&self) -> String {
+        let (table, alias, kept) = (self.table.name.as_str(), self.alias.as_str(), self.kept_names());
+        let name = if alias == table { table.to_owned() } else { format!("{table} {alias}") };
+        let list = if kept.is_empty() { "none".to_owned() } else { kept.join(", ") };
+        let mut line = format!("Fragments of {name}: {} of {} ({list})", kept.len(), self.total);
+        if kept.len() < self.total && !self.predicates.is_empty() {
+            line.push_str(&format!(", others pruned by {}", self.predicates.join(" AND ")));
+        }
+        line
+    }
+}
+
+/// The reads that a plan performs at one site.
+#[derive(Default)]
+pub(crate) struct SiteReads {
+    /// The statements sent to the site.
+    pub statements: Vec<String>,
+    pub fragments: Vec<String>,
+    pub rows: usize,
+    pub bytes: usize,
+}
+
+impl SiteReads {
+    /// Adds a fragment, unless it is already listed.
+    pub(crate) fn add_fragment(&mut self, name: &str) {
+        if self.fragments.iter().all(|own| own != name) {
+            self.fragments.push(name.to_owned());
+        }
+    }
+}
+
+/// All reads of a plan.
+#[derive(Default)]
+pub(crate) struct Reads {
+    pub tables: Vec<TableFragments>,
+    pub sites: BTreeMap<SiteId, SiteReads>,
+}
+
+impl Reads {
+    /// Returns the `Fragments of` and `Site` lines. `has_run` adds the shipped rows and bytes.
+    pub(crate) fn lines(&self, catalog: &Catalog, has_run: bool) -> Vec<String> {
+        let mut lines: Vec<String> = self.tables.iter().map(TableFragments::line).collect();
+        for (site, reads) in &self.sites {
+            let mut line = format!("Site {}: reads {}", catalog.site_name(*site), reads.fragments.join(", "));
+            if has_run {
+                line.push_str(&format!(" (shipped {} rows, {} bytes)", reads.rows, reads.bytes));
+            }
+            lines.push(line);
+        }
+        lines
+    }
+
+    /// Returns the value of the field `Fragments`.
+    pub(crate) fn fragments_json(&self) -> serde_json::Value {
+        let entry = |own: &TableFragments| {
+            json!({
+                "Table": own.table.name, "Alias": own.alias, "Of": own.total, "Reduced By": own.predicates,
+                "Kept": own.kept_names(),
+            })
+        };
+        self.tables.iter().map(entry).collect()
+    }
+
+    /// Returns the value of the field `Sites`.
+    pub(crate) fn sites_json(&self, catalog: &Catalog, has_run: bool) -> serde_json::Value {
+        let entries = self.sites.iter().map(|(site, reads)| {
+            let name = catalog.site_name(*site);
+            let mut entry = json!({ "Site": name, "Fragments": reads.fragments, "Statements": reads.statements });
+            if has_run {
+                entry["Shipped Rows"] = reads.rows.into();
+                entry["Shipped Bytes"] = reads.bytes.into();
+            }
+            entry
+        });
+        entries.collect()
+    }
+}

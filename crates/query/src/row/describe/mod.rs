@@ -1,0 +1,171 @@
+//! EXPLAIN in PostgreSQL's layout: finds out which executor runs a statement, and describes its operators.
+//!
+//! Invariants:
+//! - With ANALYZE, the statement takes its usual path, and the plan is that of the attempt that has finished.
+//! - Without ANALYZE, no operator runs. Estimates then predict whether the statement stays within the budget of the row
+//!   executor.
+
+mod operators;
+mod scans;
+mod selectivity;
+
+use super::batch::{self, Parts, address};
+use super::environment::StatementEnvironment;
+use super::observer::{Observer, Record};
+use super::plan::RowPlan;
+use super::query::Budget;
+use super::shipping::{self, Shipper};
+use super::{RunContext, full_scan};
+use crate::LoweredFunctions;
+use crate::explain::{Actual, CostModel, ExplainOptions, Explanation, Reads, Tree};
+use crate::read::DescribeOptions;
+use atoll_model::Result;
+use atoll_ports::cluster::FragmentRef;
+use atoll_ports::session::Execution;
+use atoll_sql::algebra::Relation;
+use atoll_sql::types::Datum;
+use futures::{FutureExt, TryStreamExt};
+use operators::{DescribedPart, Describer, Statement};
+use scans::ScanPlan;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Returns the rows of an EXPLAIN.
+pub(super) async fn explain(
+    plan: &Arc<RowPlan>,
+    cx: RunContext,
+    parameters: &[Datum],
+    options: &ExplainOptions,
+) -> Result<Vec<String>> {
+    let (started_at, observer) = (Instant::now(), Arc::new(Observer::new(plan)));
+    let cx = RunContext { observer: options.analyze.then(|| observer.clone()), ..cx };
+    let cx = cx.at_system_times(plan, parameters).await?.unwrap_or(cx);
+    let environment = StatementEnvironment::new(plan, &cx);
+    let scans = scans::plan_scans(plan, &cx, parameters, &environment).boxed().await?;
+    let qualifies = options.verbose || count_sources(plan) > 1;
+    let statement = Statement { plan, parameters, environment: &environment, scans: &scans, qualifies };
+
+    let (record, execution) = if options.analyze {
+        let duration = run(plan, cx.clone(), parameters.to_vec()).boxed().await?;
+        let mut record = observer.take_record();
+        add_shipped_query(plan, &mut record, duration);
+        let execution = duration.saturating_sub(record.planning);
+        (record, Some(execution))
+    } else {
+        (predict(statement, &cx).boxed().await?, None)
+    };
+    let (tree, reads) = describe(statement, &cx, record, options).boxed().await?;
+    let planning = started_at.elapsed().saturating_sub(execution.unwrap_or_default());
+    Ok(Explanation { tree, reads, planning, execution }.lines(options, &plan.catalog))
+}
+
+/// Counts the tables and the other sources of rows. The columns of a single one need no alias.
+fn count_sources(plan: &RowPlan) -> usize {
+    use Relation::{CommonTableScan, Functions, Scan, Values};
+    let operators = plan.algebra.root.operators();
+    operators
+        .iter()
+        .filter(|own| matches!(own, Scan(_) | Values { .. } | Functions { .. } | CommonTableScan { .. }))
+        .count()
+}
+
+/// Runs a statement to its end, and returns how long that took.
+async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Duration> {
+    let started_at = Instant::now();
+    // A point plan has no operators to measure. The evaluator makes the same lookup.
+    let execution = if plan.is_point() {
+        super::run_in_evaluator(plan, cx, parameters).boxed().await?
+    } else {
+        super::run(plan, cx, parameters).boxed().await?
+    };
+    if let Execution::Batches { mut stream, .. } = execution {
+        while stream.try_next().await?.is_some() {}
+    }
+    Ok(started_at.elapsed())
+}
+
+/// Measures the root of a shipped query, which no operator on this node has read.
+fn add_shipped_query(plan: &RowPlan, record: &mut Record, duration: Duration) {
+    if let Some(reads) = record.shipped_to.and_then(|group| record.sites.get(&group)) {
+        let rows = reads.rows as u64;
+        let actual = Actual { loops: 1, rows, startup: duration, total: duration, ..Actual::default() };
+        record.actuals.entry(address(&plan.algebra.root)).or_insert(actual);
+    }
+}
+
+/// Makes the choices of [`super::run`], with estimates in place of its budgets.
+async fn predict(statement: Statement<'_>, cx: &RunContext) -> Result<Record> {
+    if let Some(record) = predict_without_parts(statement, cx) {
+        return Ok(record);
+    }
+    match Parts::plan(statement.plan, cx, statement.parameters).await {
+        Ok(parts) => Ok(Record { parts: parts.summaries(), ..Record::default() }),
+        Err(error) if batch::may_be_own_limit(&error) => Ok(Record::default()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns `None` if the batch executor takes part.
+fn predict_without_parts(statement: Statement<'_>, cx: &RunContext) -> Option<Record> {
+    let Statement { plan, parameters, .. } = statement;
+    let (tree, _) = Describer::new(statement).describe();
+    let (steps, lookups) = (CostModel::STEPS.total(&tree), CostModel::LOOKUPS.total(&tree));
+    if let Some(group) = Shipper::new(plan, cx, parameters).and_then(|shipper| shipper.group_for(steps)) {
+        return Some(Record { shipped_to: Some(group), ..Record::default() });
+    }
+    let is_small = || {
+        !plan.writes()
+            && Budget::of(plan, cx).is_some_and(|budget| budget.admits(steps, lookups))
+            && !full_scan::is_required(plan, &*cx.cluster, parameters)
+    };
+    (!plan.may_be_large || !cx.allows_batches || is_small()).then(Record::default)
+}
+
+async fn describe(
+    statement: Statement<'_>,
+    cx: &RunContext,
+    record: Record,
+    options: &ExplainOptions,
+) -> Result<(Tree, Reads)> {
+    let (plan, Record { mut parts, shipped_to, actuals, sites, .. }) = (statement.plan, record);
+    let (mut tree, mut reads) = (Tree::default(), Reads { tables: Vec::new(), sites });
+    let part_options = DescribeOptions {
+        qualifies: statement.qualifies,
+        combines_tasks: !options.verbose,
+        functions: &LoweredFunctions,
+        sample_use: batch::sample_use(plan),
+    };
+    let mut described = HashMap::new();
+    for relation in plan.algebra.root.operators() {
+        let Some(part) = parts.remove(&address(relation)) else { continue };
+        let (node, names) = part.plan.describe(&cx.engine, part_options, &mut tree, &mut reads).await?;
+        described.insert(address(relation), DescribedPart::new(node, &names, &part));
+    }
+    let shipped = shipping::shipped_relation(plan).zip(shipped_to);
+    let describer = Describer {
+        tree,
+        parts: described,
+        actuals: options.analyze.then_some(&actuals),
+        shipped: shipped.map(|(relation, group)| (address(relation), plan.catalog.site_name(group))),
+        lists_outputs: options.verbose,
+        ..Describer::new(statement)
+    };
+    let (tree, scans) = describer.describe();
+    for (ScanPlan { scan, .. }, fragments) in scans {
+        // The scans that have run on this node have recorded their sites.
+        if !options.analyze || shipped_to.is_some() {
+            let reader = cx.reader_of(plan, &scan.table)?;
+            for &position in &fragments.kept {
+                let site = reader.txn.site_for_read(&FragmentRef { table: fragments.table.clone(), position });
+                reads.sites.entry(site).or_default().add_fragment(&fragments.table.fragments[position].name);
+            }
+        }
+        reads.tables.push(fragments);
+    }
+    // The sizes include the rows that a policy or a view hides.
+    if plan.algebra.accesses.iter().any(|access| access.is_barrier) {
+        reads.sites.values_mut().for_each(|site| site.bytes = 0);
+    }
+    Ok((tree, reads))
+}

@@ -1,0 +1,124 @@
+//! Records what a statement does under EXPLAIN ANALYZE.
+//!
+//! Invariant: a statement can start again, also on the other executor. The record has only its last attempt.
+
+use super::RunContext;
+use super::batch::{PartSummary, address};
+use super::plan::RowPlan;
+use crate::explain::{Actual, SiteReads};
+use atoll_model::{Row, SiteId, Value};
+use atoll_ports::cluster::FragmentRef;
+use atoll_ports::site::RowChunk;
+use atoll_sql::algebra::Relation;
+use atoll_sql::eval::Meter;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Watches the execution of one plan.
+pub struct Observer {
+    /// The address of the plan's root. Triggers and constraints run other plans in the same context.
+    root: usize,
+    record: Mutex<Record>,
+}
+
+/// How a statement runs. Relations are identified by their addresses.
+#[derive(Default)]
+pub(super) struct Record {
+    /// The relations that the batch executor computes.
+    pub(super) parts: HashMap<usize, PartSummary>,
+    /// The time that planning them took.
+    pub(super) planning: Duration,
+    /// The replica group on whose host the statement runs.
+    pub(super) shipped_to: Option<SiteId>,
+    /// The operators that the row evaluator has opened on this node.
+    pub(super) actuals: HashMap<usize, Actual>,
+    /// What these operators have read.
+    pub(super) sites: BTreeMap<SiteId, SiteReads>,
+}
+
+impl RunContext {
+    /// Returns the observer, if it watches this plan.
+    pub(super) fn observer_of(&self, plan: &RowPlan) -> Option<&Arc<Observer>> {
+        self.observer.as_ref().filter(|observer| observer.root == address(&plan.algebra.root))
+    }
+}
+
+impl Observer {
+    pub(super) fn new(plan: &RowPlan) -> Self {
+        Observer { root: address(&plan.algebra.root), record: Mutex::default() }
+    }
+
+    pub(super) fn take_record(&self) -> Record {
+        std::mem::take(&mut *self.record.lock())
+    }
+
+    /// Begins an attempt with parts that have not been started.
+    pub(super) fn record_parts(&self, parts: HashMap<usize, PartSummary>, planning: Duration) {
+        *self.record.lock() = Record { parts, planning, ..Record::default() };
+    }
+
+    /// Begins an attempt without parts.
+    pub(super) fn record_restart(&self) {
+        *self.record.lock() = Record::default();
+    }
+
+    /// Begins an attempt whose shipped part has returned its rows.
+    pub(super) fn record_shipment(&self, group: SiteId, rows: usize, bytes: usize) {
+        let sites = BTreeMap::from([(group, SiteReads { rows, bytes, ..SiteReads::default() })]);
+        *self.record.lock() = Record { shipped_to: Some(group), sites, ..Record::default() };
+    }
+
+    pub(super) fn record_rows(&self, site: SiteId, fragment: &FragmentRef, rows: &[Row]) {
+        self.record_read(site, fragment, rows.len(), rows.iter().flatten().map(Value::size).sum());
+    }
+
+    pub(super) fn record_chunk(&self, site: SiteId, fragment: &FragmentRef, chunk: &RowChunk) {
+        match chunk {
+            RowChunk::Decoded { rows, .. } => self.record_rows(site, fragment, rows),
+            RowChunk::Batch(batch) => self.record_read(site, fragment, batch.num_rows(), batch.get_array_memory_size()),
+        }
+    }
+
+    fn record_read(&self, site: SiteId, fragment: &FragmentRef, rows: usize, bytes: usize) {
+        let mut record = self.record.lock();
+        let reads = record.sites.entry(site).or_default();
+        reads.add_fragment(&fragment.table.fragments[fragment.position].name);
+        reads.rows += rows;
+        reads.bytes += bytes;
+    }
+
+    /// Returns the meter for one loop of an operator.
+    pub(super) fn meter(self: &Arc<Self>, relation: &Relation) -> Box<dyn Meter> {
+        let actual = Actual { loops: 1, ..Actual::default() };
+        Box::new(Loop { observer: self.clone(), relation: address(relation), resumed_at: Instant::now(), actual })
+    }
+}
+
+struct Loop {
+    observer: Arc<Observer>,
+    relation: usize,
+    resumed_at: Instant,
+    actual: Actual,
+}
+
+impl Meter for Loop {
+    fn resume(&mut self) {
+        self.resumed_at = Instant::now();
+    }
+
+    fn pause(&mut self, has_row: bool) {
+        self.actual.total += self.resumed_at.elapsed();
+        if self.actual.rows == 0 {
+            self.actual.startup = self.actual.total;
+        }
+        self.actual.rows += u64::from(has_row);
+    }
+}
+
+impl Drop for Loop {
+    fn drop(&mut self) {
+        self.observer.record.lock().actuals.entry(self.relation).or_default().add_loops(self.actual);
+    }
+}
