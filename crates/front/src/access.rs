@@ -47,6 +47,8 @@ pub(crate) struct DatabaseAccess {
     password_pending: watch::Receiver<bool>,
     wait_timeout: Duration,
     shutdown: CancellationToken,
+    /// Called for each client that has waited in vain.
+    on_refusal: Arc<dyn Fn() + Send + Sync>,
 }
 
 impl DatabaseAccess {
@@ -56,8 +58,9 @@ impl DatabaseAccess {
         password_pending: watch::Receiver<bool>,
         wait_timeout: Duration,
         shutdown: CancellationToken,
+        on_refusal: Arc<dyn Fn() + Send + Sync>,
     ) -> Self {
-        DatabaseAccess { database, password_pending, wait_timeout, shutdown }
+        DatabaseAccess { database, password_pending, wait_timeout, shutdown, on_refusal }
     }
 
     /// Returns the availability as clients see it. The database is reported as unavailable while the initial password
@@ -118,10 +121,10 @@ impl DatabaseAccess {
     pub(crate) async fn wait_for_database(&self) -> Result<Arc<dyn Database>> {
         let (mut database, mut password_pending) = (self.database.clone(), self.password_pending.clone());
         let deadline = Instant::now() + self.wait_timeout;
-        loop {
+        let refusal = loop {
             let error = match self.availability() {
                 Ok(database) => return Ok(database),
-                Err(Unavailable::Indefinite(error)) => return Err(error),
+                Err(Unavailable::Indefinite(error)) => break error,
                 Err(Unavailable::Temporary(error)) => error,
             };
             let changed = async {
@@ -135,9 +138,11 @@ impl DatabaseAccess {
             tokio::select! {
                 biased;
                 () = self.shutdown.cancelled() => return Err(shutdown_error()),
-                changed = timeout_at(deadline, changed) => if !matches!(changed, Ok(true)) { return Err(error) },
+                changed = timeout_at(deadline, changed) => if !matches!(changed, Ok(true)) { break error },
             }
-        }
+        };
+        (self.on_refusal)();
+        Err(refusal)
     }
 }
 

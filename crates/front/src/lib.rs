@@ -128,11 +128,13 @@ fn start_listeners(
     };
     let shutdown = CancellationToken::new();
     let draining = shutdown.child_token();
+    let refusing_process = process.clone();
     let access = DatabaseAccess::new(
         database.clone(),
         config.password_pending.clone(),
         config.limits.access_timeout,
         draining.clone(),
+        Arc::new(move || refusing_process.record_refusal()),
     );
     let sql_listener = ClientListener::open(config.sql_addr, "SQL", access.clone(), config.has_password)?;
     if config.http_addrs.is_empty() {

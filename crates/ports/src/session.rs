@@ -66,6 +66,9 @@ pub trait Database: Send + Sync {
         let _ = (endpoint, elapsed, failed);
     }
 
+    /// Records a client that was refused while the database was unavailable, for `atoll.history`.
+    fn record_refusal(&self) {}
+
     /// Returns the metrics of the changefeeds that run on this node.
     fn changefeed_metrics(&self) -> Vec<crate::changefeed::FeedMetrics> {
         vec![]

@@ -149,6 +149,10 @@ impl Database for SqlEngine {
         self.shared.statement_stats.record_request(endpoint, duration, failed);
     }
 
+    fn record_refusal(&self) {
+        self.shared.statement_stats.record_rejected();
+    }
+
     fn changefeed_metrics(&self) -> Vec<atoll_ports::changefeed::FeedMetrics> {
         let cluster = &self.shared.cluster;
         if cluster.is_cluster_coordinator() { self.shared.jobs.changefeed_metrics(&cluster.catalog()) } else { vec![] }

@@ -76,3 +76,20 @@ fn statistics_count_statements_and_replica_accesses() {
                   WHERE table_schema = 'atoll' AND table_name = 'site_states' ORDER BY ordinal_position";
     assert_eq!(rows(&mut client, columns_sql), ["site", "state"]);
 }
+
+#[test]
+fn history_counts_each_failed_command_and_commit_once() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, parent int REFERENCES t DEFERRABLE INITIALLY DEFERRED)");
+    let failing = [
+        "DO $$BEGIN RAISE 'no'; END$$",
+        "INSERT INTO t VALUES (1, 1), (1, 1)",
+        "INSERT INTO t VALUES (1, 2)",
+        "BEGIN; INSERT INTO t VALUES (1, 2); COMMIT",
+    ];
+    for (count, sql) in (1..).zip(failing) {
+        assert!(client.query(sql).is_err(), "{sql}");
+        assert_eq!(rows(&mut client, "SELECT sum(failed) FROM atoll.history"), [format!("{count}")], "{sql}");
+    }
+}

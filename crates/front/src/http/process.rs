@@ -33,6 +33,9 @@ pub trait Process: Send + Sync {
         Ok(())
     }
 
+    /// Records that a connection, statement or request has failed because the database is unavailable.
+    fn record_refusal(&self) {}
+
     /// Returns true if this node leads nothing because its disk is hung, slow or nearly full.
     fn is_disk_degraded(&self) -> bool {
         false

@@ -7,7 +7,7 @@ use atoll_model::{Error, ErrorKind};
 use atoll_ports::session::Database;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -16,12 +16,19 @@ use tokio_postgres::{Client, NoTls};
 
 type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-struct StubProcess;
+#[derive(Default)]
+struct StubProcess {
+    refusals: AtomicU64,
+}
 
 #[atoll_macros::dyn_async]
 impl Process for StubProcess {
     async fn status(&self) -> serde_json::Value {
         serde_json::json!({ "node": 1 })
+    }
+
+    fn record_refusal(&self) {
+        self.refusals.fetch_add(1, Ordering::SeqCst);
     }
 }
 
@@ -30,6 +37,7 @@ struct TestServer {
     handle: FrontHandle,
     availability: watch::Sender<Availability>,
     fake: Arc<Fake>,
+    process: Arc<StubProcess>,
 }
 
 impl TestServer {
@@ -45,7 +53,8 @@ impl TestServer {
             ..FrontConfig::default()
         };
         let (availability, database) = watch::channel(Ok(Arc::new(FakeDatabase(fake.clone())) as Arc<dyn Database>));
-        Ok(TestServer { handle: serve(config, database, Arc::new(StubProcess)).await?, availability, fake })
+        let process = Arc::new(StubProcess::default());
+        Ok(TestServer { handle: serve(config, database, process.clone()).await?, availability, fake, process })
     }
 
     fn make_unavailable(&self) {
@@ -83,6 +92,7 @@ async fn clients_wait_until_database_is_available() -> TestResult {
     done?;
     assert_eq!(server.fake.committed.load(Ordering::SeqCst), 2);
     assert_eq!(server.fake.sessions.load(Ordering::SeqCst), 2, "no client had to reconnect");
+    assert_eq!(server.process.refusals.load(Ordering::SeqCst), 0);
     Ok(())
 }
 
@@ -102,6 +112,8 @@ async fn waiting_for_database_times_out() -> TestResult {
     let body = r#"{"query": "SELECT 1"}"#;
     assert_eq!(request(address, "POST", "/query", &["Content-Type: application/json"], body).await.0, 503);
     assert_eq!(request(address, "GET", "/status", &[], "").await.0, 200);
+    assert_eq!(request(address, "GET", "/ready", &[], "").await.0, 503);
+    assert_eq!(server.process.refusals.load(Ordering::SeqCst), 3, "a probe is not a refused client");
     server.make_available_after_delay().await;
     existing.batch_execute("INSERT").await?;
     Ok(())
@@ -136,6 +148,7 @@ async fn fails_immediately_when_unavailable_long_term() -> TestResult {
         let error = error.ok_or("expected an error")?;
         assert_eq!(error.as_db_error().map(|error| error.message()), Some("it was removed"));
     }
+    assert_eq!(server.process.refusals.load(Ordering::SeqCst), 2);
     Ok(())
 }
 
@@ -152,7 +165,7 @@ async fn no_client_logs_in_before_the_first_password_is_set() -> TestResult {
     };
     // As on a standalone server, the database's availability channel is closed.
     let database = atoll_front::always_available(Arc::new(FakeDatabase(fake.clone())));
-    let handle = serve(config, database, Arc::new(StubProcess)).await?;
+    let handle = serve(config, database, Arc::new(StubProcess::default())).await?;
     let (status, body) = request(handle.http_addr(), "GET", "/ready", &[], "").await;
     assert!(status == 503 && body.contains("first password"), "{body}");
 

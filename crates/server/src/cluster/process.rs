@@ -123,6 +123,13 @@ impl Process for ThisNode {
         self.terms()?.catch_up.check_majority()
     }
 
+    fn record_refusal(&self) {
+        let Some(terms) = self.terms.get() else { return };
+        if let Some((_, database)) = &*terms.sessions.lock() {
+            database.record_refusal();
+        }
+    }
+
     fn is_disk_degraded(&self) -> bool {
         self.terms.get().is_some_and(|terms| terms.disk.is_degraded())
     }

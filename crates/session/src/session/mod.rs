@@ -125,6 +125,13 @@ impl SqlSession {
         self.fail();
     }
 
+    /// Counts a client's failed command or commit in the history.
+    fn record_failure(&self) {
+        if self.state.process_id >= 0 {
+            self.state.shared.statement_stats.record_rejected();
+        }
+    }
+
     /// Counts a client's query or change in the statistics, and applies `atoll.forwarding` to it.
     fn finish(&self, portal: Portal<'_>, started_at: Instant, result: Result<Execution>) -> Result<Execution> {
         let is_internal = self.state.process_id < 0;
@@ -203,6 +210,9 @@ impl Session for SqlSession {
         // The statistics need the role and the plan with which a query or a change has run.
         let rebound = runner.rebound.filter(|_| portal.bound.dml_plan().is_some());
         let portal = Portal { bound: rebound.as_deref().unwrap_or(portal.bound), ..portal };
+        if result.is_err() && portal.bound.dml_plan().is_none() {
+            self.record_failure();
+        }
         if result.is_err() && control::is_commit(&portal.bound.syntax.statement) {
             // COMMIT ends the block even if it is interrupted.
             Box::pin(control::end_transaction(&mut self.block, &mut self.cursors, false)).await?;
@@ -252,7 +262,7 @@ impl Session for SqlSession {
             control::end_transaction(&mut self.block, &mut self.cursors, !failed).await.map(drop)
         };
         self.block.activity.set_idle(self.status(), self.block.settings());
-        result
+        result.inspect_err(|_| self.record_failure())
     }
 
     fn needs_stored_response(&self, sql: &str) -> Result<bool> {

@@ -213,7 +213,7 @@ impl StatementStats {
         result
     }
 
-    /// Records a statement that failed to parse or bind.
+    /// Records a failure that belongs to no execution of a query or a change.
     pub(crate) fn record_rejected(&self) {
         if !self.is_disabled {
             self.history.current.add(Call { failed: true, ..Call::default() }, 0);
