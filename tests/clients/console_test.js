@@ -19,7 +19,17 @@ const [address, port, victim, pid, pagePort, secondPid] = process.argv.slice(2);
 const base = `http://${address}`;
 const INJECTION = `<img src=x onerror="hit()">'; --`;
 const injectedName = `"${INJECTION.replaceAll('"', '""')}"`;
-const SCREENS = 'Overview Map Query Tables Activity Load Replicas Streams API Cluster Groups Backups'.split(' ');
+
+/** The screens of each section. */
+const SECTIONS = {
+  Health: ['Overview', 'Nodes', 'Replication'],
+  Data: ['Tables', 'Placement'],
+  Performance: ['Statements', 'Sessions', 'Load'],
+  Backups: ['Backups'],
+  Query: ['Query'],
+  Applications: ['API', 'Streams'],
+};
+const SCREENS = Object.values(SECTIONS).flat();
 
 /** Longer than the half minute for which the server caches row counts and the console lists backups. */
 const TIMEOUT_MS = 60000;
@@ -41,8 +51,13 @@ async function session() {
 
 /** @type {(name: string) => Promise<void>} Opens a screen, and waits until the previous one is gone. */
 async function open(name) {
-  await page.getByRole('navigation').getByRole('link', { name }).click();
-  await page.waitForFunction((title) => document.title.startsWith(title), name);
+  const [section, [first]] = Object.entries(SECTIONS).find(([, screens]) => screens.includes(name));
+  const follow = async (navigation, link, title) => {
+    await page.getByRole('navigation', { name: navigation }).getByRole('link', { name: link }).click();
+    await page.waitForFunction((start) => document.title.startsWith(start), title);
+  };
+  await follow('Sections', section, first);
+  if (name !== first) await follow(section, name, name);
 }
 
 /** @type {(button: string) => Promise<void>} */
@@ -107,24 +122,39 @@ async function firstView() {
     response.ok() && bodies.set(response.request().postData() ?? response.url(), response.body());
   page.on('response', note);
   await page.goto(`${base}/`);
-  const shown = await page.waitForFunction(() => document.querySelector('.finding.good') && performance.now());
+  const shown = await page.waitForFunction(() => document.body.innerText.includes('No backup exists') && performance.now());
   page.off('response', note);
   const all = await Promise.all(bodies.values());
   const [sent, compressed] = [all, all.map((body) => gzipSync(body))].map((each) => Buffer.concat(each).length);
   console.log(`first view: ${sent} bytes, ${compressed} compressed, ${Math.round(await shown.jsonValue())} ms`);
-  assert.ok(sent < 75000);
+  assert.ok(sent < 110000);
+  assert.equal(await page.getByText('No problems').count(), 0);
   await click('SQL', panel('Findings'));
   await waitForText('FROM atoll.nodes');
 }
 
-async function map(sites) {
-  await open('Map');
+async function earlierUrls() {
+  const moved = { map: 'Placement', cluster: 'Nodes', groups: 'Replication', activity: 'Sessions', replicas: 'Replication' };
+  for (const [id, title] of Object.entries(moved)) {
+    await page.goto(`${base}/console#${id}`);
+    await page.waitForFunction((start) => document.title.startsWith(start), title);
+  }
+}
+
+async function placement(sites) {
+  await open('Placement');
+  await page.getByRole('rowheader', { name: 'users' }).waitFor();
+  const internal = page.getByRole('rowheader', { name: 'atoll.waiting_numbers' });
+  assert.equal(await internal.count(), 0);
+  await page.getByLabel('Internal tables').check();
+  await internal.waitFor();
+  await page.getByLabel('Internal tables').uncheck();
   await page.getByRole('combobox').selectOption('users');
   for (const [key, fragment] of [['3', 'south'], ['4', 'north'], ['south', 'south']]) {
     await page.getByLabel('Key').fill(key);
     await waitForText(fragment, page.locator('.found'));
   }
-  await screenshot('map');
+  await screenshot('placement');
   await page.getByRole('combobox').selectOption(INJECTION);
   await page.getByLabel('Key').fill(INJECTION);
   await waitForText(`belongs to ${INJECTION}`);
@@ -139,7 +169,7 @@ async function query(sites) {
   // Use only the keyboard.
   await page.goto(`${base}/console`);
   await waitForText('Findings');
-  for (const key of ['Tab', 'Tab', 'Tab', 'Enter']) await page.keyboard.press(key);
+  for (const key of ['Tab', 'Tab', 'Tab', 'Tab', 'Tab', 'Enter']) await page.keyboard.press(key);
   await statementBox().waitFor();
   for (const key of ['Tab', 'Control+a']) await page.keyboard.press(key);
   await page.keyboard.type('SELECT region, count(*) AS people FROM users GROUP BY 1 ORDER BY 1;');
@@ -154,8 +184,21 @@ async function query(sites) {
   await confirm();
   await click('Explain analyze');
   await waitForText('ships 1 row');
-  await run(`SELECT *, 9007199254740993 AS big, '=1+1' AS formula FROM ${injectedName}`);
+  await waitForText('users', panel('Query plan').locator('.plan li li'));
+  await screenshot('plan');
+  await run('SELECT n, 9007199254740990 + n AS big FROM (VALUES (2), (NULL), (10), (3), (-1), (-20), (12), (1)) v(n)');
   await waitForText('9007199254740993', panel('Result'));
+  const expectColumn = (expected) => eventually(`the rows are ${expected}`, async () =>
+    (await panel('Result').locator('td:first-child').allInnerTexts()).join(' ') === expected);
+  await click('big', panel('Result'));
+  await expectColumn('12 10 3 2 1 -1 -20 NULL');
+  await click('n', panel('Result'));
+  await click('n', panel('Result').locator('[aria-sort=descending]', { hasText: /^n$/ }));
+  await expectColumn('-20 -1 1 2 3 10 12 NULL');
+  await panel('Result').getByLabel('Filter').fill('-');
+  await expectColumn('-20 -1');
+  await run(`SELECT *, 9007199254740993 AS big, '=1+1' AS formula FROM ${injectedName}`);
+  await waitForText('=1+1', panel('Result'));
   assert.equal(await panel('Result').getByText(INJECTION, { exact: true }).count(), 2);
   const [download] = await Promise.all([page.waitForEvent('download'), click('CSV')]);
   assert.ok(fs.readFileSync(await download.path(), 'utf8').endsWith(`${injectedName},"9007199254740993","'=1+1"\r\n`));
@@ -169,9 +212,9 @@ async function activity(sql) {
   await holder.query("BEGIN; UPDATE users SET name = 'held' WHERE id = 1");
   await waiter.query('SET lock_timeout = 0');
   const waited = waiter.query("UPDATE users SET name = 'waits' WHERE id = 1").catch((error) => error.code);
-  await open('Activity');
+  await open('Sessions');
   await waitForText("name = 'waits'", panel('Locks').locator('.tree .tree'));
-  await screenshot('activity');
+  await screenshot('sessions');
   await click('Cancel', page.getByRole('row', { name: "name = 'waits'" }));
   await confirm();
   assert.equal(await waited, '57014');
@@ -179,6 +222,7 @@ async function activity(sql) {
   await click('Terminate', page.getByRole('row', { name: "name = 'held'" }));
   await confirm();
   assert.equal((await ended).code, '57P01');
+  await open('Statements');
   await click('Add an index');
   await waitForText('CREATE INDEX ON users (name)');
   await confirm();
@@ -222,7 +266,7 @@ async function load(sql) {
 }
 
 async function replicas(sql) {
-  await open('Replicas');
+  await open('Replication');
   await waitForText('No table has');
   await sql.query("CREATE TABLE carts (id int PRIMARY KEY) WITH (fragments = 1, replicas = 3, replication = 'leaderless')");
   await waitForText('3 replicas have received all writes');
@@ -276,7 +320,7 @@ async function editor() {
   for (const key of ['Shift+Home', 'Control+Enter']) await page.keyboard.press(key);
   await waitForText('selected secret', panel('Result'));
   await page.reload();
-  await page.getByText('History (3)').click();
+  await page.getByText('History (4)').click();
   await click('Edit', page.getByRole('row', { name: 'AS people' }));
   await click('Run');
   await waitForText('2000', panel('Result'));
@@ -300,6 +344,25 @@ async function tables(sql) {
   await waitForText('CREATE INDEX by_item', panel('Indexes and constraints'));
   await click('Next');
   await waitForText('item 26', panel('Rows'));
+  // The server filters and sorts all rows, not only those of the page.
+  const expectIds = (expected) => eventually(`the IDs are ${expected}`, async () =>
+    (await panel('Rows').locator('td:first-child').allInnerTexts()).join(' ') === expected);
+  const filter = async (column, condition, value) => {
+    await panel('Rows').getByLabel('Column').selectOption(column);
+    await panel('Rows').getByLabel('Condition').selectOption(condition);
+    await panel('Rows').getByLabel('Value').fill(value);
+    await click('Filter', panel('Rows'));
+  };
+  await filter('item', 'contains', 'M 3');
+  await expectIds('3 30');
+  await click('id', panel('Rows'));
+  await expectIds('30 3');
+  await filter('item', 'contains', '%');
+  await waitForText('No row matches');
+  await filter('id', '<', '3');
+  await expectIds('2 1');
+  await filter('item', '=', INJECTION);
+  await waitForText('No row matches');
 
   const dialog = page.getByRole('dialog');
   await click('Change layout');
@@ -314,7 +377,7 @@ async function tables(sql) {
   await dialog.getByLabel('Replication').selectOption('all');
   await dialog.getByLabel('Replicas').fill('1');
   await expectSingleCopyWarning('layout');
-  await open('Map');
+  await open('Placement');
   await page.getByRole('row', { name: 'shop.a.b.orders' }).getByRole('button').first().click();
   await dialog.getByLabel('To site').selectOption('main');
   await expectSingleCopyWarning('move');
@@ -334,7 +397,7 @@ async function expectSingleCopyWarning(name) {
 /** @param {Client} sql */
 async function groups(sql) {
   const [{ name, members, leader }] = (await sql.query('SELECT * FROM atoll.groups')).rows;
-  await open('Groups');
+  await open('Replication');
   const card = page.getByRole('group', { name, exact: true });
   for (const member of members.filter((one) => one !== leader)) {
     await click('Make leader', card.getByRole('row', { name: member }));
@@ -342,7 +405,7 @@ async function groups(sql) {
     await waitForText(`Led by ${member}`, card);
   }
   await waitForText('is healthy', card);
-  await screenshot('groups');
+  await screenshot('replication');
 }
 
 /** @param {Client} sql */
@@ -357,8 +420,11 @@ async function backups(sql) {
   };
   const finished = (kind) => panel('Jobs').getByRole('row', { name: `${kind} vault done` }).waitFor();
   await open('Backups');
+  await waitForText('No backup exists');
   await act('Add a repository', { Name: 'vault', 'S3 URL': directory, 'Back up every': '' });
+  await waitForText('No repository has received one yet');
   await act('Back up now');
+  await waitForText(/Backed up at .*, to vault/);
   // The list of backups and its buttons are replaced when a job ends.
   await finished('backup');
   await act('Verify');
@@ -374,10 +440,11 @@ async function backups(sql) {
 async function overview() {
   await open('Overview');
   for (const node of [1, 2, 3]) {
-    await panel('Resources').getByRole('row', { name: new RegExp(`Node ${node}.*% of \\d+ core.*B of.*free`) }).waitFor();
+    await panel('Nodes').getByRole('row', { name: new RegExp(`Node ${node}.*% of \\d+ core.*B of.*free`) }).waitFor();
     await waitForText(new RegExp(`node ${node} [\\d.]+ [MG]B`), page.getByRole('figure', { name: 'Memory' }));
   }
   await waitForText('0 %', page.getByRole('figure', { name: 'CPU' }).locator('.value-axis'));
+  await waitForText('No problems found');
   await screenshot('overview');
 }
 
@@ -445,7 +512,7 @@ async function allowedPage(browser, sql) {
 
 /** @type {(sql: Client, sites: string[]) => Promise<void>} */
 async function lostNode(sql, sites) {
-  await open('Cluster');
+  await open('Nodes');
   const card = page.getByRole('group', { name: `Node ${victim}` });
   await waitForText('Not safe to stop', card);
   // The size of this table's first replica is never reported.
@@ -454,24 +521,30 @@ async function lostNode(sql, sites) {
   process.kill(Number(pid), 'SIGKILL');
   await waitForText('Offline: restart it', card);
   await waitForText('The remaining nodes would not form a majority');
-  await screenshot('cluster');
+  await screenshot('nodes-down');
   await open('Overview');
   await waitForText(`Node ${victim} is down`);
   await waitForText(/of users.* cannot be read or written.*of mirrored cannot be written.*Restart the node/);
   await waitForText(`The charts do not include node ${victim}`);
   await screenshot('overview-down');
-  await open('Map');
+  await page.locator('.finding', { hasText: 'under-replicated' }).getByRole('link').click();
   await waitForText('south (down)');
+  // This table is in a replica group, which still works.
+  const orders = page.getByRole('row', { name: 'shop.a.b.orders' });
+  await waitForText('2 of 3 copies', orders);
+  await waitForText('(down)', orders);
   await waitForText('size unknown', page.getByRole('rowheader', { name: 'users' }));
   await waitForText('7 rows', page.getByRole('rowheader', { name: 'mirrored' }));
-  await screenshot('map-down');
+  await screenshot('placement-down');
   await open('Tables');
   await waitForText('unavailable', page.getByRole('row', { name: 'users' }));
-  await open('Groups');
+  await waitForText('2 of 3 copies', orders);
+  await open('Sessions');
+  await waitForText(`lacks the sessions of node ${victim}`);
+  await open('Replication');
   await waitForText('One more failure stops its writes');
-  await screenshot('groups-down');
-  await open('Replicas');
   await waitForText('1 replica cannot be reached');
+  await screenshot('replication-down');
 }
 
 /** @type {(user: string, password: string) => Promise<void>} */
@@ -492,8 +565,10 @@ async function logIn() {
   await clickAndReload('Log in');
   await run("SELECT atoll.locate('users', 4)");
   await waitForText('permission denied for table users');
-  await open('Activity');
+  await open('Statements');
   await waitForText('<insufficient privilege>');
+  await open('Overview');
+  await waitForText(`Node ${victim} is down`);
   await clickAndReload('Log out');
   await page.getByLabel('Password').waitFor();
 }
@@ -504,12 +579,17 @@ async function lostMajority() {
   await clickAndReload('Log in');
   await waitForText('Log out');
   process.kill(Number(secondPid), 'SIGKILL');
-  for (const screen of ['Overview', 'Cluster', 'Groups']) {
+  for (const screen of SCREENS) {
     await open(screen);
     await waitForText('This node may be cut off');
-    assert.doesNotMatch(await page.locator('main').innerText(), /Restart the node|restart it|Safe to stop/);
+    await page.locator('section').first().waitFor();
+    const claims = /Restart the node|restart it|Safe to stop|No problems|is healthy|(?<!of )3 copies/;
+    assert.doesNotMatch(await page.locator('main').innerText(), claims);
     await screenshot(`minority-${screen}`);
   }
+  await open('Overview');
+  await page.reload();
+  await waitForText('unreachable', panel('Nodes').getByRole('row', { name: `Node ${victim}` }));
 }
 
 async function main() {
@@ -524,8 +604,8 @@ async function main() {
     page.on('pageerror', (error) => problems.push(error.stack));
     page.on('request', (request) => new URL(request.url()).origin === base || problems.push(request.url()));
     const steps = [
-      firstView, () => map(sites), () => query(sites), editor, tables, groups, backups, activity, load, replicas,
-      streams, api, overview, narrowAndDark, () => crossOriginPage(browser, sql), () => allowedPage(browser, sql),
+      firstView, earlierUrls, () => placement(sites), () => query(sites), editor, tables, groups, backups, activity, load,
+      replicas, streams, api, overview, narrowAndDark, () => crossOriginPage(browser, sql), () => allowedPage(browser, sql),
       () => lostNode(sql, sites), logIn, lostMajority,
     ];
     for (const step of steps) {

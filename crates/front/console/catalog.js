@@ -1,10 +1,16 @@
-// The names and sizes of tables. A size that depends on an unavailable replica is never shown as a number.
+// The names of tables, as the system views show them and as statements need them.
 
-import { formatCount } from './parts.js';
-import { isDown } from './placement.js';
 import { name, useQuery } from './server.js';
 
 /** @typedef {{ sql: string, database?: string }} TableName A name for statements, and the database to run them in. */
+
+/** The tables with their sizes. `is_partial` is true if a fragment reports no rows, perhaps not knowing them. */
+export const SIZED_TABLES = `atoll.tables JOIN (
+  SELECT table_name AS name, min(rows) = 0 AS is_partial FROM atoll.fragments GROUP BY 1
+) f USING (name)`;
+
+/** @type {(shown: string) => boolean} Returns true for Atoll's own tables and for temporary ones. */
+export const isInternal = (shown) => /^atoll\.|(^|\.)pg_temp\w*\./.test(shown);
 
 /** @type {(row: { database: string, schema_name: string, relation: string }) => TableName} */
 export const tableName = ({ database, schema_name, relation }) =>
@@ -17,14 +23,6 @@ export function useTableNames() {
   return (shown) => qualified.get(shown) ?? { sql: `public.${name(shown)}` };
 }
 
-/** @type {(replica: object, sites: object[]) => string} */
-export const replicaState = (replica, sites) =>
-  (sites.some((site) => site.name === replica.site && isDown(site)) ? 'down' : replica.state);
-
-/** @type {(replicas: object[], sites: object[]) => boolean} Returns true if each fragment has a readable replica. */
-export const isAvailable = (replicas, sites) => [...Map.groupBy(replicas, (replica) => replica.fragment_id).values()]
-  .every((ofFragment) => ofFragment.some((replica) => replicaState(replica, sites) === 'serving'));
-
-/** @type {(table: { rows: number }, replicas: object[], sites: object[]) => string} */
-export const rowCount = (table, replicas, sites) =>
-  (isAvailable(replicas, sites) ? formatCount(table.rows, 'row') : 'size unknown');
+/** @type {(table: { fragmentation: string }) => string} Describes the fragmentation without naming a hidden column. */
+export const formatFragmentation = ({ fragmentation }) =>
+  (fragmentation === 'none' ? 'not fragmented' : fragmentation.replace('(atoll_row_id)', '(no key)'));

@@ -1,7 +1,8 @@
-// Derives findings from the system views. Each is { level, title, message, link }. The most severe come first.
+// Derives findings from the system views. The most severe come first.
 
+import { hasMajority, isDown } from './cluster.js';
+import { formatTables, impactOfLoss } from './copies.js';
 import { distinct, formatCount, formatNumber, formatList } from './parts.js';
-import { impactOfLoss, isDown, memberNodes, minorityFinding } from './placement.js';
 
 /** Seconds that an event may wait, or a transaction may stay prepared, before it is reported. */
 const MAX_WAIT_SECONDS = 30;
@@ -9,49 +10,56 @@ const MAX_WAIT_SECONDS = 30;
 /** The share of a disk below which its free space is reported. */
 const MIN_FREE_SHARE = 0.02;
 
-/** @typedef {Record<string, object[]>} Views The rows of system views. */
+export const REPOSITORIES = `SELECT *, now() - last_backup_at > 2 * every::interval AS is_overdue
+FROM atoll.repositories ORDER BY name`;
+
+/** @typedef {Record<string, any>} Views The rows of system views, with the members of a `Cluster` and `placement`. */
 
 /** @param {Views} views */
-function* siteFindings({ nodes, sites, replicas, members }) {
-  const all = memberNodes(nodes, sites);
-  const downNodes = all.filter((node) => !node.isReachable);
-  const isAtRisk = 2 * (all.length - downNodes.length - 1) <= all.length;
+function* siteFindings({ nodes, sites, placement }) {
+  const { replicas, members } = placement;
+  const downNodes = nodes.filter((node) => !node.isReachable);
+  const isAtRisk = nodes.some((next) => !hasMajority(nodes, (node) => node === next));
+  if (nodes.length && !nodes.some((node) => node.is_coordinator && node.isReachable)) {
+    const message = 'Changes of the catalog, sequences and advisory locks wait until a node has taken over.';
+    yield { level: 'bad', title: 'The cluster has no coordinator', message, link: ['nodes', 'View nodes'] };
+  }
   for (const { node, address, state } of downNodes) {
-    const { isHarmful, message } = impactOfLoss((site) => site.node === node, sites, replicas, members);
+    const { isHarmful, message } = impactOfLoss((site) => site.node === node, sites, placement);
     const majority = isAtRisk ? 'If one more node fails, the cluster loses its majority.' : '';
     const advice = `Restart the node at ${address} with its data directory, or check its network if it is running.`;
     yield {
       level: isHarmful ? 'bad' : 'warn',
-      title: `Node ${node} is ${['down', 'left'].includes(state) ? 'down' : 'not responding'}`,
+      title: `Node ${node} is ${state === 'unreachable' ? 'not responding' : 'down'}`,
       message: `${message} ${majority} ${advice}`,
-      link: ['cluster', 'View cluster'],
+      link: ['nodes', 'View nodes'],
     };
   }
   const failedGroups = new Map(members.map((one) => [one.group_name, one.group_problem]).filter(([, why]) => why));
   for (const [group, message] of failedGroups) {
-    yield { level: 'bad', title: `Replica group ${group} cannot commit`, message, link: ['groups', 'View group'] };
+    yield { level: 'bad', title: `Replica group ${group} cannot commit`, message, link: ['replication', 'View group'] };
   }
   const isExplained = (site) => site.engine === 'quorum' || downNodes.some(({ node }) => node === site.node);
   for (const site of sites.filter((site) => isDown(site) && !isExplained(site))) {
-    const { isHarmful, message } = impactOfLoss((other) => other === site, sites, replicas, members);
+    const { isHarmful, message } = impactOfLoss((other) => other === site, sites, placement);
     const advice = 'Start its server or check the network connection. Atoll reconnects automatically.';
     yield {
       level: isHarmful ? 'bad' : 'warn',
       title: `Site ${site.name} is unreachable`,
       message: `${message} ${advice}`,
-      link: ['map', 'View its fragments'],
+      link: ['placement', 'View its fragments'],
     };
   }
   const isReported = (member) =>
     sites.some((site) => site.name === member && (isDown(site) || downNodes.some(({ node }) => node === site.node)));
-  const downMembers = members.filter((one) => one.role === 'down' && !isReported(one.member));
+  const downMembers = members.filter((one) => one.state === 'down' && !isReported(one.member));
   for (const { group_name, member, problem } of downMembers) {
-    const { isHarmful, message } = impactOfLoss((site) => site.name === member, sites, replicas, members);
+    const { isHarmful, message } = impactOfLoss((site) => site.name === member, sites, placement);
     yield {
       level: isHarmful ? 'bad' : 'warn',
       title: `Member ${member} of ${group_name} is down`,
       message: `${message} ${problem ?? ''}`,
-      link: ['groups', 'View group'],
+      link: ['replication', 'View group'],
     };
   }
   const lost = replicas.filter((replica) => replica.state === 'lost');
@@ -62,7 +70,7 @@ function* siteFindings({ nodes, sites, replicas, members }) {
       level: 'bad',
       title: `${formatCount(lost.length, 'fragment has', 'fragments have')} no up-to-date replica`,
       message,
-      link: ['map', 'View replicas'],
+      link: ['placement', 'View replicas'],
     };
   }
   const behind = replicas.filter((replica) => replica.state === 'behind');
@@ -73,32 +81,32 @@ function* siteFindings({ nodes, sites, replicas, members }) {
       level: 'warn',
       title: `${formatCount(behind.length, 'replica is', 'replicas are')} behind`,
       message,
-      link: ['map', 'View replicas'],
+      link: ['placement', 'View replicas'],
     };
   }
 }
 
 /** @param {Views} views */
-function* replicaFindings({ nodes, underReplicated }) {
+function* replicaFindings({ nodes, placement: { shortfalls } }) {
   // On a standalone server, the finding about the failed site says all there is to do.
-  if (!nodes.length || !underReplicated.length) return;
-  const count = underReplicated.reduce((sum, table) => sum + table.fragments, 0);
+  if (!nodes.length || !shortfalls.length) return;
+  const count = shortfalls.reduce((sum, table) => sum + table.fragments, 0);
   yield {
     level: 'warn',
     title: `${formatCount(count, 'fragment is', 'fragments are')} under-replicated`,
-    message: `This affects ${formatList(distinct(underReplicated, 'table_name'))}.
-      Each replica needs a running node of its own. The view atoll.under_replicated lists the unavailable sites.`,
-    link: ['map', 'View replicas'],
+    message: `This affects ${formatTables(distinct(shortfalls, 'table_name'))}.
+      Each replica needs a running node of its own.`,
+    link: ['placement', 'View replicas'],
   };
 }
 
-function* jobFindings({ moves, consumers, views, feeds, backups, jobs }) {
+function* jobFindings({ moves, consumers, views, feeds, archives, jobs }) {
   for (const move of moves.filter((move) => move.state === 'failed')) {
     yield {
       level: 'bad',
       title: `Could not move fragment ${move.fragment} to ${move.target}`,
       message: move.last_error,
-      link: ['map', 'View move'],
+      link: ['placement', 'View move'],
     };
   }
   for (const consumer of consumers) {
@@ -129,11 +137,32 @@ function* jobFindings({ moves, consumers, views, feeds, backups, jobs }) {
   for (const { name, last_error: message } of feeds) {
     yield { level: 'bad', title: `Changefeed ${name} is failing`, message, link: ['streams', 'View changefeed'] };
   }
-  for (const { name, task, message } of backups) {
-    yield { level: 'bad', title: `${task} to ${name} has failed`, message, link: ['backups', 'View backups'] };
+  for (const { repository, error: message } of archives) {
+    yield { level: 'bad', title: `Archiving to ${repository} has failed`, message, link: ['backups', 'View backups'] };
   }
   for (const { kind, last_error: message } of jobs) {
     yield { level: 'warn', title: `The background job "${kind}" is failing`, message };
+  }
+}
+
+/**
+ * Reports missing, failed and overdue backups.
+ * @param {Views} views `repositories` is undefined unless the role may see them.
+ */
+export function* backupFindings({ repositories }) {
+  if (!repositories) return;
+  const link = ['backups', 'View backups'];
+  if (!repositories.some((repository) => repository.last_backup_at)) {
+    const advice = repositories.length ? 'No repository has received one yet.' : 'Add a repository.';
+    const message = `Replicas do not protect against a wrong DELETE or the loss of all disks. ${advice}`;
+    yield { level: 'warn', title: 'No backup exists', message, link };
+  }
+  for (const { name, last_error, is_overdue, last_backup_at, every } of repositories) {
+    if (last_error) yield { level: 'bad', title: `A backup to ${name} has failed`, message: last_error, link };
+    else if (is_overdue) {
+      const message = `The last one is from ${new Date(last_backup_at).toLocaleString()}. One is due every ${every}.`;
+      yield { level: 'warn', title: `A backup to ${name} is overdue`, message, link };
+    }
   }
 }
 
@@ -156,7 +185,7 @@ function* transactionFindings({ inDoubt }) {
       level: 'bad',
       title: `A transaction is in doubt on ${site}`,
       message: `${gid} still holds its locks. ${advice}`,
-      link: ['activity', 'View transaction'],
+      link: ['sessions', 'View transaction'],
     };
   }
 }
@@ -172,12 +201,10 @@ export function unreplicated(sites, replicas) {
   const isOnlyCopy = (replica) => counts.get(replica.fragment_id) === 1 && nodeSites.has(replica.site);
   const tables = distinct(replicas.filter(isOnlyCopy), 'table_name');
   if (!tables.length) return null;
-  const isInternal = (table) => table.startsWith('atoll.');
   return {
     level: 'quiet',
     title: `${formatCount(tables.length, 'table is', 'tables are')} not replicated`,
-    message: `${formatList(tables.sort((a, b) => isInternal(a) - isInternal(b)))}.
-      Their rows are lost if a node loses its disk.`,
+    message: `This affects ${formatTables(tables)}. Their rows are lost if a node loses its disk.`,
     link: ['tables', 'Change their layout'],
   };
 }
@@ -185,9 +212,8 @@ export function unreplicated(sites, replicas) {
 /** @param {Views} views */
 export function findings(views) {
   // A node without a majority cannot tell which of the others have failed.
-  const minority = minorityFinding(views.nodes, views.sites);
-  if (minority) return [minority, ...diskFindings(views)];
-  const checks = [siteFindings, replicaFindings, diskFindings, jobFindings, transactionFindings];
+  if (views.isCutOff) return [...diskFindings(views)];
+  const checks = [siteFindings, replicaFindings, diskFindings, jobFindings, backupFindings, transactionFindings];
   const all = checks.flatMap((find) => [...find(views)]);
   return all.sort((a, b) => a.level.localeCompare(b.level));
 }

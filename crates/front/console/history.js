@@ -1,6 +1,7 @@
 // Charts of the recent activity of all nodes. A period for which no node has data is a gap, not zero.
 
 import { html, useState } from './vendor/preact.js';
+import { formatNodes } from './cluster.js';
 import { Panel, Select, formatNumber } from './parts.js';
 import { Line } from './plot.js';
 import { useQuery } from './server.js';
@@ -15,6 +16,13 @@ export const inUnit = (unit) => (value) => `${formatNumber(value)} ${unit}`;
 
 /** @type {Plot} */
 export const LAG = { title: 'Consumer lag', column: 'lag', isTotal: true, format: inUnit('s') };
+
+/** @type {Plot[]} */
+export const STATEMENT_PLOTS = [
+  { title: 'Statements per second', column: 'statements', isTotal: true },
+  { title: 'Latency (p95)', column: 'p95', format: inUnit('ms') },
+  { title: 'Errors per second', column: 'failed', isTotal: true },
+];
 
 /** @param {string} span */
 const history = (span) => `SELECT node, floor(extract(epoch FROM began) / ${STEPS[span]})::int AS step,
@@ -33,13 +41,15 @@ function series(rows, seconds, { column, isTotal }) {
   });
 }
 
-/** @param {{ title: string, plots: Plot[], note?: string }} props */
-export function History({ title, plots, note }) {
+/** @param {{ title: string, plots: Plot[], cluster: import('./cluster.js').Cluster }} props */
+export function History({ title, plots, cluster }) {
   const [span, setSpan] = useState('15 minutes');
   const query = useQuery(history(span), { period: 5000 });
   const tools = html`<${Select} label="Last" value=${span} options=${Object.keys(STEPS)} onSelect=${setSpan} />`;
+  const silent = cluster.nodes.filter(({ node }) => !query.data?.some((row) => row.node === node));
   const show = (rows) => html`
-    ${note && html`<p class="warn">${note}</p>`}
+    ${silent.length > 0 && html`
+      <p class="warn">The charts do not include ${formatNodes(silent)}, not even for earlier times.</p>`}
     <div class="plots">
       ${plots.map((plot) => html`<${Line} ...${plot} series=${series(rows, STEPS[span], plot)} />`)}
     </div>`;

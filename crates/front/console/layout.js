@@ -2,8 +2,8 @@
 // describe the layout that the server builds.
 
 import { html } from './vendor/preact.js';
+import { isDown } from './cluster.js';
 import { Select, formatCount } from './parts.js';
-import { isDown } from './placement.js';
 import { literal, name } from './server.js';
 
 /** @typedef {{ key: string, fragments: number, replicas: number, replication: string, sites: string[] }} Layout */

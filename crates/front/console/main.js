@@ -1,31 +1,39 @@
 // The application shell: login state and navigation. The URL only selects a screen, so a link cannot run a statement.
 
 import { html, render, useEffect, useLayoutEffect, useRef, useState } from './vendor/preact.js';
-import { Failure, lazy, onFormSubmit, useTask } from './parts.js';
+import { useCluster } from './cluster.js';
+import { Failure, Finding, lazy, onFormSubmit, useTask } from './parts.js';
 import { isLoggedIn, logIn, logOut, useQuery } from './server.js';
 
-const SCREENS = new Map([
-  ['overview', ['Overview', 'Health and performance']],
-  ['map', ['Map', 'Data placement']],
-  ['query', ['Query', 'SQL editor and query plans']],
-  ['tables', ['Tables', 'Tables']],
-  ['activity', ['Activity', 'Running statements and lock waits']],
-  ['load', ['Load', 'Load by fragment']],
-  ['replicas', ['Replicas', 'Leaderless replication status']],
-  ['streams', ['Streams', 'Topics, consumers and changefeeds']],
-  ['api', ['API', 'Endpoints, materialized views and result cache']],
-  ['cluster', ['Cluster', 'Nodes and external databases']],
-  ['groups', ['Groups', 'Replica groups']],
-  ['backups', ['Backups', 'Backups and restores']],
-]);
+/** Each section has a name, a heading, and the titles of its screens by ID. The ID names the screen's module. */
+const SECTIONS = [
+  ['Health', 'Is it healthy?', { overview: 'Overview', nodes: 'Nodes', replication: 'Replication' }],
+  ['Data', 'Where is my data?', { tables: 'Tables', placement: 'Placement' }],
+  ['Performance', 'What is slow?', { statements: 'Statements', sessions: 'Sessions', load: 'Load' }],
+  ['Backups', 'Is it backed up?', { backups: 'Backups' }],
+  ['Query', 'Run SQL', { query: 'Query' }],
+  ['Applications', 'Are my applications working?', { api: 'API', streams: 'Streams' }],
+];
+
+/** The IDs of earlier releases, which bookmarks may still have. */
+const ALIASES = new Map(Object.entries(
+  { cluster: 'nodes', groups: 'replication', replicas: 'replication', map: 'placement', activity: 'sessions' }));
 
 const StatementDialog = lazy(() => import('./dialog.js'));
 
+/** @param {string} screen */
+const sectionOf = (screen) => SECTIONS.find(([, , screens]) => Object.hasOwn(screens, screen));
+
 /** @returns {string[]} The screen, and the object that it shows. */
 function routeFromUrl() {
-  const route = location.hash.slice(1).split('/');
-  return SCREENS.has(route[0]) ? route : ['overview'];
+  const [id, item] = location.hash.slice(1).split('/');
+  const screen = ALIASES.get(id) ?? id;
+  return sectionOf(screen) ? [screen, item] : ['overview'];
 }
+
+/** @param {{ screen: string, isCurrent: boolean, children: string }} props */
+const Tab = ({ screen, isCurrent, children }) => html`
+  <a href="#${screen}" aria-current=${isCurrent ? 'page' : undefined}>${children}</a>`;
 
 function Login() {
   const [{ busy, error }, startTask] = useTask();
@@ -42,29 +50,41 @@ function Login() {
     </section>`;
 }
 
-function Screen({ screen, item }) {
+/** @param {{ screen: string, item?: string, hasNavigated: boolean, cluster: import('./cluster.js').Cluster }} props */
+function Screen({ screen, item, hasNavigated, cluster }) {
   const [{ result: module, error }, startTask] = useTask();
   const heading = useRef();
-  const [title, headline] = SCREENS.get(screen);
+  const [section, question, screens] = sectionOf(screen);
   useEffect(() => {
-    document.title = `${title} · Atoll`;
-    if (document.activeElement.closest('nav')) heading.current.focus();
+    document.title = `${screens[screen]} · Atoll`;
+    if (hasNavigated) heading.current.focus();
     startTask(() => import(`./screens/${screen}.js`));
   }, []);
   return html`
-    <h1 ref=${heading} tabindex="-1">${headline}</h1>
+    <div class="row heading">
+      <h1 ref=${heading} tabindex="-1">${question}</h1>
+      ${Object.keys(screens).length > 1 && html`
+        <nav aria-label=${section}>${Object.entries(screens).map(([id, title]) => html`
+          <${Tab} screen=${id} isCurrent=${id === screen}>${title}<//>`)}
+        </nav>`}
+    </div>
+    ${cluster.outage && html`<div role="status" class="banner"><${Finding} ...${cluster.outage} /></div>`}
     <${Failure} error=${error} />
-    ${module && html`<${module.default} item=${item} />`}`;
+    ${module && html`<${module.default} item=${item} cluster=${cluster} />`}`;
 }
 
 function Console() {
   const [[screen, item], setRoute] = useState(routeFromUrl);
+  const [hasNavigated, cluster] = [useRef(false), useCluster()];
   const [proposal, setProposal] = useState(null);
   const [isChangingUser, setChangingUser] = useState(false);
   const currentUser = useQuery('SELECT current_user AS name', { period: 10000 });
   // The listeners must exist before the links can be clicked.
   useLayoutEffect(() => {
-    addEventListener('hashchange', () => setRoute(routeFromUrl()));
+    addEventListener('hashchange', () => {
+      hasNavigated.current = true;
+      setRoute(routeFromUrl());
+    });
     addEventListener('atoll-propose', (event) => setProposal(event.detail));
   }, []);
   const endSession = () => {
@@ -75,8 +95,9 @@ function Console() {
   return html`
     <header class="bar">
       <strong class="row"><img src="/console/icon.svg" alt="" width="22" height="22" />Atoll</strong>
-      <nav>${[...SCREENS].map(([id, [title]]) => html`
-        <a href="#${id}" aria-current=${id === screen ? 'page' : undefined}>${title}</a>`)}</nav>
+      <nav aria-label="Sections">${SECTIONS.map(([section, , screens]) => html`
+        <${Tab} screen=${Object.keys(screens)[0]} isCurrent=${screen in screens}>${section}<//>`)}
+      </nav>
       ${currentUser.data && !isUnauthorized && html`
         <span class="row quiet">${currentUser.data[0].name}
           ${isLoggedIn() ? html`<button onClick=${endSession}>Log out</button>` : html`
@@ -85,7 +106,7 @@ function Console() {
     </header>
     <main>${isUnauthorized || isChangingUser
       ? html`<${Login} />`
-      : html`<${Screen} key=${screen} screen=${screen} item=${item} />`}
+      : html`<${Screen} key=${screen} ...${{ screen, item, cluster }} hasNavigated=${hasNavigated.current} />`}
     </main>
     ${proposal && html`<${StatementDialog} ...${proposal} onClose=${() => setProposal(null)} />`}`;
 }

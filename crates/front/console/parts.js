@@ -1,9 +1,13 @@
 // Shared UI components. Data from the database is rendered only as text nodes or attribute values, never as markup.
 
 import { html, useLayoutEffect, useState } from './vendor/preact.js';
+import { isOutage } from './server.js';
 
 /** Number of rows that a table shows initially. */
 const PAGE_SIZE = 200;
+
+/** Number of rows from which a table offers a filter. */
+const MIN_FILTERED_ROWS = 8;
 
 /** @type {(rows: object[], column: string) => any[]} */
 export const distinct = (rows, column) => [...new Set(rows.map((row) => row[column]))];
@@ -13,6 +17,9 @@ export const formatNumber = (n) =>
 export const formatCount = (n, one, many = `${one}s`) => `${formatNumber(n)} ${n === 1 ? one : many}`;
 export const formatList = (names) =>
   names.slice(0, 6).join(', ') + (names.length > 6 ? ` and ${names.length - 6} more` : '');
+/** @type {(n: number, format?: Function) => any} The views also report zero for a size that they do not know yet. */
+export const formatEstimate = (n, format = formatNumber) =>
+  (n > 0 ? format(n) : html`<span class="quiet">none reported</span>`);
 export const text = (value) => (typeof value === 'string' ? value : JSON.stringify(value));
 export const isNumber = ({ type }) => /^(smallint|integer|bigint|real|double precision|numeric(\(.*\))?)$/.test(type);
 
@@ -50,6 +57,15 @@ export const Failure = ({ error }) => error && html`
     <p>${error.detail} ${error.hint}</p>
   </div>`;
 
+/** @param {{ share: number }} props */
+export const Bar = ({ share }) => html`<div class="length" style=${{ width: `${100 * share}%` }}></div>`;
+
+/** @param {{ at?: number, error?: Error }[]} queries */
+function staleNote(queries) {
+  const at = Math.min(...queries.filter((query) => query.error).map((query) => query.at));
+  return at ? `Out of date. This was the state at ${new Date(at).toLocaleTimeString()}.` : 'Incomplete.';
+}
+
 /** A panel that shows the results of `queries`, and their SQL on request. `children` is a function of their rows. */
 export function Panel({ title, queries, tools, children }) {
   const [showsSql, setShowsSql] = useState(false);
@@ -63,21 +79,61 @@ export function Panel({ title, queries, tools, children }) {
         <button aria-expanded=${String(showsSql)} onClick=${() => setShowsSql(!showsSql)}>SQL</button>
       </div>
       ${showsSql && queries.map(({ sql }) => html`<pre>${sql};</pre>`)}
-      <${Failure} error=${error} />
-      ${isReady && error && html`<p class="quiet">The following may be incomplete or out of date.</p>`}
+      ${!isOutage(error) && html`<${Failure} error=${error} />`}
+      ${error && html`<p class="warn">${isReady ? staleNote(queries) : 'Not available.'}</p>`}
       ${isReady && html`
         <div class="stack ${error ? 'stale' : ''}">${children(...queries.map((query) => query.data))}</div>`}
       ${!isReady && !error && html`<p class="quiet">Loading…</p>`}
     </section>`;
 }
 
-/** A result table. `cells` maps column names to custom renderers of a row. `action` renders an extra last cell. */
-export function Rows({ of: { data, columns }, empty = 'No rows.', cells = {}, action, rowKey, exact }) {
-  const [shown, setShown] = useState(PAGE_SIZE);
-  if (!data.length) return html`<p class="quiet">${empty}</p>`;
+/** @typedef {{ column: string, isDescending: boolean }} Order */
+
+/** @type {(data: object[], columns: object[], order?: Order) => object[]} Sorts rows, with nulls last. */
+function sorted(data, columns, order) {
+  const column = columns.find(({ name }) => name === order?.column);
+  if (!column) return data;
+  const { compare } = new Intl.Collator('en', { numeric: true });
+  // The texts also order integers that are too large for JavaScript numbers.
+  const ascending = (a, b) => (isNumber(column) ? a - b || Math.sign(a) * compare(a, b) : compare(a, b));
+  return data.toSorted(({ [column.name]: a }, { [column.name]: b }) => (a === null || b === null
+    ? (a === null) - (b === null)
+    : ascending(text(a), text(b)) * (order.isDescending ? -1 : 1)));
+}
+
+/** @param {{ label?: string, value: string, onInput: (value: string) => void }} props */
+export const Filter = ({ label = 'Filter', value, onInput }) => html`
+  <input type="search" aria-label=${label} placeholder=${label} value=${value}
+    onInput=${(event) => onInput(event.target.value)} />`;
+
+/** @type {(value: any, filter: string) => boolean} */
+export const matches = (value, filter) => value !== null && text(value).toLowerCase().includes(filter.toLowerCase());
+
+/**
+ * A result table that the user can filter and sort. `cells` maps column names to custom renderers of a row. `action`
+ * renders an extra last cell. With `onSort`, the caller filters the rows and sorts them by `order`.
+ */
+export function Rows({ of: { data: all, columns }, empty = 'No rows.', cells = {}, action, rowKey, exact, ...caller }) {
+  const [[shown, setShown], [filter, setFilter]] = [useState(PAGE_SIZE), useState('')];
+  const [ownOrder, setOrder] = useState();
+  if (!all.length) return html`<p class="quiet">${empty}</p>`;
+  const { order = ownOrder, onSort = setOrder } = caller;
+  const matching = filter ? all.filter((row) => columns.some(({ name }) => matches(row[name], filter))) : all;
+  const data = sorted(matching, columns, ownOrder);
+  const header = (column) => {
+    const isSorted = order?.column === column.name;
+    const sort = () => onSort({ column: column.name, isDescending: isSorted ? !order.isDescending : isNumber(column) });
+    return html`
+      <th class=${isNumber(column) ? 'number' : ''}
+        aria-sort=${isSorted ? (order.isDescending ? 'descending' : 'ascending') : undefined}>
+        <button type="button" onClick=${sort}>${exact ? column.name : column.name.replaceAll('_', ' ')}</button>
+      </th>`;
+  };
   const cell = (row, column) => {
     const value = row[column.name];
-    if (value === null) return html`<td class="quiet ${isNumber(column) ? 'number' : ''}">${exact ? 'NULL' : '–'}</td>`;
+    if (value === null) {
+      return html`<td class="quiet ${isNumber(column) ? 'number' : ''}">${exact ? 'NULL' : '–'}</td>`;
+    }
     const isTime = !exact && column.type === 'timestamp with time zone';
     const plain = isTime ? new Date(value).toLocaleString()
       : typeof value === 'number' && !exact ? formatNumber(value) : text(value);
@@ -85,13 +141,15 @@ export function Rows({ of: { data, columns }, empty = 'No rows.', cells = {}, ac
     return html`<td class=${isNumber(column) ? 'number' : content.length > 40 ? 'long' : ''}>${content}</td>`;
   };
   return html`
-    <div class="scroll" tabindex="0">
+    ${!caller.onSort && (filter || all.length >= MIN_FILTERED_ROWS) && html`
+      <div class="row">
+        <${Filter} value=${filter} onInput=${setFilter} />
+        ${filter && html`<span class="quiet">${formatNumber(data.length)} of ${formatCount(all.length, 'row')}</span>`}
+      </div>`}
+    <div class="scroll ${caller.onSort ? 'tall' : ''}" tabindex="0">
       <table class="rows ${exact ? 'compact' : ''}">
         <thead><tr>
-          ${columns.map((column) => html`
-            <th class=${isNumber(column) ? 'number' : ''}>
-              ${exact ? column.name : column.name.replaceAll('_', ' ')}
-            </th>`)}
+          ${columns.map(header)}
           ${action && html`<th aria-label="actions"></th>`}
         </tr></thead>
         <tbody>${data.slice(0, shown).map((row) => html`
@@ -129,7 +187,9 @@ export const confirmStatement = (detail) => dispatchEvent(new CustomEvent('atoll
 export const Action = (proposal) => html`
   <button onClick=${() => confirmStatement(proposal)}>${proposal.title}</button>`;
 
-/** @param {{ level: string, title: string, message: string, link?: [string, string] }} props */
+/** @typedef {{ level: string, title: string, message: string, link?: [string, string] }} FindingProps */
+
+/** @param {FindingProps} props */
 export const Finding = ({ level, title, message, link }) => html`
   <div class="finding row ${level}">
     <div class="grow"><h3>${title}</h3><p>${message}</p></div>
@@ -141,6 +201,12 @@ export const Select = ({ label, value, options, onSelect }) => html`
   <label>${label} <select aria-label=${label} value=${value} onInput=${(event) => onSelect(event.target.value)}>
     ${options.map((option) => html`<option value=${option}>${option}</option>`)}
   </select></label>`;
+
+/** @param {{ label: string, value: boolean, onChange: (value: boolean) => void }} props */
+export const Checkbox = ({ label, value, onChange }) => html`
+  <label>
+    <input type="checkbox" checked=${value} onChange=${(event) => onChange(event.target.checked)} /> ${label}
+  </label>`;
 
 /** @type {(load: () => Promise<{ default: Function }>) => Function} Returns a component that is loaded on first use. */
 export const lazy = (load) => (props) => {

@@ -39,6 +39,8 @@ export function Line({ title, series, format = formatNumber }) {
   const y = (value) => (100 * (ticks.at(-1) - value)) / (ticks.at(-1) - ticks[0]);
   const segment = ([time, value], at, all) =>
     (value === null ? '' : `${all[at - 1]?.[1] == null ? 'M' : 'L'}${x(time)} ${y(value)}h0`);
+  const dot = ([time, value], at, all) =>
+    (value !== null && all[at - 1]?.[1] == null && all[at + 1]?.[1] == null ? `M${x(time)} ${y(value)}h0` : '');
   const hover = ({ offsetX, currentTarget }) =>
     setHovered(times.findIndex((time) => x(time) >= (100 * offsetX) / currentTarget.clientWidth));
   const shown = ({ points }) => (points.at(hovered ?? -1)?.[1] == null ? '–' : format(points.at(hovered ?? -1)[1]));
@@ -57,7 +59,8 @@ export function Line({ title, series, format = formatNumber }) {
         <path class="grid" d=${`M0 0v100M50 0v100M100 0v100${ticks.map((tick) => `M0 ${y(tick)}h100`).join('')}`} />
         ${cursor !== undefined && html`<path class="grid quiet" d="M${x(cursor)} 0v100" />`}
         ${series.map(({ points }, at) => html`
-          <path class="series-${at % COLORS}" d=${points.map(segment).join('')} />`)}
+          <path class="series-${at % COLORS}" d=${points.map(segment).join('')} />
+          <path class="dots series-${at % COLORS}" d=${points.map(dot).join('')} />`)}
       </svg>
       <small class="time-axis">
         ${[first, (first + last) / 2, last].map((time) => html`<span>${formatTime(time, first, last)}</span>`)}

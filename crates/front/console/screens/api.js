@@ -3,7 +3,7 @@
 import { html, useEffect } from '../vendor/preact.js';
 import { useTableNames } from '../catalog.js';
 import {
-  Action, Failure, Listing, Panel, Rows, formatCount, formatNumber, save, size, onFormSubmit, useTask,
+  Action, Failure, Listing, Panel, Rows, formatCount, formatEstimate, formatNumber, save, size, onFormSubmit, useTask,
 } from '../parts.js';
 import { json, refresh, request, useQuery } from '../server.js';
 
@@ -115,6 +115,7 @@ export default function Api() {
   return html`
     <${Panel} title="Endpoints" queries=${[endpoints]}>${list}<//>
     <${Listing} title="Materialized views" of=${views} empty="No materialized views."
+      cells=${{ rows: (view) => formatEstimate(view.rows) }}
       action=${(view) => html`
         <${Action} title="Refresh" database=${resolve(view.name).database}
           sql="REFRESH MATERIALIZED VIEW ${resolve(view.name).sql}" />`} />

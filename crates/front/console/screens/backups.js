@@ -1,11 +1,11 @@
 // The Backups screen: repositories, their backups, and running jobs. A restore from here never replaces a table.
 
 import { html } from '../vendor/preact.js';
-import { Action, Failure, Finding, Listing, formatNumber, size } from '../parts.js';
+import { REPOSITORIES, backupFindings } from '../findings.js';
+import { Action, Finding, Listing, Panel, formatNumber, size } from '../parts.js';
 import { literal, name, useQuery } from '../server.js';
 
 const IS_SUPERUSER = "SELECT current_setting('is_superuser')::bool AS is_superuser";
-const REPOSITORIES = 'SELECT * FROM atoll.repositories ORDER BY name';
 
 const JOBS = `SELECT started_at, kind, repository, state, phase, rows, total_rows, bytes, error
 FROM atoll.backup_jobs ORDER BY started_at DESC LIMIT 10`;
@@ -90,6 +90,20 @@ function Contents() {
       empty="None. Restoring to a point in time needs a backup in a repository with log 'on'." />`;
 }
 
+/** @type {(repositories: object[]) => import('../parts.js').FindingProps[]} */
+function verdict(repositories) {
+  const problems = [...backupFindings({ repositories })].map(({ link, ...finding }) => finding);
+  if (problems.length) return problems;
+  const latest = repositories.filter((one) => one.last_backup_at)
+    .reduce((a, b) => (Date.parse(a.last_backup_at) > Date.parse(b.last_backup_at) ? a : b));
+  const next = Math.min(...repositories.map((one) => Date.parse(one.next_backup_at) || Infinity));
+  return [{
+    level: 'good',
+    title: `Backed up at ${new Date(latest.last_backup_at).toLocaleString()}, to ${latest.name}`,
+    message: next < Infinity ? `The next is due at ${new Date(next).toLocaleString()}.` : 'No backup is scheduled.',
+  }];
+}
+
 function Repositories() {
   const [repositories, jobs] = [REPOSITORIES, JOBS].map((sql) => useQuery(sql));
   const backUp = (repository) => html`
@@ -99,7 +113,10 @@ function Repositories() {
     ${job.state === 'running' && html`<progress max=${job.total_rows} value=${job.rows} />`} ${formatNumber(job.rows)}`;
   const finished = jobs.data?.filter((job) => job.state !== 'running').map((job) => job.started_at).join();
   return html`
-    <${Listing} title="Repositories" of=${repositories} tools=${html`<${Action} ...${ADD_REPOSITORY} />`}
+    ${repositories.data && !repositories.error && html`
+      <section>${verdict(repositories.data).map((finding) => html`<${Finding} ...${finding} />`)}</section>`}
+    <${Listing} title="Repositories" of=${{ ...repositories, columns: repositories.columns?.slice(0, -1) }}
+      tools=${html`<${Action} ...${ADD_REPOSITORY} />`}
       cells=${{ log: (row) => (row.log ? 'on' : 'off'), last_error: failure('last_error') }} action=${backUp}
       empty="There is no repository, so no backups are scheduled." />
     <${Listing} title="Jobs" of=${jobs} empty="No recent jobs."
@@ -107,9 +124,13 @@ function Repositories() {
     ${repositories.data?.length > 0 && html`<${Contents} key=${finished} />`}`;
 }
 
-export default function Backups() {
-  const { data, error } = useQuery(IS_SUPERUSER, { period: 10000 });
-  if (!data) return html`<${Failure} error=${error} />`;
-  return data[0].is_superuser ? html`<${Repositories} />` : html`
+/** @param {{ cluster: import('../cluster.js').Cluster }} props */
+export default function Backups({ cluster }) {
+  const role = useQuery(IS_SUPERUSER, { period: 10000 });
+  if (cluster.isCutOff) {
+    return html`<section><p class="warn">Without a majority, the state of the backups is unknown.</p></section>`;
+  }
+  if (!role.data) return html`<${Panel} title="Repositories" queries=${[role]} />`;
+  return role.data[0].is_superuser ? html`<${Repositories} />` : html`
     <section><${Finding} level="quiet" title="Only superusers can see backups" message="Log in as one." /></section>`;
 }

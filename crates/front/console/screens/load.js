@@ -3,11 +3,12 @@
 
 import { html, useRef, useState } from '../vendor/preact.js';
 import { useTableNames } from '../catalog.js';
-import { Action, Panel, Select, distinct, formatNumber, text } from '../parts.js';
-import { NODES } from '../placement.js';
+import { Omitted } from '../cluster.js';
+import { Action, Bar, Panel, Select, distinct, formatEstimate, formatNumber, text } from '../parts.js';
 import { literal, name, useQuery } from '../server.js';
 
-const TABLES = `SELECT table_name, sum(operations_per_second) AS rate FROM atoll.fragments
+const TABLES = `SELECT table_name, sum(operations_per_second) AS rate, sum(operations) AS operations
+FROM atoll.fragments
 WHERE table_name NOT LIKE 'atoll.%' AND table_name NOT IN (SELECT name FROM atoll.topics WHERE broker IS NOT NULL)
 GROUP BY 1 ORDER BY 1`;
 
@@ -28,7 +29,8 @@ const saltedOf = ({ bounds }) => bounds.match(/^FOR KEY (\(.*\)) BUCKET \d+ OF \
 function hotKeys({ hot_keys }) {
   const keys = JSON.parse(hot_keys ?? '[]', (_, value, context) =>
     (typeof value === 'number' ? context.source : value));
-  return keys.slice(0, MAX_HOT_KEYS).map(({ key, operations }) =>
+  // A key that was used once is not hot. This also omits the hidden row IDs of inserted rows.
+  return keys.filter(({ operations }) => operations > 1).slice(0, MAX_HOT_KEYS).map(({ key, operations }) =>
     ({ key: [key].flat().map(text), operations: Number(operations) }));
 }
 
@@ -46,7 +48,7 @@ function Actions({ target, fragment, all, onRun }) {
   const at = rangeOf(fragment) && { label: 'Split key (default: the key that halves the load)', isOptional: true };
   const partners = all.filter((other) => canMerge(fragment, other)).map((other) => other.name);
   return html`
-    <div class="row">
+    <div class="row nowrap">
       ${(at || hashOf(fragment)) && html`
         <${Action} title="Split" note="Splits the fragment in two. It remains available during the split."
           database=${target.database} onRun=${onRun} field=${at}
@@ -86,12 +88,11 @@ function LoadTable({ fragments, tools }) {
         <tr key=${fragment.name}>
           <th scope="row">${fragment.name}<small>${fragment.bounds}</small><small>${fragment.sites.join(', ')}
             </small></th>
-          ${[fragment.rows, fragment.operations, fragment.rate].map((n) => html`
-            <td class="number">${formatNumber(n)}</td>`)}
+          <td class="number">${formatEstimate(fragment.rows)}</td>
+          ${[fragment.operations, fragment.rate].map((n) => html`<td class="number">${formatNumber(n)}</td>`)}
           <td class="share">${total > 0 && html`
-            <div class="length"
-              style=${{ width: `${(100 * fragment.rate) / total}%` }}></div><small>
-              ${Math.round((100 * fragment.rate) / total)} %</small>`}</td>
+            <${Bar} share=${fragment.rate / total} />
+            <small>${Math.round((100 * fragment.rate) / total)} %</small>`}</td>
           <td><div class="stack">${hot(fragment)}</div></td>
           ${tools && html`<td><${Actions} fragment=${fragment} all=${fragments} ...${tools} /></td>`}
         </tr>`)}
@@ -99,12 +100,13 @@ function LoadTable({ fragments, tools }) {
     </table></div>`;
 }
 
-export default function Load() {
-  const [tables, nodes] = [TABLES, NODES].map((sql) => useQuery(sql));
+/** @param {{ cluster: import('../cluster.js').Cluster }} props */
+export default function Load({ cluster }) {
+  const tables = useQuery(TABLES);
   const [[selected, setSelected], [before, setBefore], latest] = [useState(), useState(), useRef()];
   // Select the busiest table initially, and keep the selection when another table becomes busier.
   if (tables.data?.length && !tables.data.some((one) => one.table_name === selected)) {
-    setSelected(tables.data.toSorted((a, b) => b.rate - a.rate)[0].table_name);
+    setSelected(tables.data.toSorted((a, b) => b.rate - a.rate || b.operations - a.operations)[0].table_name);
   }
   const table = tables.data?.length ? selected : undefined;
   const target = useTableNames()(table ?? '');
@@ -121,7 +123,7 @@ export default function Load() {
     <${Action} title="Salt a key" note="Spreads the rows of one partition key over dedicated fragments."
           database=${target.database} onRun=${onRun} field=${{ label: 'Key (multi-column: a | b)' }}
       sql=${(key) => `ALTER TABLE ${target.sql} SALT KEY ${tuple(key.split(' | '))} INTO 4 BUCKETS`} />
-    ${nodes.data?.length > 0 && html`
+    ${cluster.nodes.length > 0 && html`
       <${Action} title="Rebalance" note="Moves fragments to distribute them evenly across the nodes."
         sql="REBALANCE WITH (wait = false)"
           database=${target.database} onRun=${onRun} />`}
@@ -133,6 +135,7 @@ export default function Load() {
     <${Select} label="Table" value=${table} options=${distinct(tables.data, 'table_name')} onSelect=${setSelected} />
     <${LoadTable} fragments=${fragments.data} tools=${{ target, onRun }} />`);
   return html`
+    <${Omitted} cluster=${cluster} what="operations" />
     <${Panel} title="Current load" tools=${tools} queries=${table ? [tables, fragments] : [tables]}>${show}<//>
     ${before?.fragments && before.table === table && html`
       <section aria-label="Previous load">

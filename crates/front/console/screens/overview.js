@@ -1,23 +1,23 @@
 // The Overview screen: current problems with suggested fixes, each node's resources, and charts of recent activity.
 
 import { html } from '../vendor/preact.js';
-import { findings, unreplicated } from '../findings.js';
-import { History, LAG, inUnit } from '../history.js';
-import { Finding, Panel, formatCount, formatList, size } from '../parts.js';
-import { MEMBERS, MOVES, NODES, REPLICAS, SITES, memberNodes } from '../placement.js';
+import { MOVES, usePlacement } from '../copies.js';
+import { REPOSITORIES, findings, unreplicated } from '../findings.js';
+import { History, LAG, STATEMENT_PLOTS, inUnit } from '../history.js';
+import { Finding, Panel, formatCount, size } from '../parts.js';
 import { useQuery } from '../server.js';
+
+const RESOURCES = 'SELECT * FROM atoll.node_resources';
 
 /** These queries contact other nodes and sites, and can be slow during an outage. The findings do not wait for them. */
 const REMOTE = {
-  resources: 'SELECT * FROM atoll.node_resources',
-  members: MEMBERS,
   moves: MOVES,
-  underReplicated: 'SELECT table_name, count(*)::int AS fragments FROM atoll.under_replicated GROUP BY 1 ORDER BY 1',
   consumers: 'SELECT name, waiting, lag_seconds, rejected, last_error FROM atoll.consumers',
   views: 'SELECT name, last_error FROM atoll.materialized_views WHERE last_error IS NOT NULL',
   feeds: 'SELECT name, last_error FROM atoll.changefeeds WHERE last_error IS NOT NULL',
-  backups: `SELECT name, 'A backup' AS task, last_error AS message FROM atoll.repositories WHERE last_error IS NOT NULL
-UNION ALL SELECT repository, 'Archiving', error FROM atoll.change_log WHERE error IS NOT NULL`,
+  isSuperuser: "SELECT 1 WHERE current_setting('is_superuser')::bool",
+  repositories: REPOSITORIES,
+  archives: 'SELECT repository, error FROM atoll.change_log WHERE error IS NOT NULL',
   // Other findings cover the jobs of single objects and archiving. A few failures are normal during a restart.
   jobs: `SELECT DISTINCT kind, last_error FROM atoll.jobs WHERE last_error IS NOT NULL
 AND (panics > 0 OR failures >= 20 AND object IS NULL AND kind <> 'archiving')`,
@@ -26,9 +26,7 @@ AND (panics > 0 OR failures >= 20 AND object IS NULL AND kind <> 'archiving')`,
 
 /** @type {import('../history.js').Plot[]} */
 const PLOTS = [
-  { title: 'Statements per second', column: 'statements', isTotal: true },
-  { title: 'Latency (p95)', column: 'p95', format: inUnit('ms') },
-  { title: 'Errors per second', column: 'failed', isTotal: true },
+  ...STATEMENT_PLOTS,
   { title: 'CPU', column: 'cpu', format: inUnit('%') },
   { title: 'Memory', column: 'memory', format: size },
   LAG,
@@ -49,47 +47,62 @@ function Usage(usage) {
     ${usage.data_bytes === null ? unknown : html`<td>${size(usage.data_bytes)}</td>`}`;
 }
 
-/** @type {(nodes: object[], sites: object[], resources: object[]) => object} */
-function nodeTable(nodes, sites, resources) {
-  const row = ({ node, address, is_this, isReachable }) => {
-    const usage = isReachable && resources.find((one) => one.node === node);
-    const reason = isReachable ? 'No report. It may be starting, or run an older release.' : 'Unreachable from here.';
+/** @param {{ nodes: object[], resources: object }} props */
+function NodeTable({ nodes, resources }) {
+  const row = ({ node, address, state, is_this, is_coordinator, isReachable }) => {
+    const usage = isReachable && !resources.error && resources.data?.find((one) => one.node === node);
     return html`
       <tr>
         <th scope="row">${node ? `Node ${node}` : 'Standalone'}${is_this && ' (this)'}<small>${address}</small></th>
-        ${usage ? html`<${Usage} ...${usage} />` : html`<td colspan="5" class="warn">${reason}</td>`}
+        <td class=${isReachable ? 'good' : 'bad'}>
+          ${state}<small>${isReachable && is_coordinator && 'coordinator'}</small>
+        </td>
+        ${usage ? html`<${Usage} ...${usage} />` : html`<td colspan="5" class="quiet">No report.</td>`}
       </tr>`;
   };
   return html`
     <div class="scroll" tabindex="0"><table>
-      <thead><tr>${['node', 'version', 'CPU', 'memory', 'disk', 'data'].map((name) => html`
+      <thead><tr>${['node', 'state', 'version', 'CPU', 'memory', 'disk', 'data'].map((name) => html`
         <th>${name}</th>`)}</tr></thead>
-      <tbody>${(nodes.length ? memberNodes(nodes, sites) : [{ node: null, isReachable: true }]).map(row)}</tbody>
+      <tbody>${(nodes.length ? nodes : [{ node: null, state: 'alive', isReachable: true }]).map(row)}</tbody>
     </table></div>`;
 }
 
-export default function Overview() {
-  const local = [NODES, SITES, REPLICAS].map((sql) => useQuery(sql));
-  const remote = Object.values(REMOTE).map((sql) => useQuery(sql, { period: 10000 }));
-  const [[nodes, sites, replicas], [resources]] = [local.map((query) => query.data ?? []), remote];
-  const show = () => {
-    const views = Object.fromEntries(Object.keys(REMOTE).map((key, at) => [key, remote[at].data ?? []]));
-    const found = findings({ nodes, sites, replicas, ...views });
-    if (found.length) return found.map((finding) => html`<${Finding} ...${finding} />`);
-    if ([...local, ...remote].some((query) => query.error || !query.data)) {
-      return html`<p class="quiet">Some checks have not completed.</p>`;
-    }
-    const message = `${formatCount(sites.length, 'site')}, none reported down.
-      There are no lagging replicas, stuck consumers or in-doubt transactions.`;
-    return html`<${Finding} level="good" title="No problems found" message=${message} />`;
-  };
-  const isSilent = ({ node, isReachable }) => !isReachable || resources.data?.every((one) => one.node !== node);
-  const silent = memberNodes(nodes, sites).filter(isSilent).map(({ node }) => `node ${node}`);
-  const singleCopies = unreplicated(sites, replicas);
+/** @type {(views: import('../findings.js').Views) => import('../parts.js').FindingProps} */
+function allClear({ sites, repositories }) {
+  const latest = Math.max(...(repositories ?? []).map((repository) => Date.parse(repository.last_backup_at) || 0));
+  const backups = repositories ? `The latest backup is from ${new Date(latest).toLocaleString()}.`
+    : 'Backups and background jobs were not checked, because only superusers can see them.';
+  const message = `${formatCount(sites.length, 'site')}, none reported down.
+    There are no lagging replicas, stuck consumers or in-doubt transactions. ${backups}`;
+  return { level: 'good', title: repositories ? 'No problems found' : 'No problems that this role can see', message };
+}
+
+/** @param {{ cluster: import('../cluster.js').Cluster }} props */
+export default function Overview({ cluster }) {
+  const [placement, resources] = [usePlacement(cluster), useQuery(RESOURCES, { period: 5000 })];
+  // Without a majority these queries would fail, and count as errors of clients.
+  const remote = Object.values(REMOTE).map((sql) => useQuery(!cluster.isCutOff && sql, { period: 10000 }));
+  const checks = [resources, ...placement.queries, ...remote.filter((query) => query.sql)];
+  const rows = Object.fromEntries(Object.keys(REMOTE).map((key, at) => [key, remote[at].data ?? []]));
+  const isComplete = checks.every((query) => query.data && !query.error);
+  const repositories = rows.isSuperuser.length ? remote.find(({ sql }) => sql === REPOSITORIES).data : undefined;
+  const views = { ...cluster, ...rows, placement, repositories, resources: resources.data ?? [] };
+  const found = findings(views);
+  const singleCopies = !cluster.isCutOff && unreplicated(cluster.sites, placement.replicas);
+  const show = () => html`
+    ${found.map((finding) => html`<${Finding} ...${finding} />`)}
+    ${!found.length && isComplete && !cluster.outage && html`<${Finding} ...${allClear(views)} />`}
+    ${singleCopies && html`<${Finding} ...${singleCopies} />`}
+    ${!isComplete && html`<p class="quiet">Some checks have not completed.</p>`}`;
+  // During an outage, the shell shows the only finding that is certain.
+  const isShown = !cluster.outage || (found.length > 0 && !cluster.queries[0].error);
   return html`
-    <${Panel} title="Findings" queries=${[...local, ...remote.map((query) => ({ data: [], ...query }))]}>${show}<//>
-    ${singleCopies && html`<section><${Finding} ...${singleCopies} /></section>`}
-    <${Panel} title="Resources" queries=${[local[0], local[1], resources]}>${nodeTable}<//>
-    <${History} title=${nodes.length ? 'Activity of all nodes' : 'Activity'} plots=${PLOTS}
-      note=${silent.length > 0 && `The charts do not include ${formatList(silent)}.`} />`;
+    ${isShown && html`
+      <${Panel} title="Findings" queries=${checks.map((query) => ({ data: [], ...query }))}>${show}<//>`}
+    <${Panel} title=${cluster.nodes.length ? 'Nodes' : 'Server'}
+      queries=${[cluster.nodeQuery, { sql: RESOURCES, data: [] }]}>${() => html`
+      <${NodeTable} nodes=${cluster.nodes} resources=${resources} />`}
+    <//>
+    <${History} title="Activity" cluster=${cluster} plots=${PLOTS} />`;
 }

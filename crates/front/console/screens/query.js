@@ -4,8 +4,9 @@
 import { html, useRef, useState } from '../vendor/preact.js';
 import { Editor } from '../editor.js';
 import {
-  Action, Failure, Panel, Rows, Select, formatCount, formatNumber, isNumber, save, size, text, useTask,
+  Action, Failure, Panel, Rows, Select, formatCount, formatNumber, isNumber, save, text, useTask,
 } from '../parts.js';
+import { Plan } from '../plan.js';
 import { Bars, Line } from '../plot.js';
 import { runQuery, literal, name, refresh, useQuery } from '../server.js';
 
@@ -20,7 +21,7 @@ const DATABASES = `SELECT datname AS name FROM pg_database
 WHERE datallowconn AND has_database_privilege(oid, 'CONNECT') ORDER BY oid`;
 
 /** The editor's text and database, which are preserved while another screen is shown. */
-const draft = { sql: 'SELECT name, rows, bytes FROM atoll.tables ORDER BY rows DESC', database: 'atoll' };
+const draft = { sql: "SELECT name, rows, bytes FROM atoll.tables WHERE name NOT LIKE 'atoll.%'", database: 'atoll' };
 
 /** @typedef {{ sql: string, database: string, at: number }} HistoryEntry */
 
@@ -83,39 +84,6 @@ function Result({ result }) {
         .map((notice) => html`<p class="warn">${notice}</p>`)}
       ${showsPlots ? html`<${Plots} of=${result} />` : columns.length > 0 && html`<${Rows} of=${result} exact />`}`}
     <//>`;
-}
-
-const Steps = ({ steps }) => steps && html`
-  <ul class="tree">${steps.map((step) => html`
-    <li><code>${step.Detail}</code> ${'Actual Rows' in step && html`
-      <strong>${formatCount(step['Actual Rows'], 'row')}</strong>`}<${Steps} steps=${step.Plans} /></li>`)}
-  </ul>`;
-
-function Plan({ explained }) {
-  const show = ([row]) => {
-    const [plan] = JSON.parse(row['QUERY PLAN']);
-    const maxShippedRows = Math.max(1, ...plan.Sites.map((site) => site['Shipped Rows'] ?? 0));
-    return html`
-      ${plan.Fragments.map((table) => html`
-        <p><strong>${table.Table}</strong>: ${table.Kept.length} of ${formatCount(table.Of, 'fragment')}
-          ${table.Kept.length < table.Of && html`
-            <span class="quiet">; the others are pruned by <code>${table['Reduced By'].join(' AND ')}</code></span>`}
-        </p>`)}
-      <div class="cards">${plan.Sites.map((site) => html`
-        <div class="card">
-          <h3>Site ${site.Site}</h3>
-          <p>reads ${site.Fragments.join(', ')}</p>
-          ${'Shipped Rows' in site && html`
-            <div class="length" style=${{ width: `${(100 * site['Shipped Rows']) / maxShippedRows}%` }}></div>
-            <p>ships ${formatCount(site['Shipped Rows'], 'row')}, ${size(site['Shipped Bytes'])}</p>`}
-          ${site.Statements.map((statement) => html`<pre>${statement}</pre>`)}
-        </div>`)}
-      </div>
-      ${!plan.Sites.length && html`<p class="quiet">No site is queried.</p>`}
-      <details><summary>All steps${'Execution Time' in plan
-        && `, ${formatNumber(plan['Execution Time'])} ms`}</summary><${Steps} steps=${[plan.Plan]} /></details>`;
-  };
-  return html`<${Panel} title="Query plan" queries=${[explained]}>${show}<//>`;
 }
 
 /** @param {{ entries: HistoryEntry[], onPick: (entry: HistoryEntry) => void }} props */
@@ -184,5 +152,8 @@ export default function Query() {
       <${History} entries=${readHistory()} onPick=${recall} />
     </section>
     ${outcome?.result && html`<${Result} result=${outcome.result} />`}
-    ${outcome?.explained && html`<${Plan} explained=${outcome.explained} />`}`;
+    ${outcome?.explained && html`
+      <${Panel} title="Query plan" queries=${[outcome.explained]}>${([row]) => html`
+        <${Plan} plan=${JSON.parse(row['QUERY PLAN'])[0]} />`}
+      <//>`}`;
 }

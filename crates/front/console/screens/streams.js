@@ -2,7 +2,7 @@
 
 import { html, useState } from '../vendor/preact.js';
 import { History, LAG } from '../history.js';
-import { Action, Listing, size } from '../parts.js';
+import { Action, Listing, formatEstimate, size } from '../parts.js';
 import { name, refresh, useQuery } from '../server.js';
 
 const TOPICS =
@@ -39,7 +39,8 @@ function Rejected({ consumer, isAtBroker }) {
       cells=${isAtBroker ? { value: (row) => decoded(row.value) } : {}} />`;
 }
 
-export default function Streams() {
+/** @param {{ cluster: import('../cluster.js').Cluster }} props */
+export default function Streams({ cluster }) {
   const [topics, consumers, feeds] = [TOPICS, CONSUMERS, FEEDS].map((sql) => useQuery(sql));
   const [topic, setTopic] = useState();
   const isAtBroker = (consumer) => topics.data.some((one) => one.name === consumer.topic && one.broker);
@@ -47,11 +48,11 @@ export default function Streams() {
     <${Listing} title="Consumers" of=${consumers} empty="No consumers. Use CREATE CONSUMER to add one." />
     ${topics.data && consumers.data?.filter((one) => one.rejected).map((one) => html`
       <${Rejected} key=${one.name} consumer=${one} isAtBroker=${isAtBroker(one)} />`)}
-    <${History} title="Age of the oldest pending event" plots=${[LAG]} />
+    <${History} title="Age of the oldest pending event" cluster=${cluster} plots=${[LAG]} />
     <${Listing} title="Changefeeds" of=${feeds} action=${pauseOrResume}
       empty="No changefeeds. Use CREATE CHANGEFEED to add one." />
     <${Listing} title="Topics" of=${topics} empty="No topics. Use CREATE TOPIC to add one."
-      cells=${{ bytes: (row) => size(row.bytes) }}
+      cells=${{ events: (row) => formatEstimate(row.events), bytes: (row) => formatEstimate(row.bytes, size) }}
       action=${(row) => html`<button onClick=${() => setTopic(row.name)}>Latest events</button>`} />
     ${topic && html`<${Events} topic=${topic} />`}`;
 }

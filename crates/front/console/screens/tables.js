@@ -1,25 +1,20 @@
 // The Tables screen: the tables of all databases, and one table's columns, indexes, placement and rows.
 
 import { html, useState } from '../vendor/preact.js';
-import { isAvailable, replicaState, tableName } from '../catalog.js';
+import { SIZED_TABLES, formatFragmentation, isInternal, tableName } from '../catalog.js';
+import { Contents } from '../contents.js';
+import { CopyStatus, copyCount, isAvailable, usePlacement } from '../copies.js';
 import { changeLayout } from '../layout.js';
-import { Action, Finding, Listing, Panel, Rows, formatCount, formatNumber, size } from '../parts.js';
-import { REPLICAS, SITES } from '../placement.js';
-import { literal, name, refresh, useQuery } from '../server.js';
+import { Action, Checkbox, Listing, Panel, Rows, formatCount, formatEstimate, formatNumber, size } from '../parts.js';
+import { isOutage, literal, useQuery } from '../server.js';
 
-/** Number of rows on a page. */
-const PAGE_SIZE = 25;
+/** @typedef {import('../cluster.js').Cluster} Cluster */
+/** @typedef {import('../copies.js').Placement} Placement */
 
-const TABLES = `SELECT t.name, fragmentation, fragments, replication, copies, rows, bytes AS size,
-  table_id, database, schema_name, relation
-FROM atoll.tables t JOIN atoll.table_names USING (table_id) LEFT JOIN (
-  SELECT table_name, min(copies) AS copies FROM (
-    SELECT table_name, sum(coalesce(cardinality(members), 1)) AS copies
-    FROM atoll.replicas LEFT JOIN atoll.groups ON name = site WHERE state <> 'joining' GROUP BY table_name, fragment_id
-  ) f GROUP BY 1
-) c ON table_name = t.name
-WHERE schema_name <> 'atoll' AND schema_name NOT LIKE 'pg_temp%'
-  AND table_id NOT IN (SELECT topic_id FROM atoll.topics) ORDER BY 1`;
+const TABLES = `SELECT name, fragmentation, fragments, replication, 0 AS copies, rows, bytes AS size,
+  is_partial, table_id, database, schema_name, relation
+FROM ${SIZED_TABLES} JOIN atoll.table_names USING (table_id, name)
+WHERE schema_name NOT LIKE 'pg_temp%' AND table_id NOT IN (SELECT topic_id FROM atoll.topics) ORDER BY 1`;
 
 const CHANGES = `SELECT table_name, layout, state, rows_done, rows_estimated, started_at, last_error
 FROM atoll.layout_changes ORDER BY started_at DESC`;
@@ -39,31 +34,16 @@ UNION ALL SELECT conname, pg_get_constraintdef(oid), convalidated
 FROM pg_constraint WHERE conrelid = ${id} AND contype IN ('c', 'f') ORDER BY 1`;
 
 /** @param {string} table */
-const fragmentsOf = (table) => `SELECT name AS fragment, bounds, sites AS replicas, rows, bytes AS size
+const fragmentsOf = (table) => `SELECT name AS fragment, bounds, sites AS copies, rows, bytes AS size
 FROM atoll.fragments WHERE table_name = ${literal(table)} ORDER BY length(name), name`;
 
-/** @type {(replicasOf: (row: object) => object[], sites: object[]) => object} Renders the sizes that are known. */
-const sizeCells = (replicasOf, sites) => ({
-  rows: (row) => (isAvailable(replicasOf(row), sites) ? formatNumber(row.rows) : html`
-    <span class="bad">unavailable</span>`),
-  size: (row) => (isAvailable(replicasOf(row), sites) ? size(row.size) : '–'),
+/** @type {(copiesOf: (row: object) => object[]) => object} Renders the sizes that are known. */
+const sizeCells = (copiesOf) => ({
+  rows: (row) => (isAvailable(copiesOf(row))
+    ? formatEstimate(row.rows, (rows) => `${row.is_partial ? 'at least ' : ''}${formatNumber(rows)}`)
+    : html`<span class="bad">unavailable</span>`),
+  size: (row) => (isAvailable(copiesOf(row)) && row.size > 0 ? size(row.size) : html`<span class="quiet">–</span>`),
 });
-
-/** @param {{ table: object, columns: object[] }} props The rows are read on request, not polled. */
-function Contents({ table, columns }) {
-  const [page, setPage] = useState(0);
-  const key = columns.filter((column) => column.key_position).sort((a, b) => a.key_position - b.key_position);
-  const order = key.length ? ` ORDER BY ${key.map((column) => name(column.name)).join(', ')}` : '';
-  const sql = `SELECT * FROM ${table.sql}${order} LIMIT ${PAGE_SIZE + 1} OFFSET ${page * PAGE_SIZE}`;
-  // The functions of the table's policies may rely on the search path.
-  const rows = useQuery(sql, { period: 0, exact: true, database: table.database, keepsPath: true });
-  const tools = html`
-    <span class="quiet">Page ${page + 1}${!order && ', in no fixed order'}</span>
-    <button disabled=${page === 0} onClick=${() => setPage(page - 1)}>Previous</button>
-    <button disabled=${!(rows.data?.length > PAGE_SIZE)} onClick=${() => setPage(page + 1)}>Next</button>
-    <button onClick=${refresh}>Refresh</button>`;
-  return html`<${Listing} title="Rows" of=${{ ...rows, data: rows.data?.slice(0, PAGE_SIZE) }} exact tools=${tools} />`;
-}
 
 /** @param {{ tables: object[] }} props */
 function Changes({ tables }) {
@@ -77,66 +57,68 @@ function Changes({ tables }) {
     <${Action} title="Cancel" database=${tableOf(change).database}
       sql="CANCEL LAYOUT CHANGE OF TABLE ${tableOf(change).sql}" />`;
   const data = changes.data?.filter(tableOf);
-  return (data?.length > 0 || changes.error) && html`
+  return (data?.length > 0 || (changes.error && !isOutage(changes.error))) && html`
     <${Listing} title="Layout changes" of=${{ ...changes, data }} cells=${{ rows_done: progress }} action=${cancel} />`;
 }
 
-/** @param {{ table: object, sites: object[], replicas: object[] }} props */
-function Details({ table, sites, replicas }) {
+/** @param {{ table: object, cluster: Cluster, placement: Placement }} props */
+function Details({ table, cluster: { sites, isCutOff }, placement }) {
   const options = { period: 10000, database: table.database };
   const [columns, indexes] = [columnsOf, indexesOf].map((sql) => useQuery(sql(table.table_id), options));
   const fragments = useQuery(fragmentsOf(table.name));
-  const replicasOf = (row) => replicas.filter((replica) => replica.fragment === row.fragment);
-  const showReplica = (replica) => {
-    const state = replicaState(replica, sites);
-    return state === 'serving' ? html`<span>${replica.site}</span>` : html`
-      <span class="bad">${replica.site} (${state})</span>`;
-  };
+  const copies = placement.copiesOf(table.name);
+  const copiesOf = (row) => copies.filter((copy) => copy.fragment === row.fragment);
+  const showCopy = ({ holder, state, isLeader }) => (state === 'serving'
+    ? html`<span>${holder}${isLeader && html`<span class="quiet"> (leader)</span>`}</span>`
+    : html`<span class="bad">${holder} (${state})</span>`);
   const cells = {
-    ...sizeCells(replicasOf, sites),
-    replicas: (row) => html`<div class="row">${replicasOf(row).map(showReplica)}</div>`,
+    ...sizeCells(copiesOf),
+    copies: (row) => html`<div class="row">${copiesOf(row).map(showCopy)}</div>`,
   };
   const tools = table.fragmentation.startsWith('as ')
     ? html`<span class="quiet">Follows the layout of ${table.fragmentation.slice(3)}</span>`
-    : columns.data && html`<${Action} ...${changeLayout(table, columns.data.map((column) => column.name), sites)} />`;
-  const layout = [
-    formatCount(table.fragments, 'fragment'),
-    `fragmentation: ${table.fragmentation}`,
-    `${formatCount(table.copies, 'copy', 'copies')} of each row`,
-    `replication: ${table.replication}`,
-  ];
+    : columns.data && !isCutOff && html`
+      <${Action} ...${changeLayout(table, columns.data.map((column) => column.name), sites)} />`;
+  const layout = [formatCount(table.fragments, 'fragment'), formatFragmentation(table)].join(' · ');
   return html`
-    <${Finding} level="quiet" title=${table.name} message=${layout.join(' · ')} link=${['tables', 'All tables']} />
+    <div class="finding row quiet">
+      <div class="grow">
+        <h3>${table.name}</h3>
+        <p>${layout} · <${CopyStatus} table=${table.name} placement=${placement} isCutOff=${isCutOff} />
+          ${!isCutOff && ` · replication: ${table.replication}`}</p>
+      </div>
+      <a href="#tables">All tables</a>
+    </div>
     <div class="plots">
       <${Listing} title="Columns" of=${columns} />
       <${Listing} title="Indexes and constraints" of=${indexes} empty="None." />
     </div>
+    ${columns.data && html`<${Contents} table=${table} columns=${columns.data} />`}
     <${Listing} title="Placement" of=${fragments} cells=${cells} tools=${tools} />
-    <${Changes} tables=${[table]} />
-    ${columns.data && html`<${Contents} table=${table} columns=${columns.data} />`}`;
+    <${Changes} tables=${[table]} />`;
 }
 
-/** @param {{ item?: string }} props The ID of the table to show. */
-export default function Tables({ item }) {
-  const [tables, sites, replicas] = [TABLES, SITES, REPLICAS].map((sql) => useQuery(sql));
-  const [filter, setFilter] = useState('');
-  const all = tables.data?.map((table) => ({ ...table, ...tableName(table) })) ?? [];
-  const byTable = Map.groupBy(replicas.data ?? [], (replica) => replica.table_name);
-  const replicasOf = (table) => byTable.get(table.name) ?? [];
-  const table = sites.data && replicas.data && all.find((one) => String(one.table_id) === item);
-  if (table) return html`<${Details} key=${item} table=${table} sites=${sites.data} replicas=${replicasOf(table)} />`;
+/** @param {{ item?: string, cluster: Cluster }} props `item` is the ID of the table to show. */
+export default function Tables({ item, cluster }) {
+  const [tables, placement] = [useQuery(TABLES), usePlacement(cluster)];
+  const [showsInternal, setShowsInternal] = useState(false);
+  const copiesOf = (table) => placement.copiesOf(table.name);
+  const all = tables.data?.map((one) => ({ ...one, ...tableName(one), copies: copyCount(copiesOf(one)) })) ?? [];
+  const table = placement.queries.every((query) => query.data) && all.find((one) => String(one.table_id) === item);
+  if (table) return html`<${Details} key=${item} table=${table} cluster=${cluster} placement=${placement} />`;
 
   const cells = {
-    ...sizeCells(replicasOf, sites.data),
-    name: (row) => html`<a href="#tables/${row.table_id}">${row.name}</a>`,
+    ...sizeCells(copiesOf),
+    name: (row) => (isInternal(row.name) ? row.name : html`<a href="#tables/${row.table_id}">${row.name}</a>`),
+    fragmentation: formatFragmentation,
+    replication: (row) => (cluster.isCutOff ? html`<span class="quiet">–</span>` : row.replication),
+    copies: (row) => html`<${CopyStatus} table=${row.name} placement=${placement} isCutOff=${cluster.isCutOff} />`,
   };
-  const data = all.filter((one) => one.name.toLowerCase().includes(filter.toLowerCase()));
-  const tools = html`
-    <input type="search" aria-label="Filter" placeholder="Filter" value=${filter}
-      onInput=${(event) => setFilter(event.target.value)} />`;
+  const data = all.filter((one) => showsInternal || !isInternal(one.name));
+  const tools = html`<${Checkbox} label="Internal tables" value=${showsInternal} onChange=${setShowsInternal} />`;
   return html`
-    <${Panel} title="All tables" tools=${tools} queries=${[tables, sites, replicas]}>${() => html`
-      <${Rows} of=${{ data, columns: tables.columns.slice(0, -4) }} cells=${cells} empty="No tables." />
+    <${Panel} title="All tables" tools=${tools} queries=${[tables, ...placement.queries]}>${() => html`
+      <${Rows} of=${{ data, columns: tables.columns.slice(0, -5) }} cells=${cells} empty="No tables." />
       <p class="quiet">Row counts and sizes are estimates, and can be half a minute old.</p>`}
     <//>
     <${Changes} tables=${all} />`;

@@ -1,12 +1,9 @@
-// The Activity screen: running statements, lock waits, statement statistics and in-doubt transactions.
+// The Sessions screen: running statements, lock waits and in-doubt transactions.
 
 import { html } from '../vendor/preact.js';
+import { Omitted } from '../cluster.js';
 import { Action, Listing, Panel } from '../parts.js';
 import { literal, useQuery } from '../server.js';
-
-const STATEMENTS = `SELECT query, total_ms, calls, mean_ms, p95_ms, failed, rows::float8 / calls AS rows_each,
-       fragments::float8 / calls AS fragments, sites::float8 / calls AS sites, advice
-FROM atoll.statements WHERE fragments > 0 OR failed > 0 ORDER BY total_ms DESC LIMIT 50`;
 
 const RUNNING = `SELECT pid, node, user_name, database, application, state,
   extract(epoch FROM now() - transaction_start) AS seconds, blocked_by, query
@@ -43,13 +40,10 @@ function waitTrees(running) {
   return [tree(roots, 'holds a lock'), tree(holders, 'is in a deadlock')];
 }
 
-export default function Activity() {
-  const [statements, running] = [STATEMENTS, RUNNING].map((sql) => useQuery(sql));
+/** @param {{ cluster: import('../cluster.js').Cluster }} props */
+export default function Sessions({ cluster }) {
+  const running = useQuery(RUNNING);
   const [inDoubt, ended] = [IN_DOUBT, ENDED].map((sql) => useQuery(sql, { period: 10000 }));
-  const advice = (row) => html`
-    <${Action} title="Add an index"
-      note="The query scans the whole table to filter on these columns. Writes are blocked while the index is built."
-      sql=${row.advice} />`;
   const signals = ({ pid, state, query }) => state && pid > 0 && html`
     <div class="row">
       ${state === 'active' && html`<${Action} title="Cancel" note=${query}
@@ -64,12 +58,11 @@ export default function Activity() {
       sql=${(by) => `SELECT atoll.resolve_transaction(${literal(row.transaction_name)}, ${literal(by)})`} />`;
   const cells = { pid: (row) => String(row.pid), blocked_by: (row) => row.blocked_by.join(', ') };
   return html`
+    <${Omitted} cluster=${cluster} what="sessions" />
     <${Listing} title="Open transactions" of=${running} cells=${cells} action=${signals} rowKey=${(row) => row.pid}
       empty="No transaction has been running for more than 0.2 seconds." />
     <${Panel} title="Locks" queries=${[running]}>${waitTrees}<//>
-    <${Listing} title="This node's statements by total time" of=${statements}
-      empty="No statement on this node has accessed a table." cells=${{ advice }}
-      tools=${html`<${Action} title="Reset" sql="SELECT pg_catalog.pg_stat_statements_reset()" />`} />
     <${Listing} title="In-doubt transactions" of=${inDoubt} empty="No transaction is in doubt." action=${resolve} />
-    <${Listing} title="Recent distributed transactions" of=${ended} empty="No distributed transactions." />`;
+    ${!cluster.isCutOff && html`
+      <${Listing} title="Recent distributed transactions" of=${ended} empty="No distributed transactions." />`}`;
 }

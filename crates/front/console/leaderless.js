@@ -1,8 +1,8 @@
-// The Replicas screen: synchronization of leaderless replicas, lost updates and tombstones.
+// The panels for leaderless tables: the synchronization of their replicas, lost updates and tombstones.
 
-import { html } from '../vendor/preact.js';
-import { Finding, Listing, Panel, Rows, distinct, formatCount, formatList } from '../parts.js';
-import { useQuery } from '../server.js';
+import { html } from './vendor/preact.js';
+import { Finding, Listing, Panel, Rows, distinct, formatCount, formatList } from './parts.js';
+import { useQuery } from './server.js';
 
 /** Unreachable and lagging replicas sort first. */
 const REPLICAS = `SELECT table_name, fragment, site, role, reachable, in_sync, received_rows, clock::text AS clock
@@ -32,7 +32,7 @@ function SyncStatus({ replicas }) {
         message="${formatCount(replicas.length, 'replica has', 'replicas have')} received all writes." />`}`;
 }
 
-export default function Replicas() {
+export function Leaderless() {
   const [replicas, lost, tombstones] = [REPLICAS, LOST, TOMBSTONES].map((sql) => useQuery(sql));
   const yesNo = (column) => (replica) => html`
     <span class=${replica[column] ? 'good' : 'bad'}>${replica[column] ? 'yes' : 'no'}</span>`;
