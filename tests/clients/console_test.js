@@ -24,7 +24,7 @@ const injectedName = `"${INJECTION.replaceAll('"', '""')}"`;
 const SECTIONS = {
   Health: ['Overview', 'Nodes', 'Replication'],
   Data: ['Tables', 'Placement'],
-  Performance: ['Statements', 'Sessions', 'Load'],
+  Performance: ['Statements', 'Sessions', 'Load', 'Indexes'],
   Backups: ['Backups'],
   Query: ['Query'],
   Applications: ['API', 'Streams'],
@@ -223,10 +223,26 @@ async function activity(sql) {
   await confirm();
   assert.equal((await ended).code, '57P01');
   await open('Statements');
+  await page.getByText('SELECT id FROM users WHERE name = $1').click();
+  await waitForText('users', page.locator('.plan'));
+  await screenshot('statements');
+  await page.getByLabel('From').fill('2020-01-01T00:00');
+  await page.getByLabel('To', { exact: true }).fill('2020-01-01T01:00');
+  await waitForText('No statement was recorded');
+  await click('Last hour');
   await click('Add an index');
   await waitForText('CREATE INDEX ON users (name)');
   await confirm();
   await page.getByText('Add an index').waitFor({ state: 'detached' });
+
+  await sql.query(`CREATE INDEX ${injectedName.replace('<', '<<')} ON numbers (n)`);
+  await open('Indexes');
+  const unused = page.getByRole('row', { name: /numbers.*unused/ });
+  await click('Drop', unused);
+  await page.getByLabel('I accept').check();
+  await screenshot('indexes');
+  await confirm();
+  await unused.waitFor({ state: 'detached' });
 }
 
 async function load(sql) {

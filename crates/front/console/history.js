@@ -41,17 +41,18 @@ function series(rows, seconds, { column, isTotal }) {
   });
 }
 
-/** @param {{ title: string, plots: Plot[], cluster: import('./cluster.js').Cluster }} props */
-export function History({ title, plots, cluster }) {
+/** @param {{ title: string, plots: Plot[], cluster: import('./cluster.js').Cluster, onPick?: Function }} props */
+export function History({ title, plots, cluster, onPick }) {
   const [span, setSpan] = useState('15 minutes');
   const query = useQuery(history(span), { period: 5000 });
   const tools = html`<${Select} label="Last" value=${span} options=${Object.keys(STEPS)} onSelect=${setSpan} />`;
+  const pick = onPick && ((time) => onPick(time, 1000 * STEPS[span]));
   const silent = cluster.nodes.filter(({ node }) => !query.data?.some((row) => row.node === node));
   const show = (rows) => html`
     ${silent.length > 0 && html`
       <p class="warn">The charts do not include ${formatNodes(silent)}, not even for earlier times.</p>`}
     <div class="plots">
-      ${plots.map((plot) => html`<${Line} ...${plot} series=${series(rows, STEPS[span], plot)} />`)}
+      ${plots.map((plot) => html`<${Line} ...${plot} onPick=${pick} series=${series(rows, STEPS[span], plot)} />`)}
     </div>`;
   return html`<${Panel} title=${title} tools=${tools} queries=${[query]}>${show}<//>`;
 }

@@ -26,9 +26,10 @@ function formatTime(time, first, last) {
 
 /**
  * A chart of series that have the same times. It shows the values under the pointer, or else the last ones.
- * @param {{ title: string, series: Series[], format?: (value: number) => string }} props
+ * @param {{ title: string, series: Series[], format?: (value: number) => string, onPick?: Function }} props
+ *   `onPick` receives the time that the user clicks.
  */
-export function Line({ title, series, format = formatNumber }) {
+export function Line({ title, series, format = formatNumber, onPick }) {
   const [hovered, setHovered] = useState(null);
   const times = series[0]?.points.map(([time]) => time) ?? [];
   if (!times.length) return html`<p class="quiet">${title}: no data yet.</p>`;
@@ -55,7 +56,8 @@ export function Line({ title, series, format = formatNumber }) {
       </figcaption>
       <small class="value-axis">${ticks.map((tick) => html`<span>${format(tick)}</span>`)}</small>
       <svg viewBox="0 0 100 100" preserveAspectRatio="none" role="img" aria-label="max ${format(Math.max(...values))}"
-        onPointerMove=${hover} onPointerLeave=${() => setHovered(null)}>
+        onPointerMove=${hover} onPointerLeave=${() => setHovered(null)}
+        class=${onPick ? 'pickable' : ''} onClick=${() => onPick?.(cursor ?? last)}>
         <path class="grid" d=${`M0 0v100M50 0v100M100 0v100${ticks.map((tick) => `M0 ${y(tick)}h100`).join('')}`} />
         ${cursor !== undefined && html`<path class="grid quiet" d="M${x(cursor)} 0v100" />`}
         ${series.map(({ points }, at) => html`

@@ -43,6 +43,7 @@ const FILES: &[(&str, &str)] = files![
     "screens/query.js",
     "screens/sessions.js",
     "screens/load.js",
+    "screens/indexes.js",
     "screens/statements.js",
     "screens/streams.js",
     "screens/api.js",
