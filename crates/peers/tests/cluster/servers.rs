@@ -81,12 +81,25 @@ impl Node {
     }
 }
 
+/// Waits until all three nodes can be servers, and are if a choice exists. An earlier choice may have only one server.
+fn wait_for_three_servers(nodes: [&Node; 3]) -> TestResult {
+    let is_ready = |node: &&Node| {
+        let sees = |other: &&Node| {
+            other.process.node == node.process.node || node.process.members.is_alive(other.process.node)
+        };
+        node.consensus.voters().len() == 3 && nodes.iter().all(sees)
+    };
+    let updates = |node: &&Node| node.process.handle().block_on(node.timestamps.update_servers()).is_ok();
+    eventually("all nodes are servers", || nodes.iter().all(is_ready) && nodes.iter().all(updates))
+}
+
 #[test]
 fn survives_loss_of_server_disks_one_by_one() -> TestResult {
     let (network, dir, empty_dir) = (Network::default(), tempfile::tempdir()?, tempfile::tempdir()?);
     let one = start(&network, 1, dir.path())?;
     let two = start(&network, 2, dir.path())?;
     let three = start(&network, 3, dir.path())?;
+    wait_for_three_servers([&one, &two, &three])?;
     let mut issued = three.wait_for_timestamps("a cluster of three issues timestamps")?;
     drop(one);
     issued.extend(two.wait_for_timestamps("two servers issue timestamps")?);
@@ -96,11 +109,13 @@ fn survives_loss_of_server_disks_one_by_one() -> TestResult {
     drop(three);
     let three = start(&network, 3, empty_dir.path())?;
     issued.extend(three.wait_for_timestamps("the node with a new disk gets timestamps")?);
+    wait_for_three_servers([&one, &two, &three])?;
     let second_generation = one.wait_for_new_generation(None)?;
     issued.extend(two.wait_for_timestamps("the second generation issues timestamps")?);
     drop(two);
     issued.extend(one.wait_for_timestamps("the node with the new disk acts as a server")?);
     let two = start(&network, 2, empty_dir.path())?;
+    wait_for_three_servers([&one, &two, &three])?;
     two.wait_for_new_generation(None)?;
     one.wait_for_new_generation(Some(&second_generation))?;
     drop(one);
@@ -137,7 +152,7 @@ fn no_request_fails_while_any_one_server_is_silent() -> TestResult {
     let nodes = (1..=3)
         .map(|id| start_with(&network, id, dir.path(), Options::default().timeout))
         .collect::<Result<Vec<_>>>()?;
-    eventually("all nodes vote", || nodes.iter().all(|node| node.consensus.voters().len() == 3))?;
+    wait_for_three_servers([&nodes[0], &nodes[1], &nodes[2]])?;
     let mut issued = vec![];
     for silent in 0..3 {
         for node in &nodes {
