@@ -2,9 +2,16 @@
 //! the cluster metadata.
 //!
 //! The first choice is made as soon as there are [`MIN_FAULT_TOLERANT_SERVERS`] voters, or earlier if a client requests
-//! a timestamp. It is replaced by the next *generation* when one of its servers has lost its store or its vote,
-//! or when more voters allow more servers. The coordinator first *seals* a majority of the old servers: each
-//! durably stops replying and reports its clock. The new generation starts above those clocks, at its *floor*.
+//! a timestamp. It is replaced by the next *generation* when one of its servers has lost its store or its vote, or is
+//! about to leave, or when more voters allow more servers. The coordinator takes three steps:
+//!
+//! 1. It stores the new servers as the *plan*.
+//! 2. It *seals* a majority of the old servers: each durably stops replying and reports its clock.
+//! 3. It stores the new generation, which starts above those clocks, at its *floor*.
+//!
+//! If the change is interrupted, a sealed server asks the coordinator to repeat it. Too few voters may respond by then
+//! for a new choice, so the coordinator can also follow the plan, which needs only a majority of its servers. The plan
+//! does not affect the order of timestamps, because no node serves a generation before the last step.
 //!
 //! Invariant: timestamps stay unique and ordered across generations. Every completed client session of the old
 //! generation received replies at or above its result from a majority of servers. That majority includes a sealed
@@ -15,7 +22,7 @@ use super::{Generation, ServerList, TimestampContext, TimestampRequest};
 use crate::consensus::{Consensus, Registry};
 use crate::wire;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
-use atoll_ports::site::BranchOptions;
+use atoll_ports::site::{Branch, BranchOptions, Meta};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -36,6 +43,9 @@ const FIRST_GENERATION_KEY: &[u8] = b"timestamps";
 /// The metadata key of the current [`ServerChoice`], once the first generation has been replaced.
 const CURRENT_GENERATION_KEY: &[u8] = b"timestamps/generation";
 
+/// The metadata key of an unfinished change: the number of the next generation, and its planned [`ServerSet`].
+const PLAN_KEY: &[u8] = b"timestamps/plan";
+
 /// A set of servers. A server is identified by its node and its store ID, because a replaced store does not contain the
 /// server's clock.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -43,6 +53,30 @@ pub(super) struct ServerSet {
     pub(super) server_list: ServerList,
     /// The random store IDs of all nodes that responded.
     pub(super) stores: BTreeMap<NodeId, u64>,
+}
+
+impl ServerSet {
+    /// Chooses servers from the voters that have reported their stores.
+    fn choose(voters: &[NodeId], stores: &BTreeMap<NodeId, u64>, min_servers: usize) -> Result<ServerSet> {
+        let responded: Vec<NodeId> = voters.iter().copied().filter(|node| stores.contains_key(node)).collect();
+        let needed = voters.len().min(min_servers);
+        if responded.len() < needed {
+            let message = format!(
+                "only {} of {} nodes responded, but {needed} are required as timestamp servers",
+                responded.len(),
+                voters.len()
+            );
+            return Err(Error::new(ErrorKind::SiteUnavailable, message).hint("Start the nodes that are down."));
+        }
+        Ok(ServerSet { server_list: ServerList::choose_from(responded)?, stores: stores.clone() })
+    }
+
+    /// Returns true if a majority of the servers have reported the stores with which they were chosen.
+    fn has_majority(&self, stores: &BTreeMap<NodeId, u64>) -> bool {
+        let servers = &self.server_list.0;
+        let intact = servers.iter().filter(|&node| stores.get(node) == self.stores.get(node));
+        2 * intact.count() > servers.len()
+    }
 }
 
 /// The servers of one generation.
@@ -99,6 +133,8 @@ pub(super) enum Occasion {
     Replace(u64),
     /// This generation is replaced if more servers respond than it has.
     Grow(u64),
+    /// This node is about to be removed. It is replaced if the other servers would tolerate no failure.
+    Leave(NodeId),
 }
 
 /// Sends a request to a node, which may be this node.
@@ -121,54 +157,106 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
             Error::new(ErrorKind::SiteUnavailable, message).hint("Try again in a moment.")
         })?;
         let branch = consensus.coordinator_site(epoch).begin(BranchOptions::default()).await?;
-        let values =
-            || branch.meta().ok_or_else(|| Error::internal("cluster metadata is not available in this branch"));
+        let values = || metadata(&*branch);
         let choice = match ServerChoice::read(|key| values()?.get(key))? {
-            None if occasion == Occasion::Demand => ServerChoice::first(self.candidates(&[], 1).await?),
-            None => ServerChoice::first(self.candidates(&[], MIN_FAULT_TOLERANT_SERVERS).await?),
-            Some(old) if occasion == Occasion::Replace(old.generation.number) => {
-                self.successor(&old, MIN_FAULT_TOLERANT_SERVERS).await?
+            None => {
+                let min_servers = if occasion == Occasion::Demand { 1 } else { MIN_FAULT_TOLERANT_SERVERS };
+                let voters = self.candidates(occasion);
+                let stores = self.poll_stores(&voters, &[]).await;
+                ServerChoice::first(ServerSet::choose(&voters, &stores, min_servers)?)
             }
-            Some(old) if occasion == Occasion::Grow(old.generation.number) => {
-                self.successor(&old, old.servers.server_list.0.len() + 2).await?
-            }
+            Some(old) if self.must_replace(&old, occasion) => self.successor(&old, occasion, epoch).await?,
             Some(current) => return Ok(current),
         };
         let (key, value) = choice.key_and_value()?;
         values()?.put(key, Some(value));
+        values()?.put(PLAN_KEY, None);
         branch.commit().await?;
         let (servers, generation) = (&choice.servers.server_list.0, choice.generation.number);
         tracing::info!(?servers, generation, "chose the timestamp servers of this cluster");
         Ok(choice)
     }
 
-    /// Chooses servers from the voters that respond. The result also has the stores of the `old_servers` that respond.
-    async fn candidates(&self, old_servers: &[NodeId], min_servers: usize) -> Result<ServerSet> {
-        let voters = self.context.consensus.voters();
-        let mut nodes = old_servers.to_vec();
-        nodes.retain(|node| !voters.contains(node) && self.context.consensus.address(*node).is_some());
-        nodes.extend(&voters);
-        let store_of =
-            async |node: &NodeId| Some((*node, self.nodes.call_node(*node, TimestampRequest::Store).await.ok()?));
-        let stores: BTreeMap<NodeId, u64> = join_all(nodes.iter().map(store_of)).await.into_iter().flatten().collect();
-        let responded = || stores.keys().copied().filter(|node| voters.contains(node));
-        let needed = voters.len().min(min_servers);
-        if responded().count() < needed {
-            let message = format!(
-                "only {} of {} nodes responded, but {needed} are required as timestamp servers",
-                responded().count(),
-                voters.len()
-            );
-            return Err(Error::new(ErrorKind::SiteUnavailable, message).hint("Start the nodes that are down."));
-        }
-        let server_list = ServerList::choose_from(responded())?;
-        Ok(ServerSet { server_list, stores })
+    /// Returns the voters that may become servers.
+    fn candidates(&self, occasion: Occasion) -> Vec<NodeId> {
+        let mut voters = self.context.consensus.voters();
+        voters.retain(|node| occasion != Occasion::Leave(*node));
+        voters
     }
 
-    async fn successor(&self, old: &ServerChoice, min_servers: usize) -> Result<ServerChoice> {
-        let servers = self.candidates(&old.servers.server_list.0, min_servers).await?;
-        let floor = self.seal(old, &servers).await?;
-        Ok(ServerChoice { generation: Generation { number: old.generation.number + 1, floor }, servers })
+    fn must_replace(&self, old: &ServerChoice, occasion: Occasion) -> bool {
+        let servers = &old.servers.server_list.0;
+        match occasion {
+            Occasion::Formed | Occasion::Demand => false,
+            Occasion::Replace(generation) | Occasion::Grow(generation) => generation == old.generation.number,
+            Occasion::Leave(node) => {
+                servers.contains(&node)
+                    && servers.len() <= MIN_FAULT_TOLERANT_SERVERS
+                    && self.candidates(occasion).len() >= MIN_FAULT_TOLERANT_SERVERS
+            }
+        }
+    }
+
+    /// Returns the store IDs of the voters and the old servers that respond.
+    async fn poll_stores(&self, voters: &[NodeId], old_servers: &[NodeId]) -> BTreeMap<NodeId, u64> {
+        let mut nodes = old_servers.to_vec();
+        nodes.retain(|node| !voters.contains(node) && self.context.consensus.address(*node).is_some());
+        nodes.extend(voters);
+        let store_of =
+            async |node: &NodeId| Some((*node, self.nodes.call_node(*node, TimestampRequest::Store).await.ok()?));
+        let stores: Vec<Option<(NodeId, u64)>> = join_all(nodes.iter().map(store_of)).await;
+        stores.into_iter().flatten().collect()
+    }
+
+    async fn successor(&self, old: &ServerChoice, occasion: Occasion, epoch: u64) -> Result<ServerChoice> {
+        let (number, old_servers) = (old.generation.number + 1, &old.servers.server_list.0);
+        let voters = self.candidates(occasion);
+        let stores = self.poll_stores(&voters, old_servers).await;
+        let min_servers = match occasion {
+            Occasion::Grow(_) => old_servers.len() + 2,
+            _ => MIN_FAULT_TOLERANT_SERVERS,
+        };
+        let servers = match ServerSet::choose(&voters, &stores, min_servers) {
+            Err(error) if matches!(occasion, Occasion::Replace(_)) => {
+                self.read_plan(number)?.filter(|plan| plan.has_majority(&stores)).ok_or(error)?
+            }
+            chosen => chosen?,
+        };
+        let remaining = self.remaining_servers(&old.servers, &stores)?;
+        self.store_plan(number, &servers, epoch).await?;
+        let floor = self.seal(old, &remaining).await?;
+        Ok(ServerChoice { generation: Generation { number, floor }, servers })
+    }
+
+    /// Returns the planned servers of a generation. Release 0.3.0 does not delete the plans of earlier ones.
+    fn read_plan(&self, generation: u64) -> Result<Option<ServerSet>> {
+        let Some(encoded) = self.context.consensus.value(PLAN_KEY) else { return Ok(None) };
+        let (number, servers): (u64, ServerSet) = wire::decode(&encoded)?;
+        Ok((number == generation).then_some(servers))
+    }
+
+    async fn store_plan(&self, generation: u64, servers: &ServerSet, epoch: u64) -> Result<()> {
+        let (consensus, plan) = (&self.context.consensus, wire::encode(&(generation, servers))?.to_vec());
+        if consensus.value(PLAN_KEY).is_some_and(|stored| stored == plan) {
+            return Ok(());
+        }
+        let branch = consensus.coordinator_site(epoch).begin(BranchOptions::default()).await?;
+        metadata(&*branch)?.put(PLAN_KEY, Some(plan));
+        branch.commit().await.map(drop)
+    }
+
+    /// Returns the old servers that are still members and have their stores. Fails if too few of them have responded.
+    fn remaining_servers(&self, old: &ServerSet, stores: &BTreeMap<NodeId, u64>) -> Result<Vec<NodeId>> {
+        let is_gone = |node: &NodeId| {
+            let has_other_store = stores.get(node).is_some_and(|store| old.stores.get(node) != Some(store));
+            has_other_store || self.context.consensus.address(*node).is_none()
+        };
+        let remaining: Vec<NodeId> = old.server_list.0.iter().copied().filter(|node| !is_gone(node)).collect();
+        let quorum = old.server_list.server_count()?.quorum();
+        if remaining.iter().filter(|node| stores.contains_key(node)).count() < quorum.min(remaining.len()) {
+            return Err(too_few_servers(&remaining, quorum));
+        }
+        Ok(remaining)
     }
 
     async fn seal_server(&self, node: NodeId, generation: u64) -> Option<(NodeId, Timestamp)> {
@@ -176,23 +264,9 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
     }
 
     /// Ends a generation and returns an upper bound on its timestamps.
-    async fn seal(&self, old: &ServerChoice, new: &ServerSet) -> Result<Timestamp> {
-        let ServerSet { server_list, stores } = &old.servers;
-        let is_gone = |node: &NodeId| {
-            let has_other_store = new.stores.get(node).is_some_and(|store| stores.get(node) != Some(store));
-            has_other_store || self.context.consensus.address(*node).is_none()
-        };
-        let remaining: Vec<NodeId> = server_list.0.iter().copied().filter(|node| !is_gone(node)).collect();
+    async fn seal(&self, old: &ServerChoice, remaining: &[NodeId]) -> Result<Timestamp> {
+        let server_list = &old.servers.server_list;
         let quorum = server_list.server_count()?.quorum();
-        let needed = quorum.min(remaining.len());
-        let too_few = || {
-            let message =
-                format!("cannot replace the timestamp servers unless {needed} of nodes {remaining:?} respond");
-            Error::new(ErrorKind::SiteUnavailable, message).hint("Start the nodes that are down, or remove them.")
-        };
-        if remaining.iter().filter(|node| new.stores.contains_key(node)).count() < needed {
-            return Err(too_few());
-        }
         // Also seal a server that was removed but is still running. Its response is not required.
         let mut responses: FuturesUnordered<_> =
             server_list.0.iter().map(|node| self.seal_server(*node, old.generation.number)).collect();
@@ -205,7 +279,7 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
             }
         }
         if bounds.len() < quorum && !remaining.iter().all(|node| bounds.contains_key(node)) {
-            return Err(too_few());
+            return Err(too_few_servers(remaining, quorum));
         }
         let highest = bounds.values().copied().fold(old.generation.floor, Timestamp::max);
         if bounds.len() >= quorum {
@@ -213,4 +287,14 @@ impl<N: NodeCaller> ServerChooser<'_, N> {
         }
         Ok(Timestamp(highest.0.max(self.context.members.cluster_time()).saturating_add(LOST_GENERATION_GAP)))
     }
+}
+
+fn metadata(branch: &dyn Branch) -> Result<&dyn Meta> {
+    branch.meta().ok_or_else(|| Error::internal("cluster metadata is not available in this branch"))
+}
+
+fn too_few_servers(remaining: &[NodeId], quorum: usize) -> Error {
+    let needed = quorum.min(remaining.len());
+    let message = format!("cannot replace the timestamp servers unless {needed} of nodes {remaining:?} respond");
+    Error::new(ErrorKind::SiteUnavailable, message).hint("Start the nodes that are down, or remove them.")
 }

@@ -255,6 +255,15 @@ impl ClusterTimestamps {
         Ok(())
     }
 
+    /// Replaces a server before its node is removed, if the others would tolerate no failure. Call it on the
+    /// coordinator.
+    ///
+    /// # Errors
+    /// Returns `SiteUnavailable` on another node, or if too few nodes respond.
+    pub async fn prepare_removal(&self, node: NodeId) -> Result<()> {
+        self.adopt(self.choose(Occasion::Leave(node)).await?).map(drop)
+    }
+
     async fn call<T: DeserializeOwned>(
         &self,
         node: NodeId,

@@ -3,14 +3,17 @@
 use super::process::{CLUSTER, Process, address};
 use super::{TestResult, eventually};
 use atoll_adapters::transport::memory::Network;
-use atoll_model::{NodeId, Result, Timestamp};
+use atoll_macros::dyn_async;
+use atoll_model::{Error, NodeId, Result, Timestamp};
 use atoll_peers::consensus::Registry;
 use atoll_peers::consensus::{self, Consensus};
 use atoll_peers::coordinator::{self, Coordination};
 use atoll_peers::timestamps::{ClusterTimestamps, Options, TimestampContext};
-use atoll_ports::transport::Service;
+use atoll_ports::transport::{RpcHandler, Service};
+use bytes::Bytes;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 struct Node {
@@ -81,6 +84,28 @@ impl Node {
     }
 }
 
+/// A timestamp server whose responses to requests to seal it are lost.
+struct LostSeals {
+    timestamps: Arc<ClusterTimestamps>,
+    count: Arc<AtomicUsize>,
+}
+
+/// The variant number of a request to seal a server. It follows the version byte.
+const SEAL_VARIANT: u8 = 5;
+
+#[dyn_async]
+impl RpcHandler for LostSeals {
+    async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
+        let is_seal = request.get(1) == Some(&SEAL_VARIANT);
+        let response = self.timestamps.handle_call(from, request).await?;
+        if !is_seal {
+            return Ok(response);
+        }
+        self.count.fetch_add(1, Ordering::SeqCst);
+        Err(Error::internal("the response was lost"))
+    }
+}
+
 /// Waits until all three nodes can be servers, and are if a choice exists. An earlier choice may have only one server.
 fn wait_for_three_servers(nodes: [&Node; 3]) -> TestResult {
     let is_ready = |node: &&Node| {
@@ -126,6 +151,64 @@ fn survives_loss_of_server_disks_one_by_one() -> TestResult {
         issued.iter().all(|issued| u128::from(issued.0) < soon),
         "no generation should have skipped ahead: {issued:?}"
     );
+    Ok(())
+}
+
+#[test]
+fn interrupted_change_of_servers_finishes_while_a_new_server_is_down() -> TestResult {
+    let (network, dir, empty_dir) = (Network::default(), tempfile::tempdir()?, tempfile::tempdir()?);
+    let mut one = start(&network, 1, dir.path())?;
+    let mut two = start(&network, 2, dir.path())?;
+    let three = start(&network, 3, dir.path())?;
+    let mut issued = one.wait_for_timestamps("the cluster issues timestamps")?;
+    wait_for_three_servers([&one, &two, &three])?;
+
+    // The change needs responses from both remaining servers, so every attempt fails after it has sealed them.
+    let seals = Arc::new(AtomicUsize::new(0));
+    for node in [&mut one, &mut two] {
+        let handler = LostSeals { timestamps: node.timestamps.clone(), count: seals.clone() };
+        node.process.register_handler(Service::Timestamps, Arc::new(handler));
+    }
+    drop(three);
+    let three = start(&network, 3, empty_dir.path())?;
+    eventually("the new node votes", || [&one, &two].iter().all(|node| node.consensus.voters().len() == 3))?;
+    let earlier = seals.load(Ordering::SeqCst);
+    eventually("a later attempt has sealed a server", || seals.load(Ordering::SeqCst) > earlier + 2)?;
+
+    drop(three);
+    for node in [&mut one, &mut two] {
+        node.process.register_handler(Service::Timestamps, node.timestamps.clone());
+    }
+    issued.extend(one.wait_for_timestamps("two nodes finish the change")?);
+
+    let three = start(&network, 3, empty_dir.path())?;
+    wait_for_three_servers([&one, &two, &three])?;
+    drop(one);
+    issued.extend(three.wait_for_timestamps("the node that was down acts as a server")?);
+    assert!(issued.is_sorted_by(|a, b| a < b), "{issued:?}");
+    Ok(())
+}
+
+#[test]
+fn leaving_server_is_replaced_before_its_removal() -> TestResult {
+    let (network, dir) = (Network::default(), tempfile::tempdir()?);
+    let mut nodes = (1..=3).map(|id| start(&network, id, dir.path())).collect::<Result<Vec<_>>>()?;
+    let mut issued = nodes[0].wait_for_timestamps("the cluster issues timestamps")?;
+    wait_for_three_servers([&nodes[0], &nodes[1], &nodes[2]])?;
+    nodes.push(start(&network, 4, dir.path())?);
+    eventually("the fourth node votes", || nodes.iter().all(|node| node.consensus.voters().len() == 4))?;
+
+    let prepares = |node: &Node| node.process.handle().block_on(node.timestamps.prepare_removal(NodeId(1))).is_ok();
+    eventually("the coordinator replaces the first node", || nodes.iter().any(prepares))?;
+    let choice = |node: &Node| node.consensus.value(b"timestamps/generation");
+    eventually("all nodes have the choice", || nodes.iter().all(|node| choice(node) == choice(&nodes[0])))?;
+
+    // Only one of the old servers remains.
+    eventually("the third node knows the fourth", || nodes[2].process.members.is_alive(NodeId(4)))?;
+    let remaining = nodes.split_off(2);
+    drop(nodes);
+    issued.extend(remaining[0].wait_for_timestamps("the last two nodes issue timestamps")?);
+    assert!(issued.is_sorted_by(|a, b| a < b), "{issued:?}");
     Ok(())
 }
 

@@ -145,6 +145,9 @@ impl Links for TermLinks {
     }
 
     async fn remove_node(&self, node: NodeId) -> Result<()> {
+        if let Err(error) = self.terms.timestamps.prepare_removal(node).await {
+            tracing::info!(%error, "could not replace a timestamp server before its removal");
+        }
         self.terms.consensus.remove(node).await?;
         // Until a removed timestamp server is replaced, the service survives one failure fewer.
         if node != self.terms.me
