@@ -134,7 +134,8 @@ impl Agents {
     ) -> Result<Timestamp> {
         let Decision { transaction, prepared: peers, .. } = decision;
         // The prepared branches make the agent keep the outcome for as long as this node may ask for it.
-        let request = VoteRequest { id: transaction.commit_id(), floor, peers, is_parallel: false, finished_through };
+        let (id, allowance) = (transaction.commit_id(), branch.commit_allowance());
+        let request = VoteRequest { id, floor, peers, is_parallel: false, finished_through, allowance };
         let error = match branch.vote(request).await {
             Err(error) if !is_rejection(&error) => error,
             result => return result.map(|at| Timestamp(at.micros)),

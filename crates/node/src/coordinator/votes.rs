@@ -73,9 +73,12 @@ impl GroupCommit {
         self.branches.iter().map(|(group, _)| *group).collect()
     }
 
+    fn allowance(&self) -> Duration {
+        self.branches.iter().map(|(_, branch)| branch.commit_allowance()).sum()
+    }
+
     fn timeout(&self) -> Duration {
-        let allowance: Duration = self.branches.iter().map(|(_, branch)| branch.commit_allowance()).sum();
-        self.coordinator.options.timeout + allowance
+        self.coordinator.options.timeout + self.allowance()
     }
 
     async fn run(self) -> Result<Timestamp> {
@@ -97,12 +100,12 @@ impl GroupCommit {
     /// Collects the votes, and returns the commit timestamp.
     async fn decide(&self, floor: CommitTime) -> Result<CommitTime> {
         let (id, is_parallel) = (self.id.commit_id(), self.is_parallel());
-        let finished_through = self.coordinator.finished_through(self.id);
+        let (finished_through, allowance) = (self.coordinator.finished_through(self.id), self.allowance());
         let (sent_at, mut votes) = (Instant::now(), vec![]);
         for (group, branch) in &self.branches {
             let mut peers = self.groups();
             peers.retain(|peer| peer != group);
-            votes.push(branch.vote(VoteRequest { id, floor, peers, is_parallel, finished_through }));
+            votes.push(branch.vote(VoteRequest { id, floor, peers, is_parallel, finished_through, allowance }));
         }
         let (votes, mut tally) = (join_all(votes).await, Tally::new(self.groups()));
         for ((group, _), vote) in self.branches.iter().zip(votes) {

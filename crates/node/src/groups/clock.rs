@@ -8,7 +8,11 @@ use atoll_protocol::parallel::{GroupClock, Ticket};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Notify;
+
+/// The further time that a read waits for a bulk load. It also limits the allowance of any other commit.
+const LOAD_WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What a commit writes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -18,6 +22,9 @@ pub(super) struct Writes {
     pub(super) rows: Option<Vec<u64>>,
     /// True if it is logged in parts.
     pub(super) is_large: bool,
+    /// The further time that the votes of all participants may need. It is not logged, so a later leader has none.
+    #[serde(skip)]
+    pub(super) allowance: Duration,
 }
 
 /// What a read covers.
@@ -101,12 +108,19 @@ impl LeaderClock {
         !self.any(awaited, |writes| writes.overlap(scope))
     }
 
-    /// Returns true if a read waits for a large transaction.
-    pub(super) fn awaits_load(&self, awaited: Awaited, scope: Scope) -> bool {
-        self.any(awaited, |writes| writes.is_large && writes.overlap(scope))
+    /// Returns how much longer than usual a read waits, because a transaction is large in this group or in another.
+    pub(super) fn extra_wait(&self, awaited: Awaited, scope: Scope) -> Duration {
+        let mut longest = Duration::ZERO;
+        self.any(awaited, |writes| {
+            if writes.overlap(scope) {
+                longest = longest.max(if writes.is_large { LOAD_WAIT_TIMEOUT } else { writes.allowance });
+            }
+            longest >= LOAD_WAIT_TIMEOUT
+        });
+        longest.min(LOAD_WAIT_TIMEOUT)
     }
 
-    fn any(&self, awaited: Awaited, predicate: impl Fn(&Writes) -> bool) -> bool {
+    fn any(&self, awaited: Awaited, predicate: impl FnMut(&Writes) -> bool) -> bool {
         let mut clock = self.clock.lock();
         match awaited {
             Awaited::Through(at) => {
@@ -144,7 +158,7 @@ mod tests {
     #[test]
     fn read_waits_for_the_commits_that_write_its_rows() {
         let (clock, fragment) = (Arc::new(LeaderClock::default()), FragmentId(1));
-        let writes = Writes { fragments: vec![fragment], rows: Some(vec![7]), is_large: false };
+        let writes = Writes { fragments: vec![fragment], rows: Some(vec![7]), ..Writes::default() };
         let (pending, _) = clock.propose(CommitTime::at(1), writes, true);
         let snapshot = Awaited::Through(CommitTime::at(2));
         assert!(clock.admits(snapshot, Scope::Row(fragment, 8)));
@@ -155,5 +169,18 @@ mod tests {
         assert!((&mut read).now_or_never().is_none());
         drop(pending);
         assert!(read.now_or_never().is_some());
+    }
+
+    #[test]
+    fn read_waits_longer_for_a_transaction_that_is_large_in_any_group() {
+        let (clock, fragment) = (Arc::new(LeaderClock::default()), FragmentId(1));
+        let prepare = |row: u64, is_large: bool, seconds: u64| {
+            let allowance = Duration::from_secs(seconds);
+            let writes = Writes { fragments: vec![fragment], rows: Some(vec![row]), is_large, allowance };
+            clock.propose(CommitTime::at(1), writes, true)
+        };
+        let _pending = [prepare(1, false, 0), prepare(2, false, 40), prepare(3, true, 0), prepare(4, false, 9000)];
+        let wait = |row: u64| clock.extra_wait(Awaited::Through(CommitTime::at(2)), Scope::Row(fragment, row));
+        assert_eq!([1, 2, 3, 4, 5].map(|row| wait(row).as_secs()), [0, 40, 600, 600, 0]);
     }
 }

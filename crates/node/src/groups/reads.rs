@@ -22,9 +22,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-/// Time that a read waits for a commit, and the further time for a bulk load.
+/// Time that a read waits for a commit of ordinary size.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-const LOAD_WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) type Batches<T> = BoxStream<'static, Result<T>>;
 
@@ -206,8 +205,7 @@ impl Leader {
         let Leader { handle, clock, .. } = self;
         let waiting = async {
             timeout(WAIT_TIMEOUT, clock.wait(awaited, scope)).await.is_ok()
-                || (clock.awaits_load(awaited, scope)
-                    && timeout(LOAD_WAIT_TIMEOUT, clock.wait(awaited, scope)).await.is_ok())
+                || timeout(clock.extra_wait(awaited, scope), clock.wait(awaited, scope)).await.is_ok()
         };
         if handle.call(waiting.map(Ok)).await? {
             return Ok(());

@@ -20,6 +20,7 @@ use atoll_protocol::group::Index;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Size in memory at which the end of a record is logged as a part.
 const PART_BYTES: usize = 2 << 20;
@@ -46,6 +47,8 @@ pub(super) struct Record {
     /// The hashes of written rows.
     rows: Vec<u64>,
     has_unlisted_rows: bool,
+    /// See [`Writes::allowance`].
+    allowance: Duration,
 }
 
 /// The length of a record, to which it can be cut back.
@@ -94,6 +97,10 @@ impl Record {
             }
         }
         self.rows.dedup();
+    }
+
+    pub(super) fn set_allowance(&mut self, allowance: Duration) {
+        self.allowance = allowance;
     }
 
     /// Returns true if the transaction has certainly written a row.
@@ -193,7 +200,7 @@ impl Record {
 
     /// Waits until all parts are logged, and returns the contents of the transaction's entry.
     pub(super) async fn finish(self) -> Result<TransactionWork> {
-        let Record { parts, pin, tail, footprint, written, rows, has_unlisted_rows, .. } = self;
+        let Record { parts, pin, tail, footprint, written, rows, has_unlisted_rows, allowance, .. } = self;
         invariant!(parts.is_empty() || pin.is_some(), "a transaction with parts has pinned the log");
         let mut ops = Vec::with_capacity(parts.len() + tail.ops.len());
         for (index, extent) in parts {
@@ -202,7 +209,7 @@ impl Record {
         ops.extend(tail.ops);
         let fragments = written.iter().map(|written| written.fragment).collect();
         Ok(TransactionWork {
-            writes: Writes { fragments, rows: (!has_unlisted_rows).then_some(rows), is_large: false },
+            writes: Writes { fragments, rows: (!has_unlisted_rows).then_some(rows), is_large: false, allowance },
             ops: Arc::new(ops),
             locks: tail.locks,
             footprint,

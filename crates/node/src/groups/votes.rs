@@ -80,10 +80,11 @@ impl Leader {
         self: Arc<Self>,
         request: VoteRequest,
         branch: BranchGuard,
-        record: Record,
+        mut record: Record,
         options: BranchOptions,
     ) -> Result<CommitTime> {
-        let VoteRequest { id, floor, peers, is_parallel, finished_through } = request;
+        let VoteRequest { id, floor, peers, is_parallel, finished_through, allowance } = request;
+        record.set_allowance(allowance);
         self.require_node_log()?;
         if !self.gate.lock().enter(id) {
             return Err(Error::new(ErrorKind::SerializationFailure, "commit was rejected because it arrived too late"));

@@ -4,6 +4,7 @@
 
 use atoll_model::{CommitId, CommitOutcome, CommitTime, ParticipantId, VoteStatus};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Ends a branch. See [`Branch::vote`](crate::site::Branch::vote).
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -18,6 +19,8 @@ pub struct VoteRequest {
     pub is_parallel: bool,
     /// The sequence number up to which the coordinator no longer inquires about its commits.
     pub finished_through: u64,
+    /// The [further time](crate::site::Branch::commit_allowance) that all votes may need. Reads wait that much longer.
+    pub allowance: Duration,
 }
 
 /// A request to a group's leader. See [`Site::resolve`](crate::site::Site::resolve).
