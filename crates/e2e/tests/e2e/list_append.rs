@@ -140,7 +140,7 @@ fn three_nodes_are_isolated_across_one_way_cuts() {
 }
 
 #[test]
-fn three_nodes_are_isolated_across_moves_splits_and_clock_jumps() -> io::Result<()> {
+fn three_nodes_are_isolated_across_spreading_moves_splits_and_clock_jumps() -> io::Result<()> {
     let directory = tempfile::tempdir()?;
     let (clock, next) = (directory.path().join("clock"), directory.path().join("next"));
     fs::write(&clock, "+0")?;
@@ -154,8 +154,11 @@ fn three_nodes_are_isolated_across_moves_splits_and_clock_jumps() -> io::Result<
         await_query_result(client, &offset, &[hours.to_string().as_str()]);
     };
     for &level in share(&LEVELS[1..], 1, 2) {
-        let workload = Workload::new(&cluster, &addresses(&cluster), SHARDED, level.0);
+        let workload = Workload::new(&cluster, &addresses(&cluster), "", level.0);
         let history = workload.run(|| {
+            workload.await_commits(10);
+            // Automatic spreading makes the same change, but waits for a moment without long transactions.
+            run(client, "ALTER TABLE lists SET (fragments = 12)");
             for _ in 0..rounds() {
                 workload.await_commits(10);
                 jump(client, 1);
