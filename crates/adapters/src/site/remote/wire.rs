@@ -204,7 +204,8 @@ pub(super) enum SiteRequest<'a> {
     Finish(SiteId, Cow<'a, PreparedName>, bool),
     /// The [`Outcome`] of a commit that was sent to the given server process.
     Outcome { server_process_id: u64, commit: u64 },
-    /// An error, after which the sender consults all nodes. Only versions 8 to 10 send it.
+    /// An error, after which the sender consults all nodes. Only versions 8 to 10 send it, so it is only needed until
+    /// release 0.5.0. A placeholder must then keep the numbers of the later variants.
     CommitActivity(SiteId, std::time::Duration),
     /// `bool`. Since version 8.
     InsertGuarded(ReplicaRef, Cow<'a, GuardedInsert>),
