@@ -29,7 +29,7 @@ pub(super) fn attach(binder: &Binder<'_>, table: &Table, partition: &Partition, 
     let bounds = fragment::bounds(binder, table, &partition.bound)?;
     check_can_attach(catalog, table, child)?;
     check_columns(table, child)?;
-    let is_own = |member: &str| !table.has_constraint(member) || table.partition_member(member).is_some();
+    let is_own = |member: &str| !is_inherited(catalog, table, child, member);
     check_gains_no_privileges(binder, table, child, is_own)?;
     if column::visible(table).zip(column::visible(child)).any(|(first, second)| first.name != second.name) {
         bound.warning("01000", format!("columns of \"{name}\" now have the order of those of \"{}\"", table.name));
@@ -64,6 +64,22 @@ pub(super) fn attach(binder: &Binder<'_>, table: &Table, partition: &Partition, 
         }
     }
     copy_members(&preview.after(bound)?, child, is_own, &table.name, Some(&name), bound)
+}
+
+/// Returns true if a constraint of `child` equals the one of that name which applies to all of `table`.
+fn is_inherited(catalog: &Catalog, table: &Table, child: &Table, name: &str) -> bool {
+    let definition = |owner: &Table| {
+        let (check, key) =
+            (owner.checks.iter().find(|own| own.name == name), owner.foreign_keys.iter().find(|own| own.name == name));
+        (check.map(|own| own.expression.clone()), key.and_then(|own| declaration(catalog, owner, own).ok()))
+    };
+    let own = definition(child);
+    (own.0.is_some() || own.1.is_some()) && is_shared(table, name) && own == definition(table)
+}
+
+/// Returns true if `table` has a constraint of that name which applies to all its fragments.
+fn is_shared(table: &Table, name: &str) -> bool {
+    table.has_constraint(name) && table.partition_member(name).is_none()
 }
 
 /// Checks that the selected indexes and constraints of `child` bring no code that would run as another owner.
@@ -233,20 +249,23 @@ fn copy_members(
             alter_constraint::add_resolved(binder, table, fragment, constraint, validator, bound)
         })
     };
+    // A member gets a generated name if a constraint of the whole target has its own.
+    let kept = |name: &str| {
+        let is_taken = binder.catalog.table(target).is_some_and(|table| is_shared(table, name));
+        (!is_taken).then(|| name.to_owned())
+    };
     for name in source.index_names().filter(|name| is_selected(name)) {
-        let free = Some(name.clone()).filter(|name| !binder.catalog.names.contains_key(&target.sibling(name)));
+        let free = kept(name).filter(|name| !binder.catalog.names.contains_key(&target.sibling(name)));
         let index = NewIndex::declare(free, partition_member::definition_of(source, name), source.has_constraint(name));
         add(name, TableConstraint::Unique(index))?;
     }
     for check in source.checks.iter().filter(|check| is_selected(&check.name)) {
         let condition = partition_member::without_guards(source, &check.name, &check.expression).unwrap_or_default();
-        add(
-            &check.name,
-            TableConstraint::Check { name: Some(check.name.clone()), expr: &parse_expression(&condition)? },
-        )?;
+        add(&check.name, TableConstraint::Check { name: kept(&check.name), expr: &parse_expression(&condition)? })?;
     }
     for key in source.foreign_keys.iter().filter(|key| is_selected(&key.name)) {
-        add(&key.name, TableConstraint::ForeignKey(declaration(binder.catalog, source, key)?))?;
+        let new = NewForeignKey { name: kept(&key.name), ..declaration(binder.catalog, source, key)? };
+        add(&key.name, TableConstraint::ForeignKey(new))?;
     }
     Ok(())
 }
