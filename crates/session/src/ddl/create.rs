@@ -100,13 +100,34 @@ fn constrain_fragment(
     mut bound: BoundDdl,
 ) -> Result<BoundDdl> {
     let mut preview = CatalogPreview::new(binder, &BoundDdl::empty(bound.tag));
-    for element in elements {
-        if let TableElement::Constraint(constraint) = element {
-            let (binder, table) = preview.table_after(&bound, table)?;
-            alter_constraint::add(&binder, table, Some(fragment), constraint, None, &mut bound)?;
+    for (constraint, name) in constraints(elements) {
+        let (binder, table) = preview.table_after(&bound, table)?;
+        match (&constraint.kind, name.map(|name| column::find(table, name)).transpose()?) {
+            (ConstraintKind::NotNull, Some(own)) if own.not_null => {}
+            (ConstraintKind::NotNull, Some(own)) => {
+                not_null::add(&binder, table, Some(fragment), constraint, &own.name, &mut bound)?;
+            }
+            _ => alter_constraint::add(&binder, table, Some(fragment), constraint, name, &mut bound)?,
         }
     }
     Ok(bound)
+}
+
+/// Returns true if an element only restricts rows. The other properties of a column belong to the whole table.
+fn has_only_constraints(element: &TableElement) -> bool {
+    use ConstraintKind as K;
+    match element {
+        TableElement::Column(own) => {
+            own.collation.is_none()
+                && !own.constraints.is_empty()
+                && !own
+                    .constraints
+                    .iter()
+                    .any(|clause| matches!(clause.kind, K::Default(_) | K::Generated(_) | K::Identity(_)))
+        }
+        TableElement::Constraint(_) => true,
+        TableElement::Like { .. } => false,
+    }
 }
 
 /// Records the storage parameters and the names of NOT NULL constraints of a new table, and the comments that it copies.
@@ -156,8 +177,9 @@ fn reject_unsupported_clauses(create: &CreateTable) -> Result<()> {
         Error::unsupported("CREATE TABLE … OF is not supported")
     } else if !inherits.is_empty() {
         Error::unsupported("table inheritance is not supported").hint("Use PARTITION BY to split a table.")
-    } else if partition_of.is_some() && elements.iter().any(|element| !matches!(element, TableElement::Constraint(_))) {
-        Error::unsupported("a fragment cannot have its own column options").hint("Declare them on its table.")
+    } else if partition_of.is_some() && !elements.iter().all(has_only_constraints) {
+        Error::unsupported("a fragment cannot have its own column options other than constraints")
+            .hint("Declare them on its table.")
     } else if partition_of.is_some() && partition_by.is_some() {
         Error::unsupported("a fragment cannot be fragmented further")
     } else if *kind == ObjectKind::Topic && (query.is_some() || !site_options.is_empty()) {
