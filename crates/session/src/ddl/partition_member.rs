@@ -6,8 +6,8 @@
 use super::names::column_names;
 use super::{Binder, BoundDdl, DdlStep, index, table_name, validation};
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, IndexDefinition, NewIndex, PartitionMember, RangeBound,
-    Result, Table, TableChange, Value, choose_name,
+    Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, IndexDefinition, NewIndex, PartitionMember,
+    RangeBound, Result, Table, TableChange, Value, choose_name,
 };
 use atoll_query::schema::DEFINITION_SETTINGS;
 use atoll_query::{datums, user_types};
@@ -48,9 +48,13 @@ pub(super) fn add_index(
     }
     // Several fragments can each have a primary key.
     definition.primary = false;
+    let (is_plain, has_one_key) =
+        (!definition.unique && !definition.is_exclusion(), table.fragmentation_positions().len() == 1);
     let guards = match guards(binder.catalog, table, fragment) {
         // Without guards, the index also covers the other fragments. That changes no result.
-        Err(_) if !definition.unique && !definition.is_exclusion() => vec![],
+        Err(_) if is_plain => vec![],
+        // Queries would rarely imply the guards on several columns, and so could not use the index.
+        Ok(_) if is_plain && !has_one_key => vec![],
         other => other?,
     };
     let (count, own) = (guards.len(), definition.predicate.as_deref().map(parse_expression).transpose()?);
@@ -145,17 +149,15 @@ pub(super) fn guard_check(
 fn guards(catalog: &Catalog, table: &Table, fragment: &str) -> Result<Vec<Expr>> {
     let unsupported = || {
         Error::unsupported(format!("fragment \"{fragment}\" cannot have its own CHECK or unique constraint"))
-            .detail("This requires list or range bounds on a single column.")
+            .detail("This requires list or range bounds.")
     };
-    let [position] = table.fragmentation_positions()[..] else { return Err(unsupported()) };
-    let key = &table.columns[position];
-    let (column, ty) = (|| build::column(&key.name), user_types::column_type(catalog, key)?);
-    let literal = |value: &Value| {
-        datums::from_column(value.clone(), key, &ty).map(|value| build::string(&value.to_text(&DEFINITION_SETTINGS)))
-    };
-    match &table.fragments.iter().find(|other| other.name == fragment).ok_or_else(unsupported)?.bounds {
-        FragmentBounds::List(values) => {
-            let list: Vec<_> = values.iter().filter(|value| !value.is_null()).map(literal).collect::<Result<_>>()?;
+    let keys: Vec<_> = table.fragmentation_positions().into_iter().map(|position| &table.columns[position]).collect();
+    let bounds = &table.fragments.iter().find(|other| other.name == fragment).ok_or_else(unsupported)?.bounds;
+    match (bounds, keys.as_slice()) {
+        (FragmentBounds::List(values), [key]) => {
+            let column = || build::column(&key.name);
+            let listed = values.iter().filter(|value| !value.is_null());
+            let list: Vec<_> = listed.map(|value| literal(catalog, key, value)).collect::<Result<_>>()?;
             let is_listed =
                 Expr::from(ExprKind::InList { operand: Box::new(column()), list: list.clone(), negated: false });
             Ok(vec![match &list[..] {
@@ -167,13 +169,38 @@ fn guards(catalog: &Catalog, table: &Table, fragment: &str) -> Result<Vec<Expr>>
                 _ => is_listed,
             }])
         }
-        FragmentBounds::Range { from, to } => {
-            let guard = |bounds: &[RangeBound], operator| match bounds {
-                [RangeBound::Value(value)] => literal(value).map(|bound| build::binary(column(), operator, bound)),
-                _ => Ok(build::is_not_null(column())),
-            };
-            Ok(vec![guard(from, ">=")?, guard(to, "<")?])
+        (FragmentBounds::Range { from, to }, [_, later @ ..]) => {
+            let mut all =
+                vec![range_guard(catalog, &keys, from, [">=", ">"])?, range_guard(catalog, &keys, to, ["<", "<="])?];
+            // No range holds a key with a NULL, but a comparison of rows stops at the first difference.
+            all.extend(later.iter().map(|key| build::is_not_null(build::column(&key.name))));
+            Ok(all)
         }
         _ => Err(unsupported()),
     }
+}
+
+/// Compares the key with the values of a bound that precede its first MINVALUE or MAXVALUE. The second operator applies
+/// before MAXVALUE, where the bound follows all keys that begin with these values.
+fn range_guard(catalog: &Catalog, keys: &[&Column], bound: &[RangeBound], operators: [&str; 2]) -> Result<Expr> {
+    let (mut columns, mut values) = (vec![], vec![]);
+    for (key, part) in keys.iter().zip(bound) {
+        let RangeBound::Value(value) = part else { break };
+        columns.push(build::column(&key.name));
+        values.push(literal(catalog, key, value)?);
+    }
+    if values.is_empty() {
+        return Ok(build::is_not_null(build::column(&keys[0].name)));
+    }
+    let operator = operators[usize::from(matches!(bound.get(values.len()), Some(RangeBound::Max)))];
+    let operand = |mut fields: Vec<Expr>| match fields.len() {
+        1 => fields.remove(0),
+        _ => Expr::from(ExprKind::Row { fields, explicit: true }),
+    };
+    Ok(build::binary(operand(columns), operator, operand(values)))
+}
+
+fn literal(catalog: &Catalog, key: &Column, value: &Value) -> Result<Expr> {
+    let ty = user_types::column_type(catalog, key)?;
+    datums::from_column(value.clone(), key, &ty).map(|value| build::string(&value.to_text(&DEFINITION_SETTINGS)))
 }
