@@ -15,7 +15,7 @@ pub(crate) use clock::{SESSION_CLOCK, clock_setting};
 pub(crate) use values::{Forwarding, isolation, mode, text_of};
 
 use atoll_model::text::DateStyle;
-use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result, Zone};
+use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Result};
 use atoll_ports::calls::CallSettings;
 use atoll_ports::site::{BranchOptions, ReadConsistency};
 use atoll_query::access::Identity;
@@ -26,7 +26,7 @@ use parsed::ParsedSettings;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
-use values::{format_duration, read_only_error, validate};
+use values::{format_duration, parse_zone, read_only_error, validate};
 
 /// Maximum number of user-defined settings in a session.
 const MAX_CUSTOM_SETTINGS: usize = 1024;
@@ -217,7 +217,7 @@ impl Settings {
             }
             if matches!(name, "TimeZone" | "DateStyle" | "IntervalStyle" | "bytea_output" | "extra_float_digits") {
                 // Stored values have already been validated.
-                let zone = Zone::parse_setting(&self.values["TimeZone"]).unwrap_or_default();
+                let zone = parse_zone(&self.values["TimeZone"]).unwrap_or_default();
                 let formats = atoll_model::OutputFormats::from_settings(|name| self.values[name].as_str());
                 self.identity.zone = zone.with_dates(self.date_style()).with_formats(formats);
             }
