@@ -5,6 +5,7 @@
 
 use super::binder::Binder;
 use super::clause::{self, Clause};
+use super::scope::Item;
 use super::{Context, coerce, column_name, dml, from};
 use crate::algebra::{ColumnId, Expr, ExprKind, FunctionCall, Table};
 use crate::catalog::CastContext;
@@ -39,6 +40,8 @@ pub(crate) struct Annotations {
     pub keys: Vec<Arc<Table>>,
     /// The merged names of each join, by the address of its node, because a join has no position.
     pub joins: HashMap<usize, Vec<Name>>,
+    /// The alias that names an item of functions in FROM and all its columns, by the label of its first call.
+    pub function_aliases: HashMap<u32, tree::Alias>,
     /// True if the tree has syntax or functions that release 0.3.0 lacks.
     pub has_newer_sql: bool,
     /// The composite type and the field behind each column of a function in FROM.
@@ -192,6 +195,16 @@ pub(super) fn join(b: &mut Binder<'_>, join: &tree::Join, merged: &[(Name, Colum
 pub(super) fn fields(b: &mut Binder<'_>, ty: &Type, columns: &[(Name, ColumnId)]) {
     if let (Some(annotations), Some(_)) = (&mut b.annotations, &ty.row) {
         annotations.fields.extend(columns.iter().enumerate().map(|(index, (_, id))| (*id, (ty.base().clone(), index))));
+    }
+}
+
+/// Records the names of an item of functions in FROM and of its columns.
+pub(super) fn function_alias(b: &mut Binder<'_>, syntax: &tree::FromFunctions, item: &Item) {
+    if let (Some((first, _)), Some(name)) = (syntax.calls.first(), &item.name)
+        && let Some(annotations) = at(b, first.position)
+    {
+        let columns = item.star_columns().iter().map(|(column, _)| column.clone()).collect();
+        annotations.function_aliases.insert(first.position.0, tree::Alias { name: name.clone(), columns });
     }
 }
 

@@ -57,6 +57,10 @@ pub(super) fn bind(b: &mut Binder<'_>, syntax: &FromFunctions) -> Result<Source>
     named.extend(ordinality.map(|column| ("ordinality".into(), column)));
     let scalar = named.len() == 1 && calls.iter().all(|call| !call.expand);
     let item = from::declare(b, Item { scalar, ..Item::new(first_name, named) }, syntax.alias.as_ref())?;
+    // Column aliases are positional, and the fields of a named type can change.
+    if syntax.column_types.is_empty() && !calls.iter().any(|call| call.expand && call.expr.ty.user.is_some()) {
+        super::annotations::function_alias(b, syntax, &item);
+    }
     b.scopes.current().locks.check_unlockable(item.name.as_deref().unwrap_or_default(), "a function")?;
     Ok(Source::new(type_call::validate_rows(b, Relation::Functions { calls, ordinality })?, item))
 }

@@ -10,9 +10,10 @@ use super::labels::Labels;
 use crate::bind::Annotations;
 use crate::catalog::TypeId;
 use crate::syntax::tree::{
-    Expr, ExprKind as K, LikeKind, Literal, Position, QualifiedName, QuantifiedSource, Query, Target, TypeName, Window,
+    Expr, ExprKind as K, FromItem, LikeKind, Literal, Position, QualifiedName, QuantifiedSource, Query, Target,
+    TypeName, Window,
 };
-use crate::syntax::visit::{Visitor, walk_expr, walk_query, walk_window};
+use crate::syntax::visit::{Visitor, walk_expr, walk_query, walk_source, walk_window};
 use crate::syntax::{build, parse_type};
 use crate::types::{Datum, Settings, Type};
 use std::mem;
@@ -214,6 +215,16 @@ impl Visitor for Expander<'_> {
 
     fn query(&mut self, query: &mut Query) {
         self.with_casts(false, |v| walk_query(v, query));
+    }
+
+    fn source(&mut self, item: &mut FromItem) {
+        if let FromItem::Functions(functions) = item
+            && let Some(label) = functions.calls.first().map(|(call, _)| call.position.0)
+            && let Some(alias) = self.annotations.function_aliases.remove(&label)
+        {
+            functions.alias = Some(alias);
+        }
+        walk_source(self, item);
     }
 
     fn window(&mut self, window: &mut Window) {
