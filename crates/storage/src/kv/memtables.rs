@@ -8,7 +8,8 @@
 //! those snapshots are retained. Test: `trimming_memory_preserves_snapshots_and_files`.
 
 use super::error::lsm_error;
-use super::row_cache::RowCache;
+use super::range_cache::{self, RangeCache};
+use super::row_cache::{self, RowCache};
 use super::store::{Published, Shared};
 use atoll_model::Result;
 use atoll_model::memory::BUDGET;
@@ -22,11 +23,22 @@ pub(crate) struct Snapshots {
     /// The snapshots that may be in use, oldest first, each with its sequence number in the LSM engine.
     taken: Mutex<Vec<(u64, Weak<Published>)>>,
     pub(super) row_cache: Arc<RowCache>,
+    pub(super) range_cache: Arc<RangeCache>,
 }
 
 impl Snapshots {
-    pub(super) fn new(row_cache: RowCache) -> Self {
-        Snapshots { taken: Mutex::default(), row_cache: Arc::new(row_cache) }
+    pub(super) fn new(cache_bytes: u64) -> Self {
+        Snapshots {
+            taken: Mutex::default(),
+            row_cache: Arc::new(RowCache::new(row_cache::capacity(cache_bytes))),
+            range_cache: Arc::new(RangeCache::new(range_cache::capacity(cache_bytes))),
+        }
+    }
+
+    /// Empties the row and range caches, because any key may have changed at `timestamp`.
+    pub(super) fn clear_caches(&self, timestamp: u64) {
+        self.row_cache.clear(timestamp);
+        self.range_cache.clear(timestamp);
     }
 
     /// Takes a snapshot that contains the commits up to `timestamp`.
@@ -37,7 +49,8 @@ impl Snapshots {
             let in_use = all.len();
             all.reserve(in_use);
         }
-        let published = Arc::new(Published { timestamp, snapshot: db.snapshot(), row_cache: self.row_cache.clone() });
+        let (row_cache, range_cache) = (self.row_cache.clone(), self.range_cache.clone());
+        let published = Arc::new(Published { timestamp, snapshot: db.snapshot(), row_cache, range_cache });
         all.push((published.snapshot.seqno(), Arc::downgrade(&published)));
         published
     }
@@ -70,7 +83,7 @@ pub(crate) fn trim(shared: &Shared) -> Result<u64> {
     if is_outdated && bytes > active + 2 * shared.options.memtable_bytes {
         shared.await_round()?;
     }
-    Ok(bytes + shared.db.cache_size() + shared.snapshots.row_cache.bytes())
+    Ok(bytes + shared.db.cache_size() + shared.snapshots.row_cache.bytes() + shared.snapshots.range_cache.bytes())
 }
 
 /// Drops the versions of a tree that no snapshot reads. Returns the approximate size of the remaining memtables.

@@ -21,6 +21,7 @@ mod piece;
 mod prepared;
 mod priority;
 mod purge;
+mod range_cache;
 mod reads;
 mod record;
 mod request;

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The options for opening a [`super::Store`].
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// The size of the block and row caches shared by all sites, in bytes. They fill as data is read.
+    /// The size of the block, row and range caches shared by all sites, in bytes. They fill as data is read.
     pub cache_bytes: u64,
     /// The size in bytes at which a site's memtable is flushed to an SSTable.
     pub memtable_bytes: u64,

@@ -124,19 +124,21 @@ impl Store {
     ) -> Result<u64> {
         let prefix = fragment.to_be_bytes();
         let mut purge = Purge::new(self, space, &prefix, epoch);
+        let is_large = self.fragment_size(space, fragment).bytes > self.options().memtable_bytes;
         // The first keys must never reappear, because in a group's log they say whether the member is valid.
-        if self.fragment_size(space, fragment).bytes > self.options().memtable_bytes
+        if is_large
             && let Some(next) = fragment.checked_add(1)
             && purge.delete_chunk().await?
         {
             purge.priority = priority;
             purge.drop_files(Slice::new(&next.to_be_bytes())).await?;
-            let deleted = purge.finish().await?;
-            // A compaction may have discarded keys after the files were dropped.
-            self.shared.snapshots.row_cache.clear(self.timestamp());
-            return Ok(deleted);
         }
-        purge.finish().await
+        let deleted = purge.finish().await?;
+        if is_large {
+            // A compaction may have discarded keys after the files were dropped, also for an earlier, cancelled purge.
+            self.shared.snapshots.clear_caches(self.timestamp());
+        }
+        Ok(deleted)
     }
 }
 
@@ -270,7 +272,7 @@ impl FilePurge {
 
     /// Publishes a snapshot without the removed keys.
     fn publish(&self) -> Result<()> {
-        self.shared.await_round().map(|timestamp| self.shared.snapshots.row_cache.clear(timestamp))
+        self.shared.await_round().map(|timestamp| self.shared.snapshots.clear_caches(timestamp))
     }
 
     /// Returns false on a timeout.
@@ -329,8 +331,10 @@ mod tests {
             write(&store, &space, (0..8000).map(|row| key(5, row)).chain([key(4, 0), key(6, 0)])).await?;
             let old = store.begin(TxnOptions::default());
             assert!(old.get(&space, &key(5, 4500))?.is_some());
+            assert_eq!(old.view(&space).scan_prefix(&key(5, 4500), false).count(), 1);
             assert_eq!(store.purge_fragment(&space, 5, 0).await?, CHUNK_KEYS as u64);
             assert!(store.view(space.clone()).get(&key(5, 4500))?.is_none());
+            assert_eq!(store.view(space.clone()).scan_prefix(&key(5, 4500), false).count(), 0);
             store.trim_memory(0)?;
             assert_eq!(keys(&old, &space)?.len(), 8002);
             write(&store, &space, [key(5, 4000)]).await?;
@@ -357,9 +361,11 @@ mod tests {
             space.keyspace.rotate_memtable_and_wait()?;
             let old = store.begin(TxnOptions::default());
             assert!(old.get(&space, &key(5, 4500))?.is_some());
+            assert_eq!(old.view(&space).scan_prefix(&key(5, 4500), false).count(), 1);
             let _other_purge = store.purge_locks.of(&key(6, 0)).write_owned().await;
             assert_eq!(store.purge_fragment_with(&space, 5, 0, Priority::low()).await?, 2500);
             assert!(store.view(space.clone()).get(&key(5, 4500))?.is_none());
+            assert_eq!(store.view(space.clone()).scan_prefix(&key(5, 4500), false).count(), 0);
             store.trim_memory(0)?;
             assert_eq!(keys(&old, &space)?.len(), 5002);
             write(&store, &space, [key(5, 4000)]).await?;

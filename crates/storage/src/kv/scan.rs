@@ -5,6 +5,7 @@
 
 use super::error::lsm_error;
 use super::load::Merge;
+use super::range_cache::{Entry, Recording};
 use super::store::Space;
 use super::undo::Overlay;
 use super::value::StoredValue;
@@ -14,13 +15,13 @@ use atoll_model::Result;
 use fjall::{Readable, Slice};
 use std::cmp::Ordering;
 use std::iter::Peekable;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 /// An iterator over keys and values.
 pub struct Scan {
     space: Arc<Space>,
-    base: fjall::Iter,
+    base: Base,
     /// Present if the scan must undo commits.
     overlay: Option<Box<Overlay>>,
     reverse: bool,
@@ -28,7 +29,15 @@ pub struct Scan {
     /// A committed entry that was read ahead. It is held here while the transaction's own writes with earlier keys are
     /// returned.
     lookahead: Option<(Slice, Slice)>,
-    base_ended: bool,
+}
+
+/// The remaining entries of the snapshot.
+enum Base {
+    /// The recording is present while the range may fit in the range cache.
+    Tree(fjall::Iter, Option<Recording>),
+    /// The positions that remain in a cached range.
+    Cached(Range<usize>, Arc<[Entry]>),
+    Ended,
 }
 
 /// Returns true if the bounds show that the range is empty.
@@ -66,20 +75,31 @@ pub(crate) fn upper_bound(bound: Bound<&[u8]>) -> Bound<Slice> {
 }
 
 impl Scan {
-    pub(crate) fn new(view: &View, lower: Bound<Slice>, upper: Bound<Slice>, reverse: bool) -> Scan {
+    /// If `prefix` is given, the range must consist of exactly the keys that start with it.
+    pub(crate) fn new(
+        view: &View,
+        lower: Bound<Slice>,
+        upper: Bound<Slice>,
+        reverse: bool,
+        prefix: Option<&[u8]>,
+    ) -> Scan {
         let View { space, snapshot, past, own_writes, .. } = view;
         let overlay = past.as_ref().map(|past| Box::new(Overlay::new(past, &(lower.clone(), upper.clone()), reverse)));
         let empty = is_empty(&(lower.as_ref(), upper.as_ref()));
         let own_writes = own_writes.as_ref().map(|own_writes| {
             own_writes.bulk_load.range(own_writes.map.clone(), bytes(&lower), bytes(&upper), reverse).peekable()
         });
+        let (cache, timestamp) = (&snapshot.range_cache, snapshot.timestamp);
         let base = if empty {
-            // The LSM engine may not accept inverted bounds, so use a valid placeholder range that is never read.
-            snapshot.snapshot.range(&space.keyspace, Slice::new(b"")..=Slice::new(b""))
+            // The LSM engine may not accept inverted bounds.
+            Base::Ended
+        } else if let Some(entries) = prefix.and_then(|prefix| cache.get(space.index, prefix, timestamp)) {
+            Base::Cached(0..entries.len(), entries)
         } else {
-            snapshot.snapshot.range(&space.keyspace, (lower, upper))
+            let recording = prefix.map(|prefix| Recording::new(cache.clone(), space.index, prefix, timestamp));
+            Base::Tree(snapshot.snapshot.range(&space.keyspace, (lower, upper)), recording)
         };
-        Scan { space: space.clone(), base, overlay, reverse, own_writes, lookahead: None, base_ended: empty }
+        Scan { space: space.clone(), base, overlay, reverse, own_writes, lookahead: None }
     }
 
     fn committed(&mut self) -> Option<Result<(Slice, Slice)>> {
@@ -91,7 +111,7 @@ impl Scan {
         if entry.is_ok() {
             self.overlay = Some(overlay);
         } else {
-            self.base_ended = true;
+            self.base = Base::Ended;
         }
         entry.transpose()
     }
@@ -99,18 +119,31 @@ impl Scan {
     /// Returns the next entry of the snapshot.
     #[inline]
     fn current(&mut self) -> Option<Result<(Slice, Slice)>> {
-        if self.base_ended {
-            return None;
-        }
-        let entry = if self.reverse { self.base.next_back() } else { self.base.next() };
+        let (entries, recording) = match &mut self.base {
+            Base::Tree(entries, recording) => (entries, recording),
+            Base::Cached(positions, entries) => {
+                let position = if self.reverse { positions.next_back() } else { positions.next() };
+                return position.map(|position| Ok(entries[position].clone()));
+            }
+            Base::Ended => return None,
+        };
+        let entry = if self.reverse { entries.next_back() } else { entries.next() };
         match entry.map(fjall::Guard::into_inner) {
             None => {
-                self.base_ended = true;
+                if let Some(recording) = recording.take() {
+                    recording.finish(self.reverse);
+                }
+                self.base = Base::Ended;
                 None
             }
-            Some(Ok(entry)) => Some(Ok(entry)),
+            Some(Ok(entry)) => {
+                if recording.as_mut().is_some_and(|recording| !recording.push(&entry)) {
+                    *recording = None;
+                }
+                Some(Ok(entry))
+            }
             Some(Err(e)) => {
-                self.base_ended = true;
+                self.base = Base::Ended;
                 Some(Err(lsm_error("reading", self.space.keyspace.path(), &e)))
             }
         }

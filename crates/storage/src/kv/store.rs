@@ -25,6 +25,7 @@ use super::memtables::{self, Snapshots};
 use super::options::StoreOptions;
 use super::prepared::PreparedSummary;
 use super::purge::PurgeLocks;
+use super::range_cache::{self, RangeCache};
 use super::record;
 use super::request::{Queue, Task};
 use super::row_cache::{self, RowCache};
@@ -87,6 +88,7 @@ pub(crate) struct Published {
     pub(crate) timestamp: u64,
     pub(crate) snapshot: Snapshot,
     pub(super) row_cache: Arc<RowCache>,
+    pub(super) range_cache: Arc<RangeCache>,
 }
 
 /// The state shared by transactions, the committer and the store's handle.
@@ -204,7 +206,7 @@ impl Store {
         let (clock, epoch) = (read_u64(&metadata, CLOCK_KEY, &lsm)?, read_u64(&metadata, EPOCH_KEY, &lsm)?);
         bulk::recover(&db, &metadata).map_err(|e| lsm_error("undoing an unfinished load in", &lsm, &e))?;
         let mut committer = Committer::new(clock, epoch);
-        let snapshots = Snapshots::new(RowCache::new(row_cache::capacity(options.cache_bytes)));
+        let snapshots = Snapshots::new(options.cache_bytes);
         let shared = Arc::new(Shared {
             published: ArcSwap::new(snapshots.take(&db, committer.now())),
             snapshots,
@@ -590,8 +592,9 @@ fn open_lsm(lsm: &Path, options: &StoreOptions, compactions: &Arc<Compactions>) 
     if let Err(error) = tree_options::update_stored(lsm) {
         tracing::warn!(directory = %lsm.display(), %error, "could not update the options of the store");
     }
+    let cache_bytes = options.cache_bytes;
     let db = Database::builder(lsm)
-        .cache_size(options.cache_bytes - row_cache::capacity(options.cache_bytes))
+        .cache_size(cache_bytes - row_cache::capacity(cache_bytes) - range_cache::capacity(cache_bytes))
         .worker_threads(options.workers.max(1))
         .max_journaling_size(options.journal_bytes.max(64 << 20))
         .manual_journal_persist(true)

@@ -10,9 +10,10 @@ use super::store::{Published, Space, Store};
 use super::tracking::KeySpan;
 use super::undo::Past;
 use super::value::StoredValue;
-use super::writes::SiteWriteSet;
+use super::writes::{MAX_KEY, SiteWriteSet};
 use atoll_model::Result;
 use fjall::Slice;
+use fjall::util::prefix_to_range;
 use parking_lot::Mutex;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -100,6 +101,17 @@ impl View {
     pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
         let (lower, upper) = (lower_bound(lower), upper_bound(upper));
         self.record_range_read(lower.clone(), upper.clone());
-        Scan::new(self, lower, upper, reverse)
+        Scan::new(self, lower, upper, reverse, None)
+    }
+
+    /// Scans the keys with a prefix, through the range cache. Use it for ranges that are usually short.
+    pub(crate) fn scan_prefix(&self, prefix: &[u8], reverse: bool) -> Scan {
+        if prefix.len() > MAX_KEY {
+            // No key is that long, so the range is empty.
+            return self.scan(Bound::Included(prefix), Bound::Excluded(prefix), reverse);
+        }
+        let (lower, upper) = prefix_to_range(prefix);
+        self.record_range_read(lower.clone(), upper.clone());
+        Scan::new(self, lower, upper, reverse, Some(prefix))
     }
 }

@@ -11,7 +11,7 @@
 //!
 //! Invariant: a transaction that writes an entry holds the exclusive lock on the entry's unique values.
 
-use super::key::{byte_range, describe, encode_value, key_prefix};
+use super::key::{byte_range, describe, encode_value, extend_prefix, key_prefix};
 use super::row::{RowReader, corrupt, encode_row};
 use atoll_model::{ColumnId, Error, ErrorKind, HiddenValue, Index, Result, Row, SqlType, Table, Value, packed};
 use fjall::Slice;
@@ -295,6 +295,12 @@ impl TableCodec {
             encode_value(ty, value, true, &mut key)?;
         }
         Ok(Some(key))
+    }
+
+    /// Returns the prefix of the storage keys in `index` (0 is the primary key) that have these leading values.
+    pub(super) fn prefix(&self, fragment: u32, index: u16, values: &[Value]) -> Result<Vec<u8>> {
+        let types = if index == 0 { &self.key } else { &self.index(index)?.columns };
+        extend_prefix(key_prefix(fragment, index), types, index != 0, values)
     }
 
     /// Converts a key range of `index` (0 is the primary key) to a range of storage keys.

@@ -140,6 +140,25 @@ pub(crate) fn after_prefix(mut prefix: Vec<u8>) -> Option<Vec<u8>> {
     None
 }
 
+/// Appends the values of the leading key columns to `prefix`.
+///
+/// # Errors
+/// See [`encode_value`].
+pub(super) fn extend_prefix(
+    mut prefix: Vec<u8>,
+    types: &[(usize, SqlType)],
+    nullable: bool,
+    values: &[Value],
+) -> Result<Vec<u8>> {
+    if values.len() > types.len() {
+        return Err(Error::internal("key range bound has more columns than the key"));
+    }
+    for ((_, ty), value) in types.iter().zip(values) {
+        encode_value(ty, value, nullable, &mut prefix)?;
+    }
+    Ok(prefix)
+}
+
 /// A byte range with an inclusive start and an optional exclusive end.
 pub(crate) type ByteRange = (Vec<u8>, Option<Vec<u8>>);
 
@@ -154,16 +173,7 @@ pub(crate) fn byte_range(
     lower: &Bound<Vec<Value>>,
     upper: &Bound<Vec<Value>>,
 ) -> Result<ByteRange> {
-    let encode = |values: &[Value]| -> Result<Vec<u8>> {
-        if values.len() > types.len() {
-            return Err(Error::internal("key range bound has more columns than the key"));
-        }
-        let mut out = prefix.to_vec();
-        for ((_, ty), value) in types.iter().zip(values) {
-            encode_value(ty, value, nullable, &mut out)?;
-        }
-        Ok(out)
-    };
+    let encode = |values: &[Value]| extend_prefix(prefix.to_vec(), types, nullable, values);
     // `None` means that no key is greater than the lower bound, so the range is empty.
     let from = match lower {
         Bound::Unbounded => Some(prefix.to_vec()),

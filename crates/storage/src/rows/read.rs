@@ -35,6 +35,14 @@ impl ScanPlan {
     fn max_batch_rows(&self) -> usize {
         self.batch_size.min(self.limit.unwrap_or(usize::MAX)).clamp(1, 1 << 20)
     }
+
+    /// Returns the values of the leading columns, if the range consists of the keys that start with them.
+    fn fixed_values(&self) -> Option<&[Value]> {
+        match (&self.lower, &self.upper) {
+            (Bound::Included(lower), Bound::Included(upper)) if lower == upper => Some(lower.as_slice()),
+            _ => None,
+        }
+    }
 }
 
 /// The encoded rows of a range.
@@ -115,8 +123,12 @@ impl TableCodec {
     }
 
     fn stored_rows(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<StoredRows> {
-        let (lower, upper) = self.range(fragment, plan.index, &plan.lower, &plan.upper)?;
-        let scan = view.scan(as_bytes(&lower), as_bytes(&upper), plan.reverse);
+        let scan = if let Some(values) = plan.fixed_values() {
+            view.scan_prefix(&self.prefix(fragment, plan.index, values)?, plan.reverse)
+        } else {
+            let (lower, upper) = self.range(fragment, plan.index, &plan.lower, &plan.upper)?;
+            view.scan(as_bytes(&lower), as_bytes(&upper), plan.reverse)
+        };
         let index = self.indexes.iter().position(|index| index.id == plan.index);
         let needs_rows = |index: &usize| !plan.columns.iter().all(|at| self.indexes[*index].covered.contains(at));
         let rows = index.filter(needs_rows).map(|index| (view.clone(), index));
