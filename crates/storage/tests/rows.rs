@@ -372,6 +372,41 @@ async fn enforces_primary_key_and_unique_indexes() -> TestResult {
     Ok(())
 }
 
+#[tokio::test]
+async fn scans_for_equal_keys_follow_own_and_committed_changes() -> TestResult {
+    let (_dir, store, space) = store()?;
+    let columns = vec![column(0, "a", SqlType::Int4, true), column(1, "b", SqlType::Int4, true)];
+    let t = codec(table(columns, &[0, 1], vec![]));
+    let row = |b: i32| -> Row { vec![Value::Int4(1), Value::Int4(b)] };
+    let find = |txn: &Txn, key: &[Value], limit: Option<usize>| {
+        let bound = Bound::Included(key.to_vec());
+        let plan = ScanPlan { lower: bound.clone(), upper: bound, limit, ..full_scan_plan(2) };
+        let found = scan(&t, txn, &space, &plan).expect("should scan");
+        int4_column(&found, 1).into_iter().flatten().collect::<Vec<i32>>()
+    };
+    let check = |txn: &Txn, expected: &[i32]| {
+        assert_eq!(find(txn, &[Value::Int4(1)], None), expected);
+        for b in [1, 2] {
+            assert_eq!(find(txn, &row(b), None), Vec::from_iter(expected.contains(&b).then_some(b)));
+            assert!(find(txn, &row(b), Some(0)).is_empty());
+        }
+    };
+    let mut before: Vec<i32> = Vec::new();
+    for (change, after) in
+        [(Change::Insert(row(1)), vec![1]), (Change::Insert(row(2)), vec![1, 2]), (Change::Delete(row(1)), vec![2])]
+    {
+        let (old, writer) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
+        t.apply(write_context(&writer, &space), &[change]).await?;
+        check(&writer, &after);
+        check(&old, &before);
+        writer.commit().await?;
+        check(&store.begin(TxnOptions::default()), &after);
+        check(&old, &before);
+        before = after;
+    }
+    Ok(())
+}
+
 /// The LSM engine panics on keys of 64 KiB, so no code path may pass one to it.
 #[tokio::test]
 async fn oversized_keys_are_rejected_and_not_found() -> TestResult {

@@ -51,7 +51,10 @@ struct StoredRows {
     fragment: u32,
     /// The view in which an index scan looks up rows, and the position of the index.
     rows: Option<(View, usize)>,
-    scan: Scan,
+    /// `None` if the range is one primary key.
+    scan: Option<Scan>,
+    /// The row with that key, until it is returned.
+    only_row: Option<Result<StoredValue>>,
     remaining: usize,
 }
 
@@ -123,16 +126,21 @@ impl TableCodec {
     }
 
     fn stored_rows(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<StoredRows> {
-        let scan = if let Some(values) = plan.fixed_values() {
-            view.scan_prefix(&self.prefix(fragment, plan.index, values)?, plan.reverse)
-        } else {
-            let (lower, upper) = self.range(fragment, plan.index, &plan.lower, &plan.upper)?;
-            view.scan(as_bytes(&lower), as_bytes(&upper), plan.reverse)
+        let (scan, only_row) = match plan.fixed_values() {
+            Some(key) if plan.index == 0 && key.len() == self.key.len() => {
+                (None, view.get(&self.row_key(fragment, key)?).transpose())
+            }
+            Some(values) => (Some(view.scan_prefix(&self.prefix(fragment, plan.index, values)?, plan.reverse)), None),
+            None => {
+                let (lower, upper) = self.range(fragment, plan.index, &plan.lower, &plan.upper)?;
+                (Some(view.scan(as_bytes(&lower), as_bytes(&upper), plan.reverse)), None)
+            }
         };
         let index = self.indexes.iter().position(|index| index.id == plan.index);
         let needs_rows = |index: &usize| !plan.columns.iter().all(|at| self.indexes[*index].covered.contains(at));
         let rows = index.filter(needs_rows).map(|index| (view.clone(), index));
-        Ok(StoredRows { codec: self.clone(), fragment, rows, scan, remaining: plan.limit.unwrap_or(usize::MAX) })
+        let remaining = plan.limit.unwrap_or(usize::MAX);
+        Ok(StoredRows { codec: self.clone(), fragment, rows, scan, only_row, remaining })
     }
 
     /// Scans the rows whose storage keys are in `span`, in ascending order.
@@ -144,8 +152,9 @@ impl TableCodec {
         columns: &[usize],
         batch_size: usize,
     ) -> Result<RowBatches> {
-        let (builder, scan) = (BatchBuilder::new(self, columns, batch_size)?, view.scan_span(span));
-        let source = StoredRows { codec: self.clone(), fragment, rows: None, scan, remaining: usize::MAX };
+        let (builder, scan) = (BatchBuilder::new(self, columns, batch_size)?, Some(view.scan_span(span)));
+        let source =
+            StoredRows { codec: self.clone(), fragment, rows: None, scan, only_row: None, remaining: usize::MAX };
         Ok(RowBatches { source, builder })
     }
 }
@@ -168,8 +177,14 @@ impl StoredRows {
     /// Returns the next row. If the scan has no columns, the result may be an index entry, which must not be decoded.
     #[inline]
     fn next_row(&mut self) -> Result<Option<StoredValue>> {
-        let entry = if self.remaining > 0 { self.scan.next() } else { None };
-        let Some((key, stored)) = entry.transpose()? else {
+        if self.remaining == 0 {
+            return Ok(None);
+        }
+        let Some(scan) = &mut self.scan else {
+            self.remaining = 0;
+            return self.only_row.take().transpose();
+        };
+        let Some((key, stored)) = scan.next().transpose()? else {
             self.remaining = 0;
             return Ok(None);
         };
