@@ -12,7 +12,9 @@ use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, Table, UNCONSTRA
 use atoll_ports::session::ResultColumn;
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::catalog::TypeId;
-use atoll_sql::types::{Array, Date, Datum, NO_MODIFIER, Numeric, Settings, Time, Timestamp, TimestampTz, Type};
+use atoll_sql::types::{
+    Array, Date, Datum, NO_MODIFIER, Numeric, Settings, Time, Timestamp, TimestampTz, Type, unpadded,
+};
 use datafusion::arrow::array::{Array as _, ArrayRef, AsArray};
 use datafusion::arrow::datatypes::{Int32Type, Int64Type};
 
@@ -226,7 +228,7 @@ fn plain_value(value: &Datum, ty: &SqlType) -> Option<Value> {
     Some(match (value, ty) {
         (Datum::Null, _) => Value::Null,
         (Datum::Text(value), SqlType::Text | SqlType::Varchar(_)) => Value::Text(value.as_str().to_owned()),
-        (Datum::Bpchar(value), SqlType::Char(_)) => Value::Text(value.trim_end_matches(' ').to_owned()),
+        (Datum::Bpchar(value), SqlType::Char(_)) => Value::Text(unpadded(value).to_owned()),
         (_, SqlType::Text | SqlType::Exact(_)) => return None,
         (Datum::Bool(value), _) => Value::Bool(*value),
         (Datum::Int2(value), _) => Value::Int2(*value),

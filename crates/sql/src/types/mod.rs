@@ -39,6 +39,7 @@ pub use extended::{Extended, Hstore, Language, Tid, TsQuery, TsVector};
 pub use inet::Inet;
 pub use intervals::interval_bounds;
 pub use json::{JsonPath, Jsonb};
+pub use modifier::unpadded;
 pub use numeric::Numeric;
 pub use range::Ranges;
 pub(crate) use range::Span;

@@ -227,11 +227,25 @@ fn pad(text: SmolStr, modifier: i32) -> Result<SmolStr> {
     Ok(append_spaces(&text, missing))
 }
 
+/// The spaces that are added or removed in one step.
+const SPACES: &str = "        ";
+
 fn append_spaces(text: &str, count: usize) -> SmolStr {
-    let mut padded = String::with_capacity(text.len() + count);
+    let length = text.len() + count;
+    let mut padded = String::with_capacity(length + SPACES.len());
     padded.push_str(text);
-    padded.extend(std::iter::repeat_n(' ', count));
-    SmolStr::from(padded)
+    while padded.len() < length {
+        padded.push_str(SPACES);
+    }
+    SmolStr::new(&padded[..length])
+}
+
+/// Returns a `character` value without its trailing spaces.
+pub fn unpadded(mut text: &str) -> &str {
+    while let Some(rest) = text.strip_suffix(SPACES) {
+        text = rest;
+    }
+    text.trim_end_matches(' ')
 }
 
 #[cfg(test)]
@@ -242,6 +256,17 @@ mod tests {
 
     fn ty(name: &str, arguments: &[i32]) -> Result<Type> {
         Type::from_arguments(type_named(name).expect("known type"), arguments)
+    }
+
+    #[test]
+    fn padding_of_any_length_is_added_and_removed() {
+        for text in ["", "é", "a         b", " a\t"] {
+            for count in 0..20 {
+                let padded = append_spaces(text, count);
+                assert_eq!(padded.as_str(), format!("{text}{}", " ".repeat(count)));
+                assert_eq!(unpadded(&padded), text);
+            }
+        }
     }
 
     #[test]

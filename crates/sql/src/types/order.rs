@@ -3,7 +3,7 @@
 //! Invariant: for two values of one type, [`Datum::compare`], [`Datum::equals`] and the bytewise order of the keys
 //! agree. NULL equals NULL and follows all other values, also inside arrays and records.
 
-use super::{Array, Datum, Record, float};
+use super::{Array, Datum, Record, float, unpadded};
 use crate::catalog::TypeId;
 use crate::stack;
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
@@ -187,10 +187,6 @@ fn image(value: &Datum) -> Vec<u8> {
     let mut bytes = Vec::new();
     value.encode(&mut bytes);
     bytes
-}
-
-fn unpadded(text: &str) -> &str {
-    text.trim_end_matches(' ')
 }
 
 /// Compares the elements first, then their number, and then the shapes.

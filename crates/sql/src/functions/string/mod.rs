@@ -15,6 +15,7 @@ mod split;
 mod unicode;
 
 use super::registry::Registry;
+use crate::types::unpadded;
 
 pub(super) fn register(registry: &mut Registry) {
     cast::register(registry);
@@ -26,11 +27,6 @@ pub(super) fn register(registry: &mut Registry) {
     slice::register(registry);
     split::register(registry);
     unicode::register(registry);
-}
-
-/// Returns a `bpchar` value without its padding.
-fn unpadded(text: &str) -> &str {
-    text.trim_end_matches(' ')
 }
 
 /// Returns the value, or the SQLSTATE of the error.
