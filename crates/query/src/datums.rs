@@ -13,7 +13,7 @@ use atoll_ports::session::ResultColumn;
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{
-    Array, Date, Datum, NO_MODIFIER, Numeric, Settings, Time, Timestamp, TimestampTz, Type, unpadded,
+    Array, Date, Datum, Jsonb, NO_MODIFIER, Numeric, Settings, Time, Timestamp, TimestampTz, Type, unpadded,
 };
 use datafusion::arrow::array::{Array as _, ArrayRef, AsArray};
 use datafusion::arrow::datatypes::{Int32Type, Int64Type};
@@ -145,7 +145,7 @@ pub(crate) fn from_array(array: &ArrayRef, ty: &SqlType) -> Result<Vec<Datum>> {
         SqlType::Int4 => array.as_primitive::<Int32Type>().iter().map(Datum::from).collect(),
         SqlType::Int8 => array.as_primitive::<Int64Type>().iter().map(Datum::from).collect(),
         SqlType::Text | SqlType::Varchar(_) => array.as_string::<i32>().iter().map(Datum::from).collect(),
-        SqlType::Exact(_) => {
+        SqlType::Exact(_) | SqlType::Jsonb => {
             let (ty, settings) = (type_of(ty)?, Settings::default());
             let parse = |text: Option<&str>| text.map_or(Ok(Datum::Null), |text| Datum::parse(text, &ty, &settings));
             return array.as_string::<i32>().iter().map(parse).collect();
@@ -187,6 +187,7 @@ fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
             }
         }
         (Value::Exact(value), SqlType::Exact(ExactType::Numeric(_))) => Numeric::parse(value.text())?.into(),
+        (Value::Exact(value), SqlType::Exact(ExactType::Jsonb)) => Jsonb::parse(value.text())?.into(),
         (Value::Exact(value), _) => Datum::parse(value.text(), &type_of(ty)?, &Settings::default())?,
         (Value::Date(i32::MIN), _) => Date::NEG_INFINITY.into(),
         (Value::Date(i32::MAX), _) => Date::INFINITY.into(),

@@ -6,7 +6,7 @@ use super::value::{Input, Output, Value};
 use super::{cannot_call, invalid_argument};
 use crate::functions::registry::{Registry, scalar_functions, set_functions, single_column};
 use crate::functions::{Call, Rows};
-use crate::types::json::{Document, Escapes, Kind, Node, order, parse_index, resolve_index};
+use crate::types::json::{Cursor, Document, Escapes, Kind, Node, order, parse_index, resolve_index};
 use crate::types::{Array, Datum, Jsonb};
 use atoll_model::Result;
 use smol_str::SmolStr;
@@ -20,12 +20,12 @@ pub(super) fn register(registry: &mut Registry) {
         "json_array_element_text" (json: &str, index: i32) => select(json, &[Step::index(index)], Output::Text)?;
         "json_extract_path" (json: &str, path: &Array) => json_path(json, path, Output::Json)?;
         "json_extract_path_text" (json: &str, path: &Array) => json_path(json, path, Output::Text)?;
-        "jsonb_object_field" (json: &Jsonb, key: &str) => json.field(key).cloned();
-        "jsonb_object_field_text" (json: &Jsonb, key: &str) => as_text(json.field(key))?;
-        "jsonb_array_element" (json: &Jsonb, index: i32) => jsonb_element(json, index).cloned();
-        "jsonb_array_element_text" (json: &Jsonb, index: i32) => as_text(jsonb_element(json, index))?;
-        "jsonb_extract_path" (json: &Jsonb, path: &Array) => jsonb_path(json, path).cloned();
-        "jsonb_extract_path_text" (json: &Jsonb, path: &Array) => as_text(jsonb_path(json, path))?;
+        "jsonb_object_field" (json: &Jsonb, key: &str) => Cursor::new(json).field(key).map(Cursor::to_jsonb);
+        "jsonb_object_field_text" (json: &Jsonb, key: &str) => as_text(Cursor::new(json).field(key));
+        "jsonb_array_element" (json: &Jsonb, index: i32) => jsonb_element(json, index).map(Cursor::to_jsonb);
+        "jsonb_array_element_text" (json: &Jsonb, index: i32) => as_text(jsonb_element(json, index));
+        "jsonb_extract_path" (json: &Jsonb, path: &Array) => jsonb_path(json, path).map(Cursor::to_jsonb);
+        "jsonb_extract_path_text" (json: &Jsonb, path: &Array) => as_text(jsonb_path(json, path));
         "json_typeof" | "jsonb_typeof" (json: &Datum) => type_name(json)?;
         "json_array_length" | "jsonb_array_length" (json: &Datum) => array_length(json)?;
         "jsonb_contains" (outer: &Jsonb, inner: &Jsonb) => contains(call, outer, inner)?;
@@ -110,21 +110,18 @@ fn json_path(json: &str, path: &Array, output: Output) -> Result<Datum> {
     steps.map_or(Ok(Datum::Null), |steps| select(json, &steps, output))
 }
 
-fn jsonb_path<'a>(json: &'a Jsonb, path: &Array) -> Option<&'a Jsonb> {
-    strings(path).try_fold(json, |value, step| value.child(step?))
+fn jsonb_path<'a>(json: &'a Jsonb, path: &Array) -> Option<Cursor<'a>> {
+    strings(path).try_fold(Cursor::new(json), |value, step| value.child(step?))
 }
 
 /// As in PostgreSQL, a scalar counts as an array with one element.
-fn jsonb_element(json: &Jsonb, index: i32) -> Option<&Jsonb> {
-    if json.kind() == Kind::Object {
-        return None;
-    }
-    let elements = json.as_elements();
-    elements.get(resolve_index(index, elements.len())?)
+fn jsonb_element(json: &Jsonb, index: i32) -> Option<Cursor<'_>> {
+    let value = Cursor::new(json);
+    if json.kind().is_scalar() { resolve_index(index, 1).map(|_| value) } else { value.element(index) }
 }
 
-fn as_text(value: Option<&Jsonb>) -> Result<Datum> {
-    value.map_or(Ok(Datum::Null), |value| Value::Jsonb(value).to_datum(Output::Text))
+fn as_text(value: Option<Cursor<'_>>) -> Datum {
+    value.filter(|value| value.kind() != Kind::Null).map_or(Datum::Null, |value| Datum::from(&*value.unquoted()))
 }
 
 fn type_name(json: &Datum) -> Result<&'static str> {
@@ -136,7 +133,7 @@ fn array_length(json: &Datum) -> Result<i32> {
     let root = input.root();
     match (root.kind(), root) {
         (Kind::Array, Value::Json(array)) => Ok(array.children().count() as i32),
-        (Kind::Array, Value::Jsonb(array)) => Ok(array.as_elements().len() as i32),
+        (Kind::Array, Value::Jsonb(array)) => Ok(Cursor::new(array).array_length() as i32),
         (Kind::Object, _) => Err(invalid_argument("cannot get array length of a non-array")),
         _ => Err(invalid_argument("cannot get array length of a scalar")),
     }
@@ -148,13 +145,21 @@ fn contains(call: &Call<'_>, outer: &Jsonb, inner: &Jsonb) -> Result<bool> {
 
 /// Returns true if `key` is a key of an object, a string in an array, or the string itself.
 fn has_key(json: &Jsonb, key: &str) -> bool {
-    json.field(key).is_some() || json.as_elements().iter().any(|element| element.as_str() == Some(key))
+    let value = Cursor::new(json);
+    match value.kind() {
+        Kind::Object => value.field(key).is_some(),
+        Kind::Array => value.items().any(|(_, element)| element.is_string(key)),
+        _ => value.is_string(key),
+    }
 }
 
 /// Returns [`has_key`] for each key that is not NULL, without searching an array once for each.
 fn has_keys(json: &Jsonb, keys: &Array) -> Vec<bool> {
+    if json.kind() == Kind::Object {
+        return strings(keys).flatten().map(|key| has_key(json, key)).collect();
+    }
     let elements: HashSet<&str> = json.as_elements().iter().filter_map(Jsonb::as_str).collect();
-    strings(keys).flatten().map(|key| json.field(key).is_some() || elements.contains(key)).collect()
+    strings(keys).flatten().map(|key| elements.contains(key)).collect()
 }
 
 fn each(json: &Datum, output: Output) -> Result<Rows> {

@@ -1,12 +1,16 @@
 //! The `jsonb` type: an immutable tree whose subtrees can be shared.
 //!
+//! An array or object that is read from [canonical text](super::canonical) keeps that text. A [`Cursor`] searches it,
+//! and printing copies it. Its items are built only when they are first dereferenced.
+//!
 //! Invariants:
 //! - The keys of an object are distinct, and sorted by length and then bytewise.
 //! - Numbers are finite.
 //! - An array or object respects the limits on depth and size. A shared subtree counts each time it occurs.
 
-use super::{Document, Escapes, Kind, Node};
-use super::{check_depth, decode_text, edit, encode_text, order, parse_index, printer, quoted_size, resolve_index};
+use super::canonical::Canonical;
+use super::{Cursor, Document, Escapes, Kind, Node};
+use super::{check_depth, decode_text, edit, encode_text, order, printer, quoted_size};
 use crate::stack::grow;
 use crate::types::{Datum, Numeric};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
@@ -14,7 +18,13 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::atomic::{self, AtomicU8};
+use std::sync::{Arc, OnceLock};
+
+/// The number of searches in the text of a value after which building its items is cheaper.
+const MAX_TEXT_SEARCHES: u8 = 16;
+/// The maximum size of an item that keeps its own copy of its container's text.
+const MAX_COPIED_BYTES: usize = 1024;
 
 /// A `jsonb` value.
 #[derive(Clone, PartialEq)]
@@ -39,14 +49,46 @@ pub type Member = (Arc<str>, Jsonb);
 /// The elements of an array or the members of an object. It dereferences to a slice.
 #[derive(Debug)]
 pub struct Container<T> {
-    items: Box<[T]>,
+    items: OnceLock<Box<[T]>>,
+    source: Option<Source<T>>,
     /// The number of bytes in the text format.
     size: usize,
     /// The levels of arrays and objects, including this one.
     depth: usize,
 }
 
+/// The canonical text from which the items of a container can be built.
+#[derive(Debug)]
+struct Source<T> {
+    text: Box<str>,
+    read: fn(Canonical<'_>) -> Box<[T]>,
+    searches: AtomicU8,
+}
+
 impl<T> Container<T> {
+    /// Keeps a copy of the text if `is_lazy` is true, and otherwise reads the items at once.
+    fn from_canonical(value: Canonical<'_>, read: fn(Canonical<'_>) -> Box<[T]>, is_lazy: bool) -> Arc<Self> {
+        let items = if is_lazy { OnceLock::new() } else { OnceLock::from(read(value)) };
+        let source = is_lazy.then(|| Source { text: value.text.into(), read, searches: AtomicU8::new(0) });
+        Arc::new(Container { items, source, size: value.text.len(), depth: value.depth })
+    }
+
+    fn text(&self) -> Option<Canonical<'_>> {
+        self.source.as_ref().map(|source| Canonical { text: &source.text, depth: self.depth })
+    }
+
+    /// Counts a search, and returns the text unless the items should be searched instead.
+    fn text_to_search(&self) -> Option<Canonical<'_>> {
+        let searches = &self.source.as_ref()?.searches;
+        let count = searches.load(atomic::Ordering::Relaxed);
+        if count >= MAX_TEXT_SEARCHES || self.items.get().is_some() {
+            return None;
+        }
+        // A lost update only delays the change to the items.
+        searches.store(count + 1, atomic::Ordering::Relaxed);
+        self.text()
+    }
+
     /// Collects `items`, and stops as soon as they exceed a limit. `measure` returns an item's size and depth.
     fn collect(items: impl Iterator<Item = Result<T>>, measure: fn(&T) -> (usize, usize)) -> Result<Arc<Self>> {
         let (mut collected, mut size, mut depth) = (Vec::new(), 0, 1);
@@ -60,14 +102,15 @@ impl<T> Container<T> {
             check_depth(depth)?;
             collected.push(item);
         }
-        Ok(Arc::new(Container { items: collected.into_boxed_slice(), size: usize::max(size, 2), depth }))
+        let items = OnceLock::from(collected.into_boxed_slice());
+        Ok(Arc::new(Container { items, source: None, size: usize::max(size, 2), depth }))
     }
 }
 
 impl Container<Member> {
     /// Returns the position of the member with the given key.
     pub fn position(&self, key: &str) -> Option<usize> {
-        self.items.binary_search_by(|member| compare_keys(&member.0, key)).ok()
+        self.binary_search_by(|member| compare_keys(&member.0, key)).ok()
     }
 }
 
@@ -75,20 +118,23 @@ impl<T> Deref for Container<T> {
     type Target = [T];
 
     fn deref(&self) -> &[T] {
-        &self.items
+        self.items.get_or_init(|| match (&self.source, self.text()) {
+            (Some(source), Some(text)) => (source.read)(text),
+            _ => Box::default(),
+        })
     }
 }
 
 impl<T: PartialEq> PartialEq for Container<T> {
     fn eq(&self, other: &Self) -> bool {
-        self.size == other.size && grow(|| self.items == other.items)
+        self.size == other.size && grow(|| **self == **other)
     }
 }
 
 impl<T> Drop for Container<T> {
     fn drop(&mut self) {
         if self.depth > 1 {
-            let items = std::mem::take(&mut self.items);
+            let items = self.items.take();
             grow(move || drop(items));
         }
     }
@@ -134,8 +180,38 @@ impl Jsonb {
     /// 22P02 for malformed JSON, 22P05 for `\u0000`, 22003 for a number that is out of range, 54000 or 54001 if the
     /// value exceeds a limit.
     pub fn parse(text: &str) -> Result<Jsonb> {
+        match Canonical::new(text) {
+            Some(value) if check_value_size(text.len()).is_ok() => Ok(Jsonb::from_canonical(value)),
+            _ => Jsonb::parse_tree(text),
+        }
+    }
+
+    /// Like [`Jsonb::parse`], but always builds the whole tree.
+    pub(super) fn parse_tree(text: &str) -> Result<Jsonb> {
         let document = Document::parse(text, Escapes::Representable)?;
         from_node(document.root(), &mut 0)
+    }
+
+    pub(super) fn from_canonical(value: Canonical<'_>) -> Jsonb {
+        read_value(value, true)
+    }
+
+    /// Returns the text of an array or object that has kept it.
+    pub(super) fn kept_text(&self) -> Option<&str> {
+        match self {
+            Jsonb::Array(elements) => elements.text().map(|value| value.text),
+            Jsonb::Object(members) => members.text().map(|value| value.text),
+            _ => None,
+        }
+    }
+
+    /// Returns the text of an array or object, if the next search should use it.
+    pub(super) fn text_to_search(&self) -> Option<Canonical<'_>> {
+        match self {
+            Jsonb::Array(elements) => elements.text_to_search(),
+            Jsonb::Object(members) => members.text_to_search(),
+            _ => None,
+        }
     }
 
     /// Writes the text format.
@@ -172,7 +248,7 @@ impl Jsonb {
     /// XX000 if a step has another type.
     pub fn subscript(&self, path: &[Datum]) -> Result<Option<Jsonb>> {
         let Some(steps) = subscript_steps(path)? else { return Ok(None) };
-        Ok(steps.iter().try_fold(self, |value, step| value.child(step)).cloned())
+        Ok(steps.iter().try_fold(Cursor::new(self), |value, step| value.child(step)).map(Cursor::to_jsonb))
     }
 
     /// Returns `target` after `SET target[a][b]… = value`. Missing arrays and objects on the path are created.
@@ -200,18 +276,10 @@ impl Jsonb {
         members.position(key).map(|position| &members[position].1)
     }
 
-    /// Follows one step of a path: a key of an object, or an index of an array.
-    pub(crate) fn child(&self, step: &str) -> Option<&Jsonb> {
-        match self {
-            Jsonb::Array(elements) => elements.get(resolve_index(parse_index(step)?, elements.len())?),
-            _ => self.field(step),
-        }
-    }
-
     /// Returns the elements of an array. Any other value counts as an array that contains only this value.
     pub(crate) fn as_elements(&self) -> &[Jsonb] {
         match self {
-            Jsonb::Array(elements) => &elements.items,
+            Jsonb::Array(elements) => elements,
             _ => std::slice::from_ref(self),
         }
     }
@@ -219,7 +287,7 @@ impl Jsonb {
     /// Returns the members of an object. Any other value has none.
     pub(crate) fn members(&self) -> &[Member] {
         match self {
-            Jsonb::Object(members) => &members.items,
+            Jsonb::Object(members) => members,
             _ => &[],
         }
     }
@@ -290,6 +358,29 @@ fn number_size(number: &Numeric) -> usize {
     let digits = mantissa.unsigned_abs().checked_ilog10().map_or(1, |log| log as usize + 1);
     let scale = usize::from(number.scale());
     usize::from(mantissa < 0) + digits.max(scale + 1) + usize::from(scale > 0)
+}
+
+fn read_value(value: Canonical<'_>, is_lazy: bool) -> Jsonb {
+    match value.kind() {
+        Kind::Null => Jsonb::Null,
+        Kind::Bool => Jsonb::Bool(value.text == "true"),
+        Kind::Number => Jsonb::Number(Numeric::parse(value.text).expect("a canonical number is in range")),
+        Kind::String => Jsonb::String(Arc::from(value.unquoted())),
+        Kind::Array => Jsonb::Array(Container::from_canonical(value, read_elements, is_lazy)),
+        Kind::Object => Jsonb::Object(Container::from_canonical(value, read_members, is_lazy)),
+    }
+}
+
+fn read_item(item: Canonical<'_>) -> Jsonb {
+    read_value(item, item.text.len() <= MAX_COPIED_BYTES)
+}
+
+fn read_elements(array: Canonical<'_>) -> Box<[Jsonb]> {
+    array.items().map(|(_, element)| read_item(element)).collect()
+}
+
+fn read_members(object: Canonical<'_>) -> Box<[Member]> {
+    object.items().map(|(key, value)| (Arc::<str>::from(key), read_item(value))).collect()
 }
 
 /// Maximum total size of the numbers with an exponent in one value.

@@ -2,6 +2,8 @@
 //!
 //! Invariant: no parsed document and no [`Jsonb`] has more than [`MAX_DEPTH`] levels of arrays and objects.
 
+mod canonical;
+mod cursor;
 mod document;
 pub(crate) mod edit;
 mod jsonb;
@@ -11,6 +13,7 @@ pub(crate) mod path;
 mod printer;
 mod string;
 
+pub(crate) use cursor::Cursor;
 pub use document::validate;
 pub(crate) use document::{Document, Escapes, Node};
 pub use jsonb::{Container, Jsonb, Member};

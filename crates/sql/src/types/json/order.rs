@@ -2,26 +2,29 @@
 //!
 //! Invariant: [`append_key`] encodes exactly the fields that [`compare`] examines, in the same order.
 
-use super::{Jsonb, Member};
+use super::{Cursor, Jsonb, Kind, Member};
 use crate::stack::grow;
 use atoll_model::Result;
 use std::cmp::Ordering;
 
-/// Returns the position of a value's kind in the order.
-fn rank(value: &Jsonb) -> u8 {
-    match value {
-        Jsonb::Null => 1,
-        Jsonb::String(_) => 2,
-        Jsonb::Number(_) => 3,
-        Jsonb::Bool(_) => 4,
-        Jsonb::Array(_) => 5,
-        Jsonb::Object(_) => 6,
+/// The maximum number of items that containment looks for in the text of a value. Each takes linear time.
+const MAX_ITEMS_IN_TEXT: usize = 8;
+
+/// Returns the position of a kind in the order.
+fn rank(kind: Kind) -> u8 {
+    match kind {
+        Kind::Null => 1,
+        Kind::String => 2,
+        Kind::Number => 3,
+        Kind::Bool => 4,
+        Kind::Array => 5,
+        Kind::Object => 6,
     }
 }
 
 /// PostgreSQL stores a top-level scalar as an array with one element, so a top-level empty array sorts before it.
 fn is_empty_array(value: &Jsonb) -> bool {
-    matches!(value, Jsonb::Array(elements) if elements.is_empty())
+    value.kind() == Kind::Array && value.text_size() == "[]".len()
 }
 
 pub(super) fn compare(a: &Jsonb, b: &Jsonb) -> Ordering {
@@ -35,7 +38,7 @@ fn compare_nested(a: &Jsonb, b: &Jsonb) -> Ordering {
         (Jsonb::Bool(a), Jsonb::Bool(b)) => a.cmp(b),
         (Jsonb::Array(_), Jsonb::Array(_)) => compare_items(a.as_elements(), b.as_elements(), compare_nested),
         (Jsonb::Object(_), Jsonb::Object(_)) => compare_items(a.members(), b.members(), compare_members),
-        _ => rank(a).cmp(&rank(b)),
+        _ => rank(a.kind()).cmp(&rank(b.kind())),
     }
 }
 
@@ -49,30 +52,35 @@ fn compare_items<T>(a: &[T], b: &[T], compare_item: fn(&T, &T) -> Ordering) -> O
 }
 
 pub(super) fn append_key(value: &Jsonb, out: &mut Vec<u8>) {
-    if is_empty_array(value) { out.push(0) } else { append_nested_key(value, out) }
+    if is_empty_array(value) { out.push(0) } else { append_nested_key(Cursor::new(value), out) }
 }
 
-fn append_nested_key(value: &Jsonb, out: &mut Vec<u8>) {
-    out.push(rank(value));
-    match value {
-        Jsonb::Null => {}
-        Jsonb::String(text) => append_string_key(text, out),
-        Jsonb::Number(number) => number.append_key(out),
-        Jsonb::Bool(value) => out.push(u8::from(*value)),
-        Jsonb::Array(elements) => grow(|| {
-            out.extend_from_slice(&(elements.len() as u32).to_be_bytes());
-            for element in elements.iter() {
-                append_nested_key(element, out);
-            }
-        }),
-        Jsonb::Object(members) => grow(|| {
-            out.extend_from_slice(&(members.len() as u32).to_be_bytes());
-            for (key, value) in members.iter() {
-                append_string_key(key, out);
-                append_nested_key(value, out);
-            }
-        }),
+fn append_nested_key(value: Cursor<'_>, out: &mut Vec<u8>) {
+    let kind = value.kind();
+    out.push(rank(kind));
+    match kind {
+        Kind::String => append_string_key(&value.unquoted(), out),
+        Kind::Array | Kind::Object => grow(|| append_items_key(value, out)),
+        Kind::Null | Kind::Bool | Kind::Number => match value.to_jsonb() {
+            Jsonb::Number(number) => number.append_key(out),
+            Jsonb::Bool(value) => out.push(u8::from(value)),
+            _ => {}
+        },
     }
+}
+
+/// Appends the number of items, and then the items.
+fn append_items_key(value: Cursor<'_>, out: &mut Vec<u8>) {
+    let (start, mut count) = (out.len(), 0_u32);
+    out.extend_from_slice(&count.to_be_bytes());
+    for (key, item) in value.items() {
+        if value.kind() == Kind::Object {
+            append_string_key(key, out);
+        }
+        append_nested_key(item, out);
+        count += 1;
+    }
+    out[start..start + size_of::<u32>()].copy_from_slice(&count.to_be_bytes());
 }
 
 /// A string contains no zero byte, so one can terminate it.
@@ -86,25 +94,32 @@ fn append_string_key(text: &str, out: &mut Vec<u8>) {
 /// # Errors
 /// Those of `check_interrupt`.
 pub(crate) fn contains(outer: &Jsonb, inner: &Jsonb, check_interrupt: &dyn Fn() -> Result<()>) -> Result<bool> {
-    match outer {
+    let outer = Cursor::new(outer);
+    match outer.kind() {
         // Only at the top level does an array contain a bare scalar.
-        Jsonb::Array(_) if inner.kind().is_scalar() => any_contains(outer.as_elements(), inner, check_interrupt),
+        Kind::Array if inner.kind().is_scalar() => any_contains(outer, inner, check_interrupt),
         _ => contains_nested(outer, inner, check_interrupt),
     }
 }
 
-fn contains_nested(outer: &Jsonb, inner: &Jsonb, check_interrupt: &dyn Fn() -> Result<()>) -> Result<bool> {
-    match (outer, inner) {
-        (Jsonb::Array(_), Jsonb::Array(elements)) => grow(|| {
+fn contains_nested(outer: Cursor<'_>, inner: &Jsonb, check_interrupt: &dyn Fn() -> Result<()>) -> Result<bool> {
+    if outer.kind() != inner.kind() {
+        return Ok(false);
+    }
+    if matches!(outer, Cursor::Text(_)) && inner.as_elements().len().max(inner.members().len()) > MAX_ITEMS_IN_TEXT {
+        return contains_nested(Cursor::Tree(&outer.to_jsonb()), inner, check_interrupt);
+    }
+    match inner {
+        Jsonb::Array(elements) => grow(|| {
             for element in elements.iter() {
                 check_interrupt()?;
-                if !any_contains(outer.as_elements(), element, check_interrupt)? {
+                if !any_contains(outer, element, check_interrupt)? {
                     return Ok(false);
                 }
             }
             Ok(true)
         }),
-        (Jsonb::Object(_), Jsonb::Object(members)) => grow(|| {
+        Jsonb::Object(members) => grow(|| {
             for (key, value) in members.iter() {
                 let Some(candidate) = outer.field(key) else { return Ok(false) };
                 if !contains_nested(candidate, value, check_interrupt)? {
@@ -113,12 +128,13 @@ fn contains_nested(outer: &Jsonb, inner: &Jsonb, check_interrupt: &dyn Fn() -> R
             }
             Ok(true)
         }),
-        _ => Ok(compare_nested(outer, inner).is_eq()),
+        Jsonb::String(text) => Ok(outer.is_string(text)),
+        _ => Ok(compare_nested(&outer.to_jsonb(), inner).is_eq()),
     }
 }
 
-fn any_contains(candidates: &[Jsonb], inner: &Jsonb, check_interrupt: &dyn Fn() -> Result<()>) -> Result<bool> {
-    for candidate in candidates {
+fn any_contains(array: Cursor<'_>, inner: &Jsonb, check_interrupt: &dyn Fn() -> Result<()>) -> Result<bool> {
+    for (_, candidate) in array.items() {
         if contains_nested(candidate, inner, check_interrupt)? {
             return Ok(true);
         }

@@ -36,6 +36,10 @@ fn line_breaks_size(value: &Jsonb, indent: usize) -> usize {
 
 /// `indent` is the indentation of the current line, or `None` to write no line breaks.
 fn write_value(value: &Jsonb, indent: Option<usize>, out: &mut String) {
+    if let (Some(text), None) = (value.kept_text(), indent) {
+        out.push_str(text);
+        return;
+    }
     match value {
         Jsonb::Null => out.push_str("null"),
         Jsonb::Bool(true) => out.push_str("true"),

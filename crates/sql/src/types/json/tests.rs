@@ -99,12 +99,60 @@ fn depth_and_size_are_limited() {
     }
 }
 
+#[test]
+fn only_canonical_text_is_kept() {
+    for text in [r#"{"": [], "b": -0.10, "aa": {"é": "a long \"text\"\n"}}"#, "[0, 10, true, false, null, {}]"] {
+        assert_eq!(jsonb(text).kept_text(), Some(text));
+    }
+    #[rustfmt::skip]
+    let others = [
+        "[1,2]", "[ 1]", "[1] ", "[1e2]", "[-0]", "[-0.00]", r#"["\/"]"#, r#"["\u0041"]"#, r#"{"a":1}"#,
+        r#"{"b": 1, "a": 2}"#, r#"{"aa": 1, "b": 2}"#, r#"{"a": 1, "a": 2}"#, r#"{"\n": 1}"#,
+    ];
+    for text in others {
+        assert_eq!(jsonb(text).kept_text(), None, "{text}");
+    }
+    for text in ["[01]", "[1.]", "[-]", "[1, ]", "[1}", "[truex]", r#"{a": 1}"#, r#"{"a": }"#, "[\"a long\ttext\"]"] {
+        assert_eq!(outcome(Jsonb::parse(text)), "22P02", "{text}");
+    }
+}
+
+#[test]
+fn a_value_that_is_searched_often_is_expanded() {
+    let text = format!("[{}, [1]]", "[\"a\", 1], ".repeat(200) + "null");
+    let value = jsonb(&format!("[{text}]"));
+    assert!(matches!(Cursor::new(&value), Cursor::Text(_)));
+    for _ in 0..100 {
+        let found = value.subscript(&[Datum::Int4(0), Datum::Int4(-1)]).expect("valid subscripts");
+        assert_eq!(found, Some(jsonb("[1]")));
+    }
+    assert!(matches!(Cursor::new(&value), Cursor::Tree(_)));
+    assert_eq!(value.as_elements()[0].to_string(), text);
+}
+
+#[test]
+fn containment_finds_many_items() {
+    let (outer, contains) =
+        ("[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]", |a, b| order::contains(&jsonb(a), &jsonb(b), &|| Ok(())));
+    assert_eq!(outcome(contains(outer, "[9, 8, 7, 6, 5, 4, 3, 2, 1.0]")), "true");
+    assert_eq!(outcome(contains(outer, "[9, 8, 7, 6, 5, 4, 3, 2, 10]")), "false");
+}
+
+/// Follows a path in a tree without a cursor.
+fn follow<'a>(value: &'a Jsonb, path: &[String]) -> Option<&'a Jsonb> {
+    path.iter().try_fold(value, |value, step| match value {
+        Jsonb::Array(elements) => elements.get(resolve_index(parse_index(step)?, elements.len())?),
+        _ => value.field(step),
+    })
+}
+
 fn values() -> impl Strategy<Value = Jsonb> {
     let scalar = prop_oneof![
         Just(Jsonb::Null),
         any::<bool>().prop_map(Jsonb::Bool),
         (-20_i128..20, 0_u16..3).prop_map(|(mantissa, scale)| Jsonb::Number(Numeric::from_scaled(mantissa, scale))),
         "[a\"\n\u{1}é]{0,2}".prop_map(|text| Jsonb::String(text.into())),
+        r#"[a#!é"\\, \]}]{0,20}"#.prop_map(|text| Jsonb::String(text.into())),
     ];
     scalar.prop_recursive(3, 12, 3, |inner| {
         let member = ("[ab]{0,2}", inner.clone()).prop_map(|(key, value)| -> Member { (key.into(), value) });
@@ -127,6 +175,37 @@ proptest! {
         prop_assert_eq!(&Jsonb::parse(&pretty(&value)?)?, &value);
         let contains_itself = order::contains(&value, &value, &|| Ok(()))?;
         prop_assert!(contains_itself);
+    }
+
+    #[test]
+    fn text_is_searched_like_the_tree(
+        tree in values(),
+        other in values(),
+        path in prop::collection::vec("[ab]{0,2}|-?[012]", 0..3),
+    ) {
+        let text = tree.to_string();
+        let (parsed, expected) = (jsonb(&text), follow(&tree, &path));
+        let found = path.iter().try_fold(Cursor::new(&parsed), |value, step| value.child(step));
+        prop_assert_eq!(found.map(Cursor::unquoted), expected.map(Jsonb::unquoted));
+        prop_assert_eq!(found.map(Cursor::to_jsonb), expected.cloned());
+        prop_assert_eq!(key(&jsonb(&text)), key(&tree));
+        for inner in [&other, &tree].into_iter().chain(expected) {
+            let contains = |outer: &Jsonb| order::contains(outer, inner, &|| Ok(())).ok();
+            prop_assert_eq!(contains(&jsonb(&text)), contains(&tree));
+        }
+    }
+
+    #[test]
+    fn changed_text_is_parsed_like_the_tree(
+        value in values(),
+        position in 0_usize..60,
+        removed in 0_usize..2,
+        inserted in r#"[\[\]{},:"\\ abe01.-]?"#,
+    ) {
+        let characters: Vec<char> = value.to_string().chars().collect();
+        let (before, after) = characters.split_at(position % characters.len());
+        let text = format!("{}{inserted}{}", String::from_iter(before), String::from_iter(&after[removed..]));
+        prop_assert_eq!(outcome(Jsonb::parse(&text)), outcome(Jsonb::parse_tree(&text)));
     }
 
     #[test]
