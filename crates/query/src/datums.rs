@@ -16,7 +16,7 @@ use atoll_sql::types::{
     Array, Date, Datum, Jsonb, NO_MODIFIER, Numeric, Settings, Time, Timestamp, TimestampTz, Type, unpadded,
 };
 use datafusion::arrow::array::{Array as _, ArrayRef, AsArray};
-use datafusion::arrow::datatypes::{Int32Type, Int64Type};
+use datafusion::arrow::datatypes::{Float64Type, Int32Type, Int64Type, TimestampMicrosecondType};
 
 /// What PostgreSQL adds to the modifiers of `character`, `character varying` and `numeric`.
 const MODIFIER_OFFSET: i32 = 4;
@@ -144,6 +144,14 @@ pub(crate) fn from_array(array: &ArrayRef, ty: &SqlType) -> Result<Vec<Datum>> {
     Ok(match ty {
         SqlType::Int4 => array.as_primitive::<Int32Type>().iter().map(Datum::from).collect(),
         SqlType::Int8 => array.as_primitive::<Int64Type>().iter().map(Datum::from).collect(),
+        SqlType::Float8 => array.as_primitive::<Float64Type>().iter().map(Datum::from).collect(),
+        SqlType::Timestamp(_) | SqlType::TimestampTz(_) => {
+            let mut values = Vec::with_capacity(array.len());
+            for micros in array.as_primitive::<TimestampMicrosecondType>().iter() {
+                values.push(micros.map_or(Ok(Datum::Null), |micros| timestamp_datum(micros, ty))?);
+            }
+            values
+        }
         SqlType::Text | SqlType::Varchar(_) => array.as_string::<i32>().iter().map(Datum::from).collect(),
         SqlType::Exact(_) | SqlType::Jsonb => {
             let (ty, settings) = (type_of(ty)?, Settings::default());
@@ -193,14 +201,7 @@ fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
         (Value::Date(i32::MAX), _) => Date::INFINITY.into(),
         (Value::Date(days), _) => Date::from_unix_days(days)?.into(),
         (Value::Time(micros), _) => Time::from_micros(micros)?.into(),
-        (Value::Timestamp(micros) | Value::TimestampTz(micros), _) => match (micros, ty) {
-            (i64::MIN, SqlType::Timestamp(_)) => Timestamp::NEG_INFINITY.into(),
-            (i64::MAX, SqlType::Timestamp(_)) => Timestamp::INFINITY.into(),
-            (_, SqlType::Timestamp(_)) => Timestamp::try_from_unix_micros(micros)?.into(),
-            (i64::MIN, _) => TimestampTz::NEG_INFINITY.into(),
-            (i64::MAX, _) => TimestampTz::INFINITY.into(),
-            _ => TimestampTz::try_from_unix_micros(micros)?.into(),
-        },
+        (Value::Timestamp(micros) | Value::TimestampTz(micros), _) => timestamp_datum(micros, ty)?,
         (Value::Text(value), SqlType::Text | SqlType::Varchar(_)) => value.into(),
         (Value::Text(value), SqlType::Char(length))
             if is_stored && value.len() <= *length as usize && !value.contains('\0') =>
@@ -220,6 +221,17 @@ fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
                 Array::from_elements(type_of(ty)?.id, elements).into()
             }
         }
+    })
+}
+
+fn timestamp_datum(micros: i64, ty: &SqlType) -> Result<Datum> {
+    Ok(match (micros, ty) {
+        (i64::MIN, SqlType::Timestamp(_)) => Timestamp::NEG_INFINITY.into(),
+        (i64::MAX, SqlType::Timestamp(_)) => Timestamp::INFINITY.into(),
+        (_, SqlType::Timestamp(_)) => Timestamp::try_from_unix_micros(micros)?.into(),
+        (i64::MIN, _) => TimestampTz::NEG_INFINITY.into(),
+        (i64::MAX, _) => TimestampTz::INFINITY.into(),
+        _ => TimestampTz::try_from_unix_micros(micros)?.into(),
     })
 }
 

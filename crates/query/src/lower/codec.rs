@@ -6,8 +6,10 @@ use crate::read::numeric;
 use crate::{datums, rows};
 use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, UNCONSTRAINED_SCALE, text};
 use atoll_sql::catalog::TypeId;
-use atoll_sql::types::{Datum, Numeric, Settings, Type};
-use datafusion::arrow::array::{ArrayRef, AsArray, BinaryBuilder, Decimal128Array};
+use atoll_sql::types::{Datum, FromDatum, Numeric, Settings, Type};
+use datafusion::arrow::array::{
+    ArrayRef, AsArray, BinaryBuilder, BooleanArray, Decimal128Array, Int32Array, Int64Array, StringArray,
+};
 use datafusion::arrow::datatypes::{DataType, Decimal128Type, Int32Type};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -177,6 +179,7 @@ impl Codec {
     /// Builds an array. For a decimal, it has the numbers without their display scales.
     pub(super) fn encode(&self, values: &[Datum]) -> Result<ArrayRef> {
         match &self.form {
+            Form::Stored(ty) if let Some(array) = plain_array(ty, values) => Ok(array),
             Form::Stored(ty) => {
                 let stored = values.iter().map(|value| match value {
                     // Arrow orders a NaN by its sign.
@@ -203,6 +206,30 @@ impl Codec {
             }),
         }
     }
+}
+
+/// Builds an array of one of the most common types, unless a value needs a conversion.
+fn plain_array(ty: &SqlType, values: &[Datum]) -> Option<ArrayRef> {
+    fn read<'a, T: FromDatum<'a>>(values: &'a [Datum]) -> impl Iterator<Item = Option<T>> {
+        values.iter().map(T::from_datum)
+    }
+    let all = |is_plain: fn(&Datum) -> bool| values.iter().all(|value| value.is_null() || is_plain(value));
+    let array: ArrayRef = match ty {
+        SqlType::Bool if all(|value| matches!(value, Datum::Bool(_))) => {
+            Arc::new(read::<bool>(values).collect::<BooleanArray>())
+        }
+        SqlType::Int4 if all(|value| matches!(value, Datum::Int4(_))) => {
+            Arc::new(read::<i32>(values).collect::<Int32Array>())
+        }
+        SqlType::Int8 if all(|value| matches!(value, Datum::Int8(_))) => {
+            Arc::new(read::<i64>(values).collect::<Int64Array>())
+        }
+        SqlType::Text if all(|value| matches!(value, Datum::Text(_))) => {
+            Arc::new(read::<&str>(values).collect::<StringArray>())
+        }
+        _ => return None,
+    };
+    Some(array)
 }
 
 /// Returns true if the ID of a type does not suffice to read its values.

@@ -4,6 +4,7 @@
 
 use super::backend::{Backend, LockRequest, Locked, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize};
 use super::machine::Machine;
+use super::program::Program;
 use super::scalar;
 use crate::algebra::{ColumnId, Expr, Table, UniqueKey};
 use crate::catalog::Function;
@@ -13,6 +14,8 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
 
 const ROWS_PER_INTERRUPT_CHECK: usize = 64;
+/// The size of the results that are counted against the memory limit together.
+const COUNTED_BYTES: usize = 64 << 10;
 
 /// Evaluates an expression for each of `rows` rows. Column `n` of the expression has the values `columns[n]`.
 ///
@@ -27,15 +30,28 @@ pub fn evaluate_rows(
     let mut backend = Detached;
     let mut m = Machine::new(columns.len(), &[], &mut backend, environment);
     let (mut results, mut usage) = (Vec::with_capacity(rows), m.usage());
+    let mut program = (rows > 1).then(|| Program::new(expr, columns.len(), environment));
+    let mut uncounted = 0;
     for row in 0..rows {
         if row % ROWS_PER_INTERRUPT_CHECK == 0 {
             environment.check_interrupt()?;
         }
         for (column, values) in (0..).zip(&mut columns) {
-            m.set(ColumnId(column), std::mem::take(&mut values[row]));
+            let value = std::mem::take(&mut values[row]);
+            match &mut program {
+                Some(program) => program.set(&mut m, ColumnId(column), value)?,
+                None => m.set(ColumnId(column), value),
+            }
         }
-        results.push(scalar::evaluate(&mut m, expr)?);
-        usage.add(&[], &results[row..])?;
+        let result = match &mut program {
+            Some(program) => program.run(&mut m)?,
+            None => scalar::evaluate(&mut m, expr)?,
+        };
+        uncounted += result.memory_size();
+        if uncounted >= COUNTED_BYTES {
+            usage.add_bytes(std::mem::take(&mut uncounted))?;
+        }
+        results.push(result);
     }
     Ok(results)
 }

@@ -25,6 +25,7 @@ mod measure;
 mod modify;
 mod operators;
 mod preview;
+mod program;
 mod rescan;
 mod routine;
 mod scalar;

@@ -196,7 +196,7 @@ pub(super) fn invocation<'c>(
     }
 }
 
-fn invoke(m: &Machine<'_>, call: &FunctionCall, arguments: &[Datum], result_type: &Type) -> Result<Datum> {
+pub(super) fn invoke(m: &Machine<'_>, call: &FunctionCall, arguments: &[Datum], result_type: &Type) -> Result<Datum> {
     match call.code {
         _ if call.function.strict && arguments.iter().any(Datum::is_null) => Ok(Datum::Null),
         Some(Implementation::Scalar(code)) => code(&invocation(m, call, arguments, result_type)),
@@ -209,7 +209,7 @@ fn predicate(m: &Machine<'_>, call: &FunctionCall, operands: &[Datum]) -> Result
     invoke(m, call, operands, &TypeId::BOOL.into())
 }
 
-fn convert(m: &Machine<'_>, conversion: Conversion, value: Datum, target: &Type) -> Result<Datum> {
+pub(super) fn convert(m: &Machine<'_>, conversion: Conversion, value: Datum, target: &Type) -> Result<Datum> {
     let settings = m.environment.settings();
     match conversion {
         Conversion::Violation(check) => Err(Domain::violation(target, check)),

@@ -16,6 +16,7 @@ mod hash;
 pub mod index_terms;
 mod introspection;
 mod json;
+pub(crate) mod kernel;
 mod network;
 mod number;
 mod pattern;
@@ -61,6 +62,9 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
 pub fn lookup(function: &Function) -> Option<Implementation> {
     REGISTRY.entries.get(function.implementation).copied()
 }
+
+#[cfg(test)]
+pub(crate) use pattern::testing;
 
 #[cfg(test)]
 mod tests {

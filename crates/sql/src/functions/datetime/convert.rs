@@ -2,12 +2,14 @@
 //!
 //! Invariant: infinity converts to infinity, or to NULL where the target type is a time of day.
 
+use crate::functions::kernel::Kernel;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::datetime::calendar::SECOND;
 use crate::types::datetime::out_of_range;
 use crate::types::datetime::zone::{UTC, ZoneReference};
 use crate::types::{Date, Datum, Interval, Settings, Time, TimeTz, Timestamp, TimestampTz};
 use atoll_model::{Error, ErrorKind, Result};
+use std::borrow::Borrow;
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -32,11 +34,25 @@ pub(super) fn register(registry: &mut Registry) {
         "interval_scale" (value: Interval, modifier: i32) => value.with_modifier(modifier)?;
 
         "timestamp_zone" | "timestamp_izone" (zone: &Datum, local: Timestamp) =>
-            to_instant(local, zone, call.settings())?;
+            to_instant(local, || resolve_zone(zone, call.settings()))?;
         "timestamptz_zone" | "timestamptz_izone"
-            (zone: &Datum, instant: TimestampTz) => to_local(instant, zone, call.settings())?;
+            (zone: &Datum, instant: TimestampTz) => to_local(instant, || resolve_zone(zone, call.settings()))?;
         "timetz_zone" | "timetz_izone" (zone: &Datum, time: TimeTz) => move_to_zone(time, zone, call.settings())?;
     }
+}
+
+/// Prepares AT TIME ZONE for timestamps and the name of a zone.
+pub(in crate::functions) fn prepare<'a>(key: &str, zone: &str) -> Option<Kernel<'a>> {
+    if !matches!(key, "timestamp_zone" | "timestamptz_zone") {
+        return None;
+    }
+    let zone = ZoneReference::resolve(zone).ok()?;
+    Some(Box::new(move |value: &Datum| -> Result<Datum> {
+        match value {
+            Datum::Timestamp(local) => to_instant(*local, || Ok(&zone)).map(Datum::from),
+            _ => to_local(value.get()?, || Ok(&zone)).map(Datum::from),
+        }
+    }))
 }
 
 /// Resolves the operand of AT TIME ZONE, which is a name or an interval east of Greenwich.
@@ -49,18 +65,18 @@ fn resolve_zone(zone: &Datum, settings: &Settings) -> Result<ZoneReference> {
     i32::try_from(span.micros / SECOND).map(ZoneReference::Offset).map_err(|_| out_of_range("interval"))
 }
 
-fn to_instant(local: Timestamp, zone: &Datum, settings: &Settings) -> Result<TimestampTz> {
+fn to_instant<Z: Borrow<ZoneReference>>(local: Timestamp, zone: impl FnOnce() -> Result<Z>) -> Result<TimestampTz> {
     if !local.is_finite() {
         return Ok(local.assume_utc());
     }
-    local.at_offset(resolve_zone(zone, settings)?.offset_for_local(local.micros()))
+    local.at_offset(ZoneReference::offset_for_local(zone()?.borrow(), local.micros()))
 }
 
-fn to_local(instant: TimestampTz, zone: &Datum, settings: &Settings) -> Result<Timestamp> {
+fn to_local<Z: Borrow<ZoneReference>>(instant: TimestampTz, zone: impl FnOnce() -> Result<Z>) -> Result<Timestamp> {
     if !instant.is_finite() {
         return Ok(instant.without_zone());
     }
-    instant.at_offset(resolve_zone(zone, settings)?.offset_at(instant.micros()))
+    instant.at_offset(ZoneReference::offset_at(zone()?.borrow(), instant.micros()))
 }
 
 /// Converts a time to the offset that the zone has at the start of the transaction.

@@ -4,6 +4,7 @@
 //! PostgreSQL's operations.
 
 use super::unit::{DATE, INTERVAL, TIME, TIME_TZ, TIMESTAMP, TIMESTAMP_TZ, UnitName};
+use crate::functions::kernel::Kernel;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::datetime::calendar::{
     CivilDate, Clock, DAY, JULIAN_EPOCH, MINUTE, SECOND, SECONDS_PER_DAY, UNIX_EPOCH, iso_weekday, period_number,
@@ -11,7 +12,7 @@ use crate::types::datetime::calendar::{
 };
 use crate::types::datetime::input::Unit;
 use crate::types::datetime::zone::UTC;
-use crate::types::{Date, Datum, Interval, Numeric, Time, TimeTz, TimeZone, TimestampTz};
+use crate::types::{Date, Datum, Interval, Numeric, Settings, Time, TimeTz, TimeZone, TimestampTz};
 use atoll_model::Result;
 
 /// The seconds in an interval's year of 365.25 days.
@@ -29,6 +30,21 @@ pub(super) fn register(registry: &mut Registry) {
         "date_part(text,date)" (unit: &str, date: Date) =>
             extract(unit, &Datum::Timestamp(date.to_timestamp()?), &UTC)?.to_float();
     }
+}
+
+/// Prepares `extract` or `date_part` with a constant unit.
+pub(in crate::functions) fn prepare<'a>(key: &str, name: &'a str, settings: &'a Settings) -> Option<Kernel<'a>> {
+    let is_numeric = match key {
+        "extract_date" | "extract_timestamp" | "extract_timestamptz" | "extract_interval" => true,
+        "timestamp_part" | "timestamptz_part" | "interval_part" => false,
+        _ => return None,
+    };
+    // The name of the type matters only for errors, which `extract` reports.
+    let unit = UnitName::new(name, INTERVAL).field().ok()?;
+    Some(Box::new(move |value: &Datum| -> Result<Datum> {
+        let part = of_value(unit, value, &settings.zone)?.map_or_else(|| extract(name, value, &settings.zone), Ok)?;
+        Ok(if is_numeric { Datum::from(part.to_numeric()?) } else { Datum::from(part.to_float()) })
+    }))
 }
 
 /// The value of a field.
@@ -99,16 +115,19 @@ fn extract(unit: &str, value: &Datum, zone: &TimeZone) -> Result<Part> {
             _ => INTERVAL,
         },
     );
-    let unit = name.field()?;
-    let part = match value {
+    of_value(name.field()?, value, zone)?.ok_or_else(|| name.unsupported())
+}
+
+/// Returns a field, or `None` if the value's type lacks it.
+fn of_value(unit: Unit, value: &Datum, zone: &TimeZone) -> Result<Option<Part>> {
+    Ok(match value {
         Datum::Date(date) => of_date(unit, *date),
         Datum::Time(time) => of_time(unit, *time),
         Datum::TimeTz(zoned) => of_zoned_time(unit, *zoned),
         Datum::Timestamp(local) => of_instant(unit, local.assume_utc(), None),
         Datum::TimestampTz(instant) => of_instant(unit, *instant, Some(zone)),
         _ => of_interval(unit, value.get()?),
-    };
-    part.ok_or_else(|| name.unsupported())
+    })
 }
 
 fn of_date(unit: Unit, date: Date) -> Option<Part> {

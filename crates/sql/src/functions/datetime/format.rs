@@ -2,6 +2,7 @@
 //!
 //! Invariant: names are in English, as in the locale `C`. An infinite value or an empty template yields NULL.
 
+use crate::functions::kernel::Kernel;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::datetime::calendar::{
     CivilDate, Clock, DAYS_PER_MONTH, JULIAN_EPOCH, SECOND, iso_weekday, iso_year_start, period_number, weekday,
@@ -10,9 +11,12 @@ use crate::types::datetime::calendar::{
 use crate::types::datetime::output::write_integer;
 use crate::types::datetime::template::{self, Case, Field, Node, Pattern, ROMAN_MONTHS, Template};
 use crate::types::datetime::zone::UTC;
-use crate::types::{Interval, TimeZone, Timestamp, TimestampTz};
+use crate::types::{Datum, Interval, Settings, TimeZone, Timestamp, TimestampTz};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 use smol_str::SmolStr;
+
+/// The maximum length of a template whose parsed form is kept.
+const MAX_PREPARED_BYTES: usize = 1024;
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -23,6 +27,27 @@ pub(super) fn register(registry: &mut Registry) {
         "to_date" (text: &str, format: &str) => template::parse_date(text, format)?;
         "to_timestamp" (text: &str, format: &str) => template::parse_timestamptz(text, format, &call.settings().zone)?;
     }
+}
+
+/// Prepares `to_char` for timestamps and a constant template.
+pub(in crate::functions) fn prepare<'a>(key: &str, format: &'a str, settings: &'a Settings) -> Option<Kernel<'a>> {
+    if !matches!(key, "timestamp_to_char" | "timestamptz_to_char") || !(1..=MAX_PREPARED_BYTES).contains(&format.len())
+    {
+        return None;
+    }
+    let (nodes, mut out) = (Template::new(format).collect::<Vec<_>>(), String::new());
+    Some(Box::new(move |value: &Datum| -> Result<Datum> {
+        let (instant, zone) = match value {
+            Datum::Timestamp(local) => (local.assume_utc(), None),
+            _ => (value.get::<TimestampTz>()?, Some(&settings.zone)),
+        };
+        if !instant.is_finite() {
+            return Ok(Datum::Null);
+        }
+        out.clear();
+        Value::from_instant(instant, zone).write(nodes.iter().copied(), &mut out)?;
+        Ok(Datum::from(out.as_str()))
+    }))
 }
 
 /// Formats a timestamp. Without a `zone`, its offset is zero and its abbreviation is empty.
@@ -65,14 +90,19 @@ impl Value {
 
     fn format(&self, format: &str) -> Result<Option<String>> {
         let mut out = String::new();
-        for node in Template::new(format) {
+        self.write(Template::new(format), &mut out)?;
+        Ok((!format.is_empty()).then_some(out))
+    }
+
+    fn write<'t>(&self, template: impl Iterator<Item = Node<'t>>, out: &mut String) -> Result<()> {
+        for node in template {
             match node {
-                Node::Pattern(pattern) => self.write_pattern(pattern, &mut out)?,
+                Node::Pattern(pattern) => self.write_pattern(pattern, out)?,
                 Node::Separator(c) | Node::Literal(c) | Node::Quoted(c) => out.push(c),
             }
             check_value_size(out.len())?;
         }
-        Ok((!format.is_empty()).then_some(out))
+        Ok(())
     }
 
     fn write_pattern(&self, pattern: Pattern<'_>, out: &mut String) -> Result<()> {
@@ -232,7 +262,7 @@ fn write_ordinal_suffix(start: usize, case: Option<Case>, out: &mut String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{NO_MODIFIER, Settings};
+    use crate::types::NO_MODIFIER;
 
     #[test]
     fn formats_like_postgresql() -> Result<()> {

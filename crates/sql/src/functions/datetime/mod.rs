@@ -15,7 +15,11 @@ mod series;
 mod truncate;
 mod unit;
 
+pub(super) use convert::prepare as prepare_zone;
 pub use current::{list_abbreviations, list_zones};
+pub(super) use extract::prepare as prepare_extract;
+pub(super) use format::prepare as prepare_format;
+pub(super) use truncate::prepare as prepare_truncate;
 
 use crate::functions::registry::Registry;
 

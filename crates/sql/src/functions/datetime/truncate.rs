@@ -3,12 +3,13 @@
 //! Invariant: an infinite timestamp is returned unchanged, before the other arguments are checked.
 
 use super::unit::{INTERVAL, TIMESTAMP, TIMESTAMP_TZ, UnitName};
+use crate::functions::kernel::Kernel;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::datetime::calendar::{CivilDate, HOUR, MINUTE, SECOND, week_start};
 use crate::types::datetime::input::Unit;
 use crate::types::datetime::out_of_range;
 use crate::types::datetime::zone::{UTC, ZoneReference};
-use crate::types::{Interval, TimeZone, Timestamp, TimestampTz};
+use crate::types::{Datum, Interval, Settings, TimeZone, Timestamp, TimestampTz};
 use atoll_model::{Error, ErrorKind, Result};
 
 pub(super) fn register(registry: &mut Registry) {
@@ -27,12 +28,39 @@ pub(super) fn register(registry: &mut Registry) {
     }
 }
 
+/// Prepares `date_trunc` for timestamps, with a constant unit and an optional constant zone.
+pub(in crate::functions) fn prepare<'a>(
+    key: &str,
+    unit: &str,
+    zone: Option<&str>,
+    settings: &Settings,
+) -> Option<Kernel<'a>> {
+    let (name, zone) = match key {
+        "timestamp_trunc" => (UnitName::new(unit, TIMESTAMP), TimeZone::clone(&UTC)),
+        "timestamptz_trunc" => (UnitName::new(unit, TIMESTAMP_TZ), settings.zone.clone()),
+        "timestamptz_trunc_zone" => (UnitName::new(unit, TIMESTAMP_TZ), zone_named(zone?).ok()?),
+        _ => return None,
+    };
+    let unit = name.truncation_unit().ok()?;
+    Some(Box::new(move |value: &Datum| -> Result<Datum> {
+        Ok(match value {
+            Datum::Timestamp(local) => Datum::from(truncate_to(unit, &name, local.assume_utc(), &zone)?.without_zone()),
+            _ => Datum::from(truncate_to(unit, &name, value.get()?, &zone)?),
+        })
+    }))
+}
+
 fn truncate(name: &UnitName, instant: TimestampTz, zone: &TimeZone) -> Result<TimestampTz> {
+    if instant.is_finite() { truncate_to(name.truncation_unit()?, name, instant, zone) } else { Ok(instant) }
+}
+
+/// Truncates to `unit`, which `name` stands for.
+fn truncate_to(unit: Unit, name: &UnitName, instant: TimestampTz, zone: &TimeZone) -> Result<TimestampTz> {
     if !instant.is_finite() {
         return Ok(instant);
     }
     let (days, time) = instant.local_days_and_time(zone);
-    let step = match name.truncation_unit()? {
+    let step = match unit {
         Unit::Microsecond => 1,
         Unit::Millisecond => 1000,
         Unit::Second => SECOND,
@@ -103,7 +131,6 @@ fn bin(stride: Interval, instant: TimestampTz, origin: TimestampTz) -> Result<Ti
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Datum, Settings};
 
     #[test]
     fn truncates_like_postgresql() -> Result<()> {

@@ -5,8 +5,10 @@
 use super::interrupt::InterruptTimer;
 use super::invalid_escape_string;
 use crate::functions::Environment;
+use crate::functions::kernel::Kernel;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::functions::string::ctype::Locale;
+use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 
 pub(super) fn register(registry: &mut Registry) {
@@ -46,10 +48,38 @@ fn like(text: &str, pattern: &str, environment: &dyn Environment) -> Result<bool
 }
 
 fn ilike(text: &str, pattern: &str, locale: Locale, environment: &dyn Environment) -> Result<bool> {
-    let fold = |text: &str| -> String {
-        if text.is_ascii() { text.to_ascii_lowercase() } else { text.chars().map(|c| locale.lower(c)).collect() }
+    like(fold(text, locale, &mut String::new()), fold(pattern, locale, &mut String::new()), environment)
+}
+
+/// Prepares ILIKE or NOT ILIKE with a constant pattern.
+pub(in crate::functions) fn prepare<'a>(
+    key: &str,
+    pattern: &str,
+    environment: &'a dyn Environment,
+) -> Option<Kernel<'a>> {
+    let is_negated = match key {
+        "texticlike" => false,
+        "texticnlike" => true,
+        _ => return None,
     };
-    like(&fold(text), &fold(pattern), environment)
+    let mut buffer = String::new();
+    let pattern = fold(pattern, Locale::Unicode, &mut buffer).to_owned();
+    Some(Box::new(move |text: &Datum| -> Result<Datum> {
+        let matches = like(fold(text.get()?, Locale::Unicode, &mut buffer), &pattern, environment)?;
+        Ok(Datum::Bool(matches != is_negated))
+    }))
+}
+
+/// Returns a text in lower case. It replaces the contents of `buffer`.
+fn fold<'b>(text: &str, locale: Locale, buffer: &'b mut String) -> &'b str {
+    buffer.clear();
+    if text.is_ascii() {
+        buffer.push_str(text);
+        buffer.make_ascii_lowercase();
+    } else {
+        buffer.extend(text.chars().map(|c| locale.lower(c)));
+    }
+    buffer
 }
 
 /// The outcome of matching the part of a pattern that precedes its first `%`.

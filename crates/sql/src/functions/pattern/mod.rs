@@ -9,6 +9,8 @@ pub(crate) mod regex;
 mod regexp;
 mod similar;
 
+pub(super) use like::prepare as prepare_like;
+
 use super::registry::Registry;
 use atoll_model::{Error, ErrorKind};
 
@@ -25,7 +27,7 @@ fn invalid_escape_string() -> Error {
 }
 
 #[cfg(test)]
-pub(super) mod testing {
+pub(crate) mod testing {
     use crate::functions::Environment;
     use crate::types::{Settings, TimestampTz};
     use atoll_model::{Error, ErrorKind, Result};
