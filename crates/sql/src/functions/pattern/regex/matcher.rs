@@ -3,16 +3,25 @@
 //! Invariant: matches do not overlap. After an empty match, the search resumes one character later.
 
 use super::compile::Program;
+use super::dfa::{Decided, Dfa};
 use super::dissect::{Captures, dissect};
 use super::simulate::Simulator;
+use super::tree::Preference;
 use crate::functions::Environment;
 use atoll_model::Result;
 use std::ops::Range;
+
+/// How often the deterministic automaton may read a text, and how many bytes at most. It does not check for interrupts.
+const DFA_PASSES: usize = 8;
+const MAX_DFA_BYTES: usize = 1 << 16;
 
 /// The state of a search. Spans are byte offsets into the text.
 pub(crate) struct Matcher<'a> {
     program: &'a Program,
     text: &'a str,
+    /// The deterministic automaton, until it gives up, and the number of bytes that it may still read.
+    dfa: Option<&'a Dfa>,
+    budget: usize,
     simulator: Simulator<'a>,
     captures: Captures,
     /// The offset at which the next search starts, or `None` if the text is exhausted.
@@ -24,18 +33,31 @@ pub(crate) struct Matcher<'a> {
 impl<'a> Matcher<'a> {
     pub(super) fn new(
         program: &'a Program,
+        dfa: Option<&'a Dfa>,
         text: &'a str,
         start: Option<usize>,
         environment: &'a dyn Environment,
     ) -> Result<Self> {
         let simulator = Simulator::new(program, text, environment)?;
-        Ok(Matcher { program, text, simulator, captures: Captures::default(), resume: start, undissected: None })
+        let (budget, captures) = (MAX_DFA_BYTES.min(DFA_PASSES * text.len()), Captures::default());
+        Ok(Matcher { program, text, dfa, budget, simulator, captures, resume: start, undissected: None })
+    }
+
+    /// Returns the leftmost match at or after `from`. Without a preference, returns any match.
+    fn search(&mut self, from: usize, preference: Option<Preference>) -> Result<Option<Range<usize>>> {
+        if let Some(dfa) = self.dfa
+            && let Some(Decided(found)) = dfa.search(self.program, self.text, from, preference, &mut self.budget)
+        {
+            return Ok(found);
+        }
+        self.dfa = None;
+        self.simulator.search(from, preference)
     }
 
     /// Returns true if there is another match. This is faster than finding out where it is.
     pub(super) fn has_match(mut self) -> Result<bool> {
         match self.resume {
-            Some(from) if !self.program.has_references => Ok(self.simulator.search(from, None)?.is_some()),
+            Some(from) if !self.program.has_references => Ok(self.search(from, None)?.is_some()),
             _ => Ok(self.next_match()?.is_some()),
         }
     }
@@ -46,7 +68,7 @@ impl<'a> Matcher<'a> {
     /// 57014 if the statement was cancelled.
     pub(crate) fn next_match(&mut self) -> Result<Option<Range<usize>>> {
         while let Some(from) = self.resume.take() {
-            let Some(candidate) = self.simulator.search(from, Some(self.program.root.preference))? else { break };
+            let Some(candidate) = self.search(from, Some(self.program.root.preference))? else { break };
             let start = candidate.start;
             let end = if self.program.has_references {
                 self.verified_end(candidate)?

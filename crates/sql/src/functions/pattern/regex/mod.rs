@@ -5,6 +5,7 @@
 //!
 //! A pattern is read by [`lexer`] and [`parser`], and [`compile`] turns it into an automaton and a dissection tree.
 //! [`simulate`] runs the automaton to find a match, and [`dissect`] assigns the groups and verifies back references.
+//! A pattern that is used often also gets a [`dfa`], which finds most matches faster.
 //!
 //! Invariants:
 //! - Without back references, finding a match takes time linear in the length of the text.
@@ -14,6 +15,7 @@ mod bracket;
 mod cache;
 mod charset;
 mod compile;
+mod dfa;
 mod dissect;
 mod error;
 mod escape;
@@ -34,12 +36,19 @@ pub(super) use matcher::Matcher;
 use crate::functions::Environment;
 use atoll_model::Result;
 use compile::Program;
-use std::sync::Arc;
+use dfa::Dfa;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// The number of texts that a pattern searches before it gets a deterministic automaton.
+const USES_BEFORE_DFA: usize = 256;
 
 /// A compiled regular expression.
 #[derive(Debug)]
 pub(crate) struct Regex {
     program: Program,
+    uses: AtomicUsize,
+    dfa: OnceLock<Option<Dfa>>,
 }
 
 impl Regex {
@@ -51,7 +60,8 @@ impl Regex {
         if let Some(regex) = cache::get(pattern, flags) {
             return Ok(regex);
         }
-        let regex = Arc::new(Regex { program: compile::compile(parser::parse(pattern, flags)?)? });
+        let program = compile::compile(parser::parse(pattern, flags)?)?;
+        let regex = Arc::new(Regex { program, uses: AtomicUsize::new(0), dfa: OnceLock::new() });
         cache::insert(pattern, flags, Arc::clone(&regex));
         Ok(regex)
     }
@@ -64,7 +74,7 @@ impl Regex {
         match self.program.prefilter.next_start(text, 0) {
             None => Ok(false),
             Some(_) if self.program.prefilter.is_exact() => Ok(true),
-            Some(start) => Matcher::new(&self.program, text, Some(start), environment)?.has_match(),
+            Some(start) => Matcher::new(&self.program, self.dfa(), text, Some(start), environment)?.has_match(),
         }
     }
 
@@ -79,6 +89,14 @@ impl Regex {
         environment: &'a dyn Environment,
     ) -> Result<Matcher<'a>> {
         let start = text.char_indices().map(|(offset, _)| offset).chain([text.len()]).nth(skipped);
-        Matcher::new(&self.program, text, start, environment)
+        Matcher::new(&self.program, self.dfa(), text, start, environment)
+    }
+
+    /// Counts a use, and returns the deterministic automaton if the pattern has one by now.
+    fn dfa(&self) -> Option<&Dfa> {
+        if self.dfa.get().is_none() && self.uses.fetch_add(1, Ordering::Relaxed) < USES_BEFORE_DFA {
+            return None;
+        }
+        self.dfa.get_or_init(|| Dfa::new(&self.program)).as_ref()
     }
 }
