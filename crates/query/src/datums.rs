@@ -153,6 +153,10 @@ pub(crate) fn from_array(array: &ArrayRef, ty: &SqlType) -> Result<Vec<Datum>> {
             values
         }
         SqlType::Text | SqlType::Varchar(_) => array.as_string::<i32>().iter().map(Datum::from).collect(),
+        SqlType::Exact(ExactType::Numeric(_)) => {
+            let parse = |text: Option<&str>| text.map_or(Ok(Datum::Null), |text| Numeric::parse(text).map(Datum::from));
+            return array.as_string::<i32>().iter().map(parse).collect();
+        }
         SqlType::Exact(_) | SqlType::Jsonb => {
             let (ty, settings) = (type_of(ty)?, Settings::default());
             let parse = |text: Option<&str>| text.map_or(Ok(Datum::Null), |text| Datum::parse(text, &ty, &settings));

@@ -203,7 +203,9 @@ fn sum(cx: &mut Context<'_>, value: &Value, collect: &mut Collect<'_>) -> Option
 /// Aggregates numerics that have no `Decimal128` form.
 fn exact(cx: &mut Context<'_>, function: query::Aggregate, value: &Value, collect: &mut Collect<'_>) -> Option<Value> {
     let function = numeric::aggregate(function).filter(|_| value.codec.ty == TypeId::NUMERIC)?;
-    let call = function.call(vec![value.exact_numeric(&cx.functions)]);
+    // A site could compute a constant or a column, and would take the binary format for `bytea`.
+    let is_readable = *value.form() == Form::Encoded && matches!(value.expr, Expr::ScalarFunction(_));
+    let call = function.call(vec![if is_readable { value.expr.clone() } else { value.exact_numeric(&cx.functions) }]);
     Some(Value::new(collect(cx, call), TypeId::NUMERIC, Form::EXACT_NUMERIC))
 }
 

@@ -3,6 +3,7 @@
 //! Invariant: a key is a tag, followed for a finite value other than zero by a biased exponent in three bytes, one byte
 //! for each pair of significant digits, and a terminator. A negative value inverts the bytes after the tag.
 
+use super::decimal::scale_up;
 use super::digits::{Digits, assemble};
 use super::{MAX_SCALE, Numeric, Repr};
 use atoll_model::{Error, ErrorKind, Result};
@@ -14,6 +15,8 @@ const SIGN_INFINITY: u16 = 0xD000;
 const SIGN_NEGATIVE_INFINITY: u16 = 0xF000;
 /// The scale that PostgreSQL sends with an infinity.
 const INFINITY_SCALE: u16 = 32;
+/// The number of groups that any `i128` fits in.
+const MAX_INLINE_GROUPS: usize = 10;
 
 pub(super) fn encode(value: &Numeric, out: &mut Vec<u8>) {
     let (sign, scale) = match value.0 {
@@ -23,12 +26,42 @@ pub(super) fn encode(value: &Numeric, out: &mut Vec<u8>) {
         _ if value.is_negative() => (SIGN_NEGATIVE, value.scale()),
         _ => (SIGN_POSITIVE, value.scale()),
     };
+    if let Some((mut rest, fraction_groups)) = aligned_to_groups(value) {
+        let (mut groups, mut start) = ([0_u16; MAX_INLINE_GROUPS], MAX_INLINE_GROUPS);
+        while rest > 0 {
+            start -= 1;
+            groups[start] = (rest % 10_000) as u16;
+            rest /= 10_000;
+        }
+        let weight = (MAX_INLINE_GROUPS - start) as i32 - fraction_groups - 1;
+        let end = groups.iter().rposition(|group| *group != 0).map_or(start, |last| last + 1);
+        for word in [(end - start) as u16, weight as u16, sign, scale].iter().chain(&groups[start..end]) {
+            out.extend_from_slice(&word.to_be_bytes());
+        }
+        return;
+    }
     value.with_digits(|digits| {
         let weight = digits.weight();
         let count = if digits.is_zero() { 0 } else { weight - digits.last_exponent().div_euclid(4) + 1 };
         let groups = (0..count).map(|index| digits.group(weight - index));
         out.extend([count as u16, weight as u16, sign, scale].into_iter().chain(groups).flat_map(u16::to_be_bytes));
     });
+}
+
+/// Returns the magnitude of a value other than zero, padded to whole groups, and the number of groups in its fraction.
+fn aligned_to_groups(value: &Numeric) -> Option<(u128, i32)> {
+    let (mantissa, scale) = value.inline_parts().filter(|(mantissa, _)| *mantissa != 0)?;
+    let fraction_groups = (scale + 3) / 4;
+    Some((scale_up(mantissa, 4 * fraction_groups - scale)?.unsigned_abs(), fraction_groups))
+}
+
+/// Builds the number `groups * 10^exponent` without going through its digits, if it is small enough.
+fn from_few_groups(negative: bool, groups: &[[u8; 2]], exponent: i64, scale: u16) -> Option<Numeric> {
+    (groups.len() < MAX_INLINE_GROUPS).then_some(())?;
+    let digits = groups.iter().fold(0_i128, |sum, group| sum * 10_000 + i128::from(u16::from_be_bytes(*group)));
+    let shift = i32::try_from(exponent + i64::from(scale)).ok()?;
+    let magnitude = if shift >= 0 { scale_up(digits, shift)? } else { digits / scale_up(1, -shift)? };
+    Numeric::inline(if negative { -magnitude } else { magnitude }, scale.into())
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<Numeric> {
@@ -50,12 +83,15 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Numeric> {
         return Err(invalid("scale"));
     }
     let exponent = 4 * (i64::from(i16::from_be_bytes(*weight)) + 1 - groups.len() as i64);
-    let groups = groups.iter().map(|group| u16::from_be_bytes(*group));
-    if groups.clone().any(|group| group > 9999) {
+    let values = groups.iter().map(|group| u16::from_be_bytes(*group));
+    if values.clone().any(|group| group > 9999) {
         return Err(invalid("digit"));
     }
-    let digits = groups.flat_map(|group| [1000u16, 100, 10, 1].map(|unit| (group / unit % 10) as u8));
-    special.map_or_else(|| assemble(sign == SIGN_NEGATIVE, digits, exponent, i64::from(scale)), Ok)
+    let digits = values.flat_map(|group| [1000u16, 100, 10, 1].map(|unit| (group / unit % 10) as u8));
+    let negative = sign == SIGN_NEGATIVE;
+    special
+        .or_else(|| from_few_groups(negative, groups, exponent, scale))
+        .map_or_else(|| assemble(negative, digits, exponent, i64::from(scale)), Ok)
 }
 
 const TAG_NEGATIVE_INFINITY: u8 = 1;

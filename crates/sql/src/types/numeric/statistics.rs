@@ -35,10 +35,19 @@ impl Total {
 
     fn merge(&mut self, other: &Total) {
         self.add_inline(other.recent, other.recent_scale);
-        // Even a zero can increase the scale of the sum.
-        if !other.earlier.mantissa.is_zero() || other.earlier.scale > 0 {
+        if other.has_earlier() {
             self.add_decimal(&other.earlier);
         }
+    }
+
+    fn has_earlier(&self) -> bool {
+        // Even a zero can increase the scale of the sum.
+        !self.earlier.mantissa.is_zero() || self.earlier.scale > 0
+    }
+
+    fn to_numeric(&self) -> Result<Numeric> {
+        let inline = Numeric::inline(self.recent, self.recent_scale).filter(|_| !self.has_earlier());
+        inline.map_or_else(|| Numeric::pack(self.value()).checked(), Ok)
     }
 
     fn value(&self) -> Decimal {
@@ -77,7 +86,7 @@ impl Sum {
     pub(crate) fn total(&self) -> Result<Option<Numeric>> {
         match self.count {
             0 => Ok(None),
-            _ if self.special.is_finite() => Numeric::pack(self.finite.value()).checked().map(Some),
+            _ if self.special.is_finite() => self.finite.to_numeric().map(Some),
             _ => Ok(Some(Numeric::from_class(self.special))),
         }
     }

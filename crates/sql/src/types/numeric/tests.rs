@@ -116,6 +116,21 @@ fn conversions_are_exact() {
     assert_eq!(Numeric::from_f64(0.1 + 0.2).unwrap(), number("0.3"));
 }
 
+#[test]
+fn binary_format_has_the_groups_of_postgres() {
+    for (text, words) in [
+        ("12345.60", &[3_u16, 1, 0, 2, 1, 2345, 6000][..]),
+        ("-0.00001", &[1, 0xFFFE, 0x4000, 5, 1000][..]),
+        ("100000000.000", &[1, 2, 0, 3, 1][..]),
+        ("0.00", &[0, 0, 0, 2][..]),
+    ] {
+        let mut bytes = Vec::new();
+        number(text).encode(&mut bytes);
+        assert_eq!(bytes, words.iter().copied().flat_map(u16::to_be_bytes).collect::<Vec<u8>>(), "{text}");
+        assert_eq!(Numeric::decode(&bytes).unwrap().to_string(), text);
+    }
+}
+
 /// Numbers on both sides of the inline limit, and special values.
 const NUMBER: &str = "-?[0-9]{1,3}(\\.[019]{0,3})?|-?[0-9]{1,30}\\.[0-9]{0,30}(e-?[0-9]{1,2})?|NaN|-?inf";
 
@@ -130,6 +145,11 @@ proptest! {
         prop_assert_eq!(&number(&value.to_string()), &value);
         prop_assert_eq!(&Numeric::decode(&bytes).unwrap(), &value);
         prop_assert_eq!(&Numeric::from_key(&key(&value), value.scale()).unwrap(), &value);
+    }
+
+    #[test]
+    fn short_texts_are_parsed_like_others(text in "-?[0-9.]{0,20}") {
+        prop_assert_eq!(Numeric::parse(&text).ok(), Numeric::parse(&format!(" {text}")).ok());
     }
 
     #[test]

@@ -13,7 +13,29 @@ use std::iter::repeat_n;
 /// An exponent of this magnitude is an overflow even if the digits are zero.
 const EXPONENT_LIMIT: i64 = (1 << 30) - 1;
 
+/// The length up to which the digits of a text fit in an `i64`.
+const MAX_SHORT_LENGTH: usize = 18;
+
+/// Parses a short number without spaces or an exponent, such as most stored values.
+fn parse_short(text: &str) -> Option<Numeric> {
+    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    (1..=MAX_SHORT_LENGTH).contains(&unsigned.len()).then_some(())?;
+    let (mut magnitude, mut scale) = (0_i64, None);
+    for (position, byte) in unsigned.bytes().enumerate() {
+        match byte {
+            b'0'..=b'9' => magnitude = magnitude * 10 + i64::from(byte - b'0'),
+            b'.' if position > 0 && scale.is_none() => scale = Some(unsigned.len() - position - 1),
+            _ => return None,
+        }
+    }
+    let mantissa = if unsigned.len() < text.len() { -magnitude } else { magnitude };
+    Numeric::inline(mantissa.into(), scale.unwrap_or(0) as i32)
+}
+
 pub(super) fn parse(text: &str) -> Result<Numeric> {
+    if let Some(value) = parse_short(text) {
+        return Ok(value);
+    }
     let invalid = || invalid_text("numeric", text);
     let trimmed = text.trim_matches(is_space);
     let (negative, unsigned) = split_sign(trimmed);
