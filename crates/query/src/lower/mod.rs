@@ -55,14 +55,18 @@ pub(crate) struct PartColumn {
     pub(crate) arrays: Vec<usize>,
 }
 
-/// Lowers as much of a query as possible. A subtree that runs once for each row of another is not lowered.
-pub(crate) fn parts<'a>(plan: &'a algebra::Plan, inputs: Inputs<'_>) -> Vec<Part<'a>> {
+/// Lowers as much of a query as possible. A subtree that runs once for each row of another is not lowered. A scan
+/// is a part by itself only if it is one of `large_scans`.
+pub(crate) fn parts<'a>(plan: &'a algebra::Plan, large_scans: &[&algebra::Scan], inputs: Inputs<'_>) -> Vec<Part<'a>> {
     let mut cx = Context::new(plan, inputs);
     let (mut found, mut pending) = (Vec::new(), vec![&plan.root]);
     let all_scans = algebra::scans(&plan.root).len();
     let mut common_tables = Vec::new();
     while let Some(relation) = pending.pop().filter(|_| cx.has_budget()) {
-        let is_worthwhile = !source::is_streaming(relation) && !matches!(relation, Relation::Scan(_));
+        let is_worthwhile = match relation {
+            Relation::Scan(scan) => large_scans.iter().any(|large| std::ptr::eq(*large, &**scan)),
+            _ => !source::is_streaming(relation),
+        };
         if let Some(part) = is_worthwhile.then(|| part(&mut cx, relation, &[])).flatten() {
             found.push(Part { has_all_scans: algebra::scans(relation).len() == all_scans, ..part });
             continue;

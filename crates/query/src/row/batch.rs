@@ -6,7 +6,7 @@
 
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
-use super::{RunContext, output};
+use super::{RunContext, large_scans, output};
 use crate::lower::{self, PartColumn};
 use crate::read::{self, PhysicalPlan, PlannedPart, Refresh, SampleUse};
 use crate::system::functions;
@@ -98,6 +98,7 @@ impl Parts {
         let settings = environment.settings.clone();
         let lowered = lower::parts(
             &plan.algebra,
+            &large_scans::find(plan, &*cx.cluster, parameters),
             lower::Inputs {
                 definitions: &plan.definitions,
                 sorts_groups,

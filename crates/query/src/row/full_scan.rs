@@ -12,7 +12,7 @@ use atoll_sql::algebra::{self, Expr, Reach, Relation, Scan};
 use atoll_sql::types::Datum;
 
 /// A scan of this many rows exceeds the budget of a small query.
-const MIN_ROWS: u64 = 10_000;
+pub(super) const MIN_ROWS: u64 = 10_000;
 
 /// Returns true if the row evaluator would read a large table from start to end.
 pub(super) fn is_required(plan: &RowPlan, cluster: &dyn Cluster, parameters: &[Datum]) -> bool {
@@ -22,11 +22,14 @@ pub(super) fn is_required(plan: &RowPlan, cluster: &dyn Cluster, parameters: &[D
     let is_hashed_by_key = matches!(&table.fragmentation, Fragmentation::Hash(columns) if *columns == table.key);
     let min_rows = if is_hashed_by_key { MIN_ROWS.div_ceil(table.fragments.len().max(1) as u64) } else { MIN_ROWS };
     let is_large = |fragment: &Fragment| cluster.sites().statistics(table, fragment.id).rows >= min_rows;
+    table.fragments.iter().all(is_large) && reads_all_rows(scan, &conditions, parameters)
+}
+
+/// Returns true if no index narrows a scan.
+pub(super) fn reads_all_rows(scan: &Scan, conditions: &[&Expr], parameters: &[Datum]) -> bool {
     // A partial index can skip most rows even without bounds on its keys.
     let has_partial_index = scan.table.computed.indexes.iter().any(|index| index.predicate.is_some());
-    !has_partial_index
-        && table.fragments.iter().all(is_large)
-        && Reach::of(&scan.table, &algebra::index_bounds(scan, &conditions, parameters)) == Reach::Table
+    !has_partial_index && Reach::of(&scan.table, &algebra::index_bounds(scan, conditions, parameters)) == Reach::Table
 }
 
 /// Returns the scan of a query's outermost loop with its conditions, unless a LIMIT may end it early.

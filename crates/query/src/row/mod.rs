@@ -26,6 +26,7 @@ mod full_scan;
 mod history;
 mod identities;
 mod index_build;
+mod large_scans;
 mod load_size;
 mod locking_cursor;
 mod lookup;
