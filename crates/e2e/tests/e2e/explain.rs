@@ -139,7 +139,7 @@ fn large_queries_show_the_plan_of_the_batch_executor() {
     assert_shows(client, ESTIMATED, computed, &["Filter: ((upper(name) = 'NAME 7'::text) OR ((city + 1) = 2))"]);
     let union = "SELECT id FROM customers UNION ALL SELECT id FROM orders";
     assert_shows(client, MEASURED, union, &["Append (actual rows=600 ", "on customers", "on orders"]);
-    let mixed = "SELECT city, string_agg(name, ',') FROM customers WHERE city > 4 GROUP BY city";
+    let mixed = "SELECT city, bit_or(id) FROM customers WHERE city > 4 GROUP BY city";
     assert_shows(
         client,
         MEASURED,

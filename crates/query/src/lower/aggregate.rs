@@ -1,14 +1,15 @@
 //! Lowers grouping, DISTINCT, and the aggregates `count`, `sum`, `avg`, `min`, `max`, `bool_and` and `bool_or`.
+//! Other aggregates run [the evaluator's accumulators](super::row_aggregate).
 //!
-//! Invariant: each of these aggregates ignores NULL and the order of its rows. Without rows, `count` returns 0 and the
-//! others return NULL.
+//! Invariant: each of the named aggregates ignores NULL and the order of its rows. Without rows, `count` returns 0 and
+//! the others return NULL.
 
 use super::codec::{Digits, DisplayScale, Form};
 use super::context::Context;
 use super::expr::Scope;
 use super::node::{self, Node, built};
 use super::value::{Value, case};
-use super::{decimal, relation, window};
+use super::{decimal, relation, row_aggregate, window};
 use crate::read::{MAX, MIN, SUM, numeric};
 use atoll_model::SqlType;
 use atoll_ports::query;
@@ -32,7 +33,7 @@ pub(super) fn lower(cx: &mut Context<'_>, input: &Relation, aggregate: &algebra:
         || aggregate
             .calls
             .iter()
-            .flat_map(|(_, call)| call.call.arguments.iter().chain(&call.filter))
+            .flat_map(|(_, call)| call.call.arguments.iter().chain(&call.sort_values).chain(&call.filter))
             .any(algebra::Expr::is_volatile);
     (sets == 1 || (sets <= MAX_GROUPING_SETS && !is_volatile && relation::is_repeatable(cx, input))).then_some(())?;
     let mut nodes = Vec::new();
@@ -49,7 +50,7 @@ pub(super) fn lower(cx: &mut Context<'_>, input: &Relation, aggregate: &algebra:
             let mask = algebra::Aggregate::grouping(set, keys);
             constants.push((*column, Value::constant(&mask.into(), &TypeId::INT4.into())?));
         }
-        let mut node = group(cx, node, keys, &aggregate.calls, Vec::new())?;
+        let mut node = group_rows(cx, node, Some(input), keys, &aggregate.calls, Vec::new())?;
         node.define(cx, constants)?;
         nodes.push(node);
     }
@@ -60,7 +61,19 @@ pub(super) fn lower(cx: &mut Context<'_>, input: &Relation, aggregate: &algebra:
 /// Groups a node. The result has the keys, the calls, and the `carried` values of one row of each group.
 pub(super) fn group(
     cx: &mut Context<'_>,
+    node: Node,
+    keys: Vec<(ColumnId, Value)>,
+    calls: &[(ColumnId, AggregateCall)],
+    carried: Vec<(ColumnId, Value)>,
+) -> Option<Node> {
+    group_rows(cx, node, None, keys, calls, carried)
+}
+
+/// Like [`group`]. If the node computes the relation `input`, the calls may also need the evaluator's accumulators.
+fn group_rows(
+    cx: &mut Context<'_>,
     mut node: Node,
+    input: Option<&Relation>,
     keys: Vec<(ColumnId, Value)>,
     calls: &[(ColumnId, AggregateCall)],
     carried: Vec<(ColumnId, Value)>,
@@ -75,7 +88,17 @@ pub(super) fn group(
             |expr| if groups.contains(&expr) { expr } else { node::name(cx, first_value(expr, vec![]), &mut outputs) };
         results.push((id, value.map(of_group)));
     }
-    for (id, AggregateCall { call, distinct, filter, .. }) in calls {
+    for (id, aggregate) in calls {
+        let AggregateCall { call, distinct, filter, .. } = aggregate;
+        let has_kernel = match call.function.name {
+            "count" | "min" | "max" | "bool_and" | "every" | "bool_or" => true,
+            "sum" | "avg" => !*distinct || cx.inputs.sorts_groups,
+            _ => false,
+        };
+        if !has_kernel {
+            results.push((*id, row_aggregate::lower(cx, &mut node, input?, aggregate, &mut outputs)?));
+            continue;
+        }
         let collect: &mut Collect<'_> = &mut |cx, call| node::name(cx, call, &mut outputs);
         let mut value = argument(cx, &mut node, call, filter.as_ref())?;
         let sorts = *distinct && cx.inputs.sorts_groups;

@@ -9,6 +9,7 @@
 
 mod aggregate;
 mod codec;
+mod collected;
 mod comparison;
 mod context;
 mod decimal;
@@ -17,6 +18,7 @@ mod function;
 mod node;
 mod primitive;
 mod relation;
+mod row_aggregate;
 mod shortcut;
 mod source;
 mod subquery;
@@ -26,6 +28,7 @@ pub(crate) mod wire;
 
 use codec::Codec;
 pub(crate) use context::Inputs;
+pub(crate) use row_aggregate::collects_rows;
 pub use wire::LoweredFunctions;
 
 use atoll_sql::algebra::{self, BoundKind, ColumnId, Reach, Relation};

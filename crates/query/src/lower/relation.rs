@@ -5,7 +5,7 @@
 use super::context::Context;
 use super::node::{self, Node, built};
 use super::value::{self, Value};
-use super::{aggregate, source, subquery, window};
+use super::{aggregate, row_aggregate, source, subquery, window};
 use crate::read::guards;
 use atoll_sql::algebra::{self, ColumnId, CommonTableId, JoinKind, Relation, SetOperation, SetOperator, SortKey};
 use atoll_sql::catalog::TypeId;
@@ -240,7 +240,9 @@ pub(super) fn is_repeatable(cx: &mut Context<'_>, relation: &Relation) -> bool {
     !relation.is_volatile()
         && relation.operators().into_iter().all(|operator| match operator {
             Relation::Limit(..) | Relation::Window(..) | Relation::Distinct(..) => false,
-            Relation::Aggregate(_, aggregate) => !aggregate.calls.iter().any(|(_, call)| is_float(call)),
+            Relation::Aggregate(_, aggregate) => {
+                aggregate.calls.iter().all(|(_, call)| !is_float(call) && row_aggregate::ignores_order(call))
+            }
             Relation::CommonTableScan { id, .. } => {
                 cx.nested(|cx| Some(is_repeatable(cx, &cx.common_table(*id)?.0.relation))) == Some(true)
             }

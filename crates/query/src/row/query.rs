@@ -149,7 +149,7 @@ async fn with_parts<'a, T>(
         }
         Err(error) if error.kind() == ErrorKind::OutOfMemory => {
             match Parts::prepare(plan, cx, parameters, true).await {
-                Ok(parts) if parts.has_grouped() || has_distinct_aggregate(plan) => run(parts).await,
+                Ok(parts) if parts.has_grouped() || has_collecting_aggregate(plan) => run(parts).await,
                 _ => Err(error),
             }
         }
@@ -157,9 +157,9 @@ async fn with_parts<'a, T>(
     }
 }
 
-fn has_distinct_aggregate(plan: &RowPlan) -> bool {
+fn has_collecting_aggregate(plan: &RowPlan) -> bool {
     plan.algebra.root.operators().iter().any(|operator| match operator {
-        Relation::Aggregate(_, aggregate) => aggregate.calls.iter().any(|(_, call)| call.distinct),
+        Relation::Aggregate(_, aggregate) => aggregate.calls.iter().any(|(_, call)| crate::lower::collects_rows(call)),
         _ => false,
     })
 }

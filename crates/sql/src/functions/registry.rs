@@ -40,6 +40,20 @@ pub trait Accumulator: Send {
     fn merge(&mut self, _later: &dyn Accumulator) -> Result<()> {
         Err(cannot_merge())
     }
+
+    /// Appends the state and returns true, if the state has a bounded size and the order of the rows affects at most
+    /// the rounding of the result. Only the same build can read the bytes.
+    fn write_partial_state(&self, _out: &mut Vec<u8>) -> bool {
+        false
+    }
+
+    /// Adds the rows of a state that [`Accumulator::write_partial_state`] has written for the same aggregate.
+    ///
+    /// # Errors
+    /// Those of the aggregate, and XX000 if the bytes are no such state.
+    fn add_partial_state(&mut self, _bytes: &[u8]) -> Result<()> {
+        Err(cannot_merge())
+    }
 }
 
 /// Returns the [`Accumulator::mergeable_state`] of an aggregate, which must have the type `T`.

@@ -197,6 +197,8 @@ pub(super) fn name_at(columns: &[String], position: usize) -> String {
 
 /// Writes a call of an aggregate or a window function.
 pub(super) fn aggregate(name: &str, distinct: bool, arguments: &[String]) -> String {
+    // Lowering numbers the aggregates that it creates.
+    let name = name.split_once('#').map_or(name, |(name, _)| name);
     match (name.trim_start_matches("exact_").trim_start_matches("numeric_"), arguments) {
         ("count", [only]) if only == "1" && !distinct => "count(*)".to_owned(),
         (name, _) => format!("{name}({}{})", if distinct { "DISTINCT " } else { "" }, arguments.join(", ")),

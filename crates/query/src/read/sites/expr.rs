@@ -214,7 +214,8 @@ impl Scope<'_> {
         args: &[Expr],
         distinct: bool,
     ) -> Result<(Aggregate, Option<Box<SiteExpr>>), Reason> {
-        let function = aggregate_by_name(name).ok_or_else(|| format!("aggregate function {name}"))?;
+        let shown = name.split_once('#').map_or(name, |(name, _)| name);
+        let function = aggregate_by_name(name).ok_or_else(|| format!("aggregate function {shown}"))?;
         let argument = match (function, args) {
             (Aggregate::Count, [Expr::Literal(value, _)]) if !value.is_null() && !distinct => None,
             (_, [argument]) if numeric::aggregate_named(name).is_some() => {

@@ -7,7 +7,7 @@ use super::integer::fit;
 use super::moments::{Moments, Regression};
 use crate::functions::registry::{Registry, state_of};
 use crate::functions::{Accumulator, Call};
-use crate::types::numeric::statistics::{Sum, SumOfSquares};
+use crate::types::numeric::statistics::{Sum, SumOfSquares, read_field};
 use crate::types::{Datum, FromDatum, Numeric};
 use atoll_model::Result;
 use std::any::Any;
@@ -121,6 +121,10 @@ trait State: Default + Send + 'static {
     const MERGE: Option<fn(&mut Self, &Self)> = None;
 
     fn add_row(&mut self, call: &Call<'_>) -> Result<()>;
+
+    fn write_partial(&self, out: &mut Vec<u8>);
+
+    fn add_partial(&mut self, bytes: &mut &[u8]) -> Result<()>;
 }
 
 /// An aggregate that applies `result` to a [`State`].
@@ -153,6 +157,15 @@ impl<S: State, R: Into<Datum>> Accumulator for Summary<S, R> {
         }
         Ok(())
     }
+
+    fn write_partial_state(&self, out: &mut Vec<u8>) -> bool {
+        self.state.write_partial(out);
+        true
+    }
+
+    fn add_partial_state(&mut self, mut bytes: &[u8]) -> Result<()> {
+        self.state.add_partial(&mut bytes)
+    }
 }
 
 /// Returns the first argument, which is an integer or a `numeric`.
@@ -169,6 +182,14 @@ impl State for Sum {
     fn add_row(&mut self, call: &Call<'_>) -> Result<()> {
         exact_argument(call).map(|value| self.push(&value))
     }
+
+    fn write_partial(&self, out: &mut Vec<u8>) {
+        self.write(out);
+    }
+
+    fn add_partial(&mut self, bytes: &mut &[u8]) -> Result<()> {
+        Sum::read(bytes).map(|other| self.merge(&other))
+    }
 }
 
 impl State for SumOfSquares {
@@ -177,17 +198,41 @@ impl State for SumOfSquares {
     fn add_row(&mut self, call: &Call<'_>) -> Result<()> {
         exact_argument(call).map(|value| self.push(&value))
     }
+
+    fn write_partial(&self, out: &mut Vec<u8>) {
+        self.write(out);
+    }
+
+    fn add_partial(&mut self, bytes: &mut &[u8]) -> Result<()> {
+        SumOfSquares::read(bytes).map(|other| self.merge(&other))
+    }
 }
 
 impl State for Moments {
     fn add_row(&mut self, call: &Call<'_>) -> Result<()> {
         self.push(call.argument(0)?)
     }
+
+    fn write_partial(&self, out: &mut Vec<u8>) {
+        self.write(out);
+    }
+
+    fn add_partial(&mut self, bytes: &mut &[u8]) -> Result<()> {
+        self.combine(&Moments::read(bytes)?).map(drop)
+    }
 }
 
 impl State for Regression {
     fn add_row(&mut self, call: &Call<'_>) -> Result<()> {
         self.push(call.argument(0)?, call.argument(1)?)
+    }
+
+    fn write_partial(&self, out: &mut Vec<u8>) {
+        self.write(out);
+    }
+
+    fn add_partial(&mut self, bytes: &mut &[u8]) -> Result<()> {
+        self.combine(&Regression::read(bytes)?)
     }
 }
 
@@ -198,6 +243,15 @@ struct RowCount(i64);
 impl State for RowCount {
     fn add_row(&mut self, _: &Call<'_>) -> Result<()> {
         self.0 += 1;
+        Ok(())
+    }
+
+    fn write_partial(&self, out: &mut Vec<u8>) {
+        out.extend(self.0.to_le_bytes());
+    }
+
+    fn add_partial(&mut self, bytes: &mut &[u8]) -> Result<()> {
+        self.0 += i64::from_le_bytes(read_field(bytes)?);
         Ok(())
     }
 }

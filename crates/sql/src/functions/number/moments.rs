@@ -4,6 +4,7 @@
 //! value that is not finite makes the sums of squares NaN, and an overflow of finite values is an error.
 
 use super::float::overflow;
+use crate::types::numeric::statistics::read_field;
 use atoll_model::Result;
 
 /// The count and the sum of one variable, and the sum of its squared deviations from the mean.
@@ -37,6 +38,30 @@ impl Moments {
             self.squares = f64::NAN;
         }
         Ok(deviation)
+    }
+
+    /// Adds the values of another state, and returns the difference of the two means.
+    pub(super) fn combine(&mut self, other: &Moments) -> Result<f64> {
+        let own = *self;
+        if own.count == 0.0 || other.count == 0.0 {
+            *self = if own.count == 0.0 { *other } else { own };
+            return Ok(0.0);
+        }
+        let (count, sum) = (own.count + other.count, own.sum + other.sum);
+        let distance = own.sum / own.count - other.sum / other.count;
+        let squares = own.squares + other.squares + own.count * other.count * distance * distance / count;
+        *self = Moments { count, sum, squares };
+        let overflows = (sum.is_infinite() || squares.is_infinite()) && own.sum.is_finite() && other.sum.is_finite();
+        if overflows { Err(overflow()) } else { Ok(distance) }
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        out.extend([self.count, self.sum, self.squares].into_iter().flat_map(f64::to_le_bytes));
+    }
+
+    pub(super) fn read(bytes: &mut &[u8]) -> Result<Moments> {
+        let mut next = || read_field::<8>(bytes).map(f64::from_le_bytes);
+        Ok(Moments { count: next()?, sum: next()?, squares: next()? })
     }
 
     pub(super) fn mean(&self) -> Option<f64> {
@@ -85,6 +110,27 @@ impl Regression {
         if self.products.is_infinite() { Err(overflow()) } else { Ok(()) }
     }
 
+    pub(super) fn combine(&mut self, other: &Regression) -> Result<()> {
+        let pairs = self.x.count * other.x.count;
+        let (x_distance, y_distance) = (self.x.combine(&other.x)?, self.y.combine(&other.y)?);
+        self.products += other.products;
+        if pairs > 0.0 {
+            self.products += pairs * x_distance * y_distance / self.x.count;
+        }
+        if self.products.is_infinite() { Err(overflow()) } else { Ok(()) }
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        self.x.write(out);
+        self.y.write(out);
+        out.extend(self.products.to_le_bytes());
+    }
+
+    pub(super) fn read(bytes: &mut &[u8]) -> Result<Regression> {
+        let (x, y) = (Moments::read(bytes)?, Moments::read(bytes)?);
+        Ok(Regression { x, y, products: f64::from_le_bytes(read_field(bytes)?) })
+    }
+
     pub(super) fn sum_of_products(&self) -> Option<f64> {
         (self.x.count > 0.0).then_some(self.products)
     }
@@ -110,5 +156,30 @@ impl Regression {
 
     pub(super) fn intercept(&self) -> Option<f64> {
         (self.x.squares != 0.0).then(|| (self.y.sum - self.x.sum * self.products / self.x.squares) / self.x.count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn regression(points: &[(f64, f64)]) -> Result<Regression> {
+        let mut state = Regression::default();
+        points.iter().try_for_each(|(y, x)| state.push(*y, *x)).map(|()| state)
+    }
+
+    #[test]
+    fn written_states_combine_to_that_of_all_rows() -> Result<()> {
+        let points = [(1.0, 2.0), (4.0, 3.0), (-2.0, 7.0), (9.0, 11.0), (5.0, 0.5)];
+        let results = |state: &Regression| [state.x.squares, state.y.squares, state.y.sum, state.products];
+        for split in 0..=points.len() {
+            let (mut state, mut bytes) = (regression(&points[..split])?, Vec::new());
+            regression(&points[split..])?.write(&mut bytes);
+            state.combine(&Regression::read(&mut bytes.as_slice())?)?;
+            for (combined, whole) in results(&state).into_iter().zip(results(&regression(&points)?)) {
+                assert!((combined - whole).abs() < 1e-9, "{combined} and {whole} after {split} points");
+            }
+        }
+        Ok(())
     }
 }

@@ -5,8 +5,20 @@
 use super::Numeric;
 use super::decimal::{Decimal, Rounding, scale_up};
 use super::digits::quotient_scale;
-use atoll_model::Result;
+use atoll_model::{Error, Result};
+use num_bigint::BigInt;
 use num_traits::{Signed, Zero};
+
+/// Removes the next field from a written state.
+pub(crate) fn read_field<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N]> {
+    let (field, rest) = bytes.split_first_chunk::<N>().ok_or_else(truncated)?;
+    *bytes = rest;
+    Ok(*field)
+}
+
+fn truncated() -> Error {
+    Error::internal("the partial state of an aggregate is truncated")
+}
 
 /// An exact sum of finite values. Small values are added to `recent` without allocation until it overflows.
 #[derive(Default)]
@@ -38,6 +50,23 @@ impl Total {
         if other.has_earlier() {
             self.add_decimal(&other.earlier);
         }
+    }
+
+    fn write(&self, out: &mut Vec<u8>) {
+        let earlier = if self.has_earlier() { self.earlier.mantissa.to_signed_bytes_le() } else { Vec::new() };
+        out.extend(self.recent.to_le_bytes());
+        out.extend(self.recent_scale.to_le_bytes());
+        out.extend(self.earlier.scale.to_le_bytes());
+        out.extend(earlier.len().to_le_bytes());
+        out.extend(earlier);
+    }
+
+    fn read(bytes: &mut &[u8]) -> Result<Total> {
+        let (recent, recent_scale) = (i128::from_le_bytes(read_field(bytes)?), i32::from_le_bytes(read_field(bytes)?));
+        let (scale, length) = (i32::from_le_bytes(read_field(bytes)?), usize::from_le_bytes(read_field(bytes)?));
+        let (mantissa, rest) = bytes.split_at_checked(length).ok_or_else(truncated)?;
+        *bytes = rest;
+        Ok(Total { recent, recent_scale, earlier: Decimal::new(BigInt::from_signed_bytes_le(mantissa), scale) })
     }
 
     fn has_earlier(&self) -> bool {
@@ -82,6 +111,17 @@ impl Sum {
         self.special += other.special;
     }
 
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        out.extend(self.count.to_le_bytes());
+        out.extend(self.special.to_le_bytes());
+        self.finite.write(out);
+    }
+
+    pub(crate) fn read(bytes: &mut &[u8]) -> Result<Sum> {
+        let (count, special) = (i64::from_le_bytes(read_field(bytes)?), f64::from_le_bytes(read_field(bytes)?));
+        Ok(Sum { count, finite: Total::read(bytes)?, special })
+    }
+
     /// Returns the sum, or `None` if there are no values.
     pub(crate) fn total(&self) -> Result<Option<Numeric>> {
         match self.count {
@@ -119,6 +159,15 @@ impl SumOfSquares {
     pub(crate) fn merge(&mut self, other: &SumOfSquares) {
         self.values.merge(&other.values);
         self.squares.merge(&other.squares);
+    }
+
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        self.values.write(out);
+        self.squares.write(out);
+    }
+
+    pub(crate) fn read(bytes: &mut &[u8]) -> Result<SumOfSquares> {
+        Ok(SumOfSquares { values: Sum::read(bytes)?, squares: Total::read(bytes)? })
     }
 
     /// Returns the variance of a sample or a population, or `None` if there are too few values.

@@ -117,6 +117,21 @@ fn conversions_are_exact() {
 }
 
 #[test]
+fn written_state_of_a_variance_keeps_large_totals() {
+    let [mut whole, mut first, mut second] = [(); 3].map(|()| SumOfSquares::default());
+    for (index, text) in ["1.50", "-1e45", "2", "123456789012345678901234567890.123"].into_iter().enumerate() {
+        whole.push(&number(text));
+        let part = if index == 0 { &mut first } else { &mut second };
+        part.push(&number(text));
+    }
+    let mut bytes = Vec::new();
+    second.write(&mut bytes);
+    first.merge(&SumOfSquares::read(&mut bytes.as_slice()).unwrap());
+    assert_eq!(first.variance(true).unwrap(), whole.variance(true).unwrap());
+    assert!(SumOfSquares::read(&mut &bytes[..bytes.len() - 1]).is_err());
+}
+
+#[test]
 fn binary_format_has_the_groups_of_postgres() {
     for (text, words) in [
         ("12345.60", &[3_u16, 1, 0, 2, 1, 2345, 6000][..]),
