@@ -94,7 +94,7 @@ impl CostModel {
             Kind::HashJoin | Kind::Unique | Kind::SetOp | Kind::MergeAppend => (0.0, hashing + output),
             Kind::LockRows | Kind::ModifyTable => (0.0, self.lookup * input),
             Kind::Exchange { .. } => (self.round_trip, output),
-            Kind::Result | Kind::Append | Kind::RecursiveUnion => (0.0, output),
+            Kind::Result | Kind::ProjectSet | Kind::Append | Kind::RecursiveUnion => (0.0, output),
             Kind::Limit { .. } => (0.0, 0.0),
         }
     }

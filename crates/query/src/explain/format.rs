@@ -211,6 +211,7 @@ fn node_type(node: &Node) -> &str {
         Kind::Aggregate => "Aggregate",
         Kind::Unique => "Unique",
         Kind::WindowAgg => "WindowAgg",
+        Kind::ProjectSet => "ProjectSet",
         Kind::Sort => "Sort",
         Kind::IncrementalSort => "Incremental Sort",
         Kind::Limit { .. } => "Limit",

@@ -65,6 +65,7 @@ pub(crate) enum Kind {
     Exchange {
         stage: usize,
     },
+    ProjectSet,
 }
 
 impl Kind {

@@ -9,7 +9,7 @@ use super::context::Context;
 use super::expr::Scope;
 use super::node::{self, Node, built};
 use super::value::{Value, case};
-use super::{decimal, relation, row_aggregate, window};
+use super::{decimal, relation, row_aggregate, set_function, window};
 use crate::read::{MAX, MIN, SUM, numeric};
 use atoll_model::SqlType;
 use atoll_ports::query;
@@ -36,6 +36,7 @@ pub(super) fn lower(cx: &mut Context<'_>, input: &Relation, aggregate: &algebra:
             .flat_map(|(_, call)| call.call.arguments.iter().chain(&call.sort_values).chain(&call.filter))
             .any(algebra::Expr::is_volatile);
     (sets == 1 || (sets <= MAX_GROUPING_SETS && !is_volatile && relation::is_repeatable(cx, input))).then_some(())?;
+    set_function::find_unordered_joins(cx, input, aggregate);
     let mut nodes = Vec::new();
     for set in &aggregate.sets {
         let (mut node, mut keys, mut constants) = (relation::closed(cx, input)?, Vec::new(), Vec::new());

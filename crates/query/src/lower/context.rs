@@ -38,6 +38,8 @@ pub(super) struct Context<'a> {
     pub inputs: Inputs<'a>,
     pub functions: Functions,
     pub column_types: &'a [Type],
+    /// The addresses of the joins whose rows may come in any order.
+    pub unordered_joins: HashSet<usize>,
     common_tables: HashMap<CommonTableId, &'a CommonTable>,
     /// The number of references to each common table.
     references: HashMap<CommonTableId, usize>,
@@ -66,6 +68,7 @@ impl<'a> Context<'a> {
             functions: Functions::new(inputs.environment.clone(), has_aggregate),
             inputs,
             column_types: &plan.column_types,
+            unordered_joins: HashSet::new(),
             common_tables,
             references,
             table_names: HashSet::new(),
@@ -80,6 +83,7 @@ impl<'a> Context<'a> {
 
     pub fn begin_part(&mut self) {
         self.table_names.clear();
+        self.unordered_joins.clear();
         (self.generated_names, self.part_operators, self.part_subqueries) = (0, 0, 0);
     }
 

@@ -19,6 +19,7 @@ mod node;
 mod primitive;
 mod relation;
 mod row_aggregate;
+mod set_function;
 mod shortcut;
 mod source;
 mod subquery;

@@ -5,7 +5,7 @@
 use super::context::Context;
 use super::node::{self, Node, built};
 use super::value::{self, Value};
-use super::{aggregate, row_aggregate, source, subquery, window};
+use super::{aggregate, row_aggregate, set_function, source, subquery, window};
 use crate::read::guards;
 use atoll_sql::algebra::{self, ColumnId, CommonTableId, JoinKind, Relation, SetOperation, SetOperator, SortKey};
 use atoll_sql::catalog::TypeId;
@@ -35,6 +35,9 @@ fn operator(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {
         Relation::Map(input, columns) => {
             let mut node = lower(cx, input)?;
             map(cx, &mut node, columns).map(|()| node)
+        }
+        Relation::Join(operator) if let Some((node, condition)) = set_function::lower(cx, operator) => {
+            filter(cx, node, &cx.fold(&condition))
         }
         Relation::Join(operator) => join(cx, operator),
         Relation::Aggregate(input, operator) => aggregate::lower(cx, input, operator),

@@ -117,7 +117,9 @@ impl OptimizerRule for SafePushDownFilter {
         }
         match input {
             LogicalPlan::Aggregate(aggregate) if aggregate.group_expr.is_empty() => Ok(Transformed::no(plan)),
-            LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Join(_) if is_volatile => {
+            LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Join(_) | LogicalPlan::Unnest(_)
+                if is_volatile =>
+            {
                 guards::pass_fence(plan)
             }
             _ => PushDownFilter::new().rewrite(with_normal_bounds(guards::preserve_order(plan)?), config),

@@ -217,6 +217,8 @@ impl Translator<'_> {
             let mut node = counted(self.tree.above(Kind::Sort, vec![input.node]), plan);
             node.extend(Property::SortKey, self.names.sort_keys(sort.expr(), &input.columns));
             Described::new(node, input.columns)
+        } else if plan.name() == "UnnestExec" {
+            Described::new(counted(self.tree.above(Kind::ProjectSet, vec![input.node]), plan), input.columns)
         } else if plan.name().contains("Window") {
             let calls = logical.map(|own| self.names.columns(own)).unwrap_or_default();
             let count = plan.schema().fields().len().saturating_sub(input.columns.len());

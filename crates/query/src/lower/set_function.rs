@@ -1,0 +1,202 @@
+//! Lowers a lateral join with a set-returning function, such as `unnest` of a column.
+//!
+//! A projection computes the list of the function's results for each row, and DataFusion expands the lists.
+//!
+//! Invariant: such a join is lowered only below an aggregate that cannot reveal the order of its rows. Programs expect
+//! the elements of an array in their order, which DataFusion does not keep.
+
+use super::codec::Codec;
+use super::context::{Context, SharedEnvironment};
+use super::node::{self, Node, built};
+use super::value::Value;
+use super::{relation, row_aggregate};
+use crate::read::external;
+use atoll_model::{Error, ErrorKind};
+use atoll_sql::algebra::{self, ExprKind, FunctionCall, JoinKind, Relation, TableFunction};
+use atoll_sql::functions::{Call, Implementation, Rows};
+use atoll_sql::types::{Datum, Type};
+use datafusion::arrow::array::{ArrayRef, LargeListArray};
+use datafusion::arrow::buffer::OffsetBuffer;
+use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
+use datafusion::common::{Result, UnnestOptions};
+use datafusion::logical_expr::{
+    ColumnarValue, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Unnest, Volatility,
+};
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::sync::{Arc, LazyLock};
+
+/// The maximum size of a function's results for one batch. Beyond it, the statement starts again on the row evaluator.
+const MAX_RESULT_BYTES: usize = 32 << 20;
+const ROWS_PER_INTERRUPT_CHECK: usize = 64;
+
+fn address(join: &algebra::Join) -> usize {
+    std::ptr::from_ref(join).addr()
+}
+
+/// Records the joins directly below an aggregate, unless one of its calls can reveal the order of their rows.
+pub(super) fn find_unordered_joins(cx: &mut Context<'_>, input: &Relation, aggregate: &algebra::Aggregate) {
+    let mut pending = Vec::new();
+    if aggregate.calls.iter().all(|(_, call)| row_aggregate::ignores_order(call)) {
+        pending.push(input);
+    }
+    while let Some(relation) = pending.pop() {
+        match relation {
+            Relation::Filter(input, _) | Relation::Map(input, _) | Relation::Project(input, _) => pending.push(input),
+            Relation::Join(join) => {
+                cx.unordered_joins.insert(address(join));
+                pending.extend([&*join.left, &*join.right]);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the function of a relation that is one call with one column, and the conditions on its rows.
+fn only_function(mut relation: &Relation) -> Option<(&TableFunction, Vec<algebra::Expr>)> {
+    let mut conditions = Vec::new();
+    loop {
+        match relation {
+            Relation::Project(input, _) => relation = input,
+            Relation::Filter(input, condition) => {
+                conditions.insert(0, condition.clone());
+                relation = input;
+            }
+            Relation::Functions { calls, ordinality: None } => {
+                let [function] = calls.as_slice() else { return None };
+                return (function.columns.len() == 1 && !function.expand).then_some((function, conditions));
+            }
+            _ => return None,
+        }
+    }
+}
+
+/// Lowers a join. Also returns the condition that its rows must still pass.
+pub(super) fn lower(cx: &mut Context<'_>, join: &algebra::Join) -> Option<(Node, algebra::Expr)> {
+    (join.lateral && join.kind == JoinKind::Inner && cx.unordered_joins.contains(&address(join))).then_some(())?;
+    let (TableFunction { expr, columns: ids, .. }, mut conditions) = only_function(&join.right)?;
+    let ExprKind::Call(call) = &expr.kind else { return None };
+    let Some(Implementation::Set(code)) = call.code else { return None };
+    (expr.reads(|_| true) && !expr.is_volatile()).then_some(())?;
+    let (element, mut node) = (Codec::of(&expr.ty)?, relation::closed(cx, &join.left)?);
+    let arguments = call.arguments.iter().map(|argument| relation::value(cx, &mut node, argument));
+    let arguments = arguments.collect::<Option<Vec<_>>>()?;
+    let function = ScalarUDF::from(SetFunction {
+        call: call.clone(),
+        code,
+        ty: expr.ty.clone(),
+        arguments: arguments.iter().map(|value| value.codec.clone()).collect(),
+        element: element.clone(),
+        environment: cx.inputs.environment.clone(),
+    });
+    // DataFusion's operator identifies columns by their names alone, so each gets a new one.
+    let (mut outputs, mut columns) = (Vec::new(), Vec::new());
+    for (id, value) in node.ordered_columns() {
+        columns.push((id, value.map(|column| node::name(cx, column, &mut outputs))));
+    }
+    let list = node::name(cx, function.call(arguments.iter().flat_map(Value::exprs).cloned().collect()), &mut outputs);
+    let (input, options) = (node::project(node.plan, outputs)?, UnnestOptions::new().with_preserve_nulls(false));
+    let unnest = built(Unnest::try_new(Arc::new(input), vec![list.try_as_col()?.clone()], options))?;
+    columns.push((ids[0], Value::new(list, element.ty, element.form)));
+    conditions.push(join.condition.clone());
+    Some((Node::new(LogicalPlan::Unnest(unnest), columns), algebra::Expr::conjunction(conditions)))
+}
+
+/// Returns the results of a call as one list for each row.
+struct SetFunction {
+    call: FunctionCall,
+    code: fn(&Call<'_>) -> atoll_model::Result<Rows>,
+    ty: Type,
+    arguments: Vec<Codec>,
+    element: Codec,
+    environment: SharedEnvironment,
+}
+
+impl SetFunction {
+    fn item(&self) -> FieldRef {
+        Arc::new(Field::new_list_field(self.element.form.arrow(), true))
+    }
+
+    /// Returns the results for all rows, and their number for each row.
+    fn evaluate(&self, arrays: &[ArrayRef], rows: usize) -> atoll_model::Result<(ArrayRef, Vec<usize>)> {
+        let mut unread = arrays.iter();
+        let columns = self.arguments.iter().map(|codec| codec.decode(&mut unread, self.environment.settings()));
+        let mut columns = columns.collect::<atoll_model::Result<Vec<_>>>()?;
+        let mut arguments = vec![Datum::Null; columns.len()];
+        let (mut elements, mut lengths, mut bytes) = (Vec::new(), Vec::with_capacity(rows), 0);
+        for row in 0..rows {
+            if row.is_multiple_of(ROWS_PER_INTERRUPT_CHECK) {
+                self.environment.check_interrupt()?;
+            }
+            arguments.iter_mut().zip(&mut columns).for_each(|(value, column)| std::mem::swap(value, &mut column[row]));
+            let start = elements.len();
+            for result in self.results(&arguments)? {
+                let element = result?.pop().unwrap_or_default();
+                bytes += element.memory_size();
+                if bytes > MAX_RESULT_BYTES {
+                    let message = format!("function {} returns too many rows for one batch", self.call.function.name);
+                    return Err(Error::new(ErrorKind::ProgramLimit, message).hint("Set atoll.executor to rows."));
+                }
+                elements.push(element);
+            }
+            lengths.push(elements.len() - start);
+        }
+        Ok((self.element.encode(&elements)?, lengths))
+    }
+
+    fn results(&self, arguments: &[Datum]) -> atoll_model::Result<Rows> {
+        if self.call.function.strict && arguments.iter().any(Datum::is_null) {
+            return Ok(Box::new(std::iter::empty()));
+        }
+        (self.code)(&Call {
+            name: self.call.function.name,
+            arguments,
+            argument_types: &self.call.argument_types,
+            result_type: &self.ty,
+            variadic: self.call.variadic,
+            environment: &*self.environment,
+        })
+    }
+}
+
+impl ScalarUDFImpl for SetFunction {
+    fn name(&self) -> &str {
+        self.call.function.name
+    }
+
+    fn signature(&self) -> &Signature {
+        static ANY: LazyLock<Signature> = LazyLock::new(|| Signature::variadic_any(Volatility::Immutable));
+        &ANY
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(DataType::LargeList(self.item()))
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let arrays = args.args.iter().map(|value| value.to_array(args.number_rows)).collect::<Result<Vec<_>>>()?;
+        let (elements, lengths) = self.evaluate(&arrays, args.number_rows).map_err(external)?;
+        let lists = LargeListArray::try_new(self.item(), OffsetBuffer::from_lengths(lengths), elements, None)?;
+        Ok(ColumnarValue::Array(Arc::new(lists)))
+    }
+}
+
+impl PartialEq for SetFunction {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl Eq for SetFunction {}
+
+impl Hash for SetFunction {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.call.function.name.hash(state);
+    }
+}
+
+impl fmt::Debug for SetFunction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.call.function.name)
+    }
+}
