@@ -196,6 +196,21 @@ fn json_has_the_fields_of_postgresql_and_of_earlier_releases() {
 }
 
 #[test]
+fn json_has_its_own_type_except_in_the_internal_format() {
+    const TEXT: u32 = 25;
+    const JSON: u32 = 114;
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    for (options, expected) in [("FORMAT JSON", JSON), ("FORMAT TEXT", TEXT), ("FORMAT JSON, INTERNAL", TEXT)] {
+        let sql = format!("EXPLAIN ({options}) SELECT 1");
+        for reply in [client.query(&sql), client.execute(&sql, &[])] {
+            let columns = reply.expect("EXPLAIN should succeed").columns.expect("EXPLAIN should return rows");
+            assert_eq!(columns[0].type_oid, expected, "{sql}");
+        }
+    }
+}
+
+#[test]
 fn option_and_setting_show_the_internal_plan() {
     let server = Atoll::start();
     let client = &mut shop(&server);

@@ -23,6 +23,9 @@ WHERE datallowconn AND has_database_privilege(oid, 'CONNECT') ORDER BY oid`;
 /** The editor's text and database, which are preserved while another screen is shown. */
 const draft = { sql: "SELECT name, rows, bytes FROM atoll.tables WHERE name NOT LIKE 'atoll.%'", database: 'atoll' };
 
+/** Returns the plan in a result of EXPLAIN. With `atoll.explain_internal`, the document arrives as text. */
+const planOf = (value) => (typeof value === 'string' ? JSON.parse(value) : value)[0];
+
 /** @typedef {{ sql: string, database: string, at: number }} HistoryEntry */
 
 /** @returns {HistoryEntry[]} The statements of this tab and login, newest first. */
@@ -154,6 +157,6 @@ export default function Query() {
     ${outcome?.result && html`<${Result} result=${outcome.result} />`}
     ${outcome?.explained && html`
       <${Panel} title="Query plan" queries=${[outcome.explained]}>${([row]) => html`
-        <${Plan} plan=${JSON.parse(row['QUERY PLAN'])[0]} />`}
+        <${Plan} plan=${planOf(row['QUERY PLAN'])} />`}
       <//>`}`;
 }

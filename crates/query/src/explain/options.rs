@@ -19,7 +19,7 @@ pub struct ExplainOptions {
     /// Show totals after the plan. The default depends on the other options.
     pub(crate) summary: Option<bool>,
     /// Use JSON output.
-    pub(crate) json: bool,
+    pub json: bool,
 }
 
 impl ExplainOptions {

@@ -54,7 +54,7 @@ pub(crate) async fn run(
             let options = ExplainOptions::parse(options, cx.settings().explains_internally())?;
             let lines = row::explain(plan, cx.run_context(), &parameters, &options).await?;
             let rows = lines.into_iter().map(|line| vec![Value::Text(line)]).collect();
-            Ok(Execution::Rows { columns: explain_columns(), rows, tag: "EXPLAIN" })
+            Ok(Execution::Rows { columns: explain_columns(&options), rows, tag: "EXPLAIN" })
         }
         (Statement::CreateTable(create), Some(plan)) => {
             super::materialized::create_table_as(cx, create, text, plan, &parameters).await
@@ -74,6 +74,7 @@ pub(crate) async fn run(
     }
 }
 
-pub(crate) fn explain_columns() -> Vec<ResultColumn> {
-    vec![ResultColumn::new("QUERY PLAN", SqlType::Text)]
+/// Returns the result column of EXPLAIN. The internal format keeps the type that it had in earlier releases.
+pub(crate) fn explain_columns(options: &ExplainOptions) -> Vec<ResultColumn> {
+    vec![ResultColumn::new("QUERY PLAN", if options.json && !options.internal { SqlType::Json } else { SqlType::Text })]
 }

@@ -14,6 +14,7 @@ use crate::{ddl, routines};
 use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType};
 use atoll_ports::session::{ParameterType, Parsed, Prepared, ResultColumn, TypeCodec};
 use atoll_query::datums;
+use atoll_query::read::ExplainOptions;
 use atoll_query::row::{BindOptions, RowPlan};
 use atoll_sql::algebra::RowIds;
 use atoll_sql::bind::procedural;
@@ -199,7 +200,11 @@ impl<'a> Preparer<'a> {
     /// Returns a statement's result columns, or `None` if it returns no rows.
     fn result_columns(&self, bound: &Bound) -> Option<Vec<ResultColumn>> {
         match &bound.syntax.statement {
-            Statement::Explain { .. } => Some(utility::explain_columns()),
+            Statement::Explain { options, .. } => {
+                // An invalid option is reported when the statement runs.
+                let options = ExplainOptions::parse(options, self.block.settings().explains_internally());
+                Some(utility::explain_columns(&options.unwrap_or_default()))
+            }
             Statement::Call(_) => {
                 let procedure = bound.plan.as_ref()?.algebra.procedure.as_ref()?;
                 procedure.routine.result.row.as_deref().map(routines::client_columns)
