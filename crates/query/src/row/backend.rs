@@ -22,15 +22,18 @@ use crate::{datums, row_id};
 use atoll_macros::dyn_async;
 use atoll_model::memory::BUDGET;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Value};
-use atoll_ports::site::{LockMode, LockWait};
+use atoll_ports::site::{Isolation, LockMode, LockWait};
 use atoll_sql::algebra::{self, LockStrength, Modify, Relation, RoutineCall, UniqueKey};
 use atoll_sql::catalog::Function;
 use atoll_sql::eval::{
-    Backend, LockRequest, Locked, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, StoredRow, TableRows,
-    TableSize,
+    Backend, LockRequest, Locked, LookupCost, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, StoredRow,
+    TableRows, TableSize,
 };
 use atoll_sql::types::Datum;
 use std::sync::Arc;
+
+/// The cost of a round trip to another server, in rows that are read sequentially.
+const ROWS_PER_ROUND_TRIP: u64 = 256;
 
 /// The state of one attempt to run a statement.
 pub(super) struct TransactionBackend<'a> {
@@ -234,6 +237,21 @@ impl Backend for TransactionBackend<'_> {
             Ok(Source::Table(table) | Source::Fragment(table, _)) => scan::size(self.cx, table),
             _ => TableSize::default(),
         }
+    }
+
+    fn lookup_cost(&self, table: &algebra::Table) -> LookupCost {
+        let Ok(Source::Table(table) | Source::Fragment(table, _)) = self.plan.source(table) else {
+            return LookupCost::LOCAL;
+        };
+        let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas);
+        if !sites.any(|site| self.cx.cluster.sites().supports_query_pushdown(*site)) {
+            return LookupCost::LOCAL;
+        }
+        // Each further row that a serializable transaction reads can make it fail.
+        let is_serializable = self.cx.txn.options().isolation == Isolation::Serializable;
+        // A lookup may have to ask all fragments.
+        let rows = ROWS_PER_ROUND_TRIP + 2 * LookupCost::LOCAL.rows * table.fragments.len() as u64;
+        LookupCost { rows, min_lookups: if is_serializable { LookupCost::LOCAL.min_lookups } else { 0 } }
     }
 
     fn batches_lookups(&self, table: &algebra::Table) -> bool {

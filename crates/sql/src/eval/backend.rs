@@ -21,7 +21,7 @@ pub struct StoredRow {
 }
 
 /// The values that a column has in all rows that a scan is interested in. No value here is NULL.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub enum Restriction {
     /// The column equals one of these values.
     OneOf(Vec<Datum>),
@@ -78,6 +78,20 @@ pub struct TableSize {
     pub rows: u64,
     /// The size of the stored rows.
     pub bytes: u64,
+}
+
+/// What it costs to look rows up in a table, compared with copying the table into memory.
+#[derive(Clone, Copy, Debug)]
+pub struct LookupCost {
+    /// The number of rows that can be read sequentially in the time that it takes to start a scan.
+    pub rows: u64,
+    /// The number of lookups before a scan may read rows that it does not need.
+    pub min_lookups: u64,
+}
+
+impl LookupCost {
+    /// The cost for a table on this node.
+    pub const LOCAL: LookupCost = LookupCost { rows: 16, min_lookups: 64 };
 }
 
 /// A request to lock a row.
@@ -150,6 +164,11 @@ pub trait Backend: Send {
 
     /// Returns the approximate size of a table.
     fn size(&self, table: &Table) -> TableSize;
+
+    /// Returns the cost of a lookup in a table.
+    fn lookup_cost(&self, _table: &Table) -> LookupCost {
+        LookupCost::LOCAL
+    }
 
     /// Returns true if a join should read its left rows ahead, and look up their keys in this table together.
     fn batches_lookups(&self, _table: &Table) -> bool {

@@ -9,7 +9,8 @@ use super::cursor::{Cursor, Operator, Step};
 use super::expression::{evaluate, is_true};
 use super::machine::Machine;
 use super::operators::{self, Hints};
-use crate::algebra::{self, ColumnId, Expr, Join, JoinKind, Relation};
+use super::rescan;
+use crate::algebra::{self, ColumnId, Expr, Join, JoinKind, Relation, Scan};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
@@ -29,13 +30,15 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
     let batch = if keeps_order && hints.expected_rows.is_none() { Batch::new(m, join) } else { None };
     let left = operators::open(m, &join.left, if keeps_order { hints.approximate() } else { Hints::default() }).await?;
     let (sorted_keys, columns) = (left.sorted_keys, join.right.columns());
-    let (indexed, key) = match join.lookup.then(|| algebra::filtered_scan(&join.right)) {
-        Some(Some((scan, _))) => (Some(&*scan.table), None),
-        Some(None) => algebra::lookup_key(join).map(|(table, column, value)| (table, (column, value))).unzip(),
+    let scan = join.lookup.then(|| algebra::filtered_scan(&join.right)).flatten().map(|(scan, _)| scan);
+    let (indexed, key) = match scan {
+        Some(scan) => (Some(&*scan.table), None),
+        None if join.lookup => algebra::lookup_key(join).map(|(table, column, value)| (table, (column, value))).unzip(),
         None => (None, None),
     };
     let joined = Joined {
         join,
+        scan,
         indexed,
         key,
         left,
@@ -54,6 +57,8 @@ struct Joined<'a> {
     left: Cursor<'a>,
     /// The columns of the right input.
     columns: Vec<ColumnId>,
+    /// The scan that looks up the right rows, if they need no other operators than filters.
+    scan: Option<&'a Scan>,
     /// The table in which right rows can be looked up.
     indexed: Option<&'a algebra::Table>,
     /// If that table is within a view or a subquery, the right column and the value to look up.
@@ -108,7 +113,7 @@ impl<'a> Batch<'a> {
 }
 
 /// Returns true if the values of a row have caused an error, and not a cancel request, a limit or a site.
-fn is_data_error(error: &Error) -> bool {
+pub(super) fn is_data_error(error: &Error) -> bool {
     matches!(error.sqlstate().get(..2), Some("21" | "22" | "23" | "42"))
 }
 
@@ -211,7 +216,10 @@ impl<'a> Joined<'a> {
             let TableSize { rows, bytes } = m.backend.size(table);
             let in_memory =
                 bytes.saturating_add(rows.saturating_mul(((self.columns.len() + 4) * size_of::<Datum>()) as u64));
-            self.lookups < rows / ROWS_PER_LOOKUP || in_memory > MAX_BUFFERED_BYTES as u64 / 4
+            self.lookups < rows / ROWS_PER_LOOKUP
+                || in_memory > MAX_BUFFERED_BYTES as u64 / 4
+                // A lookup in a temporary index costs about as much as hashing one row.
+                || self.scan.is_some_and(|scan| self.lookups < rescan::indexed_rows(m, scan))
         }
     }
 

@@ -3,6 +3,7 @@
 use super::backend::{Backend, RowId};
 use super::buffer::{self, Usage, ValueSet};
 use super::rescan::Rescan;
+use super::scan::ScanKey;
 use super::spool::Spool;
 use crate::algebra::{Bound, ColumnId, CommonTableId};
 use crate::functions::Environment;
@@ -34,10 +35,10 @@ pub(super) struct Machine<'a> {
     pub results: HashMap<usize, Datum>,
     /// The right sides of IN, by their address. `None` marks one that must be evaluated for each row.
     pub value_sets: HashMap<usize, Option<ValueSet>>,
-    /// The bounds of the scans that have been opened, by the scan's address and the number of its conditions.
-    pub bounds: BTreeMap<(usize, usize), Arc<[Bound<'a>]>>,
-    /// The scans that may get a hash index, by their address.
-    pub rescans: BTreeMap<usize, Rescan>,
+    /// The bounds of each scan that has been opened, and the number of its runs.
+    pub scans: BTreeMap<ScanKey, (Arc<[Bound<'a>]>, u64)>,
+    /// The scans that have or may get a temporary index.
+    pub rescans: BTreeMap<ScanKey, Rescan>,
     /// The rows that the statement has inserted, updated or deleted, with the OID of their table.
     pub changed: HashSet<(u32, RowId)>,
     memory: Usage,
@@ -64,7 +65,7 @@ impl<'a> Machine<'a> {
             results: HashMap::new(),
             value_sets: HashMap::new(),
             changed: HashSet::new(),
-            bounds: BTreeMap::new(),
+            scans: BTreeMap::new(),
             rescans: BTreeMap::new(),
             steps: 0,
             processed_bytes: 0,

@@ -36,11 +36,12 @@ mod source;
 mod spool;
 mod subquery;
 mod subscript;
+mod temporary_index;
 mod window;
 
 pub use backend::{
-    Backend, LockRequest, Locked, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, StoredRow, TableRows,
-    TableSize,
+    Backend, LockRequest, Locked, LookupCost, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, StoredRow,
+    TableRows, TableSize,
 };
 pub use detached::{Detached, evaluate_rows};
 pub use evaluator::{Evaluator, evaluate_constant};

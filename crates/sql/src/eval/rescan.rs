@@ -1,151 +1,225 @@
-//! Temporary hash indexes for scans that run once for each row of an enclosing query, and that no index serves.
+//! Decides when a scan that runs many times stops asking the backend, and reads a [`TemporaryIndex`] instead.
 //!
-//! Invariant: like a stored index, a hash index only narrows the rows of a scan, and evaluates no expression on them.
-//! It therefore cannot reveal a row that a policy hides.
+//! Such a scan is in a correlated subquery, on the right of a join, or in the step of a recursion. The number of its
+//! runs is not known in advance. The index is therefore built once the runs so far have cost as much as building it.
+//! Costs are counted in rows that are read sequentially.
+//!
+//! Invariant: a wrong table size costs only time. A build reads at most a fixed multiple of the cost so far.
 
-use super::backend::{Restriction, ScanRequest, StoredRow, TableRows};
-use super::buffer::{self, Usage};
+use super::backend::{LookupCost, ScanRequest, StoredRow, TableRows};
+use super::cursor::Cursor;
+use super::join::is_data_error;
 use super::machine::Machine;
-use crate::algebra::{Bound, BoundKind, Expr, ExprKind, Reach, Scan};
-use crate::types::Datum;
+use super::scan::{self, ScanKey};
+use super::temporary_index::{self, TemporaryIndex};
+use crate::algebra::{Bound, Reach, Scan};
 use atoll_macros::dyn_async;
-use atoll_model::Result;
-use std::collections::HashMap;
+use atoll_model::{ErrorKind, Result};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The number of times that a scan reads its table before it builds an index.
-const SCANS_BEFORE_INDEX: usize = 16;
-const MAX_INDEX_BYTES: usize = 64 << 20;
-/// Matches are copied in small batches, because EXISTS often needs only the first.
-const BATCH_ROWS: usize = 16;
+/// The run from which the cost of a scan is counted.
+pub(super) const MIN_RUNS: u64 = 16;
+/// The cost below which no index is built, however small the table is.
+const MIN_COST: u64 = 2048;
+/// The cost of a row that is found through a stored index.
+const INDEXED_ROW_COST: u64 = 4;
+/// A scan that has run this often is expected to run `BULK_FACTOR` times as often in all.
+const BULK_RUNS: u64 = 1024;
+const BULK_FACTOR: u64 = 4;
+/// A build stops at this multiple of the rows that the cost so far justifies.
+const MAX_OVERRUN: u64 = 4;
+/// The maximum size of all temporary indexes of a statement.
+const MAX_INDEX_BYTES: usize = 256 << 20;
 
-/// The state of a scan with a correlated equality.
-#[derive(Default)]
-pub(super) struct Rescan {
-    count: usize,
-    index: Option<HashIndex>,
+/// The state of a scan that has run [`MIN_RUNS`] times.
+pub(super) enum Rescan {
+    Counting(Cost),
+    Indexed(Arc<TemporaryIndex>),
+    /// The rows do not fit in memory, or one of them cannot be read.
+    Abandoned,
 }
 
-struct HashIndex {
-    /// The columns of the key, by their index in the table.
-    columns: Vec<usize>,
-    rows: HashMap<Vec<u8>, Arc<Vec<StoredRow>>>,
-    usage: Usage,
-}
-
-/// Returns the rows that may satisfy the restrictions, or `None` if the backend should scan the table.
-pub(super) async fn look_up(
-    m: &mut Machine<'_>,
-    scan: &Scan,
-    bounds: &[Bound<'_>],
-    restrictions: &[(usize, Restriction)],
-) -> Result<Option<Box<dyn TableRows>>> {
-    let address = std::ptr::from_ref(scan).addr();
-    let state = m.rescans.entry(address).or_default();
-    state.count += 1;
-    if state.count == SCANS_BEFORE_INDEX {
-        let index = Box::pin(HashIndex::build(m, scan, bounds, restrictions)).await?;
-        m.rescans.entry(address).or_default().index = index;
-    }
-    let Some(index) = &m.rescans[&address].index else { return Ok(None) };
-    let values: Option<Vec<&Datum>> = index.columns.iter().map(|column| only_value(restrictions, *column)).collect();
-    let Some(values) = values else { return Ok(None) };
-    let rows = index.rows.get(&buffer::key(values)?).cloned().unwrap_or_default();
-    Ok(Some(Box::new(Matches { rows, next: 0 })))
-}
-
-/// Returns true if a scan has a correlated equality, and no stored index makes use of its correlation.
-pub(super) fn is_worthwhile(scan: &Scan, bounds: &[Bound<'_>]) -> bool {
-    if scan.identifies_rows || !bounds.iter().any(is_correlated_equality) {
-        return false;
-    }
-    let is_bounded = |column: &&usize| bounds.iter().any(|bound| bound.column == **column);
-    let is_served = |bound: &Bound<'_>| {
-        let mut searched = scan.table.indexes.iter().flat_map(|index| index.iter().take_while(is_bounded));
-        bound.column >= scan.columns.len() || (is_correlated(bound) && searched.any(|column| *column == bound.column))
-    };
-    let has_computed_index = !scan.table.computed.indexes.is_empty() && Reach::of(&scan.table, bounds) < Reach::Range;
-    !has_computed_index && !bounds.iter().any(is_served)
-}
-
-fn is_correlated(bound: &Bound<'_>) -> bool {
-    bound.kind.values().iter().any(|value| value.reads(|_| true))
-}
-
-fn is_correlated_equality(bound: &Bound<'_>) -> bool {
-    matches!(&bound.kind, BoundKind::OneOf(values) if values.len() == 1) && is_correlated(bound)
-}
-
-/// Returns the value that a column must equal. It is NULL if no row can match.
-fn only_value(restrictions: &[(usize, Restriction)], column: usize) -> Option<&Datum> {
-    static NULL: Datum = Datum::Null;
-    restrictions.iter().find_map(|(own, restriction)| match restriction {
-        Restriction::OneOf(values) if *own == column && values.len() <= 1 => Some(values.first().unwrap_or(&NULL)),
-        _ => None,
-    })
-}
-
-/// Returns true if the bound is the same each time that its scan runs.
-fn is_fixed(bound: &Bound<'_>) -> bool {
-    let varies = |part: &Expr| match &part.kind {
-        ExprKind::Subquery(subquery) => subquery.correlated,
-        kind => matches!(kind, ExprKind::Column(_) | ExprKind::Operand),
-    };
-    !bound.kind.values().iter().any(|value| value.any(&mut |part| varies(part)))
-}
-
-impl HashIndex {
-    /// Reads the rows within the fixed bounds. Returns `None` if they do not fit in memory.
-    async fn build(
-        m: &mut Machine<'_>,
-        scan: &Scan,
-        bounds: &[Bound<'_>],
-        restrictions: &[(usize, Restriction)],
-    ) -> Result<Option<HashIndex>> {
-        let is_key = |column: usize| bounds.iter().any(|bound| bound.column == column && is_correlated_equality(bound));
-        let (positions, columns): (Vec<usize>, Vec<usize>) =
-            scan.read.iter().copied().enumerate().filter(|(_, column)| is_key(*column)).unzip();
-        let mut restrictions = restrictions.to_vec();
-        restrictions.retain(|(column, _)| bounds.iter().all(|bound| bound.column != *column || is_fixed(bound)));
-        let mut input = m.backend.scan(ScanRequest {
-            table: &scan.table,
-            columns: &scan.read,
-            identifies_rows: false,
-            restrictions,
-            order: Vec::new(),
-            expected_rows: None,
-        })?;
-        let mut index = HashIndex { columns, rows: HashMap::new(), usage: m.usage() };
-        loop {
-            let batch = input.next_rows().await?;
-            if batch.is_empty() {
-                return Ok(Some(index));
-            }
-            for row in batch {
-                m.step().await?;
-                if positions.iter().any(|at| row.values[*at].is_null()) {
-                    continue;
-                }
-                let key = buffer::key(positions.iter().map(|at| &row.values[*at]))?;
-                if index.usage.add(&key, &row.values).is_err() || index.usage.bytes() > MAX_INDEX_BYTES {
-                    return Ok(None);
-                }
-                Arc::make_mut(index.rows.entry(key).or_default()).push(row);
-            }
+impl Rescan {
+    fn index(&self) -> Option<&Arc<TemporaryIndex>> {
+        match self {
+            Rescan::Indexed(index) => Some(index),
+            _ => None,
         }
     }
 }
 
-struct Matches {
-    rows: Arc<Vec<StoredRow>>,
-    next: usize,
+/// One run of a scan that needs no row IDs.
+pub(super) struct Run<'r, 'a> {
+    pub key: ScanKey,
+    pub scan: &'a Scan,
+    /// One bound for each restriction of the request, except for the keys of a join, which come last.
+    pub bounds: &'r [Bound<'a>],
+    pub request: ScanRequest<'r>,
+    /// The number of runs, including this one.
+    pub number: u64,
+}
+
+pub(super) async fn open<'a>(m: &mut Machine<'a>, run: Run<'_, 'a>) -> Result<Cursor<'a>> {
+    if let Some(max_rows) = plan_build(m, &run) {
+        Box::pin(build(m, &run, max_rows)).await?;
+    }
+    let state = &m.rescans[&run.key];
+    if let Some(cursor) = state.index().and_then(|index| index.read(run.scan, &run.request)) {
+        return Ok(cursor);
+    }
+    let keys = run.request.order.len();
+    let mut rows = m.backend.scan(run.request)?;
+    if let Rescan::Counting(cost) = state {
+        rows = Box::new(Counted { rows, count: Arc::clone(&cost.rows_read) });
+    }
+    Ok(scan::stored(run.scan, rows, keys))
+}
+
+/// Returns the number of rows in the temporary index of a scan, or zero if it has none.
+pub(super) fn indexed_rows(m: &Machine<'_>, scan: &Scan) -> u64 {
+    let address = std::ptr::from_ref(scan).addr();
+    let states = m.rescans.range((address, 0, 0)..=(address, usize::MAX, usize::MAX));
+    states.filter_map(|(_, state)| state.index()).map(|index| index.row_count()).max().unwrap_or(0)
+}
+
+/// Returns the number of rows that a build may read, if one is due.
+fn plan_build(m: &mut Machine<'_>, run: &Run<'_, '_>) -> Option<u64> {
+    let (backend, table) = (&*m.backend, &*run.scan.table);
+    match m.rescans.entry(run.key).or_insert_with(|| Rescan::Counting(Cost::new(run, backend.lookup_cost(table)))) {
+        Rescan::Counting(cost) => cost.allow_build(run.number, || backend.size(table).rows),
+        _ => None,
+    }
+}
+
+async fn build(m: &mut Machine<'_>, run: &Run<'_, '_>, max_rows: u64) -> Result<()> {
+    let used_bytes: usize = m.rescans.values().filter_map(Rescan::index).map(|index| index.bytes()).sum();
+    let max_bytes = MAX_INDEX_BYTES.saturating_sub(used_bytes);
+    let state = match TemporaryIndex::build(m, run.scan, run.bounds, &run.request, max_rows, max_bytes).await {
+        Ok(Some(index)) => Rescan::Indexed(Arc::new(index)),
+        Ok(None) => return Ok(()),
+        // The backend raises a data error again if the statement needs its row.
+        Err(error) if error.kind() == ErrorKind::OutOfMemory || is_data_error(&error) => Rescan::Abandoned,
+        Err(error) => return Err(error),
+    };
+    m.rescans.insert(run.key, state);
+    Ok(())
+}
+
+/// What the runs of a scan have cost.
+pub(super) struct Cost {
+    min_runs: u64,
+    per_run: u64,
+    per_row: u64,
+    /// The factor by which the cost counts after [`BULK_RUNS`].
+    bulk_factor: u64,
+    /// True if the scan searches or sorts by an index's computed value. A temporary index does not have that value.
+    uses_computed_value: bool,
+    rows_read: Arc<AtomicU64>,
+    /// The number of rows that a build is expected to read at least.
+    min_rows: u64,
+}
+
+impl Cost {
+    fn new(run: &Run<'_, '_>, lookup: LookupCost) -> Cost {
+        let (table, is_computed) = (&*run.scan.table, |column: &usize| *column >= run.scan.columns.len());
+        let mut varying = Vec::new();
+        for (nth, (column, _)) in run.request.restrictions.iter().enumerate() {
+            if !run.bounds.get(nth).is_some_and(temporary_index::is_fixed) {
+                varying.push(*column);
+            }
+        }
+        let is_lookup =
+            varying.iter().any(|column| is_computed(column) || table.indexes.iter().any(|own| own.contains(column)));
+        let (per_run, per_row, bulk_factor) = match Reach::of(table, run.bounds) {
+            // Finding one row by its key is too cheap to risk an early build.
+            Reach::Key => (lookup.rows / 2, 1, 1),
+            _ => (lookup.rows, if is_lookup { INDEXED_ROW_COST } else { 1 }, BULK_FACTOR),
+        };
+        Cost {
+            min_runs: if is_lookup { lookup.min_lookups } else { MIN_RUNS },
+            per_run,
+            per_row,
+            bulk_factor,
+            uses_computed_value: varying.iter().any(is_computed)
+                || run.request.order.iter().any(|(column, _)| is_computed(column)),
+            rows_read: Arc::default(),
+            min_rows: 0,
+        }
+    }
+
+    /// Implements [`plan_build`]. If the table has more rows than a build may read, the next one waits for that cost.
+    fn allow_build(&mut self, runs: u64, table_rows: impl FnOnce() -> u64) -> Option<u64> {
+        let cost = runs * self.per_run + self.rows_read.load(Ordering::Relaxed) * self.per_row;
+        let justified_rows = match runs {
+            // Each run may have to test all rows of the temporary index.
+            _ if self.uses_computed_value => cost / runs,
+            BULK_RUNS.. => cost * self.bulk_factor,
+            _ => cost,
+        };
+        if runs < self.min_runs || cost < MIN_COST || justified_rows < self.min_rows {
+            return None;
+        }
+        self.min_rows = self.min_rows.max(table_rows());
+        if justified_rows < self.min_rows {
+            return None;
+        }
+        self.min_rows = (justified_rows + 1) * MAX_OVERRUN;
+        Some(self.min_rows)
+    }
+}
+
+/// Counts the rows that the backend returns, whether or not they are needed.
+struct Counted {
+    rows: Box<dyn TableRows>,
+    count: Arc<AtomicU64>,
 }
 
 #[dyn_async]
-impl TableRows for Matches {
+impl TableRows for Counted {
+    fn sorted_prefix(&self) -> usize {
+        self.rows.sorted_prefix()
+    }
+
+    fn is_finished(&self) -> bool {
+        self.rows.is_finished()
+    }
+
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
-        let batch: Vec<StoredRow> = self.rows[self.next..].iter().take(BATCH_ROWS).cloned().collect();
-        self.next += batch.len();
-        Ok(batch)
+        let rows = self.rows.next_rows().await?;
+        self.count.fetch_add(rows.len() as u64, Ordering::Relaxed);
+        Ok(rows)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the runs at which builds start, if each reads too many rows.
+    fn builds(reported_rows: u64, uses_computed_value: bool) -> Vec<u64> {
+        let mut cost = Cost {
+            min_runs: 64,
+            per_run: 16,
+            per_row: 1,
+            bulk_factor: BULK_FACTOR,
+            uses_computed_value,
+            rows_read: Arc::default(),
+            min_rows: 0,
+        };
+        (MIN_RUNS..10_000).filter(|runs| cost.allow_build(*runs, || reported_rows).is_some()).collect()
+    }
+
+    #[test]
+    fn build_waits_until_the_runs_have_cost_as_much() {
+        assert_eq!(builds(8_000, false)[0], 500);
+        assert_eq!(builds(128_000, false)[0], 2_000);
+        assert!(builds(1_000_000, false).is_empty());
+        assert!(builds(8_000, true).is_empty());
+    }
+
+    #[test]
+    fn unknown_table_size_causes_few_builds() {
+        assert_eq!(builds(0, false), [128, 513, 1_024, 4_097]);
     }
 }

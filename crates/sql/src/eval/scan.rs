@@ -15,14 +15,17 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+/// The address of a scan, and the numbers of its conditions and of a join's keys. Runs that agree in these have
+/// restrictions of the same form.
+pub(super) type ScanKey = (usize, usize, usize);
+
 pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'a>) -> Result<Cursor<'a>> {
     let mut restrictions = Vec::new();
-    let key = (std::ptr::from_ref(scan).addr(), hints.conditions.len());
-    let bounds = m
-        .bounds
-        .entry(key)
-        .or_insert_with(|| algebra::index_bounds(scan, &hints.conditions, m.parameters).into())
-        .clone();
+    let key = (std::ptr::from_ref(scan).addr(), hints.conditions.len(), hints.keys.len());
+    let (bounds, runs) =
+        m.scans.entry(key).or_insert_with(|| (algebra::index_bounds(scan, &hints.conditions, m.parameters).into(), 0));
+    *runs += 1;
+    let (bounds, number) = (bounds.clone(), *runs);
     for bound in bounds.iter() {
         let restriction = match &bound.kind {
             BoundKind::InSubquery(subquery, value) => Some(one_of(subquery::values(m, subquery, value).await?)),
@@ -37,25 +40,29 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
         };
         restrictions.extend(restriction.map(|restriction| (bound.column, restriction)));
     }
-    let may_hash = hints.keys.is_empty() && rescan::is_worthwhile(scan, &bounds);
-    let hashed = if may_hash { rescan::look_up(m, scan, &bounds, &restrictions).await? } else { None };
+    let may_copy = restrictions.len() == bounds.len() && !scan.identifies_rows && scan.sample.is_none();
     let (order, expected_rows) = requested_order(scan, &bounds, &hints, m.parameters);
     let index_of = |column: &ColumnId| scan.columns.iter().position(|own| own == column);
     let keys = hints.keys.into_iter().filter_map(|(column, values)| Some((index_of(&column)?, one_of(values))));
     restrictions.extend(keys);
     let keys = order.len();
     let (table, columns, identifies_rows) = (&*scan.table, scan.read.as_slice(), scan.identifies_rows);
-    let rows = match hashed {
-        Some(rows) => rows,
-        None => m.backend.scan(ScanRequest { table, columns, identifies_rows, restrictions, order, expected_rows })?,
-    };
-    let sorted_keys = rows.sorted_prefix().min(keys);
-    let columns = scan.read.iter().map(|index| scan.columns[*index]).collect();
-    let cursor = read(columns, Some(scan.row_id), rows).sorted_by(sorted_keys);
+    let request = ScanRequest { table, columns, identifies_rows, restrictions, order, expected_rows };
+    if may_copy && number >= rescan::MIN_RUNS {
+        return rescan::open(m, rescan::Run { key, scan, bounds: &bounds, request, number }).await;
+    }
+    let cursor = stored(scan, m.backend.scan(request)?, keys);
     match &scan.sample {
         Some(sample) => sampled(m, cursor, sample, scan.row_id).await,
         None => Ok(cursor),
     }
+}
+
+/// Returns a cursor over the backend's rows for a scan that has requested an order with this many keys.
+pub(super) fn stored<'a>(scan: &Scan, rows: Box<dyn TableRows>, keys: usize) -> Cursor<'a> {
+    let sorted_keys = rows.sorted_prefix().min(keys);
+    let columns = scan.read.iter().map(|index| scan.columns[*index]).collect();
+    read(columns, Some(scan.row_id), rows).sorted_by(sorted_keys)
 }
 
 /// Returns [`ScanRequest::order`] and [`ScanRequest::expected_rows`].
