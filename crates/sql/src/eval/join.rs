@@ -1,7 +1,8 @@
 //! Joins, as nested loops. The right rows come from a lookup in their table, or from a hash table of all of them.
 //! Where a lookup takes a round trip, the matches of several left rows are read into a hash table together.
+//! A join that runs repeatedly keeps its hash table, if the right rows are the same each time.
 //!
-//! Invariant: both only narrow the candidates. The whole condition is evaluated for each of them.
+//! Invariant: lookups and hash tables only narrow the candidates. The whole condition is evaluated for each of them.
 
 use super::backend::TableSize;
 use super::buffer::{MAX_BUFFERED_BYTES, Usage};
@@ -10,11 +11,13 @@ use super::expression::{evaluate, is_true};
 use super::machine::Machine;
 use super::operators::{self, Hints};
 use super::rescan;
-use crate::algebra::{self, ColumnId, Expr, Join, JoinKind, Relation, Scan};
+use crate::algebra::{self, ColumnId, Expr, ExprKind, Join, JoinKind, Relation, Scan};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The cost of one lookup, in rows that are read sequentially.
 const ROWS_PER_LOOKUP: u64 = 16;
@@ -27,7 +30,12 @@ const MAX_BATCH_BYTES: usize = 4 << 20;
 
 pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'a>) -> Result<Cursor<'a>> {
     let keeps_order = matches!(join.kind, JoinKind::Inner | JoinKind::Left);
-    let batch = if keeps_order && hints.expected_rows.is_none() { Batch::new(m, join) } else { None };
+    let table = match m.hashed_inputs.get(&std::ptr::from_ref(join).addr()) {
+        Some(HashedInput::Kept(table)) => Some(Arc::clone(table)),
+        _ => None,
+    };
+    let batch =
+        if keeps_order && table.is_none() && hints.expected_rows.is_none() { Batch::new(m, join) } else { None };
     let left = operators::open(m, &join.left, if keeps_order { hints.approximate() } else { Hints::default() }).await?;
     let (sorted_keys, columns) = (left.sorted_keys, join.right.columns());
     let scan = join.lookup.then(|| algebra::filtered_scan(&join.right)).flatten().map(|(scan, _)| scan);
@@ -45,7 +53,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
         columns,
         lookups: 0,
         batch,
-        table: None,
+        table,
         candidates: Candidates::None,
         pads: false,
     };
@@ -65,7 +73,7 @@ struct Joined<'a> {
     key: Option<(ColumnId, &'a Expr)>,
     lookups: u64,
     batch: Option<Batch<'a>>,
-    table: Option<HashTable<'a>>,
+    table: Option<Arc<HashTable<'a>>>,
     candidates: Candidates<'a>,
     /// True if the current left row is returned with NULLs unless it finds a match.
     pads: bool,
@@ -131,7 +139,7 @@ enum Candidates<'a> {
 impl<'a> Operator<'a> for Joined<'a> {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         loop {
-            let found = match (&mut self.candidates, &mut self.table) {
+            let found = match (&mut self.candidates, &self.table) {
                 (Candidates::Unmatched(rows), _) => return rows.advance(m).await,
                 (Candidates::Matching(rows), _) => rows.advance(m).await?,
                 (Candidates::Hashed(next), Some(table)) => table.find(m, next, self.join, &self.columns).await?,
@@ -170,7 +178,7 @@ impl<'a> Joined<'a> {
                     self.lookups += values.len() as u64;
                     let hints = Hints { keys: vec![(column, values)], ..Hints::default() };
                     match HashTable::build(m, self.join, &self.columns, hints, Some(MAX_BATCH_BYTES)).await {
-                        Ok(table) if table.is_complete => self.table = Some(table),
+                        Ok(table) if table.is_complete => self.table = Some(Arc::new(table)),
                         // With so many matches, the round trips do not matter.
                         Ok(_) => batch.key = None,
                         // Single lookups raise the error again if the statement needs its row.
@@ -226,9 +234,9 @@ impl<'a> Joined<'a> {
     async fn table(&mut self, m: &mut Machine<'a>) -> Result<&HashTable<'a>> {
         let table = match self.table.take() {
             Some(table) => table,
-            None => Box::pin(HashTable::build(m, self.join, &self.columns, Hints::default(), None)).await?,
+            None => Box::pin(hash_right_input(m, self.join, &self.columns)).await?,
         };
-        Ok(self.table.insert(table))
+        Ok(&**self.table.insert(table))
     }
 
     /// Returns the right rows that an outer join keeps, with NULL in the left columns.
@@ -237,13 +245,62 @@ impl<'a> Joined<'a> {
             return Ok(Cursor::default());
         }
         let columns = [self.columns.clone(), self.join.left.columns()].concat();
-        let rows = self.table(m).await?.rows.iter().filter(|row| !row.matched).map(|row| row.values.clone());
-        Ok(Cursor::over(columns, rows.collect()))
+        let rows = self.table(m).await?.rows.iter().filter(|row| !row.matched.load(Ordering::Relaxed));
+        Ok(Cursor::over(columns, rows.map(|row| row.values.clone()).collect()))
     }
 }
 
+/// What a statement remembers of a join that has hashed its whole right input.
+pub(super) enum HashedInput<'a> {
+    /// The join may never run again, so its table ends with its run.
+    Once,
+    /// Each run needs a table of its own.
+    Varying,
+    Kept(Arc<HashTable<'a>>),
+}
+
+/// Hashes all right rows. The second table of a join is kept for its later runs, if they can use it.
+async fn hash_right_input<'a>(m: &mut Machine<'a>, join: &'a Join, columns: &[ColumnId]) -> Result<Arc<HashTable<'a>>> {
+    let table = Arc::new(HashTable::build(m, join, columns, Hints::default(), None).await?);
+    let address = std::ptr::from_ref(join).addr();
+    let state = match m.hashed_inputs.get(&address) {
+        None => HashedInput::Once,
+        Some(HashedInput::Once) if can_keep_table(join, columns) => HashedInput::Kept(Arc::clone(&table)),
+        Some(_) => HashedInput::Varying,
+    };
+    m.hashed_inputs.insert(address, state);
+    Ok(table)
+}
+
+/// Returns true if all runs of a join have the same right rows and keys, and none asks which of them have matched.
+fn can_keep_table(join: &Join, columns: &[ColumnId]) -> bool {
+    let operators = join.right.operators();
+    let defined: HashSet<ColumnId> = operators.iter().flat_map(|operator| operator.columns()).collect();
+    let mut exprs = equalities(join, columns).1;
+    for operator in operators {
+        match operator {
+            Relation::Scan(scan) if scan.sample.is_some() => return false,
+            Relation::CommonTableScan { correlated: true, .. } | Relation::Lock(..) | Relation::Modify(..) => {
+                return false;
+            }
+            _ => operator.for_each_expr(&mut |expr| exprs.push(expr)),
+        }
+    }
+    let varies = |expr: &Expr| {
+        expr.is_volatile()
+            || expr.reads(|column| !defined.contains(&column))
+            || expr.any(&mut |part| match &part.kind {
+                // A function of the session can read a setting that the statement changes.
+                ExprKind::Call(call) => call.code.is_none(),
+                ExprKind::Subquery(subquery) => subquery.correlated,
+                kind => matches!(kind, ExprKind::Operand),
+            })
+    };
+    matches!(join.kind, JoinKind::Inner | JoinKind::Left) && !exprs.into_iter().any(varies)
+}
+
 /// The right rows, by the operands of the equalities that compare the left input with the right one.
-struct HashTable<'a> {
+pub(super) struct HashTable<'a> {
     left_keys: Vec<&'a Expr>,
     rows: Vec<HashedRow>,
     /// The indexes of the first and last row for each key.
@@ -255,7 +312,7 @@ struct HashTable<'a> {
 
 struct HashedRow {
     values: Vec<Datum>,
-    matched: bool,
+    matched: AtomicBool,
     /// The index of the next row with the same key.
     next: Option<usize>,
 }
@@ -285,26 +342,26 @@ impl<'a> HashTable<'a> {
                     previous.next = Some(index);
                 }
             }
-            table.rows.push(HashedRow { values, matched: false, next: None });
+            table.rows.push(HashedRow { values, matched: AtomicBool::new(false), next: None });
         }
         Ok(table)
     }
 
     /// Writes the next row of a chain that satisfies the join's condition. Returns false if there is none.
     async fn find(
-        &mut self,
+        &self,
         m: &mut Machine<'a>,
         next: &mut Option<usize>,
         join: &'a Join,
         columns: &[ColumnId],
     ) -> Result<bool> {
         while let Some(index) = *next {
-            let row = &mut self.rows[index];
+            let row = &self.rows[index];
             *next = row.next;
             m.step().await?;
             m.set_row(columns, &row.values);
             if is_true(m, &join.condition).await? {
-                row.matched = true;
+                row.matched.store(true, Ordering::Relaxed);
                 return Ok(true);
             }
         }

@@ -2,6 +2,7 @@
 
 use super::backend::{Backend, RowId};
 use super::buffer::{self, Usage, ValueSet};
+use super::join::HashedInput;
 use super::rescan::Rescan;
 use super::scan::ScanKey;
 use super::spool::Spool;
@@ -39,6 +40,8 @@ pub(super) struct Machine<'a> {
     pub scans: BTreeMap<ScanKey, (Arc<[Bound<'a>]>, u64)>,
     /// The scans that have or may get a temporary index.
     pub rescans: BTreeMap<ScanKey, Rescan>,
+    /// The joins that have hashed their whole right input, by their address.
+    pub hashed_inputs: BTreeMap<usize, HashedInput<'a>>,
     /// The rows that the statement has inserted, updated or deleted, with the OID of their table.
     pub changed: HashSet<(u32, RowId)>,
     memory: Usage,
@@ -67,6 +70,7 @@ impl<'a> Machine<'a> {
             changed: HashSet::new(),
             scans: BTreeMap::new(),
             rescans: BTreeMap::new(),
+            hashed_inputs: BTreeMap::new(),
             steps: 0,
             processed_bytes: 0,
         }

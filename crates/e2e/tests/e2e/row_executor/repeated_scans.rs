@@ -15,7 +15,7 @@ const ITEMS: u64 = 200;
 const OUTER: &str = "(SELECT g, nullif(g % 43, 5) AS k, nullif(g % 31, 3) AS n FROM generate_series(1, 1500) g) o";
 
 /// Expressions over a row of [`OUTER`].
-const SUBQUERIES: [&str; 17] = [
+const SUBQUERIES: [&str; 21] = [
     "(SELECT id FROM items WHERE owner = o.k ORDER BY score DESC, id LIMIT 1)",
     "(SELECT id FROM items WHERE owner = o.k ORDER BY score NULLS FIRST, id DESC OFFSET 1 LIMIT 1)",
     "(SELECT id FROM items WHERE owner = o.k ORDER BY score % 3, id LIMIT 1)",
@@ -33,6 +33,11 @@ const SUBQUERIES: [&str; 17] = [
     "o.n IN (SELECT score FROM items WHERE owner = o.k)",
     "(SELECT sum(b.id) FROM items a JOIN items b ON b.owner = a.score WHERE a.id = o.k AND b.id > o.n)",
     "(SELECT sum(id) FROM (SELECT id FROM items WHERE owner = o.k ORDER BY score FETCH FIRST 2 ROWS WITH TIES) t)",
+    // Only the first of these joins can keep its hash table.
+    "(SELECT sum(b.id) FROM items a LEFT JOIN items b ON b.price = a.score WHERE a.id = o.k)",
+    "(SELECT sum(b.id) FROM items a JOIN items b ON b.price = a.score AND b.score = o.n WHERE a.id = o.k)",
+    "(SELECT sum(b.id) FROM (VALUES (50)) a (n) JOIN items b ON b.price + o.n = a.n WHERE b.score = 1)",
+    "(SELECT count(*) FROM (VALUES (o.k)) a (n) FULL JOIN (SELECT price FROM items WHERE id < 9) b ON price = a.n)",
 ];
 
 fn create_items(client: &mut Client, options: &str) {
@@ -145,6 +150,16 @@ fn temporary_index_has_the_rows_that_lookups_would_find() {
     for (actual, expected) in outcomes[1].iter().zip(&outcomes[0]) {
         assert_eq!(actual, expected);
     }
+}
+
+#[test]
+fn recursion_hashes_its_table_at_most_twice() {
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    create_items(client, "");
+    run(client, USE_ROW_EXECUTOR);
+    let sql = "WITH RECURSIVE r (n) AS (SELECT 1 UNION ALL SELECT id FROM r JOIN items ON id - 1 = n) TABLE r";
+    assert_eq!((rows(client, sql).len() as u64, rows_read(client, sql)), (ITEMS, 2 * ITEMS));
 }
 
 #[test]
