@@ -10,12 +10,12 @@ use super::interrupt::{self, Interrupt};
 use super::localize::{self, LocalizedPlan};
 use super::optimizer::{self, OperatorEstimates, SampleUse, ScanSize, Tables};
 use super::workspace::Workspace;
-use super::{guards, rules, speculation};
+use super::{guards, operators, row_spill, rules, speculation};
 use atoll_model::Result;
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::exchange::SharedViews;
 use atoll_ports::session::BatchStream;
-use atoll_sql::eval::MemoryPool;
+use atoll_sql::eval::{MemoryPool, SpillFile};
 use datafusion::logical_expr::{LogicalPlan, TableScan};
 use datafusion::optimizer::Optimizer;
 use datafusion::physical_plan::ExecutionPlan;
@@ -170,5 +170,15 @@ impl Engine {
     /// See [`Workspace::reserve_memory`].
     pub(crate) fn reserve_memory(&self) -> Box<dyn MemoryPool> {
         self.workspace.reserve_memory()
+    }
+
+    /// Returns the memory beyond which an operator of the row evaluator should spill now.
+    pub(crate) fn spill_threshold(&self) -> usize {
+        operators::spill_threshold(&*self.workspace.runtime.memory_pool, self.workspace.memory_limit)
+    }
+
+    /// Creates a spill file for the row evaluator.
+    pub(crate) async fn create_spill_file(&self) -> Result<Arc<dyn SpillFile>> {
+        row_spill::create(Arc::clone(&self.workspace.runtime.disk_manager)).await
     }
 }

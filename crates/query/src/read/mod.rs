@@ -32,6 +32,7 @@ mod profile;
 mod properties;
 mod pushdown;
 mod resident_memory;
+mod row_spill;
 mod rules;
 mod scan;
 mod sites;

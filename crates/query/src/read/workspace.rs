@@ -1,7 +1,7 @@
 //! Resources shared by all queries in a process: memory, spill space and planner rules.
 //!
 //! Invariant: a single pool bounds the total memory of all queries. When it is exhausted, the operators of
-//! [`super::operators`] spill to disk, and the others fail with SQLSTATE 53200.
+//! [`super::operators`] and most of the row evaluator's spill to disk, and the others fail with SQLSTATE 53200.
 
 use super::error::map_error;
 use super::exchange::runtime::{ExchangeHandler, TaskRegistry};

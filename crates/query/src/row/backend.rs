@@ -26,8 +26,8 @@ use atoll_ports::site::{Isolation, LockMode, LockWait};
 use atoll_sql::algebra::{self, LockStrength, Modify, Relation, RoutineCall, UniqueKey};
 use atoll_sql::catalog::Function;
 use atoll_sql::eval::{
-    Backend, LockRequest, Locked, LookupCost, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, StoredRow,
-    TableRows, TableSize,
+    Backend, LockRequest, Locked, LookupCost, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, SpillFile,
+    StoredRow, TableRows, TableSize,
 };
 use atoll_sql::types::Datum;
 use std::sync::Arc;
@@ -328,6 +328,14 @@ impl Backend for TransactionBackend<'_> {
 
     fn memory_pool(&self) -> Option<Box<dyn MemoryPool>> {
         self.parts.is_some().then(|| self.cx.engine.reserve_memory())
+    }
+
+    fn spill_threshold(&self) -> Option<usize> {
+        Some(self.cx.engine.spill_threshold())
+    }
+
+    async fn create_spill_file(&mut self) -> Result<Arc<dyn SpillFile>> {
+        self.cx.engine.create_spill_file().await
     }
 
     async fn find_conflict(

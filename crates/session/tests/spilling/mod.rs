@@ -1,5 +1,7 @@
 //! Queries that exceed the query memory must return what the row executor returns with enough memory.
 
+mod row_executor;
+
 use crate::world::{Client, TestResult, TestServer};
 use atoll_session::WorkspaceOptions;
 

@@ -138,6 +138,22 @@ pub trait MemoryPool: Send + Sync {
     fn resize(&self, bytes: usize) -> Result<()>;
 }
 
+/// A temporary file for rows that do not fit in memory. Dropping it frees its space.
+#[dyn_async]
+pub trait SpillFile: Send + Sync {
+    /// Appends bytes, and returns their offset.
+    ///
+    /// # Errors
+    /// 53100 if the space for spill files is exhausted, and those of the file system.
+    async fn append(&self, bytes: Vec<u8>) -> Result<u64>;
+
+    /// Reads bytes that have been appended.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    async fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>>;
+}
+
 /// Measures one run of an operator, including its inputs. It is dropped when the run ends.
 pub trait Meter: Send {
     /// Called before the operator is opened, and before each row is requested.
@@ -209,6 +225,16 @@ pub trait Backend: Send {
     /// Returns the pool that bounds the rows in the evaluator's operators. Without one, a fixed limit applies.
     fn memory_pool(&self) -> Option<Box<dyn MemoryPool>> {
         None
+    }
+
+    /// Returns the memory beyond which an operator should spill now, or `None` if the backend has no spill files.
+    fn spill_threshold(&self) -> Option<usize> {
+        None
+    }
+
+    /// Creates an empty spill file.
+    async fn create_spill_file(&mut self) -> Result<Arc<dyn SpillFile>> {
+        Err(atoll_model::Error::internal("spill files are not available to this part of the statement"))
     }
 
     /// Returns the current row that equals `values` in the columns of `key`, including rows that this statement wrote.

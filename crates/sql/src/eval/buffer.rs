@@ -92,6 +92,12 @@ impl Usage {
         self.own
     }
 
+    /// Returns what remains of the fixed limit, which applies only to a statement without a pool.
+    pub fn remaining_bytes(&self) -> usize {
+        let limit = if self.total.pool.is_some() { usize::MAX } else { MAX_BUFFERED_BYTES };
+        limit.saturating_sub(self.total.bytes.load(Ordering::Relaxed))
+    }
+
     pub fn clear(&mut self) {
         self.memory.resize(0);
         self.shared.clear();

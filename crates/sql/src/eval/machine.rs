@@ -19,6 +19,8 @@ pub const INTERRUPT_INTERVAL: usize = 1024;
 const OPERANDS_PER_STEP: usize = 16;
 /// The size of the values that operations read or produce between two checks for an interrupt.
 const INTERRUPT_BYTES: usize = 1 << 20;
+/// The memory below which an operator never spills.
+const MIN_SPILL_BYTES: usize = 64 << 10;
 
 pub(super) struct Machine<'a> {
     pub backend: &'a mut dyn Backend,
@@ -79,6 +81,18 @@ impl<'a> Machine<'a> {
     /// Returns a new share of the statement's memory.
     pub fn usage(&self) -> Usage {
         self.memory.sibling()
+    }
+
+    /// Returns true if an operator must stop growing, and spill. `counted` is the result of its last addition to
+    /// `usage`, whose error is returned only if the backend cannot spill.
+    #[inline]
+    pub fn must_spill(&self, usage: &Usage, counted: Result<()>) -> Result<bool> {
+        let bytes = usage.bytes();
+        if bytes < MIN_SPILL_BYTES && counted.is_ok() {
+            return Ok(false);
+        }
+        let Some(threshold) = self.backend.spill_threshold() else { return counted.map(|()| false) };
+        Ok(bytes >= MIN_SPILL_BYTES && (counted.is_err() || bytes > threshold.min(usage.remaining_bytes())))
     }
 
     pub fn get(&self, column: ColumnId) -> &Datum {

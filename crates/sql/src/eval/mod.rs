@@ -32,7 +32,9 @@ mod scalar;
 mod scan;
 mod sets;
 mod sort;
+mod sorter;
 mod source;
+mod spill;
 mod spool;
 mod subquery;
 mod subscript;
@@ -40,8 +42,8 @@ mod temporary_index;
 mod window;
 
 pub use backend::{
-    Backend, LockRequest, Locked, LookupCost, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, StoredRow,
-    TableRows, TableSize,
+    Backend, LockRequest, Locked, LookupCost, MemoryPool, Meter, Restriction, RowEvent, RowId, ScanRequest, SpillFile,
+    StoredRow, TableRows, TableSize,
 };
 pub use detached::{Detached, evaluate_rows};
 pub use evaluator::{Evaluator, evaluate_constant};

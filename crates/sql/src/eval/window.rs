@@ -1,7 +1,7 @@
 //! Window functions, and aggregates over window frames.
 //!
 //! Invariant: a result is computed when its row is requested, and is not kept. The results of a running `string_agg`
-//! together have a quadratic size.
+//! together have a quadratic size. The sort of the input can spill, but the current partition is in memory.
 
 use super::aggregate;
 use super::buffer::{self, Usage};
@@ -11,48 +11,38 @@ use super::frame::{Frames, Partition};
 use super::frame_aggregate::{Arguments, FrameAggregate};
 use super::machine::Machine;
 use super::operators::{self, Hints};
+use super::sorter::{Sorted, Sorter};
 use crate::algebra::{ColumnId, Order, Relation, Window, WindowCall};
 use crate::catalog::FunctionKind;
-use crate::types::Datum;
+use crate::types::{Datum, KeyedRow};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
 
 const IGNORING_NULLS: &str = "_ignoring_nulls";
-
-struct Row {
-    partition_key: Vec<u8>,
-    sort_key: Vec<u8>,
-    first_sort_value: Datum,
-    /// The input columns.
-    values: Vec<Datum>,
-}
 
 pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, window: &'a Window) -> Result<Cursor<'a>> {
     let mut frames = Vec::new();
     for (_, call) in &window.calls {
         frames.push(Frames::new(m, &call.frame).await?);
     }
-    let (columns, mut rows, mut usage) = (input.columns(), Vec::new(), m.usage());
+    let (columns, mut sorter) = (input.columns(), Sorter::new(m.usage()));
     let mut input = operators::open(m, input, Hints::default()).await?;
     while input.advance(m).await? {
-        let row = read_row(m, window, &columns).await?;
-        usage.add_row(&row.partition_key, &row.values)?;
-        usage.add(&row.sort_key, std::slice::from_ref(&row.first_sort_value))?;
-        rows.push(row);
+        let (key, values) = read_row(m, window, &columns).await?;
+        sorter.push(m, key, values).await?;
     }
-    rows.sort_by(|a, b| (&a.partition_key, &a.sort_key).cmp(&(&b.partition_key, &b.sort_key)));
-    let (rows, partition) = (rows.into_iter(), Partition::default());
-    let operator = Partitions {
+    let sorted = sorter.finish(m).await?;
+    Ok(Cursor::new(Partitions {
         window,
         frames,
         columns,
-        rows,
-        partition,
+        sorted,
+        rows: Vec::new().into_iter(),
+        partition: Partition::default(),
         position: 0,
         computations: Vec::new(),
         usage: m.usage(),
-    };
-    Ok(Cursor::new(operator).holding(usage))
+    }))
 }
 
 /// Returns the sorted rows with their results, one partition after another.
@@ -60,12 +50,15 @@ struct Partitions<'a> {
     window: &'a Window,
     frames: Vec<Frames<'a>>,
     columns: Vec<ColumnId>,
-    rows: std::vec::IntoIter<Row>,
+    /// The rows of the later partitions.
+    sorted: Sorted,
+    /// The remaining rows of the current partition.
+    rows: std::vec::IntoIter<KeyedRow>,
     partition: Partition,
     /// The index of the next row in `partition`.
     position: usize,
     computations: Vec<Computation<'a>>,
-    /// The memory of the arguments in `computations`.
+    /// The memory of the arguments in `computations`, and of `rows` if they were spilled.
     usage: Usage,
 }
 
@@ -74,20 +67,37 @@ impl<'a> Partitions<'a> {
     async fn start(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         self.computations.clear();
         self.usage.clear();
-        let rows = self.rows.as_slice().chunk_by(|a, b| a.partition_key == b.partition_key).next();
-        let (Some(rows), window) = (rows, self.window) else { return Ok(false) };
-        self.partition = describe(rows, window.order_by.first().map(|key| key.order).unwrap_or_default());
+        let (rows, window) = (self.read_partition(m).await?, self.window);
+        if rows.is_empty() {
+            return Ok(false);
+        }
+        self.partition =
+            describe(&rows, self.columns.len(), window.order_by.first().map(|key| key.order).unwrap_or_default());
         self.position = 0;
         for ((_, call), frames) in window.calls.iter().zip(&self.frames) {
             let mut arguments = Arguments::new(call.call.arguments.len(), rows.len());
-            for row in rows {
-                m.set_row(&self.columns, &row.values);
+            for (_, values) in &rows {
+                m.set_row(&self.columns, values);
                 arguments.push(aggregate::filtered_arguments(m, &call.call, call.filter.as_ref()).await?);
             }
             count_memory(&mut self.usage, call, &arguments, rows.len())?;
             self.computations.push(Computation::new(m, call, frames.clone(), arguments, rows.len())?);
         }
+        self.rows = rows.into_iter();
         Ok(true)
+    }
+
+    async fn read_partition(&mut self, m: &mut Machine<'a>) -> Result<Vec<KeyedRow>> {
+        let Some(first) = self.sorted.peek(m).await? else { return Ok(Vec::new()) };
+        let (key, mut rows) = (partition_key(first).to_vec(), Vec::new());
+        while let Some(row) = self.sorted.next_if(m, |row| partition_key(row) == key.as_slice()).await? {
+            if self.sorted.is_spilled() {
+                let counted = self.usage.add_row(&row.0, &row.1);
+                counted.map_err(|error| error.detail("The rows of one window partition must fit in memory."))?;
+            }
+            rows.push(row);
+        }
+        Ok(rows)
     }
 }
 
@@ -102,7 +112,7 @@ impl<'a> Operator<'a> for Partitions<'a> {
             m.set(*column, result);
         }
         self.position += 1;
-        Ok(self.rows.next().map(|row| m.set_row(&self.columns, &row.values)).is_some())
+        Ok(self.rows.next().map(|(_, values)| m.set_row(&self.columns, &values)).is_some())
     }
 }
 
@@ -117,29 +127,39 @@ fn count_memory(usage: &mut Usage, call: &WindowCall, arguments: &Arguments, row
     usage.add_row(&[], values)
 }
 
-async fn read_row<'a>(m: &mut Machine<'a>, window: &'a Window, columns: &[ColumnId]) -> Result<Row> {
-    let mut row =
-        Row { partition_key: Vec::new(), sort_key: Vec::new(), first_sort_value: Datum::Null, values: m.row(columns) };
-    for key in &window.partition_by {
-        evaluate(m, key).await?.append_key(&mut row.partition_key)?;
+/// Returns the partition key followed by the sort key. The values are the input columns, the first value to sort by, and
+/// the length of the partition key.
+async fn read_row<'a>(m: &mut Machine<'a>, window: &'a Window, columns: &[ColumnId]) -> Result<KeyedRow> {
+    let (mut key, mut values) = (Vec::new(), Vec::with_capacity(columns.len() + 2));
+    values.extend(columns.iter().map(|column| m.get(*column).clone()));
+    for expr in &window.partition_by {
+        evaluate(m, expr).await?.append_key(&mut key)?;
     }
-    for (index, key) in window.order_by.iter().enumerate() {
-        let value = evaluate(m, &key.expr).await?;
-        buffer::append_sort_key(&value, key.order, &mut row.sort_key)?;
+    let (length, mut first_sort_value) = (key.len(), Datum::Null);
+    for (index, sort_key) in window.order_by.iter().enumerate() {
+        let value = evaluate(m, &sort_key.expr).await?;
+        buffer::append_sort_key(&value, sort_key.order, &mut key)?;
         if index == 0 {
-            row.first_sort_value = value;
+            first_sort_value = value;
         }
     }
-    Ok(row)
+    values.extend([first_sort_value, Datum::Int8(length as i64)]);
+    Ok((key, values))
 }
 
-fn describe(rows: &[Row], order: Order) -> Partition {
+fn partition_key((key, values): &KeyedRow) -> &[u8] {
+    let Some(Datum::Int8(length)) = values.last() else { unreachable!("a row ends with the length of its key") };
+    &key[..*length as usize]
+}
+
+/// Describes a partition whose rows have `columns` input columns.
+fn describe(rows: &[KeyedRow], columns: usize, order: Order) -> Partition {
     let (mut group_of, mut group_starts) = (Vec::new(), vec![0]);
-    for (group, peers) in rows.chunk_by(|a, b| a.sort_key == b.sort_key).enumerate() {
+    for (group, peers) in rows.chunk_by(|a, b| a.0 == b.0).enumerate() {
         group_of.resize(group_of.len() + peers.len(), group);
         group_starts.push(group_of.len());
     }
-    Partition { group_of, group_starts, values: rows.iter().map(|row| row.first_sort_value.clone()).collect(), order }
+    Partition { group_of, group_starts, values: rows.iter().map(|(_, row)| row[columns].clone()).collect(), order }
 }
 
 /// One function over one partition.

@@ -152,6 +152,22 @@ impl Ranges {
         &self.0
     }
 
+    /// Returns two values for each cut: its own, and whether the cut is after it.
+    pub(super) fn to_cuts(&self) -> Vec<Datum> {
+        let cuts = self.spans().iter().flat_map(|span| [&span.lower, &span.upper]);
+        cuts.flat_map(|cut| [cut.value.clone(), Datum::Bool(cut.is_after)]).collect()
+    }
+
+    /// Undoes [`Ranges::to_cuts`].
+    pub(super) fn from_cuts(cuts: &[Datum]) -> Result<Ranges> {
+        let mut spans = Vec::new();
+        for [lower, is_after_lower, upper, is_after_upper] in cuts.as_chunks::<4>().0 {
+            let lower = Cut::new(lower.clone(), is_after_lower.get()?)?;
+            spans.push(Span { lower, upper: Cut::new(upper.clone(), is_after_upper.get()?)? });
+        }
+        Ok(Ranges(Arc::new(spans)))
+    }
+
     /// Returns the lowest and the highest cut, unless the value is empty.
     pub(crate) fn extent(&self) -> Option<(&Cut, &Cut)> {
         Some((&self.0.first()?.lower, &self.0.last()?.upper))

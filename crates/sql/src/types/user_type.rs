@@ -132,6 +132,10 @@ impl EnumValue {
         &self.0.current
     }
 
+    pub(super) fn stored_label(&self) -> &str {
+        &self.0.stored
+    }
+
     pub(super) fn text(&self, settings: &Settings) -> &str {
         if settings.stored_form { &self.0.stored } else { &self.0.current }
     }

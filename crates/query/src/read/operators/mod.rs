@@ -17,7 +17,7 @@ pub(super) mod spill;
 mod top_k;
 mod window;
 
-pub(super) use pool::QueryPool;
+pub(super) use pool::{QueryPool, spill_threshold};
 
 use aggregate::Aggregate;
 use datafusion::common::Result;

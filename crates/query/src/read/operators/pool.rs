@@ -42,6 +42,11 @@ fn working_bytes(limit: usize) -> usize {
     WORKING_BYTES.min(limit / 4)
 }
 
+/// Returns the most that an operator outside of DataFusion should hold now, in a pool of `limit` bytes.
+pub(in crate::read) fn spill_threshold(pool: &dyn MemoryPool, limit: usize) -> usize {
+    limit.saturating_sub(pool.reserved()).min(BUDGET.available()).max(working_bytes(limit))
+}
+
 fn exhausted(reservation: &MemoryReservation, bytes: usize) -> DataFusionError {
     let (operator, size) = (reservation.consumer().name(), human_readable_size(bytes));
     DataFusionError::ResourcesExhausted(format!("out of query memory: could not reserve {size} for {operator}"))

@@ -69,18 +69,33 @@ impl SpillFile {
 
     fn append(self: &Arc<Self>, batch: &RecordBatch) -> Result<Vec<Page>> {
         let page_rows = (PAGE_BYTES * batch.num_rows() / batches::bytes(batch).max(1)).clamp(1, PAGE_ROWS);
-        let (mut pages, mut writer) = (Vec::new(), self.writer.lock());
+        let mut pages = Vec::new();
         for rows in batches::ranges(batch.num_rows(), page_rows) {
             let mut encoder = StreamWriter::try_new(Vec::new(), batch.schema_ref())?;
             encoder.write(&batch.slice(rows.start, rows.len()))?;
             let bytes = encoder.into_inner()?;
-            writer.0.write_all(&bytes).map_err(write_error)?;
-            pages.push(Page { file: self.clone(), offset: writer.1, bytes: bytes.len(), rows: rows.len() });
-            writer.1 += bytes.len() as u64;
-            self.spilled_bytes.add(bytes.len());
-            crate::metrics::record_spill(bytes.len());
+            let offset = self.append_bytes(&bytes)?;
+            pages.push(Page { file: self.clone(), offset, bytes: bytes.len(), rows: rows.len() });
         }
         Ok(pages)
+    }
+
+    /// Appends bytes and returns their offset. Blocks meanwhile.
+    pub fn append_bytes(&self, bytes: &[u8]) -> Result<u64> {
+        let mut writer = self.writer.lock();
+        writer.0.write_all(bytes).map_err(write_error)?;
+        let offset = writer.1;
+        writer.1 += bytes.len() as u64;
+        self.spilled_bytes.add(bytes.len());
+        crate::metrics::record_spill(bytes.len());
+        Ok(offset)
+    }
+
+    /// Reads bytes, and blocks meanwhile.
+    pub fn read_bytes(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
+        let mut bytes = vec![0; length];
+        self.reader.read_exact_at(&mut bytes, offset)?;
+        Ok(bytes)
     }
 }
 
@@ -101,8 +116,7 @@ fn write_error(error: std::io::Error) -> DataFusionError {
 impl Page {
     /// Reads the batch, and blocks meanwhile.
     pub fn load(&self) -> Result<RecordBatch> {
-        let mut bytes = vec![0; self.bytes];
-        self.file.reader.read_exact_at(&mut bytes, self.offset)?;
+        let bytes = self.file.read_bytes(self.offset, self.bytes)?;
         let batch = StreamReader::try_new(bytes.as_slice(), None)?.next().transpose()?;
         batch.ok_or_else(|| internal_datafusion_err!("a page of a spill file is empty"))
     }

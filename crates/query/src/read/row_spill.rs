@@ -1,0 +1,47 @@
+//! The spill files of the row evaluator.
+//!
+//! Invariant: they count toward the same limit as those of the batch operators, and their I/O delays no other task.
+
+use super::error::map_error;
+use super::operators::spill::{SpillFile, blocking};
+use super::time_slice::run_blocking;
+use atoll_macros::dyn_async;
+use atoll_model::Result;
+use atoll_sql::eval;
+use datafusion::execution::disk_manager::DiskManager;
+use datafusion::physical_plan::metrics::Count;
+use std::sync::Arc;
+
+pub(super) async fn create(disk: Arc<DiskManager>) -> Result<Arc<dyn eval::SpillFile>> {
+    let file = blocking(move || SpillFile::create(&disk, Count::new())).await.map_err(map_error)?;
+    Ok(Arc::new(RowFile(Some(file))))
+}
+
+/// Holds a file until it is dropped.
+struct RowFile(Option<Arc<SpillFile>>);
+
+impl RowFile {
+    fn file(&self) -> Arc<SpillFile> {
+        self.0.clone().expect("only dropping takes the file")
+    }
+}
+
+#[dyn_async]
+impl eval::SpillFile for RowFile {
+    async fn append(&self, bytes: Vec<u8>) -> Result<u64> {
+        let file = self.file();
+        blocking(move || file.append_bytes(&bytes)).await.map_err(map_error)
+    }
+
+    async fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
+        let file = self.file();
+        blocking(move || file.read_bytes(offset, length)).await.map_err(map_error)
+    }
+}
+
+impl Drop for RowFile {
+    fn drop(&mut self) {
+        // Closing the file frees its blocks, which can take long.
+        run_blocking(|| self.0 = None);
+    }
+}

@@ -1,0 +1,48 @@
+//! The operators of the row executor must return the same rows whether or not they spill.
+
+use super::{little_memory, start};
+use crate::world::TestResult;
+use atoll_session::WorkspaceOptions;
+
+const ROW_EXECUTOR: &str = "atoll.executor = rows";
+
+/// Checks that each query spills with little memory, and returns the same rows in the same order as with enough.
+async fn check(queries: &[&str]) -> TestResult {
+    let (_server, mut reference) = start(WorkspaceOptions::default(), ROW_EXECUTOR).await?;
+    let (_server, mut spilling) = start(little_memory(), ROW_EXECUTOR).await?;
+    let (_server, mut diskless) = start(WorkspaceOptions { spill_size: 1000, ..little_memory() }, ROW_EXECUTOR).await?;
+    for sql in queries {
+        let expected = reference.run(sql).await.map_err(|error| format!("{sql}: {error}"))?;
+        let rows = spilling.run(sql).await.map_err(|error| format!("{sql}: {error}"))?;
+        assert!(!rows.is_empty() && rows == expected, "{sql}");
+        assert_eq!(diskless.error_sqlstate(sql).await, "53100", "{sql}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sorts_and_windows_spill() -> TestResult {
+    check(&[
+        "SELECT * FROM t ORDER BY few DESC",
+        "SELECT id FROM t ORDER BY s DESC, k NULLS FIRST LIMIT 3000 OFFSET 10",
+        // The runs are too many and too wide for one merge.
+        "SELECT g, octet_length(s) FROM
+           (SELECT g, repeat('x', 400000 + g) AS s FROM generate_series(1, 50) g ORDER BY g % 3 OFFSET 0) q",
+        "SELECT id, rank() OVER w, lag(s) OVER w, sum(d) OVER (w RANGE 50 PRECEDING) FROM t
+         WINDOW w AS (PARTITION BY few, id % 2 ORDER BY k / 3)",
+    ])
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_and_unfinished_statements_free_their_files() -> TestResult {
+    // A sort writes about 1 MB.
+    let options = WorkspaceOptions { spill_size: 3 << 20, ..little_memory() };
+    let (_server, mut client) = start(options, ROW_EXECUTOR).await?;
+    for _ in 0..5 {
+        assert_eq!(client.error_sqlstate("SELECT s FROM t ORDER BY 1 / (5999 - id)").await, "22012");
+        let unfinished = "SELECT s FROM (SELECT s FROM t ORDER BY few OFFSET 0) q WHERE s > '' LIMIT 1";
+        assert_eq!(client.run(unfinished).await?.len(), 1);
+    }
+    Ok(())
+}

@@ -1,0 +1,78 @@
+//! Rows in spill files, which are written and read in pages.
+//!
+//! Invariant: a file lives as long as its pages and writers, so dropping an operator frees its space.
+
+use super::backend::SpillFile;
+use super::machine::Machine;
+use crate::types::{Datum, Dictionary, KeyedRow};
+use atoll_model::{Error, ErrorKind, Result};
+use std::sync::Arc;
+
+/// The size in memory from which rows are written as a page.
+pub(super) const PAGE_BYTES: usize = 128 << 10;
+
+pub(super) fn memory_size((key, values): &KeyedRow) -> usize {
+    size_of::<KeyedRow>() + key.len() + values.iter().map(Datum::memory_size).sum::<usize>()
+}
+
+/// Consecutive rows in a file.
+pub(super) struct Page {
+    file: Arc<dyn SpillFile>,
+    offset: u64,
+    length: usize,
+    dictionary: Dictionary,
+    /// The number of rows that its writer has written before it.
+    pub first_row: usize,
+    /// The size of the rows in memory.
+    pub memory: usize,
+}
+
+impl Page {
+    pub async fn load(&self) -> Result<Vec<KeyedRow>> {
+        let bytes = self.file.read(self.offset, self.length).await?;
+        let unreadable = |cause: Error| Error::new(ErrorKind::Io, format!("could not read spill file: {cause}"));
+        self.dictionary.decode(&bytes).map_err(unreadable)
+    }
+}
+
+/// Appends rows to a file, which other writers may share.
+pub(super) struct PageWriter {
+    file: Arc<dyn SpillFile>,
+    pub pages: Vec<Page>,
+    /// The number of rows in `pages`.
+    pub written_rows: usize,
+    /// The rows for the next page.
+    pub pending: Vec<KeyedRow>,
+    pending_bytes: usize,
+}
+
+impl PageWriter {
+    pub fn new(file: Arc<dyn SpillFile>) -> Self {
+        PageWriter { file, pages: Vec::new(), written_rows: 0, pending: Vec::new(), pending_bytes: 0 }
+    }
+
+    pub async fn push(&mut self, m: &mut Machine<'_>, row: KeyedRow) -> Result<()> {
+        self.pending_bytes += memory_size(&row);
+        self.pending.push(row);
+        if self.pending_bytes >= PAGE_BYTES { self.flush(m).await } else { Ok(()) }
+    }
+
+    pub async fn finish(mut self, m: &mut Machine<'_>) -> Result<Vec<Page>> {
+        if !self.pending.is_empty() {
+            self.flush(m).await?;
+        }
+        Ok(self.pages)
+    }
+
+    async fn flush(&mut self, m: &mut Machine<'_>) -> Result<()> {
+        m.environment.check_interrupt()?;
+        let (bytes, dictionary) = Dictionary::encode(&self.pending);
+        let (length, first_row) = (bytes.len(), self.written_rows);
+        let offset = self.file.append(bytes).await?;
+        let memory = std::mem::take(&mut self.pending_bytes);
+        self.pages.push(Page { file: Arc::clone(&self.file), offset, length, dictionary, first_row, memory });
+        self.written_rows += self.pending.len();
+        self.pending.clear();
+        Ok(())
+    }
+}
