@@ -46,3 +46,17 @@ async fn failed_and_unfinished_statements_free_their_files() -> TestResult {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn distinct_and_set_operations_spill() -> TestResult {
+    check(&[
+        "SELECT DISTINCT s FROM t",
+        "SELECT DISTINCT ON (s) s, id, d FROM t ORDER BY s DESC, k",
+        "SELECT s FROM t UNION SELECT upper(s) FROM t WHERE id > 5000",
+        "SELECT s FROM t EXCEPT SELECT s FROM t WHERE id % 4001 > 500",
+        "SELECT s FROM t EXCEPT ALL SELECT s FROM t WHERE id > 1000",
+        "SELECT s FROM t INTERSECT SELECT s FROM t WHERE id % 4001 > 500",
+        "SELECT s FROM t INTERSECT ALL SELECT s FROM t WHERE id > 1000",
+    ])
+    .await
+}

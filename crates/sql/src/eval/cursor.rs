@@ -2,10 +2,11 @@
 //!
 //! Invariant: after its last row or an error, a cursor returns no more rows.
 
-use super::buffer::{KeySet, Usage};
+use super::buffer::Usage;
 use super::expression::{compute, is_true};
 use super::lock::RowLocks;
 use super::machine::Machine;
+use super::matcher::{Deferred, Matcher};
 use super::modify;
 use crate::algebra::{ColumnId, Expr, Modify};
 use crate::stack;
@@ -32,8 +33,7 @@ pub(super) enum Step<'a> {
     Map(&'a [(ColumnId, Expr)]),
     /// Copies the first columns to the second ones.
     Copy(Vec<ColumnId>, &'a [ColumnId]),
-    /// Keeps the first row for each combination of values, with the keys that have been seen.
-    Distinct(&'a [ColumnId], KeySet),
+    Match(Matcher<'a>),
     Lock(RowLocks<'a>),
     Modify(&'a Modify),
     Test(Box<RowTest<'a>>),
@@ -42,10 +42,6 @@ pub(super) enum Step<'a> {
 type RowTest<'a> = dyn FnMut(&Machine<'a>) -> Result<bool> + Send + 'a;
 
 impl<'a> Step<'a> {
-    pub fn distinct(columns: &'a [ColumnId], usage: Usage) -> Self {
-        Step::Distinct(columns, KeySet::new(usage))
-    }
-
     /// Returns true if the row is kept.
     async fn apply(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         match self {
@@ -55,7 +51,7 @@ impl<'a> Step<'a> {
                 sources.iter().zip(*targets).for_each(|(source, target)| m.set(*target, m.get(*source).clone()));
                 Ok(true)
             }
-            Step::Distinct(columns, seen) => seen.insert(m.key(columns)?),
+            Step::Match(matcher) => matcher.keeps(m).await,
             Step::Lock(locks) => Box::pin(locks.acquire(m)).await,
             Step::Modify(operator) => Box::pin(modify::apply(m, operator)).await,
             Step::Test(test) => test(m),
@@ -127,7 +123,10 @@ impl<'a> Cursor<'a> {
                 None => stack::Growing(operator.next(m)).await?,
             };
             if !found {
-                return Ok(false);
+                let Some(deferred) = take_deferred(&mut self.steps) else { return Ok(false) };
+                let rows = Box::pin(deferred.finish(m)).await?;
+                *operator = Box::new(Chain(VecDeque::from([rows])));
+                continue;
             }
             for step in &mut self.steps {
                 if !step.apply(m).await? {
@@ -137,6 +136,16 @@ impl<'a> Cursor<'a> {
             return Ok(true);
         }
     }
+}
+
+/// Returns the rows of the first step that has deferred some, and removes the steps that those rows have passed.
+fn take_deferred(steps: &mut Vec<Step<'_>>) -> Option<Box<Deferred>> {
+    let (index, deferred) = steps.iter_mut().enumerate().find_map(|(index, step)| match step {
+        Step::Match(matcher) => Some((index, matcher.deferred.take()?)),
+        _ => None,
+    })?;
+    steps.drain(..=index);
+    Some(deferred)
 }
 
 impl Drop for Cursor<'_> {

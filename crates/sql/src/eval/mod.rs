@@ -21,6 +21,7 @@ mod join;
 mod limit;
 mod lock;
 mod machine;
+mod matcher;
 mod measure;
 mod modify;
 mod operators;

@@ -5,6 +5,7 @@
 use super::cursor::{Cursor, Operator, Step};
 use super::lock::RowLocks;
 use super::machine::Machine;
+use super::matcher::{Matcher, Rule};
 use super::spool::Spool;
 use super::{aggregate, identities, join, limit, measure, modify, scan, sets, sort, source, window};
 use crate::algebra::{ColumnId, CommonTable, CommonTableId, Expr, Order, Relation};
@@ -91,7 +92,8 @@ pub(super) fn open_unmeasured<'a, 'm>(
             }
             Relation::Window(input, operator) => Box::pin(window::open(m, input, operator)).await?,
             Relation::Distinct(input, columns) => {
-                open(m, input, Hints::default()).await?.then(Step::distinct(columns, m.usage()))
+                let rows = open(m, input, Hints::default()).await?;
+                rows.then(Step::Match(Matcher::new(Rule::Distinct, columns, Some(&**input), m.usage())))
             }
             Relation::Sort(input, keys) => sort::open(m, input, keys, hints).await?,
             Relation::Limit(input, operator) => limit::open(m, input, operator).await?,

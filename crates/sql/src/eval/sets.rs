@@ -3,13 +3,13 @@
 use super::buffer::{KeySet, Usage};
 use super::cursor::{Cursor, Operator, Step};
 use super::machine::Machine;
+use super::matcher::{Matcher, Rule};
 use super::operators::{self, Hints};
 use super::spool::Spool;
 use crate::algebra::{ColumnId, Recursion, Relation, SetOperation, SetOperator};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::Result;
-use std::collections::HashMap;
 
 /// Returns a cursor that copies the rows of `input` to `columns`.
 fn renamed<'a>(input: &'a Relation, columns: &'a [ColumnId]) -> Cursor<'a> {
@@ -19,24 +19,18 @@ fn renamed<'a>(input: &'a Relation, columns: &'a [ColumnId]) -> Cursor<'a> {
 pub(super) async fn operation<'a>(m: &mut Machine<'a>, operation: &'a SetOperation) -> Result<Cursor<'a>> {
     let columns = operation.columns.as_slice();
     let (left, mut right) = (renamed(&operation.left, columns), renamed(&operation.right, columns));
-    let distinct = (!operation.all).then(|| Step::distinct(columns, m.usage()));
+    let distinct = (!operation.all).then(|| Step::Match(Matcher::new(Rule::Distinct, columns, None, m.usage())));
     let deduplicated = |rows: Cursor<'a>| distinct.into_iter().fold(rows, Cursor::then);
-    if operation.operator == SetOperator::Union {
-        return Ok(deduplicated(Cursor::chain([left, right])));
-    }
-    let (mut counts, mut usage) = (HashMap::<Vec<u8>, usize>::new(), m.usage());
+    let rule = match operation.operator {
+        SetOperator::Union => return Ok(deduplicated(Cursor::chain([left, right]))),
+        SetOperator::Intersect => Rule::Intersect,
+        SetOperator::Except => Rule::Except,
+    };
+    let mut matcher = Matcher::new(rule, columns, None, m.usage());
     while right.advance(m).await? {
-        let key = m.key(columns)?;
-        if !counts.contains_key(&key) {
-            usage.add(&key, &[])?;
-        }
-        *counts.entry(key).or_default() += 1;
+        matcher.add(m).await?;
     }
-    // Each right row cancels or confirms one left row.
-    Ok(deduplicated(left).holding(usage).filter(move |m| {
-        let count = counts.get_mut(&m.key(columns)?).filter(|count| **count > 0);
-        Ok(count.map(|count| *count -= 1).is_some() == (operation.operator == SetOperator::Intersect))
-    }))
+    Ok(deduplicated(left).then(Step::Match(matcher)))
 }
 
 pub(super) fn recursion<'a>(m: &Machine<'a>, recursion: &'a Recursion) -> Cursor<'a> {

@@ -4,9 +4,12 @@
 
 use super::backend::SpillFile;
 use super::buffer::Usage;
+use super::cursor::{Cursor, Operator};
 use super::machine::Machine;
 use super::spill::{PAGE_BYTES, Page, PageWriter, memory_size};
+use crate::algebra::ColumnId;
 use crate::types::{Datum, KeyedRow};
+use atoll_macros::dyn_async;
 use atoll_model::Result;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -158,6 +161,24 @@ impl Sorted {
     ) -> Result<Option<KeyedRow>> {
         let passes = self.peek(m).await?.is_some_and(test);
         Ok(if passes { self.pop() } else { None })
+    }
+
+    /// Returns a cursor that writes the rows to `columns`. Columns without a value become NULL.
+    pub fn into_cursor<'a>(self, columns: Vec<ColumnId>) -> Cursor<'a> {
+        Cursor::new(SortedRows { columns, rows: self })
+    }
+}
+
+struct SortedRows {
+    columns: Vec<ColumnId>,
+    rows: Sorted,
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for SortedRows {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        let row = self.rows.next(m).await?;
+        Ok(row.map(|(_, values)| m.set_row(&self.columns, &values)).is_some())
     }
 }
 

@@ -1,0 +1,144 @@
+//! DISTINCT, INTERSECT and EXCEPT, which keep or drop a row by the earlier rows with the same key.
+//!
+//! The keys are counted in a hash table. Once that is full, the counts and all further rows are sorted by key instead.
+//!
+//! Invariant: the rows that are kept have the order of the input. DISTINCT ON and ORDER BY depend on that.
+
+use super::buffer::Usage;
+use super::cursor::Cursor;
+use super::machine::Machine;
+use super::sorter::Sorter;
+use crate::algebra::{ColumnId, Relation};
+use crate::types::Datum;
+use atoll_model::Result;
+use std::collections::hash_map::{Entry, HashMap};
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Rule {
+    /// Keeps the first row for each key.
+    Distinct,
+    /// Each counted row confirms one row.
+    Intersect,
+    /// Each counted row cancels one row.
+    Except,
+}
+
+impl Rule {
+    /// Returns true if a row is kept, and updates the count of its key.
+    fn keeps(self, count: &mut usize) -> bool {
+        let is_matched = *count > 0;
+        *count = if self == Rule::Distinct { 1 } else { count.saturating_sub(1) };
+        is_matched == (self == Rule::Intersect)
+    }
+}
+
+pub(super) struct Matcher<'a> {
+    rule: Rule,
+    key: &'a [ColumnId],
+    /// The relation that has the rows, if they can have columns beyond the key.
+    input: Option<&'a Relation>,
+    counts: HashMap<Vec<u8>, usize>,
+    usage: Usage,
+    /// Replaces `counts` once that is full. The cursor must return these rows after its last one.
+    pub deferred: Option<Box<Deferred>>,
+}
+
+impl<'a> Matcher<'a> {
+    pub fn new(rule: Rule, key: &'a [ColumnId], input: Option<&'a Relation>, usage: Usage) -> Self {
+        Matcher { rule, key, input, counts: HashMap::new(), usage, deferred: None }
+    }
+
+    /// Counts the current row of a set operation's right input.
+    pub async fn add(&mut self, m: &mut Machine<'_>) -> Result<()> {
+        let key = m.key(self.key)?;
+        if let Some(deferred) = &mut self.deferred {
+            return Box::pin(deferred.add_count(m, key, 1)).await;
+        }
+        self.count(m, key).await.map(drop)
+    }
+
+    /// Returns true if the current row is kept, and false if it is dropped or deferred.
+    pub async fn keeps(&mut self, m: &mut Machine<'_>) -> Result<bool> {
+        let key = m.key(self.key)?;
+        if let Some(deferred) = &mut self.deferred {
+            return Box::pin(deferred.add_row(m, key)).await.map(|()| false);
+        }
+        if self.rule == Rule::Distinct {
+            return self.count(m, key).await;
+        }
+        Ok(self.rule.keeps(self.counts.get_mut(&key).unwrap_or(&mut 0)))
+    }
+
+    /// Counts a key in the hash table. Returns true if it is new.
+    async fn count(&mut self, m: &mut Machine<'_>, key: Vec<u8>) -> Result<bool> {
+        let counted = match self.counts.entry(key) {
+            Entry::Occupied(entry) => {
+                *entry.into_mut() += 1;
+                return Ok(false);
+            }
+            Entry::Vacant(entry) => {
+                let counted = self.usage.add(entry.key(), &[]);
+                entry.insert(1);
+                counted
+            }
+        };
+        if m.must_spill(&self.usage, counted)? {
+            Box::pin(self.defer(m)).await?;
+        }
+        Ok(true)
+    }
+
+    async fn defer(&mut self, m: &mut Machine<'_>) -> Result<()> {
+        let columns = self.input.map_or_else(|| self.key.to_vec(), Relation::columns);
+        let mut deferred = Box::new(Deferred { rule: self.rule, columns, sorter: Sorter::new(m.usage()), rows: 0 });
+        self.usage.clear();
+        for (key, count) in std::mem::take(&mut self.counts) {
+            deferred.add_count(m, key, count).await?;
+        }
+        self.deferred = Some(deferred);
+        Ok(())
+    }
+}
+
+/// The rows that are matched at the end of the input.
+pub(super) struct Deferred {
+    rule: Rule,
+    columns: Vec<ColumnId>,
+    /// The last value of an entry is a negated count, or else the number of the row that precedes it. All counts are
+    /// added before the first row.
+    sorter: Sorter,
+    rows: i64,
+}
+
+impl Deferred {
+    async fn add_count(&mut self, m: &mut Machine<'_>, key: Vec<u8>, count: usize) -> Result<()> {
+        self.sorter.push(m, key, vec![Datum::Int8(-(count as i64))]).await
+    }
+
+    async fn add_row(&mut self, m: &mut Machine<'_>, key: Vec<u8>) -> Result<()> {
+        let mut values = m.row(&self.columns);
+        values.reserve_exact(1);
+        values.push(Datum::Int8(self.rows));
+        self.rows += 1;
+        self.sorter.push(m, key, values).await
+    }
+
+    /// Returns the rows that are kept.
+    pub async fn finish<'a>(self, m: &mut Machine<'a>) -> Result<Cursor<'a>> {
+        let (mut entries, mut kept) = (self.sorter.finish(m).await?, Sorter::new(m.usage()));
+        let (mut current, mut count) = (Vec::new(), 0_usize);
+        while let Some((key, mut values)) = entries.next(m).await? {
+            m.step().await?;
+            if key != current {
+                (current, count) = (key, 0);
+            }
+            let number = values.pop().unwrap_or_default().get::<i64>()?;
+            if number < 0 {
+                count += number.unsigned_abs() as usize;
+            } else if self.rule.keeps(&mut count) {
+                kept.push(m, number.to_be_bytes().to_vec(), values).await?;
+            }
+        }
+        Ok(kept.finish(m).await?.into_cursor(self.columns))
+    }
+}
