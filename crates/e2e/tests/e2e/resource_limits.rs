@@ -1,6 +1,7 @@
 //! Tests that short statements that could take exponential time or gigabytes of memory either succeed or fail with
-//! SQLSTATE 54000 or 53200.
+//! SQLSTATE 54000, 53200 or 53100.
 
+use atoll_e2e::cluster::Cluster;
 use atoll_e2e::http::request;
 use atoll_e2e::server::Atoll;
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
@@ -129,16 +130,21 @@ fn huge_results_are_rejected_before_they_are_built() {
     let large_batch = "SELECT max(repeat('x', 1000000 + g)) FROM generate_series(1, 80000) g";
     run(&mut client, "SET atoll.small_plans = off");
     assert_eq!(expect_sql_error(&mut client, large_batch).0, "53200");
-    // Either error is valid, because the memory pool counts the delimiters too and may be exhausted before the size
-    // limit is reached.
-    let long_delimiter_sql =
-        "SELECT string_agg(g::text, repeat('x', 10000) ORDER BY g) FROM generate_series(1, 1000000) g";
-    let (sqlstate, message) = expect_sql_error(&mut client, long_delimiter_sql);
-    assert!(matches!(sqlstate.as_str(), "54000" | "53200"), "{sqlstate}: {message}");
     // The limit applies to the actual size of the result, not to its worst-case size.
     assert_eq!(rows(&mut client, "SELECT length(replace(repeat('a', 100000), 'x', repeat('b', 100000)))"), ["100000"]);
     let string_agg_sql = "SELECT length(string_agg(s, repeat('-', 100) ORDER BY id)) FROM t";
     assert_eq!(rows(&mut client, string_agg_sql), ["104"]);
+}
+
+#[test]
+fn huge_intermediate_results_stop_at_the_limit_on_spill_files() {
+    let limits =
+        |_: &_| vec![("ATOLL_LIMITS_MEMORY", "64 MiB".to_owned()), ("ATOLL_LIMITS_SPILL_SIZE", "64 MiB".to_owned())];
+    let cluster = Cluster::start_unreplicated_with(1, &limits);
+    let mut client = connect(cluster.node(1));
+    run(&mut client, "SET atoll.executor = rows");
+    let long_delimiter = "SELECT string_agg(g::text, repeat('x', 10000) ORDER BY g) FROM generate_series(1, 1000000) g";
+    assert_eq!(expect_sql_error(&mut client, long_delimiter).0, "53100");
 }
 
 #[test]

@@ -60,3 +60,23 @@ async fn distinct_and_set_operations_spill() -> TestResult {
     ])
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn aggregates_spill() -> TestResult {
+    // Spilling changes the order of the groups. A sort would spill by itself, so some queries return a checksum.
+    check(&[
+        "SELECT count(*), sum(hashtext(q::text)) FROM (
+           SELECT s, string_agg(id::text, ','), sum(d) FILTER (WHERE k > 999), array_agg(k ORDER BY k), count(*)
+           FROM t GROUP BY s) q",
+        "SELECT count(*), sum(hashtext(q::text)) FROM (
+           SELECT s, few, grouping(s, few), count(DISTINCT k), min(id) FROM t GROUP BY CUBE (s, few)) q",
+        "SELECT few, count(DISTINCT s), md5(string_agg(s, '' ORDER BY k / 9)), count(DISTINCT k) FILTER (WHERE id < 2),
+           percentile_disc(0.3) WITHIN GROUP (ORDER BY d), dense_rank('8') WITHIN GROUP (ORDER BY s)
+         FROM t GROUP BY few",
+        // The last group is both deferred and too large.
+        "SELECT count(*), sum(n) FROM (
+           SELECT count(DISTINCT s || g) AS n FROM t, generate_series(1, 2) g
+           GROUP BY CASE WHEN id < 3000 THEN s END) q",
+    ])
+    .await
+}

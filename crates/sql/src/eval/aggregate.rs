@@ -1,6 +1,10 @@
 //! Grouping and aggregates.
 //!
-//! Invariant: the input is read once, and each row is added to one group of every grouping set.
+//! Groups are kept in a hash table. Once that is full, the rows of further groups are sorted by their keys instead. The
+//! arguments that DISTINCT and ORDER BY collect spill separately, because one group can have too many.
+//!
+//! Invariant: the input is read once, and each row is added to one group of every grouping set. A group gets its
+//! rows in the order of the input.
 
 use super::buffer::{self, Usage};
 use super::cursor::{Cursor, Operator};
@@ -9,6 +13,7 @@ use super::machine::Machine;
 
 use super::routine::DefinedAggregate;
 use super::scalar;
+use super::sorter::{Sorted, Sorter};
 use crate::algebra::{Aggregate, AggregateCall, ArgumentOrder, Expr, FunctionCall, Order};
 use crate::catalog::FunctionKind;
 use crate::functions::{Accumulator, Implementation};
@@ -18,68 +23,148 @@ use atoll_model::{Error, Result};
 use std::collections::HashMap;
 
 pub(super) async fn open<'a>(m: &mut Machine<'a>, input: Cursor<'a>, aggregate: &'a Aggregate) -> Result<Cursor<'a>> {
-    let mut usage = m.usage();
-    let sets = aggregate.sets.iter().zip(read_groups(m, input, aggregate, &mut usage).await?);
-    let groups: Vec<_> =
-        sets.flat_map(|(set, groups)| groups.into_iter().map(|group| (set.as_slice(), group))).collect();
-    Ok(Cursor::new(Groups { aggregate, groups: groups.into_iter() }).holding(usage))
+    let (mut usage, mut collected, mut deferred) = (m.usage(), Collected::new(m), None::<Sorter>);
+    let mut sets = read_groups(m, input, aggregate, &mut usage, &mut collected, &mut deferred).await?;
+    if collected.sorter.is_some() {
+        Box::pin(collected.take_all(m, aggregate, &mut sets)).await?;
+    }
+    let spilled = collected.finish(m).await?;
+    let groups: Vec<Group> = sets.into_iter().flat_map(|(groups, _)| groups).collect();
+    let groups = Groups { aggregate, groups: groups.into_iter(), spilled, _collected: collected.usage };
+    let groups = Cursor::new(groups).holding(usage);
+    let Some(deferred) = deferred else { return Ok(groups) };
+    let input = GroupedInput::Deferred(Box::pin(deferred.finish(m)).await?);
+    Ok(Cursor::chain([groups, Cursor::new(AdjacentGroups { aggregate, input, pending: None })]))
 }
 
 struct Groups<'a> {
     aggregate: &'a Aggregate,
-    /// Each group with its grouping set.
-    groups: std::vec::IntoIter<(&'a [usize], Group)>,
+    groups: std::vec::IntoIter<Group>,
+    /// The result of [`Collected::finish`].
+    spilled: Option<Sorted>,
+    _collected: Usage,
 }
 
 #[dyn_async]
 impl<'a> Operator<'a> for Groups<'a> {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
-        let Some((set, group)) = self.groups.next() else { return Ok(false) };
-        group.finish(m, self.aggregate, set).await.map(|()| true)
+        let Some(group) = self.groups.next() else { return Ok(false) };
+        group.finish(m, self.aggregate, &mut self.spilled).await.map(|()| true)
     }
 }
 
 /// Opens an aggregate with one grouping set, whose input has the rows of each group adjacent.
 pub(super) fn open_grouped<'a>(input: Cursor<'a>, aggregate: &'a Aggregate) -> Cursor<'a> {
-    Cursor::new(AdjacentGroups { aggregate, input: Some(input), pending: None })
+    Cursor::new(AdjacentGroups { aggregate, input: GroupedInput::Cursor(input), pending: None })
+}
+
+enum GroupedInput<'a> {
+    Cursor(Cursor<'a>),
+    /// The [flattened](InputRow::flatten) rows of the groups that did not fit in the hash table.
+    Deferred(Sorted),
 }
 
 struct AdjacentGroups<'a> {
     aggregate: &'a Aggregate,
-    /// `None` after the last row.
-    input: Option<Cursor<'a>>,
+    input: GroupedInput<'a>,
     /// The first row of the next group.
-    pending: Option<InputRow>,
+    pending: Option<(Vec<u8>, InputRow)>,
 }
 
 impl<'a> AdjacentGroups<'a> {
-    async fn next_row(&mut self, m: &mut Machine<'a>) -> Result<Option<InputRow>> {
-        let Some(input) = self.input.as_mut().filter(|_| self.pending.is_none()) else {
+    /// Returns the next row with its [`group_key`].
+    async fn next_row(&mut self, m: &mut Machine<'a>) -> Result<Option<(Vec<u8>, InputRow)>> {
+        if self.pending.is_some() {
             return Ok(self.pending.take());
-        };
-        if input.advance(m).await? {
-            return InputRow::read(m, self.aggregate).await.map(Some);
         }
-        self.input = None;
-        Ok(None)
+        match &mut self.input {
+            GroupedInput::Cursor(input) => {
+                if !input.advance(m).await? {
+                    return Ok(None);
+                }
+                let row = InputRow::read(m, self.aggregate).await?;
+                Ok(Some((group_key(self.aggregate, 0, &row)?, row)))
+            }
+            GroupedInput::Deferred(rows) => {
+                m.step().await?;
+                let Some((key, values)) = rows.next(m).await? else { return Ok(None) };
+                Ok(Some((key, InputRow::restore(self.aggregate, values)?)))
+            }
+        }
     }
 }
 
 #[dyn_async]
 impl<'a> Operator<'a> for AdjacentGroups<'a> {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
-        let (aggregate, Some(first)) = (self.aggregate, self.next_row(m).await?) else { return Ok(false) };
-        let (key, mut usage) = (buffer::key(first.keys.iter())?, m.usage());
-        let mut group = Group::new(aggregate, first.keys.clone())?;
-        group.add(m, aggregate, &first, &mut usage)?;
-        while let Some(row) = self.next_row(m).await? {
-            if buffer::key(row.keys.iter())? != key {
-                self.pending = Some(row);
-                break;
+        let (aggregate, Some((key, mut row))) = (self.aggregate, self.next_row(m).await?) else { return Ok(false) };
+        let set = key.first_chunk().copied().map_or(0, usize::from_be_bytes);
+        let (mut group, mut collected) = (Group::new(aggregate, set, 0, row.keys.clone())?, Collected::new(m));
+        loop {
+            if group.add(m, aggregate, &row, &mut collected.usage)? {
+                Box::pin(collected.take(m, aggregate, &mut group)).await?;
             }
-            group.add(m, aggregate, &row, &mut usage)?;
+            self.pending = self.next_row(m).await?;
+            let Some((_, next)) = self.pending.take_if(|(next, _)| *next == key) else { break };
+            row = next;
         }
-        group.finish(m, aggregate, &aggregate.sets[0]).await.map(|()| true)
+        if collected.sorter.is_some() {
+            Box::pin(collected.take(m, aggregate, &mut group)).await?;
+        }
+        let mut spilled = collected.finish(m).await?;
+        group.finish(m, aggregate, &mut spilled).await.map(|()| true)
+    }
+}
+
+/// Returns the index of a grouping set, followed by the key of the row's group in that set.
+fn group_key(aggregate: &Aggregate, set: usize, row: &InputRow) -> Result<Vec<u8>> {
+    let mut key = Vec::with_capacity(2 * buffer::INITIAL_KEY_BYTES);
+    key.extend(set.to_be_bytes());
+    aggregate.sets[set].iter().try_for_each(|index| row.keys[*index].append_key(&mut key))?;
+    Ok(key)
+}
+
+/// The rows in [`State::Collecting`] of some groups.
+struct Collected {
+    /// The memory of those that are in their states.
+    usage: Usage,
+    /// The others. A key is [`Group::prefix`] followed by [`sort_key`].
+    sorter: Option<Sorter>,
+}
+
+impl Collected {
+    fn new(m: &Machine<'_>) -> Self {
+        Collected { usage: m.usage(), sorter: None }
+    }
+
+    /// Moves the rows of a group to the sorter. The caller must do this for all groups, because it clears the usage.
+    async fn take(&mut self, m: &mut Machine<'_>, aggregate: &Aggregate, group: &mut Group) -> Result<()> {
+        self.usage.clear();
+        let sorter = self.sorter.get_or_insert_with(|| Sorter::new(m.usage()));
+        for (index, (_, call)) in aggregate.calls.iter().enumerate() {
+            let State::Collecting(rows) = &mut group.states[index] else { continue };
+            for row in std::mem::take(rows) {
+                let key = [group.prefix(index), sort_key(call, &row)?].concat();
+                sorter.push(m, key, row).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn take_all(&mut self, m: &mut Machine<'_>, aggregate: &Aggregate, sets: &mut [GroupTable]) -> Result<()> {
+        for (groups, _) in sets {
+            for group in groups {
+                m.step().await?;
+                self.take(m, aggregate, group).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the rows in the sorter, if there is one. They are in the order in which the groups are finished.
+    async fn finish(&mut self, m: &mut Machine<'_>) -> Result<Option<Sorted>> {
+        let Some(sorter) = self.sorter.take() else { return Ok(None) };
+        Box::pin(sorter.finish(m)).await.map(Some)
     }
 }
 
@@ -101,77 +186,151 @@ impl InputRow {
         }
         Ok(InputRow { keys, calls })
     }
+
+    /// Returns the keys, and for each call either NULL, or the number of its values followed by them.
+    fn flatten(&self) -> Vec<Datum> {
+        let mut values = self.keys.clone();
+        for call in &self.calls {
+            values.push(call.as_ref().map_or(Datum::Null, |call| Datum::Int8(call.len() as i64)));
+            values.extend(call.iter().flatten().cloned());
+        }
+        values.shrink_to_fit();
+        values
+    }
+
+    /// Undoes [`InputRow::flatten`].
+    fn restore(aggregate: &Aggregate, values: Vec<Datum>) -> Result<InputRow> {
+        let mut values = values.into_iter();
+        let mut row = InputRow { keys: values.by_ref().take(aggregate.keys.len()).collect(), calls: Vec::new() };
+        while let Some(count) = values.next() {
+            let count = count.get::<Option<i64>>()?;
+            row.calls.push(count.map(|count| values.by_ref().take(count as usize).collect()));
+        }
+        Ok(row)
+    }
 }
 
 struct Group {
+    /// The index of the grouping set.
+    set: usize,
+    /// The position among the groups of that set.
+    index: usize,
     /// The values of all keys in the group's first row.
     keys: Vec<Datum>,
     states: Vec<State>,
 }
 
 impl Group {
-    fn new(aggregate: &Aggregate, keys: Vec<Datum>) -> Result<Group> {
-        Ok(Group { keys, states: aggregate.calls.iter().map(|(_, call)| State::new(call)).collect::<Result<_>>()? })
+    fn new(aggregate: &Aggregate, set: usize, index: usize, keys: Vec<Datum>) -> Result<Group> {
+        let states = aggregate.calls.iter().map(|(_, call)| State::new(call)).collect::<Result<_>>()?;
+        Ok(Group { set, index, keys, states })
     }
 
-    fn add(&mut self, m: &Machine<'_>, aggregate: &Aggregate, row: &InputRow, usage: &mut Usage) -> Result<()> {
+    /// Adds a row. Returns true if the collected rows, which `usage` counts, must spill.
+    fn add(&mut self, m: &Machine<'_>, aggregate: &Aggregate, row: &InputRow, usage: &mut Usage) -> Result<bool> {
+        let mut is_full = false;
         for ((state, (_, call)), values) in self.states.iter_mut().zip(&aggregate.calls).zip(&row.calls) {
             match (state, values) {
                 (_, None) => {}
                 (State::Running(running), Some(values)) => running.add(m, &call.call, values, &call.ty)?,
                 (State::Collecting(collected), Some(values)) => {
                     collected.push(values.clone());
-                    usage.add(&[], values)?;
+                    let counted = usage.add(&[], values);
+                    is_full |= m.must_spill(usage, counted)?;
                 }
             }
         }
-        Ok(())
+        Ok(is_full)
     }
 
-    /// Writes the group's result to the output columns.
-    async fn finish<'a>(self, m: &mut Machine<'a>, aggregate: &'a Aggregate, set: &[usize]) -> Result<()> {
-        for (index, ((column, _), value)) in aggregate.keys.iter().zip(self.keys).enumerate() {
+    /// Returns the bytes that identify the spilled rows of one call.
+    fn prefix(&self, call: usize) -> Vec<u8> {
+        [self.set, self.index, call].map(usize::to_be_bytes).concat()
+    }
+
+    /// Writes the group's result to the output columns. If `spilled` is present, it has all collected rows.
+    async fn finish<'a>(
+        mut self,
+        m: &mut Machine<'a>,
+        aggregate: &'a Aggregate,
+        spilled: &mut Option<Sorted>,
+    ) -> Result<()> {
+        let set = aggregate.sets[self.set].as_slice();
+        for (index, ((column, _), value)) in aggregate.keys.iter().zip(std::mem::take(&mut self.keys)).enumerate() {
             m.set(*column, if set.contains(&index) { value } else { Datum::Null });
         }
         for (column, keys) in &aggregate.groupings {
             m.set(*column, Datum::Int4(Aggregate::grouping(set, keys)));
         }
-        for ((column, call), state) in aggregate.calls.iter().zip(self.states) {
+        let states = std::mem::take(&mut self.states);
+        for (index, ((column, call), state)) in aggregate.calls.iter().zip(states).enumerate() {
             let direct = evaluate_all(m, &call.direct_arguments).await?;
-            let result = state.finish(m, call, &direct).await?;
+            let result = match state {
+                State::Running(mut running) => running.finish(m, &call.call, &direct, &call.ty).await?,
+                State::Collecting(rows) => {
+                    let mut own = sort_collected(call, rows)?;
+                    let prefix = if spilled.is_some() { self.prefix(index) } else { Vec::new() };
+                    let rows = spilled.as_mut().unwrap_or(&mut own);
+                    Box::pin(aggregate_sorted(m, call, &direct, rows, &prefix)).await?
+                }
+            };
             m.set(*column, result);
         }
         Ok(())
     }
 }
 
-/// Returns the groups of each set, in the order of their first rows.
+/// The groups of one set in the order of their first rows, and their indexes by [`group_key`].
+type GroupTable = (Vec<Group>, HashMap<Vec<u8>, usize>);
+
+/// Returns the groups of each set that fit in memory, and adds the rows of the others to `deferred`.
 async fn read_groups<'a>(
     m: &mut Machine<'a>,
     mut input: Cursor<'a>,
     aggregate: &'a Aggregate,
     usage: &mut Usage,
-) -> Result<Vec<Vec<Group>>> {
-    let mut sets: Vec<(Vec<Group>, HashMap<_, usize>)> = aggregate.sets.iter().map(|_| Default::default()).collect();
-
+    collected: &mut Collected,
+    deferred: &mut Option<Sorter>,
+) -> Result<Vec<GroupTable>> {
+    let mut sets: Vec<GroupTable> = aggregate.sets.iter().map(|_| Default::default()).collect();
     while input.advance(m).await? {
-        let row = InputRow::read(m, aggregate).await?;
-        for (set, (groups, by_key)) in aggregate.sets.iter().zip(&mut sets) {
-            let index = *by_key.entry(buffer::key(set.iter().map(|key| &row.keys[*key]))?).or_insert(groups.len());
-            if index == groups.len() {
-                groups.push(Group::new(aggregate, row.keys.clone())?);
-                usage.add(&[], &row.keys)?;
-                row.calls.iter().try_for_each(|values| usage.add(&[], values.as_deref().unwrap_or_default()))?;
+        let (row, mut is_full) = (InputRow::read(m, aggregate).await?, false);
+        for (set, (groups, by_key)) in sets.iter_mut().enumerate() {
+            let key = group_key(aggregate, set, &row)?;
+            // The first group is never deferred, because an empty set without a group gets one below.
+            if let Some(sorter) = deferred.as_mut()
+                && !groups.is_empty()
+                && !by_key.contains_key(&key)
+            {
+                Box::pin(sorter.push(m, key, row.flatten())).await?;
+                continue;
             }
-            groups[index].add(m, aggregate, &row, usage)?;
+            let index = *by_key.entry(key).or_insert(groups.len());
+            if index == groups.len() {
+                groups.push(Group::new(aggregate, set, index, row.keys.clone())?);
+                let counted = count_group(usage, &row);
+                if m.must_spill(usage, counted)? && deferred.is_none() {
+                    *deferred = Some(Sorter::new(m.usage()));
+                }
+            }
+            is_full |= groups[index].add(m, aggregate, &row, &mut collected.usage)?;
+        }
+        if is_full {
+            Box::pin(collected.take_all(m, aggregate, &mut sets)).await?;
         }
     }
-    for (set, (groups, _)) in aggregate.sets.iter().zip(&mut sets) {
-        if set.is_empty() && groups.is_empty() {
-            groups.push(Group::new(aggregate, vec![Datum::Null; aggregate.keys.len()])?);
+    for (set, (groups, _)) in sets.iter_mut().enumerate() {
+        if aggregate.sets[set].is_empty() && groups.is_empty() {
+            groups.push(Group::new(aggregate, set, 0, vec![Datum::Null; aggregate.keys.len()])?);
         }
     }
-    Ok(sets.into_iter().map(|(groups, _)| groups).collect())
+    Ok(sets)
+}
+
+/// Counts the memory of a new group, whose states are assumed to be as large as their first arguments.
+fn count_group(usage: &mut Usage, row: &InputRow) -> Result<()> {
+    usage.add(&[], &row.keys)?;
+    row.calls.iter().try_for_each(|values| usage.add(&[], values.as_deref().unwrap_or_default()))
 }
 
 /// Returns the arguments and sort values for the current row, or `None` if the filter rejects it.
@@ -259,27 +418,40 @@ impl State {
             State::Running(Running::new(&call.call)?)
         })
     }
+}
 
-    async fn finish(self, m: &mut Machine<'_>, call: &AggregateCall, direct: &[Datum]) -> Result<Datum> {
-        let rows = match self {
-            State::Running(mut running) => return running.finish(m, &call.call, direct, &call.ty).await,
-            State::Collecting(rows) => rows,
-        };
-        let mut rows = rows.into_iter().map(|row| Ok((sort_key(call, &row)?, row))).collect::<Result<Vec<_>>>()?;
-        rows.sort_by(|(a, _), (b, _)| a.cmp(b));
-        if call.distinct {
-            rows.dedup_by(|(a, _), (b, _)| a == b);
-        }
-        if call.call.function.kind == FunctionKind::Hypothetical {
-            let keys: Vec<&[u8]> = rows.iter().map(|(key, _)| key.as_slice()).collect();
-            return hypothetical(call.call.function.name, &keys, &sort_key(call, direct)?);
-        }
-        let mut running = Running::new(&call.call)?;
-        for (_, row) in rows {
-            running.add(m, &call.call, &row[..call.call.arguments.len()], &call.ty)?;
-        }
-        running.finish(m, &call.call, direct, &call.ty).await
+fn sort_collected(call: &AggregateCall, rows: Vec<Vec<Datum>>) -> Result<Sorted> {
+    rows.into_iter().map(|row| Ok((sort_key(call, &row)?, row))).collect::<Result<Vec<_>>>().map(Sorted::of)
+}
+
+/// Aggregates the next rows whose keys are `prefix` followed by their [`sort_key`].
+async fn aggregate_sorted(
+    m: &mut Machine<'_>,
+    call: &AggregateCall,
+    direct: &[Datum],
+    rows: &mut Sorted,
+    prefix: &[u8],
+) -> Result<Datum> {
+    if call.call.function.kind == FunctionKind::Hypothetical {
+        let own = [prefix.to_vec(), sort_key(call, direct)?].concat();
+        return hypothetical(m, call.call.function.name, rows, prefix, own).await;
     }
+    // These aggregates keep their rows until the end.
+    let keeps_rows = call.call.routine.is_some() || matches!(call.call.function.kind, FunctionKind::OrderedSet { .. });
+    let mut usage = (keeps_rows && rows.is_spilled()).then(|| m.usage());
+    let (mut running, mut previous) = (Running::new(&call.call)?, None::<Vec<u8>>);
+    while let Some((key, row)) = rows.next_if(m, |row| row.0.starts_with(prefix)).await? {
+        if call.distinct && previous.as_ref() == Some(&key) {
+            continue;
+        }
+        previous = Some(key);
+        let arguments = &row[..call.call.arguments.len()];
+        if let Some(usage) = &mut usage {
+            usage.add(&[], arguments)?;
+        }
+        running.add(m, &call.call, arguments, &call.ty)?;
+    }
+    running.finish(m, &call.call, direct, &call.ty).await
 }
 
 /// With DISTINCT, the key includes all arguments, so that duplicates are adjacent.
@@ -293,14 +465,28 @@ fn sort_key(call: &AggregateCall, row: &[Datum]) -> Result<Vec<u8>> {
     Ok(key)
 }
 
-/// Returns the rank that a row with the key `own` would have among rows with the sorted `keys`.
-fn hypothetical(function: &str, keys: &[&[u8]], own: &[u8]) -> Result<Datum> {
-    let before = &keys[..keys.partition_point(|key| *key < own)];
+/// Returns the rank that a row with the key `own` would have among the next rows whose keys start with `prefix`.
+async fn hypothetical(
+    m: &mut Machine<'_>,
+    function: &str,
+    rows: &mut Sorted,
+    prefix: &[u8],
+    own: Vec<u8>,
+) -> Result<Datum> {
+    let (mut total, mut before, mut peers, mut distinct_before) = (0_i64, 0_i64, 0_i64, 0_i64);
+    let mut previous = None::<Vec<u8>>;
+    while let Some((key, _)) = rows.next_if(m, |row| row.0.starts_with(prefix)).await? {
+        total += 1;
+        before += i64::from(key < own);
+        peers += i64::from(key == own);
+        distinct_before += i64::from(key < own && previous.as_ref() != Some(&key));
+        previous = Some(key);
+    }
     Ok(match function {
-        "rank" => Datum::Int8(before.len() as i64 + 1),
-        "dense_rank" => Datum::Int8(before.chunk_by(|a, b| a == b).count() as i64 + 1),
-        "percent_rank" => Datum::Float8(before.len() as f64 / keys.len().max(1) as f64),
-        "cume_dist" => Datum::Float8((keys.partition_point(|key| *key <= own) + 1) as f64 / (keys.len() + 1) as f64),
+        "rank" => Datum::Int8(before + 1),
+        "dense_rank" => Datum::Int8(distinct_before + 1),
+        "percent_rank" => Datum::Float8(before as f64 / total.max(1) as f64),
+        "cume_dist" => Datum::Float8((before + peers + 1) as f64 / (total + 1) as f64),
         other => return Err(Error::internal(format!("unknown hypothetical-set aggregate {other}"))),
     })
 }

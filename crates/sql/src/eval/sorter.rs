@@ -129,6 +129,12 @@ pub(super) struct Sorted {
 }
 
 impl Sorted {
+    /// Sorts rows whose memory the caller counts.
+    pub fn of(mut rows: Vec<KeyedRow>) -> Sorted {
+        rows.sort_by(|(a, _), (b, _)| a.cmp(b));
+        Sorted { rows: rows.into_iter(), merge: None, _usage: None }
+    }
+
     /// Returns true if the rows come from a file, so that their memory is not counted.
     pub fn is_spilled(&self) -> bool {
         self.merge.is_some()
