@@ -61,11 +61,6 @@ fn exponential_statements_run_on_the_row_executor_or_are_rejected() {
     }
     let doubled_column = nested(25, "(SELECT n + n AS n FROM ", "t", ") q");
     assert_eq!(rows(&mut client, &format!("SELECT min(n) FROM {doubled_column} WHERE n > 0")), ["33554432"]);
-    // Each level holds twice the rows of the one before it, half of them with new values.
-    let wide_rows = doubling_cte_query(40)
-        .replacen("SELECT n FROM t", "SELECT repeat('x', 1000000) AS n", 1)
-        .replace("UNION ALL SELECT n", "UNION ALL SELECT n || 'x'");
-    assert_eq!(expect_sql_error(&mut client, &wide_rows).0, "53200");
     // A parser that backtracks would take exponential time to reject this.
     let malformed = format!("SELECT {} AS v FROM t", nested(30, "position(", "s", ", 'a',)"));
     assert_eq!(expect_sql_error(&mut client, &malformed).0, "42601");
@@ -124,9 +119,6 @@ fn huge_results_are_rejected_before_they_are_built() {
     ] {
         assert_too_large(&mut client, &format!("SELECT {expr} AS v FROM t"));
     }
-    let large_cte = "WITH w AS (SELECT random(), repeat('x', 1000000) FROM generate_series(1, 100000000)) \
-                     SELECT count(*) FROM w a, w b";
-    assert_eq!(expect_sql_error(&mut client, large_cte).0, "53200");
     let large_batch = "SELECT max(repeat('x', 1000000 + g)) FROM generate_series(1, 80000) g";
     run(&mut client, "SET atoll.small_plans = off");
     assert_eq!(expect_sql_error(&mut client, large_batch).0, "53200");
@@ -145,6 +137,14 @@ fn huge_intermediate_results_stop_at_the_limit_on_spill_files() {
     run(&mut client, "SET atoll.executor = rows");
     let long_delimiter = "SELECT string_agg(g::text, repeat('x', 10000) ORDER BY g) FROM generate_series(1, 1000000) g";
     assert_eq!(expect_sql_error(&mut client, long_delimiter).0, "53100");
+    // Each level holds twice the rows of the one before it, half of them with new values.
+    let wide_rows = doubling_cte_query(40)
+        .replacen("SELECT n FROM t", "SELECT repeat('x', 1000000) AS n", 1)
+        .replace("UNION ALL SELECT n", "UNION ALL SELECT n || 'x'");
+    assert_eq!(expect_sql_error(&mut client, &wide_rows).0, "53100");
+    let large_cte = "WITH w AS (SELECT random(), repeat('x', 1000000) FROM generate_series(1, 100000000)) \
+                     SELECT count(*) FROM w a, w b";
+    assert_eq!(expect_sql_error(&mut client, large_cte).0, "53100");
 }
 
 #[test]

@@ -80,3 +80,14 @@ async fn aggregates_spill() -> TestResult {
     ])
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn common_tables_spill() -> TestResult {
+    check(&[
+        "WITH w AS MATERIALIZED (SELECT * FROM t) (SELECT * FROM w LIMIT 4000) UNION ALL SELECT * FROM w",
+        "WITH w AS MATERIALIZED (SELECT * FROM t) SELECT s, (SELECT max(s) FROM w WHERE id > 5990) FROM w",
+        "WITH RECURSIVE r (id, s, n) AS (SELECT id, s, 0 FROM t UNION ALL SELECT id, upper(s), n + 1 FROM r WHERE n < 2)
+         SELECT * FROM r",
+    ])
+    .await
+}

@@ -1,13 +1,12 @@
 //! Set operations and recursive unions. Rows are compared as in GROUP BY, so NULL equals NULL.
 
-use super::buffer::{KeySet, Usage};
+use super::buffer::KeySet;
 use super::cursor::{Cursor, Operator, Step};
 use super::machine::Machine;
 use super::matcher::{Matcher, Rule};
 use super::operators::{self, Hints};
-use super::spool::Spool;
+use super::spool::{RowBuffer, Spool};
 use crate::algebra::{ColumnId, Recursion, Relation, SetOperation, SetOperator};
-use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::Result;
 
@@ -35,21 +34,14 @@ pub(super) async fn operation<'a>(m: &mut Machine<'a>, operation: &'a SetOperati
 
 pub(super) fn recursion<'a>(m: &Machine<'a>, recursion: &'a Recursion) -> Cursor<'a> {
     let iteration = renamed(&recursion.initial, &recursion.columns);
-    Cursor::new(Iterations {
-        recursion,
-        iteration,
-        produced: Vec::new(),
-        usage: m.usage(),
-        seen: KeySet::new(m.usage()),
-    })
+    Cursor::new(Iterations { recursion, iteration, produced: RowBuffer::new(m.usage()), seen: KeySet::new(m.usage()) })
 }
 
 struct Iterations<'a> {
     recursion: &'a Recursion,
     iteration: Cursor<'a>,
     /// The rows of the current iteration so far.
-    produced: Vec<Vec<Datum>>,
-    usage: Usage,
+    produced: RowBuffer,
     seen: KeySet,
 }
 
@@ -61,17 +53,16 @@ impl<'a> Operator<'a> for Iterations<'a> {
             while self.iteration.advance(m).await? {
                 if !recursion.distinct || self.seen.insert(m.key(columns)?)? {
                     let row = m.row(columns);
-                    self.usage.add(&[], &row)?;
-                    self.produced.push(row);
+                    self.produced.push(m, row).await?;
                     return Ok(true);
                 }
             }
             if self.produced.is_empty() {
                 return Ok(false);
             }
-            m.common_tables.insert(recursion.id, Spool::of_rows(std::mem::take(&mut self.produced)));
+            let rows = std::mem::replace(&mut self.produced, RowBuffer::new(m.usage()));
+            m.common_tables.insert(recursion.id, Spool::of_rows(rows));
             self.iteration = renamed(&recursion.step, columns);
-            self.usage.clear();
         }
     }
 }
