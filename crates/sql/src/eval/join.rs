@@ -9,6 +9,7 @@ use super::buffer::{MAX_BUFFERED_BYTES, Usage};
 use super::cursor::{Cursor, Operator, Step};
 use super::expression::{evaluate, is_true};
 use super::machine::Machine;
+use super::merge_join::MergeJoin;
 use super::operators::{self, Hints};
 use super::rescan;
 use crate::algebra::{self, ColumnId, Expr, ExprKind, Join, JoinKind, Relation, Scan};
@@ -56,6 +57,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
         table,
         candidates: Candidates::None,
         pads: false,
+        spilled: None,
     };
     Ok(Cursor::new(joined).sorted_by(sorted_keys))
 }
@@ -77,6 +79,8 @@ struct Joined<'a> {
     candidates: Candidates<'a>,
     /// True if the current left row is returned with NULLs unless it finds a match.
     pads: bool,
+    /// Present if the right rows do not fit in memory. It takes the left rows, and `table` is empty.
+    spilled: Option<Box<MergeJoin<'a>>>,
 }
 
 /// The left rows that a join has read ahead.
@@ -169,6 +173,9 @@ impl<'a> Joined<'a> {
     /// Moves to the next left row. At the start of a batch, replaces the hash table with the matches of its rows.
     async fn advance_in_batch(&mut self, m: &mut Machine<'a>, mut batch: Batch<'a>) -> Result<bool> {
         if batch.rows.is_empty() && batch.error.is_none() {
+            if self.spilled.is_some() {
+                return self.left.advance(m).await;
+            }
             self.table = None;
             let Some((column, value)) = batch.key.filter(|_| self.prefers_lookup(m)) else {
                 return self.left.advance(m).await;
@@ -177,7 +184,7 @@ impl<'a> Joined<'a> {
                 Ok(values) if values.len() > 1 => {
                     self.lookups += values.len() as u64;
                     let hints = Hints { keys: vec![(column, values)], ..Hints::default() };
-                    match HashTable::build(m, self.join, &self.columns, hints, Some(MAX_BATCH_BYTES)).await {
+                    match HashTable::build(m, self.join, &self.columns, hints, Some(MAX_BATCH_BYTES), &mut None).await {
                         Ok(table) if table.is_complete => self.table = Some(Arc::new(table)),
                         // With so many matches, the round trips do not matter.
                         Ok(_) => batch.key = None,
@@ -212,6 +219,14 @@ impl<'a> Joined<'a> {
             let rows = operators::open(m, &join.right, hints).await?;
             return Ok(Candidates::Matching(rows.then(Step::Filter(&join.condition))));
         }
+        if self.table.is_none() {
+            self.table(m).await?;
+        }
+        if let Some(spilled) = &mut self.spilled {
+            Box::pin(spilled.add_left(m)).await?;
+            self.pads = false;
+            return Ok(Candidates::None);
+        }
         let table = self.table(m).await?;
         let key = key(m, &table.left_keys).await?;
         Ok(Candidates::Hashed(key.and_then(|key| table.chains.get(&key)).map(|(first, _)| *first)))
@@ -234,14 +249,21 @@ impl<'a> Joined<'a> {
     async fn table(&mut self, m: &mut Machine<'a>) -> Result<&HashTable<'a>> {
         let table = match self.table.take() {
             Some(table) => table,
-            None => Box::pin(hash_right_input(m, self.join, &self.columns)).await?,
+            None => Box::pin(hash_right_input(m, self.join, &self.columns, &mut self.spilled)).await?,
         };
         Ok(&**self.table.insert(table))
     }
 
-    /// Returns the right rows that an outer join keeps, with NULL in the left columns.
+    /// Returns the right rows that an outer join keeps, with NULL in the left columns, or all rows of a spilled join.
     async fn unmatched(&mut self, m: &mut Machine<'a>) -> Result<Cursor<'a>> {
-        if matches!(self.join.kind, JoinKind::Inner | JoinKind::Left) {
+        let keeps_right = !matches!(self.join.kind, JoinKind::Inner | JoinKind::Left);
+        if keeps_right {
+            self.table(m).await?;
+        }
+        if let Some(spilled) = self.spilled.take() {
+            return Box::pin(spilled.finish(m)).await;
+        }
+        if !keeps_right {
             return Ok(Cursor::default());
         }
         let columns = [self.columns.clone(), self.join.left.columns()].concat();
@@ -260,12 +282,19 @@ pub(super) enum HashedInput<'a> {
 }
 
 /// Hashes all right rows. The second table of a join is kept for its later runs, if they can use it.
-async fn hash_right_input<'a>(m: &mut Machine<'a>, join: &'a Join, columns: &[ColumnId]) -> Result<Arc<HashTable<'a>>> {
-    let table = Arc::new(HashTable::build(m, join, columns, Hints::default(), None).await?);
+async fn hash_right_input<'a>(
+    m: &mut Machine<'a>,
+    join: &'a Join,
+    columns: &[ColumnId],
+    spilled: &mut Option<Box<MergeJoin<'a>>>,
+) -> Result<Arc<HashTable<'a>>> {
+    let table = Arc::new(HashTable::build(m, join, columns, Hints::default(), None, spilled).await?);
     let address = std::ptr::from_ref(join).addr();
     let state = match m.hashed_inputs.get(&address) {
         None => HashedInput::Once,
-        Some(HashedInput::Once) if can_keep_table(join, columns) => HashedInput::Kept(Arc::clone(&table)),
+        Some(HashedInput::Once) if table.is_complete && can_keep_table(join, columns) => {
+            HashedInput::Kept(Arc::clone(&table))
+        }
         Some(_) => HashedInput::Varying,
     };
     m.hashed_inputs.insert(address, state);
@@ -306,7 +335,7 @@ pub(super) struct HashTable<'a> {
     /// The indexes of the first and last row for each key.
     chains: HashMap<Vec<u8>, (usize, usize)>,
     usage: Usage,
-    /// False if the rows have exceeded the requested size.
+    /// False if the rows have exceeded the requested size, or have spilled.
     is_complete: bool,
 }
 
@@ -324,6 +353,7 @@ impl<'a> HashTable<'a> {
         columns: &[ColumnId],
         hints: Hints<'a>,
         mut max_bytes: Option<usize>,
+        spilled: &mut Option<Box<MergeJoin<'a>>>,
     ) -> Result<HashTable<'a>> {
         let (left_keys, right_keys) = equalities(join, columns);
         let mut table =
@@ -331,7 +361,17 @@ impl<'a> HashTable<'a> {
         let mut input = operators::open(m, &join.right, hints).await?;
         while table.is_complete && input.advance(m).await? {
             let (index, key, values) = (table.rows.len(), key(m, &right_keys).await?, m.row(columns));
-            table.usage.add_row(key.as_deref().unwrap_or_default(), &values)?;
+            let counted = table.usage.add_row(key.as_deref().unwrap_or_default(), &values);
+            if max_bytes.is_some() {
+                counted?;
+            } else if m.must_spill(&table.usage, counted)? {
+                let mut rows: Vec<_> = std::mem::take(&mut table.rows).into_iter().map(|row| row.values).collect();
+                rows.push(values);
+                (table.chains, table.is_complete) = (HashMap::new(), false);
+                table.usage.clear();
+                *spilled = Some(Box::new(Box::pin(MergeJoin::new(m, join, rows, input)).await?));
+                break;
+            }
             if let Some(remaining) = &mut max_bytes {
                 *remaining = remaining.saturating_sub(values.iter().map(Datum::memory_size).sum());
                 table.is_complete = *remaining > 0;
@@ -385,7 +425,7 @@ pub(super) fn equalities<'a>(join: &'a Join, right: &[ColumnId]) -> (Vec<&'a Exp
 }
 
 /// Returns the key of the current row, or `None` if a part is NULL.
-async fn key<'a>(m: &mut Machine<'a>, parts: &[&'a Expr]) -> Result<Option<Vec<u8>>> {
+pub(super) async fn key<'a>(m: &mut Machine<'a>, parts: &[&'a Expr]) -> Result<Option<Vec<u8>>> {
     let mut key = Vec::new();
     for part in parts {
         match evaluate(m, part).await? {

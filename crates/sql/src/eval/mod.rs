@@ -23,6 +23,7 @@ mod lock;
 mod machine;
 mod matcher;
 mod measure;
+mod merge_join;
 mod modify;
 mod operators;
 mod preview;
