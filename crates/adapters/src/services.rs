@@ -10,7 +10,9 @@ use crate::redis::Redis;
 use atoll_model::{Repository, Result, Site};
 use atoll_ports::broker::Broker;
 use atoll_ports::objects::ObjectStore;
+use atoll_ports::publisher::Publisher;
 use atoll_ports::services::{CacheServer, Services};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -75,6 +77,10 @@ impl Services for Clients {
 
     fn cache(&self, site: &Site) -> Result<Arc<dyn CacheServer>> {
         Ok(get_or_open::<Redis>(&self.caches, site, |site| Redis::open(site).map(Arc::new))?)
+    }
+
+    fn publisher(&self, connection: &str) -> BoxFuture<'static, Result<Box<dyn Publisher>>> {
+        Box::pin(crate::site::postgres::connect_to_publisher(connection.to_owned()))
     }
 
     fn retain(&self, sites: &[&Site]) {

@@ -28,6 +28,7 @@ pub mod mailbox;
 pub mod monitor;
 pub mod objects;
 pub mod pacing;
+pub mod publisher;
 pub mod query;
 pub mod repair;
 pub mod replica_health;

@@ -2,8 +2,10 @@
 
 use crate::broker::Broker;
 use crate::objects::ObjectStore;
+use crate::publisher::Publisher;
 use atoll_macros::dyn_async;
 use atoll_model::{Repository, Result, Site};
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +23,9 @@ pub trait Services: Send + Sync {
 
     /// Returns the cache server of a site.
     fn cache(&self, site: &Site) -> Result<Arc<dyn CacheServer>>;
+
+    /// Returns a future that connects to the publisher of a subscription. No error quotes the connection string.
+    fn publisher(&self, connection: &str) -> BoxFuture<'static, Result<Box<dyn Publisher>>>;
 
     /// Closes the connections to all sites except `sites`.
     fn retain(&self, sites: &[&Site]);

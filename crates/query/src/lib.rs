@@ -23,6 +23,7 @@ mod row_id;
 pub mod rows;
 pub mod schema;
 mod signatures;
+pub mod subscriptions;
 pub mod system;
 pub mod user_types;
 pub mod uuids;

@@ -96,6 +96,7 @@ mod snapshots;
 mod splits;
 mod stale_state;
 mod statement_history;
+mod subscriptions;
 mod tpch;
 mod triggers;
 mod tutorial;

@@ -3,6 +3,7 @@
 //! Invariant: only superusers see rows, because an error may quote a row or the address of a site.
 
 use super::table::{Context, Declaration, async_table, optional_node, optional_text, t};
+use crate::subscriptions;
 use atoll_model::{Catalog, RelationId, Row, Value};
 use futures::FutureExt as _;
 
@@ -29,5 +30,6 @@ fn object_name(catalog: &Catalog, id: RelationId) -> Option<String> {
     // A changefeed has the same ID as its progress table.
     let feed = catalog.changefeeds.get(&id).map(|feed| feed.name.clone());
     feed.or_else(|| Some(catalog.consumers.get(&id)?.definition.name.clone()))
+        .or_else(|| subscriptions::name_of(catalog.tables.get(&id)?).map(str::to_owned))
         .or_else(|| Some(catalog.display_name(&catalog.tables.get(&id)?.name)))
 }

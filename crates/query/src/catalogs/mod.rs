@@ -37,6 +37,7 @@ mod sessions;
 mod show_create;
 mod statement_history;
 mod statistics;
+mod subscriptions;
 mod table;
 mod text;
 mod topics;
@@ -103,6 +104,8 @@ static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
         (PG_CATALOG, views::tables()),
         (PG_CATALOG, activity::tables()),
         (PG_CATALOG, sessions::tables()),
+        (PG_CATALOG, unsupported::tables(unsupported::PUBLICATIONS)),
+        (PG_CATALOG, vec![subscriptions::definitions()]),
         (PG_CATALOG, unsupported::tables(unsupported::DEFINITIONS)),
         (INFORMATION_SCHEMA, information_schema::tables()),
         (ATOLL, atoll::tables()),
@@ -123,6 +126,8 @@ static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
         (PG_CATALOG, unsupported::tables(unsupported::SERVER_STATE)),
         (INFORMATION_SCHEMA, information_schema::secondary_tables()),
         (INFORMATION_SCHEMA, unsupported::tables(unsupported::STANDARD_VIEWS)),
+        (PG_CATALOG, subscriptions::states()),
+        (ATOLL, subscriptions::atoll_views()),
     ];
     let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
     let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {

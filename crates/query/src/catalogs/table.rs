@@ -10,11 +10,11 @@ use crate::access::SessionAccess;
 use crate::datums;
 use crate::system::lookup::{self, regproc};
 use crate::system::{Reader, acl, definitions};
-use atoll_model::{Catalog, Error, RelationId, RelationName, Result, Row, Securable, SqlType, Value};
+use atoll_model::{Catalog, Error, RelationId, RelationName, Result, Row, Securable, SqlType, Value, Zone};
 use atoll_ports::cluster::Cluster;
 use atoll_sql::algebra;
 use atoll_sql::catalog::{TypeId, type_named};
-use atoll_sql::types::{Array, Datum};
+use atoll_sql::types::{Array, Datum, Settings, Type};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
@@ -157,7 +157,7 @@ impl SystemTable {
         rows.into_iter().map(|row| self.convert_row(row)).collect()
     }
 
-    fn convert_row(&self, row: Row) -> Result<Vec<Datum>> {
+    pub(super) fn convert_row(&self, row: Row) -> Result<Vec<Datum>> {
         let algebra::Table { name, columns, .. } = &*self.definition;
         if row.len() != columns.len() {
             return Err(Error::internal(format!("a row of \"{name}\" has {} values", row.len())));
@@ -181,6 +181,7 @@ fn convert(value: Value, ty: TypeId) -> Result<Datum> {
         (Value::Int8(oid), TypeId::OID | TypeId::XID) => Datum::Oid(oid.try_into().map_err(|_| mismatch())?),
         (Value::Text(text), TypeId::CHAR) => Datum::Char(text.bytes().next().unwrap_or(0)),
         (Value::Text(name), TypeId::REGPROC) => regproc(&name),
+        (Value::Text(text), TypeId::PG_LSN) => Datum::parse(&text, &Type::from(ty), &Settings::with_zone(&Zone::UTC)?)?,
         (Value::Array(values), _) => {
             let element = ty.element().ok_or_else(mismatch)?;
             let elements = values.into_iter().map(|value| convert(value, element)).collect::<Result<_>>()?;

@@ -9,8 +9,8 @@ pub(super) fn tables(group: &[(&'static str, &'static str)]) -> Vec<Declaration>
     group.iter().map(|&(name, columns)| empty(name, columns)).collect()
 }
 
-/// The tables of `pg_catalog` that tools read to describe or dump a database.
-pub(super) const DEFINITIONS: &[(&str, &str)] = &[
+/// The tables of `pg_catalog` that describe publications.
+pub(super) const PUBLICATIONS: &[(&str, &str)] = &[
     (
         "pg_publication",
         "oid:oid pubname:name pubowner:oid puballtables:bool pubinsert:bool pubupdate:bool pubdelete:bool \
@@ -19,12 +19,10 @@ pub(super) const DEFINITIONS: &[(&str, &str)] = &[
     ("pg_publication_rel", "oid:oid prpubid:oid prrelid:oid prqual:pg_node_tree prattrs:int2vector"),
     ("pg_publication_namespace", "oid:oid pnpubid:oid pnnspid:oid"),
     ("pg_publication_tables", "pubname:name schemaname:name tablename:name attnames:name[] rowfilter:text"),
-    (
-        "pg_subscription",
-        "oid:oid subdbid:oid subskiplsn:pg_lsn subname:name subowner:oid subenabled:bool subbinary:bool \
-         substream:bool subtwophasestate:char subdisableonerr:bool subconninfo:text subslotname:name \
-         subsynccommit:text subpublications:text[]",
-    ),
+];
+
+/// The other tables of `pg_catalog` that tools read to describe or dump a database.
+pub(super) const DEFINITIONS: &[(&str, &str)] = &[
     (
         "pg_statistic_ext",
         "oid:oid stxrelid:oid stxname:name stxnamespace:oid stxowner:oid stxstattarget:int4 stxkeys:int2vector \
@@ -173,11 +171,6 @@ pub(super) const SERVER_STATE: &[(&str, &str)] = &[
          truncates:int8 stats_reset:timestamptz",
     ),
     (
-        "pg_stat_subscription",
-        "subid:oid subname:name pid:int4 relid:oid received_lsn:pg_lsn last_msg_send_time:timestamptz \
-         last_msg_receipt_time:timestamptz latest_end_lsn:pg_lsn latest_end_time:timestamptz",
-    ),
-    (
         "pg_stat_subscription_stats",
         "subid:oid subname:name apply_error_count:int8 sync_error_count:int8 stats_reset:timestamptz",
     ),
@@ -243,7 +236,6 @@ pub(super) const SERVER_STATE: &[(&str, &str)] = &[
          most_common_freqs:float4[] histogram_bounds:text[] correlation:float4 most_common_elems:text[] \
          most_common_elem_freqs:float4[] elem_count_histogram:float4[]",
     ),
-    ("pg_subscription_rel", "srsubid:oid srrelid:oid srsubstate:char srsublsn:pg_lsn"),
 ];
 
 /// The views of `information_schema`.

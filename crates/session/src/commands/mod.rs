@@ -17,6 +17,7 @@ pub(crate) mod materialized;
 mod namespaces;
 mod ownership;
 mod steps;
+pub(crate) mod subscription;
 pub(crate) mod temporary;
 pub(crate) mod triggers;
 mod unreplicated;

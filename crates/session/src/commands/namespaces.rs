@@ -72,6 +72,9 @@ async fn wait_for_clients(cx: &StatementContext, statement: &Statement, name: &O
     let name = &ddl::plain_name(name)?.name;
     let database = cx.catalog().database(name).map(|database| database.id);
     let Some(database) = database.filter(|id| *id != DatabaseId::DEFAULT) else { return Ok(()) };
+    if matches!(statement, Statement::Drop(_)) {
+        super::subscription::check_database_is_unused(cx, database).await?;
+    }
     let started_at = Instant::now();
     loop {
         let mut clients = match cx.shared.cluster.monitor().find_sessions(None).await {

@@ -24,6 +24,7 @@ fn command_name(statement: &Statement) -> String {
         Statement::Drop(drop) => return on_object("DROP", drop.kind),
         Statement::ShowCreate(object) => return on_object("SHOW CREATE", object.kind),
         Statement::Unsupported { command, .. } => *command,
+        Statement::Subscription(_, action) => return format!("{} in a routine", action.tag()),
         Statement::AlterGroup { .. } => "ALTER GROUP",
         Statement::Cluster { .. } => "CLUSTER",
         _ => "this statement",

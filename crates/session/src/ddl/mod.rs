@@ -54,6 +54,7 @@ mod sequence;
 mod site;
 mod steps;
 mod stored;
+pub(crate) mod subscription;
 #[cfg(test)]
 mod tests;
 mod topic;

@@ -5,11 +5,12 @@
 
 use crate::session::{SqlSession, generated};
 use atoll_model::{Error, Result, Row, SqlType, Value};
-use atoll_ports::session::{Execution, ParameterType, Session as _};
+use atoll_ports::session::{Execution, ParameterType, Prepared, Session as _};
 use atoll_query::rows;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Dml, Expr, Query, SortDirection, SortKey, Statement};
 use futures::TryStreamExt as _;
+use std::sync::Arc;
 
 /// The type and value of a parameter.
 pub(super) type Parameter = (SqlType, Value);
@@ -68,7 +69,16 @@ pub(super) async fn run_statement(
     let types: Vec<_> = parameters.iter().map(|(ty, _)| Some(ParameterType::Stored(ty.clone()))).collect();
     let values = parameters.iter().map(|(_, value)| value.clone()).collect();
     let prepared = session.prepare(generated(statement), &types).await?;
-    let rows = match session.execute(&prepared, values).await? {
+    execute(session, &prepared, values).await
+}
+
+/// Runs a prepared statement to completion.
+pub(super) async fn execute(
+    session: &mut SqlSession,
+    prepared: &Arc<Prepared>,
+    values: Vec<Value>,
+) -> Result<StatementOutput> {
+    let rows = match session.execute(prepared, values).await? {
         Execution::Done { rows, .. } => return Ok(StatementOutput { rows: vec![], count: rows.unwrap_or_default() }),
         Execution::Rows { rows, .. } => rows,
         Execution::Batches { columns, mut stream, .. } => {

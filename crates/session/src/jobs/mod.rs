@@ -14,17 +14,18 @@ mod events;
 mod internal;
 mod program;
 mod refresh;
+mod replication;
 mod retention;
 mod subscription;
 mod temporary;
 
 use crate::shared::EngineShared;
-use atoll_model::Catalog;
+use atoll_model::{Catalog, RelationId};
 use atoll_ports::index_usage;
 use atoll_ports::monitor::LocalMonitor as _;
 use atoll_ports::supervisor::{self, JobHandle, JobId};
 use atoll_ports::ticks;
-use atoll_query::clock;
+use atoll_query::{clock, subscriptions};
 use metrics::describe_counter;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -53,7 +54,7 @@ impl RunningJobs {
     }
 
     /// Starts the jobs that this node should run. Each job returns when it is no longer needed.
-    fn start_missing(&mut self, catalog: &Catalog, is_coordinator: bool) {
+    fn start_missing(&mut self, catalog: &Catalog, subscribed: &[(RelationId, String)], is_coordinator: bool) {
         self.tasks.retain(|_, task| !task.is_finished());
         self.ensure("temporary schemas".into(), temporary::run);
         self.ensure("archiving".into(), change_log::run);
@@ -68,6 +69,9 @@ impl RunningJobs {
         }
         for id in catalog.changefeeds.keys().copied() {
             self.ensure(JobId::of(JobId::CHANGEFEED, id), move |engine, job| changefeed::run(engine, id, job));
+        }
+        for &(id, _) in subscribed {
+            self.ensure(JobId::of(subscriptions::JOB, id), move |engine, job| replication::run(engine, id, job));
         }
         for id in catalog.materialized.keys().copied().filter(|id| refresh::due_at(catalog, *id).is_some()) {
             self.ensure(JobId::of(JobId::REFRESH, id), move |engine, job| refresh::run(engine, id, job));
@@ -120,6 +124,7 @@ pub(crate) fn start(engine: &Arc<EngineShared>) {
 async fn schedule(engine: Weak<EngineShared>) {
     let mut running = RunningJobs { engine: engine.clone(), tasks: BTreeMap::new() };
     let (mut previous_catalog, mut catalog_version) = (Arc::new(Catalog::initial()), None);
+    let mut subscribed = vec![];
     loop {
         {
             let Some(engine) = engine.upgrade() else { return };
@@ -129,12 +134,13 @@ async fn schedule(engine: Weak<EngineShared>) {
             if catalog_version.replace(catalog.version) != Some(catalog.version) {
                 engine.statement_stats.retain(&catalog);
                 engine.jobs.retain(&catalog);
+                subscribed = subscriptions::list(&catalog);
                 index_usage::synchronize(&*engine.cluster, clock::now());
             }
             if let Ok(services) = engine.external.services() {
                 services.retain(&catalog.services.values().map(|site| &**site).collect::<Vec<_>>());
             }
-            running.start_missing(&catalog, engine.cluster.is_cluster_coordinator());
+            running.start_missing(&catalog, &subscribed, engine.cluster.is_cluster_coordinator());
         }
         ticks::pause(POLL_INTERVAL).await;
     }

@@ -1,10 +1,12 @@
-//! Support for blobs, idempotent requests and consumers, which sessions and background jobs share.
+//! Support for blobs, idempotent requests, consumers and subscriptions, which sessions and background jobs share.
 //!
-//! Invariant: all persistent state is kept in tables, and changes only in the caller's transactions.
+//! Invariant: all persistent state but connection strings is kept in tables, and changes only in the caller's
+//! transactions.
 
 pub(crate) mod blobs;
 pub(crate) mod consumers;
 pub(crate) mod idempotency;
+pub(crate) mod subscriptions;
 
 use atoll_sql::syntax::tree::Dml;
 

@@ -99,6 +99,17 @@ impl SqlSession {
     /// Opens an internal session with the privileges of `role`. `relation` and `name` identify it in
     /// `pg_stat_activity`.
     pub(crate) fn internal(shared: &Arc<EngineShared>, role: &str, relation: RelationId, name: &str) -> Result<Self> {
+        SqlSession::internal_with(shared, role, relation, name, |_| Ok(()))
+    }
+
+    /// Like [`SqlSession::internal`], with further settings.
+    pub(crate) fn internal_with(
+        shared: &Arc<EngineShared>,
+        role: &str,
+        relation: RelationId,
+        name: &str,
+        configure: impl FnOnce(&mut Settings) -> Result<()>,
+    ) -> Result<Self> {
         let mut settings = shared.default_settings(role, shared.cluster.catalog().is_superuser(role));
         settings.set("application_name", Some(name))?;
         let catalog = shared.cluster.catalog();
@@ -106,6 +117,7 @@ impl SqlSession {
             settings.set_database(catalog.location_of(object).0);
         }
         settings.use_stored_path();
+        configure(&mut settings)?;
         settings.save_as_defaults();
         // Internal sessions have negative process IDs, so they cannot collide with the positive IDs of client sessions.
         let process_id = i32::try_from(relation.0).unwrap_or(i32::MAX);

@@ -23,7 +23,12 @@ pub(super) fn parse(sql: &str, session: &SessionState) -> Result<Vec<Parsed>> {
         for notice in notices {
             session.notice(notice.severity, notice.sqlstate, notice.message);
         }
-        let sql = if span.len() == sql.len() { text.clone() } else { sql[span].into() };
+        let sql: Arc<str> = match &statement {
+            // This text appears in views and logs, which must not show a connection string.
+            Statement::Subscription(name, action) => format!("{} {name} ...", action.tag()).into(),
+            _ if span.len() == sql.len() => text.clone(),
+            _ => sql[span].into(),
+        };
         let statement = super::select_into::desugar(statement);
         statements.push(Parsed { sql, tree: Arc::new(Syntax { statement, text: text.clone() }) });
     }

@@ -33,6 +33,10 @@ pub(super) async fn run(
             done("DECLARE CURSOR")
         }
         (Statement::Copy(copy), _) => commands::copy::run(cx, copy, plan.cloned().zip(Some(parameters))).await,
+        (Statement::Subscription(name, action), _) => {
+            let is_in_block = block.is_open();
+            Box::pin(commands::subscription::run(cx, name, action, is_in_block)).await
+        }
         (Statement::Lock { .. }, _) if !block.is_open() => Err(outside_block("LOCK TABLE")),
         (Statement::SetConstraints { .. }, _) if !block.is_open_or_warn("SET CONSTRAINTS") => done("SET CONSTRAINTS"),
         (statement, _) => commands::utility::run(cx, statement, &syntax.text, plan, parameters).await,

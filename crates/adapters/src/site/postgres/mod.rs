@@ -13,6 +13,7 @@
 //! | `scan`, `reads`, `predicate`, `lock`, `write`, `snapshot` | reading, locking and writing |
 //! | `last_write` | a cache of the row that a transaction changed last |
 //! | `values`, `numeric`, `columns` | conversion between the wire format and values or Arrow columns |
+//! | `publisher`, `pgoutput` | a server as the source of a subscription, which is not a site |
 //! | `error` | translation of server errors |
 //!
 //! Differences from an embedded site: the server provides isolation, so `Serializable` holds only within one site.
@@ -35,8 +36,10 @@ mod member;
 mod numeric;
 mod options;
 mod ownership_markers;
+mod pgoutput;
 mod pool;
 mod predicate;
+mod publisher;
 mod query;
 mod reads;
 mod scan;
@@ -50,4 +53,5 @@ mod write;
 pub use options::PostgresOptions;
 pub use site::PostgresSite;
 
+pub(crate) use publisher::connect as connect_to_publisher;
 pub(super) use query::display_query;

@@ -42,7 +42,7 @@ impl PostgresOptions {
         Self::parse(&site.options)
     }
 
-    fn parse(options: &BTreeMap<String, String>) -> Result<Self> {
+    pub(super) fn parse(options: &BTreeMap<String, String>) -> Result<Self> {
         if let Some(unknown) = options.keys().find(|name| !option_names().contains(&name.as_str())) {
             return Err(invalid_option(format!("unrecognized site option \"{unknown}\""))
                 .hint(format!("Valid options for engine postgres are: {}.", option_names().join(", "))));

@@ -202,13 +202,14 @@ pub(super) fn error_near(message: &str, text: &str, range: Range<usize>) -> Erro
     Error::new(ErrorKind::Syntax, message).position(position)
 }
 
-/// Returns true if a statement must not be quoted in errors and logs. The password of a role follows PASSWORD, and the
-/// credentials of sites and repositories are in their OPTIONS.
+/// Returns true if a statement must not be quoted in errors and logs. The password of a role follows PASSWORD, that of
+/// a subscription follows CONNECTION, and the credentials of sites and repositories are in their OPTIONS.
 pub fn may_contain_password(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     let has_options = |subject: &&str| text.contains(*subject) && text.contains("options");
     text.contains("password")
         || text.contains("secret_key")
+        || (text.contains("subscription") && text.contains("connection"))
         || ["site", "repository", "backup", "restore"].iter().any(has_options)
 }
 

@@ -13,6 +13,7 @@ mod object;
 mod option;
 mod role;
 mod session;
+mod subscription;
 mod table;
 
 use super::{Commas, Quoted, quote_literal, write_if, write_optional};
@@ -185,6 +186,7 @@ impl Display for Statement {
             Statement::ClusterOperation(operation) => operation.fmt(f),
             Statement::CreateEndpoint(endpoint) => endpoint.fmt(f),
             Statement::Changefeed(name, action) => changefeed::write(f, name, action),
+            Statement::Subscription(name, action) => subscription::write(f, name, action),
             Statement::CreateConsumer(consumer) => consumer.fmt(f),
             Statement::AlterConsumer { name, action } => write!(f, "ALTER CONSUMER {} {action}", Quoted(name)),
             Statement::ShowCreate(object) => write!(f, "SHOW CREATE {object}"),

@@ -25,6 +25,7 @@ mod sequence;
 mod service;
 mod session;
 mod setting;
+mod subscription;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -68,6 +69,7 @@ fn select_rule(p: &Parser) -> Option<Rule> {
         return Some(cluster::operation);
     }
     let rule: Rule = match p.keyword()? {
+        K::Create | K::Alter | K::Drop if subscription::starts(p) => subscription::statement,
         _ if unsupported::command(p).is_some() => unsupported::statement,
         K::Begin | K::Start => session::begin,
         K::Commit | K::End | K::Rollback | K::Abort => session::end,

@@ -45,6 +45,10 @@ fn corpus_survives_round_trips() {
 fn canonical_text_is_unchanged() {
     for text in [
         "COMMIT AND CHAIN",
+        "CREATE SUBSCRIPTION s CONNECTION 'host=h' PUBLICATION a, \"B\"",
+        "ALTER SUBSCRIPTION s REFRESH PUBLICATION",
+        "ALTER SUBSCRIPTION s DISABLE",
+        "DROP SUBSCRIPTION IF EXISTS s",
         "SET LOCAL a.b TO 1, 'c'",
         "FETCH BACKWARD 2 FROM c",
         "DECLARE c BINARY NO SCROLL CURSOR WITH HOLD FOR SELECT 1",
@@ -179,6 +183,7 @@ fn passwords_are_not_repeated() {
         "ALTER SITE s 's3cret' OPTIONS (DROP url)",
         "CREATE ROLE a PASSWORD 'x' 's3cret'",
         "ALTER ROLE a PASSWORD $a$s3cret",
+        "CREATE SUBSCRIPTION s CONNECTION 'a' 's3cret'",
     ] {
         assert!(!format!("{:?}", error(text)).contains("s3cret"), "{text}");
     }

@@ -49,6 +49,7 @@ mod option;
 mod role;
 mod service;
 mod session;
+mod subscription;
 mod table;
 mod utility;
 
@@ -64,6 +65,7 @@ pub use option::*;
 pub use role::*;
 pub use service::*;
 pub use session::*;
+pub use subscription::*;
 pub use table::*;
 pub use utility::*;
 
@@ -281,6 +283,7 @@ pub enum Statement {
     ClusterOperation(Box<ClusterOperation>),
     CreateEndpoint(Box<CreateEndpoint>),
     Changefeed(Name, Box<ChangefeedAction>),
+    Subscription(Name, Box<SubscriptionAction>),
     CreateConsumer(Box<CreateConsumer>),
     AlterConsumer {
         name: Name,
