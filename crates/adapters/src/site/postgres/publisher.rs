@@ -22,6 +22,9 @@ use tokio_postgres::{Client, Row, SimpleQueryMessage};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Maximum duration of a request that waits for no transaction. TCP keepalives do not detect a server that hangs.
+const SHORT_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Maximum number of times that a slot is found in use before dropping it fails.
 const MAX_DROP_ATTEMPTS: u32 = 200;
 
@@ -71,7 +74,7 @@ pub(crate) async fn connect(connection: String) -> Result<Box<dyn Publisher>> {
     let driver = tokio::spawn(async move { driver.await.unwrap_or_default() });
     let user = options.config.get_user().unwrap_or_default().to_owned();
     let publisher = PostgresPublisher { client, driver, site, user };
-    publisher.execute(SETTINGS).await?;
+    publisher.with_timeout(publisher.execute(SETTINGS)).await?;
     Ok(Box::new(publisher))
 }
 
@@ -90,6 +93,10 @@ impl Drop for PostgresPublisher {
 }
 
 impl PostgresPublisher {
+    async fn with_timeout<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
+        tokio::time::timeout(SHORT_REQUEST_TIMEOUT, request).await.map_err(|_| self.site.unavailable("timed out"))?
+    }
+
     async fn execute(&self, sql: &str) -> Result<()> {
         self.client.batch_execute(sql).await.map_err(|error| self.site.convert_postgres_error(&error))
     }
@@ -110,7 +117,8 @@ impl Publisher for PostgresPublisher {
     }
 
     async fn flushed(&self) -> Result<Lsn> {
-        get(&self.row("SELECT pg_current_wal_flush_lsn()", &[]).await?, 0).map(lsn)
+        let row = self.with_timeout(self.row("SELECT pg_current_wal_flush_lsn()", &[])).await?;
+        get(&row, 0).map(lsn)
     }
 
     async fn tables(&self, publications: &[String]) -> Result<Vec<PublishedTable>> {
@@ -139,7 +147,7 @@ impl Publisher for PostgresPublisher {
     async fn slot(&self, slot: &str) -> Result<Option<SlotState>> {
         let sql = "SELECT confirmed_flush_lsn, restart_lsn, pg_current_wal_flush_lsn() FROM pg_replication_slots \
                    WHERE slot_name = $1 AND confirmed_flush_lsn IS NOT NULL";
-        let Some(row) = self.query(sql, &[&slot]).await?.pop() else { return Ok(None) };
+        let Some(row) = self.with_timeout(self.query(sql, &[&slot])).await?.pop() else { return Ok(None) };
         let restart = get::<Option<PgLsn>>(&row, 1)?.map(lsn);
         Ok(Some(SlotState { confirmed: lsn(get(&row, 0)?), restart, flushed: lsn(get(&row, 2)?) }))
     }
@@ -151,8 +159,9 @@ impl Publisher for PostgresPublisher {
 
     async fn keep_slot(&self, slot: &str) -> Result<()> {
         let prepared = prepared_name(slot);
-        self.row("SELECT 1 FROM pg_copy_logical_replication_slot($1, $2, false)", &[&prepared, &slot]).await?;
-        self.row("SELECT 1 FROM pg_drop_replication_slot($1)", &[&prepared]).await.map(drop)
+        let copy = "SELECT 1 FROM pg_copy_logical_replication_slot($1, $2, false)";
+        self.with_timeout(self.row(copy, &[&prepared, &slot])).await?;
+        self.with_timeout(self.row("SELECT 1 FROM pg_drop_replication_slot($1)", &[&prepared])).await.map(drop)
     }
 
     async fn advance_slot(&self, slot: &str, to: Lsn) -> Result<()> {
@@ -166,7 +175,7 @@ impl Publisher for PostgresPublisher {
                    FROM pg_replication_slots WHERE slot_name = $1 OR slot_name = $2";
         let prepared = prepared_name(slot);
         for _ in 0..MAX_DROP_ATTEMPTS {
-            match self.query(sql, &[&slot, &prepared]).await {
+            match self.with_timeout(self.query(sql, &[&slot, &prepared])).await {
                 Ok(rows) if rows.is_empty() => return Ok(()),
                 Err(error) if !matches!(error.kind(), ErrorKind::ObjectInUse | ErrorKind::UndefinedObject) => {
                     return Err(error);
