@@ -12,6 +12,7 @@ mod target;
 mod writer;
 
 use super::next_round;
+use crate::privileges::check_superuser;
 use crate::services::subscriptions::{connect, slot_of};
 use crate::shared::EngineShared;
 use applier::Applier;
@@ -107,6 +108,10 @@ impl Worker {
     /// Creates the slot, or copies the remaining tables, or applies changes until an error occurs.
     async fn run_phase(self: &Arc<Self>, job: &JobHandle) -> Result<()> {
         let engine = self.engine()?;
+        // The owner can write the records, which determine the slot and the position to which it advances.
+        let catalog = engine.cluster.catalog();
+        check_superuser(&catalog, catalog.owner_of(self.id), "run a subscription")?;
+        drop(catalog);
         let mut progress = subscriptions::read::<Progress>(&*engine.cluster, self.id).await?;
         let publisher = connect(&engine, &self.subscription).await?;
         drop(engine);
