@@ -13,6 +13,7 @@ use super::{relation, row_aggregate};
 use crate::read::external;
 use atoll_model::{Error, ErrorKind};
 use atoll_sql::algebra::{self, ExprKind, FunctionCall, JoinKind, Relation, TableFunction};
+use atoll_sql::catalog::TypeId;
 use atoll_sql::functions::{Call, Implementation, Rows};
 use atoll_sql::types::{Datum, Type};
 use datafusion::arrow::array::{ArrayRef, LargeListArray};
@@ -77,7 +78,9 @@ pub(super) fn lower(cx: &mut Context<'_>, join: &algebra::Join) -> Option<(Node,
     let (TableFunction { expr, columns: ids, .. }, mut conditions) = only_function(&join.right)?;
     let ExprKind::Call(call) = &expr.kind else { return None };
     let Some(Implementation::Set(code)) = call.code else { return None };
-    (expr.reads(|_| true) && !expr.is_volatile()).then_some(())?;
+    // A function such as `jsonb_populate_recordset` returns the fields of a row, which the evaluator assembles.
+    let yields_fields = expr.ty.id == TypeId::RECORD && call.function.implementation != "array_unnest";
+    (expr.reads(|_| true) && !expr.is_volatile() && !yields_fields).then_some(())?;
     let (element, mut node) = (Codec::of(&expr.ty)?, relation::closed(cx, &join.left)?);
     let arguments = call.arguments.iter().map(|argument| relation::value(cx, &mut node, argument));
     let arguments = arguments.collect::<Option<Vec<_>>>()?;
