@@ -25,9 +25,8 @@ async fn sorts_and_windows_spill() -> TestResult {
     check(&[
         "SELECT * FROM t ORDER BY few DESC",
         "SELECT id FROM t ORDER BY s DESC, k NULLS FIRST LIMIT 3000 OFFSET 10",
-        // The runs are too many and too wide for one merge.
-        "SELECT g, octet_length(s) FROM
-           (SELECT g, repeat('x', 400000 + g) AS s FROM generate_series(1, 50) g ORDER BY g % 3 OFFSET 0) q",
+        // The runs are too many and too wide for one merge. Only a sort key is computed before the sort.
+        "SELECT g FROM generate_series(1, 50) g ORDER BY g % 3, repeat('x', 400000 + g % 2)",
         "SELECT id, rank() OVER w, lag(s) OVER w, sum(d) OVER (w RANGE 50 PRECEDING) FROM t
          WINDOW w AS (PARTITION BY few, id % 2 ORDER BY k / 3)",
     ])
