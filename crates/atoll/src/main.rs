@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use atoll_cli::term;
 use atoll_ports::session::STACK_BYTES;
 use atoll_server::{config, memory};
-use atoll_tools::{application, dump, load, sql, status, txn, verify};
+use atoll_tools::{application, dump, load, migrate, sql, status, txn, verify};
 use clap::{CommandFactory, Parser, Subcommand};
 
 #[global_allocator]
@@ -137,6 +137,12 @@ atoll dump > schema.sql\n  \
 atoll dump postgres://atoll@old/shop | psql postgres://atoll@new/shop\n\n\
 Rows, roles and the options of external sites are not included. Use pg_dump --data-only for the rows.")]
     Dump(Box<dump::DumpArgs>),
+    /// Move a PostgreSQL database into Atoll while it is in use
+    #[command(after_help = "Examples:\n  \
+atoll migrate --check postgres://postgres@old/shop postgres://atoll@new/shop\n  \
+atoll migrate postgres://postgres@old/shop postgres://atoll@new/shop\n\n\
+Requires pg_dump and pg_dumpall. Run the command again to resume an interrupted migration.")]
+    Migrate(Box<migrate::MigrateArgs>),
     /// Take, list and verify backups
     #[command(after_help = "Examples:\n  \
 atoll backup create /mnt/backups    back up the local server to a directory\n  \
@@ -218,6 +224,7 @@ fn main() -> ExitCode {
             Command::Salvage(args) => salvage::run(*args).await,
             Command::Cert(args) => cert::run(&args),
             Command::Dump(args) => dump::run(*args).await,
+            Command::Migrate(args) => migrate::run(*args).await,
             Command::Verify(args) => verify::run(*args).await,
             Command::Backup(args) => backup::run(*args).await,
             Command::Restore(args) => atoll_tools::backup::restore(*args).await,

@@ -7,6 +7,7 @@ pub mod application;
 pub mod backup;
 pub mod dump;
 pub mod load;
+pub mod migrate;
 pub mod placement;
 pub mod sql;
 pub mod status;

@@ -55,6 +55,11 @@ impl Target {
     /// Parses a libpq connection string, either a URL or `key=value` pairs. Omitted parts default to
     /// `postgres://atoll@127.0.0.1:5433/atoll`. The password may also come from `PGPASSWORD`.
     pub fn parse(url: &str) -> Result<Self, ClientError> {
+        Self::parse_with_port(url, 5433)
+    }
+
+    /// Like [`Self::parse`], with another default port.
+    pub fn parse_with_port(url: &str, default_port: u16) -> Result<Self, ClientError> {
         let to_error = |reason: String| ClientError::Url { url: hide_password(url), reason };
         let (tls, rest) = tls::Options::take(url).map_err(to_error)?;
         let mut config: tokio_postgres::Config =
@@ -65,7 +70,10 @@ impl Target {
         if config.get_dbname().is_none() {
             config.dbname("atoll");
         }
-        let port = config.get_ports().first().copied().unwrap_or(5433);
+        let port = config.get_ports().first().copied().unwrap_or(default_port);
+        if config.get_ports().is_empty() {
+            config.port(port);
+        }
         let address = match config.get_hosts().first() {
             Some(Host::Tcp(host)) => Address::Tcp(host.clone(), port),
             Some(Host::Unix(dir)) => Address::Unix(dir.join(format!(".s.PGSQL.{port}"))),
@@ -113,6 +121,37 @@ impl Target {
     /// Returns the host and port, for use in messages.
     pub fn address(&self) -> String {
         self.address.to_string()
+    }
+
+    /// Returns a URL that leads other clients to the same database, although their defaults differ.
+    pub fn url(&self, with_password: bool) -> String {
+        let password = self.password().filter(|_| with_password).map(|password| format!(":{}", escape(password)));
+        let host = match &self.address {
+            Address::Tcp(..) => self.address(),
+            Address::Unix(socket) => {
+                let directory = socket.parent().unwrap_or(socket.as_path()).as_os_str().as_encoded_bytes();
+                format!("{}:{}", escape(directory), self.config.get_ports().first().copied().unwrap_or_default())
+            }
+        };
+        let mode = match self.config.get_ssl_mode() {
+            _ if self.tls.verify => "verify-full",
+            SslMode::Disable => "disable",
+            SslMode::Prefer => "prefer",
+            _ => "require",
+        };
+        let mut query = vec![format!("sslmode={mode}")];
+        query.extend(self.tls.root.as_ref().map(|root| format!("sslrootcert={root}")));
+        query.extend(self.config.get_options().map(|options| format!("options={}", escape(options.as_bytes()))));
+        match self.config.get_channel_binding() {
+            ChannelBinding::Require => query.push("channel_binding=require".into()),
+            ChannelBinding::Disable => query.push("channel_binding=disable".into()),
+            _ => {}
+        }
+        if self.config.get_ssl_negotiation() == SslNegotiation::Direct {
+            query.push("sslnegotiation=direct".into());
+        }
+        let (user, database) = (escape(self.user().as_bytes()), escape(self.database().as_bytes()));
+        format!("postgres://{user}{}@{host}/{database}?{}", password.unwrap_or_default(), query.join("&"))
     }
 
     async fn open(&self) -> Result<Opened, ClientError> {
@@ -300,6 +339,13 @@ impl CancelToken {
     }
 }
 
+/// Percent-encodes a part of a URL.
+fn escape(bytes: &[u8]) -> String {
+    let encode =
+        |byte: u8| if byte.is_ascii_alphanumeric() { char::from(byte).to_string() } else { format!("%{byte:02X}") };
+    bytes.iter().copied().map(encode).collect()
+}
+
 fn cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), ToString::to_string)
 }
@@ -334,6 +380,19 @@ mod tests {
         assert_eq!((target.user(), target.database(), target.address().as_str()), ("ada", "news", "[::1]:77"));
         assert!(Target::parse("http://x").is_err());
         assert!(Target::parse("postgres://a,b/").is_err());
+    }
+
+    #[test]
+    fn url_names_defaults_and_has_the_password_only_on_request() {
+        let target = Target::parse_with_port("host=db user=ada password='a@b' dbname=x", 5432).expect("keywords");
+        assert_eq!(target.url(false), "postgres://ada@db:5432/x?sslmode=prefer");
+        assert_eq!(target.url(true), "postgres://ada:a%40b@db:5432/x?sslmode=prefer");
+        for url in [
+            "postgres://ada@%2Ftmp:77/x?sslmode=disable",
+            "postgres://ada@[::1]:77/x?sslmode=verify-full&sslrootcert=/ca.pem&channel_binding=require",
+        ] {
+            assert_eq!(Target::parse(url).expect("a URL").url(false), url);
+        }
     }
 
     #[test]

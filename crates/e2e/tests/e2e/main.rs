@@ -60,6 +60,7 @@ mod manual;
 mod memory_budget;
 mod memory_defaults;
 mod messages;
+mod migrate;
 mod monitoring;
 mod namespaces;
 mod notifications;

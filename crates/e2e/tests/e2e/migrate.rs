@@ -1,0 +1,181 @@
+//! `atoll migrate` from a real PostgreSQL server.
+
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::{Atoll, Crash as _, PostgreSql, Server, atoll_command, postgres_programs};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
+use std::io::{self, BufRead as _, BufReader};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+const SLOTS: &str = "SELECT count(*) FROM pg_replication_slots";
+/// Counts what a migration adds to the source, besides its slot.
+const TRACES: &str = "SELECT (SELECT count(*) FROM pg_publication) + (SELECT count(*) FROM pg_trigger) \
+                      + (SELECT count(*) FROM pg_namespace WHERE nspname = 'atoll_migration')";
+
+/// A process that is killed with SIGKILL when dropped.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // Both calls fail only if the process has already exited.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn programs() -> PathBuf {
+    postgres_programs().expect("PostgreSQL is installed")
+}
+
+fn start_source() -> PostgreSql {
+    PostgreSql::start_with(&["wal_level=logical", "autovacuum=off"])
+}
+
+/// Returns the command that moves the source to the database `shop`. A loaded machine needs a long pause.
+fn migrate(source: &PostgreSql, target: &dyn Server, options: &[&str]) -> Command {
+    let mut command = atoll_command().expect("the binary exists");
+    command.args(["migrate", "--max-pause=60"]).args(options).env("PATH", programs());
+    command.arg(source.url()).arg(format!("postgres://atoll@{}/shop", target.address()));
+    command
+}
+
+/// Runs the command, checks its exit code and that its messages contain `expected`.
+#[track_caller]
+fn assert_outcome(mut command: Command, code: i32, expected: &[&str]) {
+    let output = command.output().expect("the command runs");
+    let messages = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{messages}");
+    assert!(expected.iter().all(|text| messages.contains(*text)), "expected {expected:?} in:\n{messages}");
+}
+
+/// Kills the command when it prints a line that begins with `start`.
+fn kill_at(mut command: Command, start: &str) -> io::Result<()> {
+    let mut running = Running(command.stderr(Stdio::piped()).spawn()?);
+    let mut messages = String::new();
+    for line in BufReader::new(running.0.stderr.take().expect("a pipe")).lines() {
+        let line = line?;
+        if line.starts_with(start) {
+            return Ok(());
+        }
+        messages.extend([line.as_str(), "\n"]);
+    }
+    Err(io::Error::other(format!("the command did not reach {start}:\n{messages}")))
+}
+
+fn connect_to_shop(target: &dyn Server, user: &str) -> Client {
+    Client::connect(target.address(), user, "shop").expect("the database exists")
+}
+
+fn create_bank(source: &PostgreSql) -> io::Result<()> {
+    let output = Command::new(programs().join("pgbench")).args(["-i", "-I", "dtp"]).arg(source.url()).output()?;
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    run(&mut connect(source), include_str!("migrate.sql"));
+    Ok(())
+}
+
+/// Runs pgbench as an ordinary role. It ends when the source rejects a write.
+fn start_writes(source: &PostgreSql) -> io::Result<Running> {
+    let mut pgbench = Command::new(programs().join("pgbench"));
+    pgbench.args(["-n", "-c2", "-R10", "-T900"]).arg(format!("postgres://teller@{}/postgres", source.address()));
+    let running = Running(pgbench.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+    await_query_result(&mut connect(source), "SELECT count(*) > 0 FROM pgbench_history", &["t"]);
+    Ok(running)
+}
+
+fn assert_bank_has_moved(source: &PostgreSql, target: &dyn Server) {
+    let (mut old, mut new) = (connect(source), connect_to_shop(target, "atoll"));
+    for query in [
+        "SELECT * FROM pgbench_accounts ORDER BY aid",
+        "SELECT * FROM pgbench_tellers ORDER BY tid",
+        "SELECT * FROM pgbench_branches",
+        "SELECT * FROM pgbench_history ORDER BY id",
+        "SELECT * FROM \"Hashed\" ORDER BY k",
+        "SELECT n, nextval('unused'), nextval('pgbench_history_id_seq') FROM total",
+    ] {
+        assert_eq!(rows(&mut new, query), rows(&mut old, query), "{query}");
+    }
+    for write in ["BEGIN READ WRITE; DELETE FROM odd", "SET session_replication_role = replica; TRUNCATE \"Hashed\""] {
+        assert_eq!(expect_sql_error(&mut connect(source), write).0, "25006", "{write}");
+    }
+    await_query_result(&mut old, SLOTS, &["0"]);
+    assert_eq!(rows(&mut new, "SELECT count(*) FROM pg_subscription"), ["0"]);
+
+    let mut teller = connect_to_shop(target, "teller");
+    run(&mut teller, "INSERT INTO pgbench_history (tid) VALUES (1)");
+    assert_eq!(expect_sql_error(&mut teller, "DELETE FROM pgbench_history").0, "42501");
+    assert_eq!(rows(&mut teller, "SELECT has_database_privilege('shop', 'CREATE')"), ["t"]);
+}
+
+#[test]
+fn pgbench_database_moves_into_a_cluster_under_writes() -> io::Result<()> {
+    let (source, cluster) = (start_source(), Cluster::start(3));
+    create_bank(&source)?;
+    let mut writes = start_writes(&source)?;
+    assert_outcome(migrate(&source, cluster.node(2), &[]), 0, &["rows are equal", "Writes paused", "is complete"]);
+    assert!(!writes.0.wait()?.success());
+    assert_bank_has_moved(&source, cluster.node(1));
+    Ok(())
+}
+
+#[test]
+fn migration_resumes_after_kills_and_crashes() -> io::Result<()> {
+    let (mut source, mut atoll) = (start_source(), Atoll::start());
+    create_bank(&source)?;
+    let writes = start_writes(&source)?;
+    for step in ["schema...", "copy...", "compare..."] {
+        kill_at(migrate(&source, &atoll, &["--no-cutover"]), step)?;
+    }
+    drop(writes);
+    source.crash();
+    atoll.kill();
+    source.start_again()?;
+    atoll.restart()?;
+    let _writes = start_writes(&source)?;
+    kill_at(migrate(&source, &atoll, &["--no-compare"]), "The source now rejects writes")?;
+    assert_outcome(migrate(&source, &atoll, &[]), 0, &[]);
+    assert_bank_has_moved(&source, &atoll);
+    assert_outcome(migrate(&source, &atoll, &[]), 0, &["has already moved"]);
+    Ok(())
+}
+
+#[test]
+fn report_names_all_problems_and_changes_nothing() {
+    let (source, atoll) = (start_source(), Atoll::start());
+    let (mut old, mut new) = (connect(&source), connect(&atoll));
+    let unchanged = "SELECT (SELECT count(*) FROM pg_roles WHERE rolname = 'ann') \
+                     + (SELECT count(*) FROM pg_database WHERE datname = 'shop')";
+    run(&mut old, "CREATE ROLE ann; CREATE TABLE t (id int PRIMARY KEY)");
+    assert_outcome(migrate(&source, &atoll, &["--check"]), 0, &["Nothing prevents"]);
+    assert_eq!(rows(&mut new, unchanged), ["0"]);
+
+    run(
+        &mut old,
+        "CREATE TABLE keyless (a int); CREATE UNLOGGED TABLE fast (id int PRIMARY KEY); SELECT lo_create(0);
+         CREATE RULE skip AS ON INSERT TO t DO INSTEAD NOTHING",
+    );
+    let problems = ["keyless has no replica identity", "fast is unlogged", "large objects", "in CREATE RULE skip"];
+    assert_outcome(migrate(&source, &atoll, &[]), 1, &problems);
+    assert_eq!(rows(&mut new, unchanged), ["0"]);
+    assert_eq!(rows(&mut old, TRACES), ["0"]);
+}
+
+#[test]
+fn differences_prevent_the_cutover_and_abandoning_needs_no_target() {
+    let (source, mut atoll) = (start_source(), Atoll::start());
+    let mut old = connect(&source);
+    run(&mut old, "CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (1, NULL), (2, 'b')");
+    assert_outcome(migrate(&source, &atoll, &["--no-cutover"]), 0, &["All 2 rows are equal"]);
+
+    run(&mut connect_to_shop(&atoll, "atoll"), "UPDATE t SET v = '' WHERE id = 1");
+    assert_outcome(migrate(&source, &atoll, &[]), 1, &["public.t: 2 rows in the source, 2 in the target"]);
+    run(&mut old, "CREATE TABLE later (a int); INSERT INTO later VALUES (1)");
+    assert_outcome(migrate(&source, &atoll, &["--no-compare"]), 1, &["schema has changed", "public.later"]);
+    run(&mut old, "INSERT INTO t VALUES (3)");
+
+    atoll.kill();
+    await_query_result(&mut old, "SELECT active FROM pg_replication_slots", &["f"]);
+    assert_outcome(migrate(&source, &atoll, &["--abandon"]), 0, &["is abandoned"]);
+    assert_eq!(rows(&mut old, SLOTS), ["0"]);
+    assert_eq!(rows(&mut old, TRACES), ["0"]);
+}

@@ -1,0 +1,44 @@
+-- Follows relations.sql. Returns the source's problems, each with true if it prevents the migration.
+, identities AS (
+    SELECT r.*, i.indkey FROM relations r LEFT JOIN pg_index i ON i.indrelid = r.oid AND i.indimmediate AND i.indisvalid
+        AND CASE r.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END
+    WHERE r.relkind = 'r' OR r.in_hash AND r.is_table
+)
+SELECT true, 'wal_level is not "logical". Change it, and restart the source.'
+WHERE current_setting('wal_level') <> 'logical'
+UNION ALL SELECT true, 'the source is a standby. Name its primary.' WHERE pg_is_in_recovery()
+UNION ALL SELECT true, 'fewer than two replication slots are free. Raise max_replication_slots.'
+WHERE current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) < 2
+UNION ALL SELECT true, format('role %I lacks the attribute REPLICATION.', rolname)
+FROM pg_roles WHERE rolname = current_user AND NOT rolsuper AND NOT rolreplication
+UNION ALL SELECT true, format('role %I lacks the privilege CREATE on the database.', current_user)
+WHERE NOT has_database_privilege(current_database(), 'CREATE')
+UNION ALL SELECT true, format('role %I does not own %s.', current_user, name)
+FROM relations WHERE (is_table OR relkind = 'S') AND NOT pg_has_role(relowner, 'USAGE')
+UNION ALL SELECT true, format('table %s has no replica identity, so publishing it would make its updates fail. '
+    'Add a primary key, or run ALTER TABLE %1$s REPLICA IDENTITY FULL.', name)
+FROM identities WHERE relreplident <> 'f' AND indkey IS NULL
+UNION ALL SELECT true, format('the replica identity of %s has generated column %I. Choose another.', name, attname)
+FROM identities JOIN pg_attribute ON attrelid = oid AND attgenerated <> '' AND NOT attisdropped
+WHERE attnum = ANY (indkey) OR relreplident = 'f' AND current_setting('server_version_num')::int >= 180000
+UNION ALL SELECT true, format('partition %s needs the same replica identity as table %s.', part.name, root.name)
+FROM relations part JOIN relations root ON root.oid = pg_partition_root(part.oid)
+WHERE part.in_hash AND part.is_table AND part.relreplident <> root.relreplident
+UNION ALL SELECT true, format('table %s is unlogged, so it cannot be published. Run ALTER TABLE %1$s SET LOGGED.', name)
+FROM relations WHERE relkind = 'r' AND relpersistence = 'u'
+UNION ALL SELECT true, format('table %s has no column that can be published.', name)
+FROM relations WHERE is_table AND NOT EXISTS (
+    SELECT FROM pg_attribute WHERE attrelid = oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '')
+UNION ALL SELECT true, 'the database has large objects, which cannot be published. Store them in bytea columns.'
+WHERE EXISTS (SELECT FROM pg_largeobject_metadata)
+UNION ALL SELECT true, format('the cutover cannot stop the writes of subscription %I. Drop it.', subname)
+FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE datname = current_database()
+UNION ALL SELECT false, format('publication %I is not moved.', pubname)
+FROM pg_publication WHERE pubname !~ '^atoll_migration'
+UNION ALL SELECT false, format('materialized view %s is refreshed in the target, not copied.', name)
+FROM relations WHERE relkind = 'm' AND relispopulated
+UNION ALL SELECT false, format('the default collation changes from %s to C, which can sort text differently.', locale)
+FROM pg_database d, coalesce(to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale', datcollate::text) locale
+WHERE datname = current_database() AND locale !~ '^(C|POSIX)(\.|$)'
+UNION ALL SELECT false, 'passwords are not copied, because only a superuser can read them.'
+WHERE NOT has_table_privilege('pg_authid', 'SELECT')

@@ -1,0 +1,195 @@
+//! `atoll migrate`: moves a PostgreSQL database into Atoll while applications write to it.
+//!
+//! Invariants:
+//! - All progress is stored in the two databases, and every step can be repeated, so the command may die at any time.
+//! - The command reports success only after the source rejects writes and the target has all that it accepted.
+
+mod compare;
+mod connection;
+mod cutover;
+mod report;
+mod schema;
+mod source;
+mod subscription;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use atoll_cli::client::{ClientError, Target, quote_ident, quote_literal};
+use atoll_cli::term;
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+
+use connection::{Connection, Error, Result, SOURCE, TARGET};
+use source::State;
+
+const POSTGRES_PORT: u16 = 5432;
+const NO_CONNECTION: u8 = 2;
+
+/// Arguments of `atoll migrate`.
+#[derive(Args, Debug)]
+pub struct MigrateArgs {
+    /// The PostgreSQL database
+    #[arg(env = "ATOLL_MIGRATE_SOURCE", hide_env_values = true)]
+    source: String,
+    /// The Atoll database, which must be empty or missing
+    #[arg(env = "ATOLL_MIGRATE_TARGET", hide_env_values = true)]
+    target: String,
+    /// Only report what prevents the migration
+    #[arg(long)]
+    check: bool,
+    /// Stop before the cutover; the target keeps following the source
+    #[arg(long)]
+    no_cutover: bool,
+    /// Skip the comparison of the rows
+    #[arg(long)]
+    no_compare: bool,
+    /// The longest time for which writes may wait
+    #[arg(long, value_name = "SECONDS", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
+    max_pause: u16,
+    /// Remove the migration from the source, which then accepts writes
+    #[arg(long, conflicts_with_all = ["check", "no_cutover", "no_compare"])]
+    abandon: bool,
+}
+
+/// A migration whose schema is in the target.
+struct Migration {
+    source: Connection,
+    target: Connection,
+    state: State,
+    max_pause: Duration,
+}
+
+/// Runs the subcommand.
+pub async fn run(args: MigrateArgs) -> ExitCode {
+    let Err(error) = Box::pin(migrate(&args)).await else { return ExitCode::SUCCESS };
+    term::eprint_error(&error);
+    match error {
+        Error::Client(_, ClientError::Connect { .. } | ClientError::Url { .. }) => NO_CONNECTION.into(),
+        _ => ExitCode::FAILURE,
+    }
+}
+
+async fn migrate(args: &MigrateArgs) -> Result<()> {
+    let origin = Target::parse_with_port(&args.source, POSTGRES_PORT).map_err(|error| Error::Client(SOURCE, error))?;
+    let address = Target::parse(&args.target).map_err(|error| Error::Client(TARGET, error))?;
+    let mut source = Connection::open_exclusive(SOURCE, &origin).await?;
+    let state = State::read(&mut source).await?;
+    if args.abandon {
+        return abandon(&mut source, &address, state).await;
+    }
+    let is_resumed = match &state {
+        Some(state) => has_marker(&address, state).await?,
+        None => false,
+    };
+    match state {
+        Some(state) if state.is_finished && !is_resumed => {
+            term::eprint_line(format_args!("The source has already moved to {}.", state.target));
+            return Ok(());
+        }
+        Some(state) if !state.slot.is_empty() && !is_resumed => {
+            return Err(Error::Stopped(format!(
+                "the source has an unfinished migration to {}, which this target does not have\n\
+                 HINT:  Name that target, or use --abandon.",
+                state.target
+            )));
+        }
+        _ if is_resumed => term::eprint_line("A migration between these databases has already begun."),
+        _ => report::check_and_restore(&mut source, &address, args.check).await?,
+    }
+    if args.check {
+        return Ok(());
+    }
+    let state = State::read(&mut source).await?.ok_or_else(|| must_restart("the migration's state is missing"))?;
+    let target = Connection::open_exclusive(TARGET, &address).await?;
+    let max_pause = Duration::from_secs(args.max_pause.into());
+    let result = Migration { source, target, state, max_pause }.complete(args).await;
+    if result.is_err() {
+        term::eprint_line("The migration is unfinished, and the source may retain WAL. Resume it, or use --abandon.");
+    }
+    result
+}
+
+impl Migration {
+    async fn complete(mut self, args: &MigrateArgs) -> Result<()> {
+        if !self.state.is_closed {
+            self.subscribe().await?;
+            self.catch_up(&step("copy")).await?;
+            self.check_schema().await?;
+            if !args.no_compare {
+                self.compare().await?;
+            }
+            if args.no_cutover {
+                term::eprint_line("The target follows the source. Run the command without --no-cutover to finish.");
+                return Ok(());
+            }
+            self.refresh_views().await?;
+            self.cut_over().await?;
+        }
+        term::eprint_line("The source now rejects writes. Point the applications to the target.");
+        let bar = step("clean up");
+        subscription::remove(&mut self.target, &self.source.address, &self.state).await?;
+        source::unpublish(&mut self.source, &self.state).await?;
+        drop_marker(&mut self.target, &self.state).await?;
+        drop(bar);
+        term::eprint_line("The migration is complete.");
+        Ok(())
+    }
+}
+
+/// Removes the migration from the source, even if the target is lost.
+async fn abandon(source: &mut Connection, address: &Target, state: Option<State>) -> Result<()> {
+    let Some(state) = state else {
+        term::eprint_line("The source has no migration.");
+        return Ok(());
+    };
+    let bar = step("abandon");
+    source::reopen(source).await?;
+    let detached = detach(address, &source.address, &state).await;
+    source::remove(source, &state).await?;
+    drop(bar);
+    term::eprint_line("The migration is abandoned. The target database keeps what was copied.");
+    if let Err(error) = detached {
+        warn(format_args!("{error}\nHINT:  If the target returns, run DROP SUBSCRIPTION {} there.", state.name));
+    }
+    Ok(())
+}
+
+async fn detach(address: &Target, origin: &Target, state: &State) -> Result<()> {
+    let mut target = Connection::open_exclusive(TARGET, address).await?;
+    drop_marker(&mut target, state).await?;
+    subscription::remove(&mut target, origin, state).await
+}
+
+/// Returns true if the target has the marker: an empty schema with the migration's name, which commits together with
+/// the restored schema.
+async fn has_marker(address: &Target, state: &State) -> Result<bool> {
+    let Some(mut target) = Connection::open_if_exists(address).await? else { return Ok(false) };
+    target.has_rows(&format!("SELECT 1 FROM pg_namespace WHERE nspname = {}", quote_literal(&state.name))).await
+}
+
+async fn drop_marker(target: &mut Connection, state: &State) -> Result<()> {
+    target.run(&format!("DROP SCHEMA IF EXISTS {}", quote_ident(&state.name))).await
+}
+
+fn must_restart(problem: &str) -> Error {
+    Error::Stopped(format!("{problem}\nHINT:  Use --abandon, drop the target database, and start again."))
+}
+
+fn warn(message: impl std::fmt::Display) {
+    term::eprint_line(format_args!("warning: {message}"));
+}
+
+/// Shows a bar until the result is dropped. Without a terminal, it prints the step's name instead.
+fn step(name: &'static str) -> ProgressBar {
+    let bar = ProgressBar::new(1).with_prefix(name);
+    if let Ok(style) = ProgressStyle::with_template("{prefix:10} {bar:30} {elapsed:>4} {wide_msg}") {
+        bar.set_style(style.progress_chars("━╸─"));
+    }
+    if bar.is_hidden() {
+        term::eprint_line(format_args!("{name}..."));
+    } else {
+        bar.enable_steady_tick(Duration::from_millis(200));
+    }
+    bar
+}

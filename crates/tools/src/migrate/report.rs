@@ -1,0 +1,133 @@
+//! Reports what prevents a migration, and restores the roles and the schema if nothing does.
+//!
+//! Invariant: the roles and the schema are tried in one transaction, which commits only if the report has no problem.
+
+use atoll_cli::client::{ClientError, Target, quote_ident, quote_literal};
+use atoll_cli::term;
+
+use super::connection::{Connection, Error, Result, TARGET};
+use super::source::{RELATIONS, State};
+use super::{schema, step, warn};
+
+/// The first version with `publish_via_partition_root`.
+const MIN_SOURCE_VERSION: u32 = 130_000;
+
+/// The beginnings of the statements of a dump that can name its database.
+const DATABASE_STATEMENTS: [&str; 5] = ["ALTER DATABASE ", "ALTER ROLE ", "COMMENT ON DATABASE ", "GRANT ", "REVOKE "];
+
+/// Prints the report. Unless it fails or `is_trial` is true, the migration has begun afterwards.
+pub(super) async fn check_and_restore(source: &mut Connection, address: &Target, is_trial: bool) -> Result<()> {
+    if let Some(target) = Connection::open_if_exists(address).await? {
+        return restore(source, target, is_trial).await;
+    }
+    let (mut default, database) = (Connection::open_default(address).await?, quote_ident(address.database()));
+    default.run(&format!("CREATE DATABASE {database}")).await?;
+    let result = restore(source, Connection::open_exclusive(TARGET, address).await?, is_trial).await;
+    if is_trial || result.is_err() {
+        let dropped = default.run(&format!("DROP DATABASE {database} WITH (FORCE)")).await;
+        return result.and(dropped);
+    }
+    result
+}
+
+async fn restore(source: &mut Connection, mut target: Connection, is_trial: bool) -> Result<()> {
+    check_target(&mut target).await?;
+    let mut problems = source_problems(source).await?;
+    let objects = schema::objects(&source.address).await?;
+    let mut statements = new_roles(source, &mut target).await?;
+    let old = source.value("SELECT format('DATABASE %I ', current_database())").await?;
+    let new = format!("DATABASE {} ", quote_ident(target.address.database()));
+    for sql in &objects {
+        let names_database = DATABASE_STATEMENTS.iter().any(|start| sql.starts_with(*start));
+        statements.push(if names_database { sql.replacen(old.as_str(), &new, 1) } else { sql.clone() });
+    }
+    problems.extend(try_statements(&mut target, &statements).await?);
+    for problem in &problems {
+        term::eprint_line(format_args!("problem: {problem}"));
+    }
+    if is_trial || !problems.is_empty() {
+        target.run("ROLLBACK").await?;
+        if !problems.is_empty() {
+            return Err(Error::Stopped("the database cannot be moved yet; nothing was changed".into()));
+        }
+        term::eprint_line("Nothing prevents the migration.");
+        return Ok(());
+    }
+    let label = format!("{}/{}", target.address.address(), target.address.database());
+    let name = State::create(source, &label, &objects.join("\n")).await?;
+    target.run(&format!("CREATE SCHEMA {}; COMMIT", quote_ident(&name))).await
+}
+
+async fn check_target(target: &mut Connection) -> Result<()> {
+    let relations = "SELECT 1 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+                     WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'atoll') LIMIT 1";
+    let problem = if target.value("SELECT to_regclass('atoll.subscriptions')").await?.is_empty() {
+        "the target is not an Atoll server that supports subscriptions"
+    } else if !target.has_rows("SELECT 1 FROM pg_roles WHERE rolname = current_user AND rolsuper").await? {
+        "the target's user must be a superuser"
+    } else if target.has_rows(relations).await? {
+        "the target database is not empty"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Stopped(problem.into()))
+}
+
+/// Prints the warnings about the source, and returns its problems.
+async fn source_problems(source: &mut Connection) -> Result<Vec<String>> {
+    if source.value("SHOW server_version_num").await?.parse::<u32>().unwrap_or(0) < MIN_SOURCE_VERSION {
+        return Err(Error::Stopped("the source must run PostgreSQL 13 or later".into()));
+    }
+    let mut problems = vec![];
+    for [is_problem, message] in source.rows::<2>(&[RELATIONS, include_str!("checks.sql")].concat()).await? {
+        if is_problem == "t" {
+            problems.push(message);
+        } else {
+            warn(message);
+        }
+    }
+    Ok(problems)
+}
+
+/// Returns the statements for the source's roles. They do not alter a role that the target already has.
+async fn new_roles(source: &mut Connection, target: &mut Connection) -> Result<Vec<String>> {
+    let has_passwords = source.has_rows("SELECT 1 WHERE has_table_privilege('pg_authid', 'SELECT')").await?;
+    let mut statements = schema::roles(&source.address, has_passwords).await?;
+    for name in target.column("SELECT rolname FROM pg_roles").await? {
+        // The source quotes the name as the dump does.
+        let role = source.value(&format!("SELECT quote_ident({})", quote_literal(&name))).await?;
+        let (create, alter) = (format!("CREATE ROLE {role};"), format!("ALTER ROLE {role} "));
+        if statements.contains(&create) {
+            warn(format_args!("role {role} exists in the target, and keeps its attributes and its password."));
+            statements.retain(|sql| *sql != create && !sql.starts_with(alter.as_str()));
+        }
+    }
+    for sql in statements.iter().filter(|sql| sql.contains(" LOGIN ") && !sql.contains(" PASSWORD ")) {
+        if let Some((role, _)) = sql.strip_prefix("ALTER ROLE ").and_then(|rest| rest.split_once(" WITH ")) {
+            warn(format_args!("role {role} has no password, so anyone on a host of the target can log in with it."));
+        }
+    }
+    Ok(statements)
+}
+
+/// Runs statements in a transaction, which stays open, and describes those that have failed.
+async fn try_statements(target: &mut Connection, statements: &[String]) -> Result<Vec<String>> {
+    let (bar, mut problems) = (step("schema"), Vec::<String>::new());
+    bar.set_length(statements.len() as u64);
+    target.run("BEGIN; SAVEPOINT attempt").await?;
+    for sql in statements {
+        match target.run(&format!("{sql} RELEASE attempt; SAVEPOINT attempt")).await {
+            Err(Error::Client(_, ClientError::Server(error))) => {
+                target.run("ROLLBACK TO attempt").await?;
+                // A rejected object also makes the statements for its owner, privileges and comment fail.
+                let is_missing = matches!(error.code.as_str(), "42P01" | "42704" | "42883");
+                if problems.is_empty() || !is_missing || sql.starts_with("CREATE ") {
+                    problems.push(format!("{}\n  in {}", error.message, schema::summary(sql)));
+                }
+            }
+            result => result?,
+        }
+        bar.inc(1);
+    }
+    Ok(problems)
+}

@@ -1,0 +1,151 @@
+//! What a migration adds to the source: its state, the publications, and the gate. The gate is a trigger on each table
+//! that takes one shared advisory lock, so that one exclusive lock pauses all writers. Locking the tables themselves
+//! would deadlock with transactions that write them in another order.
+//!
+//! Invariants:
+//! - The state has the slot's name before the slot exists, and is removed last.
+//! - No statement here locks two tables against the application, or makes it wait long.
+
+use std::time::Duration;
+
+use atoll_cli::client::quote_literal;
+
+use super::connection::{Connection, Result};
+
+/// The key of the gate's advisory lock.
+pub(super) const GATE_LOCK: &str = "1096044364, 1";
+
+/// Atoll's hash function is not PostgreSQL's, so the second publishes hash partitions under the names of their tables.
+pub(super) const PUBLICATIONS: &str = "atoll_migration, atoll_migration_hash";
+
+/// The beginning of a query that can read `relations`.
+pub(super) const RELATIONS: &str = include_str!("relations.sql");
+
+/// The tables whose writers can bypass the gate.
+const UNGUARDED: &str = "SELECT name, in_hash AND relispartition FROM relations r WHERE is_table AND NOT EXISTS \
+    (SELECT FROM pg_trigger WHERE tgrelid = r.oid AND tgname = 'atoll_migration' AND tgenabled = 'A')";
+
+/// The time for which the application has a table to itself after a lock on it has timed out.
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// The progress of a migration.
+pub(super) struct State {
+    /// The name of the subscription and of the marker in the target.
+    pub(super) name: String,
+    /// The target's address, for messages.
+    pub(super) target: String,
+    /// The schema that was restored.
+    pub(super) script: String,
+    /// The replication slot. It is empty until the subscription exists.
+    pub(super) slot: String,
+    /// True after the cutover.
+    pub(super) is_closed: bool,
+    /// True if the slot and the publications have been dropped after the cutover.
+    pub(super) is_finished: bool,
+}
+
+impl State {
+    pub(super) async fn read(source: &mut Connection) -> Result<Option<Self>> {
+        // Another role's schema could contain a view that runs that role's code.
+        let exists = "SELECT 1 FROM pg_namespace JOIN pg_roles r ON r.oid = nspowner \
+                      WHERE nspname = 'atoll_migration' AND (rolsuper OR rolname = current_user)";
+        if !source.has_rows(exists).await? {
+            return Ok(None);
+        }
+        let sql = "SELECT name, target, script, slot, is_called, \
+                       is_called AND NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'atoll_migration') \
+                   FROM atoll_migration.state, atoll_migration.slot, atoll_migration.closed";
+        let row = source.rows::<6>(sql).await?.pop();
+        Ok(row.map(|[name, target, script, slot, closed, finished]| Self {
+            name,
+            target,
+            script,
+            slot,
+            is_closed: closed == "t",
+            is_finished: finished == "t",
+        }))
+    }
+
+    /// Records a new migration in place of one that has no slot, and returns its name.
+    pub(super) async fn create(source: &mut Connection, target: &str, script: &str) -> Result<String> {
+        if let Some(earlier) = Self::read(source).await? {
+            remove(source, &earlier).await?;
+        }
+        let install = include_str!("install.sql").replace("GATE_LOCK", GATE_LOCK);
+        let (target, script) = (quote_literal(target), quote_literal(script));
+        let name = source.value("SELECT 'migration_' || left(gen_random_uuid()::text, 8)").await?;
+        let values = format!("text '{name}', text {target}, text {script}");
+        let view = format!("CREATE VIEW atoll_migration.state (name, target, script) AS SELECT {values}");
+        source.run(&format!("{install} {view}")).await?;
+        Ok(name)
+    }
+
+    pub(super) async fn record_slot(&mut self, source: &mut Connection, slot: String) -> Result<()> {
+        let value = quote_literal(&slot);
+        source.run(&format!("CREATE OR REPLACE VIEW atoll_migration.slot AS SELECT text {value} AS slot")).await?;
+        self.slot = slot;
+        Ok(())
+    }
+}
+
+/// Returns a table that lacks the gate, if there is one.
+pub(super) async fn unguarded_table(source: &mut Connection) -> Result<Option<String>> {
+    Ok(source.column(&format!("{RELATIONS} {UNGUARDED}")).await?.pop())
+}
+
+/// Puts the gate on all tables, and publishes them.
+pub(super) async fn publish(source: &mut Connection) -> Result<()> {
+    let bar = super::step("publish");
+    let tables = source.rows::<2>(&format!("{RELATIONS} {UNGUARDED}")).await?;
+    bar.set_length(tables.len() as u64);
+    for [table, is_hash_partition] in tables {
+        bar.set_message(table.clone());
+        let argument = if is_hash_partition == "t" { "hash" } else { "" };
+        let sql = format!(
+            "CREATE TRIGGER atoll_migration BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {table} \
+             EXECUTE FUNCTION atoll_migration.gate({argument}); \
+             ALTER TABLE ONLY {table} ENABLE ALWAYS TRIGGER atoll_migration"
+        );
+        alter_table(source, &sql).await?;
+        bar.inc(1);
+    }
+    let list = "SELECT 'FOR TABLE ' || string_agg(name, ', ') FROM relations WHERE";
+    let plain = source.value(&format!("{RELATIONS} {list} relkind = 'r' AND NOT in_hash")).await?;
+    let hashed = source.value(&format!("{RELATIONS} {list} relkind = 'p' AND in_hash")).await?;
+    let sql = format!(
+        "DROP PUBLICATION IF EXISTS {PUBLICATIONS}; CREATE PUBLICATION atoll_migration {plain}; \
+         CREATE PUBLICATION atoll_migration_hash {hashed} WITH (publish_via_partition_root)"
+    );
+    source.run(&sql).await
+}
+
+/// Drops the publications, and the slot if the target has not dropped it.
+pub(super) async fn unpublish(source: &mut Connection, state: &State) -> Result<()> {
+    let slot = quote_literal(&state.slot);
+    let sql = format!("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = {slot}");
+    source.run(&sql).await?;
+    source.run(&format!("DROP PUBLICATION IF EXISTS {PUBLICATIONS}")).await
+}
+
+/// Lets the source accept writes after a cutover.
+pub(super) async fn reopen(source: &mut Connection) -> Result<()> {
+    source.run("SELECT setval('atoll_migration.closed', 1, false)").await
+}
+
+/// Removes all that the migration has added.
+pub(super) async fn remove(source: &mut Connection, state: &State) -> Result<()> {
+    unpublish(source, state).await?;
+    for table in source.column("SELECT tgrelid::regclass FROM pg_trigger WHERE tgname = 'atoll_migration'").await? {
+        alter_table(source, &format!("DROP TRIGGER atoll_migration ON {table}")).await?;
+    }
+    source.run("DROP SCHEMA atoll_migration CASCADE").await
+}
+
+/// Repeats statements until they get their table's lock. The timeout exceeds the default `deadlock_timeout`, after
+/// which autovacuum gives way.
+async fn alter_table(source: &mut Connection, sql: &str) -> Result<()> {
+    while !source.run_unless_locked(&format!("SET LOCAL lock_timeout = '1500ms'; {sql}")).await? {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    Ok(())
+}
