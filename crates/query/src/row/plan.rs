@@ -43,6 +43,8 @@ pub struct BindOptions<'a> {
     pub built_ins_only: bool,
     /// True if ON CONFLICT handles each row as if it had a statement of its own, so that it can update a row twice.
     pub allows_repeated_upserts: bool,
+    /// True if the query never runs, as for WITH NO DATA. It may then name materialized views that are not populated.
+    pub is_never_run: bool,
     /// The IDs that a query returns after its columns, for a [`RowTracker`](super::RowTracker).
     pub row_ids: algebra::RowIds,
 }
@@ -156,7 +158,12 @@ impl RowPlan {
         let (mut locks_rows, mut updates_on_conflict, mut changes) = (false, None, 0);
         for operator in algebra.root.operators() {
             match operator {
-                Relation::Scan(scan) => sources.add_scan(&scan.table, definitions)?,
+                Relation::Scan(scan) => {
+                    if !options.is_never_run {
+                        definitions.check_populated(&scan.table)?;
+                    }
+                    sources.add_scan(&scan.table, definitions)?;
+                }
                 Relation::Modify(_, modify) if modify.table.view.is_some() => changes += 1,
                 Relation::Modify(_, modify) => {
                     changes += 1;

@@ -22,7 +22,6 @@ pub(super) struct Sources {
 
 impl Sources {
     pub(super) fn add_scan(&mut self, table: &algebra::Table, definitions: &Definitions) -> Result<()> {
-        definitions.check_populated(table)?;
         self.scans += 1;
         if let Source::Table(table) | Source::Fragment(table, _) = self.add(table, definitions)? {
             self.sites.extend(table.fragments.iter().flat_map(|fragment| &fragment.replicas));

@@ -185,6 +185,10 @@ impl<'a> Preparer<'a> {
             (Statement::DeclareCursor(_), Some(dml)) => {
                 RowPlan::bind(&dml, &definitions(), identity, BindOptions { row_ids: RowIds::Locked, ..options })?
             }
+            (Statement::CreateTable(create), Some(dml)) => {
+                let is_never_run = create.query.as_ref().is_some_and(|query| !query.with_data);
+                RowPlan::bind(&dml, &definitions(), identity, BindOptions { is_never_run, ..options })?
+            }
             (_, Some(dml)) => RowPlan::bind(&dml, &definitions(), identity, options)?,
             (Statement::ShowCreate(object), _) => {
                 RowPlan::bind(&show::definition_query(object)?.into(), &definitions(), identity, options)?
