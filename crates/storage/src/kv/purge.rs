@@ -27,6 +27,9 @@ use tokio::sync::RwLock;
 /// The number of keys that a purge deletes per commit.
 const CHUNK_KEYS: usize = 2_000;
 
+/// The number of rows from which deleting them one by one costs more than a flush, however small they are.
+const MIN_LARGE_ROWS: u64 = 50_000;
+
 /// A key of no fragment, which is rewritten to hold a higher sequence number than the dropped SSTables.
 const ANCHOR_KEY: &[u8] = &[0];
 
@@ -124,7 +127,8 @@ impl Store {
     ) -> Result<u64> {
         let prefix = fragment.to_be_bytes();
         let mut purge = Purge::new(self, space, &prefix, epoch);
-        let is_large = self.fragment_size(space, fragment).bytes > self.options().memtable_bytes;
+        let size = self.fragment_size(space, fragment);
+        let is_large = size.rows >= MIN_LARGE_ROWS || size.bytes > self.options().memtable_bytes;
         // The first keys must never reappear, because in a group's log they say whether the member is valid.
         if is_large
             && let Some(next) = fragment.checked_add(1)
@@ -344,6 +348,19 @@ mod tests {
         let store = open()?;
         let space = store.space("main")?;
         assert_eq!(keys(&store.begin(TxnOptions::default()), &space)?, [key(4, 0), key(5, 4000), key(6, 0)]);
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn many_small_rows_are_not_deleted_one_by_one() -> Result<(), Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir()?;
+        let store = Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
+        let (space, txn) = (store.space("main")?, store.begin(TxnOptions::default()));
+        (0..MIN_LARGE_ROWS as u32).try_for_each(|row| txn.put(&space, &key(5, row), b"x"))?;
+        txn.record_size_change(&space, 5, MIN_LARGE_ROWS as i64, MIN_LARGE_ROWS as i64);
+        txn.commit().await?;
+        assert_eq!(store.purge_fragment(&space, 5, 0).await?, CHUNK_KEYS as u64);
+        assert!(keys(&store.begin(TxnOptions::default()), &space)?.is_empty());
         Ok(())
     }
 
