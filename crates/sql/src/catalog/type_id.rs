@@ -8,6 +8,17 @@ use std::sync::LazyLock;
 /// The types that stand for all user-defined enums, ranges and multiranges. No name or object ID finds them.
 static CARRIERS: LazyLock<Vec<TypeInfo>> = LazyLock::new(super::load::carrier_types);
 
+/// For each object ID up to the greatest, the position of its type in the catalog. `u16::MAX` marks an unused ID.
+static POSITIONS: LazyLock<Vec<u16>> = LazyLock::new(|| {
+    let mut positions = Vec::new();
+    for (position, info) in (0_u16..).zip(super::TYPES.iter()) {
+        let oid = info.id.0 as usize;
+        positions.resize(positions.len().max(oid + 1), u16::MAX);
+        positions[oid] = position;
+    }
+    positions
+});
+
 /// The object ID of a type.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TypeId(pub(super) u32);
@@ -93,8 +104,7 @@ impl TypeId {
     }
 
     fn find(oid: u32) -> Option<&'static TypeInfo> {
-        let types = super::TYPES.as_slice();
-        types.binary_search_by_key(&oid, |info| info.id.0).ok().map(|index| &types[index])
+        super::TYPES.as_slice().get(usize::from(*POSITIONS.get(oid as usize)?))
     }
 
     /// Returns the object ID.
