@@ -59,11 +59,35 @@ impl<'a> Digits<'a> {
         })
     }
 
+    pub(super) fn head(self) -> Head {
+        Head { weight: self.weight(), group: self.group(self.weight()), scale: self.scale }
+    }
+
     /// Approximates the decimal logarithm.
     pub(super) fn log10(self) -> f64 {
         let leading =
             self.text.bytes().take(17).rev().fold(0.0, |rest: f64, digit| rest / 10.0 + f64::from(digit - b'0'));
         leading.log10() + f64::from(self.exponent())
+    }
+}
+
+/// The first group of a number with its weight, and the number's scale.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) struct Head {
+    weight: i32,
+    group: u16,
+    scale: i32,
+}
+
+impl Head {
+    /// Returns the head of `magnitude / 10^scale` without printing its digits.
+    pub(super) fn new(magnitude: u64, scale: i32) -> Head {
+        let Some(log) = magnitude.checked_ilog10() else { return Head { weight: 0, group: 0, scale } };
+        let exponent = log as i32 - scale;
+        let later_digits = log as i32 - exponent.rem_euclid(4);
+        let power = 10_u64.pow(later_digits.unsigned_abs());
+        let group = if later_digits < 0 { magnitude * power } else { magnitude / power };
+        Head { weight: exponent.div_euclid(4), group: group as u16, scale }
     }
 }
 
@@ -73,9 +97,9 @@ pub(super) fn result_scale(exponent: i32, operand_scale: i32) -> i32 {
 }
 
 /// Returns the scale of a quotient.
-pub(super) fn quotient_scale(dividend: Digits<'_>, divisor: Digits<'_>) -> i32 {
-    let may_be_smaller = dividend.group(dividend.weight()) <= divisor.group(divisor.weight());
-    let weight = dividend.weight() - divisor.weight() - i32::from(may_be_smaller);
+pub(super) fn quotient_scale(dividend: Head, divisor: Head) -> i32 {
+    let may_be_smaller = dividend.group <= divisor.group;
+    let weight = dividend.weight - divisor.weight - i32::from(may_be_smaller);
     result_scale(4 * weight, dividend.scale.max(divisor.scale))
 }
 

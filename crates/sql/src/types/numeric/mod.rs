@@ -16,7 +16,7 @@ mod text;
 use super::float::{self, division_by_zero};
 use atoll_model::{Error, ErrorKind, Result};
 use decimal::{Decimal, Rounding, divide, power_of_ten, scale_up};
-use digits::{Digits, quotient_scale};
+use digits::{Digits, Head, quotient_scale};
 use num_bigint::BigInt;
 use num_traits::{Signed, ToPrimitive};
 use std::cmp::Ordering;
@@ -287,8 +287,7 @@ impl Numeric {
     /// # Errors
     /// 22012 if `other` is zero, and 22003 if the result has too many digits.
     pub fn div(&self, other: &Numeric) -> Result<Numeric> {
-        let scale = self.with_digits(|a| other.with_digits(|b| quotient_scale(a, b)));
-        self.quotient(other, scale, Rounding::Nearest)
+        self.quotient(other, quotient_scale(self.head(), other.head()), Rounding::Nearest)
     }
 
     /// Returns the integer part of the quotient, with the errors of [`Numeric::div`].
@@ -397,6 +396,15 @@ impl Numeric {
         }
         let magnitude = self.inline_parts().map_or(0, |(mantissa, _)| mantissa.unsigned_abs());
         read(Digits { text: itoa::Buffer::new().format(magnitude), scale })
+    }
+
+    fn head(&self) -> Head {
+        if let Some((mantissa, scale)) = self.inline_parts()
+            && let Ok(magnitude) = u64::try_from(mantissa.unsigned_abs())
+        {
+            return Head::new(magnitude, scale);
+        }
+        self.with_digits(|digits| digits.head())
     }
 
     /// Returns -1, 0 or 1 for a finite value, and otherwise the same special value. NaN and the infinities follow the

@@ -194,7 +194,7 @@ impl SumOfSquares {
             return Ok(Some(Numeric::ZERO));
         }
         let denominator = count.mul(&Decimal::new(degrees_of_freedom, 0));
-        let scale = numerator.with_digits(|a| denominator.with_digits(|b| quotient_scale(a, b)));
+        let scale = numerator.with_digits(|a| denominator.with_digits(|b| quotient_scale(a.head(), b.head())));
         Numeric::pack(from_variance(numerator.div(&denominator, scale, Rounding::Nearest))).checked().map(Some)
     }
 }

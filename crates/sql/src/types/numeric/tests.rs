@@ -37,6 +37,17 @@ fn evaluate(function: &str, a: &str, b: &str) -> Result<Numeric> {
 }
 
 #[test]
+fn computed_heads_match_the_digits() {
+    let near_powers = (0..22).flat_map(|exponent| [-1, 0, 1].map(|offset| 10_i128.pow(exponent) + offset));
+    for magnitude in near_powers.chain([1_234_567, u64::MAX.into()]) {
+        for scale in 0..26 {
+            let value = Numeric::from_scaled(-magnitude, scale);
+            assert_eq!(value.head(), value.with_digits(|digits| digits.head()), "{value}");
+        }
+    }
+}
+
+#[test]
 fn values_are_compact() {
     assert!(size_of::<Numeric>() <= 24 && align_of::<Numeric>() <= 8);
 }
