@@ -168,7 +168,8 @@ impl Codec {
                         (DisplayScale::Minimal, _) => datums::minimal_scale(value, *scale),
                         _ => *scale,
                     };
-                    Numeric::from_scaled(value / 10_i128.pow(scale.abs_diff(shown).into()), shown as u16)
+                    let hidden = u32::from(scale.abs_diff(shown));
+                    Numeric::from_scaled(if hidden == 0 { value } else { value / 10_i128.pow(hidden) }, shown as u16)
                 };
                 let values = values.ok_or_else(mismatch)?.iter().enumerate();
                 Ok(values.map(|(row, value)| value.map(|value| number(row, value)).into()).collect())

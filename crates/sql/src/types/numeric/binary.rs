@@ -3,7 +3,7 @@
 //! Invariant: a key is a tag, followed for a finite value other than zero by a biased exponent in three bytes, one byte
 //! for each pair of significant digits, and a terminator. A negative value inverts the bytes after the tag.
 
-use super::decimal::scale_up;
+use super::decimal::{Rounding, divide_inline, scale_up};
 use super::digits::{Digits, assemble};
 use super::{MAX_SCALE, Numeric, Repr};
 use atoll_model::{Error, ErrorKind, Result};
@@ -30,8 +30,11 @@ pub(super) fn encode(value: &Numeric, out: &mut Vec<u8>) {
         let (mut groups, mut start) = ([0_u16; MAX_INLINE_GROUPS], MAX_INLINE_GROUPS);
         while rest > 0 {
             start -= 1;
-            groups[start] = (rest % 10_000) as u16;
-            rest /= 10_000;
+            // A division of 128 bits is slow, even by a constant.
+            (rest, groups[start]) = match u64::try_from(rest) {
+                Ok(narrow) => (u128::from(narrow / 10_000), (narrow % 10_000) as u16),
+                Err(_) => (rest / 10_000, (rest % 10_000) as u16),
+            };
         }
         let weight = (MAX_INLINE_GROUPS - start) as i32 - fraction_groups - 1;
         let end = groups.iter().rposition(|group| *group != 0).map_or(start, |last| last + 1);
@@ -60,7 +63,11 @@ fn from_few_groups(negative: bool, groups: &[[u8; 2]], exponent: i64, scale: u16
     (groups.len() < MAX_INLINE_GROUPS).then_some(())?;
     let digits = groups.iter().fold(0_i128, |sum, group| sum * 10_000 + i128::from(u16::from_be_bytes(*group)));
     let shift = i32::try_from(exponent + i64::from(scale)).ok()?;
-    let magnitude = if shift >= 0 { scale_up(digits, shift)? } else { digits / scale_up(1, -shift)? };
+    let magnitude = if shift >= 0 {
+        scale_up(digits, shift)?
+    } else {
+        divide_inline(digits, scale_up(1, -shift)?, Rounding::Truncate)
+    };
     Numeric::inline(if negative { -magnitude } else { magnitude }, scale.into())
 }
 

@@ -36,6 +36,15 @@ pub(super) fn divide<T: Integer + Signed>(dividend: &T, divisor: &T, rounding: R
     }
 }
 
+/// Like [`divide`], but avoids the slow division of 128 bits if it can.
+pub(super) fn divide_inline(dividend: i128, divisor: i128, rounding: Rounding) -> i128 {
+    let narrow = |value: i128| i64::try_from(value).ok().filter(|value| *value != i64::MIN);
+    match (narrow(dividend), narrow(divisor)) {
+        (Some(dividend), Some(divisor)) => i128::from(divide(&dividend, &divisor, rounding)),
+        _ => divide(&dividend, &divisor, rounding),
+    }
+}
+
 /// The powers of ten that fit in an `i128`.
 static POWERS_OF_TEN: [i128; 39] = {
     let mut powers = [1; 39];

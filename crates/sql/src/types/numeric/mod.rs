@@ -15,7 +15,7 @@ mod text;
 
 use super::float::{self, division_by_zero};
 use atoll_model::{Error, ErrorKind, Result};
-use decimal::{Decimal, Rounding, divide, power_of_ten, scale_up};
+use decimal::{Decimal, Rounding, divide_inline, power_of_ten, scale_up};
 use digits::{Digits, Head, quotient_scale};
 use num_bigint::BigInt;
 use num_traits::{Signed, ToPrimitive};
@@ -27,6 +27,11 @@ use std::sync::Arc;
 const MAX_INTEGER_DIGITS: i32 = 131_072;
 /// The maximum number of digits after the decimal point.
 const MAX_SCALE: i32 = 16_383;
+/// The powers of ten that an `f64` represents exactly.
+static EXACT_POWERS_OF_TEN: [f64; 23] = [
+    1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20,
+    1e21, 1e22,
+];
 
 /// A value of type `numeric`. `==` also compares the scale, so use [`Numeric::compare`] for SQL's equality.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -182,11 +187,11 @@ impl Numeric {
     /// 22003 for overflow or underflow.
     pub fn to_f64(&self) -> Result<f64> {
         // One division of two exactly represented numbers is correctly rounded.
-        if let Some((mantissa, scale @ 0..=22)) = self.inline_parts()
+        if let Some((mantissa, scale)) = self.inline_parts()
             && mantissa.unsigned_abs() < (1 << f64::MANTISSA_DIGITS)
-            && let Some(divisor) = scale_up(1, scale)
+            && let Some(divisor) = EXACT_POWERS_OF_TEN.get(scale as usize)
         {
-            return Ok(mantissa as f64 / divisor as f64);
+            return Ok(mantissa as i64 as f64 / divisor);
         }
         float::parse_f64(&self.to_string())
     }
@@ -450,7 +455,8 @@ impl Numeric {
         self.check_divisor(other)?;
         let inline = self.inline_parts().zip(other.inline_parts()).and_then(|((a, a_scale), (b, b_scale))| {
             let shift = scale + b_scale - a_scale;
-            Numeric::inline(divide(&scale_up(a, shift.max(0))?, &scale_up(b, (-shift).max(0))?, rounding), scale)
+            let (dividend, divisor) = (scale_up(a, shift.max(0))?, scale_up(b, (-shift).max(0))?);
+            Numeric::inline(divide_inline(dividend, divisor, rounding), scale)
         });
         inline.map_or_else(|| self.combine(other, |a, b| a.div(b, scale, rounding), |a, b| a / b), Ok)
     }
@@ -461,7 +467,7 @@ impl Numeric {
             if scale >= current {
                 return Numeric::inline(scale_up(mantissa, scale - current)?, scale);
             }
-            let rounded = divide(&mantissa, &scale_up(1, current - scale)?, rounding);
+            let rounded = divide_inline(mantissa, scale_up(1, current - scale)?, rounding);
             Numeric::inline(scale_up(rounded, (-scale).max(0))?, scale.max(0))
         });
         inline
