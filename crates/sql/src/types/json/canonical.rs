@@ -64,8 +64,22 @@ impl<'a> Canonical<'a> {
         if self.kind() != Kind::Object {
             return None;
         }
-        let mut candidates = self.items().take_while(|(own, _)| own.len() <= key.len());
-        candidates.find(|(own, _)| *own == key).map(|(_, value)| value)
+        let (bytes, mut position) = (self.text.as_bytes(), 1);
+        // After the last member, the position is beyond the text.
+        while bytes.get(position) == Some(&b'"') {
+            let key_end = find_special(bytes, position + 1)?;
+            let own = &bytes[position + 1..key_end];
+            if own.len() > key.len() {
+                break;
+            }
+            let start = key_end + KEY_END.len();
+            let (end, depth) = scan(bytes, start, MAX_LEVELS)?;
+            if own == key.as_bytes() {
+                return Some(Canonical { text: &self.text[start..end], depth });
+            }
+            position = end + ", ".len();
+        }
+        None
     }
 
     /// Returns the contents of a string, or the text of any other value.
@@ -81,7 +95,7 @@ impl<'a> Canonical<'a> {
 const KEY_END: &[u8] = b"\": ";
 
 /// Returns the end and the depth of the value at `start`, which may have `levels` levels.
-#[inline]
+#[inline(always)]
 fn scan(bytes: &[u8], start: usize, levels: usize) -> Option<(usize, usize)> {
     let end = match &bytes[start..] {
         [b'"', ..] => string_end(bytes, start)?,
@@ -93,7 +107,9 @@ fn scan(bytes: &[u8], start: usize, levels: usize) -> Option<(usize, usize)> {
     Some((end, 0))
 }
 
-/// Like [`scan`], for an array or an object whose items may have `levels` levels.
+/// Like [`scan`], for an array or an object whose items may have `levels` levels. The recursion passes through
+/// this function, so that a scalar needs no call.
+#[inline(never)]
 fn scan_items(bytes: &[u8], start: usize, levels: usize) -> Option<(usize, usize)> {
     let is_object = bytes[start] == b'{';
     let close = if is_object { b'}' } else { b']' };
