@@ -16,7 +16,7 @@ use atoll_sql::types::{
     Array, Date, Datum, Jsonb, NO_MODIFIER, Numeric, Settings, Time, Timestamp, TimestampTz, Type, unpadded,
 };
 use datafusion::arrow::array::{Array as _, ArrayRef, AsArray};
-use datafusion::arrow::datatypes::{Float64Type, Int32Type, Int64Type, TimestampMicrosecondType};
+use datafusion::arrow::datatypes::{Float64Type, Int16Type, Int32Type, Int64Type, TimestampMicrosecondType};
 
 /// What PostgreSQL adds to the modifiers of `character`, `character varying` and `numeric`.
 const MODIFIER_OFFSET: i32 = 4;
@@ -142,6 +142,7 @@ pub fn from_stored(value: Value, ty: &SqlType) -> Result<Datum> {
 pub(crate) fn from_array(array: &ArrayRef, ty: &SqlType) -> Result<Vec<Datum>> {
     let array = crate::rows::cast_to_sql_type(array, ty)?;
     Ok(match ty {
+        SqlType::Int2 => array.as_primitive::<Int16Type>().iter().map(Datum::from).collect(),
         SqlType::Int4 => array.as_primitive::<Int32Type>().iter().map(Datum::from).collect(),
         SqlType::Int8 => array.as_primitive::<Int64Type>().iter().map(Datum::from).collect(),
         SqlType::Float8 => array.as_primitive::<Float64Type>().iter().map(Datum::from).collect(),
@@ -155,15 +156,24 @@ pub(crate) fn from_array(array: &ArrayRef, ty: &SqlType) -> Result<Vec<Datum>> {
         SqlType::Text | SqlType::Varchar(_) => array.as_string::<i32>().iter().map(Datum::from).collect(),
         SqlType::Exact(ExactType::Numeric(_)) => {
             let parse = |text: Option<&str>| text.map_or(Ok(Datum::Null), |text| Numeric::parse(text).map(Datum::from));
-            return array.as_string::<i32>().iter().map(parse).collect();
+            collect_column(array.as_string::<i32>().iter().map(parse))?
         }
         SqlType::Exact(_) | SqlType::Jsonb => {
             let (ty, settings) = (type_of(ty)?, Settings::default());
             let parse = |text: Option<&str>| text.map_or(Ok(Datum::Null), |text| Datum::parse(text, &ty, &settings));
-            return array.as_string::<i32>().iter().map(parse).collect();
+            collect_column(array.as_string::<i32>().iter().map(parse))?
         }
-        _ => return (0..array.len()).map(|row| from_stored(crate::rows::read(&array, row, ty)?, ty)).collect(),
+        _ => collect_column((0..array.len()).map(|row| from_stored(crate::rows::read(&array, row, ty)?, ty)))?,
     })
+}
+
+/// Collects values with one allocation. `collect` loses the length of an iterator over results.
+pub(crate) fn collect_column(values: impl Iterator<Item = Result<Datum>>) -> Result<Vec<Datum>> {
+    let mut column = Vec::with_capacity(values.size_hint().0);
+    for value in values {
+        column.push(value?);
+    }
+    Ok(column)
 }
 
 /// Returns the scale that a number has without its trailing zeros.

@@ -8,7 +8,7 @@ use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, UNCONSTRAINED_SC
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, FromDatum, Numeric, Settings, Type};
 use datafusion::arrow::array::{
-    ArrayRef, AsArray, BinaryBuilder, BooleanArray, Decimal128Array, Int32Array, Int64Array, StringArray,
+    ArrayRef, AsArray, BinaryBuilder, BooleanArray, Decimal128Array, Float64Array, Int32Array, Int64Array, StringArray,
 };
 use datafusion::arrow::datatypes::{DataType, Decimal128Type, Int32Type};
 use serde::{Deserialize, Serialize};
@@ -150,12 +150,13 @@ impl Codec {
             Form::Printed(ty) => {
                 let parse = |text: &str| Datum::parse(text, ty, &datums::STORED_FORM);
                 let texts = rows::cast_to_sql_type(array, &SqlType::Text)?;
-                texts.as_string::<i32>().iter().map(|text| text.map_or(Ok(Datum::Null), parse)).collect()
+                datums::collect_column(texts.as_string::<i32>().iter().map(|text| text.map_or(Ok(Datum::Null), parse)))
             }
             Form::Encoded => {
-                let decode = |bytes| Datum::decode(bytes, &self.ty.into(), settings);
+                let ty: Type = self.ty.into();
+                let decode = |bytes| Datum::decode(bytes, &ty, settings);
                 let values = array.as_binary_opt::<i32>().ok_or_else(mismatch)?;
-                values.iter().map(|bytes| bytes.map_or(Ok(Datum::Null), decode)).collect()
+                datums::collect_column(values.iter().map(|bytes| bytes.map_or(Ok(Datum::Null), decode)))
             }
             Form::Decimal(Digits { scale, .. }, display) => {
                 let values = array.as_primitive_opt::<Decimal128Type>().filter(|values| values.scale() == *scale);
@@ -224,6 +225,9 @@ fn plain_array(ty: &SqlType, values: &[Datum]) -> Option<ArrayRef> {
         }
         SqlType::Int8 if all(|value| matches!(value, Datum::Int8(_))) => {
             Arc::new(read::<i64>(values).collect::<Int64Array>())
+        }
+        SqlType::Float8 if all(|value| matches!(value, Datum::Float8(value) if !value.is_nan())) => {
+            Arc::new(read::<f64>(values).collect::<Float64Array>())
         }
         SqlType::Text if all(|value| matches!(value, Datum::Text(_))) => {
             Arc::new(read::<&str>(values).collect::<StringArray>())
