@@ -82,8 +82,10 @@ impl<'a> AdjacentGroups<'a> {
                 if !input.advance(m).await? {
                     return Ok(None);
                 }
-                let row = InputRow::read(m, self.aggregate).await?;
-                Ok(Some((group_key(self.aggregate, 0, &row)?, row)))
+                let (mut key, mut row) = (Vec::new(), InputRow::default());
+                row.read(m, self.aggregate).await?;
+                group_key(self.aggregate, 0, &row, &mut key)?;
+                Ok(Some((key, row)))
             }
             GroupedInput::Deferred(rows) => {
                 m.step().await?;
@@ -116,12 +118,12 @@ impl<'a> Operator<'a> for AdjacentGroups<'a> {
     }
 }
 
-/// Returns the index of a grouping set, followed by the key of the row's group in that set.
-fn group_key(aggregate: &Aggregate, set: usize, row: &InputRow) -> Result<Vec<u8>> {
-    let mut key = Vec::with_capacity(2 * buffer::INITIAL_KEY_BYTES);
+/// Sets `key` to the index of a grouping set, followed by the key of the row's group in that set.
+fn group_key(aggregate: &Aggregate, set: usize, row: &InputRow, key: &mut Vec<u8>) -> Result<()> {
+    key.clear();
+    key.reserve(2 * buffer::INITIAL_KEY_BYTES);
     key.extend(set.to_be_bytes());
-    aggregate.sets[set].iter().try_for_each(|index| row.keys[*index].append_key(&mut key))?;
-    Ok(key)
+    aggregate.sets[set].iter().try_for_each(|index| row.keys[*index].append_key(key))
 }
 
 /// The rows in [`State::Collecting`] of some groups.
@@ -169,22 +171,33 @@ impl Collected {
 }
 
 /// What an aggregate reads from one row.
+#[derive(Default)]
 struct InputRow {
     keys: Vec<Datum>,
-    /// For each call, the result of [`row_of`].
+    /// For each call, the arguments and sort values, or `None` if the filter rejects the row.
     calls: Vec<Option<Vec<Datum>>>,
 }
 
 impl InputRow {
-    async fn read<'a>(m: &mut Machine<'a>, aggregate: &'a Aggregate) -> Result<InputRow> {
-        let (mut keys, mut calls) = (Vec::new(), Vec::new());
+    /// Replaces the values with those of the current row, and reuses their vectors.
+    async fn read<'a>(&mut self, m: &mut Machine<'a>, aggregate: &'a Aggregate) -> Result<()> {
+        self.keys.clear();
         for (_, key) in &aggregate.keys {
-            keys.push(evaluate(m, key).await?);
+            self.keys.push(evaluate(m, key).await?);
         }
-        for (_, call) in &aggregate.calls {
-            calls.push(row_of(m, call).await?);
+        self.calls.resize(aggregate.calls.len(), None);
+        for (index, (_, call)) in aggregate.calls.iter().enumerate() {
+            if !allows(m, call.filter.as_ref()).await? {
+                self.calls[index] = None;
+                continue;
+            }
+            let values = self.calls[index].get_or_insert_default();
+            values.clear();
+            for expr in call.call.arguments.iter().chain(&call.sort_values) {
+                values.push(evaluate(m, expr).await?);
+            }
         }
-        Ok(InputRow { keys, calls })
+        Ok(())
     }
 
     /// Returns the keys, and for each call either NULL, or the number of its values followed by them.
@@ -293,20 +306,24 @@ async fn read_groups<'a>(
     deferred: &mut Option<Sorter>,
 ) -> Result<Vec<GroupTable>> {
     let mut sets: Vec<GroupTable> = aggregate.sets.iter().map(|_| Default::default()).collect();
+    let (mut row, mut key) = (InputRow::default(), Vec::<u8>::new());
     while input.advance(m).await? {
-        let (row, mut is_full) = (InputRow::read(m, aggregate).await?, false);
+        row.read(m, aggregate).await?;
+        let mut is_full = false;
         for (set, (groups, by_key)) in sets.iter_mut().enumerate() {
-            let key = group_key(aggregate, set, &row)?;
+            group_key(aggregate, set, &row, &mut key)?;
+            let known = by_key.get(&key).copied();
             // The first group is never deferred, because an empty set without a group gets one below.
             if let Some(sorter) = deferred.as_mut()
                 && !groups.is_empty()
-                && !by_key.contains_key(&key)
+                && known.is_none()
             {
-                Box::pin(sorter.push(m, key, row.flatten())).await?;
+                Box::pin(sorter.push(m, key.clone(), row.flatten())).await?;
                 continue;
             }
-            let index = *by_key.entry(key).or_insert(groups.len());
-            if index == groups.len() {
+            let index = known.unwrap_or(groups.len());
+            if known.is_none() {
+                by_key.insert(key.clone(), index);
                 groups.push(Group::new(aggregate, set, index, row.keys.clone())?);
                 let counted = count_group(usage, &row);
                 if m.must_spill(usage, counted)? && deferred.is_none() {
@@ -331,13 +348,6 @@ async fn read_groups<'a>(
 fn count_group(usage: &mut Usage, row: &InputRow) -> Result<()> {
     usage.add(&[], &row.keys)?;
     row.calls.iter().try_for_each(|values| usage.add(&[], values.as_deref().unwrap_or_default()))
-}
-
-/// Returns the arguments and sort values for the current row, or `None` if the filter rejects it.
-async fn row_of<'a>(m: &mut Machine<'a>, call: &'a AggregateCall) -> Result<Option<Vec<Datum>>> {
-    let Some(mut row) = filtered_arguments(m, &call.call, call.filter.as_ref()).await? else { return Ok(None) };
-    row.extend(evaluate_all(m, &call.sort_values).await?);
-    Ok(Some(row))
 }
 
 pub(super) async fn filtered_arguments<'a>(
