@@ -35,6 +35,13 @@ impl Arguments {
         self.values.resize(self.width * self.is_accepted.len(), Datum::Null);
     }
 
+    /// Adds the arguments of the next row, which are at the given positions of `row`.
+    pub fn push_columns(&mut self, row: &[Datum], positions: &[usize]) {
+        debug_assert_eq!(positions.len(), self.width);
+        self.is_accepted.push(true);
+        self.values.extend(positions.iter().map(|position| row[*position].clone()));
+    }
+
     /// Returns `None` if there is no such row, or if the filter rejects it.
     pub fn of(&self, row: usize) -> Option<&[Datum]> {
         self.is_accepted.get(row).filter(|is_accepted| **is_accepted)?;

@@ -76,9 +76,14 @@ impl<'a> Partitions<'a> {
         self.position = 0;
         for ((_, call), frames) in window.calls.iter().zip(&self.frames) {
             let mut arguments = Arguments::new(call.call.arguments.len(), rows.len());
+            let positions = argument_positions(call, &self.columns);
             for (_, values) in &rows {
-                m.set_row(&self.columns, values);
-                arguments.push(aggregate::filtered_arguments(m, &call.call, call.filter.as_ref()).await?);
+                if let Some(positions) = &positions {
+                    arguments.push_columns(values, positions);
+                } else {
+                    m.set_row(&self.columns, values);
+                    arguments.push(aggregate::filtered_arguments(m, &call.call, call.filter.as_ref()).await?);
+                }
             }
             count_memory(&mut self.usage, call, &arguments, rows.len())?;
             self.computations.push(Computation::new(m, call, frames.clone(), arguments, rows.len())?);
@@ -112,8 +117,21 @@ impl<'a> Operator<'a> for Partitions<'a> {
             m.set(*column, result);
         }
         self.position += 1;
-        Ok(self.rows.next().map(|(_, values)| m.set_row(&self.columns, &values)).is_some())
+        let Some((_, values)) = self.rows.next() else { return Ok(false) };
+        for (column, value) in self.columns.iter().zip(values) {
+            m.set(*column, value);
+        }
+        Ok(true)
     }
+}
+
+/// Returns the positions of a call's arguments in `columns`, if they are all there and the call has no filter.
+fn argument_positions(call: &WindowCall, columns: &[ColumnId]) -> Option<Vec<usize>> {
+    if call.filter.is_some() {
+        return None;
+    }
+    let arguments = call.call.arguments.iter();
+    arguments.map(|argument| columns.iter().position(|column| argument.as_column() == Some(*column))).collect()
 }
 
 /// Counts the memory of a call's arguments. The contents of a column have been counted with their row.
