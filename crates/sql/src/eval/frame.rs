@@ -38,6 +38,8 @@ impl Partition {
 struct Edge<'a> {
     bound: &'a FrameBound<FrameOffset>,
     distance: Datum,
+    /// For RANGE with an offset, the code that compares with it.
+    in_range: Option<Implementation>,
     is_end: bool,
     /// For RANGE with an offset, the result for the previous row.
     position: usize,
@@ -74,9 +76,10 @@ impl<'a> Frames<'a> {
 impl<'a> Edge<'a> {
     async fn new(m: &mut Machine<'a>, frame: &'a Frame<FrameOffset>, is_end: bool) -> Result<Self> {
         let (bound, which) = if is_end { (&frame.end, "ending") } else { (&frame.start, "starting") };
-        let mut distance = Datum::Null;
+        let (mut distance, mut in_range) = (Datum::Null, None);
         if let FrameBound::Preceding(offset) | FrameBound::Following(offset) = bound {
             distance = evaluate(m, &offset.distance).await?;
+            in_range = offset.in_range.and_then(functions::lookup);
             if distance.is_null() {
                 let message = format!("frame {which} offset must not be null");
                 return Err(Error::new(ErrorKind::NullValueNotAllowed, message));
@@ -86,7 +89,7 @@ impl<'a> Edge<'a> {
                 return Err(Error::new(ErrorKind::InvalidFrameOffset, message));
             }
         }
-        Ok(Edge { bound, distance, is_end, position: 0 })
+        Ok(Edge { bound, distance, in_range, is_end, position: 0 })
     }
 
     /// Returns the index of the frame's first row, or that after its last row.
@@ -121,7 +124,7 @@ impl<'a> Edge<'a> {
             let peers = partition.peers(row);
             return Ok(self.position < if self.is_end { peers.end } else { peers.start });
         }
-        let Some(Implementation::Scalar(in_range)) = offset.in_range.and_then(functions::lookup) else {
+        let Some(Implementation::Scalar(in_range)) = self.in_range else {
             return Err(Error::internal("a RANGE frame has no in_range function"));
         };
         let descending = partition.order.descending;
