@@ -251,7 +251,8 @@ impl Backend for TransactionBackend<'_> {
         let is_serializable = self.cx.txn.options().isolation == Isolation::Serializable;
         // A lookup may have to ask all fragments.
         let rows = ROWS_PER_ROUND_TRIP + 2 * LookupCost::LOCAL.rows * table.fragments.len() as u64;
-        LookupCost { rows, min_lookups: if is_serializable { LookupCost::LOCAL.min_lookups } else { 0 } }
+        let min_lookups = if is_serializable { LookupCost::LOCAL.min_lookups } else { 0 };
+        LookupCost { rows, min_lookups, is_remote: true }
     }
 
     fn batches_lookups(&self, table: &algebra::Table) -> bool {

@@ -87,11 +87,13 @@ pub struct LookupCost {
     pub rows: u64,
     /// The number of lookups before a scan may read rows that it does not need.
     pub min_lookups: u64,
+    /// True if a lookup can take a round trip to another server.
+    pub is_remote: bool,
 }
 
 impl LookupCost {
     /// The cost for a table on this node.
-    pub const LOCAL: LookupCost = LookupCost { rows: 16, min_lookups: 64 };
+    pub const LOCAL: LookupCost = LookupCost { rows: 16, min_lookups: 64, is_remote: false };
 }
 
 /// A request to lock a row.

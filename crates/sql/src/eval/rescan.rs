@@ -21,9 +21,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The run from which the cost of a scan is counted.
 pub(super) const MIN_RUNS: u64 = 16;
 /// The cost below which no index is built, however small the table is.
-const MIN_COST: u64 = 2048;
-/// The cost of a row that is found through a stored index.
-const INDEXED_ROW_COST: u64 = 4;
+const MIN_COST: u64 = 2560;
+/// The cost of a row that is found through a stored index, which is that of finding a row by its key.
+const INDEXED_ROW_COST: u64 = LookupCost::LOCAL.rows / 2;
+/// The cost of copying a row of a local table. A remote row counts as one, because avoiding requests matters more.
+const COPIED_ROW_COST: u64 = 4;
+/// The number of rows that a local scan below a LIMIT may read ahead. They count as part of starting the scan.
+const READ_AHEAD_ROWS: u64 = 16;
 /// A scan that has run this often is expected to run `BULK_FACTOR` times as often in all.
 const BULK_RUNS: u64 = 1024;
 const BULK_FACTOR: u64 = 4;
@@ -64,14 +68,14 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, run: Run<'_, 'a>) -> Result<Cu
     if let Some(max_rows) = plan_build(m, &run) {
         Box::pin(build(m, &run, max_rows)).await?;
     }
-    let state = &m.rescans[&run.key];
-    if let Some(cursor) = state.index().and_then(|index| index.read(run.scan, &run.request)) {
+    if let Some(cursor) = m.rescans[&run.key].index().and_then(|index| index.read(run.scan, &run.request)) {
         return Ok(cursor);
     }
-    let keys = run.request.order.len();
+    let (keys, has_limit) = (run.request.order.len(), run.request.expected_rows.is_some());
     let mut rows = m.backend.scan(run.request)?;
-    if let Rescan::Counting(cost) = state {
-        rows = Box::new(Counted { rows, count: Arc::clone(&cost.rows_read) });
+    if let Some(Rescan::Counting(cost)) = m.rescans.get_mut(&run.key) {
+        let free_rows = cost.start_run(has_limit && (keys == 0 || rows.sorted_prefix() > 0));
+        rows = Box::new(Counted { rows, free_rows, count: Arc::clone(&cost.rows_read) });
     }
     Ok(scan::stored(run.scan, rows, keys))
 }
@@ -111,6 +115,7 @@ pub(super) struct Cost {
     min_runs: u64,
     per_run: u64,
     per_row: u64,
+    is_remote: bool,
     /// The factor by which the cost counts after [`BULK_RUNS`].
     bulk_factor: u64,
     /// True if the scan searches or sorts by an index's computed value. A temporary index does not have that value.
@@ -140,6 +145,7 @@ impl Cost {
             min_runs: if is_lookup { lookup.min_lookups } else { MIN_RUNS },
             per_run,
             per_row,
+            is_remote: lookup.is_remote,
             bulk_factor,
             uses_computed_value: varying.iter().any(is_computed)
                 || run.request.order.iter().any(|(column, _)| is_computed(column)),
@@ -148,15 +154,26 @@ impl Cost {
         }
     }
 
+    /// Records whether a LIMIT can end a run early. Returns the number of its first rows that are not counted.
+    fn start_run(&mut self, ends_early: bool) -> u64 {
+        if self.is_remote || !ends_early {
+            return 0;
+        }
+        // Such runs need few of the rows that a build would copy, so the cost so far must justify it alone.
+        self.bulk_factor = 1;
+        READ_AHEAD_ROWS
+    }
+
     /// Implements [`plan_build`]. If the table has more rows than a build may read, the next one waits for that cost.
     fn allow_build(&mut self, runs: u64, table_rows: impl FnOnce() -> u64) -> Option<u64> {
         let cost = runs * self.per_run + self.rows_read.load(Ordering::Relaxed) * self.per_row;
-        let justified_rows = match runs {
+        let budget = match runs {
             // Each run may have to test all rows of the temporary index.
             _ if self.uses_computed_value => cost / runs,
             BULK_RUNS.. => cost * self.bulk_factor,
             _ => cost,
         };
+        let justified_rows = if self.is_remote { budget } else { budget / COPIED_ROW_COST };
         if runs < self.min_runs || cost < MIN_COST || justified_rows < self.min_rows {
             return None;
         }
@@ -172,6 +189,8 @@ impl Cost {
 /// Counts the rows that the backend returns, whether or not they are needed.
 struct Counted {
     rows: Box<dyn TableRows>,
+    /// The number of further rows that are not counted.
+    free_rows: u64,
     count: Arc<AtomicU64>,
 }
 
@@ -187,7 +206,9 @@ impl TableRows for Counted {
 
     async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
         let rows = self.rows.next_rows().await?;
-        self.count.fetch_add(rows.len() as u64, Ordering::Relaxed);
+        let free_rows = self.free_rows.min(rows.len() as u64);
+        self.free_rows -= free_rows;
+        self.count.fetch_add(rows.len() as u64 - free_rows, Ordering::Relaxed);
         Ok(rows)
     }
 }
@@ -196,17 +217,22 @@ impl TableRows for Counted {
 mod tests {
     use super::*;
 
-    /// Returns the runs at which builds start, if each reads too many rows.
-    fn builds(reported_rows: u64, uses_computed_value: bool) -> Vec<u64> {
-        let mut cost = Cost {
+    fn new_cost(is_remote: bool, uses_computed_value: bool) -> Cost {
+        Cost {
             min_runs: 64,
             per_run: 16,
             per_row: 1,
+            is_remote,
             bulk_factor: BULK_FACTOR,
             uses_computed_value,
             rows_read: Arc::default(),
             min_rows: 0,
-        };
+        }
+    }
+
+    /// Returns the runs at which builds for a remote table start, if each reads too many rows.
+    fn builds(reported_rows: u64, uses_computed_value: bool) -> Vec<u64> {
+        let mut cost = new_cost(true, uses_computed_value);
         (MIN_RUNS..10_000).filter(|runs| cost.allow_build(*runs, || reported_rows).is_some()).collect()
     }
 
@@ -220,6 +246,18 @@ mod tests {
 
     #[test]
     fn unknown_table_size_causes_few_builds() {
-        assert_eq!(builds(0, false), [128, 513, 1_024, 4_097]);
+        assert_eq!(builds(0, false), [160, 641, 1_024, 4_097]);
+    }
+
+    #[test]
+    fn local_table_is_copied_later_and_last_below_a_limit() {
+        let first_build = |is_remote: bool, ends_early: bool| {
+            let mut cost = new_cost(is_remote, false);
+            cost.start_run(ends_early);
+            (MIN_RUNS..100_000).find(|runs| cost.allow_build(*runs, || 128_000).is_some())
+        };
+        assert_eq!(first_build(true, true), Some(2_000));
+        assert_eq!(first_build(false, false), Some(8_000));
+        assert_eq!(first_build(false, true), Some(32_000));
     }
 }
