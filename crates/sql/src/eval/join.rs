@@ -53,6 +53,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
         left,
         columns,
         lookups: 0,
+        size: None,
         batch,
         table,
         candidates: Candidates::None,
@@ -74,6 +75,8 @@ struct Joined<'a> {
     /// If that table is within a view or a subquery, the right column and the value to look up.
     key: Option<(ColumnId, &'a Expr)>,
     lookups: u64,
+    /// The size of `indexed`, once it has been needed.
+    size: Option<TableSize>,
     batch: Option<Batch<'a>>,
     table: Option<Arc<HashTable<'a>>>,
     candidates: Candidates<'a>,
@@ -233,10 +236,10 @@ impl<'a> Joined<'a> {
     }
 
     /// Returns true until the lookups have cost as much as reading the table, or if the table is too large for memory.
-    fn prefers_lookup(&self, m: &Machine<'_>) -> bool {
+    fn prefers_lookup(&mut self, m: &Machine<'_>) -> bool {
         let Some(table) = self.indexed else { return false };
         self.lookups < MIN_LOOKUPS || {
-            let TableSize { rows, bytes } = m.backend.size(table);
+            let TableSize { rows, bytes } = *self.size.get_or_insert_with(|| m.backend.size(table));
             let in_memory =
                 bytes.saturating_add(rows.saturating_mul(((self.columns.len() + 4) * size_of::<Datum>()) as u64));
             self.lookups < rows / ROWS_PER_LOOKUP
