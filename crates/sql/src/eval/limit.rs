@@ -56,4 +56,8 @@ impl<'a> Operator<'a> for Limited<'a> {
         }
         Ok(found)
     }
+
+    fn try_next(&mut self, _m: &mut Machine<'a>) -> Option<bool> {
+        (self.remaining == 0 && self.last_key.is_none()).then_some(false)
+    }
 }
