@@ -25,6 +25,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 const MIN_BATCH_ROWS: usize = 16;
+/// The minimum for the first rows of one group in a local index, where a further batch takes no round trip.
+const MIN_GROUP_BATCH_ROWS: usize = 4;
 const MAX_BATCH_ROWS: usize = 1024;
 /// Maximum number of parts that are merged to produce an order. The rows of more parts are sorted instead.
 pub(super) const MAX_MERGED_PARTS: usize = 64;
@@ -154,6 +156,17 @@ impl TableScan {
         let order: Vec<SortKey> = (first_sort_column..positions.len()).zip(order).collect();
         let reverse = order.first().is_some_and(|(_, order)| order.descending);
         let is_mixed = !order.iter().all(|(_, order)| mixed_order::follows(*order, reverse));
+        let reads_local_group = request.expected_rows.is_some_and(|rows| rows < MIN_BATCH_ROWS)
+            && access.equality_columns > 0
+            && parts.len() == 1
+            && !(order.is_empty() || is_mixed || cx.is_external(table))
+            && !cx.is_remote(&stored.fragment(parts[0].fragment));
+        // An incremental sort needs one further row, to see that no more are tied.
+        let batch_size = match request.expected_rows {
+            Some(rows) if reads_local_group => (rows + 1).max(MIN_GROUP_BATCH_ROWS),
+            Some(rows) => rows.clamp(MIN_BATCH_ROWS, max_batch_rows),
+            None => max_batch_rows,
+        };
         let reader = Reader {
             source: cx.source(),
             stored: stored.clone(),
@@ -166,7 +179,7 @@ impl TableScan {
             order,
             mixed: is_mixed.then_some((access.equality_columns, fixed_keys)),
             reverse,
-            batch_size: request.expected_rows.map_or(max_batch_rows, |rows| rows.clamp(MIN_BATCH_ROWS, max_batch_rows)),
+            batch_size,
         };
         let sample = touched.first().filter(|_| !covers.is_empty() && access.equality_columns == 0);
         let other_rows = sample.map(|at| cx.statistics(table, *at).rows as usize);
