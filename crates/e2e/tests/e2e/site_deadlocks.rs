@@ -201,7 +201,17 @@ fn waiting_update_follows_row_to_another_fragment() {
             run(&mut mover, sql);
         }
         std::thread::scope(|scope| {
-            scope.spawn(|| run(&mut counter, "UPDATE t SET hits = hits + 1 WHERE id = 1"));
+            scope.spawn(|| {
+                let update = "UPDATE t SET hits = hits + 1 WHERE id = 1";
+                match counter.query(update) {
+                    Ok(_) => {}
+                    // Two databases share no snapshot, so a statement that reads both during a commit can fail.
+                    Err(Error::Sql { sqlstate, .. }) if sqlstate == "40001" && first != second => {
+                        run(&mut counter, update);
+                    }
+                    Err(error) => panic!("sites {first} and {second}: {error}"),
+                }
+            });
             std::thread::sleep(Duration::from_millis(400));
             run(&mut mover, "UPDATE t SET region = 1; COMMIT");
         });
