@@ -117,7 +117,7 @@ impl ColumnScan {
         filter_record_batch(&output, &self.select(input)?).map_err(|error| Error::internal(error.to_string()))
     }
 
-    pub(super) fn column_ids(&self) -> impl Iterator<Item = ColumnId> {
+    pub(crate) fn column_ids(&self) -> impl Iterator<Item = ColumnId> {
         self.input_columns.iter().map(|column| self.table.columns[*column].id)
     }
 

@@ -9,7 +9,7 @@ use super::corrupt;
 use super::footer::{Block, Footer, SegmentFile, Summary};
 use super::scan::{BlockRows, ChunkSource, ColumnScan};
 use super::statistics::Statistics;
-use crate::rows::{Cell, decode_cell, encode_value};
+use crate::rows::{Cell, RowReader, decode_cell, encode_value};
 use atoll_model::{ColumnId, Error, Result, SqlType};
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -138,6 +138,11 @@ impl Segment {
         scan.read(&mut BlockReader::new(self, block), block.rows.start, rows, deleted)
     }
 
+    /// Returns a reader for single cells of a block.
+    pub(crate) fn block(&self, block: usize) -> BlockReader<'_> {
+        BlockReader::new(self, &self.footer.blocks[block])
+    }
+
     /// Reads the sketches and the sample from the file.
     ///
     /// # Errors
@@ -173,7 +178,7 @@ pub(super) fn append_key_cell(cell: Cell<'_>, ty: &SqlType, key: &mut Vec<u8>) -
 }
 
 /// Loads each chunk of one block at most once, even if the cache does not admit it.
-struct BlockReader<'a> {
+pub(crate) struct BlockReader<'a> {
     segment: &'a Segment,
     block: &'a Block,
     file: Option<SegmentFile<'a>>,
@@ -183,6 +188,17 @@ struct BlockReader<'a> {
 impl<'a> BlockReader<'a> {
     fn new(segment: &'a Segment, block: &'a Block) -> Self {
         BlockReader { segment, block, file: None, loaded: vec![None; block.chunks.len()] }
+    }
+
+    /// Returns false only if the stored row `row` has the same cell in `column` as the row at `position`. The segment
+    /// must [cover](Segment::covers) the column.
+    pub(crate) fn differs(&mut self, position: u32, column: ColumnId, row: &[u8]) -> Result<bool> {
+        let (chunk, mut scratch) = (self.chunk(column)?, [0; 8]);
+        let own = match &chunk {
+            Some(chunk) => chunk.cell((position - self.block.rows.start) as usize, &mut scratch),
+            None => Cell::Missing,
+        };
+        Ok(own != RowReader::new(row)?.cell(column.0)?)
     }
 
     fn index_of(&self, column: ColumnId) -> Option<usize> {

@@ -43,16 +43,17 @@ impl BlockReader {
         view: &View,
     ) -> Result<Option<RecordBatch>> {
         let Some(patch) = patches.get(segment, block, view)? else { return Ok(None) };
-        let unchanged = segment.file.read(&self.scan, segment.file.block_rows(block), &patch.deleted)?;
-        if patch.positions.is_empty() {
+        let edits = patch.edits(&segment.file, block, &self.scan)?;
+        let unchanged = segment.file.read(&self.scan, segment.file.block_rows(block), &edits.deleted)?;
+        if edits.inserted.is_empty() {
             let empty = || RecordBatch::new_empty(self.scan.schema().clone());
             return Ok(Some(unchanged.map_or_else(empty, |rows| rows.batch)));
         }
         let changed = patch.rows(&self.codec, &self.scan, &self.input_schema)?;
         let Some(unchanged) = unchanged else { return self.scan.apply(&changed).map(Some) };
         let selected = self.scan.select(&changed)?;
-        let selected = selected.values().set_indices();
-        let runs = runs(selected.map(|row| (row, unchanged.rank(patch.positions[row]))), unchanged.batch.num_rows());
+        let selected = edits.inserted.into_iter().filter(|(row, _)| selected.value(*row));
+        let runs = runs(selected.map(|(row, position)| (row, unchanged.rank(position))), unchanged.batch.num_rows());
         if runs.len() == 1 {
             return Ok(Some(unchanged.batch));
         }

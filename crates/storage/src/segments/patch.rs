@@ -6,7 +6,7 @@
 //! Invariant: a cached patch contains no uncommitted row, no row from the undo log and no default of an added column.
 
 use super::segment::TrackedSegment;
-use crate::columns::ColumnScan;
+use crate::columns::{ColumnScan, Segment};
 use crate::kv::{Slice, View};
 use crate::rows::{BatchBuilder, TableCodec};
 use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
@@ -32,8 +32,34 @@ struct Change {
 impl Change {
     /// Estimates the memory of the change, including its decoded columns.
     fn bytes(&self) -> usize {
-        size_of::<Change>() + self.key.len() + 2 * self.row.as_ref().map_or(0, |row| row.len())
+        size_of::<(Change, Comparison)>() + self.key.len() + 2 * self.row.as_ref().map_or(0, |row| row.len())
     }
+}
+
+/// What scans have found out about the cells of a change. Each column has the bit of its ID.
+#[derive(Clone, Copy, Default)]
+struct Comparison {
+    /// The columns that have been compared with the segment.
+    known: u64,
+    different: u64,
+}
+
+impl Comparison {
+    /// An inserted or deleted row matters even to a scan without columns.
+    const WHOLE_ROW: Comparison = Comparison { known: u64::MAX, different: u64::MAX };
+
+    fn affects(self, columns: u64) -> bool {
+        self.different & columns != 0 || self.different == u64::MAX
+    }
+}
+
+/// The part of a patch that one scan must apply.
+#[derive(Default)]
+pub(super) struct Edits {
+    /// The positions of the segment's outdated rows, in order.
+    pub(super) deleted: Vec<u32>,
+    /// Indexes into [`Patch::rows`], each with the position in the segment before which the row belongs.
+    pub(super) inserted: Vec<(usize, u32)>,
 }
 
 /// The differences between a block and a view.
@@ -43,11 +69,11 @@ pub(super) struct Patch {
     as_of: u64,
     /// The changes in key order.
     changes: Vec<Change>,
+    /// One for each change.
+    comparisons: Mutex<Vec<Comparison>>,
     bytes: usize,
-    /// The positions of the segment's rows that were updated or deleted, in order.
-    pub(super) deleted: Vec<u32>,
-    /// For each row of the patch, the position in the segment before which it belongs.
-    pub(super) positions: Vec<u32>,
+    /// The number of changes that have a row.
+    row_count: usize,
     /// The columns that have been decoded.
     columns: Mutex<Vec<(ColumnId, SqlType, ArrayRef)>>,
 }
@@ -60,46 +86,79 @@ impl Patch {
         }
         let changes = Vec::with_capacity(self.changes.len() + keys.len());
         let mut patch = Patch { as_of: view.timestamp(), changes, ..Patch::default() };
-        let mut old = self.changes.iter().peekable();
+        let mut old = self.changes.iter().zip(self.comparisons.lock().clone()).peekable();
         for key in keys {
-            while let Some(change) = old.next_if(|change| change.key < key) {
-                patch.push(change.clone());
+            while let Some((change, comparison)) = old.next_if(|(change, _)| change.key < key) {
+                patch.push(change.clone(), comparison);
             }
-            let position = match old.next_if(|change| change.key == key) {
-                Some(change) => change.position,
+            let position = match old.next_if(|(change, _)| change.key == key) {
+                Some((change, _)) => change.position,
                 None => segment.file.search(&key)?,
             };
             // Copy the row, which would otherwise keep a block of the LSM tree in memory.
             let row = view.get(&key)?.map(|value| Slice::new(value.payload()));
-            patch.push(Change { key, position, row });
+            let is_update = position.is_ok() && row.is_some();
+            let comparison = if is_update { Comparison::default() } else { Comparison::WHOLE_ROW };
+            patch.push(Change { key, position, row }, comparison);
             if patch.bytes > MAX_BYTES {
                 return Ok(None);
             }
         }
-        old.for_each(|change| patch.push(change.clone()));
+        old.for_each(|(change, comparison)| patch.push(change.clone(), comparison));
         Ok((patch.bytes <= MAX_BYTES).then(|| Arc::new(patch)))
     }
 
-    fn push(&mut self, change: Change) {
-        self.deleted.extend(change.position.ok());
-        if change.row.is_some() {
-            self.positions.push(change.position.unwrap_or_else(|position| position));
-        }
+    fn push(&mut self, change: Change, comparison: Comparison) {
+        self.row_count += usize::from(change.row.is_some());
         self.bytes += change.bytes();
         self.changes.push(change);
+        self.comparisons.get_mut().push(comparison);
+    }
+
+    /// Returns the changes that a scan can observe. Most updates change few columns, and the segment still has the
+    /// current values of the others.
+    pub(super) fn edits(&self, file: &Segment, block: usize, scan: &ColumnScan) -> Result<Edits> {
+        let columns = scan.column_ids().try_fold(0, |bits, id| Some(bits | 1_u64.checked_shl(id.0.into())?));
+        let Some(columns) = columns.filter(|_| !self.changes.is_empty()) else { return Ok(self.edits_where(|_| true)) };
+        let (mut comparisons, mut cells, mut is_affected) = (self.comparisons.lock(), file.block(block), false);
+        for (change, comparison) in self.changes.iter().zip(comparisons.iter_mut()) {
+            while comparison.known & columns != columns
+                && !comparison.affects(columns)
+                && let (Ok(position), Some(row)) = (change.position, &change.row)
+            {
+                let id = (columns & !comparison.known).trailing_zeros() as u16;
+                comparison.different |= u64::from(cells.differs(position, ColumnId(id), row)?) << id;
+                comparison.known |= 1 << id;
+            }
+            is_affected |= comparison.affects(columns);
+        }
+        Ok(if is_affected { self.edits_where(|index| comparisons[index].affects(columns)) } else { Edits::default() })
+    }
+
+    fn edits_where(&self, applies: impl Fn(usize) -> bool) -> Edits {
+        let (mut edits, mut row) = (Edits::default(), 0);
+        for (index, change) in self.changes.iter().enumerate() {
+            if applies(index) {
+                let (Ok(position) | Err(position)) = change.position;
+                edits.deleted.extend(change.position.ok());
+                edits.inserted.extend(change.row.is_some().then_some((row, position)));
+            }
+            row += usize::from(change.row.is_some());
+        }
+        edits
     }
 
     /// Returns the rows of the patch with the input columns of a scan, which `schema` describes.
     pub(super) fn rows(&self, codec: &TableCodec, scan: &ColumnScan, schema: &SchemaRef) -> Result<RecordBatch> {
         let columns = scan.input_columns().iter().map(|position| self.column(codec, *position));
-        let options = RecordBatchOptions::new().with_row_count(Some(self.positions.len()));
+        let options = RecordBatchOptions::new().with_row_count(Some(self.row_count));
         RecordBatch::try_new_with_options(schema.clone(), columns.collect::<Result<_>>()?, &options)
             .map_err(|error| Error::internal(error.to_string()))
     }
 
     fn column(&self, codec: &TableCodec, position: usize) -> Result<ArrayRef> {
         let decode = || -> Result<ArrayRef> {
-            let mut builder = BatchBuilder::new(codec, &[position], self.positions.len())?;
+            let mut builder = BatchBuilder::new(codec, &[position], self.row_count)?;
             self.changes.iter().filter_map(|change| change.row.as_ref()).try_for_each(|row| builder.push(row))?;
             Ok(builder.finish()?.column(0).clone())
         };

@@ -1,7 +1,7 @@
 //! Tests when segments are built and dropped, and scans that run concurrently with commits.
 
 use crate::{Fixture, TestResult, automatic, file_count, full_scan, manual, rows_of, wait_until};
-use atoll_model::{Domain, ErrorKind, SqlType, Value};
+use atoll_model::{ColumnId, Domain, ErrorKind, SqlType, Value};
 use atoll_storage::columns::Filter;
 use atoll_storage::{Isolation, StoreOptions};
 use std::sync::Arc;
@@ -32,6 +32,30 @@ async fn only_outdated_segments_and_their_small_neighbors_are_rebuilt() -> TestR
     assert_eq!(after.iter().map(|segment| segment.rows).collect::<Vec<_>>(), [64, 64, 64, 64, 14]);
     assert_eq!(before.iter().zip(&after).map(|(a, b)| a.id == b.id).collect::<Vec<_>>(), [true, false, true, true]);
     assert_eq!((fixture.check()?, file_count(dir.path())?), (0, 5));
+    Ok(())
+}
+
+#[tokio::test]
+async fn scans_of_some_columns_see_each_change_of_a_row() -> TestResult {
+    for text_id in [3, 67] {
+        let dir = tempfile::tempdir()?;
+        let (mut fixture, mut table) = (Fixture::open(dir.path(), manual())?, crate::table());
+        (table.columns[2].id, table.next_column) = (ColumnId(text_id), text_id + 1);
+        fixture.define(table)?;
+        fixture.commit(0..256, Some(100)).await?;
+        fixture.segments.analyze(fixture.replica()).await?;
+        // With 100, no cell changes. With 103, the text of row 2 stays NULL.
+        for n in [Some(100), Some(103), Some(101), None, Some(100)] {
+            fixture.commit([2, 3], n).await?;
+            let txn = fixture.begin(Isolation::ReadCommitted);
+            for columns in [&[][..], &[0], &[2], &[0, 1]] {
+                let plan = full_scan(columns);
+                let expected = rows_of(fixture.codec.scan(&txn, &fixture.space, fixture.fragment, &plan)?)?;
+                assert_eq!(rows_of(fixture.scan(&txn, &plan, vec![])?)?, expected, "{columns:?} after {n:?}");
+            }
+            assert_eq!(fixture.check()?, 0, "changed rows are patched");
+        }
+    }
     Ok(())
 }
 
