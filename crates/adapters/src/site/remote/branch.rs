@@ -9,7 +9,8 @@ use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::locked_rows::LockedRowCache;
 use super::scan::Scan;
 use super::wire::{
-    BUFFERED_WRITES_VERSION, BranchStatus, Command, Definition, Outcome, ReplicaRef, Request, SHIPPING_VERSION,
+    BUFFERED_WRITES_VERSION, BranchStatus, Command, Definition, Outcome, ROW_SCAN_VERSION, ReplicaRef, Request,
+    SHIPPING_VERSION,
 };
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
@@ -22,7 +23,7 @@ use atoll_ports::session::BatchStream;
 use atoll_ports::shipping::{MAX_CACHED_ROWS, ShippedQuery, ShippedResult};
 use atoll_ports::site::{
     Branch, BranchOptions, CommitTiming, Drift, Isolation, KeyRange, LockMode, LockWait, LockedRow, Meta, ParentLookup,
-    PlacementCheck, PreparedName, Replica, RowChange, ScanRequest,
+    PlacementCheck, PreparedName, Replica, RowChange, RowStream, ScanRequest, scan_rows_in_batches,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -132,6 +133,18 @@ impl RemoteBranch {
         }
     }
 
+    /// Queues the request of a scan now, so that it precedes all later ones.
+    fn start_scan(
+        &self,
+        replica: &Replica,
+        scan: ScanRequest,
+        request: fn(ReplicaRef, ScanRequest) -> Request<'static>,
+    ) -> Result<Scan> {
+        let (table, batch_size) = (self.numbered_definition(replica), scan.batch_size);
+        let number = self.stream.enqueue_request(request(table.replica_ref(replica, &self.node.peer), scan))?;
+        Ok(Scan::new(self.stream.clone(), number, vec![table], Some(batch_size)))
+    }
+
     fn numbered_definition(&self, replica: &Replica) -> Arc<NumberedDefinition> {
         self.node.peer.definition_numbers.get_or_assign(&replica.table)
     }
@@ -236,11 +249,14 @@ impl Branch for RemoteBranch {
     }
 
     fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        let (table, batch_size) = (self.numbered_definition(replica), request.batch_size);
-        // Queue the request now, so that it precedes all later ones.
-        let number =
-            self.stream.enqueue_request(Request::Scan(table.replica_ref(replica, &self.node.peer), request))?;
-        Ok(Scan::new(self.stream.clone(), number, vec![table], Some(batch_size)).stream())
+        self.start_scan(replica, request, Request::Scan).map(Scan::batches)
+    }
+
+    fn scan_rows(&self, replica: &Replica, request: ScanRequest) -> Result<RowStream> {
+        if self.node.peer.protocol_version() < ROW_SCAN_VERSION {
+            return scan_rows_in_batches(request, |request| self.scan(replica, request));
+        }
+        self.start_scan(replica, request, Request::ScanRows).map(Scan::chunks)
     }
 
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
@@ -252,7 +268,7 @@ impl Branch for RemoteBranch {
             Ok::<_, Error>(replica_ref)
         })?;
         let number = self.stream.enqueue_request(Request::Query(Box::new(query)))?;
-        Ok(Scan::new(self.stream.clone(), number, tables, None).stream())
+        Ok(Scan::new(self.stream.clone(), number, tables, None).batches())
     }
 
     async fn share_views(&self, replicas: &[Replica], plan_format: &str) -> Result<Option<BranchViews>> {

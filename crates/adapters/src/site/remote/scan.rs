@@ -1,13 +1,14 @@
-//! The client side of a scan or query. Batches arrive as an Arrow IPC stream, with credit-based flow control.
+//! The client side of a scan or query. Batches arrive as an Arrow IPC stream or as rows, with credit-based flow
+//! control.
 
 use super::branch_stream::{BranchStream, gather_requests};
 use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::wire::{self, Command, SCAN_WINDOW, ScanFrameKind};
-use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
 use atoll_model::Result;
 use atoll_ports::session::BatchStream;
+use atoll_ports::site::{RowChunk, RowStream};
 use futures::{StreamExt as _, stream};
 use std::sync::Arc;
 
@@ -49,11 +50,22 @@ impl Scan {
         }
     }
 
-    pub(super) fn stream(self) -> BatchStream {
-        stream::try_unfold(self, |mut scan| async { Ok(scan.next().await?.map(|batch| (batch, scan))) }).boxed()
+    pub(super) fn batches(self) -> BatchStream {
+        let to_batch = |chunk: Result<RowChunk>| match chunk? {
+            RowChunk::Batch(batch) => Ok(batch),
+            RowChunk::Decoded { .. } => Err(wire::malformed_message(&"rows instead of a batch")),
+        };
+        self.chunks().map(to_batch).boxed()
     }
 
-    async fn next(&mut self) -> Result<Option<RecordBatch>> {
+    pub(super) fn chunks(self) -> RowStream {
+        stream::try_unfold(self, |mut scan| async { Ok(scan.next().await?.map(|chunk| (chunk, scan))) }).boxed()
+    }
+
+    async fn next(&mut self) -> Result<Option<RowChunk>> {
+        if self.is_finished {
+            return Ok(None);
+        }
         if !std::mem::replace(&mut self.is_started, true) {
             gather_requests().await;
         }
@@ -64,7 +76,7 @@ impl Scan {
         let response = self.branch_stream.next_response(self.request_number).await?;
         let mut rest = &response[..];
         let part: Result<ScanFrameKind> = wire::read(&mut rest)?;
-        self.is_finished = !matches!(part, Ok(ScanFrameKind::Batch));
+        self.is_finished = !matches!(part, Ok(ScanFrameKind::Batch | ScanFrameKind::Rows { is_last: false }));
         if part.as_ref().is_err_and(is_unknown_definition) {
             self.tables.iter().for_each(|table| table.mark_unsent());
         }
@@ -74,9 +86,12 @@ impl Scan {
             return Ok(None);
         }
         self.consumed += 1;
+        if let ScanFrameKind::Rows { is_last } = part {
+            return Ok(Some(RowChunk::Decoded { rows: wire::read(&mut rest)?, is_last }));
+        }
         let mut buffer = Buffer::from(response.slice(response.len() - rest.len()..));
         let batch = self.decoder.decode(&mut buffer).map_err(|e| wire::malformed_message(&e))?;
-        batch.map(Some).ok_or_else(|| wire::malformed_message(&"truncated batch"))
+        batch.map(RowChunk::Batch).map(Some).ok_or_else(|| wire::malformed_message(&"truncated batch"))
     }
 }
 

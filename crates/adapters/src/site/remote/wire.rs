@@ -41,6 +41,8 @@ pub(super) const LOCK_TIMEOUT_VERSION: u16 = 11;
 pub(super) const BUFFERED_WRITES_VERSION: u16 = 11;
 /// The first version with [`Request::Shipped`], [`Request::Call`] and [`Request::ApplyAndLockParents`].
 pub(super) const SHIPPING_VERSION: u16 = 11;
+/// The first version with [`Request::ScanRows`].
+pub(super) const ROW_SCAN_VERSION: u16 = 11;
 
 /// The flow control window: the number of a scan's batches that may be sent but not yet consumed.
 pub(super) const SCAN_WINDOW: u32 = 4;
@@ -173,6 +175,8 @@ pub(super) enum Request<'a> {
     /// `Option<Option<Row>>`: `None` if the row does not exist, and otherwise its new version if that is small. Since
     /// version 11.
     UpdateAndRead(ReplicaRef, Cow<'a, [Value]>, Cow<'a, [(usize, SiteExpr)]>),
+    /// Like [`Request::Scan`], but the response may also have [`ScanFrameKind::Rows`]. Since version 11.
+    ScanRows(ReplicaRef, ScanRequest),
 }
 
 impl Request<'_> {
@@ -306,6 +310,10 @@ mod stored {
 pub(super) enum ScanFrameKind {
     Batch,
     End,
+    /// A `Vec<Row>` follows. No `End` follows the last one.
+    Rows {
+        is_last: bool,
+    },
 }
 
 /// The state of a branch, reported with each response.

@@ -122,7 +122,7 @@ pub(super) async fn handle_branch_request(
         Request::Prepare(name) => {
             ResponseBody::Done(run_to_completion(async move { branch.prepare(&name).await }).await?)
         }
-        Request::Scan(..) | Request::Query(_) | Request::ShareViews(..) | Request::Site(_) => {
+        Request::Scan(..) | Request::ScanRows(..) | Request::Query(_) | Request::ShareViews(..) | Request::Site(_) => {
             return Err(Error::internal("unexpected request type for a branch call"));
         }
     })

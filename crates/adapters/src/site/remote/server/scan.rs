@@ -7,9 +7,10 @@ use crate::site::remote::frames::Outbox;
 use crate::site::remote::wire::{self, SCAN_WINDOW, ScanFrameKind};
 use arrow_array::RecordBatch;
 use arrow_ipc::writer::StreamEncoder;
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, Row};
 use atoll_ports::session::BatchStream;
-use futures::{FutureExt as _, StreamExt as _};
+use atoll_ports::site::{RowChunk, RowStream};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
@@ -52,14 +53,18 @@ pub(super) struct ScanChunk {
 /// Encodes a scan's batches as frames.
 struct BatchWriter {
     number: u64,
-    stream: BatchStream,
+    stream: RowStream,
     encoder: Option<StreamEncoder>,
+}
+
+pub(super) fn into_chunks(batches: BatchStream) -> RowStream {
+    batches.map_ok(RowChunk::Batch).boxed()
 }
 
 /// Starts a scan. Writes the batches that are available immediately, and spawns a task if there may be more.
 pub(super) fn begin(
     number: u64,
-    stream: Result<BatchStream>,
+    stream: Result<RowStream>,
     batch_size: usize,
     out: &mut Outbox,
     batch_sender: &mpsc::Sender<ScanChunk>,
@@ -73,7 +78,11 @@ pub(super) fn begin(
         let Some(next) = batches.stream.next().now_or_never() else { break };
         // A full batch suggests a large scan. Continuing it here would delay the branch's other requests, so the task
         // reads the rest.
-        let is_full = matches!(&next, Some(Ok(batch)) if batch.num_rows() >= batch_size);
+        let is_full = match &next {
+            Some(Ok(RowChunk::Batch(batch))) => batch.num_rows() >= batch_size,
+            Some(Ok(RowChunk::Decoded { rows, .. })) => rows.len() >= batch_size,
+            _ => false,
+        };
         if !batches.write(next, out)? {
             return Ok(None);
         }
@@ -88,7 +97,7 @@ pub(super) fn begin(
 /// Starts a query entirely in a task, so that its computation does not delay the branch's other requests.
 pub(super) fn spawn_query(
     number: u64,
-    stream: Result<BatchStream>,
+    stream: Result<RowStream>,
     out: &mut Outbox,
     batch_sender: &mpsc::Sender<ScanChunk>,
 ) -> Result<Option<ScanTask>> {
@@ -121,9 +130,10 @@ async fn stream_batches(mut batches: BatchWriter, credit: Arc<Semaphore>, sender
 
 impl BatchWriter {
     /// Writes the next batch, error or end marker. Returns false if the scan has ended.
-    fn write(&mut self, next: Option<Result<RecordBatch>>, out: &mut Outbox) -> Result<bool> {
+    fn write(&mut self, next: Option<Result<RowChunk>>, out: &mut Outbox) -> Result<bool> {
         let written = match next {
-            Some(Ok(batch)) => self.write_batch(&batch, out).map(|()| true),
+            Some(Ok(RowChunk::Decoded { rows, is_last })) => self.write_rows(&rows, is_last, out).map(|()| !is_last),
+            Some(Ok(RowChunk::Batch(batch))) => self.write_batch(&batch, out).map(|()| true),
             Some(Err(error)) => Err(error),
             None => write_final_frame(self.number, &Ok(ScanFrameKind::End), out).map(|()| false),
         };
@@ -131,6 +141,10 @@ impl BatchWriter {
             Ok(has_more) => Ok(has_more),
             Err(error) => write_error(self.number, &error, out).map(|()| false),
         }
+    }
+
+    fn write_rows(&self, rows: &[Row], is_last: bool, out: &mut Outbox) -> Result<()> {
+        out.push_frame(|to| wire::write(&(self.number, Ok::<_, Error>(ScanFrameKind::Rows { is_last }), rows), to))
     }
 
     fn write_batch(&mut self, batch: &RecordBatch, out: &mut Outbox) -> Result<()> {

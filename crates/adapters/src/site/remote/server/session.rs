@@ -18,7 +18,7 @@ use crate::site::remote::wire::{
 };
 use atoll_model::{Error, Result, SiteEngine};
 use atoll_ports::exchange::BranchViews;
-use atoll_ports::site::Branch;
+use atoll_ports::site::{Branch, RowStream};
 use atoll_ports::transport::RpcStream;
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -165,7 +165,7 @@ impl StreamSession {
     async fn execute(&mut self, command: Command<'static>) -> Result<()> {
         if let Some(error) = self.write_failure.clone() {
             match &command {
-                Command::Request(number, Request::Scan(..) | Request::Query(_)) => {
+                Command::Request(number, Request::Scan(..) | Request::ScanRows(..) | Request::Query(_)) => {
                     return scan::write_error(*number, &error, &mut self.out);
                 }
                 Command::Request(number, _) => return self.respond(*number, &Err(error)),
@@ -222,16 +222,19 @@ impl StreamSession {
                 let size = request.batch_size;
                 let stream =
                     self.server.definitions.replica(replica_ref).and_then(|replica| branch.scan(&replica, request));
-                if let Some(scan) = scan::begin(number, stream, size, &mut self.out, &self.batch_sender)? {
-                    self.scans.insert(number, scan);
-                }
+                self.begin_scan(number, stream.map(scan::into_chunks), size)?;
+            }
+            Command::Request(number, Request::ScanRows(replica_ref, request)) => {
+                let (branch, size) = (self.branch().await?, request.batch_size);
+                let replica = self.server.definitions.replica(replica_ref);
+                self.begin_scan(number, replica.and_then(|replica| branch.scan_rows(&replica, request)), size)?;
             }
             Command::Request(number, Request::Query(query)) => {
                 let branch = self.branch().await?;
                 let server = &self.server;
                 // Wait until the query has started, so that it does not see the writes of later commands.
                 let stream = match query.map_replicas(|replica_ref| server.definitions.replica(replica_ref)) {
-                    Ok(query) => server.host.query(&branch, query).await,
+                    Ok(query) => server.host.query(&branch, query).await.map(scan::into_chunks),
                     Err(error) => Err(error),
                 };
                 if let Some(scan) = scan::spawn_query(number, stream, &mut self.out, &self.batch_sender)? {
@@ -254,6 +257,13 @@ impl StreamSession {
                     requests::handle_branch_request(self.server.clone(), self.sender.incarnation, branch, request);
                 self.call(number, response.map(move |response| (number, response)).boxed())?;
             }
+        }
+        Ok(())
+    }
+
+    fn begin_scan(&mut self, number: u64, stream: Result<RowStream>, batch_size: usize) -> Result<()> {
+        if let Some(scan) = scan::begin(number, stream, batch_size, &mut self.out, &self.batch_sender)? {
+            self.scans.insert(number, scan);
         }
         Ok(())
     }
