@@ -75,6 +75,10 @@ impl SiteHost for GroupHost {
         }
     }
 
+    fn is_likely_short(&self, query: &ShippedQuery) -> bool {
+        self.plans.is_likely_short(query)
+    }
+
     async fn run_call(&self, branch: &Arc<dyn Branch>, call: &ShippedCall) -> CallOutcome {
         let (node, database) = (self.term.read().1.upgrade(), self.database.read().as_ref().and_then(Weak::upgrade));
         match node.zip(database) {

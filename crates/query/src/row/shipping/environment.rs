@@ -3,7 +3,7 @@
 //! The host cancels a query by dropping its future, which is possible only when the query yields. A single expression
 //! cannot yield, so a long one is left to the session's node, where it sees the cancel request and the timeout.
 //!
-//! Invariant: a shipped query stops at its first check after [`MAX_POLL_TIME`] without yielding.
+//! Invariant: a shipped query stops at its first check after at most [`MAX_POLL_TIME`] without yielding.
 
 use super::plan::Arguments;
 use crate::clock;
@@ -14,9 +14,12 @@ use atoll_sql::types::{Settings, TimestampTz};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Instant;
 
 const MAX_POLL_TIME: Duration = Duration::from_millis(500);
+/// The limit on an event loop, whose other tasks no thread can take over.
+const MAX_INLINE_POLL_TIME: Duration = Duration::from_millis(50);
 
 pub(super) struct HostEnvironment {
     settings: Settings,
@@ -64,8 +67,9 @@ impl Environment for HostEnvironment {
     }
 
     fn check_interrupt(&self) -> Result<()> {
-        if self.remaining_checks.fetch_sub(1, Ordering::Relaxed) <= 0 || self.polled_at.lock().elapsed() > MAX_POLL_TIME
-        {
+        let is_inline = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
+        let limit = if is_inline { MAX_INLINE_POLL_TIME } else { MAX_POLL_TIME };
+        if self.remaining_checks.fetch_sub(1, Ordering::Relaxed) <= 0 || self.polled_at.lock().elapsed() > limit {
             return Err(Error::internal("the query has exceeded the budget of a shipped query"));
         }
         check_time_slice(std::time::Instant::now())

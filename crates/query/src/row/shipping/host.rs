@@ -1,6 +1,7 @@
 //! Runs the queries that other nodes ship to this node's replica groups.
 //!
-//! A query runs in the task of its branch's stream, which is on the runtime for statements.
+//! A query runs in the task of its branch's stream. That is on the runtime for statements, unless the query's recent
+//! runs were short.
 //!
 //! Invariant: only the errors of locks and of the site are returned. Any other declines the query, because a message
 //! does not carry all fields of an error.
@@ -9,9 +10,9 @@ use super::backend::BranchBackend;
 use super::environment::HostEnvironment;
 use super::plan::{Arguments, HostedPlan};
 use crate::lower::wire::{DecodedRelation, read_item, read_value, write_value};
-use crate::row::Usage;
 use crate::row::query::SMALL_RESULT_BYTES;
 use crate::row::row_source::BranchReader;
+use crate::row::{Usage, history};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::group::Blob;
 use atoll_ports::pacing;
@@ -44,6 +45,12 @@ struct PlanCache {
 }
 
 impl ShippedPlans {
+    /// Returns true if the recent runs of a query were short.
+    pub fn is_likely_short(&self, query: &ShippedQuery) -> bool {
+        query.plan.is_none()
+            && self.0.read().plans.get(&query.plan_id).is_some_and(|plan| plan.history.is_likely_short())
+    }
+
     /// Runs a query in a branch at `group`. See [`Branch::run_shipped`].
     ///
     /// # Errors
@@ -63,14 +70,16 @@ impl ShippedPlans {
         };
         let (started_at, environment) = (Instant::now(), HostEnvironment::new(&plan.settings, &arguments));
         let mut backend = BranchBackend::new(&plan, BranchReader { group, branch, tables, reads: Mutex::default() });
-        let result = {
+        let (result, busy) = {
             let mut evaluation = pin!(evaluate(&plan, &parameters, &mut backend, &environment, arguments.max_rows));
-            poll_fn(|context| {
+            let run = poll_fn(|context| {
                 environment.begin_poll();
                 evaluation.as_mut().poll(context)
-            })
-            .await
+            });
+            let run = pin!(run);
+            history::measure(run, false).await
         };
+        plan.history.record_duration(busy);
         pacing::record_statement(started_at.elapsed());
         let outcome = match result {
             Ok(rows) => rows,

@@ -164,6 +164,7 @@ pub(super) struct HostedPlan {
     pub(super) tables: Vec<Arc<StoredTable>>,
     pub(super) settings: Settings,
     pub(super) target: Option<Target>,
+    pub(super) history: History,
 }
 
 impl HostedPlan {
@@ -177,6 +178,12 @@ impl HostedPlan {
         for (number, bound) in relation.tables.iter().enumerate() {
             tables.push(Arc::new(StoredTable::new(bound, &replicas.get(number)?.table, *fragments.get(number)?)));
         }
-        Some(HostedPlan { relation, tables, settings: environment.settings().ok()?, target })
+        Some(HostedPlan {
+            relation,
+            tables,
+            settings: environment.settings().ok()?,
+            target,
+            history: History::default(),
+        })
     }
 }

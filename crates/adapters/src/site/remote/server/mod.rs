@@ -60,6 +60,11 @@ pub trait SiteHost: Send + Sync {
         Ok(ShippedResult::default())
     }
 
+    /// Returns true if a shipped query is unlikely to delay the other tasks of its thread.
+    fn is_likely_short(&self, _query: &ShippedQuery) -> bool {
+        false
+    }
+
     /// Runs a shipped call in this branch, or declines it. Dropping the future cancels the call.
     async fn run_call(&self, _branch: &Arc<dyn Branch>, _call: &ShippedCall) -> CallOutcome {
         CallOutcome::default()
@@ -110,7 +115,7 @@ struct SharedState {
     /// The time until which point reads are sent to the workers, in microseconds since `started_at`. Set after a slow
     /// read, which probably went to disk.
     offload_reads_until: AtomicU64,
-    /// The same time for branches.
+    /// The same time for branches. It also advances with their work on the event loop.
     offload_branches_until: AtomicU64,
 }
 
@@ -302,12 +307,10 @@ impl RpcHandler for SiteServer {
         if is_shared && is_on_event_loop {
             return serving.await;
         }
-        if let Some(revoked) = revoked {
-            tokio::select! {
-                biased;
-                _ = revoked => {}
-                outcome = &mut serving => return outcome,
-            }
+        if let Some(revoked) = revoked
+            && let Some(outcome) = inline::serve(&self.0, serving.as_mut(), revoked).await
+        {
+            return outcome;
         }
         match self.0.workers.spawn(serving).await {
             Ok(outcome) => outcome,

@@ -13,6 +13,7 @@ use atoll_ports::site::{RowChunk, RowStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::AbortHandle;
 
@@ -23,9 +24,9 @@ pub(super) struct ScanTask {
 }
 
 impl ScanTask {
-    fn start(batches: BatchWriter, credit: u32, batch_sender: &mpsc::Sender<ScanChunk>) -> ScanTask {
+    fn start(batches: BatchWriter, credit: u32, batch_sender: &mpsc::Sender<ScanChunk>, workers: &Handle) -> ScanTask {
         let credit = Arc::new(Semaphore::new(credit as usize));
-        let abort_handle = tokio::spawn(stream_batches(batches, credit.clone(), batch_sender.clone())).abort_handle();
+        let abort_handle = workers.spawn(stream_batches(batches, credit.clone(), batch_sender.clone())).abort_handle();
         ScanTask { credit, abort_handle }
     }
 
@@ -68,6 +69,7 @@ pub(super) fn begin(
     batch_size: usize,
     out: &mut Outbox,
     batch_sender: &mpsc::Sender<ScanChunk>,
+    workers: &Handle,
 ) -> Result<Option<ScanTask>> {
     let mut batches = match stream {
         Ok(stream) => BatchWriter { number, stream, encoder: None },
@@ -91,7 +93,7 @@ pub(super) fn begin(
             break;
         }
     }
-    Ok(Some(ScanTask::start(batches, SCAN_WINDOW - sent, batch_sender)))
+    Ok(Some(ScanTask::start(batches, SCAN_WINDOW - sent, batch_sender, workers)))
 }
 
 /// Starts a query entirely in a task, so that its computation does not delay the branch's other requests.
@@ -100,10 +102,11 @@ pub(super) fn spawn_query(
     stream: Result<RowStream>,
     out: &mut Outbox,
     batch_sender: &mpsc::Sender<ScanChunk>,
+    workers: &Handle,
 ) -> Result<Option<ScanTask>> {
     match stream {
         Ok(stream) => {
-            Ok(Some(ScanTask::start(BatchWriter { number, stream, encoder: None }, SCAN_WINDOW, batch_sender)))
+            Ok(Some(ScanTask::start(BatchWriter { number, stream, encoder: None }, SCAN_WINDOW, batch_sender, workers)))
         }
         Err(error) => write_error(number, &error, out).map(|()| None),
     }

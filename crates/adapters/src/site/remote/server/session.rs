@@ -127,11 +127,7 @@ impl StreamSession {
                     // The next poll is on a worker.
                     tokio::task::yield_now().await;
                 }
-                let start_micros = self.inline.as_ref().map(|_| self.server.now());
                 self.execute(command).await?;
-                if let Some((permit, start_micros)) = self.inline.as_ref().zip(start_micros) {
-                    permit.record(&self.server, start_micros);
-                }
             }
             while let Some(message) = self.out.peek_message() {
                 if outgoing.send(message).await.is_err() {
@@ -237,7 +233,9 @@ impl StreamSession {
                     Ok(query) => server.host.query(&branch, query).await.map(scan::into_chunks),
                     Err(error) => Err(error),
                 };
-                if let Some(scan) = scan::spawn_query(number, stream, &mut self.out, &self.batch_sender)? {
+                if let Some(scan) =
+                    scan::spawn_query(number, stream, &mut self.out, &self.batch_sender, &self.server.workers)?
+                {
                     self.scans.insert(number, scan);
                 }
             }
@@ -262,7 +260,9 @@ impl StreamSession {
     }
 
     fn begin_scan(&mut self, number: u64, stream: Result<RowStream>, batch_size: usize) -> Result<()> {
-        if let Some(scan) = scan::begin(number, stream, batch_size, &mut self.out, &self.batch_sender)? {
+        if let Some(scan) =
+            scan::begin(number, stream, batch_size, &mut self.out, &self.batch_sender, &self.server.workers)?
+        {
             self.scans.insert(number, scan);
         }
         Ok(())
