@@ -231,7 +231,11 @@ impl DriverState {
     pub(super) fn is_batch_due(&self, member: SiteId) -> bool {
         let accepts_batches = self.pauses == 0 && !self.log.is_terminated();
         let is_awaited = self.queue.iter().any(|proposal| proposal.commit_sender.is_some());
-        is_awaited && accepts_batches && self.log.progress(member).is_some_and(Progress::votes)
+        // Until the last batch is committed, every quorum has a member that cannot take the next one. A batch that
+        // started earlier would only cost the fastest member a further flush.
+        let may_grow =
+            self.uses_node_log && !self.commit_waiters.is_empty() && !self.queue.iter().any(Proposal::needs_own_batch);
+        is_awaited && !may_grow && accepts_batches && self.log.progress(member).is_some_and(Progress::votes)
     }
 
     /// Creates a batch from the queued proposals.
@@ -476,6 +480,22 @@ mod tests {
         assert!(state.is_batch_due(members[0]));
         state.log.handle_response(members[1], &Request::Seal, MemberResponse::Fenced);
         assert!(!members.into_iter().any(|member| state.is_batch_due(member)));
+    }
+
+    #[test]
+    fn entries_accumulate_until_the_last_batch_is_committed() -> Result<()> {
+        let members = [1, 2, 3].map(SiteId);
+        let mut state = aligned_state(members);
+        state.uses_node_log = true;
+        state.enqueue(None, vec![], oneshot::channel().0);
+        state.create_batch(u64::MAX)?;
+        state.enqueue(None, vec![], oneshot::channel().0);
+        for (member, is_due) in [(members[0], false), (members[1], true)] {
+            state.log.handle_response(member, &Request::Append { first: 1, last: 1 }, MemberResponse::Appended(1));
+            state.complete_committed();
+            assert_eq!(state.is_batch_due(members[0]), is_due);
+        }
+        Ok(())
     }
 
     #[test]
