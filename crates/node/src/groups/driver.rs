@@ -194,7 +194,7 @@ impl Driver {
             if member_state.applied >= index {
                 return Some(Ok(()));
             }
-            member_state.member.apply_requested.notify_one();
+            member_state.member.request_apply();
             member_state.problem.clone().map(Err)
         };
         self.stopped

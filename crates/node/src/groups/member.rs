@@ -38,6 +38,8 @@ pub(super) struct Member {
     pub(super) probe_requested: Notify,
     /// Notified when a caller is waiting for the member to apply batches.
     pub(super) apply_requested: Notify,
+    /// The same signal for the task that sends the batches.
+    pub(super) append_requested: Notify,
     owner: LogOwner,
     /// This member's versions of the table definitions, keyed by the memory address of the original definition. Each
     /// entry retains that definition, so that its address cannot be reused.
@@ -66,6 +68,7 @@ impl Member {
             store,
             probe_requested: Notify::new(),
             apply_requested: Notify::new(),
+            append_requested: Notify::new(),
             owner,
             tables: RwLock::default(),
         }))
@@ -76,6 +79,12 @@ impl Member {
             Some(log) => log,
             None => &*self.store,
         }
+    }
+
+    /// Ends the delays in which the member's batches accumulate.
+    pub(super) fn request_apply(&self) {
+        self.append_requested.notify_one();
+        self.apply_requested.notify_one();
     }
 
     pub(super) fn id(&self) -> SiteId {

@@ -36,9 +36,10 @@ const GC_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a member without data is sealed again while the group cannot start, in case its disk has been
 /// restored.
 const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for which a busy group collects batches for a follower that its quorum does not need. A commit waits at most
-/// this long if another follower stalls meanwhile.
-const SPARE_FOLLOWER_DELAY: Duration = Duration::from_millis(10);
+/// A busy group collects batches for a follower that its quorum does not need, for up to this many intervals. A commit
+/// waits for at most two of them if another member stalls meanwhile.
+const SPARE_FOLLOWER_INTERVALS: u32 = 5;
+const SPARE_FOLLOWER_INTERVAL: Duration = Duration::from_millis(10);
 /// Number of open branches from which a group counts as busy.
 const BUSY_BRANCHES: usize = 3;
 
@@ -108,7 +109,18 @@ async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, background: &mut Joi
             background.spawn(collect_garbage(driver.clone(), member.clone()));
         }
         if is_spare {
-            sleep(SPARE_FOLLOWER_DELAY).await;
+            collect_batches(driver, member).await;
+        }
+    }
+}
+
+/// Delays the next append of a spare follower while the other members commit promptly and no caller needs its rows.
+async fn collect_batches(driver: &Driver, member: &Member) {
+    for _ in 0..SPARE_FOLLOWER_INTERVALS {
+        let last = driver.with_state(|state| state.log.last());
+        let is_requested = timeout(SPARE_FOLLOWER_INTERVAL, member.append_requested.notified()).await.is_ok();
+        if is_requested || driver.with_state(|state| state.log.committed() < last) {
+            return;
         }
     }
 }

@@ -155,7 +155,7 @@ impl Leader {
         self.handle.check(Ok(driver.with_state(|state| {
             let committed = state.log.committed();
             let lagging = state.members.values().filter(|member_state| member_state.applied < committed);
-            lagging.for_each(|member_state| member_state.member.apply_requested.notify_one());
+            lagging.for_each(|member_state| member_state.member.request_apply());
             committed
         })))
     }
