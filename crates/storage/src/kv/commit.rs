@@ -216,7 +216,7 @@ impl Committer {
             invariant!(shared.published.load().timestamp < *timestamp, "fragment versions precede their snapshot");
             shared.sizes.apply(request.writes.deltas(), *timestamp);
             shared.invalidate_cached_rows(&request.writes, *timestamp);
-            shared.invalidate_cached_ranges(&request.writes, *timestamp);
+            shared.update_cached_ranges(&request.writes, *timestamp);
         }
         self.publish(shared, &round);
         self.update_prepared_list(shared, &round);

@@ -5,8 +5,8 @@
 
 use super::error::lsm_error;
 use super::load::Merge;
-use super::range_cache::{Entry, Recording};
-use super::store::Space;
+use super::range_cache::{self, CachedEntries, Recording};
+use super::store::{Published, Space};
 use super::undo::Overlay;
 use super::value::StoredValue;
 use super::view::View;
@@ -34,9 +34,9 @@ pub struct Scan {
 /// The remaining entries of the snapshot.
 enum Base {
     /// The recording is present while the range may fit in the range cache.
-    Tree(fjall::Iter, Option<Recording>),
-    /// The positions that remain in a cached range.
-    Cached(Range<usize>, Arc<[Entry]>),
+    Tree(fjall::Iter, Option<Box<Recording>>),
+    /// Entries from the range cache, and the keys that remain to be read after them.
+    Cached(CachedEntries, Range<Slice>, Arc<Published>),
     Ended,
 }
 
@@ -75,29 +75,22 @@ pub(crate) fn upper_bound(bound: Bound<&[u8]>) -> Bound<Slice> {
 }
 
 impl Scan {
-    /// If `prefix` is given, the range must consist of exactly the keys that start with it.
-    pub(crate) fn new(
-        view: &View,
-        lower: Bound<Slice>,
-        upper: Bound<Slice>,
-        reverse: bool,
-        prefix: Option<&[u8]>,
-    ) -> Scan {
+    pub(crate) fn new(view: &View, lower: Bound<Slice>, upper: Bound<Slice>, reverse: bool, uses_cache: bool) -> Scan {
         let View { space, snapshot, past, own_writes, .. } = view;
         let overlay = past.as_ref().map(|past| Box::new(Overlay::new(past, &(lower.clone(), upper.clone()), reverse)));
         let empty = is_empty(&(lower.as_ref(), upper.as_ref()));
         let own_writes = own_writes.as_ref().map(|own_writes| {
             own_writes.bulk_load.range(own_writes.map.clone(), bytes(&lower), bytes(&upper), reverse).peekable()
         });
-        let (cache, timestamp) = (&snapshot.range_cache, snapshot.timestamp);
-        let base = if empty {
+        let base = match (lower, upper) {
             // The LSM engine may not accept inverted bounds.
-            Base::Ended
-        } else if let Some(entries) = prefix.and_then(|prefix| cache.get(space.index, prefix, timestamp)) {
-            Base::Cached(0..entries.len(), entries)
-        } else {
-            let recording = prefix.map(|prefix| Recording::new(cache.clone(), space.index, prefix, timestamp));
-            Base::Tree(snapshot.snapshot.range(&space.keyspace, (lower, upper)), recording)
+            _ if empty => Base::Ended,
+            (Bound::Included(start), Bound::Excluded(end))
+                if uses_cache && range_cache::is_in_one_shard(&start, &end) =>
+            {
+                Base::Cached(CachedEntries::default(), start..end, snapshot.clone())
+            }
+            bounds => Base::Tree(snapshot.snapshot.range(&space.keyspace, bounds), None),
         };
         Scan { space: space.clone(), base, overlay, reverse, own_writes, lookahead: None }
     }
@@ -119,19 +112,21 @@ impl Scan {
     /// Returns the next entry of the snapshot.
     #[inline]
     fn current(&mut self) -> Option<Result<(Slice, Slice)>> {
-        let (entries, recording) = match &mut self.base {
-            Base::Tree(entries, recording) => (entries, recording),
-            Base::Cached(positions, entries) => {
-                let position = if self.reverse { positions.next_back() } else { positions.next() };
-                return position.map(|position| Ok(entries[position].clone()));
+        let (entries, recording) = loop {
+            match &mut self.base {
+                Base::Tree(entries, recording) => break (entries, recording),
+                Base::Cached(entries, ..) => match entries.next_entry(self.reverse) {
+                    Some(entry) => return Some(Ok(entry)),
+                    None => self.open_remaining_keys(),
+                },
+                Base::Ended => return None,
             }
-            Base::Ended => return None,
         };
         let entry = if self.reverse { entries.next_back() } else { entries.next() };
         match entry.map(fjall::Guard::into_inner) {
             None => {
                 if let Some(recording) = recording.take() {
-                    recording.finish(self.reverse);
+                    recording.finish(self.reverse, true);
                 }
                 self.base = Base::Ended;
                 None
@@ -146,6 +141,20 @@ impl Scan {
                 self.base = Base::Ended;
                 Some(Err(lsm_error("reading", self.space.keyspace.path(), &e)))
             }
+        }
+    }
+
+    /// Continues with the next cached range. If there is none, the tree supplies all remaining entries.
+    fn open_remaining_keys(&mut self) {
+        let Base::Cached(entries, keys, snapshot) = &mut self.base else { return };
+        let (cache, space, timestamp) = (&snapshot.range_cache, self.space.index, snapshot.timestamp);
+        if keys.start >= keys.end {
+            self.base = Base::Ended;
+        } else if let Some(next) = cache.read(space, keys, self.reverse, timestamp) {
+            *entries = next;
+        } else {
+            let recording = Recording::start(cache, space, keys.clone(), timestamp);
+            self.base = Base::Tree(snapshot.snapshot.range(&self.space.keyspace, keys.clone()), recording);
         }
     }
 
@@ -175,6 +184,16 @@ impl Scan {
                 Ok((_, None)) => {}
                 Err(error) => return Some(Err(spill_read_error(&self.space, &error))),
             }
+        }
+    }
+}
+
+impl Drop for Scan {
+    fn drop(&mut self) {
+        if let Base::Tree(_, recording) = &mut self.base
+            && let Some(recording) = recording.take()
+        {
+            recording.finish(self.reverse, false);
         }
     }
 }

@@ -101,10 +101,17 @@ impl View {
     pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
         let (lower, upper) = (lower_bound(lower), upper_bound(upper));
         self.record_range_read(lower.clone(), upper.clone());
-        Scan::new(self, lower, upper, reverse, None)
+        Scan::new(self, lower, upper, reverse, false)
     }
 
-    /// Scans the keys with a prefix, through the range cache. Use it for ranges that are usually short.
+    /// Like [`View::scan`], through the range cache. Use it for scans that are usually short.
+    pub(crate) fn scan_cached(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
+        let (lower, upper) = (lower_bound(lower), upper_bound(upper));
+        self.record_range_read(lower.clone(), upper.clone());
+        Scan::new(self, lower, upper, reverse, true)
+    }
+
+    /// Scans the keys with a prefix, through the range cache.
     pub(crate) fn scan_prefix(&self, prefix: &[u8], reverse: bool) -> Scan {
         if prefix.len() > MAX_KEY {
             // No key is that long, so the range is empty.
@@ -112,6 +119,6 @@ impl View {
         }
         let (lower, upper) = prefix_to_range(prefix);
         self.record_range_read(lower.clone(), upper.clone());
-        Scan::new(self, lower, upper, reverse, Some(prefix))
+        Scan::new(self, lower, upper, reverse, true)
     }
 }

@@ -106,7 +106,7 @@ impl TableCodec {
     /// As [`TableCodec::scan`].
     pub fn scan_view(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<RowBatches> {
         let builder = BatchBuilder::new(self, &plan.columns, plan.max_batch_rows())?;
-        Ok(RowBatches { source: self.stored_rows(view, fragment, plan)?, builder })
+        Ok(RowBatches { source: self.stored_rows(view, fragment, plan, false)?, builder })
     }
 
     /// Scans rows in a view and returns them as values.
@@ -121,11 +121,17 @@ impl TableCodec {
             })?;
             columns.push((*position, missing_value(column)?));
         }
-        let (source, max_rows) = (self.stored_rows(view, fragment, plan)?, plan.max_batch_rows());
+        let (source, max_rows) = (self.stored_rows(view, fragment, plan, true)?, plan.max_batch_rows());
         Ok(DecodedRows { source, columns, row_limit: max_rows.min(FIRST_ROWS), max_rows })
     }
 
-    fn stored_rows(self: &Arc<Self>, view: &View, fragment: u32, plan: &ScanPlan) -> Result<StoredRows> {
+    fn stored_rows(
+        self: &Arc<Self>,
+        view: &View,
+        fragment: u32,
+        plan: &ScanPlan,
+        is_likely_short: bool,
+    ) -> Result<StoredRows> {
         let (scan, only_row) = match plan.fixed_values() {
             Some(key) if plan.index == 0 && key.len() == self.key.len() => {
                 (None, view.get(&self.row_key(fragment, key)?).transpose())
@@ -133,7 +139,8 @@ impl TableCodec {
             Some(values) => (Some(view.scan_prefix(&self.prefix(fragment, plan.index, values)?, plan.reverse)), None),
             None => {
                 let (lower, upper) = self.range(fragment, plan.index, &plan.lower, &plan.upper)?;
-                (Some(view.scan(as_bytes(&lower), as_bytes(&upper), plan.reverse)), None)
+                let scan = if is_likely_short { View::scan_cached } else { View::scan };
+                (Some(scan(view, as_bytes(&lower), as_bytes(&upper), plan.reverse)), None)
             }
         };
         let index = self.indexes.iter().position(|index| index.id == plan.index);
