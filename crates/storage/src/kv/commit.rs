@@ -215,7 +215,7 @@ impl Committer {
         for (timestamp, request) in &round.accepted {
             invariant!(shared.published.load().timestamp < *timestamp, "fragment versions precede their snapshot");
             shared.sizes.apply(request.writes.deltas(), *timestamp);
-            shared.invalidate_cached_rows(&request.writes, *timestamp);
+            shared.update_cached_rows(&request.writes, *timestamp);
             shared.update_cached_ranges(&request.writes, *timestamp);
         }
         self.publish(shared, &round);

@@ -2,17 +2,19 @@
 //! blocks are in memory. Absent keys are not cached.
 //!
 //! Invariants:
-//! - An entry has its key's value in all published snapshots from `valid_from` on. The committer removes it before it
-//!   publishes a change, and an older snapshot cannot put it back. Test: `each_snapshot_reads_its_own_version`.
+//! - An entry has its key's value in all published snapshots from `valid_from` on. The committer replaces it before it
+//!   publishes a change, and an older snapshot cannot restore it. Test: `each_snapshot_reads_its_own_version`.
 //! - The entries stay within the capacity. Test: `full_cache_stays_bounded_and_admits_new_keys`.
 
 use super::bulk;
+use super::commit::stamped;
 use super::store::Shared;
 use super::writes::WriteSet;
 use atoll_model::Result;
 use fjall::Slice;
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const SHARDS: usize = 64;
@@ -33,12 +35,30 @@ pub(super) fn capacity(cache_bytes: u64) -> u64 {
 pub(super) struct RowCache {
     shards: Vec<Mutex<Shard>>,
     shard_bytes: usize,
+    /// Random, so that clients cannot choose keys that collide.
+    seed: u64,
+}
+
+/// Uses a key that is already a hash.
+#[derive(Default)]
+struct IdentityHasher(u64);
+
+impl Hasher for IdentityHasher {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.first_chunk().copied().map_or(0, u64::from_ne_bytes);
+    }
+
+    #[inline]
+    fn finish(&self) -> u64 {
+        self.0
+    }
 }
 
 #[derive(Default)]
 struct Shard {
     /// The entries by the hash of their space and key.
-    entries: HashMap<u64, Entry>,
+    entries: HashMap<u64, Entry, BuildHasherDefault<IdentityHasher>>,
     /// The timestamp of the last change to any key that belongs to the shard.
     changed_at: u64,
     bytes: usize,
@@ -68,12 +88,17 @@ impl Shard {
 
 impl RowCache {
     pub(super) fn new(capacity: u64) -> Self {
-        RowCache { shards: (0..SHARDS).map(|_| Mutex::default()).collect(), shard_bytes: capacity as usize / SHARDS }
+        RowCache {
+            shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
+            shard_bytes: capacity as usize / SHARDS,
+            seed: RandomState::new().hash_one(capacity),
+        }
     }
 
     fn locate(&self, space: u32, key: &[u8]) -> (u64, &Mutex<Shard>) {
-        let hash = xxh3_64_with_seed(key, u64::from(space));
-        (hash, &self.shards[hash as usize % SHARDS])
+        let hash = xxh3_64_with_seed(key, self.seed ^ u64::from(space));
+        // The map uses the lowest and the highest bits.
+        (hash, &self.shards[(hash >> 32) as usize % SHARDS])
     }
 
     /// Returns the value of a key in the published snapshot with this timestamp. `read` must read that snapshot.
@@ -124,20 +149,29 @@ impl RowCache {
 }
 
 impl Shared {
-    /// Removes the keys of a commit from the row cache. Call it before the commit is published.
-    pub(super) fn invalidate_cached_rows(&self, writes: &WriteSet, timestamp: u64) {
+    /// Applies a commit to the keys in the row cache. Call it before the commit is published.
+    pub(super) fn update_cached_rows(&self, writes: &WriteSet, timestamp: u64) {
         let cache = &self.snapshots.row_cache;
         if bulk::is_large(self, writes) {
             cache.clear(timestamp);
             return;
         }
+        let mut scratch = Vec::new();
         for part in writes.parts() {
-            for (key, _) in part.map.iter() {
+            for (key, payload) in part.map.iter() {
                 let (hash, shard) = cache.locate(part.space.index, key);
                 let mut shard = shard.lock();
                 shard.changed_at = shard.changed_at.max(timestamp);
-                let removed = shard.entries.remove(&hash);
-                shard.release(removed);
+                let Some(old) = shard.entries.remove(&hash) else { continue };
+                shard.bytes -= entry_bytes(&old.key, &old.value);
+                if let Some(payload) = payload.filter(|_| old.space == part.space.index && old.key[..] == *key) {
+                    let value = stamped(timestamp, payload, &mut scratch);
+                    let bytes = entry_bytes(key, &value);
+                    if bytes <= MAX_ENTRY_BYTES && shard.bytes + bytes <= cache.shard_bytes {
+                        shard.bytes += bytes;
+                        shard.entries.insert(hash, Entry { value, valid_from: timestamp, ..old });
+                    }
+                }
             }
         }
     }
