@@ -10,6 +10,7 @@ use super::context::{Context, SharedEnvironment};
 use super::node::{self, Node, built};
 use super::value::Value;
 use super::{relation, row_aggregate};
+use crate::node_address::address;
 use crate::read::external;
 use atoll_model::{Error, ErrorKind};
 use atoll_sql::algebra::{self, ExprKind, FunctionCall, JoinKind, Relation, TableFunction};
@@ -31,10 +32,6 @@ use std::sync::{Arc, LazyLock};
 const MAX_RESULT_BYTES: usize = 32 << 20;
 const ROWS_PER_INTERRUPT_CHECK: usize = 64;
 
-fn address(join: &algebra::Join) -> usize {
-    std::ptr::from_ref(join).addr()
-}
-
 /// Records the joins directly below an aggregate, unless one of its calls can reveal the order of their rows.
 pub(super) fn find_unordered_joins(cx: &mut Context<'_>, input: &Relation, aggregate: &algebra::Aggregate) {
     let mut pending = Vec::new();
@@ -45,7 +42,7 @@ pub(super) fn find_unordered_joins(cx: &mut Context<'_>, input: &Relation, aggre
         match relation {
             Relation::Filter(input, _) | Relation::Map(input, _) | Relation::Project(input, _) => pending.push(input),
             Relation::Join(join) => {
-                cx.unordered_joins.insert(address(join));
+                cx.unordered_joins.insert(address::<algebra::Join>(join));
                 pending.extend([&*join.left, &*join.right]);
             }
             _ => {}

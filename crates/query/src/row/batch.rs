@@ -8,6 +8,7 @@ use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::{RunContext, large_scans, output};
 use crate::lower::{self, PartColumn};
+use crate::node_address::address;
 use crate::read::{self, PhysicalPlan, PlannedPart, Refresh, SampleUse};
 use crate::system::functions;
 use crate::{datums, rows};
@@ -223,10 +224,6 @@ fn streamed_operators(root: &Relation) -> Vec<&Relation> {
 
 pub(super) fn sample_use(plan: &RowPlan) -> SampleUse {
     if plan.algebra.accesses.iter().any(|access| access.is_barrier) { SampleUse::Forbidden } else { SampleUse::Allowed }
-}
-
-pub(super) fn address(relation: &Relation) -> usize {
-    std::ptr::from_ref(relation).addr()
 }
 
 impl Part {

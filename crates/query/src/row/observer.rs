@@ -3,9 +3,10 @@
 //! Invariant: a statement can start again, also on the other executor. The record has only its last attempt.
 
 use super::RunContext;
-use super::batch::{PartSummary, address};
+use super::batch::PartSummary;
 use super::plan::RowPlan;
 use crate::explain::{Actual, SiteReads};
+use crate::node_address::address;
 use atoll_model::{Row, SiteId, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::site::RowChunk;

@@ -3,6 +3,7 @@
 //! Invariant: only tables and topics are changed, and only stored rows with a single latest version are locked.
 
 use super::stored_table::StoredTable;
+use crate::node_address::address;
 use crate::schema::{Definitions, Source};
 use atoll_model::{Error, ErrorKind, Result, SiteId, Table};
 use atoll_sql::algebra::{self, Modify};
@@ -114,10 +115,6 @@ impl Sources {
     pub(super) fn stored(&self, table: &algebra::Table) -> Result<&Arc<StoredTable>> {
         self.tables.get(&address(table)).and_then(|(_, stored)| stored.as_ref()).ok_or_else(|| missing(table))
     }
-}
-
-fn address(table: &algebra::Table) -> usize {
-    std::ptr::from_ref(table).addr()
 }
 
 fn missing(table: &algebra::Table) -> Error {

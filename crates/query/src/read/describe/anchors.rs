@@ -4,6 +4,7 @@
 //! number of one kind, the operators of that kind have no anchor, and their estimates follow from their inputs.
 
 use crate::explain::{Kind, Property, Tree, UNKNOWN_SELECTIVITY};
+use crate::node_address::address;
 use crate::read::optimizer::{Sizes, Tables};
 use crate::read::sites;
 use datafusion::logical_expr::{LogicalPlan, TableScan};
@@ -46,10 +47,6 @@ pub(super) fn anchors(plan: &LogicalPlan) -> Vec<Anchor<'_>> {
     found
 }
 
-pub(super) fn address(operator: &Arc<dyn ExecutionPlan>) -> usize {
-    Arc::as_ptr(operator).addr()
-}
-
 /// Returns the position of each physical operator's anchor, by the operator's address.
 pub(super) fn origins(plan: &Arc<dyn ExecutionPlan>, anchors: &[Anchor<'_>]) -> HashMap<usize, usize> {
     let (mut operators, mut pending) = (Vec::new(), vec![plan]);
@@ -61,7 +58,7 @@ pub(super) fn origins(plan: &Arc<dyn ExecutionPlan>, anchors: &[Anchor<'_>]) -> 
             None if operator.name().contains("Window") => Some(Class::Window),
             None => inputs.is_empty().then_some(Class::Scan),
         };
-        operators.push((class, address(operator)));
+        operators.push((class, address(&**operator)));
         pending.extend(inputs.into_iter().rev());
     }
     let mut origins = HashMap::new();

@@ -8,6 +8,7 @@
 use super::anchors::{self, Anchor};
 use super::names::{self, Names, name_at};
 use crate::explain::{Actual, Kind, Node, Property, Tree, VARIABLE_WIDTH, abbreviated, column_name, without_alias};
+use crate::node_address::address;
 use crate::read::exchange::runtime::ExchangeExec;
 use crate::read::scan::FragmentScanExec;
 use crate::read::sites::{self, SiteQueryExec};
@@ -75,7 +76,7 @@ impl Translator<'_> {
         for input in plan.children() {
             inputs.push(stack::grow(|| self.operator(input)));
         }
-        let origin = self.origins.get(&anchors::address(plan)).copied();
+        let origin = self.origins.get(&address(&**plan)).copied();
         let logical = origin.map(|origin| self.anchors[origin].operator);
         let mut own = match inputs.len() {
             0 => self.leaf(plan, logical),

@@ -6,6 +6,7 @@
 use super::estimator::Estimator;
 use super::placement::below_row_operators;
 use super::tables::Tables;
+use crate::node_address::address;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
@@ -39,12 +40,8 @@ impl OperatorEstimates {
     }
 
     pub(in crate::read) fn rows(&self, operator: &Arc<dyn ExecutionPlan>) -> Option<u64> {
-        self.0.get(&address(operator)).copied()
+        self.0.get(&address(&**operator)).copied()
     }
-}
-
-fn address(operator: &Arc<dyn ExecutionPlan>) -> usize {
-    Arc::as_ptr(operator).addr()
 }
 
 fn logical_nodes(plan: &LogicalPlan, kind: Kind) -> Vec<&LogicalPlan> {
@@ -71,7 +68,7 @@ fn physical_nodes(plan: &Arc<dyn ExecutionPlan>, kind: Kind) -> Vec<usize> {
             None if node.name().contains("Join") => Some(Kind::Join),
             None => (node.children().is_empty() || node.is::<FilterExec>() && is_scan(node)).then_some(Kind::Scan),
         };
-        found.extend((own == Some(kind)).then(|| address(node)));
+        found.extend((own == Some(kind)).then(|| address(&**node)));
         if own != Some(Kind::Scan) {
             pending.extend(node.children());
         }

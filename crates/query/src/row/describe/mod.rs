@@ -9,7 +9,7 @@ mod operators;
 mod scans;
 mod selectivity;
 
-use super::batch::{self, Parts, address};
+use super::batch::{self, Parts};
 use super::environment::StatementEnvironment;
 use super::observer::{Observer, Record};
 use super::plan::RowPlan;
@@ -18,6 +18,7 @@ use super::shipping::{self, Shipper};
 use super::{RunContext, full_scan};
 use crate::LoweredFunctions;
 use crate::explain::{Actual, CostModel, ExplainOptions, Explanation, Reads, Tree};
+use crate::node_address::address;
 use crate::read::DescribeOptions;
 use atoll_model::Result;
 use atoll_ports::cluster::FragmentRef;

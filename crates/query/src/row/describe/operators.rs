@@ -4,12 +4,13 @@
 //!
 //! Invariant: each condition is shown once, and reduces the estimated rows once.
 
-use super::scans::{ScanPlan, address};
+use super::scans::ScanPlan;
 use super::selectivity::DistinctValues;
 use crate::explain::{
     Actual, Input, Kind, Node, Printer, Property, Role, TableFragments, Tree, VARIABLE_WIDTH, abbreviated, column_name,
     sort_key, without_alias,
 };
+use crate::node_address::address;
 use crate::row::batch::PartSummary;
 use crate::row::environment::StatementEnvironment;
 use crate::row::plan::RowPlan;

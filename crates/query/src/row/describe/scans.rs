@@ -4,6 +4,7 @@
 //! batch executor's optimizer.
 
 use crate::lower::{self, FilteredScan};
+use crate::node_address::address;
 use crate::read::ScanSize;
 use crate::row::access_plan::{self, AccessPlan};
 use crate::row::batch;
@@ -61,10 +62,6 @@ pub(super) struct Access<'a> {
     pub kept: Vec<usize>,
     /// The number of fragments before reduction.
     pub fragments: usize,
-}
-
-pub(super) fn address<T>(item: &T) -> usize {
-    std::ptr::from_ref(item).addr()
 }
 
 /// Returns the plan of each scan, by the scan's address.
