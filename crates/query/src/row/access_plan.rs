@@ -3,12 +3,12 @@
 //! Invariant: the ranges cover every row that satisfies the request's restrictions.
 
 use super::row_source::ScanContext;
-use super::stored_table::StoredTable;
+use super::stored_table::{EqualityPath, StoredTable};
 use super::terms::Cover;
 use super::{computed, mixed_order};
 use crate::read::{AccessPath, narrow_domain};
 use crate::{datums, schema};
-use atoll_model::{Column, ColumnId, Domain, HiddenValue, Index, SqlType, Table, Value};
+use atoll_model::{Column, ColumnId, Domain, HiddenValue, Index, IndexId, SqlType, Table, Value};
 use atoll_sql::algebra::{BoundKind, Order, ROW_ADDRESS};
 use atoll_sql::eval::{Restriction, ScanRequest};
 use std::borrow::Cow;
@@ -130,6 +130,40 @@ impl AccessPlan {
         order.truncate(if needs_few_rows || keys == request.order.len() { keys } else { 0 });
         AccessPlan { path, order: order.into_iter().map(|(_, order)| order).collect(), fixed_keys, covers }
     }
+}
+
+/// Returns the index and the key prefix for restrictions that each give a column one value, as in most lookups of a
+/// join. The index is chosen once for the plan.
+pub(super) fn choose_prefix(
+    stored: &StoredTable,
+    restrictions: &[(usize, Restriction)],
+) -> Option<(Option<IndexId>, Vec<Value>)> {
+    let is_equality = |(number, restriction): &(usize, Restriction)| {
+        matches!(restriction, Restriction::OneOf(values) if values.len() == 1)
+            && *number < stored.visible.len()
+            && schema::is_searchable(stored.column(*number))
+    };
+    if restrictions.is_empty() || !restrictions.iter().all(is_equality) {
+        return None;
+    }
+    let numbers = restrictions.iter().map(|(number, _)| *number);
+    let path = stored.equality_path.get_or_init(|| {
+        let any_value = |number: usize| (stored.column(number).id, Domain::Values(vec![Value::Bool(true)]));
+        let domains: Domains = numbers.clone().map(any_value).collect();
+        let path = AccessPath::choose(&stored.table, &domains, u64::MAX);
+        let offset = |column: &ColumnId| domains.iter().position(|(own, _)| own == column);
+        let prefix = index_columns(&stored.table, &path).iter().map_while(offset).collect();
+        EqualityPath { restricted: numbers.clone().collect(), index: path.index, prefix }
+    });
+    if path.prefix.is_empty() || numbers.ne(path.restricted.iter().copied()) {
+        return None;
+    }
+    let mut prefix = Vec::with_capacity(path.prefix.len());
+    for offset in &path.prefix {
+        let (number, Restriction::OneOf(values)) = &restrictions[*offset] else { return None };
+        prefix.push(datums::equal_stored(values.first()?, &stored.column(*number).ty)?);
+    }
+    Some((path.index, prefix))
 }
 
 /// Returns a table without the indexes that are newer than the snapshot.

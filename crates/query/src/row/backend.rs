@@ -219,7 +219,10 @@ impl Drop for TransactionBackend<'_> {
 #[dyn_async]
 impl Backend for TransactionBackend<'_> {
     fn needs_announcements(&self) -> bool {
-        self.plan.sources.scans > 1 && !self.parts.as_ref().is_some_and(|parts| parts.cover_all_scans)
+        // The first scan announces an only site itself.
+        self.plan.sources.scans > 1
+            && self.plan.sources.sites.len() > 1
+            && !self.parts.as_ref().is_some_and(|parts| parts.cover_all_scans)
     }
 
     fn announce(&mut self, table: &algebra::Table, restrictions: &[(usize, Restriction)]) -> Result<()> {

@@ -4,7 +4,7 @@
 
 use super::Usage;
 pub(super) use super::access_plan::domains;
-use super::access_plan::{AccessPlan, Domains, index_columns};
+use super::access_plan::{AccessPlan, Domains, choose_prefix, index_columns};
 use super::mixed_order::{self, Run, Runs, SortKey};
 use super::row_source::{RowSource, ScanContext};
 use super::stored_table::StoredTable;
@@ -112,8 +112,8 @@ struct Part {
 }
 
 impl Part {
-    fn new(fragment: usize, range: &KeyRange) -> Part {
-        Part { fragment, state: PartState::Unopened(range.clone()), rows: VecDeque::new(), runs: Runs::default() }
+    fn new(fragment: usize, range: KeyRange) -> Part {
+        Part { fragment, state: PartState::Unopened(range), rows: VecDeque::new(), runs: Runs::default() }
     }
 }
 
@@ -130,6 +130,9 @@ impl TableScan {
         request: &ScanRequest<'_>,
         is_eager: bool,
     ) -> TableScan {
+        if let Some(scan) = TableScan::start_at_prefix(cx, stored, request, is_eager) {
+            return scan;
+        }
         let (table, visible, mut domains) = (&stored.table, &stored.visible, domains(stored, &request.restrictions));
         let AccessPlan { path: access, order, fixed_keys, covers } = choose_access(cx, stored, request, &mut domains);
         let fragments = stored.reduce(&domains);
@@ -195,6 +198,48 @@ impl TableScan {
         }
     }
 
+    /// Starts an unordered scan of one key prefix in a table's only fragment, if that serves the request.
+    fn start_at_prefix(
+        cx: &dyn ScanContext,
+        stored: &Arc<StoredTable>,
+        request: &ScanRequest<'_>,
+        is_eager: bool,
+    ) -> Option<TableScan> {
+        if stored.table.fragments.len() != 1 || !request.order.is_empty() {
+            return None;
+        }
+        let (index, prefix) = choose_prefix(stored, &request.restrictions)?;
+        if index.is_some_and(|index| !cx.can_use_index(&stored.table, index)) {
+            return None;
+        }
+        cx.announce(&stored.fragment(0));
+        let key = if request.identifies_rows { stored.key.as_slice() } else { &[] };
+        let reader = Reader {
+            source: cx.source(),
+            stored: stored.clone(),
+            positions: request.columns.iter().map(|index| stored.visible[*index]).chain(key.iter().copied()).collect(),
+            requested: request.columns.to_vec(),
+            identifies_rows: request.identifies_rows,
+            index,
+            gets_rows: false,
+            order: Vec::new(),
+            mixed: None,
+            reverse: false,
+            batch_size: request.expected_rows.map_or(MAX_BATCH_ROWS, |rows| rows.clamp(MIN_BATCH_ROWS, MAX_BATCH_ROWS)),
+        };
+        let (parts, covers) = (VecDeque::from([Part::new(0, KeyRange::prefix(prefix))]), Vec::new());
+        Some(TableScan {
+            reader,
+            parts,
+            is_eager,
+            is_concurrent: false,
+            covers,
+            other_rows: None,
+            returned: None,
+            fragments: 1,
+        })
+    }
+
     /// Switches to an inverted index, if that reads fewer rows.
     async fn choose_cover(&mut self) -> Result<()> {
         let mut fragments: Vec<usize> = self.parts.iter().map(|part| part.fragment).collect();
@@ -203,8 +248,10 @@ impl TableScan {
         let Some(sample) = fragments.first().map(|first| self.reader.stored.fragment(*first)) else { return Ok(()) };
         if let Some(cover) = Cover::choose(covers, &self.reader.source, &sample, self.other_rows).await? {
             (self.reader.index, self.returned) = (Some(cover.index), (!cover.is_one_term()).then(Default::default));
-            self.parts =
-                fragments.iter().flat_map(|at| cover.ranges.iter().map(|range| Part::new(*at, range))).collect();
+            self.parts = fragments
+                .iter()
+                .flat_map(|at| cover.ranges.iter().map(|range| Part::new(*at, range.clone())))
+                .collect();
         }
         Ok(())
     }
@@ -230,11 +277,13 @@ impl TableScan {
 
     /// Returns the next rows, each with the position of its fragment.
     async fn read(&mut self) -> Result<Vec<(usize, Row)>> {
-        if !self.reader.order.is_empty() {
-            return self.merge().await;
+        if !self.reader.order.is_empty() && self.parts.len() > 1 {
+            return Box::pin(self.merge()).await;
         }
         while !self.parts.is_empty() {
-            self.open_together(0).await?;
+            if self.is_concurrent {
+                Box::pin(self.open_together(0)).await?;
+            }
             let part = &mut self.parts[0];
             if self.reader.fill(part).await? {
                 return Ok(part.rows.drain(..).map(|row| (part.fragment, row)).collect());
@@ -392,7 +441,7 @@ fn parts(table: &Table, access: &AccessPath, fragments: &[usize]) -> VecDeque<Pa
             _ => None,
         };
         let candidates = fragments.iter().filter(|at| narrowed.as_ref().is_none_or(|kept| kept.contains(at)));
-        parts.extend(candidates.map(|at| Part::new(*at, range)));
+        parts.extend(candidates.map(|at| Part::new(*at, range.clone())));
     }
     parts.sort_by_key(|part| part.fragment);
     parts.into()

@@ -4,12 +4,12 @@
 //! columns of a stored row, including the hidden ones.
 
 use crate::datums;
-use atoll_model::{Column, ColumnId, Domain, Fragmentation, Result, Row, Table, Value};
+use atoll_model::{Column, ColumnId, Domain, Fragmentation, IndexId, Result, Row, Table, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_sql::algebra;
 use atoll_sql::types::{Datum, Type};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// A table, or one of its fragments.
 pub(super) struct StoredTable {
@@ -24,6 +24,17 @@ pub(super) struct StoredTable {
     placement: Option<Vec<usize>>,
     /// The fragments that the statement can see.
     fragments: Range<usize>,
+    /// The access path of the first scan that had only equalities.
+    pub(super) equality_path: OnceLock<EqualityPath>,
+}
+
+/// The access path for one value in each of some columns. It does not depend on those values.
+pub(super) struct EqualityPath {
+    /// The indexes of the columns, in the order of the restrictions.
+    pub(super) restricted: Vec<usize>,
+    pub(super) index: Option<IndexId>,
+    /// The offset in `restricted` of each leading column of the index.
+    pub(super) prefix: Vec<usize>,
 }
 
 impl StoredTable {
@@ -42,6 +53,7 @@ impl StoredTable {
             key,
             placement,
             fragments,
+            equality_path: OnceLock::new(),
         }
     }
 
