@@ -31,6 +31,10 @@ pub(crate) const MAX_KEY: usize = u16::MAX as usize;
 /// The smallest share of a transaction. With less, a load would write too many spill files.
 pub(crate) const MIN_SHARE_BYTES: usize = 16 << 20;
 
+/// The number of keys in [`Versioning::inserted`], and the length of each.
+const MAX_LISTED_KEYS: usize = 256;
+const MAX_LISTED_KEY_BYTES: usize = 128;
+
 /// What the caller knows about a key that it writes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyState {
@@ -265,6 +269,10 @@ impl WriteSet {
         }
         part.new_keys += usize::from(fresh);
         part.fresh &= fresh;
+        let may_list = self.versioning.inserted.len() < MAX_LISTED_KEYS && key.len() <= MAX_LISTED_KEY_BYTES;
+        if fresh && !part.fresh && may_list && !part.map.contains(key) {
+            self.versioning.inserted.insert((space.index, Slice::new(key)));
+        }
         if !self.savepoints.is_empty() {
             let before = part.map.get(key).map(|payload| payload.map(Slice::new));
             let undo = Undo { part_index, key: Slice::new(key), before };
@@ -327,6 +335,8 @@ impl WriteSet {
         let Some(position) = usize::try_from(savepoint).ok().filter(|m| *m < self.savepoints.len()) else { return };
         self.savepoints.truncate(position + 1);
         self.ingestion.take();
+        // Other transactions may insert the keys whose locks are released.
+        self.versioning.inserted.clear();
         // If the spill has failed, its layers are still in memory.
         let _ = self.finish_spill();
         let Savepoint { undo, loads, deltas, .. } = &self.savepoints[position];

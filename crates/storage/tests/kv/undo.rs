@@ -194,6 +194,25 @@ async fn reads_at_past_times_match_the_model() -> TestResult {
 }
 
 #[tokio::test]
+async fn inserted_keys_keep_their_committed_versions() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let fixture = Fixture::open(dir.path())?;
+    fixture.commit([0], 10).await?;
+    let (txn, value) = (fixture.write([0], None)?, 30_i64.to_le_bytes());
+    let savepoint = txn.savepoint();
+    txn.put_new(&fixture.space, &key(1), &value)?;
+    txn.rollback_to(savepoint);
+    fixture.commit([1], 20).await?;
+    txn.put_new(&fixture.space, &key(0), &value)?;
+    txn.put(&fixture.space, &key(1), &value)?;
+    txn.put_new(&fixture.space, &key(2), &value)?;
+    commit_at(txn, 30).await?;
+    assert_eq!(fixture.values(25).await?, [10, 20]);
+    assert_eq!(fixture.values(30).await?, [30; 3]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn reads_at_a_time_are_stable_during_commits() -> TestResult {
     let dir = tempfile::tempdir()?;
     let fixture = Fixture::open(dir.path())?;

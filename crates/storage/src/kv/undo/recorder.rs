@@ -17,6 +17,7 @@ use crate::kv::store::{Published, Shared, Space};
 use crate::kv::writes::{MAX_KEY, SiteWriteSet, WriteSet};
 use atoll_model::CommitTime;
 use fjall::{OwnedWriteBatch, Readable as _, Slice};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The size of the records that are written ahead at a time.
@@ -43,6 +44,8 @@ pub(crate) struct Versioning {
     pub(crate) imported: Vec<ImportedWrite>,
     /// The fragments that can no longer be read before a time.
     pub(crate) replaced: Vec<(Arc<Space>, u32, CommitTime)>,
+    /// Some of the written keys that have no committed version, with their spaces. Their records need no read.
+    pub(crate) inserted: BTreeSet<(u32, Slice)>,
 }
 
 /// A write of one of several commits that a transaction repeats.
@@ -113,7 +116,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
 
     /// Gives a commit its time, and records it.
     pub(crate) fn record(&mut self, stamp: u64, writes: &WriteSet) -> fjall::Result<()> {
-        let Versioning { timing, imported, replaced } = &writes.versioning;
+        let Versioning { timing, imported, replaced, .. } = &writes.versioning;
         for (space, fragment, time) in replaced {
             self.add_event(Source { space, fragment: *fragment, time: *time, stamp }, Event::Replaced)?;
         }
@@ -154,7 +157,9 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
             run.push(key);
             if run.len() == SCAN_KEYS || keys.peek().is_none_or(|next| fragment_of(next) != Some(fragment)) {
                 if writes.deltas().contains_key(&(space.index, fragment)) {
-                    self.record_run(Source { space, fragment, time, stamp }, &run, part.fresh)?;
+                    let is_new =
+                        |key: &[u8]| part.fresh || writes.versioning.inserted.contains(&(space.index, Slice::new(key)));
+                    self.record_run(Source { space, fragment, time, stamp }, &run, is_new)?;
                 }
                 run.clear();
             }
@@ -163,8 +168,8 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
     }
 
     /// Records ascending keys of one fragment.
-    fn record_run(&mut self, source: Source<'_>, keys: &[&[u8]], are_new: bool) -> fjall::Result<()> {
-        let (mut remaining, mut are_absent) = (keys.iter().copied().peekable(), are_new);
+    fn record_run(&mut self, source: Source<'_>, keys: &[&[u8]], is_new: impl Fn(&[u8]) -> bool) -> fjall::Result<()> {
+        let (mut remaining, mut are_absent) = (keys.iter().copied().peekable(), false);
         // A large commit often writes adjacent keys, which a scan reads much faster than lookups do.
         if keys.len() == SCAN_KEYS && self.skipped != Some((source.replica(), source.time)) {
             let range = Slice::new(keys[0])..=Slice::new(keys[SCAN_KEYS - 1]);
@@ -178,7 +183,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
                 }
             }
         }
-        remaining.try_for_each(|key| self.add_record(source, key, are_absent.then_some(None)))
+        remaining.try_for_each(|key| self.add_record(source, key, (are_absent || is_new(key)).then_some(None)))
     }
 
     /// Adds the record of a key. Reads its previous value unless that is `known`.
