@@ -201,21 +201,20 @@ fn waiting_update_follows_row_to_another_fragment() {
             run(&mut mover, sql);
         }
         std::thread::scope(|scope| {
-            scope.spawn(|| {
-                let update = "UPDATE t SET hits = hits + 1 WHERE id = 1";
-                match counter.query(update) {
-                    Ok(_) => {}
-                    // Two databases share no snapshot, so a statement that reads both during a commit can fail.
-                    Err(Error::Sql { sqlstate, .. }) if sqlstate == "40001" && first != second => {
-                        run(&mut counter, update);
-                    }
-                    Err(error) => panic!("sites {first} and {second}: {error}"),
-                }
-            });
+            scope.spawn(|| run(&mut counter, "UPDATE t SET hits = hits + 1 WHERE id = 1"));
             std::thread::sleep(Duration::from_millis(400));
             run(&mut mover, "UPDATE t SET region = 1; COMMIT");
         });
         assert_eq!(rows(&mut mover, "SELECT hits FROM t"), ["1"], "sites {first} and {second}");
+
+        // The update must search both fragments after a commit to both.
+        run(&mut mover, "BEGIN; DELETE FROM t; INSERT INTO t VALUES (2, 2, 0)");
+        std::thread::scope(|scope| {
+            scope.spawn(|| run(&mut counter, "UPDATE t SET hits = hits + 1 WHERE id = 1"));
+            std::thread::sleep(Duration::from_millis(400));
+            run(&mut mover, "COMMIT");
+        });
+        assert_eq!(rows(&mut mover, "SELECT hits FROM t"), ["0"], "sites {first} and {second}");
         run(&mut mover, "DROP TABLE t");
     }
 }

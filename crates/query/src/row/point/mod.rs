@@ -98,6 +98,7 @@ struct Run<'a> {
 impl Run<'_> {
     async fn select(&self, positions: &[usize]) -> Result<Vec<Row>> {
         let (key, fragments) = self.locate()?;
+        self.announce(&self.point.table, fragments.clone());
         for position in fragments.clone() {
             let fragment = self.point.table.fragment(position);
             let found = match fragments.len() {
@@ -214,7 +215,17 @@ impl Run<'_> {
         if is_conflict && !self.is_in_snapshot(key, fragments).await? { Ok(()) } else { Err(error) }
     }
 
+    /// Makes the first read take the snapshots of all fragments. An external database cannot always be added later.
+    fn announce(&self, stored: &StoredTable, fragments: Range<usize>) {
+        if fragments.len() > 1 && !crate::schema::is_embedded(&self.plan.catalog, &stored.table) {
+            for position in fragments {
+                self.cx.txn.site_for_read(&stored.fragment(position));
+            }
+        }
+    }
+
     async fn is_in_snapshot(&self, key: &[Value], fragments: Range<usize>) -> Result<bool> {
+        self.announce(&self.point.table, fragments.clone());
         for position in fragments {
             if self.cx.txn.get(&self.point.table.fragment(position), key).await?.is_some() {
                 return Ok(true);
