@@ -2,7 +2,7 @@
 
 use super::backend::MemoryPool;
 use crate::algebra::Order;
-use crate::types::{Datum, Jsonb};
+use crate::types::{Datum, Extended, Jsonb};
 use atoll_model::memory::Reservation;
 use atoll_model::{Error, ErrorKind, Result};
 use std::collections::hash_map::Entry;
@@ -161,6 +161,8 @@ pub(super) fn append_sort_key(value: &Datum, order: Order, key: &mut Vec<u8>) ->
     let start = key.len();
     value.append_key(key)?;
     if order.descending {
+        // The key of a `tid` is a prefix of those with a fraction, and would stay first. Indexes store that key.
+        key.extend(matches!(value, Datum::Extended(Extended::Tid(_))).then_some(0_u8));
         key[start..].iter_mut().for_each(|byte| *byte = !*byte);
     }
     Ok(())
