@@ -220,6 +220,10 @@ impl Leader {
         }
         work.writes.is_large = work.first_part().is_some();
         let pending = vote.map(|vote| {
+            if is_prepare && vote.participants.is_empty() {
+                // A two-phase commit does not say how long its other participants need. Its coordinator limits that.
+                work.writes.allowance = Duration::MAX;
+            }
             let (pending, proposal) = self.clock.propose(vote.floor, work.writes.clone(), is_prepare);
             work.ballot = Some(Ballot { vote: Vote { proposal, ..vote }, marker });
             pending

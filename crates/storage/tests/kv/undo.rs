@@ -244,6 +244,18 @@ async fn read_waits_only_for_commits_that_it_may_contain() -> TestResult {
 }
 
 #[tokio::test]
+async fn read_waits_minutes_for_a_prepared_transaction() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let fixture = Fixture::open(dir.path())?;
+    fixture.write([0], Some(20))?.prepare("p").await?;
+    tokio::time::pause();
+    let started_at = tokio::time::Instant::now();
+    assert_eq!(error_kind(fixture.values(30).await), Some(ErrorKind::SiteUnavailable));
+    assert!(started_at.elapsed() >= Duration::from_secs(600));
+    Ok(())
+}
+
+#[tokio::test]
 async fn conflicts_depend_on_times_and_not_on_arrival() -> TestResult {
     let dir = tempfile::tempdir()?;
     let fixture = Fixture::open(dir.path())?;

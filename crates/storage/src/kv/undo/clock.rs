@@ -14,8 +14,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How long a read waits for a commit in progress.
-const COMMIT_WAIT: Duration = Duration::from_secs(10);
+/// How long a read waits for a commit in progress, which may be large here or at another participant.
+const COMMIT_WAIT: Duration = Duration::from_secs(600);
+
+/// Interval at which a waiting read checks that the store can still commit.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How a commit gets its time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,15 +95,16 @@ impl Shared {
             return Ok(());
         }
         let finished = async {
-            loop {
+            while self.write_error.get().is_none() {
                 let round_ended = clock.round_ended.notified();
                 if !must_wait() {
-                    return;
+                    return Some(());
                 }
-                round_ended.await;
+                let _ = tokio::time::timeout(CHECK_INTERVAL, round_ended).await;
             }
+            None
         };
-        tokio::time::timeout(COMMIT_WAIT, finished).await.map_err(|_| {
+        tokio::time::timeout(COMMIT_WAIT, finished).await.ok().flatten().ok_or_else(|| {
             Error::new(ErrorKind::SiteUnavailable, "timed out waiting for the outcome of a commit")
                 .detail("A transaction that has written to the table is in doubt.")
                 .hint("Retry the transaction.")
