@@ -20,6 +20,22 @@ fn check_all(server: &dyn Server) {
     check_privileges(client);
     check_force_quote(client);
     check_header_match(client);
+    check_self_references(client);
+}
+
+fn check_self_references(client: &mut Client) {
+    run(client, "CREATE TABLE tree (id int PRIMARY KEY, parent int REFERENCES tree)");
+    let others: String = (2..=9000).map(|id| format!("{id},\n")).collect();
+    for sql in ["COPY tree FROM STDIN (FORMAT csv)", "COPY tree FROM STDIN (FORMAT csv) WHERE id > 0"] {
+        run(client, "BEGIN; SAVEPOINT s");
+        for (data, expected) in [(format!("1,9000\n{others}"), "COPY 9000"), ("0,\n1,9001\n".to_owned(), "23503")] {
+            assert_eq!(copy_in(client, sql, &data), expected, "{sql}");
+            run(client, "ROLLBACK TO s");
+        }
+        let error = client.query("INSERT INTO tree VALUES (1, 2)").err();
+        assert_eq!(error.as_ref().map(sqlstate).as_deref(), Some("23503"));
+        run(client, "ROLLBACK");
+    }
 }
 
 /// Returns the command tag, or the SQLSTATE of the error.

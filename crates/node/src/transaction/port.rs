@@ -295,6 +295,14 @@ impl Transaction for Txn {
         self.node.deadlocks().with_deadlock_detection(self.id, writer.write_rows(table, changes)).await
     }
 
+    fn postpone_self_references(&self, table: &Table) {
+        self.deferred_state.lock().postpone_self_references(table.id);
+    }
+
+    async fn check_self_references(&self, table: &Table) -> Result<()> {
+        self.node.deadlocks().with_deadlock_detection(self.id, self.deferred().check_self_references(table)).await
+    }
+
     async fn complete_writes(&self, postponed: Vec<ParentChanges>, rules: &dyn RowRules) -> Result<()> {
         let writer = self.writer().with_rules(Some(rules));
         self.node.deadlocks().with_deadlock_detection(self.id, writer.complete_writes(postponed)).await

@@ -334,6 +334,15 @@ pub trait Transaction: Send + Sync {
     async fn write_with(&self, table: &Arc<Table>, changes: Vec<RowChange>, rules: Option<&dyn RowRules>)
     -> Result<()>;
 
+    /// Lets new rows of a table refer to its later rows, until [`Transaction::check_self_references`].
+    fn postpone_self_references(&self, table: &Table);
+
+    /// Runs the checks that [`Transaction::postpone_self_references`] has postponed.
+    ///
+    /// # Errors
+    /// `ForeignKeyViolation`, and those of locking the referenced rows.
+    async fn check_self_references(&self, table: &Table) -> Result<()>;
+
     /// Runs the foreign key actions and checks that [partial](RowRules::is_partial) writes have postponed.
     ///
     /// # Errors

@@ -269,11 +269,15 @@ async fn read_batches(cx: &RunContext, fragment: &FragmentRef, lower: Bound<Vec<
 #[dyn_async]
 impl RowSink for BulkInsert {
     async fn push(&mut self, batch: RecordBatch) -> Result<()> {
+        self.cx.txn.postpone_self_references(&self.table.table);
         let written = self.write_batches(&[batch]).await;
         written.map_err(|error| super::redact_violation(error, &*self.cx.txn, &self.plan.identity, &self.plan.targets))
     }
 
     async fn finish(self: Box<Self>) -> Result<u64> {
-        Ok(self.rows)
+        let checked = self.cx.txn.check_self_references(&self.table.table).await;
+        checked
+            .map(|()| self.rows)
+            .map_err(|error| super::redact_violation(error, &*self.cx.txn, &self.plan.identity, &self.plan.targets))
     }
 }

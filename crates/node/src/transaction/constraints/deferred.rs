@@ -43,6 +43,8 @@ pub(crate) struct DeferredState {
 pub(crate) struct ConstraintModes {
     all: Option<bool>,
     named: HashMap<(RelationId, String), bool>,
+    /// The table that a running COPY fills. Its references to itself are checked when that ends.
+    copied_table: Option<RelationId>,
 }
 
 /// Foreign key values that had no parent row.
@@ -60,6 +62,10 @@ pub(crate) type DeferredSavepoint = (ConstraintModes, usize, usize);
 impl DeferredState {
     pub(crate) fn defers_trigger(&self, trigger: &DeferredTrigger) -> bool {
         self.modes.defers(trigger.table, &trigger.name, trigger.deferral)
+    }
+
+    pub(crate) fn postpone_self_references(&mut self, table: RelationId) {
+        self.modes.copied_table = Some(table);
     }
 
     /// Returns true if SET CONSTRAINTS has run.
@@ -120,7 +126,8 @@ impl DeferredChecks<'_> {
         error: Error,
     ) -> Result<()> {
         let mut deferred = self.deferred_state.lock();
-        if !deferred.modes.is_deferred(child.id, key) {
+        let awaits_copy = key.parent == child.id && deferred.modes.copied_table == Some(child.id);
+        if !awaits_copy && !deferred.modes.is_deferred(child.id, key) {
             if !self.postpones_violations {
                 return Err(error);
             }
@@ -194,6 +201,20 @@ impl DeferredChecks<'_> {
     pub(crate) async fn check_postponed(&self) -> Result<()> {
         let keys = std::mem::take(&mut self.deferred_state.lock().postponed);
         if keys.is_empty() { Ok(()) } else { self.check_deferred(|key| keys.contains(key)).await }
+    }
+
+    /// Rechecks the violations of a table's immediate foreign keys to itself, at the end of a COPY.
+    pub(crate) async fn check_self_references(&self, table: &Table) -> Result<()> {
+        {
+            let state = &mut *self.deferred_state.lock();
+            state.modes.copied_table = None;
+            for key in &table.foreign_keys {
+                if key.parent == table.id && state.has_checks() && !state.modes.is_deferred(table.id, key) {
+                    state.postponed.insert((table.id, key.name.clone()));
+                }
+            }
+        }
+        self.check_postponed().await
     }
 
     /// Runs all deferred checks at the end of the transaction.
@@ -283,7 +304,7 @@ impl DeferredChecks<'_> {
         {
             let DeferredState { modes, .. } = &mut *self.deferred_state.lock();
             match &named {
-                None => *modes = ConstraintModes { all: Some(deferred), named: HashMap::new() },
+                None => (modes.all, modes.named) = (Some(deferred), HashMap::new()),
                 Some(named) => modes.named.extend(named.iter().map(|constraint| (constraint.clone(), deferred))),
             }
         }

@@ -23,6 +23,7 @@ const INPUT: &str = "copied";
 pub struct TriggeredCopy {
     cx: RunContext,
     plan: RowPlan,
+    table: Arc<Table>,
     input: Arc<algebra::Table>,
     /// The stored form of each column of `input`.
     columns: Vec<Column>,
@@ -69,7 +70,10 @@ impl TriggeredCopy {
         let mut triggers = insert.summary.rules.triggers(table.id).filter(|t| t.events.contains(&TriggerEvent::Insert));
         let is_one_statement = triggers.any(|trigger| !trigger.for_each_row || trigger.timing == TriggerTiming::After);
         let (rows, usage, count) = Default::default();
-        Ok(TriggeredCopy { cx, plan, input, columns, is_one_statement, rows, usage, count })
+        if !is_one_statement {
+            cx.txn.postpone_self_references(table);
+        }
+        Ok(TriggeredCopy { cx, plan, table: table.clone(), input, columns, is_one_statement, rows, usage, count })
     }
 
     /// Returns the statement that inserts the rows. The caller must authorize it, because it may read columns.
@@ -102,6 +106,7 @@ impl RowSink for TriggeredCopy {
     async fn finish(self: Box<Self>) -> Result<u64> {
         let mut copy = self;
         copy.insert().await?;
-        Ok(copy.count)
+        let checked = copy.cx.txn.check_self_references(&copy.table).await;
+        checked.map(|()| copy.count).map_err(|error| copy.plan.redact(error, &*copy.cx.txn))
     }
 }
