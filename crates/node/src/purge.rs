@@ -6,6 +6,7 @@
 use crate::catalog::{CatalogLockGuard, PendingPurge};
 use crate::context::NodeContext;
 use crate::persist::{self, PURGES, Purge};
+use crate::snapshots::layouts;
 use crate::term::NodeRequest;
 use atoll_model::{CatalogVersion, Error, Result};
 use atoll_ports::pacing::Pacer;
@@ -19,25 +20,33 @@ use tokio::time::Instant;
 /// Interval between checks for whether older transactions have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Interval between searches for expired layouts while nothing waits to be purged.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Processes the purge list until the node is dropped.
 pub(crate) async fn run(node: Weak<NodeContext>, job: JobHandle) {
-    let mut delay = POLL_INTERVAL;
+    let (mut delay, mut expired_at) = (POLL_INTERVAL, Instant::now());
     loop {
         ticks::pause(delay).await;
         let Some(node) = node.upgrade() else { return };
-        delay = job.record_round(purge_ready(&node).await, POLL_INTERVAL);
+        delay = job.record_round(purge_ready(&node, &mut expired_at).await, POLL_INTERVAL);
     }
 }
 
 /// Purges the replicas that no transaction can read any more.
-async fn purge_ready(node: &Arc<NodeContext>) -> Result<()> {
+async fn purge_ready(node: &Arc<NodeContext>, expired_at: &mut Instant) -> Result<()> {
     let oldest = node.active.oldest().unwrap_or(u64::MAX);
     let mut ready: Vec<PendingPurge> =
         node.catalog.purges.lock().iter().filter(|p| p.boundary <= oldest).copied().collect();
+    if !ready.is_empty() || expired_at.elapsed() >= EXPIRY_INTERVAL {
+        *expired_at = Instant::now();
+        let kept = layouts::expire(node).await?;
+        ready.retain(|pending| !kept.contains(&pending.purge));
+    }
     if ready.is_empty() {
         return Ok(());
     }
-    // A later transaction may have imported the snapshot of an earlier one.
+    // A later transaction may have imported the snapshot of an earlier one, or may read an earlier layout.
     let transactions = node.active.all();
     ready.retain(|pending| transactions.iter().all(|txn| txn.catalog_version() >= pending.version));
     drop(transactions);

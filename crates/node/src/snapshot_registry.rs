@@ -4,10 +4,10 @@
 //! of the snapshot. A change of layout reaches all nodes before any writer uses it.
 
 use crate::indexed_catalog::IndexedCatalog;
-use atoll_model::{CatalogVersion, CommitTime, NodeId, RelationId};
+use atoll_model::{CatalogVersion, CommitTime, NodeId, RelationId, Table};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -25,6 +25,8 @@ pub(crate) struct Snapshot {
     /// minority mode, without timestamps.
     pub(crate) last_incarnation: u32,
     pub(crate) origin: Origin,
+    /// The tables of `later_catalog` that have been moved or split since, with the layouts that they had.
+    pub(crate) earlier_tables: BTreeMap<RelationId, Arc<Table>>,
 }
 
 /// Where a snapshot comes from.
@@ -41,6 +43,20 @@ pub(crate) enum Origin {
 }
 
 impl Snapshot {
+    pub(crate) fn new(
+        at: CommitTime,
+        later_catalog: Arc<IndexedCatalog>,
+        last_incarnation: u32,
+        origin: Origin,
+    ) -> Self {
+        Snapshot { at, later_catalog, last_incarnation, origin, earlier_tables: BTreeMap::new() }
+    }
+
+    /// Returns true if `table` is one of [`Snapshot::earlier_tables`].
+    pub(crate) fn is_earlier(&self, table: &Arc<Table>) -> bool {
+        self.earlier_tables.get(&table.id).is_some_and(|earlier| Arc::ptr_eq(earlier, table))
+    }
+
     /// Returns true if the snapshot is older than its transaction.
     pub(crate) fn is_adopted(&self) -> bool {
         matches!(self.origin, Origin::Imported | Origin::Past(_))
@@ -64,6 +80,8 @@ pub(crate) struct ExportedSnapshot {
 pub(crate) enum TablePart {
     Rows,
     Indexes,
+    /// The fragments and their replicas, if they were filled with the same rows.
+    Layout,
 }
 
 /// The timestamps from which the current definitions of tables can be read. A missing entry sets no limit.

@@ -1,5 +1,6 @@
 //! Tests for reads of earlier snapshots: AS OF SYSTEM TIME, exported snapshots and the rechecks of READ COMMITTED.
 
+use crate::snapshots::move_fragment_of;
 use atoll_e2e::cluster::{Cluster, Node, SHARDED};
 use atoll_e2e::server::{Atoll, Server, postgres_programs};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
@@ -170,6 +171,73 @@ fn three_nodes_read_and_back_up_earlier_snapshots() -> TestResult {
     assert_eq!(rows(client, "SELECT rows, pause_ms FROM atoll.backups"), ["60,0"]);
     check_reads_stay_on_node(cluster.node(3))?;
     check_exported_snapshots(cluster.node(2), cluster.node(3))
+}
+
+/// Checks a time at which each row's `n` was its `id` plus `offset`.
+fn check_rows_at(client: &mut Client, time: &str, offset: usize) {
+    let (past, seventh) = (format!("AS OF SYSTEM TIME '{time}'"), (7 + offset).to_string());
+    for (query, condition, expected) in [
+        (TOTAL, String::new(), format!("30,{}", 465 + 30 * offset)),
+        ("SELECT n FROM t", "WHERE id = 7".to_owned(), seventh.clone()),
+        ("SELECT id FROM t", format!("WHERE n = {seventh}"), "7".to_owned()),
+        ("SELECT count(*) FROM t a JOIN t b USING (id, n)", String::new(), "30".to_owned()),
+    ] {
+        assert_eq!(rows(client, &format!("{query} {past} {condition}")), [expected.as_str()], "{query} {condition}");
+        run(client, &format!("BEGIN {past}"));
+        assert_eq!(rows(client, &format!("{query} {condition}")), [expected], "{query} {condition}");
+        run(client, "COMMIT");
+    }
+}
+
+/// Adds one to each `n`, and returns a time before that.
+fn increment(client: &mut Client) -> String {
+    let time = now(client);
+    run(client, "UPDATE t SET n = n + 1");
+    time
+}
+
+#[test]
+fn past_is_readable_after_spreading_moving_and_splitting() {
+    let cluster = Cluster::start(3);
+    let (client, reader) = (&mut connect(cluster.node(1)), &mut connect(cluster.node(2)));
+    create(client, "");
+    run(client, "CREATE INDEX ON t (n)");
+    let first = increment(client);
+    run(client, "ALTER TABLE t SET (fragments = 12)");
+    let second = increment(client);
+    let fragment = move_fragment_of(client, "t", "7");
+    let third = increment(client);
+    run(client, &format!("SPLIT FRAGMENT {fragment}"));
+    // The pause gives the purge two rounds.
+    run(client, "ALTER TABLE t ADD note text; SELECT pg_sleep(1)");
+    for (offset, time) in [&first, &second, &third, &increment(client)].into_iter().enumerate() {
+        check_rows_at(reader, time, offset);
+    }
+    let source = format!("SELECT * FROM t AS OF SYSTEM TIME '{first}'");
+    run(reader, &format!("INSERT INTO t {source} ON CONFLICT (id) DO UPDATE SET n = excluded.n"));
+    assert_eq!(rows(client, TOTAL), ORIGINAL);
+
+    run(reader, &format!("BEGIN AS OF SYSTEM TIME '{first}'"));
+    run(client, "ALTER CLUSTER SET snapshot_retention = '1s'");
+    run(client, "SELECT pg_sleep(2)");
+    assert_eq!(rows(reader, TOTAL), ORIGINAL);
+    run(client, "ALTER CLUSTER RESET snapshot_retention");
+    assert_fails(client, &source, "72000");
+}
+
+#[test]
+fn fragment_can_return_to_a_site_that_keeps_its_past() {
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    run(client, "CREATE SITE other ENGINE embedded");
+    create(client, "WITH (sites = 'main')");
+    let first = increment(client);
+    run(client, "MOVE FRAGMENT t TO other");
+    check_rows_at(client, &first, 0);
+    let second = increment(client);
+    run(client, "MOVE FRAGMENT t TO main");
+    check_rows_at(client, &second, 1);
+    assert_fails(client, &format!("{TOTAL} AS OF SYSTEM TIME '{first}'"), "72000");
 }
 
 #[test]

@@ -7,6 +7,8 @@ use super::topology::{Liveness, Topology};
 use super::{Allocator, change_catalog, embedded_sites_of, node_of, set_members};
 use crate::context::NodeContext;
 use crate::groups::Roster;
+use crate::persist::Purge;
+use crate::snapshots::layouts;
 use atoll_model::{Catalog, CatalogCommand, DefaultReplication, NodeId, Result, Site, SiteId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -88,24 +90,29 @@ impl ClusterSnapshot {
 
     /// Drops a retiring group that no table or transaction uses any more, if there is one.
     pub(super) async fn drop_retired_group(&self, node: &Arc<NodeContext>) -> Result<()> {
-        let Some(name) = self.retired_group(node) else { return Ok(()) };
+        let Some((group, name)) = self.retired_group() else { return Ok(()) };
+        let dropped: Vec<Purge> =
+            node.catalog.purges.lock().iter().map(|pending| pending.purge).filter(|(site, _)| *site == group).collect();
+        if !dropped.is_empty() {
+            let _lock = node.catalog.lock().await?;
+            return layouts::release(node, dropped).await;
+        }
         if self.commit(node, CatalogCommand::DropSite { name: name.clone() }).await? {
             tracing::info!(group = name, "dropped the default replica group of a node that is gone");
         }
         Ok(())
     }
 
-    fn retired_group(&self, node: &NodeContext) -> Option<String> {
+    fn retired_group(&self) -> Option<(SiteId, String)> {
         let catalog = &self.catalog;
         let is_used = |group: SiteId| {
             let mut fragments = catalog.tables.values().flat_map(|t| t.fragments.iter().chain(t.target_fragments()));
             fragments.any(|fragment| fragment.all_replicas().any(|site| site == group))
                 || catalog.allocations.values().any(|allocation| allocation.sites.contains(&group))
-                || node.catalog.purges.lock().iter().any(|pending| pending.purge.0 == group)
         };
         let owners = self.groups.keys().filter(|owner| self.is_retiring(**owner));
         let retired = owners.filter_map(|owner| catalog.default_group_of(*owner)).find(|group| !is_used(group.id));
-        retired.map(|group| group.name.clone())
+        retired.map(|group| (group.id, group.name.clone()))
     }
 
     fn command(&self, step: &GroupStep) -> CatalogCommand {

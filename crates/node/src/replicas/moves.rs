@@ -19,8 +19,14 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) async fn move_fragment(manager: &ReplicaManager, request: MoveRequest) -> Result<()> {
     let MoveRequest { table, fragment, from, to, wait } = request;
     let begin = CatalogCommand::BeginMove { table: table.clone(), fragment: fragment.clone(), from, to: to.clone() };
-    wait_for_purge(&manager.node, &table, &fragment, &to).await;
-    apply(&manager.node, begin).await?;
+    // The first attempt releases an earlier replica on the site, if that is kept only for AS OF SYSTEM TIME.
+    match apply(&manager.node, begin.clone()).await {
+        Err(error) if matches!(error.kind(), ErrorKind::NotInPrerequisiteState | ErrorKind::ObjectInUse) => {
+            wait_for_purge(&manager.node, &table, &fragment, &to).await;
+            apply(&manager.node, begin).await?;
+        }
+        outcome => outcome?,
+    }
     let catalog = manager.node.catalog.latest();
     let (moved_table, position) = catalog.fragment_named(Some(&table), &fragment)?;
     // The backfill task belongs to the root of the co-located tables.

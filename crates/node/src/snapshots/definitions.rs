@@ -5,6 +5,7 @@
 //!
 //! Invariant: the stored time of a changed table is not before the timestamp of the change.
 
+use super::layouts;
 use crate::context::NodeContext;
 use crate::persist;
 use crate::snapshot_registry::{DefinitionTimes, Snapshot, TablePart};
@@ -15,6 +16,7 @@ use std::sync::Arc;
 
 const PREFIX: &[u8] = b"readable/";
 const FORMAT: u32 = 1;
+const DESCRIPTION: &str = "time of a table definition";
 
 /// The lead of a provisional time, which exceeds the duration of any commit.
 const PROVISIONAL_LEAD_MICROS: u64 = 3_600_000_000;
@@ -34,24 +36,32 @@ impl Record {
 }
 
 fn key(table: RelationId, part: TablePart) -> Vec<u8> {
-    let part = if part == TablePart::Rows { "rows" } else { "indexes" };
+    let part = match part {
+        TablePart::Rows => "rows",
+        TablePart::Indexes => "indexes",
+        TablePart::Layout => "layout",
+    };
     [PREFIX, format!("{table}/{part}").as_bytes()].concat()
 }
 
+fn keeps_fragments(old: &Table, new: &Table) -> bool {
+    let identity = |own: &Fragment| (own.id, own.lost);
+    old.fragments.iter().map(identity).eq(new.fragments.iter().map(identity))
+}
+
+/// Returns true if all replicas of `new` were already serving in `old`.
+fn keeps_replicas(old: &Table, new: &Table) -> bool {
+    let is_kept = |(old, new): (&Fragment, &Fragment)| new.replicas.iter().all(|site| old.replicas.contains(site));
+    keeps_fragments(old, new) && old.fragments.iter().zip(&new.fragments).all(is_kept)
+}
+
 /// Returns true if the rows that were written under `old` can be read with `new`, and satisfy its NOT NULL constraints.
-fn keeps_rows(old: &Table, new: &Table) -> bool {
-    let keeps_fragment = |(old, new): (&Fragment, &Fragment)| {
-        (old.id, old.lost) == (new.id, new.lost) && new.replicas.iter().all(|site| old.replicas.contains(site))
-    };
+fn keeps_columns(old: &Table, new: &Table) -> bool {
     let keeps_column = |column: &Column| match old.columns.iter().find(|earlier| earlier.id == column.id) {
         Some(earlier) => earlier.ty == column.ty && (earlier.not_null || !column.not_null),
         None => column.hidden || !column.missing.is_null() || !(column.not_null || column.expression.is_some()),
     };
-    old.name == new.name
-        && old.key == new.key
-        && old.fragments.len() == new.fragments.len()
-        && old.fragments.iter().zip(&new.fragments).all(keeps_fragment)
-        && new.columns.iter().all(keeps_column)
+    old.name == new.name && old.key == new.key && new.columns.iter().all(keeps_column)
 }
 
 /// Returns the parts that a catalog change replaces or fills from existing rows.
@@ -59,9 +69,15 @@ fn replaced_parts(base: &Catalog, next: &Catalog) -> Vec<(RelationId, TablePart)
     let mut parts = vec![];
     for (id, new) in next.tables.updated_since(&base.tables) {
         let Some(old) = base.tables.get(id).or_else(|| base.table(&new.name)) else { continue };
-        if !keeps_rows(old, new) {
+        let is_repartitioned = old.id == new.id && new.repartitioning.generation > old.repartitioning.generation;
+        if !keeps_columns(old, new) || !(is_repartitioned || keeps_fragments(old, new)) {
             parts.push((*id, TablePart::Rows));
-        } else if new.valid_indexes().any(|index| old.index(index.id).is_none_or(|earlier| earlier.invalid)) {
+            continue;
+        }
+        if !keeps_replicas(old, new) {
+            parts.push((*id, TablePart::Layout));
+        }
+        if new.valid_indexes().any(|index| old.index(index.id).is_none_or(|earlier| earlier.invalid)) {
             parts.push((*id, TablePart::Indexes));
         }
     }
@@ -69,35 +85,57 @@ fn replaced_parts(base: &Catalog, next: &Catalog) -> Vec<(RelationId, TablePart)
 }
 
 /// Writes the times of a catalog change to its committing branch.
-pub(crate) fn record_change(node: &NodeContext, home: &dyn Branch, base: &Catalog, next: &Catalog) -> Result<()> {
+pub(crate) async fn record_change(node: &NodeContext, home: &dyn Branch, base: &Catalog, next: &Catalog) -> Result<()> {
     if !super::are_available(node) {
         return Ok(());
     }
     for (id, _) in base.tables.added_since(&next.tables) {
-        persist::remove(home, &key(*id, TablePart::Rows))?;
-        persist::remove(home, &key(*id, TablePart::Indexes))?;
+        for part in [TablePart::Rows, TablePart::Indexes, TablePart::Layout] {
+            persist::remove(home, &key(*id, part))?;
+        }
     }
     let now = node.role.cluster_time();
     for (id, _) in next.tables.added_since(&base.tables) {
         Record { table: *id, part: TablePart::Rows, since: CommitTime::at(now), is_provisional: false }.write(home)?;
     }
     for (table, part) in replaced_parts(base, next) {
+        if part == TablePart::Layout {
+            // `home` may have an older snapshot.
+            let previous: Option<Record> =
+                persist::read(&*node.home.branch().await?, DESCRIPTION, &key(table, part), FORMAT)?;
+            let since = previous.map(|previous| previous.since).unwrap_or_default();
+            // The repair of a replica must not depend on the timestamp service.
+            if let Err(error) = layouts::record(node, home, base, table, since).await {
+                tracing::warn!(%error, "could not keep the earlier layout of a table for AS OF SYSTEM TIME");
+            }
+        }
         Record { table, part, since: CommitTime::at(now + PROVISIONAL_LEAD_MICROS), is_provisional: true }
             .write(home)?;
     }
     Ok(())
 }
 
-/// Lowers the provisional times of a committed change. The caller must still hold the catalog lock.
-pub(crate) async fn confirm_change(node: &NodeContext, base: &Catalog, next: &Catalog) -> Result<()> {
+/// Lowers the provisional times of a committed change. The caller must still hold its locks. `may_have_written` is true
+/// if the transaction may have changed rows in a new layout, which the replaced one then lacks.
+pub(crate) async fn confirm_change(
+    node: &NodeContext,
+    base: &Catalog,
+    next: &Catalog,
+    may_have_written: bool,
+) -> Result<()> {
     let parts = replaced_parts(base, next);
     if parts.is_empty() || !super::are_available(node) {
         return Ok(());
     }
     let since = super::now(node).await?;
+    // Without a lease, the locks may no longer have excluded writers at that time.
+    node.role.confirm_term().await?;
     let home = node.home.site.begin(BranchOptions { synchronous_commit: false, ..BranchOptions::default() }).await?;
     for (table, part) in parts {
         Record { table, part, since, is_provisional: false }.write(&*home)?;
+        if part == TablePart::Layout && !may_have_written {
+            layouts::extend(&*home, base, table, since)?;
+        }
     }
     home.commit().await.map(drop)
 }
@@ -109,13 +147,20 @@ pub(super) async fn load(node: &NodeContext, version: CatalogVersion) -> Result<
         return Ok(times);
     }
     let home = node.home.branch().await?;
-    let records: Vec<Record> = persist::list(&*home, "time of a table definition", PREFIX, FORMAT)?;
+    let records: Vec<Record> = persist::list(&*home, DESCRIPTION, PREFIX, FORMAT)?;
     let times: Arc<DefinitionTimes> = Arc::new(records.iter().map(|own| ((own.table, own.part), own.since)).collect());
     let now = node.role.cluster_time();
     if !records.iter().any(|record| record.is_provisional && record.since.micros > now) {
         *node.snapshots.definition_times.lock() = Some((version, times.clone()));
     }
     Ok(times)
+}
+
+/// Returns a table with the layout that it had in a snapshot at a past time, if `table` has another one.
+pub(crate) fn with_layout_of(snapshot: &Snapshot, table: &Arc<Table>) -> Option<Arc<Table>> {
+    let committed = || snapshot.later_catalog.tables.get(&table.id).filter(|own| !keeps_replicas(own, table));
+    let own = snapshot.earlier_tables.get(&table.id).or_else(committed)?;
+    (own.columns == table.columns && own.key == table.key).then(|| own.clone())
 }
 
 /// Checks that a snapshot at a past time has the rows of a table. The definition may come from another transaction.
@@ -127,13 +172,18 @@ pub(crate) fn check_readable(snapshot: &Snapshot, table: &Arc<Table>) -> Result<
         )));
     }
     let committed = snapshot.later_catalog.tables.get(&table.id);
-    if committed.is_some_and(|own| Arc::ptr_eq(own, table) || keeps_rows(own, table))
-        && !snapshot.predates(table.id, TablePart::Rows)
-    {
+    let is_current = committed
+        .is_some_and(|own| Arc::ptr_eq(own, table) || (keeps_columns(own, table) && keeps_replicas(own, table)));
+    let is_earlier = snapshot.is_earlier(table);
+    let detail = if snapshot.predates(table.id, TablePart::Rows) || !(is_current || is_earlier) {
+        "The table was created, altered or truncated after that time."
+    } else if !is_earlier && snapshot.predates(table.id, TablePart::Layout) {
+        "The table was moved or split after that time, and the requested fragments are not available as they were."
+    } else {
         return Ok(());
-    }
+    };
     Err(Error::new(ErrorKind::SnapshotTooOld, format!("snapshot too old for table \"{}\"", table.name))
-        .detail("The table was created, altered, truncated, moved or split after that time.")
+        .detail(detail)
         .hint("Use a later time, or restore a backup.")
         .table(&table.name))
 }

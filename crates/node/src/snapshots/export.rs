@@ -66,7 +66,7 @@ pub(crate) async fn import(node: &NodeContext, id: SnapshotId) -> Result<(Snapsh
     let later_catalog = decode(message.later_catalog, &catalog)?;
     let origin =
         message.definition_times.map_or(Origin::Imported, |times| Origin::Past(Arc::new(times.into_iter().collect())));
-    Ok((Snapshot { at: message.at, later_catalog, last_incarnation: message.last_incarnation, origin }, catalog))
+    Ok((Snapshot::new(message.at, later_catalog, message.last_incarnation, origin), catalog))
 }
 
 async fn fetch(node: &NodeContext, id: SnapshotId, known: CatalogVersion) -> Result<Option<SnapshotMessage>> {

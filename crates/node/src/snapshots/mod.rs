@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `definitions` | the times from which tables and indexes can be read |
 //! | `export` | passes a snapshot to a transaction on any node |
+//! | `layouts` | keeps the replicas that moves and splits have replaced |
 //! | `retention` | tells the store which row versions to keep |
 //! | `switch` | turns timestamps on after a rolling upgrade |
 //!
@@ -11,6 +12,7 @@
 
 pub(crate) mod definitions;
 pub(crate) mod export;
+pub(crate) mod layouts;
 mod retention;
 pub(crate) mod switch;
 
@@ -60,7 +62,7 @@ pub(crate) async fn take(node: &NodeContext) -> Result<Snapshot> {
     // Without a lease, the node may have missed a catalog.
     node.role.confirm_term().await?;
     let last_incarnation = node.role.term.as_ref().map_or(0, |term| term.last_incarnation());
-    Ok(Snapshot { at, later_catalog: node.catalog.current.load_full(), last_incarnation, origin: Origin::Own })
+    Ok(Snapshot::new(at, node.catalog.current.load_full(), last_incarnation, Origin::Own))
 }
 
 /// Returns the snapshot at a past time, in microseconds since the Unix epoch.
@@ -81,5 +83,5 @@ pub(crate) async fn take_at(node: &NodeContext, time: i64) -> Result<Snapshot> {
     node.role.confirm_term().await?;
     let later_catalog = node.catalog.current.load_full();
     let origin = Origin::Past(definitions::load(node, later_catalog.version).await?);
-    Ok(Snapshot { at, later_catalog, last_incarnation: term.map_or(0, |term| term.last_incarnation_at(at)), origin })
+    Ok(Snapshot::new(at, later_catalog, term.map_or(0, |term| term.last_incarnation_at(at)), origin))
 }

@@ -10,7 +10,7 @@ use crate::indexed_catalog::{Dependents, IndexedCatalog};
 use crate::private_storage;
 use crate::route::{self, Route};
 use crate::snapshot_registry::{Origin, Snapshot, TablePart};
-use crate::snapshots::definitions::check_readable;
+use crate::snapshots::definitions::{check_readable, with_layout_of};
 use atoll_model::{Catalog, Error, ErrorKind, Footprint, IndexId, RelationId, Result, SiteEngine, SiteId, Table};
 use atoll_ports::cluster::PrivateObjects;
 use atoll_ports::site::ScanRequest;
@@ -229,6 +229,9 @@ impl CatalogView<'_> {
         let snapshot = self.snapshot_state.current();
         if let Some(snapshot) = &snapshot {
             self.check_history(snapshot, table, site)?;
+            if snapshot.is_earlier(table) {
+                return Ok(());
+            }
         }
         if self.is_newest_definition(table) {
             return Ok(());
@@ -280,6 +283,12 @@ impl CatalogView<'_> {
                 .detail("A node has rejoined the cluster since the time of the snapshot."));
         }
         Ok(())
+    }
+
+    /// See [`atoll_ports::cluster::Transaction::earlier_layout`].
+    pub(super) fn earlier_layout(&self, table: &Arc<Table>) -> Option<Arc<Table>> {
+        let past = self.snapshot_state.current().filter(|snapshot| matches!(snapshot.origin, Origin::Past(_)))?;
+        with_layout_of(&past, table)
     }
 
     /// Returns false if an index is newer than the snapshot.

@@ -207,7 +207,7 @@ impl CatalogOverlay {
         let stored = newest.as_deref().unwrap_or(branch);
         persist::write_catalog_change(persist::meta(stored)?, persist::meta(branch)?, &self.base, catalog)?;
         drop(newest);
-        definitions::record_change(node, branch, &self.base, catalog)?;
+        Box::pin(definitions::record_change(node, branch, &self.base, catalog)).await?;
         let replicas = changed_replicas(catalog, &self.base);
         let mut dropped: Vec<Purge> = changed_replicas(&self.base, catalog).difference(&replicas).copied().collect();
         // The fragments of a staging table live on in the rebuilt table.
@@ -250,7 +250,9 @@ impl CatalogOverlay {
         }
         publish::apply_committed(node, self.shared.clone(), dropped.clone());
         node.catalog.broadcast_change(&self.base, &self.shared, dropped).await;
-        if let Err(error) = definitions::confirm_change(node, &self.base, &self.shared).await {
+        // A client's transaction replaces a layout only to create a co-located table, which it may have dropped again.
+        let may_have_written = self.spreads_parent() || !self.discarded.is_empty();
+        if let Err(error) = definitions::confirm_change(node, &self.base, &self.shared, may_have_written).await {
             tracing::warn!(%error, "could not record the time of a change; AS OF SYSTEM TIME cannot use its tables or indexes for an hour");
         }
     }

@@ -81,6 +81,10 @@ impl Transaction for Txn {
             || self.catalog_view().can_use_index(table, index)
     }
 
+    fn earlier_layout(&self, table: &Arc<Table>) -> Option<Arc<Table>> {
+        if self.options.read_only { self.catalog_view().earlier_layout(table) } else { None }
+    }
+
     fn set_reads_announced(&self, are_announced: bool) {
         self.snapshots().set_reads_announced(are_announced);
     }
@@ -495,7 +499,8 @@ impl ActiveTransaction for Txn {
 
     fn catalog_version(&self) -> CatalogVersion {
         let exported = self.snapshot_state.timestamp.lock().exports.first().map(|first| first.catalog.version);
-        exported.unwrap_or_else(|| self.catalog_state.lock().committed_version())
+        let own = exported.unwrap_or_else(|| self.catalog_state.lock().committed_version());
+        self.snapshot_state.timestamp.lock().layout_version.map_or(own, |earlier| earlier.min(own))
     }
 
     fn oldest_snapshot(&self) -> Option<CommitTime> {

@@ -87,7 +87,7 @@ impl Reader<'_> {
             return Some(*only);
         }
         let mut choices = self.choices.lock();
-        if let Some((_, site)) = choices.iter().find(|(f, _)| *f == fragment.id) {
+        if let Some((_, site)) = choices.iter().find(|(f, site)| *f == fragment.id && reads.contains(site)) {
             return Some(*site);
         }
         let serving = self.node.sites.reachable(reads);
@@ -247,6 +247,9 @@ impl Reader<'_> {
     }
 
     async fn version_of(&self, fragment: &FragmentRef) -> Result<Option<FragmentVersion>> {
+        if self.catalog.earlier_layout(&fragment.table).is_some() {
+            return Ok(None);
+        }
         let replica = self.replica_for_read(fragment)?;
         let site = replica.site;
         let number = if self.catalog.definitions().is_stored_embedded(site) {

@@ -8,7 +8,7 @@ use super::catalog::CatalogState;
 use crate::indexed_catalog::IndexedCatalog;
 use crate::snapshot_registry::{ExportedSnapshot, Origin, Snapshot};
 use crate::snapshots;
-use atoll_model::{CommitTime, Error, ErrorKind, Result, Tag};
+use atoll_model::{CatalogVersion, CommitTime, Error, ErrorKind, Result, Tag};
 use atoll_ports::cluster::{SnapshotAt, SnapshotId, Transaction as _};
 use atoll_ports::site::{Branch, Isolation, ParticipantId};
 use std::sync::Arc;
@@ -32,6 +32,8 @@ pub(super) struct ReadTimestamp {
     /// The first timestamp. A cursor can read at it after its statement has ended.
     pub(super) oldest: Option<CommitTime>,
     pub(super) exports: Vec<ExportedSnapshot>,
+    /// The oldest catalog whose replicas the snapshot reads, if it has earlier layouts.
+    pub(super) layout_version: Option<CatalogVersion>,
 }
 
 impl ReadTimestamp {
@@ -96,7 +98,7 @@ impl Branches<'_> {
     pub(super) fn record_store_snapshot(&self, participant: ParticipantId, branch: &dyn Branch) {
         if self.options.isolation != Isolation::ReadCommitted && self.node.coordinator.is_home(participant) {
             let (at, later_catalog) = (CommitTime::at(branch.snapshot().0), self.node.catalog.current.load_full());
-            let snapshot = Snapshot { at, later_catalog, last_incarnation: 0, origin: Origin::Store };
+            let snapshot = Snapshot::new(at, later_catalog, 0, Origin::Store);
             self.snapshot_state.timestamp.lock().install(snapshot);
         }
     }
@@ -142,7 +144,7 @@ pub(super) async fn adopt(txn: &Txn, at: SnapshotAt) -> Result<()> {
         return Err(Error::new(ErrorKind::ActiveTransaction, "the snapshot must be set before any query"));
     }
     snapshots::check_available(&txn.node)?;
-    let (snapshot, catalog) = match at {
+    let (mut snapshot, catalog) = match at {
         SnapshotAt::Exported(id) => snapshots::export::import(&txn.node, id).await?,
         SnapshotAt::Time(time) => {
             let snapshot = snapshots::take_at(&txn.node, time).await?;
@@ -152,6 +154,12 @@ pub(super) async fn adopt(txn: &Txn, at: SnapshotAt) -> Result<()> {
     };
     if matches!(snapshot.origin, Origin::Past(_)) && !txn.options.read_only {
         return Err(Error::unsupported("a transaction that reads at a past time must be read-only"));
+    }
+    if snapshots::layouts::are_needed(&snapshot) {
+        // No purge may start until the layouts are known.
+        txn.snapshot_state.timestamp.lock().layout_version = Some(CatalogVersion(0));
+        let version = snapshots::layouts::attach(&txn.node, &mut snapshot).await?;
+        txn.snapshot_state.timestamp.lock().layout_version = version;
     }
     switch_catalog(&mut txn.catalog_state.lock(), catalog)?;
     let mut timestamp = txn.snapshot_state.timestamp.lock();

@@ -88,6 +88,10 @@ pub trait Transaction: Send + Sync {
     /// Returns false if an index is newer than the snapshot, which therefore lacks its entries.
     fn can_use_index(&self, table: atoll_model::RelationId, index: IndexId) -> bool;
 
+    /// Returns the definition through which AS OF SYSTEM TIME must read a table that has since been moved or split. It
+    /// has the same columns, but other fragments.
+    fn earlier_layout(&self, table: &Arc<Table>) -> Option<Arc<Table>>;
+
     /// Declares whether the statement calls [`Transaction::site_for_read`] for all its fragments before the first read.
     /// If so, it needs no timestamp at a single participant. A false value holds until the next statement.
     fn set_reads_announced(&self, are_announced: bool);

@@ -228,6 +228,8 @@ impl Backend for TransactionBackend<'_> {
     fn announce(&mut self, table: &algebra::Table, restrictions: &[(usize, Restriction)]) -> Result<()> {
         if let Source::Table(_) | Source::Fragment(..) = self.plan.source(table)? {
             let (reader, table) = (self.cx.reader_of(self.plan, table)?, self.plan.table(table)?);
+            let earlier = table.earlier_layout(&*reader.txn);
+            let table = earlier.as_ref().unwrap_or(table);
             for position in table.reduce(&scan::domains(table, restrictions)) {
                 reader.txn.site_for_read(&table.fragment(position));
             }
@@ -276,6 +278,8 @@ impl Backend for TransactionBackend<'_> {
             Source::Broker(_) => return virtual_tables::scan_broker(&request, plan, cx),
             Source::Input => return virtual_tables::scan_input(&request, cx),
         };
+        let earlier = table.earlier_layout(&*cx.txn);
+        let table = earlier.as_ref().unwrap_or(table);
         if request.identifies_rows {
             block_range::reject_hidden_ranges(plan, cx)?;
         }

@@ -292,11 +292,14 @@ impl RowPlan {
         self.writes() || self.locks_rows || self.summary.calls_volatile_routines
     }
 
-    /// Returns false if an index of a scanned table is newer than the transaction's snapshot. Only the scans of the row
-    /// executor on this node can avoid such an index.
+    /// Returns false if an index or the layout of a scanned table is newer than the transaction's snapshot. Only the
+    /// scans of the row executor on this node can avoid them.
     pub(super) fn can_use_all_indexes(&self, txn: &dyn Transaction) -> bool {
         let mut tables = self.summary.scanned.iter().filter_map(|id| self.catalog.tables.get(id));
-        tables.all(|table| table.valid_indexes().all(|index| txn.can_use_index(table.id, index.id)))
+        tables.all(|table| {
+            txn.earlier_layout(table).is_none()
+                && table.valid_indexes().all(|index| txn.can_use_index(table.id, index.id))
+        })
     }
 
     /// Returns true for a query, and for a change with RETURNING.

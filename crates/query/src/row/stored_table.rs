@@ -5,7 +5,7 @@
 
 use crate::datums;
 use atoll_model::{Column, ColumnId, Domain, Fragmentation, IndexId, Result, Row, Table, Value};
-use atoll_ports::cluster::FragmentRef;
+use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_sql::algebra;
 use atoll_sql::types::{Datum, Type};
 use std::ops::Range;
@@ -39,13 +39,32 @@ pub(super) struct EqualityPath {
 
 impl StoredTable {
     pub(super) fn new(bound: &algebra::Table, table: &Arc<Table>, fragment: Option<usize>) -> Self {
+        StoredTable::with_types(bound.columns.iter().map(|column| column.ty.clone()).collect(), table, fragment)
+    }
+
+    /// Returns the table with its [earlier layout](Transaction::earlier_layout), if a transaction needs that.
+    /// A named fragment may have no counterpart there. The transaction then rejects the read.
+    pub(super) fn earlier_layout(&self, txn: &dyn Transaction) -> Option<Arc<StoredTable>> {
+        let (table, earlier) = (&self.table, txn.earlier_layout(&self.table)?);
+        let has_same_bounds = earlier.fragmentation == table.fragmentation
+            && earlier.fragments.iter().map(|own| &own.bounds).eq(table.fragments.iter().map(|own| &own.bounds));
+        let fragment = if self.fragments.len() == table.fragments.len() {
+            None
+        } else if has_same_bounds {
+            Some(self.fragments.start)
+        } else {
+            Some(earlier.fragment_position(table.fragments[self.fragments.start].id)?)
+        };
+        Some(Arc::new(StoredTable::with_types(self.types.clone(), &earlier, fragment)))
+    }
+
+    fn with_types(types: Vec<Type>, table: &Arc<Table>, fragment: Option<usize>) -> Self {
         let key = table.key_positions();
         let placement = match table.fragmentation {
             Fragmentation::Derived { direct: false, .. } => None,
             _ => table.placement_positions().iter().map(|at| key.iter().position(|own| own == at)).collect(),
         };
         let fragments = fragment.map_or(0..table.fragments.len(), |position| position..position + 1);
-        let types = bound.columns.iter().map(|column| column.ty.clone()).collect();
         StoredTable {
             table: table.clone(),
             visible: datums::visible_positions(table),

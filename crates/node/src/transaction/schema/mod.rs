@@ -21,6 +21,7 @@ use super::{formats, private};
 use crate::context::NodeContext;
 use crate::indexed_catalog::IndexedCatalog;
 use crate::private_storage;
+use crate::snapshots::layouts;
 use adopt::Adoption;
 use atoll_model::{
     Catalog, CatalogCommand, DdlScope, Error, ErrorKind, Footprint, LayoutStep, NewForeignKey, ObjectCommand, ObjectId,
@@ -164,6 +165,10 @@ impl SchemaChange<'_> {
             self.node.sites.create(site)?;
         }
         connection_test::test_altered_sites(&self.node.sites, *self.options, &ddl.current, &next).await?;
+        if ddl.is_locked() {
+            // The checks below still reject the command, but a retry succeeds after the purge.
+            Box::pin(layouts::release(self.node, layouts::conflicting_replicas(self.node, &next))).await?;
+        }
         self.groups.check_groups(&ddl.current, &next, &command).await?;
         let next = Arc::new(next);
         match command {

@@ -97,10 +97,12 @@ struct Run<'a> {
 
 impl Run<'_> {
     async fn select(&self, positions: &[usize]) -> Result<Vec<Row>> {
-        let (key, fragments) = self.locate()?;
-        self.announce(&self.point.table, fragments.clone());
+        let earlier = self.point.table.earlier_layout(self.cx.txn);
+        let stored = earlier.as_ref().unwrap_or(&self.point.table);
+        let (key, fragments) = self.locate(stored)?;
+        self.announce(stored, fragments.clone());
         for position in fragments.clone() {
-            let fragment = self.point.table.fragment(position);
+            let fragment = stored.fragment(position);
             let found = match fragments.len() {
                 1 => self.cx.txn.get_single_row(&fragment, &key, positions).await?,
                 _ => self.cx.txn.get(&fragment, &key).await?,
@@ -145,7 +147,7 @@ impl Run<'_> {
 
     async fn update(&self, update: &Update) -> Result<bool> {
         let (stored, table) = (&*self.point.table, &self.point.table.table);
-        let (key, fragments) = self.locate()?;
+        let (key, fragments) = self.locate(stored)?;
         if let Some(formulas) = update.formulas.as_ref().filter(|_| fragments.len() == 1) {
             let mut set = Vec::with_capacity(formulas.len());
             for (position, formula) in formulas {
@@ -171,7 +173,7 @@ impl Run<'_> {
     }
 
     async fn delete(&self) -> Result<bool> {
-        let (key, fragments) = self.locate()?;
+        let (key, fragments) = self.locate(&self.point.table)?;
         let Some(old) = self.lock(key, fragments, LockMode::Exclusive).await? else { return Ok(false) };
         self.cx.txn.write(&self.point.table.table, vec![RowChange::Delete(old)]).await.map(|()| true)
     }
@@ -235,8 +237,8 @@ impl Run<'_> {
     }
 
     /// Returns the key and the fragments that can have it. There are none for a key that no row can have.
-    fn locate(&self) -> Result<(Vec<Value>, Range<usize>)> {
-        let (stored, mut key) = (&self.point.table, Vec::with_capacity(self.point.key.len()));
+    fn locate(&self, stored: &StoredTable) -> Result<(Vec<Value>, Range<usize>)> {
+        let mut key = Vec::with_capacity(self.point.key.len());
         for (value, position) in self.point.key.iter().zip(&stored.key) {
             key.extend(self.value(value, &stored.table.columns[*position].ty)?);
         }
