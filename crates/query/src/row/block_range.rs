@@ -74,16 +74,28 @@ fn has_hidden_range(plan: &RowPlan) -> bool {
     // A column of a subquery may be a `ctid`.
     let may_be_row =
         |expr: &Expr| algebra::addressed_row(expr).is_some() || (expr.as_column().is_some() && !is_stored(expr));
+    let has_bound = plan.any_expr(|expr| is_supplied_address(expr) || is_stored(expr));
     let hides_range = |operator: &Relation| {
         let conjuncts = match operator {
             Relation::Filter(_, condition) => condition.conjuncts(),
             Relation::Join(join) => join.condition.conjuncts(),
             _ => return false,
         };
-        conjuncts.into_iter().any(|part| !restricts_scan(operator, part) && has_upper_bound(part, false, &may_be_row))
+        conjuncts.into_iter().any(|part| {
+            selects_blocks(part)
+                || (has_bound && !restricts_scan(operator, part) && has_upper_bound(part, false, &may_be_row))
+        })
     };
-    plan.any_expr(|expr| is_supplied_address(expr) || is_stored(expr))
-        && plan.algebra.root.operators().into_iter().any(hides_range)
+    plan.algebra.root.operators().into_iter().any(hides_range)
+}
+
+/// Returns true if a condition reads a block number as `(ctid::text::point)[0]`. Its remainders cover all rows.
+fn selects_blocks(condition: &Expr) -> bool {
+    let reads_address = |expr: &Expr| expr.any(&mut |part| algebra::addressed_row(part).is_some());
+    condition.any(&mut |expr| expr.ty.id == TypeId::POINT && reads_address(expr))
+        && !condition.any(&mut |expr| {
+            matches!(&expr.kind, ExprKind::Call(call) if call.function.name.ends_with("mod")) && reads_address(expr)
+        })
 }
 
 /// Returns true if a condition of a filter restricts the addresses of the scan below it.
