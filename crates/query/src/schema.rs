@@ -23,13 +23,13 @@ use crate::extensions::DataFusionFunctions;
 use crate::names::{self, SearchPath};
 use crate::system::{self, functions};
 use crate::user_types;
-use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, RelationId, RelationName, Result, Table, View};
+use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, RelationId, RelationName, Result, Table, Tag, View};
 use atoll_sql::algebra;
 use atoll_sql::bind::{Context, Extensions, Schema, TableOid};
 use atoll_sql::catalog::Function;
 use atoll_sql::syntax::parse_query;
 use atoll_sql::syntax::tree::{Dml, Name};
-use atoll_sql::types::{Settings, Type};
+use atoll_sql::types::{Collation, Settings, Type};
 use computed::ComputedBinder;
 use parking_lot::Mutex;
 use std::cell::Cell;
@@ -69,7 +69,6 @@ pub struct Definitions {
     pub(crate) text_dependencies: std::sync::OnceLock<Vec<system::TextDependencies>>,
     /// False while the expressions of a table are bound, because resolving their names can lead back to that table.
     binds_computed: bool,
-    column_collations: std::sync::OnceLock<atoll_sql::bind::ColumnCollations>,
     visible_parts: visibility::VisibilityCache,
 }
 
@@ -88,7 +87,6 @@ impl Definitions {
             translations: Mutex::default(),
             text_dependencies: Default::default(),
             binds_computed: true,
-            column_collations: Default::default(),
             visible_parts: Mutex::default(),
         }
     }
@@ -382,8 +380,17 @@ impl Schema for CatalogSchema<'_> {
         self.input.as_ref()
     }
 
-    fn column_collations(&self) -> Option<&atoll_sql::bind::ColumnCollations> {
-        Some(self.definitions.column_collations.get_or_init(|| crate::collations::of_all_columns(self.catalog())))
+    fn default_collation(&self) -> Option<Collation> {
+        Collation::of_database(self.catalog().databases.get(&self.path.database())?.locale.as_ref()?)
+    }
+
+    fn has_collated_columns(&self) -> bool {
+        self.catalog().has_tagged(Tag::Collated)
+    }
+
+    fn field_collation(&self, table: u32, index: usize) -> Option<Collation> {
+        let mut visible = self.catalog().tables.get(&RelationId(table))?.columns.iter().filter(|own| !own.hidden);
+        crate::collations::of_column(self.catalog(), visible.nth(index)?)
     }
 
     fn extension_schema(&self, extension: &str) -> Option<&str> {
@@ -391,7 +398,7 @@ impl Schema for CatalogSchema<'_> {
         Some(self.catalog().schema_name(installed.name.schema()))
     }
 
-    fn collation(&self, schema: &str, name: &str) -> Result<Option<atoll_sql::types::Collation>> {
+    fn collation(&self, schema: &str, name: &str) -> Result<Option<Collation>> {
         let Some(schema) = self.path().schema(self.catalog(), schema)? else { return Ok(None) };
         Ok(self.catalog().collation(&RelationName::new(schema, name)).map(|found| crate::collations::defined(found)))
     }

@@ -101,6 +101,9 @@ impl Database for SqlEngine {
         }
         let mut settings = self.shared.default_settings(&startup.user, role.superuser);
         settings.set_database(database);
+        if let Some(own) = catalog.databases.get(&database) {
+            settings.set_locale(own.locale_names());
+        }
         // An endpoint runs as its owner, so its caller must not choose how its names are resolved.
         if startup.role.is_some() {
             settings.use_stored_path();

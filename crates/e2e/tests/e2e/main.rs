@@ -25,6 +25,7 @@ mod crash;
 mod cuts;
 mod damage;
 mod data_directory;
+mod default_collation;
 mod demo;
 mod deployment;
 mod differential;

@@ -61,7 +61,12 @@ impl Catalog {
         self.collations.get(id).is_none_or(|collation| collation.deterministic)
     }
 
-    /// Returns true if a collation orders strings by their bytes. `None` stands for the default.
+    /// Returns the ICU locale of a database's default collation, or `None` if that compares bytewise.
+    pub fn default_order(&self, database: DatabaseId) -> Option<&str> {
+        self.databases.get(&database)?.locale.as_ref()?.order.as_deref()
+    }
+
+    /// Returns true unless an ICU collation is given.
     pub fn is_bytewise(&self, collation: Option<&CollationRef>) -> bool {
         match collation {
             None => true,

@@ -83,6 +83,8 @@ pub enum KeyEncoding {
     Intervals,
     /// The key is not stored.
     Omitted,
+    /// Bytes that compare as the strings do in the default collation of the database.
+    DefaultOrder,
 }
 
 /// The content of an index's hidden column. It is NULL in rows that do not satisfy the index's predicate.

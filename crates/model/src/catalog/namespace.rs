@@ -29,6 +29,34 @@ pub struct Database {
     /// The maximum number of the database's sessions on each node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_limit: Option<u32>,
+    /// The locale, unless it is `C`. It never changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale: Option<DatabaseLocale>,
+}
+
+/// The locale of a database.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatabaseLocale {
+    /// LC_COLLATE, as it was written.
+    pub collate: String,
+    /// LC_CTYPE, as it was written.
+    pub ctype: String,
+    /// True if the declared provider is ICU.
+    pub icu: bool,
+    /// The ICU locale of the default collation, whatever the provider. `None` if strings are compared bytewise.
+    pub order: Option<String>,
+}
+
+impl Database {
+    /// Returns LC_COLLATE and LC_CTYPE.
+    pub fn locale_names(&self) -> [&str; 2] {
+        self.locale.as_ref().map_or(["C", "C"], |locale| [locale.collate.as_str(), locale.ctype.as_str()])
+    }
+
+    /// Returns ICU_LOCALE, if the declared provider is ICU.
+    pub fn icu_locale(&self) -> Option<&str> {
+        self.locale.as_ref().filter(|locale| locale.icu)?.order.as_deref()
+    }
 }
 
 /// The initial value of a setting, from `ALTER ROLE … SET` or `ALTER DATABASE … SET`.
@@ -58,6 +86,9 @@ pub enum NamespaceCommand {
         /// See [`Database::connection_limit`].
         #[serde(default)]
         connection_limit: Option<u32>,
+        /// See [`Database::locale`].
+        #[serde(default)]
+        locale: Option<DatabaseLocale>,
     },
     /// Replaces the database that has this ID.
     AlterDatabase(Database),
@@ -128,7 +159,8 @@ pub struct SessionKey {
 
 pub(super) fn initial_databases() -> BTreeMap<DatabaseId, Arc<Database>> {
     let id = DatabaseId::DEFAULT;
-    let database = Database { id, name: DEFAULT_DATABASE.into(), allows_connections: true, connection_limit: None };
+    let database =
+        Database { id, name: DEFAULT_DATABASE.into(), allows_connections: true, connection_limit: None, locale: None };
     [(id, Arc::new(database))].into()
 }
 

@@ -19,10 +19,12 @@ pub(super) fn tables() -> Vec<Declaration> {
     let databases = declare! { pg_database(cx) for database in cx.catalog.databases.values() =>
         oid: oid = database.id.0, datname: name = &database.name,
         datdba: oid = cx.role(cx.catalog.owner(Securable::Database(database.id))), encoding: int4 = UTF8,
-        datlocprovider: char = 'c', datistemplate: bool = false, datallowconn: bool = database.allows_connections,
+        datlocprovider: char = if database.icu_locale().is_some() { 'i' } else { 'c' },
+        datistemplate: bool = false, datallowconn: bool = database.allows_connections,
         datconnlimit: int4 = database.connection_limit.map_or(-1, u32::cast_signed),
         datfrozenxid: xid = 0, datminmxid: xid = 1, dattablespace: oid = DEFAULT_TABLESPACE,
-        datcollate: text = "C", datctype: text = "C", daticulocale: text, datcollversion: text,
+        datcollate: text = database.locale_names()[0], datctype: text = database.locale_names()[1],
+        daticulocale: text = database.icu_locale(), datcollversion: text,
         datacl: _aclitem = cx.acl(Securable::Database(database.id)),
     };
     let methods = declare! { pg_am(_) for (name, oid) in [("heap", 2)].into_iter().chain(METHODS) =>

@@ -31,7 +31,10 @@ pub(super) fn tables() -> Vec<Declaration> {
     };
     let ranges = declare! { pg_range(cx) for (range, subtype, multirange) in ranges(cx) =>
         rngtypid: oid = range, rngsubtype: oid = subtype, rngmultitypid: oid = multirange,
-        rngcollation: oid = collation(carrier(cx, type_ref(subtype))),
+        rngcollation: oid = match collation(carrier(cx, type_ref(subtype))) {
+            DEFAULT_COLLATION if cx.catalog.default_order(cx.reader.path.database()).is_some() => C_COLLATION,
+            other => other,
+        },
         rngsubopc: oid = operator_classes::class_oid("btree", None, carrier(cx, type_ref(subtype)).id),
         rngcanonical: regproc = "-", rngsubdiff: regproc = "-",
     };

@@ -59,23 +59,31 @@ impl ComputedBinder<'_> {
 
     fn key(&self, index: &Index, nth: usize, key: &IndexKey) -> Result<ComputedKey> {
         let column = |id: &ColumnId| self.table.columns.iter().find(|column| column.id == *id);
-        let syntax = match &key.source {
+        let mut syntax = match &key.source {
             KeySource::Column(id) => build::column(column(id).map_or("", |column| column.name.as_str())),
             KeySource::Expression { text, .. } => parse_expression(text)?,
         };
+        if key.encoding == KeyEncoding::DefaultOrder
+            && let Some(locale) = self.catalog.default_order(self.catalog.database_of(self.table.name.schema()))
+        {
+            syntax = atoll_call("collation_key", vec![syntax, build::string(locale), build::boolean(true)]);
+        }
         let expr = self.expression(&syntax, RowUsage::IndexKey)?;
         let search = match key.encoding {
             _ if index.invalid || key.operator.as_deref().is_some_and(|operator| operator != "=") => None,
             KeyEncoding::Value if key.column().and_then(column).is_some_and(super::is_searchable) => {
                 expr.as_column().map(|column| KeySearch::Ordered(column.index()))
             }
-            KeyEncoding::SortKey => self.number(index, HiddenValue::SortKey(nth)).map(KeySearch::Ordered),
+            KeyEncoding::SortKey | KeyEncoding::DefaultOrder => {
+                self.number(index, HiddenValue::SortKey(nth)).map(KeySearch::Ordered)
+            }
             KeyEncoding::Terms if is_embedded(self.catalog, self.table) => {
                 self.number(index, HiddenValue::Terms).map(KeySearch::Terms)
             }
             _ => None,
         };
-        let collation_key = (key.encoding == KeyEncoding::CollationKey).then(|| equality_key(syntax));
+        let collation_key =
+            (key.encoding == KeyEncoding::CollationKey).then(|| atoll_call("equality_key", vec![syntax]));
         let collation_key = collation_key.map(|syntax| self.expression(&syntax, RowUsage::IndexKey)).transpose()?;
         Ok(ComputedKey { expr, collation_key, search: search.unwrap_or(KeySearch::None) })
     }
@@ -85,9 +93,9 @@ impl ComputedBinder<'_> {
     }
 }
 
-/// Builds `atoll.equality_key(value)`.
-fn equality_key(value: Expr) -> Expr {
-    let mut expr = build::call("equality_key", [value]);
+/// Builds a call of a function in the schema `atoll`.
+fn atoll_call(function: &str, arguments: Vec<Expr>) -> Expr {
+    let mut expr = build::call(function, arguments);
     if let ExprKind::Call(call) = &mut expr.kind {
         call.name.qualifiers.push(crate::catalogs::ATOLL.into());
     }

@@ -1,9 +1,11 @@
-//! Binds CREATE COLLATION, and the COLLATE clauses of definitions.
+//! Binds CREATE COLLATION, the locale of a database, and the COLLATE clauses of definitions.
 //!
 //! Invariant: a collation uses ICU or compares bytewise. The operating system's locales could differ between nodes.
 
 use super::{Binder, BoundDdl, options};
-use atoll_model::{CatalogCommand, Collation, CollationRef, Error, ErrorKind, RelationId, RelationName, Result};
+use atoll_model::{
+    CatalogCommand, Collation, CollationRef, DatabaseLocale, Error, ErrorKind, RelationId, RelationName, Result,
+};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{OptionValue, QualifiedName, StorageOption};
@@ -30,6 +32,58 @@ pub(super) fn resolve(binder: &Binder<'_>, name: Option<&QualifiedName>, ty: Typ
     let mut schemas = binder.schemas_for(name)?.into_iter();
     let found = schemas.find_map(|schema| binder.catalog.collation(&RelationName::new(schema, bare)));
     found.map(|collation| Some(CollationRef::Defined(collation.id))).ok_or_else(|| Rules::undefined(bare))
+}
+
+/// Returns true if the default collation of the current database does not compare bytewise.
+pub(super) fn has_icu_default(binder: &Binder<'_>) -> bool {
+    binder.catalog.default_order(binder.identity.database).is_some()
+}
+
+/// Resolves the locale options of CREATE DATABASE. Returns `None` for `C`.
+pub(super) fn database_locale(options: &BTreeMap<&str, String>) -> Result<Option<DatabaseLocale>> {
+    let get = |name: &str| options.get(name).or(options.get("locale")).cloned();
+    let [collate, ctype] = ["lc_collate", "lc_ctype"].map(|name| get(name).unwrap_or_else(|| "C".to_owned()));
+    let provider = options.get("locale_provider").map_or("libc".to_owned(), |name| name.to_ascii_lowercase());
+    for (option, name) in [("icu_locale", "ICU"), ("builtin_locale", "builtin")] {
+        if options.contains_key(option) && !provider.eq_ignore_ascii_case(name) {
+            return Err(invalid(format!("{name} locale cannot be specified unless locale provider is {name}")));
+        }
+    }
+    let order = match provider.as_str() {
+        "icu" => {
+            let locale =
+                get("icu_locale").ok_or_else(|| options::invalid("ICU locale must be specified".to_owned()))?;
+            Rules::check_locale(&locale)?;
+            Some(locale)
+        }
+        "libc" => match (icu_equivalent(&collate)?, icu_equivalent(&ctype)?) {
+            (None, None) => return Ok(None),
+            (order, _) => order,
+        },
+        "builtin" if get("builtin_locale").is_some_and(|name| Rules::is_bytewise_locale(&name)) => return Ok(None),
+        "builtin" => return Err(Error::unsupported("provider builtin supports only the locales C and C.UTF-8")),
+        other => return Err(invalid(format!("unrecognized locale provider: {other}"))),
+    };
+    Ok(Some(DatabaseLocale { collate, ctype, icu: provider == "icu", order }))
+}
+
+/// Returns the ICU locale that stands for a locale such as `en_US.UTF-8`, or `None` if that compares bytewise.
+fn icu_equivalent(name: &str) -> Result<Option<String>> {
+    if Rules::is_bytewise_locale(name) {
+        return Ok(None);
+    }
+    let (language, encoding) = name.split_once('.').unwrap_or((name, "utf8"));
+    let tag = language.replace('_', "-");
+    let is_known = tag.split_once('-').is_some_and(|(first, _)| Rules::named(&format!("{first}-x-icu")).is_some());
+    // As in Debian's C library, spaces, punctuation and symbols only break ties.
+    let locale = format!("{tag}-u-ka-shifted-kv-symbol");
+    if !is_known || Rules::check_locale(&locale).is_err() {
+        return Err(Error::new(ErrorKind::WrongObjectType, format!("invalid locale name: \"{name}\"")));
+    }
+    if !encoding.replace('-', "").eq_ignore_ascii_case("utf8") {
+        return Err(options::invalid(format!("encoding \"UTF8\" does not match locale \"{name}\"")));
+    }
+    Ok(Some(locale))
 }
 
 pub(super) fn create(

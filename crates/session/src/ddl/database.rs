@@ -3,7 +3,7 @@
 //! Invariant: these statements are authorized here, when they are bound.
 
 use super::roles::{self, role_name};
-use super::{Binder, BoundDdl, cascade, plain_name};
+use super::{Binder, BoundDdl, cascade, collation, plain_name};
 use crate::settings::{self, Settings};
 use atoll_model::text::parse_bool;
 use atoll_model::{
@@ -16,6 +16,7 @@ use atoll_sql::syntax::tree::{
     CreateSchema, DatabaseAction, DropObjects, ObjectAction, ObjectKind, Setting, SettingChange, Statement,
     UtilityOption,
 };
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Binds one of these statements. Returns `None` for any other.
@@ -95,10 +96,13 @@ fn create_schema(binder: &Binder<'_>, create: &CreateSchema) -> Result<BoundDdl>
 
 fn create_database(binder: &Binder<'_>, name: &str, options: &[UtilityOption]) -> Result<BoundDdl> {
     let (mut owner, mut allows_connections) = (binder.identity.current_user.to_string(), true);
-    let mut connection_limit = None;
+    let (mut connection_limit, mut locale_options) = (None, BTreeMap::new());
     for (option, value) in option_values(options) {
         match option {
             "owner" => owner = value,
+            "locale" | "lc_collate" | "lc_ctype" | "locale_provider" | "icu_locale" | "builtin_locale" => {
+                locale_options.insert(option, value);
+            }
             "allow_connections" => allows_connections = parse_bool(&value)?,
             "connection_limit" => connection_limit = parse_connection_limit(&value)?,
             _ => check_fixed_option(option, &value)?,
@@ -106,7 +110,9 @@ fn create_database(binder: &Binder<'_>, name: &str, options: &[UtilityOption]) -
     }
     check_create_db(binder, "create")?;
     check_member(binder, &owner)?;
-    let command = NamespaceCommand::CreateDatabase { name: name.into(), owner, allows_connections, connection_limit };
+    let locale = collation::database_locale(&locale_options)?;
+    let command =
+        NamespaceCommand::CreateDatabase { name: name.into(), owner, allows_connections, connection_limit, locale };
     Ok(single("CREATE DATABASE", command))
 }
 
@@ -127,19 +133,17 @@ fn check_fixed_option(option: &str, value: &str) -> Result<()> {
     let allowed: &[&str] = match option {
         "template" => &["template0", "template1"],
         "encoding" => &["utf8", "utf-8", "unicode"],
-        "locale" | "lc_collate" | "lc_ctype" => &["c", "posix", "c.utf8", "c.utf-8"],
-        "locale_provider" => &["libc"],
         "tablespace" => &["pg_default"],
         "is_template" => &["false", "off", "0"],
         "strategy" => &["wal_log", "file_copy"],
-        "icu_locale" | "collation_version" | "oid" => &[],
+        "icu_rules" | "collation_version" | "oid" => &[],
         _ => return Err(Error::new(ErrorKind::Syntax, format!("option \"{option}\" not recognized"))),
     };
     if allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(value)) {
         return Ok(());
     }
     Err(Error::unsupported(format!("database option {} = {value} is not supported", option.to_uppercase()))
-        .detail("Every database starts empty, and has the encoding UTF8 and the collation C."))
+        .detail("Every database starts empty, and has the encoding UTF8."))
 }
 
 fn alter_database(binder: &Binder<'_>, database: &Database, action: &DatabaseAction) -> Result<BoundDdl> {
@@ -178,7 +182,10 @@ fn rename_or_transfer(binder: &Binder<'_>, database: &Database, action: &ObjectA
         }
         ObjectAction::Rename(name) => {
             check_create_db(binder, "rename")?;
-            CatalogCommand::Namespace(NamespaceCommand::AlterDatabase(Database { name: name.to_string(), ..*database }))
+            CatalogCommand::Namespace(NamespaceCommand::AlterDatabase(Database {
+                name: name.to_string(),
+                ..database.clone()
+            }))
         }
         ObjectAction::OwnerTo(owner) => {
             let (object, owner) = (Securable::Database(database.id), role_name(owner, binder.identity)?);

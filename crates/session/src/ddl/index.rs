@@ -131,6 +131,12 @@ pub(super) fn bind(binder: &Binder<'_>, table: &Table, index: &mut NewIndex) -> 
         }
         key.operator_class.take_if(|class| key.options.is_empty() && index_method::is_default_class(class, &values.ty));
         key.encoding = index_method::encoding(&declared, key, &values)?;
+        // Other keys store the strings themselves, so that lookups and writes need no collation keys.
+        let names_default = key.collation.as_deref().is_some_and(|name| name.ends_with("\"default\""));
+        let only_sorts = declared.method == "btree" && !declared.unique && !declared.is_exclusion();
+        if names_default && only_sorts && values.ty.id.info().collatable && collation::has_icu_default(binder) {
+            key.encoding = KeyEncoding::DefaultOrder;
+        }
     }
     *index = NewIndex::declare(index.name.take(), definition, index.constraint);
     Ok(())

@@ -62,7 +62,7 @@ pub(super) fn component(binder: &Binder<'_>, name: &TypeName, collate: Option<&Q
     let ty = types::resolve(binder, name)?;
     match collation::resolve(binder, collate, ty.id)? {
         None => {}
-        Some(CollationRef::BuiltIn(name)) if !name.ends_with("-x-icu") => {}
+        Some(CollationRef::BuiltIn(name)) if !name.ends_with("-x-icu") && !collation::has_icu_default(binder) => {}
         Some(_) => {
             return Err(Error::unsupported("this collation is not supported in the definition of a type")
                 .hint("Specify the collation for each column."));
@@ -132,7 +132,13 @@ fn range(binder: &Binder<'_>, name: &str, options: &[StorageOption]) -> Result<T
         }
     }
     let subtype = subtype.ok_or_else(|| syntax("type attribute \"subtype\" is required".into()))?;
+    // Bounds are compared bytewise.
+    let is_bytewise = collate.take_if(|name| matches!(name.name.as_str(), "C" | "POSIX" | "ucs_basic")).is_some();
     let subtype = component(binder, &subtype, collate.as_ref())?.without_modifier();
+    if !is_bytewise && collation::has_icu_default(binder) && subtype.any(&|part| part.id.info().collatable) {
+        return Err(Error::unsupported("the default collation of this database is not supported for a range type")
+            .hint("Specify collation = \"C\"."));
+    }
     check_subtype(&subtype)?;
     let default =
         if name.contains("range") { name.replacen("range", "multirange", 1) } else { format!("{name}_multirange") };

@@ -342,6 +342,12 @@ impl Settings {
         self.identity.temporary_schema = Some(name);
     }
 
+    /// Sets the values that `lc_collate` and `lc_ctype` show.
+    pub(crate) fn set_locale(&mut self, [collate, ctype]: [&str; 2]) {
+        self.set_value_and_default("lc_collate", collate);
+        self.set_value_and_default("lc_ctype", ctype);
+    }
+
     /// Sets the search path of stored statements, in which no temporary table hides another table.
     pub(crate) fn use_stored_path(&mut self) {
         self.put("search_path", "public, pg_temp".into());

@@ -48,7 +48,7 @@ impl Prover<'_> {
         let (own, others) = (indexed.operands(), expr.operands());
         own.len() == others.len()
             && stack::grow(|| own.iter().zip(others).all(|(own, other)| self.is_same(own, other)))
-            && operation(indexed) == operation(expr)
+            && ((is_collation_key(indexed) && is_collation_key(expr)) || operation(indexed) == operation(expr))
     }
 
     /// Returns true if every row that satisfies all `conditions` satisfies the predicate of an index.
@@ -164,6 +164,11 @@ pub(super) fn as_text(mut expr: &Expr) -> &Expr {
         expr = operand;
     }
     expr
+}
+
+/// Returns true for a collation key. Its value is the same for `varchar` and `text`.
+fn is_collation_key(expr: &Expr) -> bool {
+    matches!(&expr.kind, ExprKind::Call(call) if call.function.implementation == "collation_key")
 }
 
 /// Returns an expression with NULL for each operand.

@@ -142,7 +142,7 @@ pub struct OutputColumn {
     pub ty: Type,
     /// The table and the index of the column, if the result column is a plain reference to one.
     pub origin: Option<(Arc<Table>, usize)>,
-    /// The collation, unless it compares bytewise.
+    /// The collation, unless it is the default.
     pub collation: Option<crate::types::Collation>,
 }
 

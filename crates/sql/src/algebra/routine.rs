@@ -32,7 +32,7 @@ pub struct Routine {
     pub volatility: Volatility,
     /// The definition of an aggregate.
     pub aggregate: Option<AggregateSupport>,
-    /// In a call, the collation of the arguments, unless they compare bytewise.
+    /// In a call, the collation of the arguments, unless it is the default.
     pub collation: Option<Collation>,
 }
 

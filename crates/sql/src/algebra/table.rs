@@ -82,7 +82,7 @@ pub struct Column {
     pub not_null: bool,
     /// The source of the value if a statement gives none.
     pub default: Option<ColumnDefault>,
-    /// The collation, unless it compares bytewise.
+    /// The collation, unless it is the default.
     pub collation: Option<crate::types::Collation>,
 }
 

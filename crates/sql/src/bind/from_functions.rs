@@ -152,7 +152,7 @@ fn defined_fields(b: &Binder<'_>, definitions: &[ColumnType]) -> Result<Vec<Fiel
             return Err(Error::new(ErrorKind::DuplicateColumn, message));
         }
         let ty = type_name::resolve(b.schema, ty)?;
-        collation.iter().try_for_each(|collation| super::collation::check_bytewise(b.schema, collation, ty.id))?;
+        collation.iter().try_for_each(|collation| super::collation::check_default(b.schema, collation, ty.id))?;
         fields.push(Field { name: name.name.clone(), ty });
     }
     Ok(fields)

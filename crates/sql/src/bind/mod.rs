@@ -64,7 +64,6 @@ mod window;
 mod with;
 
 pub(crate) use annotations::{Annotations, ColumnReference, FIRST_LABEL};
-pub use collation::ColumnCollations;
 pub use extension::{ExtensionCall, Extensions};
 pub use lenient::converts_integer_parameter;
 pub use row_expression::{RowUsage, row_expression};
@@ -144,8 +143,16 @@ pub trait Schema {
     fn extension_schema(&self, _extension: &str) -> Option<&str> {
         None
     }
-    /// Returns the collations that the fields of the tables' row types have.
-    fn column_collations(&self) -> Option<&ColumnCollations> {
+    /// Returns the default collation of the database, unless it compares bytewise.
+    fn default_collation(&self) -> Option<crate::types::Collation> {
+        None
+    }
+    /// Returns true if a column of any table may have an ICU collation.
+    fn has_collated_columns(&self) -> bool {
+        false
+    }
+    /// Returns the declared collation of a field in the row type of a table.
+    fn field_collation(&self, _table: u32, _index: usize) -> Option<crate::types::Collation> {
         None
     }
     /// Returns a user-defined collation.

@@ -69,13 +69,13 @@ pub fn conversion(context: Context<'_>, source: &Type, target: &Type) -> Result<
     })
 }
 
-/// Resolves the COLLATE clause of a variable. Returns `None` if the collation compares bytewise.
+/// Resolves the COLLATE clause of a variable. Returns `None` for the default collation.
 ///
 /// # Errors
 /// 42704 if the collation does not exist, and 42804 if the type has no collations.
 pub fn collation(context: Context<'_>, name: &QualifiedName, ty: &Type) -> Result<Option<Collation>> {
     let collation = super::collation::resolve(context.schema, name, ty.id).map_err(Error::without_position)?;
-    Ok(collation.locale.is_some().then_some(collation))
+    Ok((!collation.is_default()).then_some(collation))
 }
 
 /// Returns true if there is an assignment cast between two types.

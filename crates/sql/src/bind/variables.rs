@@ -21,7 +21,7 @@ pub trait Variables: Sync {
     /// Returns what a name means if it also matches a column.
     fn conflict(&self) -> VariableConflict;
 
-    /// Returns the collations of the variables by index. A variable without one compares bytewise.
+    /// Returns the collations of the variables by index. A variable without one has the default.
     fn collations(&self) -> &[Option<Collation>] {
         &[]
     }

@@ -59,9 +59,10 @@ fn key(value: &Datum, locale: &str, deterministic: bool) -> Result<Datum> {
     let collator = collator(locale)?;
     map_strings(value, &|text, compared| {
         check_value_size(4 * text.len())?;
-        let (mut bytes, mut key) = (Vec::<u8>::new(), String::new());
+        let mut bytes = Vec::<u8>::with_capacity(2 * compared.len() + 8);
         let Ok(()) = collator.write_sort_key_to(compared, &mut bytes);
         check_value_size(2 * bytes.len() + text.len())?;
+        let mut key = String::with_capacity(2 * bytes.len() + SEPARATOR.len_utf8() + text.len());
         Datum::write_hex(&bytes, &mut key);
         if deterministic {
             key.push(SEPARATOR);

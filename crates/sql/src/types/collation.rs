@@ -2,11 +2,13 @@
 //!
 //! Invariant: values carry no collation. The binder makes a plan compare the collation keys of strings instead.
 
-use atoll_model::{CollationRef, Error, ErrorKind, Result};
+use atoll_model::{CollationRef, DatabaseLocale, Error, ErrorKind, Result};
 use icu_collator::options::{AlternateHandling, CaseLevel, CollatorOptions, MaxVariable, Strength};
 use icu_collator::{Collator, CollatorBorrowed};
 use icu_locale_core::Locale;
 use smol_str::SmolStr;
+
+const DEFAULT: &str = "default";
 
 /// The rules by which strings are compared.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,6 +21,8 @@ pub struct Collation {
     pub locale: Option<SmolStr>,
     /// True if only identical strings are equal.
     pub deterministic: bool,
+    /// True if `upper`, `lower`, `initcap` and ILIKE follow the locale, if there is one.
+    pub maps_case: bool,
 }
 
 impl Collation {
@@ -31,9 +35,30 @@ impl Collation {
     /// Returns a collation in `pg_catalog`.
     pub fn named(name: &str) -> Option<Collation> {
         let (_, name) = Collation::built_in().find(|(_, other)| *other == name)?;
-        let locale = name.strip_suffix("-x-icu").map(SmolStr::new_static);
+        Some(Collation::standard(name, name.strip_suffix("-x-icu").map(SmolStr::new_static)))
+    }
+
+    /// Returns the collation `C`.
+    pub(crate) fn bytewise() -> Collation {
+        Collation::standard("C", None)
+    }
+
+    fn standard(name: &'static str, locale: Option<SmolStr>) -> Collation {
         let reference = CollationRef::BuiltIn(name.to_owned());
-        Some(Collation { reference, name: SmolStr::new_static(name), locale, deterministic: true })
+        Collation { reference, name: SmolStr::new_static(name), locale, deterministic: true, maps_case: true }
+    }
+
+    /// Returns the default collation of a database, unless it compares bytewise.
+    pub fn of_database(locale: &DatabaseLocale) -> Option<Collation> {
+        let order = locale.order.as_deref()?;
+        // The C library's locales map case like `C.UTF-8`, apart from those with a dotless i.
+        let maps_case = locale.icu || ["tr_", "az_"].into_iter().any(|language| locale.ctype.starts_with(language));
+        Some(Collation { maps_case, ..Collation::standard(DEFAULT, Some(order.into())) })
+    }
+
+    /// Returns true for the collation `default`.
+    pub(crate) fn is_default(&self) -> bool {
+        matches!(&self.reference, CollationRef::BuiltIn(name) if name == DEFAULT)
     }
 
     /// Returns true if the operating system's locale with this name compares strings bytewise.

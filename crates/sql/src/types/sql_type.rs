@@ -188,7 +188,7 @@ impl From<TypeId> for Type {
 pub struct RowType {
     /// The fields in order.
     pub fields: Vec<Field>,
-    /// The collation of each field, for the result of a routine's query. Empty if all fields compare bytewise.
+    /// The collation of each field, for the result of a routine's query. Empty if all fields have the default.
     pub collations: Vec<Option<Collation>>,
 }
 

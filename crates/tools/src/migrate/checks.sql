@@ -37,8 +37,5 @@ UNION ALL SELECT false, format('publication %I is not moved.', pubname)
 FROM pg_publication WHERE pubname !~ '^atoll_migration'
 UNION ALL SELECT false, format('materialized view %s is refreshed in the target, not copied.', name)
 FROM relations WHERE relkind = 'm' AND relispopulated
-UNION ALL SELECT false, format('the default collation changes from %s to C, which can sort text differently.', locale)
-FROM pg_database d, coalesce(to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale', datcollate::text) locale
-WHERE datname = current_database() AND locale !~ '^(C|POSIX)(\.|$)'
 UNION ALL SELECT false, 'passwords are not copied, because only a superuser can read them.'
 WHERE NOT has_table_privilege('pg_authid', 'SELECT')

@@ -21,7 +21,11 @@ pub(super) async fn check_and_restore(source: &mut Connection, address: &Target,
         return restore(source, target, is_trial).await;
     }
     let (mut default, database) = (Connection::open_default(address).await?, quote_ident(address.database()));
-    default.run(&format!("CREATE DATABASE {database}")).await?;
+    let [options, _] = locale(source).await?;
+    if let Err(error) = default.run(&format!("CREATE DATABASE {database} {options}")).await {
+        default.run(&format!("CREATE DATABASE {database}")).await?;
+        warn(format_args!("the source's locale is not available: {error}"));
+    }
     let result = restore(source, Connection::open_exclusive(TARGET, address).await?, is_trial).await;
     if is_trial || result.is_err() {
         let dropped = default.run(&format!("DROP DATABASE {database} WITH (FORCE)")).await;
@@ -32,6 +36,7 @@ pub(super) async fn check_and_restore(source: &mut Connection, address: &Target,
 
 async fn restore(source: &mut Connection, mut target: Connection, is_trial: bool) -> Result<()> {
     check_target(&mut target).await?;
+    compare_collations(source, &mut target).await?;
     let mut problems = source_problems(source).await?;
     let objects = schema::objects(&source.address).await?;
     let mut statements = new_roles(source, &mut target).await?;
@@ -71,6 +76,25 @@ async fn check_target(target: &mut Connection) -> Result<()> {
         return Ok(());
     };
     Err(Error::Stopped(problem.into()))
+}
+
+/// Returns the locale options of CREATE DATABASE, and the name of the default collation.
+async fn locale(database: &mut Connection) -> Result<[String; 2]> {
+    Ok(database.rows::<2>(include_str!("locale.sql")).await?.pop().unwrap_or_default())
+}
+
+/// Warns if the target may sort text differently.
+async fn compare_collations(source: &mut Connection, target: &mut Connection) -> Result<()> {
+    let ([_, old], [_, new]) = (locale(source).await?, locale(target).await?);
+    if old != new {
+        warn(format_args!("the default collation changes from {old} to {new}, which can sort text differently."));
+    } else if old.starts_with("libc") {
+        warn(format_args!("ICU stands in for {old}, and can sort punctuation and symbols differently."));
+    }
+    if new != "C" {
+        warn("ranges and ORDER BY on text read the whole table, unless an index has COLLATE \"default\".");
+    }
+    Ok(())
 }
 
 /// Prints the warnings about the source, and returns its problems.

@@ -4,7 +4,7 @@
 
 use crate::{
     Catalog, Collation, CollationRef, ColumnId, Error, ErrorKind, Extension, Fragmentation, RelationId, RelationName,
-    Result, Table, Tag,
+    Result, SqlType, Table, Tag,
 };
 use std::sync::Arc;
 
@@ -32,21 +32,31 @@ pub(super) fn check_collations(catalog: &Catalog, checked: &Catalog) -> Result<(
         affected.extend(catalog.tables_tagged(Tag::Collated));
     }
     for table in affected {
+        let has_icu_default = catalog.default_order(catalog.database_of(table.name.schema())).is_some();
         for column in &table.columns {
             let collation = column.collation.as_ref();
             if matches!(collation, Some(CollationRef::Defined(id)) if !catalog.collations.contains_key(id)) {
                 let message = format!("collation of column \"{}\" does not exist", column.name);
                 return Err(Error::new(ErrorKind::UndefinedObject, message));
             }
-            if !catalog.is_bytewise(collation)
+            let follows_default = has_icu_default && collation.is_none() && has_strings(&column.ty);
+            if (follows_default || !catalog.is_bytewise(collation))
                 && let Some(key) = conflicting_key(table, column.id, catalog.is_deterministic(collation))
             {
                 return Err(Error::unsupported(format!("column \"{}\" cannot be used in {key}", column.name))
-                    .detail("Sites compare strings bytewise, but the column's collation does not."));
+                    .detail("Sites compare strings bytewise, but the column's collation does not.")
+                    .hint("Declare the column with COLLATE \"C\"."));
             }
         }
     }
     Ok(())
+}
+
+fn has_strings(ty: &SqlType) -> bool {
+    match ty.base() {
+        SqlType::Array(element) => has_strings(&element),
+        other => matches!(other, SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_)),
+    }
 }
 
 /// Describes a key that would ignore the ICU collation of a column.

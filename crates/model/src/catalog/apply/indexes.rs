@@ -235,7 +235,9 @@ fn btree_columns(
     for (nth, key) in definition.keys.iter().enumerate() {
         let column = match key.encoding {
             KeyEncoding::Value => key.column().copied().filter(|column| is_guarded || !columns.contains(column)),
-            KeyEncoding::SortKey | KeyEncoding::CollationKey => Some(hide(HiddenValue::SortKey(nth))?),
+            KeyEncoding::SortKey | KeyEncoding::CollationKey | KeyEncoding::DefaultOrder => {
+                Some(hide(HiddenValue::SortKey(nth))?)
+            }
             KeyEncoding::Intervals => Some(hide(HiddenValue::Intervals(nth))?),
             KeyEncoding::Terms | KeyEncoding::Omitted => None,
         };

@@ -4,7 +4,7 @@
 //! Invariant: after each command, such a key names the hidden columns of a unique index of its parent, and of indexes
 //! of its own table.
 
-use crate::catalog::{Catalog, Column, ForeignKey, HiddenValue, Index, Table};
+use crate::catalog::{Catalog, Column, ForeignKey, HiddenValue, Index, IndexKey, KeyEncoding, Table};
 use crate::{ColumnId, Error, Result, Tag};
 use std::sync::Arc;
 
@@ -20,7 +20,8 @@ impl Index {
     pub fn sort_key_of(&self, column: ColumnId) -> Option<ColumnId> {
         let definition = self.definition.as_ref().filter(|_| !self.invalid);
         let definition = definition.filter(|own| own.predicate.is_none() && !own.nulls_not_distinct)?;
-        self.hidden_column(HiddenValue::SortKey(definition.keys.iter().position(|key| key.column() == Some(&column))?))
+        let has_it = |key: &IndexKey| key.column() == Some(&column) && key.encoding != KeyEncoding::DefaultOrder;
+        self.hidden_column(HiddenValue::SortKey(definition.keys.iter().position(has_it)?))
     }
 }
 

@@ -18,11 +18,17 @@ const MAX_NAMESPACES: usize = 16_384;
 impl Catalog {
     pub(super) fn change_namespace(&mut self, command: &NamespaceCommand) -> Result<()> {
         match command {
-            NamespaceCommand::CreateDatabase { name, owner, allows_connections, connection_limit } => {
+            NamespaceCommand::CreateDatabase { name, owner, allows_connections, connection_limit, locale } => {
                 limits::check("databases", self.databases.len(), MAX_NAMESPACES)?;
                 let id = DatabaseId(self.fresh_id()?);
                 let (allows_connections, connection_limit) = (*allows_connections, *connection_limit);
-                self.put_database(Database { id, name: name.clone(), allows_connections, connection_limit })?;
+                self.put_database(Database {
+                    id,
+                    name: name.clone(),
+                    allows_connections,
+                    connection_limit,
+                    locale: locale.clone(),
+                })?;
                 self.change_owner(Securable::Database(id), owner)?;
                 let public = self.create_schema(id, PUBLIC_SCHEMA, owner, None)?;
                 self.store_acl(public, AccessEntry::default_list(owner, Privileges::SCHEMA, Privileges::USAGE));

@@ -22,25 +22,31 @@ pub(super) struct Deriver<'b, 'a> {
     operand: Derived,
     /// The collation of all parameters, within the steps of an aggregate.
     step_parameters: Option<Derived>,
+    /// The default collation of the database, unless it compares bytewise.
+    default: Option<Collation>,
 }
 
 impl<'b, 'a> Deriver<'b, 'a> {
     pub(super) fn new(b: &'b mut Binder<'a>) -> Self {
         let (common_tables, columns, operand) = Default::default();
-        Deriver { b, common_tables, columns, operand, step_parameters: None }
+        let default = b.schema.default_collation();
+        Deriver { b, common_tables, columns, operand, step_parameters: None, default }
     }
 
     pub(super) fn relation(&mut self, relation: &mut Relation) -> Result<()> {
         grow(|| operators::rewrite(self, relation))
     }
 
-    pub(super) fn column(&self, column: ColumnId) -> Derived {
+    pub(super) fn column(&self, column: ColumnId) -> Result<Derived> {
         let info = self.b.columns.info(column);
-        let declared = || {
-            let (table, index) = info.origin.as_ref()?;
-            table.columns.get(*index)?.collation.as_ref()
+        let declared = || match info.origin.as_ref()? {
+            (table, _) if matches!(table.schema.as_str(), "pg_catalog" | "information_schema") => {
+                Some(Collation::bytewise())
+            }
+            (table, index) => table.columns.get(*index)?.collation.clone(),
         };
-        self.columns.get(&column).cloned().unwrap_or_else(|| Derived::implicit(declared()))
+        let derived = self.columns.get(&column).cloned().unwrap_or_else(|| Derived::implicit(declared().as_ref()));
+        derived.restricted_to(info.ty.id).or_default(&info.ty, self.default.as_ref())
     }
 
     /// Gives a column the collation of its value.
@@ -50,20 +56,24 @@ impl<'b, 'a> Deriver<'b, 'a> {
 
     /// Returns the collations of a value of type `ty`. A row type that declares those of its fields overrides `derived`.
     fn typed(&self, derived: Derived, ty: &Type) -> Result<Derived> {
+        self.declared_by_type(derived, ty)?.or_default(ty, self.default.as_ref())
+    }
+
+    fn declared_by_type(&self, derived: Derived, ty: &Type) -> Result<Derived> {
         let derived = derived.restricted_to(ty.id);
         let element = ty.base().element().unwrap_or_else(|| ty.clone());
-        let (ty, tables) = (element.base(), self.b.schema.column_collations());
+        let ty = element.base();
         let Some(row) = &ty.row else { return Ok(derived) };
         let used = self.b.accesses.iter().map(|access| &access.table).find(|table| table.oid == ty.oid());
         if ty.user.is_none() && row.collations.is_empty() {
             return Ok(derived);
         }
         let declared = |index: usize| match (row.collations.get(index), used) {
-            (Some(collation), _) => collation.as_ref(),
-            (None, Some(table)) => table.columns.get(index)?.collation.as_ref(),
-            (None, None) => tables?.get(&(ty.oid(), index)),
+            (Some(collation), _) => collation.clone(),
+            (None, Some(table)) => table.columns.get(index)?.collation.clone(),
+            (None, None) => self.b.schema.field_collation(ty.oid(), index),
         };
-        Derived::row((0..row.fields.len()).map(|index| Derived::implicit(declared(index))).collect())
+        Derived::row((0..row.fields.len()).map(|index| Derived::implicit(declared(index).as_ref())).collect())
     }
 
     fn variable(&self, parameter: usize) -> Result<Derived> {
@@ -85,7 +95,7 @@ impl<'b, 'a> Deriver<'b, 'a> {
 
     fn operation(&mut self, expr: &mut Expr) -> Result<Derived> {
         match &mut expr.kind {
-            ExprKind::Column(column) => Ok(self.column(*column)),
+            ExprKind::Column(column) => self.column(*column),
             ExprKind::Field(row, index) => self.expr(row).map(|row| row.field(*index)),
             ExprKind::Parameter(index) => self.step_parameters.clone().map_or_else(|| self.variable(*index), Ok),
             ExprKind::Operand => Ok(self.operand.clone()),
@@ -100,7 +110,7 @@ impl<'b, 'a> Deriver<'b, 'a> {
             }
             ExprKind::Call(call) if matches!(call.function.implementation, "upper" | "lower" | "initcap") => {
                 let (derived, case) = (self.call(call)?, call.function.implementation);
-                if let Some(collation) = derived.collation()? {
+                if let Some(collation) = derived.case_mapping()? {
                     *expr = call.arguments.swap_remove(0);
                     change_case(expr, collation, case)?;
                     expr.ty = TypeId::TEXT.into();
@@ -182,7 +192,7 @@ impl<'b, 'a> Deriver<'b, 'a> {
             "texticlike" | "texticnlike" | "nameiclike" | "nameicnlike" => {
                 derived.require_deterministic("ILIKE")?;
                 let fold = |collation| arguments.try_for_each(|argument| change_case(argument, collation, "lower"));
-                derived.collation()?.map_or(Ok(()), fold)
+                derived.case_mapping()?.map_or(Ok(()), fold)
             }
             "textpos" | "replace_text" | "split_part" | "text_to_array" | "text_to_table" | "text_starts_with" => {
                 derived.require_deterministic("substring searches")
@@ -195,11 +205,15 @@ impl<'b, 'a> Deriver<'b, 'a> {
 
     /// Gives a user-defined routine the collation of its arguments. It need not compare them, so they may disagree.
     pub(super) fn pass_to_routine(&mut self, call: &mut FunctionCall, arguments: &Derived) -> Result<()> {
-        let (Some(routine), Ok(Some(collation))) = (&mut call.routine, arguments.collation()) else { return Ok(()) };
-        let routine = Arc::make_mut(routine);
-        routine.set_collation(collation);
+        let collation = arguments.declared();
+        let Some(routine) = call.routine.as_mut().map(Arc::make_mut) else { return Ok(()) };
+        match collation {
+            Some(collation) => routine.set_collation(collation),
+            None if self.default.is_none() => return Ok(()),
+            None => {}
+        }
         let Some(steps) = &mut routine.steps else { return Ok(()) };
-        self.step_parameters = Some(Derived::implicit(Some(collation)));
+        self.step_parameters = Some(Derived::implicit(collation));
         for step in [&mut steps.transition, &mut steps.finish] {
             self.expr(step)?;
             step.mark_waiting();

@@ -5,7 +5,8 @@
 use super::wrap;
 use crate::algebra::Expr;
 use crate::catalog::TypeId;
-use crate::types::{Array, Collation, Datum};
+use crate::stack::grow;
+use crate::types::{Array, Collation, Datum, Type};
 use atoll_model::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 
@@ -15,14 +16,15 @@ const MAX_FIELDS: usize = 4096;
 /// The indexes that lead to a field of a row value. The empty path stands for the value itself.
 type FieldPath = Vec<usize>;
 
-/// The collations of the strings in a value. Those with the default collation have no entry.
+/// The collations of the strings in a value. If the default collation compares bytewise, the strings
+/// that do so implicitly have no entry.
 #[derive(Clone, Default)]
 pub(super) struct Derived(BTreeMap<FieldPath, Derivation>);
 
 /// A collation, and where it comes from.
 #[derive(Clone)]
 enum Derivation {
-    /// From a column or a variable.
+    /// From a column, a variable or the database.
     Implicit(Collation),
     /// From columns with different collations.
     Indeterminate,
@@ -47,6 +49,7 @@ impl Derivation {
                 Err(Error::new(ErrorKind::CollationMismatch, message))
             }
             (Explicit(collation), _) | (_, Explicit(collation)) => Ok(Explicit(collation)),
+            (Implicit(own), other) | (other, Implicit(own)) if own.is_default() => Ok(other),
             (Implicit(a), Implicit(b)) if a == b => Ok(Implicit(a)),
             _ => Ok(Indeterminate),
         }
@@ -86,7 +89,7 @@ impl Derived {
     }
 
     pub(super) fn field(&self, index: usize) -> Derived {
-        let own = self.0.iter().filter_map(|(path, own)| Some((path.strip_prefix(&[index])?.to_vec(), own.clone())));
+        let own = self.0.range(vec![index]..vec![index + 1]).map(|(path, own)| (path[1..].to_vec(), own.clone()));
         Derived(own.collect())
     }
 
@@ -101,12 +104,29 @@ impl Derived {
 
     /// Returns the collations that a column or a field gets from this value.
     pub(super) fn into_implicit(self) -> Derived {
-        let weakened = self.0.into_iter().filter_map(|(path, own)| match own {
-            Derivation::Explicit(collation) if collation.locale.is_none() => None,
-            Derivation::Explicit(collation) => Some((path, Derivation::Implicit(collation))),
-            other => Some((path, other)),
+        let weakened = self.0.into_iter().map(|(path, own)| match own {
+            Derivation::Explicit(collation) => (path, Derivation::Implicit(collation)),
+            other => (path, other),
         });
         Derived(weakened.collect())
+    }
+
+    /// Gives the database's collation to the strings in a value of type `ty` that have no other.
+    pub(super) fn or_default(mut self, ty: &Type, default: Option<&Collation>) -> Result<Derived> {
+        let Some(default) = default else {
+            self.0.retain(|_, own| !matches!(own, Derivation::Implicit(collation) if collation.locale.is_none()));
+            return Ok(self);
+        };
+        if let Some(row) = &ty.row {
+            let fields = row.fields.iter().enumerate();
+            let fields = fields.map(|(index, field)| grow(|| self.field(index).or_default(&field.ty, Some(default))));
+            return Derived::row(fields.collect::<Result<_>>()?);
+        }
+        Ok(match ty.id.element().unwrap_or(ty.id) {
+            id if !self.0.is_empty() || !id.info().collatable => self,
+            TypeId::NAME => Derived::implicit(Some(&Collation::bytewise())),
+            _ => Derived::implicit(Some(default)),
+        })
     }
 
     /// Keeps the collations that a value of type `ty` can have.
@@ -119,6 +139,19 @@ impl Derived {
     /// Returns the ICU collation of a string or an array of strings.
     pub(super) fn collation(&self) -> Result<Option<&Collation>> {
         self.0.get(&FieldPath::new()).map_or(Ok(None), |own| own.needed_for(Purpose::Order))
+    }
+
+    /// Returns the collation whose locale maps the case of a string.
+    pub(super) fn case_mapping(&self) -> Result<Option<&Collation>> {
+        Ok(self.collation()?.filter(|collation| collation.maps_case))
+    }
+
+    /// Returns the collation of a string or an array of strings, unless it is the default or indeterminate.
+    pub(super) fn declared(&self) -> Option<&Collation> {
+        match self.0.get(&FieldPath::new())? {
+            Derivation::Implicit(own) | Derivation::Explicit(own) => Some(own).filter(|own| !own.is_default()),
+            Derivation::Indeterminate => None,
+        }
     }
 
     /// Returns false if a bytewise comparison serves the purpose.

@@ -14,10 +14,6 @@ use crate::catalog::TypeId;
 use crate::syntax::tree::QualifiedName;
 use crate::types::Collation;
 use atoll_model::{ErrorKind, Result};
-use std::collections::HashMap;
-
-/// The ICU collations of table columns, by the object ID of the table and the index of the column.
-pub type ColumnCollations = HashMap<(u32, usize), Collation>;
 
 /// The function that stands for COLLATE until [`apply`]. Its second argument is an index into `Binder::collations`.
 const MARKER: &str = "collate";
@@ -33,19 +29,22 @@ pub(super) fn resolve(schema: &dyn Schema, name: &QualifiedName, ty: TypeId) -> 
     for entry in name.qualifiers.last().map_or(schema.search_path(), std::slice::from_ref) {
         found = found.or(schema.collation(entry, &name.name)?);
     }
+    if found.as_ref().is_some_and(Collation::is_default) {
+        found = schema.default_collation().or(found);
+    }
     found
         .ok_or_else(|| Collation::undefined(&type_name::dotted(&name.qualifiers, &name.name)).position(name.position.0))
 }
 
 /// Checks the COLLATE clause in the column definition list of a function.
-pub(super) fn check_bytewise(schema: &dyn Schema, name: &QualifiedName, ty: TypeId) -> Result<()> {
-    if resolve(schema, name, ty)?.locale.is_none() {
+pub(super) fn check_default(schema: &dyn Schema, name: &QualifiedName, ty: TypeId) -> Result<()> {
+    if resolve(schema, name, ty)?.locale == schema.default_collation().and_then(|default| default.locale) {
         return Ok(());
     }
     Err(error_at(
         name.position,
         ErrorKind::NotSupported,
-        "ICU collations are not supported in a column definition list",
+        "only the default collation is supported in a column definition list",
     ))
 }
 
@@ -68,14 +67,16 @@ pub(super) fn assign(b: &mut Binder<'_>, mut operand: Expr, collation: Collation
     wrap(&mut operand, MARKER, vec![Expr::constant(index as i32, TypeId::INT4)]).map(|()| operand)
 }
 
-/// Returns true if the statement so far names an ICU collation, or if a column or a variable has one.
+/// Returns true if the statement so far names an ICU collation, or if the database, a column or a variable has one.
 fn is_used(b: &Binder<'_>) -> bool {
     let mut columns = b.accesses.iter().flat_map(|access| &access.table.columns);
+    let is_icu = |collation: &Option<Collation>| collation.as_ref().is_some_and(|own| own.locale.is_some());
     !b.collations.is_empty()
-        || b.schema.variables().is_some_and(|variables| variables.collations().iter().any(Option::is_some))
+        || b.schema.default_collation().is_some()
+        || b.schema.variables().is_some_and(|variables| variables.collations().iter().any(is_icu))
         || b.variables.iter().flat_map(|variable| &variable.ty.row).any(|row| !row.collations.is_empty())
-        || b.schema.column_collations().is_some_and(|all| !all.is_empty())
-        || columns.any(|column| column.collation.is_some())
+        || b.schema.has_collated_columns()
+        || columns.any(|column| is_icu(&column.collation))
 }
 
 /// Derives the collation of each operation of a plan, and makes the operation follow it. Returns the collations of the
@@ -86,8 +87,7 @@ pub(super) fn apply(b: &mut Binder<'_>, root: &mut Relation) -> Result<Vec<Optio
     }
     let mut deriver = derive::Deriver::new(b);
     deriver.relation(root)?;
-    let of = |column| deriver.column(column).collation().ok()?.cloned();
-    Ok(root.columns().into_iter().map(of).collect())
+    root.columns().into_iter().map(|column| Ok(deriver.column(column)?.declared().cloned())).collect()
 }
 
 /// Makes `expr` the first argument of a function that returns its type.

@@ -62,7 +62,9 @@ fn operator(d: &mut Deriver<'_, '_>, relation: &mut Relation) -> Result<Computed
         }
         Relation::CommonTableScan { id, columns, .. } => {
             let sources = d.common_tables.get(id).cloned().unwrap_or_default();
-            columns.iter().zip(sources).for_each(|(column, source)| d.define(*column, d.column(source)));
+            for (column, source) in columns.iter().zip(sources) {
+                d.define(*column, d.column(source)?);
+            }
         }
         Relation::Sort(_, keys) => keys.iter_mut().try_for_each(|it| key(d, Purpose::Order, &mut it.expr))?,
         Relation::Distinct(input, columns) => equality_columns(d, input, columns)?,
@@ -125,7 +127,7 @@ fn replace_column(d: &mut Deriver<'_, '_>, column: &mut ColumnId) -> ColumnId {
 fn equality_columns(d: &mut Deriver<'_, '_>, input: &mut Relation, columns: &mut [ColumnId]) -> Result<()> {
     let mut keys = Computed::new();
     for column in columns {
-        let derived = d.column(*column);
+        let derived = d.column(*column)?;
         if derived.matters_for(Purpose::Equality)? {
             let old = replace_column(d, column);
             let mut key = d.b.columns.reference(old, Position::default());
@@ -140,9 +142,9 @@ fn equality_columns(d: &mut Deriver<'_, '_>, input: &mut Relation, columns: &mut
 /// Derives the collations of the output columns of a set operation.
 fn merge(d: &mut Deriver<'_, '_>, columns: &[ColumnId], left: &Relation, right: &Relation) -> Result<Vec<Derived>> {
     for ((column, left), right) in columns.iter().zip(left.columns()).zip(right.columns()) {
-        d.define(*column, Derived::combine(&[d.column(left), d.column(right)])?);
+        d.define(*column, Derived::combine(&[d.column(left)?, d.column(right)?])?);
     }
-    Ok(columns.iter().map(|column| d.column(*column)).collect())
+    columns.iter().map(|column| d.column(*column)).collect()
 }
 
 fn grouping(d: &mut Deriver<'_, '_>, aggregate: &mut Aggregate) -> Result<Computed> {

@@ -69,6 +69,13 @@ pub(super) fn install(
     let (id, old_name) = (table.id, std::mem::replace(&mut table.name, name.clone()));
     catalog.names.insert(name.clone(), NamedObject::Table(id));
     let database = catalog.database_of(name.schema());
+    let original = source.tables.get(&old_id).map_or(database, |old| source.database_of(old.name.schema()));
+    if catalog.default_order(database) != source.default_order(original) {
+        let message = format!("cannot restore table \"{name}\" into a database with another default collation");
+        return Err(Error::new(ErrorKind::CollationMismatch, message)
+            .detail("Its constraints and indexes can depend on the collation.")
+            .hint("Create a database with the original locale, and restore the table there."));
+    }
     let mut importer = Importer { catalog, source, database, old_name, name };
     importer.rename_parts(&mut table);
     for sequence in sequences(source, old_id) {

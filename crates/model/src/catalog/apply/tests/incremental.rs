@@ -99,6 +99,7 @@ fn commands_do_not_visit_unrelated_objects() -> Result<()> {
             owner: BOOTSTRAP_ROLE.into(),
             allows_connections: true,
             connection_limit: None,
+            locale: None,
         };
         catalog = catalog.apply(&CatalogCommand::Namespace(database))?;
         for number in 0..2000 {
