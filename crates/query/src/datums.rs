@@ -265,6 +265,11 @@ fn plain_value(value: &Datum, ty: &SqlType) -> Option<Value> {
         (Datum::Float4(value), _) => Value::Float4(*value),
         (Datum::Float8(value), _) => Value::Float8(*value),
         (Datum::Bytea(value), _) => Value::Bytea(value.to_vec()),
+        (Datum::Extended(_), SqlType::Bytea) => {
+            let mut bytes = Vec::new();
+            value.encode(&mut bytes);
+            Value::Bytea(bytes)
+        }
         (Datum::Numeric(value), SqlType::Numeric(Some((precision, scale)))) => {
             let digits = u16::try_from(*scale).ok().filter(|digits| value.scale() <= *digits)?;
             Value::Numeric(value.to_scaled(digits).filter(|value| text::fits_precision(*value, *precision))?, *scale)

@@ -24,6 +24,7 @@ impl Catalog {
             (11, self.roles.values().any(|role| role.connection_limit.is_some())),
             (11, self.databases.values().any(|database| database.connection_limit.is_some())),
             (11, self.databases.values().any(|database| database.locale.is_some())),
+            (11, self.extensions.values().any(|extension| extension.name.as_str() == "vector")),
             (11, self.access.members.values().any(|members| members.values().any(|own| !own.options.are_unset()))),
             (11, self.uses_predefined_roles()),
             (CLUSTER_SETTINGS_FORMAT, !self.cluster_settings.are_unset() || self.default_groups().next().is_some()),

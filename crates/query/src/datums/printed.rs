@@ -26,7 +26,8 @@ pub fn is_readable(ty: &Type) -> bool {
 /// Returns true if equal values have the same stored text. That of a row depends on when its fields were added.
 pub fn has_text_equality(ty: &Type) -> bool {
     use TypeId as T;
-    let ambiguous = [T::NUMERIC, T::FLOAT4, T::FLOAT8, T::INTERVAL, T::JSONB, T::BPCHAR, T::CITEXT, T::RECORD];
+    let ambiguous =
+        [T::NUMERIC, T::FLOAT4, T::FLOAT8, T::INTERVAL, T::JSONB, T::BPCHAR, T::CITEXT, T::RECORD, T::VECTOR];
     !ty.any(&|part| ambiguous.contains(&part.id) || !part.id.is_ordered())
 }
 
@@ -40,6 +41,7 @@ pub(crate) fn from_stored_as(value: Value, stored: &SqlType, ty: &Type) -> Resul
     match value {
         value if value.is_null() || stored.pg_oid() == ty.id.oid() => from_stored(value, stored),
         Value::Text(text) => Datum::parse(&text, ty, &STORED_FORM),
+        Value::Bytea(bytes) => Datum::decode(&bytes, ty, &STORED_FORM),
         other => Datum::parse(&text::to_text(stored, &other), ty, &STORED_FORM),
     }
 }

@@ -110,10 +110,11 @@ impl Names for Naming<'_> {
     }
 
     fn ty(&mut self, ty: &Type) -> Option<TypeName> {
+        let modifiers = u32::try_from(ty.own_modifier()).into_iter().map(atoll_sql::syntax::build::integer).collect();
         let ty = type_ref(ty.oid());
         self.found.extend(type_object(self.source, ty));
         let array_bounds = if ty.array { vec![None] } else { vec![] };
-        Some(TypeName { name: self.target.type_name(ty)?, modifiers: vec![], array_bounds, set_of: false })
+        Some(TypeName { name: self.target.type_name(ty)?, modifiers, array_bounds, set_of: false })
     }
 
     fn field(&mut self, ty: &Type, index: usize) -> Option<Name> {

@@ -6,11 +6,20 @@ use atoll_sql::types::Type;
 use std::sync::LazyLock;
 
 /// The names and OIDs of the index access methods.
-pub(crate) const METHODS: [(&str, u32); 7] =
-    [("btree", 403), ("hash", 405), ("gist", 783), ("gin", 2742), ("brin", 3580), ("spgist", 4000), ("bloom", 15_000)];
+pub(crate) const METHODS: [(&str, u32); 9] = [
+    ("btree", 403),
+    ("hash", 405),
+    ("gist", 783),
+    ("gin", 2742),
+    ("brin", 3580),
+    ("spgist", 4000),
+    ("bloom", 15_000),
+    ("hnsw", 16_000),
+    ("ivfflat", 16_001),
+];
 
 /// The classes that are not a default, as their method, name, input type and extension.
-const ALTERNATIVES: [(&str, &str, TypeId, Option<&str>); 12] = [
+const ALTERNATIVES: [(&str, &str, TypeId, Option<&str>); 22] = [
     ("btree", "bpchar_pattern_ops", TypeId::BPCHAR, None),
     ("btree", "cidr_ops", TypeId::INET, None),
     ("btree", "citext_pattern_ops", TypeId::CITEXT, Some("citext")),
@@ -23,6 +32,16 @@ const ALTERNATIVES: [(&str, &str, TypeId, Option<&str>); 12] = [
     ("gist", "inet_ops", TypeId::INET, None),
     ("hash", "text_pattern_ops", TypeId::TEXT, None),
     ("hash", "varchar_pattern_ops", TypeId::TEXT, None),
+    ("hnsw", "bit_hamming_ops", TypeId::BIT, Some("vector")),
+    ("hnsw", "bit_jaccard_ops", TypeId::BIT, Some("vector")),
+    ("hnsw", "vector_cosine_ops", TypeId::VECTOR, Some("vector")),
+    ("hnsw", "vector_ip_ops", TypeId::VECTOR, Some("vector")),
+    ("hnsw", "vector_l1_ops", TypeId::VECTOR, Some("vector")),
+    ("hnsw", "vector_l2_ops", TypeId::VECTOR, Some("vector")),
+    ("ivfflat", "bit_hamming_ops", TypeId::BIT, Some("vector")),
+    ("ivfflat", "vector_cosine_ops", TypeId::VECTOR, Some("vector")),
+    ("ivfflat", "vector_ip_ops", TypeId::VECTOR, Some("vector")),
+    ("ivfflat", "vector_l2_ops", TypeId::VECTOR, Some("vector")),
 ];
 
 const FIRST_OID: u32 = 10_000;
@@ -36,12 +55,13 @@ pub(crate) struct OperatorClass {
     pub is_default: bool,
 }
 
-/// All classes. Each method has a default class for each ordered type.
+/// All classes. Each general method has a default class for each ordered type.
 pub(crate) static CLASSES: LazyLock<Vec<OperatorClass>> = LazyLock::new(|| {
     let ordered = catalog::types().iter().filter(|ty| ty.element.is_none() && !ty.pseudo && ty.id.is_ordered());
     let types = ordered.map(|ty| ty.id).filter(|ty| input_type(*ty) == *ty).chain(POLYMORPHIC);
     let defaults = types.flat_map(|ty| {
-        METHODS.map(|(method, _)| (method, format!("{}_ops", ty.info().name.trim_start_matches("any")), ty, true))
+        let general = METHODS.into_iter().filter(|(method, _)| !matches!(*method, "hnsw" | "ivfflat"));
+        general.map(move |(method, _)| (method, format!("{}_ops", ty.info().name.trim_start_matches("any")), ty, true))
     });
     let all =
         ALTERNATIVES.into_iter().map(|(method, name, ty, _)| (method, name.to_owned(), ty, false)).chain(defaults);
@@ -96,7 +116,7 @@ pub fn check_operator_class(
     let accepts = match input {
         TypeId::ANYRANGE => ty.subtype().is_some(),
         TypeId::ANYMULTIRANGE => ty.range().is_some(),
-        TypeId::ANYARRAY | TypeId::ANYENUM => input == input_type(ty.id),
+        TypeId::ANYARRAY | TypeId::ANYENUM | TypeId::VECTOR => input == input_type(ty.id),
         // A class stays with its key if the column changes to a related type.
         _ => input == TypeId::RECORD || input.info().category == ty.id.info().category,
     };
@@ -112,6 +132,7 @@ fn class_input(method: &str, class: &str) -> Option<TypeId> {
     let affixes: &[(&str, &str)] = match method {
         "btree" => &[("btree_", ""), ("", "_image")],
         "hash" => &[("hash_", ""), ("", "_pattern")],
+        "hnsw" | "ivfflat" => return None,
         "gin" => &[("gin_", "")],
         "gist" => &[("gist_", "")],
         "brin" => &[("", "_minmax"), ("", "_minmax_multi"), ("", "_bloom"), ("", "_inclusion")],
@@ -120,7 +141,8 @@ fn class_input(method: &str, class: &str) -> Option<TypeId> {
     let name = class.strip_suffix("_ops")?;
     let stem = affixes.iter().find_map(|(prefix, suffix)| name.strip_prefix(prefix)?.strip_suffix(suffix));
     let stem = stem.unwrap_or(name);
-    let of_extensions = [TypeId::CITEXT, TypeId::HSTORE, TypeId::LTREE].into_iter().chain(TypeId::LTREE.array());
+    let of_extensions =
+        [TypeId::CITEXT, TypeId::HSTORE, TypeId::LTREE, TypeId::VECTOR].into_iter().chain(TypeId::LTREE.array());
     let mut types = POLYMORPHIC.into_iter().chain(of_extensions).chain(catalog::types().iter().map(|ty| ty.id));
     types.find(|ty| ty.info().name.trim_start_matches("any") == stem)
 }

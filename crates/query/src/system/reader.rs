@@ -135,6 +135,7 @@ impl<'a> Reader<'a> {
     /// Implements `format_type`.
     pub(crate) fn format_type(&self, ty: TypeRef, modifier: Option<i32>) -> Option<String> {
         let element = match (self.type_name(ty), TypeId::from_oid(ty.oid), modifier) {
+            (Some(name), Some(_), Some(modifier @ 0..)) => format!("{name}({modifier})"),
             (Some(name), ..) => name.to_string(),
             (None, Some(id), Some(modifier)) => Type::with_modifier(id, modifier).to_string(),
             (None, Some(id), None) => id.to_string(),

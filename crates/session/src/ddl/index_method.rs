@@ -15,6 +15,8 @@ pub(super) fn parameters(method: &str) -> Result<&'static [&'static str]> {
         "gist" => &["fillfactor", "buffering"],
         "gin" => &["fastupdate", "gin_pending_list_limit"],
         "bloom" => &["length", "col1", "col2", "col3", "col4", "col5", "col6", "col7", "col8"],
+        "hnsw" => &["m", "ef_construction"],
+        "ivfflat" => &["lists"],
         "brin" => &["pages_per_range", "autosummarize"],
         _ => return Err(Error::new(ErrorKind::UndefinedObject, format!("access method \"{method}\" does not exist"))),
     })
@@ -26,9 +28,9 @@ pub(super) fn check_clauses(definition: &IndexDefinition<String>) -> Result<()> 
     let feature = match method {
         "btree" => return Ok(()),
         _ if definition.unique => "unique indexes",
-        "hash" | "gin" | "brin" if !definition.include.is_empty() => "included columns",
-        "hash" | "spgist" if keys.len() > 1 => "multicolumn indexes",
-        "gin" | "brin" if definition.is_exclusion() => "exclusion constraints",
+        "hash" | "gin" | "brin" | "hnsw" | "ivfflat" if !definition.include.is_empty() => "included columns",
+        "hash" | "spgist" | "hnsw" | "ivfflat" if keys.len() > 1 => "multicolumn indexes",
+        "gin" | "brin" | "hnsw" | "ivfflat" if definition.is_exclusion() => "exclusion constraints",
         _ if keys.iter().any(|key| key.descending) => "ASC/DESC options",
         _ if keys.iter().any(|key| key.nulls_first) => "NULLS FIRST/LAST options",
         _ => return Ok(()),
@@ -73,6 +75,8 @@ pub(super) fn encoding(
         ))
         .hint("Use = or <> on any type, && on ranges, arrays and networks, or -|- on ranges.")),
         ("gin" | "gist", None) if has_terms || (has_trigrams && ty.id != TypeId::CITEXT) => Ok(KeyEncoding::Terms),
+        ("ivfflat", None) if ty.id == TypeId::VECTOR => Ok(KeyEncoding::Omitted),
+        ("hnsw" | "ivfflat", None) if key.operator_class.is_none() => Err(no_operator_class(ty, method)),
         _ if ty.id == TypeId::JSON => Err(no_operator_class(ty, method)),
         _ => Ok(KeyEncoding::Omitted),
     }

@@ -131,6 +131,8 @@ pub(super) fn storage(ty: &Type) -> Option<ColumnType> {
         _ if ty.any(&|part| part.id == TypeId::PG_LSN) => return None,
         (Some(native), _) => (native, StoredComparison::Order),
         (None, TypeId::OID) => (SqlType::Int8, StoredComparison::Order),
+        // A search reads all values, and their binary format needs no parsing.
+        (None, TypeId::VECTOR) => (SqlType::Bytea, StoredComparison::Nothing),
         (None, TypeId::NAME) => (SqlType::Text, StoredComparison::Order),
         (None, _) if datums::has_text_equality(ty) => (SqlType::Text, StoredComparison::Equality),
         (None, _) => (SqlType::Text, StoredComparison::Nothing),

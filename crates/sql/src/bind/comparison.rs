@@ -64,7 +64,8 @@ fn boolean(kind: ExprKind, position: Position) -> Expr {
 
 /// Binds `left operator right`.
 pub(super) fn binary(b: &mut Binder<'_>, name: &QualifiedName, left: &tree::Expr, right: &tree::Expr) -> Result<Expr> {
-    if name.name == "<=>" && lenient::is_enabled(b) {
+    // With pgvector, this is the cosine distance.
+    if name.name == "<=>" && lenient::is_enabled(b) && b.schema.extension_schema("vector").is_none() {
         return distinct(b, left, right, true, name.position);
     }
     match (Operand::bind(b, left)?, &right.kind) {

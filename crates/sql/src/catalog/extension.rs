@@ -3,12 +3,12 @@
 //! Invariant: each extension has a fixed range of object IDs for its types, functions and operators. They always exist,
 //! and installing the extension only makes their names visible.
 
-use super::{Cast, Function, Operator, TypeInfo};
+use super::{Cast, Function, Operator, TypeId, TypeInfo};
 
 /// The first object ID of the first extension.
 pub(super) const FIRST_OID: u32 = 14_100;
 const OIDS_PER_EXTENSION: u32 = 100;
-/// The first object ID that the caller may use for its own functions. Extensions beyond it have no objects.
+/// The first object ID that the caller may use for its own functions. Those end before the IDs of `vector`.
 const END_OID: u32 = 15_000;
 
 /// An entry of `pg_available_extensions`.
@@ -40,6 +40,9 @@ pub fn is_always_installed(name: &str) -> bool {
 
 /// Returns the extension that the type, function or operator with this object ID belongs to.
 pub fn extension_of(oid: u32) -> Option<&'static Extension> {
+    if oid / OIDS_PER_EXTENSION == TypeId::VECTOR.oid() / OIDS_PER_EXTENSION {
+        return extension_named("vector");
+    }
     let index = oid.checked_sub(FIRST_OID).filter(|_| oid < END_OID)? / OIDS_PER_EXTENSION;
     super::extensions().get(index as usize)
 }

@@ -44,12 +44,16 @@ fn constant_text(sql: &'static str) -> &'static str {
 
 pub(super) fn extensions() -> Vec<Extension> {
     rows(include_str!("../../data/extensions.tsv"))
+        .chain(rows(include_str!("../../data/vector/extensions.tsv")))
         .map(|[name, version, description]| Extension { name, version, description })
         .collect()
 }
 
 pub(super) fn types() -> Vec<TypeInfo> {
-    types_in(include_str!("../../data/types.tsv"))
+    [include_str!("../../data/types.tsv"), include_str!("../../data/vector/types.tsv")]
+        .into_iter()
+        .flat_map(types_in)
+        .collect()
 }
 
 pub(super) fn carrier_types() -> Vec<TypeInfo> {
@@ -75,7 +79,10 @@ fn types_in(file: &'static str) -> Vec<TypeInfo> {
 }
 
 pub(super) fn functions() -> Vec<Function> {
-    rows(include_str!("../../data/functions.tsv")).map(function).collect()
+    rows(include_str!("../../data/functions.tsv"))
+        .chain(rows(include_str!("../../data/vector/functions.tsv")))
+        .map(function)
+        .collect()
 }
 
 pub(super) fn atoll_functions() -> Vec<Function> {
@@ -121,6 +128,7 @@ fn function(fields: [&'static str; 14]) -> Function {
 
 pub(super) fn operators() -> Vec<Operator> {
     rows(include_str!("../../data/operators.tsv"))
+        .chain(rows(include_str!("../../data/vector/operators.tsv")))
         .map(|[oid, name, left, right, function]| Operator {
             oid: number(oid),
             name,
@@ -131,7 +139,8 @@ pub(super) fn operators() -> Vec<Operator> {
 }
 
 pub(super) fn casts() -> Vec<Cast> {
-    rows(include_str!("../../data/casts.tsv"))
+    let mut casts: Vec<Cast> = rows(include_str!("../../data/casts.tsv"))
+        .chain(rows(include_str!("../../data/vector/casts.tsv")))
         .map(|[source, target, context, method, function]| Cast {
             source: TypeId(number(source)),
             target: TypeId(number(target)),
@@ -146,5 +155,7 @@ pub(super) fn casts() -> Vec<Cast> {
                 _ => CastMethod::ViaText,
             },
         })
-        .collect()
+        .collect();
+    casts.sort_by_key(|cast| (cast.source, cast.target));
+    casts
 }

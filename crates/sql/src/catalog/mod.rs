@@ -4,7 +4,7 @@
 //! running PostgreSQL. Object IDs are therefore PostgreSQL's. The catalog also lists functions and types that Atoll
 //! does not implement, so that overload resolution gives the same result as in PostgreSQL.
 //!
-//! Only `atoll_functions.tsv` is written by hand. It declares the functions that PostgreSQL 15's `pg_catalog` lacks.
+//! `atoll_functions.tsv` and the files in `vector/` are not generated. They declare what PostgreSQL 15 lacks.
 
 mod extension;
 mod function;

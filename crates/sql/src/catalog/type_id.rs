@@ -58,6 +58,7 @@ type_ids! {
     HSTORE = 14_200 "hstore", LTREE = 14_300 "ltree", LQUERY = 14_302 "lquery", LTXTQUERY = 14_304 "ltxtquery",
     ENUM = 1 "enum", RANGE = 3 "range", MULTIRANGE = 5 "multirange", POINT = 600 "point", MACADDR8 = 774 "macaddr8",
     TID = 27 "tid", MONEY = 790 "money", MACADDR = 829 "macaddr", XML = 142 "xml", PG_LSN = 3220 "pg_lsn",
+    VECTOR = 16_000 "vector",
 }
 
 /// The category of a type, which guides implicit conversions. The values are those of `pg_type.typcategory`.

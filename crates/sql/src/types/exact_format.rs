@@ -112,6 +112,7 @@ fn extended_type(value: &Extended) -> TypeId {
         Extended::Point(_) => TypeId::POINT,
         Extended::Tid(_) => TypeId::TID,
         Extended::Lsn(_) => TypeId::PG_LSN,
+        Extended::Vector(_) => TypeId::VECTOR,
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Invariant: a modifier is encoded as in `pg_attribute.atttypmod`, and that of an array applies to its elements.
 
-use super::{Datum, Interval, NO_MODIFIER, Numeric, RowType, Time, TimeTz, Timestamp, TimestampTz, Type};
+use super::extended::Vector;
+use super::{Datum, Extended, Interval, NO_MODIFIER, Numeric, RowType, Time, TimeTz, Timestamp, TimestampTz, Type};
 use crate::catalog::{Category, TypeId};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 use smol_str::SmolStr;
@@ -44,6 +45,7 @@ impl Type {
             TypeId::VARCHAR => declared_length(arguments, "varchar", MAX_CHARACTERS)? + MODIFIER_OFFSET,
             TypeId::BIT => declared_length(arguments, "bit", MAX_BITS)?,
             TypeId::VARBIT => declared_length(arguments, "varbit", MAX_BITS)?,
+            TypeId::VECTOR => Vector::modifier(arguments)?,
             TypeId::NUMERIC => Numeric::modifier(arguments)?,
             TypeId::TIME => Time::modifier(arguments)?,
             TypeId::TIMETZ => TimeTz::modifier(arguments)?,
@@ -62,7 +64,7 @@ impl Type {
     pub fn is_supported(&self) -> bool {
         let (base, _) = split_array(self.id);
         TYPES_WITH_VARIANT.contains(&base)
-            || super::Extended::reads(base)
+            || Extended::reads(base)
             || base == TypeId::ENUM
             || base.has_ranges()
             || is_oid_alias(base)
@@ -162,6 +164,10 @@ impl Datum {
                 Datum::Bpchar(pad(fit(text, ty, explicit)?, modifier)?)
             }
             Datum::Bits(bits) => bits.with_length(modifier, ty.id == TypeId::VARBIT, explicit)?.into(),
+            Datum::Extended(Extended::Vector(value)) => {
+                value.check_modifier(modifier)?;
+                Datum::Extended(Extended::Vector(value))
+            }
             Datum::Numeric(value) => value.with_modifier(modifier)?.into(),
             Datum::Time(value) => value.with_modifier(modifier)?.into(),
             Datum::TimeTz(value) => value.with_modifier(modifier)?.into(),

@@ -27,7 +27,8 @@ pub(super) fn register(registry: &mut Registry) {
         "sha384_bytea" (data: &[u8]) => Sha384::digest(data).to_vec();
         "sha512_bytea" (data: &[u8]) => Sha512::digest(data).to_vec();
         "boolsend" | "int2send" | "int4send" | "int8send" | "float4send" | "float8send" | "numeric_send" | "textsend"
-            | "byteasend" | "uuid_send" | "date_send" | "timestamp_send" | "timestamptz_send" (value: &Datum) =>
+            | "byteasend" | "uuid_send" | "date_send" | "timestamp_send" | "timestamptz_send"
+            | "vector_send" (value: &Datum) =>
             binary_format(value);
         "gen_random_bytes" | "pg_random_bytes" (count: i32) => random_bytes(count, call.environment)?;
         "gen_random_uuid" | "pg_random_uuid" | "uuid_generate_v4" () => random_uuid(call.environment);

@@ -1,4 +1,4 @@
-//! The functions of the extensions that PostgreSQL distributes in `contrib`.
+//! The functions of the extensions that PostgreSQL distributes in `contrib`, and those of pgvector.
 //!
 //! Invariant: the code does not depend on whether an extension is installed. The binder decides what a name can call.
 
@@ -9,6 +9,7 @@ mod ltree;
 mod password;
 pub(super) mod trigram;
 pub(super) mod unaccent;
+mod vector;
 
 use super::registry::Registry;
 
@@ -19,4 +20,5 @@ pub(super) fn register(registry: &mut Registry) {
     ltree::register(registry);
     password::register(registry);
     trigram::register(registry);
+    vector::register(registry);
 }

@@ -15,6 +15,7 @@ mod tests;
 mod tid;
 pub(crate) mod tsquery;
 pub(crate) mod tsvector;
+mod vector;
 
 pub use hstore::Hstore;
 pub use language::Language;
@@ -26,6 +27,7 @@ pub use point::Point;
 pub use tid::Tid;
 pub use tsquery::TsQuery;
 pub use tsvector::TsVector;
+pub use vector::Vector;
 
 use super::binary_format::read_exactly;
 use super::order::append_bytes_key;
@@ -66,6 +68,8 @@ pub enum Extended {
     Tid(Arc<Tid>),
     /// `pg_lsn`
     Lsn(Arc<Lsn>),
+    /// `vector`
+    Vector(Arc<Vector>),
 }
 
 /// Implements the conversions from and to [`Datum`] for each type that has the name of its variant.
@@ -85,7 +89,7 @@ macro_rules! conversions {
     )*};
 }
 
-conversions!(Hstore, Tid, Ltree, Lquery, Ltxtquery, TsVector, TsQuery, MacAddress, Money, Point, Lsn);
+conversions!(Hstore, Tid, Ltree, Lquery, Ltxtquery, TsVector, TsQuery, MacAddress, Money, Point, Lsn, Vector);
 
 impl Extended {
     /// Returns true if this module reads the values of the type. These include `regconfig` and `regdictionary`.
@@ -93,7 +97,7 @@ impl Extended {
         matches!(ty, TypeId::CITEXT | TypeId::HSTORE | TypeId::LTREE | TypeId::LQUERY | TypeId::LTXTQUERY)
             || matches!(ty, TypeId::TSVECTOR | TypeId::TSQUERY | TypeId::REGCONFIG | TypeId::REGDICTIONARY)
             || matches!(ty, TypeId::MACADDR | TypeId::MACADDR8 | TypeId::MONEY | TypeId::POINT | TypeId::TID)
-            || ty == TypeId::PG_LSN
+            || matches!(ty, TypeId::PG_LSN | TypeId::VECTOR)
     }
 
     pub(crate) fn parse(text: &str, ty: TypeId) -> Result<Datum> {
@@ -111,6 +115,7 @@ impl Extended {
             TypeId::POINT => Point::parse(text)?.into(),
             TypeId::TID => Tid::parse(text)?.into(),
             TypeId::PG_LSN => Lsn::parse(text)?.into(),
+            TypeId::VECTOR => Vector::parse(text)?.into(),
             TypeId::REGCONFIG => Language::of_configuration(text)?.configuration(),
             TypeId::REGDICTIONARY => language::parse_dictionary(text)?,
             _ => return Err(Error::internal(format!("type {ty} has another input function"))),
@@ -124,6 +129,7 @@ impl Extended {
             }
             (TypeId::MONEY, _) => Ok(Money(i64::from_be_bytes(read_exactly(bytes)?)).into()),
             (TypeId::PG_LSN, _) => Ok(Lsn(u64::from_be_bytes(read_exactly(bytes)?)).into()),
+            (TypeId::VECTOR, _) => Vector::decode(bytes).map(Datum::from),
             (TypeId::TID, _) => Tid::decode(bytes).map(Datum::from),
             (TypeId::POINT, _) => Point::decode(bytes).map(Datum::from),
             (TypeId::HSTORE, _) => Hstore::decode(bytes).map(Datum::from),
@@ -154,6 +160,7 @@ impl Extended {
             Extended::Point(value) => value.write(out),
             Extended::Tid(value) => value.write(out),
             Extended::Lsn(value) => value.write(out),
+            Extended::Vector(value) => value.write(out),
         }
     }
 
@@ -168,6 +175,7 @@ impl Extended {
             Extended::Citext(text) => out.extend(text.as_bytes()),
             Extended::Hstore(value) => value.encode(out),
             Extended::Tid(value) => value.encode(out),
+            Extended::Vector(value) => value.encode(out),
             Extended::TsVector(value) => value.encode(out),
             Extended::TsQuery(value) => value.encode(out),
             Extended::MacAddress(value) => out.extend(&value.0),
@@ -187,6 +195,7 @@ impl Extended {
             Extended::Citext(text) => text.len(),
             Extended::Hstore(value) => value.size(),
             Extended::Tid(value) => value.size(),
+            Extended::Vector(value) => size_of_val(value.elements()),
             Extended::MacAddress(_) | Extended::Money(_) | Extended::Point(_) | Extended::Lsn(_) => size_of::<Point>(),
             Extended::TsVector(value) => value.size() + size_of_val(value.lexemes()),
             Extended::TsQuery(value) => value.size() + value.nodes().count() * size_of::<TsQuery>(),
@@ -221,6 +230,7 @@ impl Extended {
             Extended::TsQuery(value) => out.extend(counts([value.nodes().count(), value.size()])),
             Extended::Money(value) => return out.extend((value.0 ^ i64::MIN).to_be_bytes()),
             Extended::Tid(value) => return value.append_key(out),
+            Extended::Vector(value) => return value.append_key(out),
             Extended::Lsn(value) => return out.extend(value.0.to_be_bytes()),
             // In a path, the dot sorts before every character of a label.
             Extended::Ltree(_)

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
 /// Values as PostgreSQL prints them.
-const SAMPLES: [(TypeId, &str); 13] = [
+const SAMPLES: [(TypeId, &str); 14] = [
     (TypeId::TID, "(4294967295,7)"),
     (TypeId::MACADDR, "08:00:2b:01:02:03"),
     (TypeId::MACADDR8, "08:00:2b:01:02:03:04:05"),
@@ -20,6 +20,7 @@ const SAMPLES: [(TypeId, &str); 13] = [
     (TypeId::TSQUERY, "'a':*AB <2> ( 'b' <-> !'é' ) & !( 'c' | 'd' )"),
     (TypeId::REGCONFIG, "english"),
     (TypeId::PG_LSN, "16/B374D848"),
+    (TypeId::VECTOR, "[1.5,-0,2e-30]"),
 ];
 
 fn encoded(value: &Datum) -> Vec<u8> {
