@@ -7,7 +7,7 @@ use arrow_schema::Schema;
 use atoll_model::{Error, ErrorKind, Privileges, Result, Securable, Table, text};
 use atoll_ports::session::{CopyFormat, CopyIn, CopyInput, CopyOptions, Execution, ResultColumn};
 use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan};
-use atoll_query::{datums, rows, user_types};
+use atoll_query::{datums, object_names, rows};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{
     CopyLocation, CopyRelation, CopyStatement, Dml, Name, OptionValue, QualifiedName, UtilityOption,
@@ -70,7 +70,8 @@ async fn copy_from(
         _ => names.iter().filter_map(|name| table.position_of(name)).collect(),
     };
     check_columns(cx, table, &positions)?;
-    let columns = positions.iter().map(|at| user_types::input_column(plan.definitions.catalog(), &table.columns[*at]));
+    let columns =
+        positions.iter().map(|at| object_names::input_column(&plan.definitions, cx.identity(), &table.columns[*at]));
     let columns: Vec<ResultColumn> = columns.collect::<Result<_>>()?;
     let input = input_options(&statement.options, options.format, &columns)?;
     let schema = rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)));
