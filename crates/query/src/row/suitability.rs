@@ -62,7 +62,11 @@ pub(super) fn reads_start_of_index(plan: &RowPlan) -> bool {
     let Relation::Sort(input, keys) = below_columns(input) else { return false };
     let Some((scan, _)) = algebra::filtered_scan(below_columns(input)) else { return false };
     let first = keys.first().and_then(|key| key.expr.as_column());
-    scan.table.indexes.iter().skip(1).filter_map(|index| index.first()).any(|at| Some(scan.columns[*at]) == first)
+    let is_computed_key = matches!(&**input, Relation::Map(_, columns) if columns.iter().any(|(column, expr)| {
+        Some(*column) == first && algebra::indexed_value(scan, &[], expr, &[]).is_some()
+    }));
+    let mut leading = scan.table.indexes.iter().skip(1).filter_map(|index| index.first());
+    (is_computed_key || leading.any(|at| Some(scan.columns[*at]) == first))
         && reach(plan, MAX_LOOKUPS) > Reach::Prefix
         && plan.table(&scan.table).is_ok_and(|stored| crate::schema::is_embedded(&plan.catalog, &stored.table))
 }

@@ -121,7 +121,7 @@ pub fn index_bounds<'a>(scan: &Scan, conditions: &[&'a Expr], parameters: &[Datu
 }
 
 /// Returns the number under which a B-tree has the value of `expr` for all rows within the bounds.
-pub(crate) fn indexed_value(scan: &Scan, bounds: &[Bound<'_>], expr: &Expr, parameters: &[Datum]) -> Option<usize> {
+pub fn indexed_value(scan: &Scan, bounds: &[Bound<'_>], expr: &Expr, parameters: &[Datum]) -> Option<usize> {
     let is_requested = |member: usize| bounds.iter().any(|bound| bound.column == member);
     let usable = scan.table.computed.indexes.iter().filter(|index| index.member.is_none_or(is_requested));
     let prover = Prover { row: &scan.columns, parameters };

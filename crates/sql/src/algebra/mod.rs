@@ -27,9 +27,9 @@ mod verify;
 mod visit;
 
 pub use crate::stack::Child;
-pub(crate) use bounds::indexed_value;
 pub use bounds::{
-    Bound, BoundKind, ROW_ADDRESS, Reach, addressed_row, bounds, filtered_scan, index_bounds, lookup_key, scans,
+    Bound, BoundKind, ROW_ADDRESS, Reach, addressed_row, bounds, filtered_scan, index_bounds, indexed_value,
+    lookup_key, scans,
 };
 pub use computed::*;
 pub use expr::*;

@@ -1,12 +1,13 @@
 //! Makes the operators that sort and group rows follow the collations of their keys.
 //!
-//! Invariant: a rewritten operator has the same output columns as before.
+//! Invariant: a rewritten operator has the same output columns as before. A sort can have more, which the projection
+//! of its query removes.
 
 use super::derive::Deriver;
 use super::derived::{Derived, Purpose, from_key};
 use crate::algebra::{
     Action, Aggregate, AggregateCall, ArgumentOrder, ColumnId, Expr, FrameBound, FunctionCall, Modify, Order, Relation,
-    SetOperator, Window,
+    SetOperator, SortKey, Window,
 };
 use crate::bind::binder::Role;
 use crate::bind::call;
@@ -25,12 +26,13 @@ pub(super) fn rewrite(d: &mut Deriver<'_, '_>, relation: &mut Relation) -> Resul
         Relation::Modify(_, modify) => define_rows(d, modify),
         _ => {}
     }
-    let (columns, mut inputs) = (relation.columns(), Vec::new());
+    let mut inputs = Vec::new();
     relation.for_each_input_mut(&mut |input| inputs.push(input));
     inputs.into_iter().try_for_each(|input| d.relation(input))?;
+    let columns = relation.columns();
     let above = operator(d, relation)?;
     *relation = std::mem::take(relation).map(above);
-    if relation.columns() != columns {
+    if relation.columns() != columns && !matches!(relation, Relation::Sort(..)) {
         *relation = Relation::Project(std::mem::take(relation).into(), columns);
     }
     Ok(())
@@ -66,7 +68,7 @@ fn operator(d: &mut Deriver<'_, '_>, relation: &mut Relation) -> Result<Computed
                 d.define(*column, d.column(source)?);
             }
         }
-        Relation::Sort(_, keys) => keys.iter_mut().try_for_each(|it| key(d, Purpose::Order, &mut it.expr))?,
+        Relation::Sort(input, keys) => sort(d, input, keys)?,
         Relation::Distinct(input, columns) => equality_columns(d, input, columns)?,
         Relation::Limit(input, limit) => {
             d.each(limit.offset.iter_mut().chain(&mut limit.count))?;
@@ -114,6 +116,21 @@ fn define_rows(d: &mut Deriver<'_, '_>, modify: &Modify) {
 
 fn key(d: &mut Deriver<'_, '_>, purpose: Purpose, expr: &mut Expr) -> Result<()> {
     d.expr(expr)?.apply(purpose, expr)
+}
+
+/// Adds the collation keys of a sort to `input` as columns, because an index can only provide the order of columns.
+fn sort(d: &mut Deriver<'_, '_>, input: &mut Relation, keys: &mut [SortKey]) -> Result<()> {
+    let mut computed = Computed::new();
+    for SortKey { expr, .. } in keys {
+        let source = expr.as_column();
+        key(d, Purpose::Order, expr)?;
+        if let (Some(mut column), None) = (source, expr.as_column()) {
+            replace_column(d, &mut column);
+            computed.push((column, std::mem::replace(expr, d.b.columns.reference(column, Position::default()))));
+        }
+    }
+    *input = std::mem::take(input).map(computed);
+    Ok(())
 }
 
 /// Replaces `column` with a new one for its collation key, and returns the old one.
