@@ -119,7 +119,7 @@ fn huge_results_are_rejected_before_they_are_built() {
     ] {
         assert_too_large(&mut client, &format!("SELECT {expr} AS v FROM t"));
     }
-    let large_batch = "SELECT max(repeat('x', 1000000 + g)) FROM generate_series(1, 80000) g";
+    let large_batch = "SELECT DISTINCT repeat('x', 1000000 + g + id) FROM generate_series(1, 80000) g, t";
     run(&mut client, "SET atoll.small_plans = off");
     assert_eq!(expect_sql_error(&mut client, large_batch).0, "53200");
     // The limit applies to the actual size of the result, not to its worst-case size.

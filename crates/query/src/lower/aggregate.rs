@@ -93,7 +93,7 @@ fn group_rows(
         let AggregateCall { call, distinct, filter, .. } = aggregate;
         let has_kernel = match call.function.name {
             "count" | "min" | "max" | "bool_and" | "every" | "bool_or" => true,
-            "sum" | "avg" => !*distinct || cx.inputs.sorts_groups,
+            "sum" | "avg" => !*distinct,
             _ => false,
         };
         if !has_kernel {
@@ -101,12 +101,8 @@ fn group_rows(
             continue;
         }
         let collect: &mut Collect<'_> = &mut |cx, call| node::name(cx, call, &mut outputs);
-        let mut value = argument(cx, &mut node, call, filter.as_ref())?;
-        let sorts = *distinct && cx.inputs.sorts_groups;
-        if sorts {
-            value = without_duplicates(cx, &mut node, value, &groups)?;
-        }
-        results.push((*id, lower_call(cx, &node, call, value, *distinct && !sorts, collect)?));
+        let value = argument(cx, &mut node, call, filter.as_ref())?;
+        results.push((*id, lower_call(cx, &node, call, value, *distinct, collect)?));
     }
     if groups.is_empty() && outputs.is_empty() {
         node::name(cx, count(lit(1_i64)), &mut outputs);
@@ -126,14 +122,6 @@ pub(super) fn distinct(cx: &mut Context<'_>, mut node: Node, keys: &[ColumnId]) 
     let others = node.ordered_columns().filter(|(id, _)| !keys.contains(id)).collect();
     let order = node.order.clone();
     Some(Node { order, ..group(cx, node, keys.iter().copied().zip(values).collect(), &[], others)? })
-}
-
-/// Replaces a value with NULL where another row of its group has it. That takes a sort, which can spill to disk.
-fn without_duplicates(cx: &mut Context<'_>, node: &mut Node, value: Value, groups: &[Expr]) -> Option<Value> {
-    let mut partition = groups.to_vec();
-    node::position_or_push(&mut partition, node.keys(cx, std::slice::from_ref(&value))?.pop()?);
-    let is_first = window::marks_one_row(cx, node, partition)?;
-    Some(Value { expr: case(&[is_first], [value.expr]), ..value })
 }
 
 /// Returns the value that an aggregate reads. It is NULL for the rows that the filter rejects.

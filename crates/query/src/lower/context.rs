@@ -30,8 +30,6 @@ pub(crate) struct Inputs<'a> {
     pub(crate) session: &'a SessionCall<'a>,
     /// True if work can be pushed down to the site of one of the query's tables.
     pub(crate) reads_remote_site: bool,
-    /// True if the input of an aggregate without a translation is sorted, so that the evaluator holds only one group.
-    pub(crate) sorts_groups: bool,
 }
 
 pub(super) struct Context<'a> {

@@ -29,7 +29,6 @@ pub(crate) mod wire;
 
 use codec::Codec;
 pub(crate) use context::Inputs;
-pub(crate) use row_aggregate::collects_rows;
 pub use wire::LoweredFunctions;
 
 use atoll_sql::algebra::{self, BoundKind, ColumnId, Reach, Relation};
@@ -45,8 +44,6 @@ pub(crate) struct Part<'a> {
     pub(crate) columns: Vec<PartColumn>,
     /// True if the query reads no table outside this part.
     pub(crate) has_all_scans: bool,
-    /// True if the relation is the input of an aggregate, and is sorted by its keys.
-    pub(crate) is_grouped: bool,
     /// True if a `numeric` may have the decimal form although rare values do not fit it.
     pub(crate) risks_overflow: bool,
 }
@@ -71,15 +68,12 @@ pub(crate) fn parts<'a>(plan: &'a algebra::Plan, large_scans: &[&algebra::Scan],
             Relation::Scan(scan) => large_scans.iter().any(|large| std::ptr::eq(*large, &**scan)),
             _ => !source::is_streaming(relation),
         };
-        if let Some(part) = is_worthwhile.then(|| part(&mut cx, relation, &[])).flatten() {
+        if let Some(part) = is_worthwhile.then(|| part(&mut cx, relation)).flatten() {
             found.push(Part { has_all_scans: algebra::scans(relation).len() == all_scans, ..part });
             continue;
         }
         relation.for_each_subquery(&mut |query| pending.extend((!query.correlated).then_some(&*query.relation)));
         match relation {
-            Relation::Aggregate(input, aggregate) if let Some(part) = grouped_part(&mut cx, input, aggregate) => {
-                found.push(part)
-            }
             Relation::Filter(..) if uses_index(relation) => {}
             Relation::Join(join) if join.lateral || join.lookup => pending.push(&join.left),
             Relation::Recursion(recursion) => pending.push(&recursion.initial),
@@ -145,22 +139,9 @@ fn needs_computed_index(relation: &Relation, parameters: &[Datum]) -> bool {
     })
 }
 
-/// Lowers the input of an aggregate, sorted by its keys. A sort can spill to disk, which the evaluator's groups cannot.
-fn grouped_part<'a>(cx: &mut Context<'_>, input: &'a Relation, aggregate: &algebra::Aggregate) -> Option<Part<'a>> {
-    let has_one_set =
-        matches!(aggregate.sets.as_slice(), [set] if !set.is_empty() && set.len() == aggregate.keys.len());
-    let keys = || aggregate.keys.iter().map(|(_, key)| key);
-    (cx.inputs.sorts_groups && has_one_set && !keys().any(algebra::Expr::is_volatile)).then_some(())?;
-    part(cx, input, &keys().collect::<Vec<_>>())
-}
-
-fn part<'a>(cx: &mut Context<'_>, relation: &'a Relation, group_keys: &[&algebra::Expr]) -> Option<Part<'a>> {
+fn part<'a>(cx: &mut Context<'_>, relation: &'a Relation) -> Option<Part<'a>> {
     cx.begin_part();
-    let mut node = relation::closed(cx, relation)?;
-    let keys = group_keys.iter().map(|key| relation::value(cx, &mut node, key)).collect::<Option<Vec<_>>>()?;
-    let keys = node.keys(cx, &keys)?;
-    node.order.splice(..0, keys.into_iter().map(|key| key.sort(true, false)));
-    let node = node.sorted();
+    let node = relation::closed(cx, relation)?.sorted();
     let (mut exprs, mut columns) = (Vec::new(), Vec::new());
     for id in relation.columns() {
         // A scan omits the columns that nothing reads.
@@ -170,6 +151,5 @@ fn part<'a>(cx: &mut Context<'_>, relation: &'a Relation, group_keys: &[&algebra
     }
     let plan = node::project(node.plan, exprs)?;
     crate::read::check_complexity(&plan).ok()?;
-    let (is_grouped, risks_overflow) = (!group_keys.is_empty(), cx.functions.risks_overflow);
-    Some(Part { relation, plan, columns, has_all_scans: false, is_grouped, risks_overflow })
+    Some(Part { relation, plan, columns, has_all_scans: false, risks_overflow: cx.functions.risks_overflow })
 }

@@ -34,7 +34,7 @@ use std::sync::{Arc, LazyLock};
 const STATE_BYTES: usize = 192;
 
 /// Returns true if a call keeps all its rows until the end, in either executor.
-pub(crate) fn collects_rows(call: &AggregateCall) -> bool {
+fn collects_rows(call: &AggregateCall) -> bool {
     call.distinct || !call.order_by.is_empty() || builds_list(call)
 }
 
@@ -69,10 +69,7 @@ pub(super) fn lower(
     let Some(Implementation::Aggregate { new, accepts_nulls }) = call.call.code else { return None };
     let collects = collects_rows(call);
     let is_supported = if collects {
-        // After a lack of memory, the evaluator holds only one group at a time.
-        !cx.inputs.sorts_groups
-            && call.call.function.kind != FunctionKind::Hypothetical
-            && (ignores_order(call) || is_unordered(input))
+        call.call.function.kind != FunctionKind::Hypothetical && (ignores_order(call) || is_unordered(input))
     } else {
         new().write_partial_state(&mut Vec::new())
     };

@@ -68,13 +68,6 @@ pub(super) fn first_rows(cx: &mut Context<'_>, mut node: Node, partition: Vec<Ex
     node.filter(number.eq(lit(1_u64))).map(|()| node)
 }
 
-/// Returns a condition that is true for one row of each partition.
-pub(super) fn marks_one_row(cx: &mut Context<'_>, node: &mut Node, partition: Vec<Expr>) -> Option<Expr> {
-    let mut calls = Calls { partition, order: Vec::new(), outputs: Vec::new() };
-    let number = calls.add(cx, WindowFunction::new(row_number_udwf(), vec![]), up_to_current_row());
-    calls.apply(node).map(|()| number.eq(lit(1_u64)))
-}
-
 fn lower_call(cx: &mut Context<'_>, node: &mut Node, call: &WindowCall, calls: &mut Calls) -> Option<Value> {
     let frame = frame(cx, call, node, &calls.order)?;
     let mut arguments = Vec::new();

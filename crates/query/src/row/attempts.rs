@@ -11,7 +11,6 @@ use super::{RunContext, Usage, better_error};
 use atoll_model::{Error, ErrorKind, Result, TriggerTiming};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::Isolation;
-use atoll_sql::algebra::Relation;
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
@@ -99,7 +98,7 @@ async fn repeat(
     let environment = StatementEnvironment::new(plan, cx);
     // The batch executor would not keep the order of the rows.
     let may_use_batches = plan.may_be_large && cx.allows_batches && plan.write_timing != WriteTiming::AfterEachRow;
-    let (mut batch_error, mut sorts_groups) = (None, false);
+    let mut batch_error = None;
     let (mut restarts, mut matched_rows) = (Restarts::default(), None);
     loop {
         let (mut backend, writes) = (TransactionBackend::new(plan, cx, false), cx.nesting.writes());
@@ -109,7 +108,7 @@ async fn repeat(
             let is_shipped = backend.ship(parameters, max_rows).await?;
             uses_batches = !is_shipped && may_use_batches && batch_error.is_none();
             if uses_batches {
-                backend.set_parts(Box::pin(Parts::prepare(plan, cx, parameters, sorts_groups)).await?);
+                backend.set_parts(Box::pin(Parts::prepare(plan, cx, parameters)).await?);
             }
             may_have_had_effects = plan.has_effects;
             evaluate(plan, parameters, &mut backend, &environment, max_rows).await
@@ -119,11 +118,7 @@ async fn repeat(
             Ok(outcome) => backend.finish().await.map(|frame| (outcome, frame)),
             Err(error) if backend.has_flushed || !uses_batches || may_have_had_effects => Err(error),
             Err(error) if cx.nesting.writes() != writes => Err(error),
-            Err(error) if error.kind() == ErrorKind::OutOfMemory && !sorts_groups && has_aggregate(plan) => {
-                (sorts_groups, matched_rows) = (true, backend.matched_rows.take());
-                continue;
-            }
-            Err(error) if batch::may_be_own_limit(&error) => {
+            Err(error) if batch::may_be_own_limit(plan, &error) => {
                 (batch_error, matched_rows) = (Some(error), backend.matched_rows.take());
                 continue;
             }
@@ -168,10 +163,6 @@ impl Restarts {
         tokio::task::yield_now().await;
         Ok(())
     }
-}
-
-fn has_aggregate(plan: &RowPlan) -> bool {
-    plan.algebra.root.operators().iter().any(|operator| matches!(operator, Relation::Aggregate(..)))
 }
 
 /// Runs the operators of a plan once.

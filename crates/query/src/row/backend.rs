@@ -326,10 +326,6 @@ impl Backend for TransactionBackend<'_> {
         Some((columns, self.registered(rows, true)))
     }
 
-    fn is_grouped(&self, input: &Relation) -> bool {
-        self.parts.as_ref().is_some_and(|parts| parts.is_grouped(input))
-    }
-
     async fn yield_now(&mut self) {
         tokio::task::yield_now().await;
     }

@@ -13,7 +13,7 @@ use crate::read::{self, PhysicalPlan, PlannedPart, Refresh, SampleUse};
 use crate::system::functions;
 use crate::{datums, rows};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, Result, SqlType};
+use atoll_model::{Error, ErrorKind, Result, SqlType};
 use atoll_ports::session::{BatchStream, ResultColumn};
 use atoll_sql::algebra::{ColumnId, Relation};
 use atoll_sql::eval::{StoredRow, TableRows};
@@ -39,7 +39,6 @@ struct Part {
     plan: PhysicalPlan,
     columns: Vec<PartColumn>,
     settings: Settings,
-    is_grouped: bool,
     /// See [`read::is_speculative`].
     is_speculative: bool,
     /// The rows, if the part has run ahead. The mutex only makes the stream `Sync`.
@@ -51,25 +50,14 @@ pub(super) struct PartSummary {
     pub(super) plan: PlannedPart,
     /// The position of each column among those of the plan.
     pub(super) columns: Vec<(ColumnId, usize)>,
-    pub(super) is_grouped: bool,
 }
 
 impl Parts {
-    pub(super) async fn plan(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Parts> {
-        Parts::plan_with(plan, cx, parameters, false).await
-    }
-
-    /// Plans the parts, and runs those ahead whose errors could otherwise come too late for a restart. See
-    /// [`lower::Inputs::sorts_groups`].
-    pub(super) async fn prepare(
-        plan: &RowPlan,
-        cx: &RunContext,
-        parameters: &[Datum],
-        sorts_groups: bool,
-    ) -> Result<Parts> {
+    /// Plans the parts, and runs those ahead whose errors could otherwise come too late for a restart.
+    pub(super) async fn prepare(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Parts> {
         plan.declare_reads(&*cx.txn, false);
         let observed_since = cx.observer.is_some().then(Instant::now);
-        let mut parts = Parts::plan_with(plan, cx, parameters, sorts_groups).await?;
+        let mut parts = Parts::plan(plan, cx, parameters).await?;
         if let Some((observer, started_at)) = cx.observer_of(plan).zip(observed_since) {
             observer.record_parts(parts.summaries(), started_at.elapsed());
         }
@@ -85,13 +73,13 @@ impl Parts {
         Ok(parts)
     }
 
-    async fn plan_with(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], sorts_groups: bool) -> Result<Parts> {
+    pub(super) async fn plan(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Parts> {
         // Planning changes no rows, so the row evaluator can still run a statement on which DataFusion has panicked.
-        let planned = AssertUnwindSafe(Parts::lower(plan, cx, parameters, sorts_groups)).catch_unwind().await;
+        let planned = AssertUnwindSafe(Parts::lower(plan, cx, parameters)).catch_unwind().await;
         planned.unwrap_or_else(|_| Err(Error::internal("the batch executor could not plan the statement")))
     }
 
-    async fn lower(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], sorts_groups: bool) -> Result<Parts> {
+    async fn lower(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Parts> {
         let Some(reader) = cx.only_reader(plan).filter(|reader| plan.can_use_all_indexes(&*reader.txn)) else {
             return Ok(Parts::default());
         };
@@ -102,7 +90,6 @@ impl Parts {
             &large_scans::find(plan, &*cx.cluster, parameters),
             lower::Inputs {
                 definitions: &plan.definitions,
-                sorts_groups,
                 parameters: parameters.into(),
                 environment: Arc::new(environment),
                 session: &|function, values| {
@@ -113,7 +100,7 @@ impl Parts {
         );
         let (mut parts, mut localized) = (Parts::default(), Vec::new());
         let RunContext { engine, txn, interrupt, .. } = reader;
-        for lower::Part { relation, plan: logical, columns, has_all_scans, is_grouped, risks_overflow } in lowered {
+        for lower::Part { relation, plan: logical, columns, has_all_scans, risks_overflow } in lowered {
             let mut logical = engine.optimize(logical, interrupt)?;
             let is_speculative = read::is_speculative(&logical, risks_overflow);
             if let Some(partials) = &cx.partials {
@@ -121,13 +108,13 @@ impl Parts {
                 logical = partials.substitute_partials(&refresh, logical).await?;
             }
             let logical = engine.order_joins(logical, cx.distribution, sample_use(plan)).boxed().await?;
-            localized.push((relation, engine.localize(logical, txn)?, columns, is_grouped, is_speculative));
+            localized.push((relation, engine.localize(logical, txn)?, columns, is_speculative));
             parts.cover_all_scans |= has_all_scans;
         }
         // Distributing a part takes the snapshots.
-        for (relation, part, columns, is_grouped, is_speculative) in localized {
+        for (relation, part, columns, is_speculative) in localized {
             let plan = engine.plan_distributed(part, txn, cx.distribution, sample_use(plan), interrupt).await?;
-            let part = Part { plan, columns, settings: settings.clone(), is_grouped, is_speculative, computed: None };
+            let part = Part { plan, columns, settings: settings.clone(), is_speculative, computed: None };
             parts.parts.insert(address(relation), part);
         }
         Ok(parts)
@@ -145,22 +132,12 @@ impl Parts {
         let summary = |part: &Part| PartSummary {
             plan: PlannedPart::new(&part.plan),
             columns: part.columns.iter().map(|column| (column.id, column.arrays[0])).collect(),
-            is_grouped: part.is_grouped,
         };
         self.parts.iter().map(|(relation, part)| (*relation, summary(part))).collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.parts.is_empty()
-    }
-
-    /// Returns true if a part computes this input of an aggregate, sorted by the aggregate's keys.
-    pub(super) fn is_grouped(&self, input: &Relation) -> bool {
-        self.parts.get(&address(input)).is_some_and(|part| part.is_grouped)
-    }
-
-    pub(super) fn has_grouped(&self) -> bool {
-        self.parts.values().any(|part| part.is_grouped)
     }
 
     /// Returns the number of fragments that the parts read.
@@ -199,10 +176,17 @@ impl Parts {
 
 /// Returns true if the row evaluator may succeed where the batch executor has failed. That holds for the errors that a
 /// plan or a value causes, as opposed to a site, a lock or the client.
-pub(super) fn may_be_own_limit(error: &Error) -> bool {
+pub(super) fn may_be_own_limit(plan: &RowPlan, error: &Error) -> bool {
     let sqlstate = error.kind().sqlstate();
     tracing::debug!(%error, sqlstate, "batch execution failed");
     ["0A", "21", "22", "42", "54", "XX000"].iter().any(|class| sqlstate.starts_with(class))
+        || (error.kind() == ErrorKind::OutOfMemory && plan.algebra.root.operators().into_iter().any(may_not_spill))
+}
+
+/// Returns true for an operator that a part may have to keep in memory. A part cannot divide the rows that one group
+/// collects, and has no spill files for a relation without tables that it leaves to the evaluator.
+fn may_not_spill(operator: &Relation) -> bool {
+    matches!(operator, Relation::Aggregate(..) | Relation::Window(..) | Relation::Recursion(_))
 }
 
 /// Returns the operators that run to their end while a statement already returns or writes rows.

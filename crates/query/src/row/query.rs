@@ -15,7 +15,6 @@ use super::{RunContext, Usage, suitability};
 use atoll_model::{Error, ErrorKind, Result, Row, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::session::BatchStream;
-use atoll_sql::algebra::Relation;
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
@@ -130,38 +129,25 @@ async fn all_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], parts: 
     Ok(rows)
 }
 
-/// Calls `run` with the parts of a query, and once more with other parts if that may avoid its error.
+/// Calls `run` with the parts of a query, and once more without parts if that may avoid its error.
 async fn with_parts<'a, T>(
     plan: &RowPlan,
     cx: &RunContext,
     parameters: &[Datum],
     run: impl Fn(Parts) -> BoxFuture<'a, Result<T>>,
 ) -> Result<T> {
-    let (result, has_parts) = match Parts::prepare(plan, cx, parameters, false).await {
+    let (result, has_parts) = match Parts::prepare(plan, cx, parameters).await {
         Ok(parts) if plan.has_effects => return run(parts).await,
         Ok(parts) if parts.is_empty() => (run(parts).await, false),
         Ok(parts) => (run(parts).await, true),
         Err(error) => (Err(error), true),
     };
     match result {
-        Err(error) if has_parts && batch::may_be_own_limit(&error) => {
+        Err(error) if has_parts && batch::may_be_own_limit(plan, &error) => {
             run(Parts::default()).await.map_err(|second| super::better_error(error, second))
-        }
-        Err(error) if error.kind() == ErrorKind::OutOfMemory => {
-            match Parts::prepare(plan, cx, parameters, true).await {
-                Ok(parts) if parts.has_grouped() || has_collecting_aggregate(plan) => run(parts).await,
-                _ => Err(error),
-            }
         }
         result => result,
     }
-}
-
-fn has_collecting_aggregate(plan: &RowPlan) -> bool {
-    plan.algebra.root.operators().iter().any(|operator| match operator {
-        Relation::Aggregate(_, aggregate) => aggregate.calls.iter().any(|(_, call)| crate::lower::collects_rows(call)),
-        _ => false,
-    })
 }
 
 pub(super) fn start(plan: &Arc<RowPlan>, cx: &RunContext, parameters: &[Datum], mut parts: Parts) -> BatchStream {

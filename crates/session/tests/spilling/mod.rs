@@ -25,7 +25,7 @@ const SPILLING: [&str; 11] = [
      WINDOW w AS (PARTITION BY few ORDER BY id ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING) ORDER BY id",
 ];
 
-/// Queries that start again with a sort.
+/// Queries that start again on the row executor.
 const RESTARTING: [&str; 2] = [
     "SELECT count(DISTINCT s), count(DISTINCT k), sum(d) FROM t",
     "SELECT few, count(DISTINCT s) FILTER (WHERE id > 9), count(*) FROM t GROUP BY few ORDER BY few",

@@ -33,7 +33,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, input: Cursor<'a>, aggregate: 
     let groups = Groups { aggregate, groups: groups.into_iter(), spilled, _collected: collected.usage };
     let groups = Cursor::new(groups).holding(usage);
     let Some(deferred) = deferred else { return Ok(groups) };
-    let input = GroupedInput::Deferred(Box::pin(deferred.finish(m)).await?);
+    let input = Box::pin(deferred.finish(m)).await?;
     Ok(Cursor::chain([groups, Cursor::new(AdjacentGroups { aggregate, input, pending: None })]))
 }
 
@@ -53,20 +53,10 @@ impl<'a> Operator<'a> for Groups<'a> {
     }
 }
 
-/// Opens an aggregate with one grouping set, whose input has the rows of each group adjacent.
-pub(super) fn open_grouped<'a>(input: Cursor<'a>, aggregate: &'a Aggregate) -> Cursor<'a> {
-    Cursor::new(AdjacentGroups { aggregate, input: GroupedInput::Cursor(input), pending: None })
-}
-
-enum GroupedInput<'a> {
-    Cursor(Cursor<'a>),
-    /// The [flattened](InputRow::flatten) rows of the groups that did not fit in the hash table.
-    Deferred(Sorted),
-}
-
 struct AdjacentGroups<'a> {
     aggregate: &'a Aggregate,
-    input: GroupedInput<'a>,
+    /// The [flattened](InputRow::flatten) rows of the groups that did not fit in the hash table.
+    input: Sorted,
     /// The first row of the next group.
     pending: Option<(Vec<u8>, InputRow)>,
 }
@@ -77,22 +67,9 @@ impl<'a> AdjacentGroups<'a> {
         if self.pending.is_some() {
             return Ok(self.pending.take());
         }
-        match &mut self.input {
-            GroupedInput::Cursor(input) => {
-                if !input.advance(m).await? {
-                    return Ok(None);
-                }
-                let (mut key, mut row) = (Vec::new(), InputRow::default());
-                row.read(m, self.aggregate).await?;
-                group_key(self.aggregate, 0, &row, &mut key)?;
-                Ok(Some((key, row)))
-            }
-            GroupedInput::Deferred(rows) => {
-                m.step().await?;
-                let Some((key, values)) = rows.next(m).await? else { return Ok(None) };
-                Ok(Some((key, InputRow::restore(self.aggregate, values)?)))
-            }
-        }
+        m.step().await?;
+        let Some((key, values)) = self.input.next(m).await? else { return Ok(None) };
+        Ok(Some((key, InputRow::restore(self.aggregate, values)?)))
     }
 }
 

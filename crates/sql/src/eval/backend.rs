@@ -206,11 +206,6 @@ pub trait Backend: Send {
         None
     }
 
-    /// Returns true if [`Backend::compute`] will return the input of an aggregate with the rows of each group adjacent.
-    fn is_grouped(&self, _input: &Relation) -> bool {
-        false
-    }
-
     /// Lets other tasks run.
     async fn yield_now(&mut self) {
         let mut has_yielded = false;

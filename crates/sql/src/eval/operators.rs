@@ -82,13 +82,8 @@ pub(super) fn open_unmeasured<'a, 'm>(
             Relation::Join(operator) => join::open(m, operator, hints).await?,
             Relation::Aggregate(input, operator) => {
                 let keys = if operator.sets.len() == 1 { hints.keys } else { Vec::new() };
-                let is_grouped = m.backend.is_grouped(input);
                 let input = open(m, input, Hints { keys, ..Hints::default() }.below_map(&operator.keys)).await?;
-                if is_grouped {
-                    aggregate::open_grouped(input, operator)
-                } else {
-                    Box::pin(aggregate::open(m, input, operator)).await?
-                }
+                Box::pin(aggregate::open(m, input, operator)).await?
             }
             Relation::Window(input, operator) => Box::pin(window::open(m, input, operator)).await?,
             Relation::Distinct(input, columns) => {

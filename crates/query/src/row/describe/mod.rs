@@ -102,7 +102,7 @@ async fn predict(statement: Statement<'_>, cx: &RunContext) -> Result<Record> {
     }
     match Parts::plan(statement.plan, cx, statement.parameters).await {
         Ok(parts) => Ok(Record { parts: parts.summaries(), ..Record::default() }),
-        Err(error) if batch::may_be_own_limit(&error) => Ok(Record::default()),
+        Err(error) if batch::may_be_own_limit(statement.plan, &error) => Ok(Record::default()),
         Err(error) => Err(error),
     }
 }

@@ -42,14 +42,13 @@ pub(super) struct Statement<'a> {
 pub(super) struct DescribedPart {
     node: Node,
     names: Vec<(ColumnId, String)>,
-    is_grouped: bool,
 }
 
 impl DescribedPart {
     pub(super) fn new(mut node: Node, names: &[String], part: &PartSummary) -> Self {
         node.set(Property::Executor, "batches");
         let names = part.columns.iter().filter_map(|(id, position)| Some((*id, names.get(*position)?.clone())));
-        DescribedPart { node, names: names.collect(), is_grouped: part.is_grouped }
+        DescribedPart { node, names: names.collect() }
     }
 }
 
@@ -463,7 +462,6 @@ impl<'a> Describer<'a> {
     }
 
     fn aggregate(&mut self, input: &'a Relation, aggregate: &Aggregate) -> Node {
-        let is_grouped = self.parts.get(&address(input)).is_some_and(|part| part.is_grouped);
         let input = self.relation(input).node;
         self.define(&aggregate.keys);
         for (column, own) in &aggregate.calls {
@@ -477,12 +475,7 @@ impl<'a> Describer<'a> {
         };
         let rows: f64 = aggregate.sets.iter().map(groups).sum();
         let mut node = self.tree.above(Kind::Aggregate, vec![input]);
-        let strategy = match (aggregate.keys.is_empty(), is_grouped) {
-            (true, _) => "Plain",
-            (false, true) => "Sorted",
-            (false, false) => "Hashed",
-        };
-        node.set(Property::Strategy, strategy);
+        node.set(Property::Strategy, if aggregate.keys.is_empty() { "Plain" } else { "Hashed" });
         node.extend(Property::GroupKey, aggregate.keys.iter().map(|(column, _)| self.name(*column).to_owned()));
         node.set_rows(rows);
         node

@@ -94,7 +94,6 @@ fn lower_scans(
     let without_session = |_: &Function, _: &[Datum]| None::<Datum>;
     let inputs = lower::Inputs {
         definitions: &plan.definitions,
-        sorts_groups: false,
         parameters: parameters.into(),
         environment: Arc::new(StatementEnvironment::new(plan, cx)),
         session: &without_session,
