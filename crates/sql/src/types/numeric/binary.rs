@@ -110,6 +110,11 @@ const TAG_NAN: u8 = 6;
 const EXPONENT_BIAS: i32 = 1 << 16;
 
 pub(super) fn append_key(value: &Numeric, out: &mut Vec<u8>) {
+    if let Some((mantissa, scale)) = value.inline_parts()
+        && (1..10_u128.pow(18)).contains(&mantissa.unsigned_abs())
+    {
+        return append_short(mantissa as i64, scale, out);
+    }
     match value.0 {
         Repr::NaN => out.push(TAG_NAN),
         Repr::Infinity { negative: false } => out.push(TAG_INFINITY),
@@ -117,6 +122,24 @@ pub(super) fn append_key(value: &Numeric, out: &mut Vec<u8>) {
         _ if value.is_zero() => out.push(TAG_ZERO),
         _ => value.with_digits(|digits| append_digits(digits, value.is_negative(), out)),
     }
+}
+
+/// Like [`append_digits`] for 1 to 18 digits, whose key is assembled in one integer from its end.
+fn append_short(mantissa: i64, scale: i32, out: &mut Vec<u8>) {
+    let log = mantissa.unsigned_abs().ilog10();
+    let mut rest = mantissa.unsigned_abs() * if log.is_multiple_of(2) { 10 } else { 1 };
+    // The tag, the exponent and the terminator take five bytes.
+    let (mut pairs, mut end) = (0_u128, out.len() + 5);
+    while rest > 0 {
+        let is_significant = pairs != 0 || !rest.is_multiple_of(100);
+        pairs = (pairs << 8) | u128::from(rest % 100 + u64::from(is_significant));
+        end += usize::from(is_significant);
+        rest /= 100;
+    }
+    let body = (pairs << 24) | u128::from(((log as i32 - scale + EXPONENT_BIAS) as u32).swap_bytes() >> 8);
+    let (tag, body) = if mantissa < 0 { (TAG_NEGATIVE, !body) } else { (TAG_POSITIVE, body) };
+    out.extend_from_slice(&((body << 8) | u128::from(tag)).to_le_bytes());
+    out.truncate(end);
 }
 
 fn append_digits(digits: Digits<'_>, negative: bool, out: &mut Vec<u8>) {
@@ -153,4 +176,22 @@ fn read_digits(body: &[u8], negative: bool, scale: u16) -> Option<Numeric> {
     let is_padded = pairs.clone().next_back()?.is_multiple_of(10);
     let scale = i64::from(scale).max(-exponent - i64::from(is_padded));
     assemble(negative, pairs.flat_map(|pair| [pair / 10, pair % 10]), exponent, scale).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_keys_equal_the_keys_of_their_digits() {
+        let powers = (0..18).flat_map(|log| [10_i64.pow(log), 10_i64.pow(log) + 1, 10_i64.pow(log + 1) - 1]);
+        for mantissa in (1..1200).chain(powers).flat_map(|magnitude: i64| [magnitude, -magnitude]) {
+            for scale in [0, 1, 2, 300, 16_383] {
+                let (value, mut short, mut long) = (Numeric::from_scaled(mantissa.into(), scale), vec![7], vec![7]);
+                append_key(&value, &mut short);
+                value.with_digits(|digits| append_digits(digits, mantissa < 0, &mut long));
+                assert_eq!(short, long, "{mantissa} {scale}");
+            }
+        }
+    }
 }

@@ -9,16 +9,20 @@ use num_traits::Signed;
 use std::cmp::Ordering;
 
 /// The direction in which an inexact result is rounded.
-#[derive(Clone, Copy)]
-pub(super) enum Rounding {
+#[derive(Clone, Copy, Debug)]
+pub enum Rounding {
     /// To the nearest value, and away from zero in a tie.
     Nearest,
+    /// Toward zero.
     Truncate,
+    /// Down.
     Floor,
+    /// Up.
     Ceiling,
 }
 
 /// Returns the rounded quotient of two integers.
+#[inline]
 pub(super) fn divide<T: Integer + Signed>(dividend: &T, divisor: &T, rounding: Rounding) -> T {
     let (quotient, remainder) = dividend.div_rem(divisor);
     let negative = dividend.is_negative() != divisor.is_negative();
@@ -37,6 +41,7 @@ pub(super) fn divide<T: Integer + Signed>(dividend: &T, divisor: &T, rounding: R
 }
 
 /// Like [`divide`], but avoids the slow division of 128 bits if it can.
+#[inline]
 pub(super) fn divide_inline(dividend: i128, divisor: i128, rounding: Rounding) -> i128 {
     let narrow = |value: i128| i64::try_from(value).ok().filter(|value| *value != i64::MIN);
     match (narrow(dividend), narrow(divisor)) {
@@ -46,7 +51,7 @@ pub(super) fn divide_inline(dividend: i128, divisor: i128, rounding: Rounding) -
 }
 
 /// The powers of ten that fit in an `i128`.
-static POWERS_OF_TEN: [i128; 39] = {
+pub(super) static POWERS_OF_TEN: [i128; 39] = {
     let mut powers = [1; 39];
     let mut exponent = 1;
     while exponent < 39 {
@@ -57,11 +62,18 @@ static POWERS_OF_TEN: [i128; 39] = {
 };
 
 /// Returns `mantissa * 10^digits`, or `None` if the result or the power does not fit.
+#[inline(always)]
 pub(super) fn scale_up(mantissa: i128, digits: i32) -> Option<i128> {
-    if digits == 0 {
-        return Some(mantissa);
+    multiply(mantissa, *POWERS_OF_TEN.get(usize::try_from(digits).ok()?)?)
+}
+
+/// Like `checked_mul`, but one instruction if both factors fit in 64 bits.
+#[inline(always)]
+pub(super) fn multiply(a: i128, b: i128) -> Option<i128> {
+    match (i64::try_from(a), i64::try_from(b)) {
+        (Ok(a), Ok(b)) => Some(i128::from(a).wrapping_mul(b.into())),
+        _ => a.checked_mul(b),
     }
-    mantissa.checked_mul(*POWERS_OF_TEN.get(usize::try_from(digits).ok()?)?)
 }
 
 /// Returns `10^exponent`, or 1 if `exponent` is negative.

@@ -3,7 +3,7 @@
 //! Invariant: groups are the base-10000 digits that PostgreSQL stores, aligned at the decimal point. They determine the
 //! binary format and the scale of inexact results.
 
-use super::decimal::{Decimal, power_of_ten};
+use super::decimal::{Decimal, POWERS_OF_TEN, power_of_ten};
 use super::{MAX_INTEGER_DIGITS, MAX_SCALE, Numeric, overflow};
 use atoll_model::Result;
 use num_bigint::{BigInt, Sign};
@@ -81,22 +81,25 @@ pub(super) struct Head {
 
 impl Head {
     /// Returns the head of `magnitude / 10^scale` without printing its digits.
+    #[inline]
     pub(super) fn new(magnitude: u64, scale: i32) -> Head {
         let Some(log) = magnitude.checked_ilog10() else { return Head { weight: 0, group: 0, scale } };
         let exponent = log as i32 - scale;
         let later_digits = log as i32 - exponent.rem_euclid(4);
-        let power = 10_u64.pow(later_digits.unsigned_abs());
+        let power = POWERS_OF_TEN[later_digits.unsigned_abs() as usize] as u64;
         let group = if later_digits < 0 { magnitude * power } else { magnitude / power };
         Head { weight: exponent.div_euclid(4), group: group as u16, scale }
     }
 }
 
 /// Returns the scale of an inexact result, given an estimate of its power of ten and the largest scale of its operands.
+#[inline]
 pub(super) fn result_scale(exponent: i32, operand_scale: i32) -> i32 {
     (SIGNIFICANT_DIGITS - exponent).max(operand_scale).min(MAX_RESULT_SCALE)
 }
 
 /// Returns the scale of a quotient.
+#[inline]
 pub(super) fn quotient_scale(dividend: Head, divisor: Head) -> i32 {
     let may_be_smaller = dividend.group <= divisor.group;
     let weight = dividend.weight - divisor.weight - i32::from(may_be_smaller);

@@ -8,14 +8,18 @@ mod decimal;
 mod digits;
 pub(crate) mod math;
 mod modifier;
+mod small;
 pub(crate) mod statistics;
 #[cfg(test)]
 mod tests;
 mod text;
 
+pub use decimal::Rounding;
+pub use small::SmallNumeric;
+
 use super::float::{self, division_by_zero};
 use atoll_model::{Error, ErrorKind, Result};
-use decimal::{Decimal, Rounding, divide_inline, power_of_ten, scale_up};
+use decimal::{Decimal, power_of_ten};
 use digits::{Digits, Head, quotient_scale};
 use num_bigint::BigInt;
 use num_traits::{Signed, ToPrimitive};
@@ -81,6 +85,7 @@ impl Numeric {
     }
 
     /// Returns `mantissa / 10^scale`.
+    #[inline]
     pub fn from_scaled(mantissa: i128, scale: u16) -> Numeric {
         let scale = i32::from(scale);
         Numeric::inline(mantissa, scale).unwrap_or_else(|| Numeric::pack(Decimal::new(mantissa, scale)))
@@ -185,6 +190,7 @@ impl Numeric {
     ///
     /// # Errors
     /// 22003 for overflow or underflow.
+    #[inline]
     pub fn to_f64(&self) -> Result<f64> {
         // One division of two exactly represented numbers is correctly rounded.
         if let Some((mantissa, scale)) = self.inline_parts()
@@ -259,8 +265,8 @@ impl Numeric {
 
     /// Compares as SQL does. NaN equals itself and is greater than all other values.
     pub fn compare(&self, other: &Numeric) -> Ordering {
-        if let Some((a, b, _)) = self.aligned(other) {
-            return a.cmp(&b);
+        if let Some(order) = self.if_small(other, SmallNumeric::compare) {
+            return order;
         }
         float::compare(self.class(), other.class())
             .then_with(|| self.decimal().zip(other.decimal()).map_or(Ordering::Equal, |(a, b)| a.compare(&b)))
@@ -271,7 +277,7 @@ impl Numeric {
     /// # Errors
     /// 22003 if the result has too many digits.
     pub fn add(&self, other: &Numeric) -> Result<Numeric> {
-        let inline = self.aligned(other).and_then(|(a, b, scale)| Numeric::inline(a.checked_add(b)?, scale));
+        let inline = self.if_small(other, SmallNumeric::checked_add).map(Numeric::from);
         inline.map_or_else(|| self.combine(other, Decimal::add, |a, b| a + b), Ok)
     }
 
@@ -282,8 +288,7 @@ impl Numeric {
 
     /// Returns the product, with the errors of [`Numeric::add`].
     pub fn mul(&self, other: &Numeric) -> Result<Numeric> {
-        let parts = self.inline_parts().zip(other.inline_parts());
-        let inline = parts.and_then(|(a, b)| Numeric::inline(a.0.checked_mul(b.0)?, a.1 + b.1));
+        let inline = self.if_small(other, SmallNumeric::checked_mul).map(Numeric::from);
         inline.map_or_else(|| self.combine(other, Decimal::mul, |a, b| a * b), Ok)
     }
 
@@ -309,7 +314,7 @@ impl Numeric {
         if self.is_finite() && other.is_infinite() {
             return Ok(self.clone());
         }
-        let inline = self.aligned(other).and_then(|(a, b, scale)| Numeric::inline(a % b, scale));
+        let inline = self.if_small(other, SmallNumeric::checked_rem).map(Numeric::from);
         inline.map_or_else(|| self.combine(other, Decimal::rem, |_, _| f64::NAN), Ok)
     }
 
@@ -361,22 +366,22 @@ impl Numeric {
         Ok(self)
     }
 
+    #[inline]
     fn inline(mantissa: i128, scale: i32) -> Option<Numeric> {
-        let repr = Repr::Inline { high: (mantissa >> 64) as i64, low: mantissa as u64, scale: scale as u16 };
-        (mantissa != i128::MIN && scale <= MAX_SCALE).then_some(Numeric(repr))
+        SmallNumeric::new(mantissa, scale).map(Numeric::from)
     }
 
     /// Returns the mantissa and the scale of an inline value.
+    #[inline]
     fn inline_parts(&self) -> Option<(i128, i32)> {
         let Repr::Inline { high, low, scale } = self.0 else { return None };
         Some(((i128::from(high) << 64) | i128::from(low), i32::from(scale)))
     }
 
-    /// Returns the mantissas of two inline values at their common scale, and that scale.
-    fn aligned(&self, other: &Numeric) -> Option<(i128, i128, i32)> {
-        let ((a, a_scale), (b, b_scale)) = (self.inline_parts()?, other.inline_parts()?);
-        let scale = a_scale.max(b_scale);
-        Some((scale_up(a, scale - a_scale)?, scale_up(b, scale - b_scale)?, scale))
+    /// Applies an operation if both values are stored inline.
+    #[inline]
+    fn if_small<T>(&self, other: &Numeric, apply: impl FnOnce(SmallNumeric, SmallNumeric) -> Option<T>) -> Option<T> {
+        apply(self.small()?, other.small()?)
     }
 
     /// Returns the canonical form of `value`, rounded to the maximum scale.
@@ -403,6 +408,7 @@ impl Numeric {
         read(Digits { text: itoa::Buffer::new().format(magnitude), scale })
     }
 
+    #[inline]
     fn head(&self) -> Head {
         if let Some((mantissa, scale)) = self.inline_parts()
             && let Ok(magnitude) = u64::try_from(mantissa.unsigned_abs())
@@ -453,24 +459,15 @@ impl Numeric {
 
     fn quotient(&self, other: &Numeric, scale: i32, rounding: Rounding) -> Result<Numeric> {
         self.check_divisor(other)?;
-        let inline = self.inline_parts().zip(other.inline_parts()).and_then(|((a, a_scale), (b, b_scale))| {
-            let shift = scale + b_scale - a_scale;
-            let (dividend, divisor) = (scale_up(a, shift.max(0))?, scale_up(b, (-shift).max(0))?);
-            Numeric::inline(divide_inline(dividend, divisor, rounding), scale)
-        });
+        let inline = self.if_small(other, |a, b| a.quotient(b, scale, rounding)).map(Numeric::from);
         inline.map_or_else(|| self.combine(other, |a, b| a.div(b, scale, rounding), |a, b| a / b), Ok)
     }
 
     fn rescale(&self, scale: i32, rounding: Rounding) -> Numeric {
         let scale = scale.clamp(-MAX_INTEGER_DIGITS - 1, MAX_SCALE);
-        let inline = self.inline_parts().and_then(|(mantissa, current)| {
-            if scale >= current {
-                return Numeric::inline(scale_up(mantissa, scale - current)?, scale);
-            }
-            let rounded = divide_inline(mantissa, scale_up(1, current - scale)?, rounding);
-            Numeric::inline(scale_up(rounded, (-scale).max(0))?, scale.max(0))
-        });
-        inline
+        self.small()
+            .and_then(|small| small.rescale(scale, rounding))
+            .map(Numeric::from)
             .or_else(|| self.decimal().map(|value| Numeric::pack(value.rescale(scale, rounding))))
             .unwrap_or_else(|| self.clone())
     }

@@ -3,7 +3,7 @@
 //! Invariant: running totals are exact and may exceed the limits of the type. Only results are rounded and checked.
 
 use super::Numeric;
-use super::decimal::{Decimal, Rounding, scale_up};
+use super::decimal::{Decimal, Rounding, multiply, scale_up};
 use super::digits::quotient_scale;
 use atoll_model::{Error, Result};
 use num_bigint::BigInt;
@@ -148,7 +148,7 @@ impl SumOfSquares {
     pub(crate) fn push(&mut self, value: &Numeric) {
         self.values.push(value);
         if let Some((mantissa, scale)) = value.inline_parts()
-            && let Some(square) = mantissa.checked_mul(mantissa)
+            && let Some(square) = multiply(mantissa, mantissa)
         {
             self.squares.add_inline(square, 2 * scale);
         } else if let Some(value) = value.decimal() {
