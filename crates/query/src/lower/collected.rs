@@ -6,24 +6,20 @@
 //! Invariant: the rows of a group that have equal sort keys stay in the order of their arrival.
 
 use super::row_aggregate::{Definition, states_of_rows, take_rows};
-use crate::read::external;
+use crate::read::{RowOrder, external};
 use atoll_sql::types::Datum;
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, BooleanArray, LargeListArray, new_empty_array};
 use datafusion::arrow::buffer::OffsetBuffer;
 use datafusion::arrow::compute::concat;
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::arrow::row::{RowConverter, SortField};
 use datafusion::common::Result;
 use datafusion::logical_expr::{EmitTo, GroupsAccumulator};
-use std::cmp::Ordering;
 use std::sync::Arc;
 
 /// The number of rows that are converted to the evaluator's values at once.
 const DECODED_ROWS: usize = 4096;
 /// The memory that a row needs apart from its values, for its group, its position and its part of a result.
 const ROW_BYTES: usize = 48;
-/// The length of the start of a sort key that is compared as one integer.
-const PREFIX_BYTES: usize = size_of::<u128>();
 
 pub(super) struct Collected {
     definition: Arc<Definition>,
@@ -108,39 +104,23 @@ fn order_by_group(groups: &[usize], group_count: usize) -> (Vec<usize>, Vec<usiz
     (rows, starts)
 }
 
-fn prefix(key: &[u8]) -> u128 {
-    let (mut bytes, length) = ([0; PREFIX_BYTES], key.len().min(PREFIX_BYTES));
-    bytes[..length].copy_from_slice(&key[..length]);
-    u128::from_be_bytes(bytes)
-}
-
 impl Grouped {
     /// Applies the call's ORDER BY and DISTINCT to each group.
     fn sorted(self, definition: &Definition) -> Result<Grouped> {
         if definition.keys.is_empty() {
             return Ok(self);
         }
-        let (mut fields, mut columns) = (Vec::new(), Vec::new());
-        for (position, options) in &definition.keys {
-            fields.push(SortField::new_with_options(self.arrays[*position].data_type().clone(), *options));
-            columns.push(self.arrays[*position].clone());
-        }
-        let keys = RowConverter::new(fields)?.convert_columns(&columns)?;
-        // No key is the start of another, so the zeros that pad a prefix decide nothing.
-        let has_long_keys = keys.iter().any(|key| key.data().len() > PREFIX_BYTES);
-        let compare = |a: &(u128, usize), b: &(u128, usize)| match a.0.cmp(&b.0) {
-            Ordering::Equal if has_long_keys => keys.row(a.1).data().cmp(keys.row(b.1).data()),
-            order => order,
-        };
+        let keys = definition.keys.iter().map(|(position, options)| (self.arrays[*position].clone(), *options));
+        let order = RowOrder::new(&keys.collect::<Vec<_>>(), self.arrays[0].len())?;
         let (mut rows, mut starts) = (Vec::with_capacity(self.rows.len()), vec![0]);
-        let mut entries: Vec<(u128, usize)> = Vec::new();
+        let mut group: Vec<u64> = Vec::new();
         for range in self.starts.windows(2) {
-            entries.extend(self.rows[range[0]..range[1]].iter().map(|row| (prefix(keys.row(*row).data()), *row)));
-            entries.sort_by(compare);
+            group.extend(self.rows[range[0]..range[1]].iter().map(|row| *row as u64));
+            order.sort(&mut group);
             if definition.call.distinct {
-                entries.dedup_by(|a, b| compare(a, b).is_eq());
+                group.dedup_by(|a, b| order.are_equal(*a as usize, *b as usize));
             }
-            rows.extend(entries.drain(..).map(|(_, row)| row));
+            rows.extend(group.drain(..).map(|row| row as usize));
             starts.push(rows.len());
         }
         Ok(Grouped { arrays: self.arrays, rows, starts })

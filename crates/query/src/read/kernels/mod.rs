@@ -7,9 +7,12 @@ mod decimal;
 mod like;
 mod min_max;
 pub(crate) mod numeric;
+mod order;
 mod sum;
+pub(crate) mod words;
 
 pub(super) use accelerate::{accelerate, accelerate_condition, planned_expr};
 pub(crate) use arithmetic::{arithmetic_functions, checked_arithmetic};
 pub(crate) use min_max::{MAX, MIN};
+pub(crate) use order::RowOrder;
 pub(crate) use sum::SUM;

@@ -8,6 +8,7 @@ use super::batches;
 use super::exec::{Operator, Output, Plan, Task};
 use super::pool::Budget;
 use super::spill::{self, Page, SpillFile};
+use crate::read::RowOrder;
 use atoll_macros::dyn_async;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::compute::concat_batches;
@@ -168,19 +169,13 @@ pub(super) fn encode_keys(batch: &RecordBatch, order: &[PhysicalSortExpr]) -> Re
     Ok(RowConverter::new(fields)?.convert_columns(&columns)?)
 }
 
-/// Sorts the rows by a prefix of their encoded keys, and reads the whole keys only to break ties.
+/// Returns the positions of the rows in their order. The sort is stable.
 pub(super) fn sorted_positions(batch: &RecordBatch, order: &LexOrdering) -> Result<Vec<u32>> {
-    let keys = encode_keys(batch, order)?;
-    let entry = |row: usize| {
-        let (key, mut prefix) = (keys.row(row).data(), [0; 16]);
-        let length = key.len().min(12);
-        prefix[..length].copy_from_slice(&key[..length]);
-        u128::from_be_bytes(prefix) | row as u128
-    };
-    let mut entries: Vec<u128> = (0..batch.num_rows()).map(entry).collect();
-    entries.sort_unstable();
-    for ties in entries.chunk_by_mut(|a, b| a >> 32 == b >> 32) {
-        ties.sort_by_key(|entry| keys.row(*entry as u32 as usize));
+    let mut keys = Vec::new();
+    for key in order.iter() {
+        keys.push((key.evaluate_to_sort_column(batch)?.values, key.options));
     }
-    Ok(entries.into_iter().map(|entry| entry as u32).collect())
+    let mut rows: Vec<u64> = (0..batch.num_rows() as u64).collect();
+    RowOrder::new(&keys, rows.len())?.sort(&mut rows);
+    Ok(rows.into_iter().map(|row| row as u32).collect())
 }
