@@ -7,6 +7,7 @@
 
 use super::batches;
 use super::exec::{Operator, Output, Task};
+use super::first_value::FirstValue;
 use super::groups::Groups;
 use super::spill::{self, BucketWriter, Page};
 use crate::read::kernels::accelerate;
@@ -120,6 +121,9 @@ impl Aggregate {
 
     fn accumulators(&self) -> Result<Accumulators> {
         let create = |call: Arc<AggregateFunctionExpr>| -> Result<Box<dyn GroupsAccumulator>> {
+            if call.fun().name() == "first_value" && call.order_bys().is_empty() && !call.ignore_nulls() {
+                return Ok(Box::new(FirstValue::default()));
+            }
             if call.groups_accumulator_supported() {
                 return call.create_groups_accumulator();
             }

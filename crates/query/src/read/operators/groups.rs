@@ -14,6 +14,7 @@ use datafusion::common::Result;
 use datafusion::logical_expr::EmitTo;
 use datafusion::physical_plan::aggregates::group_values::{GroupValues, new_group_values};
 use datafusion::physical_plan::aggregates::order::GroupOrdering;
+use std::ops::Range;
 
 const CACHE_BITS: u32 = 12;
 const MAX_CACHED_GROUPS: usize = 1 << (CACHE_BITS - 2);
@@ -115,6 +116,15 @@ impl Groups {
         }
         Ok(groups)
     }
+}
+
+/// Returns the first row of each of the last groups, all of which must occur in `groups`.
+pub(super) fn first_rows(groups: &[usize], last: Range<usize>) -> UInt32Array {
+    let mut rows = vec![0_u32; last.len()];
+    for (row, group) in groups.iter().enumerate().rev().filter(|(_, group)| **group >= last.start) {
+        rows[*group - last.start] = row as u32;
+    }
+    rows.into()
 }
 
 #[cfg(test)]

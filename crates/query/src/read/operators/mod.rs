@@ -8,6 +8,7 @@
 mod aggregate;
 pub(super) mod batches;
 mod exec;
+mod first_value;
 mod groups;
 mod join;
 mod map;
