@@ -2,7 +2,7 @@
 //!
 //! Invariant: decoding returns the values that were encoded. Encoding fails if the form cannot hold a value.
 
-use crate::read::numeric;
+use crate::read::{numbers, numeric};
 use crate::{datums, rows};
 use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, UNCONSTRAINED_SCALE, text};
 use atoll_sql::catalog::TypeId;
@@ -29,7 +29,7 @@ pub(super) enum Form {
     Decimal(Digits, DisplayScale),
     /// The text in which a column stores a type that sites do not know.
     Printed(Type),
-    /// PostgreSQL's binary format, which holds every value.
+    /// PostgreSQL's binary format, which holds every value. A small `numeric` is [packed](numbers) instead.
     Encoded,
 }
 
@@ -139,6 +139,11 @@ impl Codec {
         *datums::element_type(ty) != SqlType::Numeric(None) && self.form == Form::of_column(ty)
     }
 
+    /// Returns true for the forms that hold every `numeric`.
+    pub(super) fn is_any_numeric(&self) -> bool {
+        self.ty == TypeId::NUMERIC && (self.form == Form::Encoded || self.form == Form::EXACT_NUMERIC)
+    }
+
     /// Reads the values of one column from the next array, and their scales from the one after it.
     pub(crate) fn decode(
         &self,
@@ -148,6 +153,14 @@ impl Codec {
         let mismatch = || Error::internal(format!("an array does not have the form {:?}", self.form));
         let array = arrays.next().ok_or_else(mismatch)?;
         match &self.form {
+            _ if self.is_any_numeric() && *array.data_type() == self.form.arrow() => {
+                let mut values = Vec::with_capacity(array.len());
+                numbers::for_each(&**array, |_, number| {
+                    values.push(number.map_or(Datum::Null, Datum::Numeric));
+                    Ok(())
+                })?;
+                Ok(values)
+            }
             Form::Stored(ty) => datums::from_array(array, ty),
             Form::Printed(ty) => {
                 let parse = |text: &str| Datum::parse(text, ty, &datums::STORED_FORM);
@@ -205,7 +218,10 @@ impl Codec {
             }
             Form::Printed(_) => Codec { ty: TypeId::TEXT, form: Form::Stored(SqlType::Text) }.encode(values),
             Form::Encoded => binary_array(values, |value, bytes| {
-                value.encode(bytes);
+                match value {
+                    Datum::Numeric(number) => numbers::encode(number, bytes),
+                    other => other.encode(bytes),
+                }
                 Ok(())
             }),
         }

@@ -55,7 +55,7 @@ pub(crate) use exchange::codec::plan_format;
 pub(crate) use explain::{Report, Step};
 pub use function_codec::FunctionCodec;
 pub use interrupt::Interrupt;
-pub(crate) use kernels::{MAX, MIN, RowOrder, SUM, checked_arithmetic, numeric};
+pub(crate) use kernels::{MAX, MIN, RowOrder, SUM, checked_arithmetic, numbers, numeric};
 use localize::table_of;
 pub(crate) use optimizer::{SampleUse, ScanSize};
 pub use partials::PartialAggregateCache;

@@ -3,8 +3,8 @@
 //! Invariant: a kernel has the results and the description of the expression that it replaces, and no further errors.
 
 use super::connective::Connective;
-use super::decimal;
 use super::like::Pattern;
+use super::{decimal, numeric};
 use datafusion::arrow::array::{Array, BooleanArray, RecordBatch};
 use datafusion::arrow::datatypes::{DataType, Schema};
 use datafusion::common::cast::{as_boolean_array, as_string_array};
@@ -54,6 +54,7 @@ enum Kernel {
     Connective(Connective),
     Decimal(decimal::Operation),
     Like { pattern: Pattern, negated: bool },
+    CompareNumerics([bool; 3]),
 }
 
 impl Kernel {
@@ -68,6 +69,9 @@ impl Kernel {
                 .map(Kernel::Decimal);
         }
         if let Some(binary) = expr.downcast_ref::<BinaryExpr>() {
+            if numeric::keyed_column(binary.left()).is_some() {
+                return numeric::outcomes(*binary.op()).map(Kernel::CompareNumerics);
+            }
             return Connective::of(binary).map(Kernel::Connective);
         }
         let like = expr.downcast_ref::<LikeExpr>().filter(|like| !like.case_insensitive())?;
@@ -97,15 +101,19 @@ impl PhysicalExpr for KernelExpr {
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
         let (operands, rows) = (self.planned.children(), batch.num_rows());
-        let first = operands[0].evaluate(batch)?;
+        let first = || operands[0].evaluate(batch);
         Ok(ColumnarValue::Array(match &*self.kernel {
             Kernel::Connective(connective) => {
-                let left = first.into_array(rows)?;
+                let left = first()?.into_array(rows)?;
                 Arc::new(connective.apply(as_boolean_array(&left)?, operands[1], batch)?)
             }
-            Kernel::Decimal(operation) => operation.apply(&first, &operands[1].evaluate(batch)?, rows)?,
+            Kernel::CompareNumerics(outcomes) => match numeric::compare(&operands, *outcomes, batch) {
+                Some(results) => Arc::new(results),
+                None => return self.planned.evaluate(batch),
+            },
+            Kernel::Decimal(operation) => operation.apply(&first()?, &operands[1].evaluate(batch)?, rows)?,
             Kernel::Like { pattern, negated } => {
-                let texts = first.into_array(rows)?;
+                let texts = first()?.into_array(rows)?;
                 let matches = pattern.matches(as_string_array(&texts)?);
                 Arc::new(BooleanArray::new(if *negated { !&matches } else { matches }, texts.nulls().cloned()))
             }

@@ -6,6 +6,7 @@ mod connective;
 mod decimal;
 mod like;
 mod min_max;
+pub(crate) mod numbers;
 pub(crate) mod numeric;
 mod order;
 mod sum;

@@ -3,19 +3,23 @@
 //! Invariant: a plan compares such values only through their keys. Pruning and pushdown recognize the key of a column
 //! and the key of a constant.
 
+use super::numbers::{self, Numbers};
 use crate::read::external;
 use atoll_model::{ExactType, SqlType};
 use atoll_ports::query::Aggregate;
 use atoll_sql::types::Numeric;
-use datafusion::arrow::array::{Array, ArrayRef, AsArray, BinaryBuilder, BooleanArray, StringBuilder};
+use datafusion::arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, StringBuilder};
+use datafusion::arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer};
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::metadata::FieldMetadata;
-use datafusion::common::{Result, ScalarValue};
+use datafusion::common::{Result, ScalarValue, exec_datafusion_err};
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, EmitTo, Expr, GroupsAccumulator, ScalarUDF, Signature,
-    Volatility, create_udf,
+    Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, EmitTo, Expr, GroupsAccumulator, Operator, ScalarUDF,
+    Signature, Volatility, create_udf,
 };
+use datafusion::physical_expr::expressions::{Column, Literal};
+use datafusion::physical_expr::{PhysicalExprRef, ScalarFunctionExpr};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
@@ -41,16 +45,55 @@ pub(crate) fn is_exact(ty: &SqlType) -> bool {
     matches!(ty, SqlType::Exact(ExactType::Numeric(_)))
 }
 
-fn key_array(numbers: &ArrayRef) -> Result<ArrayRef> {
-    let (mut keys, mut key) = (BinaryBuilder::new(), Vec::new());
-    for text in numbers.as_string::<i32>() {
-        key.clear();
-        if let Some(text) = text {
-            Numeric::parse(text).map_err(external)?.append_key(&mut key);
+/// Returns the comparison keys of an array of numerics.
+pub(crate) fn key_array(array: &ArrayRef) -> Result<ArrayRef> {
+    let (mut keys, mut offsets) = (Vec::with_capacity(10 * array.len()), vec![0_i32; array.len() + 1]);
+    let append = |row: usize, number: Option<Numeric>| {
+        if let Some(number) = number {
+            number.append_key(&mut keys);
         }
-        keys.append_option(text.is_some().then_some(&key));
-    }
-    Ok(Arc::new(keys.finish()))
+        offsets[row + 1] = keys.len() as i32;
+        Ok(())
+    };
+    numbers::for_each(&**array, append).map_err(external)?;
+    i32::try_from(keys.len()).map_err(|_| exec_datafusion_err!("the keys of one batch exceed 2 GiB"))?;
+    Ok(Arc::new(BinaryArray::new(OffsetBuffer::new(offsets.into()), Buffer::from_vec(keys), array.nulls().cloned())))
+}
+
+/// Returns the results of a comparison for a smaller, an equal and a greater left operand.
+pub(crate) fn outcomes(operator: Operator) -> Option<[bool; 3]> {
+    Some(match operator {
+        Operator::Lt => [true, false, false],
+        Operator::LtEq => [true, true, false],
+        Operator::Eq => [false, true, false],
+        Operator::NotEq => [true, false, true],
+        Operator::GtEq => [false, true, true],
+        Operator::Gt => [false, false, true],
+        _ => return None,
+    })
+}
+
+/// Returns the position of the column whose key an expression computes.
+pub(super) fn keyed_column(key: &PhysicalExprRef) -> Option<usize> {
+    let call = key.downcast_ref::<ScalarFunctionExpr>().filter(|call| *call.fun() == *KEY)?;
+    call.args()[0].downcast_ref::<Column>().map(Column::index)
+}
+
+/// Compares two keys of columns or constants without computing them. Returns `None` unless all numbers are small.
+pub(super) fn compare(keys: &[&PhysicalExprRef], outcomes: [bool; 3], batch: &RecordBatch) -> Option<BooleanArray> {
+    let read = |key: &PhysicalExprRef| match key.downcast_ref::<Literal>().map(Literal::value) {
+        Some(ScalarValue::Binary(Some(key))) => {
+            Some(Numbers { values: vec![Numeric::from_key(key, 0).ok()?.small()?; batch.num_rows()], nulls: None })
+        }
+        _ => Numbers::read(&**batch.column(keyed_column(key)?)),
+    };
+    let (left, right, mut is_complete) = (read(keys[0])?, read(keys[1])?, true);
+    let results = BooleanBuffer::collect_bool(batch.num_rows(), |row| {
+        let order = left.values[row].compare(right.values[row]);
+        is_complete &= order.is_some();
+        order.is_some_and(|order| outcomes[(order as i8 + 1) as usize])
+    });
+    is_complete.then(|| BooleanArray::new(results, NullBuffer::union(left.nulls.as_ref(), right.nulls.as_ref())))
 }
 
 fn key_bytes(text: &str) -> Result<Vec<u8>> {
@@ -86,7 +129,7 @@ pub(crate) fn key_constant(key: &Expr) -> Option<ScalarValue> {
     metadata.inner().get(NUMBER).map(|text| text.as_str().into())
 }
 
-/// Returns `sum`, `min` or `max`. Each also combines its own partial results, and accepts the binary format.
+/// Returns `sum`, `min` or `max`. Each also combines its own partial results, and accepts packed values.
 pub(crate) fn aggregate(function: Aggregate) -> Option<&'static Arc<AggregateUDF>> {
     AGGREGATES.iter().find(|(own, _)| *own == function).map(|(_, aggregate)| aggregate)
 }
@@ -96,17 +139,23 @@ pub(crate) fn aggregate_named(name: &str) -> Option<Aggregate> {
     AGGREGATES.iter().find(|(_, aggregate)| aggregate.name() == name).map(|(function, _)| *function)
 }
 
-/// Passes each number that is not NULL to `visit`, with its row. The array has the text or the binary format.
+/// Passes each number that is not NULL to `visit`, with its row.
+#[inline]
 fn for_each_number(array: &ArrayRef, mut visit: impl FnMut(usize, Numeric) -> atoll_model::Result<()>) -> Result<()> {
-    let mut rows = (0..array.len()).filter(|row| array.is_valid(*row));
-    let visited = match array.as_binary_opt::<i32>() {
-        Some(encoded) => rows.try_for_each(|row| visit(row, Numeric::decode(encoded.value(row))?)),
-        None => {
-            let texts = array.as_string::<i32>();
-            rows.try_for_each(|row| visit(row, Numeric::parse(texts.value(row))?))
+    numbers::for_each(&**array, |row, number| number.map_or(Ok(()), |number| visit(row, number))).map_err(external)
+}
+
+/// Returns numbers in the form of [`TYPE`].
+pub(crate) fn text_array(numbers: impl IntoIterator<Item = Option<Numeric>>) -> ArrayRef {
+    let (mut texts, mut text) = (StringBuilder::new(), String::new());
+    for number in numbers {
+        text.clear();
+        if let Some(number) = &number {
+            number.write(&mut text);
         }
-    };
-    visited.map_err(external)
+        texts.append_option(number.is_some().then_some(&text));
+    }
+    Arc::new(texts.finish())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -117,7 +166,15 @@ enum Step {
 }
 
 impl Step {
+    #[inline(always)]
     fn apply(self, result: &mut Option<Numeric>, next: Numeric) -> atoll_model::Result<()> {
+        if let (Step::Sum, Some(sum)) = (self, result.as_mut())
+            && let (Some(a), Some(b)) = (sum.small(), next.small())
+            && let Some(total) = a.checked_add(b)
+        {
+            *sum = total.into();
+            return Ok(());
+        }
         // Of two equal numbers, PostgreSQL's `min` and `max` keep the later one.
         *result = Some(match (self, result.take()) {
             (Step::Sum, Some(sum)) => sum.add(&next)?,
@@ -220,15 +277,7 @@ impl GroupsAccumulator for GroupedFold {
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        let (mut texts, mut text) = (StringBuilder::new(), String::new());
-        for result in emit_to.take_needed(&mut self.results) {
-            text.clear();
-            if let Some(number) = &result {
-                number.write(&mut text);
-            }
-            texts.append_option(result.is_some().then_some(&text));
-        }
-        Ok(Arc::new(texts.finish()))
+        Ok(text_array(emit_to.take_needed(&mut self.results)))
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
