@@ -144,6 +144,11 @@ impl Codec {
         self.ty == TypeId::NUMERIC && (self.form == Form::Encoded || self.form == Form::EXACT_NUMERIC)
     }
 
+    /// Returns the number of arrays that hold a column.
+    pub(super) fn array_count(&self) -> usize {
+        if matches!(self.form, Form::Decimal(_, DisplayScale::Computed { .. })) { 2 } else { 1 }
+    }
+
     /// Reads the values of one column from the next array, and their scales from the one after it.
     pub(crate) fn decode(
         &self,

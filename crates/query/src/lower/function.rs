@@ -1,16 +1,14 @@
-//! A DataFusion function that evaluates an expression of the algebra row by row.
+//! A DataFusion function that evaluates an expression of the algebra.
 //!
 //! Invariant: the optimizer knows only whether the function is volatile. It cannot reorder or rewrite what is inside.
 
-use super::codec::{self, Codec, DisplayScale, Form};
+use super::batch::Batch;
+use super::codec::Codec;
 use super::context::SharedEnvironment;
-use super::shortcut::Shortcut;
 use super::value::Value;
 use crate::explain::{Printer, abbreviated};
 use crate::read::external;
 use atoll_sql::algebra::{self, ExprKind};
-use atoll_sql::eval;
-use atoll_sql::types::Datum;
 use datafusion::arrow::array::ArrayRef;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
@@ -87,7 +85,7 @@ impl RowFunction {
         for codec in &self.inputs {
             // Nested calls that each repeat their argument would otherwise have a text of exponential size.
             columns.push(abbreviated(arguments.get(next).cloned().unwrap_or_default()));
-            next += if matches!(codec.form, Form::Decimal(_, DisplayScale::Computed { .. })) { 2 } else { 1 };
+            next += codec.array_count();
         }
         let column = |id: algebra::ColumnId| columns.get(id.index()).cloned().unwrap_or_default();
         let subquery = |_: &algebra::Subquery| String::new();
@@ -96,19 +94,11 @@ impl RowFunction {
     }
 
     fn evaluate(&self, arrays: &[ArrayRef], rows: usize) -> atoll_model::Result<ArrayRef> {
-        if let Output::Value(Codec { form, .. }) = &self.output
-            && let Some(shortcut) = Shortcut::of(&self.expr, &self.inputs, form)
-            && let Some(results) = shortcut.apply(&arrays[0], form.arrow())
-        {
-            return Ok(results);
+        let batch = Batch { codecs: &self.inputs, arrays, rows, environment: &*self.environment };
+        if self.signature.volatility == Volatility::Volatile {
+            return batch.evaluate_each(&self.expr, &self.output);
         }
-        let mut arrays = arrays.iter();
-        let columns = self.inputs.iter().map(|codec| codec.decode(&mut arrays, self.environment.settings()));
-        let values = eval::evaluate_rows(&self.expr, columns.collect::<Result<_, _>>()?, rows, &*self.environment)?;
-        match &self.output {
-            Output::Value(codec) => codec.encode(&values),
-            Output::Key => codec::binary_array(&values, Datum::append_key),
-        }
+        batch.evaluate(&self.expr, &self.output)
     }
 }
 

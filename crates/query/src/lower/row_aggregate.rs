@@ -5,6 +5,7 @@
 //!
 //! Invariant: the call has no clause that DataFusion knows of. Its filter and its sort keys are further arguments.
 
+use super::batch::{self, Batch};
 use super::codec::{Codec, Form};
 use super::collected::Collected;
 use super::context::{Context, SharedEnvironment};
@@ -182,17 +183,12 @@ impl Definition {
         mut add: impl FnMut(usize, &Call<'_>) -> atoll_model::Result<()>,
     ) -> Result<()> {
         self.environment.check_interrupt().map_err(external)?;
-        let mut unread = arrays.iter();
-        let columns = self.arguments.iter().map(|codec| codec.decode(&mut unread, self.environment.settings()));
-        let mut columns = columns.collect::<atoll_model::Result<Vec<_>>>().map_err(external)?;
-        let mut values = vec![Datum::Null; columns.len()];
-        for row in 0..arrays[0].len() {
-            values.iter_mut().zip(&mut columns).for_each(|(value, column)| std::mem::swap(value, &mut column[row]));
-            if self.accepts_nulls || !values.iter().any(Datum::is_null) {
-                add(row, &self.invocation(&values)).map_err(external)?;
-            }
-        }
-        Ok(())
+        let batch = Batch { codecs: &self.arguments, arrays, rows: arrays[0].len(), environment: &*self.environment };
+        let added = batch.for_each_row(|row, values| {
+            let is_skipped = !self.accepts_nulls && values.iter().any(Datum::is_null);
+            if is_skipped { Ok(()) } else { add(row, &self.invocation(values)) }
+        });
+        added.map_err(external)
     }
 
     pub fn finish(&self, state: &dyn Accumulator) -> atoll_model::Result<Datum> {
@@ -207,15 +203,9 @@ impl Definition {
         self.result.encode(results).map_err(external)
     }
 
+    #[inline]
     fn invocation<'c>(&'c self, arguments: &'c [Datum]) -> Call<'c> {
-        Call {
-            name: self.call.call.function.name,
-            arguments,
-            argument_types: &self.call.call.argument_types,
-            result_type: &self.call.ty,
-            variadic: self.call.call.variadic,
-            environment: &*self.environment,
-        }
+        batch::invocation(&self.call.call, arguments, &self.call.ty, &*self.environment)
     }
 }
 

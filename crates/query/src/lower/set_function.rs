@@ -5,13 +5,14 @@
 //! Invariant: such a join is lowered only below an aggregate that cannot reveal the order of its rows. Programs expect
 //! the elements of an array in their order, which DataFusion does not keep.
 
+use super::batch::{self, Batch};
 use super::codec::Codec;
 use super::context::{Context, SharedEnvironment};
 use super::node::{self, Node, built};
 use super::value::Value;
 use super::{relation, row_aggregate};
 use crate::node_address::address;
-use crate::read::external;
+use crate::read::{DistinctRows, external, words};
 use atoll_model::{Error, ErrorKind};
 use atoll_sql::algebra::{self, ExprKind, FunctionCall, JoinKind, Relation, TableFunction};
 use atoll_sql::catalog::TypeId;
@@ -19,6 +20,7 @@ use atoll_sql::functions::{Call, Implementation, Rows};
 use atoll_sql::types::{Datum, Type};
 use datafusion::arrow::array::{ArrayRef, LargeListArray};
 use datafusion::arrow::buffer::OffsetBuffer;
+use datafusion::arrow::compute::{take, take_arrays};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{Result, UnnestOptions};
 use datafusion::logical_expr::{
@@ -117,20 +119,21 @@ impl SetFunction {
         Arc::new(Field::new_list_field(self.element.form.arrow(), true))
     }
 
+    fn lists(&self, arrays: &[ArrayRef], rows: usize) -> Result<LargeListArray> {
+        let (elements, lengths) = self.evaluate(arrays, rows).map_err(external)?;
+        Ok(LargeListArray::try_new(self.item(), OffsetBuffer::from_lengths(lengths), elements, None)?)
+    }
+
     /// Returns the results for all rows, and their number for each row.
     fn evaluate(&self, arrays: &[ArrayRef], rows: usize) -> atoll_model::Result<(ArrayRef, Vec<usize>)> {
-        let mut unread = arrays.iter();
-        let columns = self.arguments.iter().map(|codec| codec.decode(&mut unread, self.environment.settings()));
-        let mut columns = columns.collect::<atoll_model::Result<Vec<_>>>()?;
-        let mut arguments = vec![Datum::Null; columns.len()];
+        let batch = Batch { codecs: &self.arguments, arrays, rows, environment: &*self.environment };
         let (mut elements, mut lengths, mut bytes) = (Vec::new(), Vec::with_capacity(rows), 0);
-        for row in 0..rows {
+        batch.for_each_row(|row, arguments| {
             if row.is_multiple_of(ROWS_PER_INTERRUPT_CHECK) {
                 self.environment.check_interrupt()?;
             }
-            arguments.iter_mut().zip(&mut columns).for_each(|(value, column)| std::mem::swap(value, &mut column[row]));
             let start = elements.len();
-            for result in self.results(&arguments)? {
+            for result in self.results(arguments)? {
                 let element = result?.pop().unwrap_or_default();
                 bytes += element.memory_size();
                 if bytes > MAX_RESULT_BYTES {
@@ -140,7 +143,8 @@ impl SetFunction {
                 elements.push(element);
             }
             lengths.push(elements.len() - start);
-        }
+            Ok(())
+        })?;
         Ok((self.element.encode(&elements)?, lengths))
     }
 
@@ -148,14 +152,7 @@ impl SetFunction {
         if self.call.function.strict && arguments.iter().any(Datum::is_null) {
             return Ok(Box::new(std::iter::empty()));
         }
-        (self.code)(&Call {
-            name: self.call.function.name,
-            arguments,
-            argument_types: &self.call.argument_types,
-            result_type: &self.ty,
-            variadic: self.call.variadic,
-            environment: &*self.environment,
-        })
+        (self.code)(&batch::invocation(&self.call, arguments, &self.ty, &*self.environment))
     }
 }
 
@@ -175,9 +172,15 @@ impl ScalarUDFImpl for SetFunction {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let arrays = args.args.iter().map(|value| value.to_array(args.number_rows)).collect::<Result<Vec<_>>>()?;
-        let (elements, lengths) = self.evaluate(&arrays, args.number_rows).map_err(external)?;
-        let lists = LargeListArray::try_new(self.item(), OffsetBuffer::from_lengths(lengths), elements, None)?;
-        Ok(ColumnarValue::Array(Arc::new(lists)))
+        if let Some(DistinctRows { first, positions }) = DistinctRows::find(&arrays) {
+            let lists = self.lists(&take_arrays(&arrays, &first, None)?, first.len())?;
+            let elements: i64 = positions.values().iter().map(|position| lists.value_length(*position as usize)).sum();
+            let element_bytes = size_of::<Datum>() + words::max_length(&**lists.values()).unwrap_or(0);
+            if elements as usize <= MAX_RESULT_BYTES / element_bytes {
+                return Ok(ColumnarValue::Array(take(&lists, &positions, None)?));
+            }
+        }
+        Ok(ColumnarValue::Array(Arc::new(self.lists(&arrays, args.number_rows)?)))
     }
 }
 

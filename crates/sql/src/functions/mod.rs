@@ -28,7 +28,7 @@ pub mod terms;
 mod text_search;
 
 pub use call::{Call, Environment};
-pub use datetime::{list_abbreviations, list_zones};
+pub use datetime::{Resolution, list_abbreviations, list_zones};
 pub use json::to_jsonb;
 pub use registry::{Accumulator, Implementation, Rows};
 

@@ -19,6 +19,10 @@ use std::ops::Range;
 const CACHE_BITS: u32 = 12;
 const MAX_CACHED_GROUPS: usize = 1 << (CACHE_BITS - 2);
 const MAX_CACHED_COLUMNS: usize = 4;
+/// The number of rows from which [`DistinctRows`] estimates how often values repeat, and the repetitions that it needs
+/// among them. That many are expected of about 4,000 equally frequent values.
+const SAMPLE_ROWS: usize = 512;
+const MIN_REPETITIONS: usize = 32;
 const NO_GROUP: usize = usize::MAX;
 
 pub(super) struct Groups {
@@ -125,6 +129,32 @@ pub(super) fn first_rows(groups: &[usize], last: Range<usize>) -> UInt32Array {
         rows[*group - last.start] = row as u32;
     }
     rows.into()
+}
+
+/// The distinct rows of a batch, for which a function is computed only once.
+pub(crate) struct DistinctRows {
+    /// The first row with each key.
+    pub first: UInt32Array,
+    /// For each row, the position of its key in `first`.
+    pub positions: UInt32Array,
+}
+
+impl DistinctRows {
+    /// Returns `None` if few rows repeat, or if equal keys could be different values, such as 0 and -0.
+    pub fn find(keys: &[ArrayRef]) -> Option<DistinctRows> {
+        let rows = keys.first().map(|key| key.len()).filter(|rows| *rows > SAMPLE_ROWS)?;
+        keys.iter().all(|key| !key.data_type().is_floating() && !key.data_type().is_nested()).then_some(())?;
+        let mut table = Groups::new(batches::unnamed(keys.to_vec(), rows).ok()?.schema()).ok()?;
+        let mut groups = Vec::with_capacity(rows);
+        // The cache learns from each slice for the next.
+        for range in batches::ranges(rows, SAMPLE_ROWS) {
+            let slices: Vec<ArrayRef> = keys.iter().map(|key| key.slice(range.start, range.len())).collect();
+            groups.extend(table.find_or_add(&slices).ok()?);
+            (range.end - table.count() >= MIN_REPETITIONS).then_some(())?;
+        }
+        let positions = UInt32Array::from_iter_values(groups.iter().map(|group| *group as u32));
+        Some(DistinctRows { first: first_rows(&groups, 0..table.count()), positions })
+    }
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ pub(super) mod spill;
 mod top_k;
 mod window;
 
+pub(crate) use groups::DistinctRows;
 pub(super) use pool::{QueryPool, spill_threshold};
 
 use aggregate::Aggregate;

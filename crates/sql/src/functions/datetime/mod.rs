@@ -11,6 +11,7 @@ mod current;
 mod extract;
 mod format;
 mod justify;
+mod resolution;
 mod series;
 mod truncate;
 mod unit;
@@ -19,6 +20,7 @@ pub(super) use convert::prepare as prepare_zone;
 pub use current::{list_abbreviations, list_zones};
 pub(super) use extract::prepare as prepare_extract;
 pub(super) use format::prepare as prepare_format;
+pub use resolution::Resolution;
 pub(super) use truncate::prepare as prepare_truncate;
 
 use crate::functions::registry::Registry;

@@ -115,6 +115,7 @@ impl TimeZone {
     }
 
     /// Returns the offset in seconds east of Greenwich at an instant, given in microseconds since 2000-01-01.
+    #[inline]
     pub fn offset_at(&self, instant: i64) -> i32 {
         match &self.rules {
             Rules::Fixed(period) => period.offset,
