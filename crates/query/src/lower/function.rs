@@ -2,6 +2,7 @@
 //!
 //! Invariant: the optimizer knows only whether the function is volatile. It cannot reorder or rewrite what is inside.
 
+use super::arithmetic;
 use super::batch::Batch;
 use super::codec::Codec;
 use super::context::SharedEnvironment;
@@ -98,7 +99,8 @@ impl RowFunction {
         if self.signature.volatility == Volatility::Volatile {
             return batch.evaluate_each(&self.expr, &self.output);
         }
-        batch.evaluate(&self.expr, &self.output)
+        arithmetic::evaluate(batch, &self.expr, &self.output)
+            .map_or_else(|| batch.evaluate(&self.expr, &self.output), Ok)
     }
 }
 

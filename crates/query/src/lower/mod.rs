@@ -8,6 +8,7 @@
 //! DataFusion only where that has PostgreSQL's meaning, and calls the evaluator for every other expression.
 
 mod aggregate;
+mod arithmetic;
 mod batch;
 mod codec;
 mod collected;
