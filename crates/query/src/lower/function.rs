@@ -16,9 +16,12 @@ use datafusion::common::Result;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
 };
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::fmt;
 use std::hash::{Hash, Hasher};
+
+/// The number of earlier functions among which an equal one is looked for.
+const MAX_COMPARED: usize = 32;
 
 /// What a function returns for each value of its expression.
 #[derive(PartialEq)]
@@ -34,12 +37,12 @@ pub(super) struct Functions {
     /// True if a `numeric` may take the decimal form although rare values do not fit it. That pays in a query with an
     /// aggregate, which reads its input before it returns a row and can then start again on the row evaluator.
     pub risks_overflow: bool,
-    count: Cell<usize>,
+    created: RefCell<Vec<ScalarUDF>>,
 }
 
 impl Functions {
     pub fn new(environment: SharedEnvironment, risks_overflow: bool) -> Self {
-        Functions { environment, risks_overflow, count: Cell::new(0) }
+        Functions { environment, risks_overflow, created: RefCell::default() }
     }
 
     /// Returns a call that evaluates `expr`, whose column `n` is `inputs[n]`.
@@ -49,12 +52,18 @@ impl Functions {
             (_, ExprKind::Call(call)) => call.function.name,
             _ => "expression",
         };
-        self.count.update(|count| count + 1);
-        // The optimizer takes functions with the same name for the same function.
-        let name = format!("{name}#{}", self.count.get());
-        let codecs = inputs.iter().map(|input| input.codec.clone()).collect();
-        let function = RowFunction::new(name, expr, codecs, output, self.environment.clone());
-        ScalarUDF::from(function).call(inputs.iter().flat_map(|input| input.exprs()).cloned().collect())
+        let codecs: Vec<Codec> = inputs.iter().map(|input| input.codec.clone()).collect();
+        let mut created = self.created.borrow_mut();
+        // The optimizer takes functions with the same name for the same function, and computes equal calls only once.
+        let is_equal = |own: &RowFunction| own.expr == expr && own.inputs == codecs && own.output == output;
+        let mut recent = created.iter().rev().take(if expr.is_volatile() { 0 } else { MAX_COMPARED });
+        let equal = recent.find(|own| own.inner().downcast_ref::<RowFunction>().is_some_and(is_equal)).cloned();
+        let function = equal.unwrap_or_else(|| {
+            let name = format!("{name}#{}", created.len() + 1);
+            ScalarUDF::from(RowFunction::new(name, expr, codecs, output, self.environment.clone()))
+        });
+        created.push(function.clone());
+        function.call(inputs.iter().flat_map(|input| input.exprs()).cloned().collect())
     }
 }
 
