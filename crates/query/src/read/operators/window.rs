@@ -8,11 +8,12 @@ use super::exec::{Operator, Output, Plan, Task};
 use super::pool::Budget;
 use super::spill::{self, Page, SpillFile};
 use atoll_macros::dyn_async;
-use datafusion::arrow::array::{Array, ArrayRef, NullArray, RecordBatch};
-use datafusion::arrow::compute::{concat, concat_batches, partition};
+use datafusion::arrow::array::{Array, ArrayRef, NullArray, RecordBatch, UInt32Array};
+use datafusion::arrow::compute::{concat, concat_batches, partition, take};
 use datafusion::common::Result;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
-use datafusion::logical_expr::ColumnarValue;
+use datafusion::logical_expr::{ColumnarValue, EmitTo};
+use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::window::{PlainAggregateWindowExpr, WindowExpr};
 use datafusion::physical_plan::windows::WindowAggExec;
@@ -86,7 +87,26 @@ fn key_at(keys: &[ArrayRef], row: usize) -> Vec<ArrayRef> {
     keys.iter().map(|key| key.slice(row, 1)).collect()
 }
 
+fn whole_partition_aggregate(call: &dyn WindowExpr) -> Option<&AggregateFunctionExpr> {
+    let (aggregate, frame) = (call.as_any().downcast_ref::<PlainAggregateWindowExpr>()?, call.get_window_frame());
+    (frame.start_bound.is_unbounded() && frame.end_bound.is_unbounded()).then(|| aggregate.get_aggregate_expr())
+}
+
+/// Evaluates a call for adjacent partitions.
 fn evaluate_ranges(call: &dyn WindowExpr, batch: &RecordBatch, partitions: &[Range<usize>]) -> Result<ArrayRef> {
+    if let Some(aggregate) = whole_partition_aggregate(call).filter(|own| own.groups_accumulator_supported()) {
+        let (start, mut groups) = (partitions[0].start, Vec::new());
+        partitions.iter().enumerate().for_each(|(group, rows)| groups.resize(rows.end - start, group));
+        let mut accumulator = aggregate.create_groups_accumulator()?;
+        accumulator.update_batch(
+            &call.evaluate_args(&batch.slice(start, groups.len()))?,
+            &groups,
+            None,
+            partitions.len(),
+        )?;
+        let groups = UInt32Array::from_iter_values(groups.into_iter().map(|group| group as u32));
+        return Ok(take(&accumulator.evaluate(EmitTo::All)?, &groups, None)?);
+    }
     let results = partitions.iter().map(|rows| call.evaluate(&batch.slice(rows.start, rows.len())));
     let results = results.collect::<Result<Vec<_>>>()?;
     Ok(concat(&results.iter().map(|result| &**result).collect::<Vec<&dyn Array>>())?)
@@ -98,10 +118,8 @@ async fn evaluate(
     mut rows: batches::Stream,
     memory: &MemoryReservation,
 ) -> Result<ColumnarValue> {
-    let aggregate = call.as_any().downcast_ref::<PlainAggregateWindowExpr>();
-    let frame = call.get_window_frame();
-    if let Some(aggregate) = aggregate.filter(|_| frame.start_bound.is_unbounded() && frame.end_bound.is_unbounded()) {
-        let mut accumulator = aggregate.get_aggregate_expr().create_accumulator()?;
+    if let Some(aggregate) = whole_partition_aggregate(call) {
+        let mut accumulator = aggregate.create_accumulator()?;
         while let Some(batch) = rows.try_next().await? {
             accumulator.update_batch(&call.evaluate_args(&batch)?)?;
         }
