@@ -47,6 +47,8 @@ pub(super) struct Part {
     pub(super) fragment: Fragment,
     pub(super) preference: Preference,
     pub(super) node: NodeId,
+    /// The number of characters in every match, if that is known.
+    pub(super) width: Option<usize>,
 }
 
 /// A rule for dividing the match of a part.
@@ -156,7 +158,7 @@ impl Compiler<'_> {
                     self.add(Node::Leaf)
                 }
             };
-            parts.push(part(fragment, traits, node));
+            parts.push(Part { width: segment.iter().map(width).sum(), ..part(fragment, traits, node) });
         }
         Ok(self.add(Node::Sequence(parts)))
     }
@@ -187,7 +189,15 @@ impl Compiler<'_> {
 }
 
 fn part(fragment: Fragment, traits: Traits, node: NodeId) -> Part {
-    Part { fragment, preference: traits.preference.unwrap_or_default(), node }
+    Part { fragment, preference: traits.preference.unwrap_or_default(), node, width: None }
+}
+
+fn width(piece: &Piece) -> Option<usize> {
+    match piece.atom {
+        Atom::Label(Label::Empty | Label::Assertion(_)) => Some(0),
+        Atom::Label(_) => piece.count.max.filter(|max| *max == piece.count.min),
+        Atom::Group(_) | Atom::Reference { .. } => None,
+    }
 }
 
 /// Divides a branch into the units whose ends are chosen separately. A piece stands alone if it needs dissection or

@@ -85,6 +85,16 @@ impl Dissector<'_, '_> {
             [only] => return self.node(only.node, span),
             [first, .., last] => (*first, *last),
         };
+        // The parts match the span, so a leaf with a fixed width at either end needs no search.
+        let text = &self.text[span.clone()];
+        if let Some(width) = first.width {
+            let start = span.start + text.chars().take(width).map(char::len_utf8).sum::<usize>();
+            return grow(|| self.sequence(&parts[1..], start..span.end));
+        }
+        if let Some(width) = last.width {
+            let end = span.end - text.chars().rev().take(width).map(char::len_utf8).sum::<usize>();
+            return grow(|| self.sequence(&parts[..parts.len() - 1], span.start..end));
+        }
         let rest = Fragment { entry: first.fragment.exit, exit: last.fragment.exit };
         let starts = self.simulator.starts(rest, span.clone())?;
         let mark = self.captures.trail.len();

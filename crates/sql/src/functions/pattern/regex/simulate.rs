@@ -96,7 +96,7 @@ impl<'a> Simulator<'a> {
             lookarounds: Vec::new(),
             threads: Vec::new(),
             accepted: None,
-            visited: vec![0; program.nfa.state_count()],
+            visited: Vec::new(),
             generation: 0,
             work: 0,
             previous_threads: Vec::new(),
@@ -231,6 +231,10 @@ impl<'a> Simulator<'a> {
     /// Extends a path to `state`, and to all states that follow it without consuming a character.
     fn enter(&mut self, run: Run, state: State, origin: usize, position: usize) {
         let program = self.program;
+        // A search that the deterministic automaton decides allocates nothing.
+        if self.visited.is_empty() {
+            self.visited = vec![0; program.nfa.state_count()];
+        }
         self.pending.push(state);
         while let Some(state) = self.pending.pop() {
             if self.visited[state] == self.generation {
