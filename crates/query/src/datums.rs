@@ -16,7 +16,9 @@ use atoll_sql::types::{
     Array, Date, Datum, Jsonb, NO_MODIFIER, Numeric, Settings, Time, Timestamp, TimestampTz, Type, unpadded,
 };
 use datafusion::arrow::array::{Array as _, ArrayRef, AsArray};
-use datafusion::arrow::datatypes::{Float64Type, Int16Type, Int32Type, Int64Type, TimestampMicrosecondType};
+use datafusion::arrow::datatypes::{
+    Date32Type, Float64Type, Int16Type, Int32Type, Int64Type, TimestampMicrosecondType,
+};
 
 /// What PostgreSQL adds to the modifiers of `character`, `character varying` and `numeric`.
 const MODIFIER_OFFSET: i32 = 4;
@@ -142,6 +144,11 @@ pub fn from_stored(value: Value, ty: &SqlType) -> Result<Datum> {
 pub(crate) fn from_array(array: &ArrayRef, ty: &SqlType) -> Result<Vec<Datum>> {
     let array = crate::rows::cast_to_sql_type(array, ty)?;
     Ok(match ty {
+        SqlType::Bool => array.as_boolean().iter().map(Datum::from).collect(),
+        SqlType::Date => {
+            let days = array.as_primitive::<Date32Type>().iter();
+            collect_column(days.map(|days| from_stored(days.map_or(Value::Null, Value::Date), ty)))?
+        }
         SqlType::Int2 => array.as_primitive::<Int16Type>().iter().map(Datum::from).collect(),
         SqlType::Int4 => array.as_primitive::<Int32Type>().iter().map(Datum::from).collect(),
         SqlType::Int8 => array.as_primitive::<Int64Type>().iter().map(Datum::from).collect(),
@@ -238,6 +245,7 @@ fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
     })
 }
 
+#[inline]
 fn timestamp_datum(micros: i64, ty: &SqlType) -> Result<Datum> {
     Ok(match (micros, ty) {
         (i64::MIN, SqlType::Timestamp(_)) => Timestamp::NEG_INFINITY.into(),

@@ -39,11 +39,13 @@ macro_rules! timestamp_methods {
             ///
             /// # Errors
             /// 22008 if it is out of range.
+            #[inline]
             pub fn from_micros(micros: i64) -> Result<Self> {
                 if FINITE.contains(&micros) { Ok(Self(micros)) } else { Err(out_of_range("timestamp")) }
             }
 
             /// Returns the microseconds since 2000-01-01 00:00:00. The infinities are the least and the greatest `i64`.
+            #[inline]
             pub fn micros(self) -> i64 {
                 self.0
             }
@@ -52,17 +54,20 @@ macro_rules! timestamp_methods {
             ///
             /// # Errors
             /// 22008 if it is out of range.
+            #[inline]
             pub fn try_from_unix_micros(micros: i64) -> Result<Self> {
                 Self::from_micros(micros.saturating_add(UNIX_EPOCH * DAY))
             }
 
             /// Returns the microseconds since 1970-01-01 00:00:00. Returns `None` if the timestamp is infinite, or
             /// after 294247-01-10, where the result overflows.
+            #[inline]
             pub fn to_unix_micros(self) -> Option<i64> {
                 self.0.checked_sub(UNIX_EPOCH * DAY).filter(|_| self.is_finite())
             }
 
             /// Returns false for `infinity` and `-infinity`.
+            #[inline]
             pub fn is_finite(self) -> bool {
                 self != Self::INFINITY && self != Self::NEG_INFINITY
             }
