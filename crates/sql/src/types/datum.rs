@@ -88,6 +88,7 @@ pub enum Datum {
 
 impl Datum {
     /// Returns true if the value is NULL.
+    #[inline]
     pub fn is_null(&self) -> bool {
         matches!(self, Datum::Null)
     }
@@ -113,6 +114,7 @@ impl Datum {
     ///
     /// # Errors
     /// XX000 if the value has another type, or is NULL and `T` is not an `Option`.
+    #[inline]
     pub fn get<'a, T: FromDatum<'a>>(&'a self) -> Result<T> {
         T::from_datum(self)
             .ok_or_else(|| Error::internal(format!("expected a value of type {}", std::any::type_name::<T>())))
@@ -129,6 +131,7 @@ pub trait FromDatum<'a>: Sized {
 macro_rules! from_datum {
     ($($ty:ty { $($pattern:pat => $value:expr),+ })*) => {$(
         impl<'a> FromDatum<'a> for $ty {
+            #[inline]
             fn from_datum(datum: &'a Datum) -> Option<Self> {
                 match datum {
                     $($pattern => Some($value),)+
@@ -170,12 +173,14 @@ from_datum! {
 }
 
 impl<'a> FromDatum<'a> for &'a Datum {
+    #[inline]
     fn from_datum(datum: &'a Datum) -> Option<Self> {
         Some(datum)
     }
 }
 
 impl<'a, T: FromDatum<'a>> FromDatum<'a> for Option<T> {
+    #[inline]
     fn from_datum(datum: &'a Datum) -> Option<Self> {
         if datum.is_null() { Some(None) } else { T::from_datum(datum).map(Some) }
     }
@@ -185,6 +190,7 @@ impl<'a, T: FromDatum<'a>> FromDatum<'a> for Option<T> {
 macro_rules! into_datum {
     ($($ty:ty => $variant:ident,)*) => {$(
         impl From<$ty> for Datum {
+            #[inline]
             fn from(value: $ty) -> Self {
                 Datum::$variant(From::from(value))
             }
@@ -222,6 +228,7 @@ into_datum! {
 }
 
 impl<T: Into<Datum>> From<Option<T>> for Datum {
+    #[inline]
     fn from(value: Option<T>) -> Self {
         value.map_or(Datum::Null, Into::into)
     }
