@@ -98,7 +98,7 @@ atoll sql -f schema.sql postgres://app@db:5433/atoll\n  \
 atoll sql --format csv -c 'TABLE users' > users.csv\n\n\
 Exit codes: 0 success, 1 failure, 2 connection error, 3 a statement in a script failed.")]
     Sql(Box<sql::SqlArgs>),
-    /// Load CSV or JSON lines into a table
+    /// Load CSV, JSON or Parquet files into a table
     #[command(after_help = "Examples:\n  \
 atoll load flights flights.csv.gz\n  \
 atoll load events 'logs/*.jsonl' --jobs 4 --max-errors 100\n  \

@@ -17,6 +17,7 @@ pub mod change_log;
 pub mod changefeed;
 pub mod cluster;
 pub mod codec;
+pub mod copy;
 pub mod cpu;
 pub mod digest;
 pub mod exchange;

@@ -21,7 +21,8 @@ pub trait ObjectStore: Send + Sync {
     }
 
     /// Writes an object under an unused name. On success the object is complete and durable. If the call fails or is
-    /// cancelled, no object exists under that name.
+    /// cancelled, no object exists under that name. A bucket also accepts a used name, and replaces the object
+    /// atomically.
     ///
     /// # Errors
     /// Any error from `bytes`, or `DiskFull`, `Io` or `SiteUnavailable`.

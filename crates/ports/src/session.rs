@@ -8,6 +8,7 @@
 use crate::calls::{CallAnswer, CallStatement, SequenceDraws};
 use crate::cluster::{ReplicaAccess, Transaction};
 pub use crate::codec::{ParameterType, TypeCodec};
+use crate::copy::{CopyDestination, CopySource};
 use crate::mailbox::Mailbox;
 use crate::objects::ObjectStore;
 use arrow_array::RecordBatch;
@@ -481,14 +482,14 @@ pub enum Execution {
     /// `COPY … FROM STDIN`. The listener decodes the client's data into batches of `schema` and pushes them to the
     /// sink.
     CopyIn(Box<CopyIn>),
-    /// `COPY … TO STDOUT`. The listener encodes the rows.
+    /// `COPY … TO`. The listener encodes the rows.
     CopyOut {
         /// Format and its options.
         options: CopyOptions,
         /// The columns.
         columns: Vec<ResultColumn>,
-        /// Arrow schema of every batch.
-        schema: SchemaRef,
+        /// `None` if the client receives plain rows.
+        destination: Option<Box<CopyDestination>>,
         /// The rows.
         stream: BatchStream,
     },
@@ -496,8 +497,10 @@ pub enum Execution {
     Empty,
 }
 
-/// The destination of a `COPY … FROM STDIN`.
+/// The destination of a `COPY … FROM`.
 pub struct CopyIn {
+    /// `None` if the client sends plain rows.
+    pub source: Option<CopySource>,
     /// The options that apply only to input.
     pub input: CopyInput,
     /// Format and its options.
@@ -575,6 +578,8 @@ pub enum CopyFormat {
     Csv,
     /// PostgreSQL's binary format.
     Binary,
+    /// Apache Parquet.
+    Parquet,
 }
 
 /// Cancels a session's running statement from another task.

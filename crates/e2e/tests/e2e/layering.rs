@@ -52,7 +52,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "atoll-front",
         ],
     ),
-    ("atoll-tools", &["atoll-cli", "atoll-http", "atoll-model", "atoll-server"]),
+    ("atoll-tools", &["atoll-cli", "atoll-front", "atoll-http", "atoll-model", "atoll-server"]),
     (
         "atoll",
         &[
@@ -101,6 +101,7 @@ const CONFINED: &[(&str, &[&str])] = &[
         &["atoll-adapters", "atoll-front", "atoll-query", "atoll-session", "atoll-tls", "atoll-cli", "atoll-bench"],
     ),
     ("reqwest", &["atoll-adapters", "atoll-query", "atoll-session"]),
+    ("parquet", &["atoll-front"]),
     ("utoipa", &["atoll-front"]),
     ("metrics-exporter-prometheus", &["atoll-front"]),
     ("deadpool", &["atoll-adapters"]),

@@ -43,6 +43,8 @@ pub struct Decoder {
     skipped_rows: u64,
     notices: Vec<String>,
     table: String,
+    /// The name of the file at a site, or empty for the client's data.
+    file: String,
     pub(super) columns: Vec<ResultColumn>,
     schema: SchemaRef,
     pub(super) builders: Vec<Builder>,
@@ -106,6 +108,7 @@ impl Decoder {
             skipped_rows: 0,
             notices: Vec::new(),
             table,
+            file: String::new(),
             columns,
             schema,
             builders,
@@ -132,6 +135,14 @@ impl Decoder {
     #[must_use]
     pub fn with_input(self, input: CopyInput) -> Self {
         Decoder { input, ..self }
+    }
+
+    /// Prepares for the data of a file. The previous file, if any, must have been finished.
+    pub(super) fn start_file(&mut self, name: String) {
+        (self.file, self.line, self.ended) = (name, 1, false);
+        (self.line_ending, self.crlf) = (LineEnding::Undetermined { cr: false }, None);
+        (self.carry, self.scan) = (Vec::new(), CsvScan::default());
+        self.skip_header = self.options.header || self.options.format == CopyFormat::Binary;
     }
 
     /// Returns the messages about the rows that were skipped.
@@ -276,7 +287,8 @@ impl Decoder {
     /// Returns the offset of the first `newline` byte that is neither quoted nor escaped, and the resulting scan state.
     fn find_terminator(&self, newline: u8, mut state: CsvScan, input: &[u8]) -> (Option<usize>, CsvScan) {
         match self.options.format {
-            CopyFormat::Text => {
+            // The rows of a Parquet file arrive as text.
+            CopyFormat::Text | CopyFormat::Parquet => {
                 for offset in memchr::memchr_iter(newline, input) {
                     let mut backslashes = input[..offset].iter().rev().take_while(|b| **b == b'\\').count();
                     if backslashes == offset {
@@ -605,7 +617,9 @@ impl Decoder {
 
     /// Returns the current table and line as an error context, for errors raised after decoding.
     pub fn context(&self) -> String {
-        format!("COPY {}, line {}", self.table, self.line)
+        let unit = if self.options.format == CopyFormat::Parquet { "row" } else { "line" };
+        let file = if self.file.is_empty() { String::new() } else { format!(", file \"{}\"", self.file) };
+        format!("COPY {}{file}, {unit} {}", self.table, self.line)
     }
 
     pub(super) fn add_context(&self, mut error: Error, column: Option<usize>, text: Option<&str>) -> CopyError {

@@ -62,9 +62,9 @@ fn write_fields<'a>(
         let field_start = out.len();
         write_text(ty, cell, zone, out);
         match options.format {
-            CopyFormat::Text => escape_text(options, field_start, out),
+            CopyFormat::Text => escape_text(options.delimiter, field_start, out),
             CopyFormat::Csv => quote_csv(options, force_quote.binary_search(&i).is_ok(), field_start, out),
-            CopyFormat::Binary => {}
+            CopyFormat::Binary | CopyFormat::Parquet => {}
         }
     }
     // Quote `\.` when it is alone on a line, or it would be read as the end-of-data marker.
@@ -75,8 +75,8 @@ fn write_fields<'a>(
 }
 
 /// Escapes `out[field_start..]` for the text format. Does not copy if nothing needs escaping.
-fn escape_text(options: &CopyOptions, field_start: usize, out: &mut Vec<u8>) {
-    let special = |b: u8| b == b'\\' || b == options.delimiter || (8..=13).contains(&b);
+pub(super) fn escape_text(delimiter: u8, field_start: usize, out: &mut Vec<u8>) {
+    let special = |b: u8| b == b'\\' || b == delimiter || (8..=13).contains(&b);
     if !out[field_start..].iter().any(|b| special(*b)) {
         return;
     }

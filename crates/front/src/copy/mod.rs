@@ -1,4 +1,5 @@
 //! Converts COPY data: from the client's lines to Arrow batches ([`Decoder`]), and from rows to lines (`encode`).
+//! `import` and `export` add compression and Parquet.
 //!
 //! Invariants: decoding does not depend on how the client splits its data into messages. Encoded data decodes to the
 //! same values with the same options.
@@ -7,7 +8,12 @@ mod binary;
 mod builder;
 mod decode;
 pub(crate) mod encode;
+pub(crate) mod export;
+pub(crate) mod import;
+mod parquet;
 #[cfg(test)]
 mod tests;
 
+pub use self::parquet::{ColumnKind, ParquetFile, ParquetRows};
 pub use decode::{CopyError, Decoder};
+pub use import::decompress;

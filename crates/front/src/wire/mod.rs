@@ -9,6 +9,7 @@
 mod backend;
 mod channel;
 mod connection;
+mod copy_files;
 mod copy_pipeline;
 mod extended;
 mod frontend;

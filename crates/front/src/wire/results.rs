@@ -7,12 +7,13 @@ use super::backend;
 use super::channel::query_canceled_error;
 use super::connection::Connection;
 use super::copy_pipeline::CopyPipeline;
-use super::frontend::{Formats, Message, protocol_violation};
+use super::frontend::{Formats, Frame, Message, protocol_violation};
 use super::stop::Stop;
 use crate::cells::{Cell, Column, columns_of};
 use crate::copy::{Decoder, encode};
 use crate::metrics::StatementKind;
 use atoll_model::{Error, ErrorKind, Result, Value};
+use atoll_ports::copy::CopyDestination;
 use atoll_ports::session::{BatchStream, Canceller, CopyFormat, CopyIn, CopyOptions, Notice, ResultColumn};
 use futures::StreamExt;
 use std::vec;
@@ -117,15 +118,18 @@ impl Connection {
         Ok(Progress::Finished)
     }
 
-    /// Runs `COPY … TO STDOUT`.
+    /// Runs `COPY … TO`.
     pub(super) async fn copy_out(
         &mut self,
         options: &CopyOptions,
         columns: &[ResultColumn],
+        destination: Option<Box<CopyDestination>>,
         mut stream: BatchStream,
     ) -> Result<StatementKind, Stop> {
-        let rows = self.copy_out_rows(options, columns, &mut stream).await?;
-        backend::bodyless_message(&mut self.channel.out, backend::COPY_DONE);
+        let rows = match destination {
+            Some(destination) => Box::pin(self.export(options, columns, *destination, stream)).await?,
+            None => self.copy_out_rows(options, columns, &mut stream).await?,
+        };
         self.metrics.record_rows(rows);
         self.channel.complete("COPY", Some(rows));
         Ok(StatementKind::Copy)
@@ -176,10 +180,11 @@ impl Connection {
                 Ok(())
             })?;
         }
+        backend::bodyless_message(&mut self.channel.out, backend::COPY_DONE);
         Ok(sent)
     }
 
-    /// Runs `COPY … FROM STDIN`.
+    /// Runs `COPY … FROM`.
     pub(super) async fn copy_in(&mut self, copy: CopyIn) -> Result<StatementKind, Stop> {
         let rows = self.copy_in_rows(copy).await?;
         self.channel.complete("COPY", Some(rows));
@@ -187,15 +192,22 @@ impl Connection {
     }
 
     async fn copy_in_rows(&mut self, copy: CopyIn) -> Result<u64, Stop> {
-        let CopyIn { input, options, table, columns, schema, sink, spread_after } = copy;
+        let CopyIn { source, input, options, table, columns, schema, sink, spread_after } = copy;
         let (width, format) = (columns.len(), options.format);
-        let mut decoder =
+        let decoder =
             Decoder::new(options, table, columns, schema)?.with_input(input).with_time_zone(self.session.zone());
-        backend::copy_response(&mut self.channel.out, b'G', width, format);
-        self.channel.mark_all_due();
-        self.channel.send_due().await?;
+        if source.as_ref().is_none_or(|source| source.files.is_none()) {
+            // psql sends a file unchanged only in binary mode.
+            let format = if source.is_some() { CopyFormat::Binary } else { format };
+            backend::copy_response(&mut self.channel.out, b'G', width, format);
+            self.channel.mark_all_due();
+            self.channel.send_due().await?;
+        }
         let mut pipeline = CopyPipeline::new(sink, self.workers.clone(), spread_after.map(|(_, bytes)| bytes));
-        let read = self.copy_data(&mut decoder, &mut pipeline).await;
+        let read = match source {
+            Some(source) => Box::pin(self.import(source, format, decoder, &mut pipeline)).await,
+            None => self.copy_data(decoder, &mut pipeline).await,
+        };
         // Wait for the batch in flight. Its error takes precedence because its rows came first, and no write may be
         // running when the transaction ends.
         match self.channel.drive(&self.canceller, pipeline.drain()).await {
@@ -206,44 +218,63 @@ impl Connection {
                 return Err(stop);
             }
         }
-        read?;
-        for message in decoder.into_notices() {
+        for message in read? {
             backend::notice(&mut self.channel.out, &Notice::new("NOTICE", "00000", message));
         }
         Ok(self.channel.drive(&self.canceller, pipeline.finish()).await??)
     }
 
-    /// Reads and decodes COPY data until CopyDone, while the engine writes the previous batch.
-    async fn copy_data(&mut self, decoder: &mut Decoder, pipeline: &mut CopyPipeline) -> Result<(), Stop> {
+    /// Reads and decodes COPY data until CopyDone, while the engine writes the previous batch. Returns the notices
+    /// about skipped rows.
+    async fn copy_data(&mut self, mut decoder: Decoder, pipeline: &mut CopyPipeline) -> Result<Vec<String>, Stop> {
         loop {
             let frame = self.channel.next_copy_frame(&self.canceller).await?;
-            match frame.decode()? {
-                Message::CopyData(mut data) => {
-                    if pipeline.count(data.len()) {
-                        self.channel.drive(&self.canceller, Box::pin(pipeline.restart(&mut *self.session))).await??;
-                    }
+            match copy_message(&frame)? {
+                CopyMessage::Data(mut data) => {
+                    self.count_copy_data(pipeline, data.len()).await?;
                     while let Some(batch) = decoder.decode(&mut data)? {
                         self.channel.drive(&self.canceller, pipeline.push(batch, decoder.context())).await??;
                     }
                 }
-                Message::CopyDone => break,
-                Message::CopyFail(reason) => {
-                    return Err(
-                        Error::new(ErrorKind::QueryCanceled, format!("COPY from stdin failed: {reason}")).into()
-                    );
-                }
-                // Ignored, as in PostgreSQL. A client may send these before it receives the CopyInResponse.
-                Message::Flush | Message::Sync => {}
-                Message::Terminate => return Err(Stop::Disconnected),
-                _ => {
-                    let message = format!("unexpected message type 0x{:02X} during COPY from stdin", frame.tag);
-                    return Err(protocol_violation(message).into());
-                }
+                CopyMessage::Done => break,
+                CopyMessage::Ignored => {}
             }
         }
         if let Some(batch) = decoder.finish()? {
             self.channel.drive(&self.canceller, pipeline.push(batch, decoder.context())).await??;
         }
+        Ok(decoder.into_notices())
+    }
+
+    /// Counts input, and restarts the COPY on a spread table once it turns out to be large.
+    pub(super) async fn count_copy_data(&mut self, pipeline: &mut CopyPipeline, bytes: usize) -> Result<(), Stop> {
+        if pipeline.count(bytes) {
+            self.channel.drive(&self.canceller, Box::pin(pipeline.restart(&mut *self.session))).await??;
+        }
         Ok(())
+    }
+}
+
+/// A message with which `COPY … FROM STDIN` continues.
+pub(super) enum CopyMessage<'a> {
+    Data(&'a [u8]),
+    Done,
+    Ignored,
+}
+
+pub(super) fn copy_message(frame: &Frame) -> Result<CopyMessage<'_>, Stop> {
+    match frame.decode()? {
+        Message::CopyData(data) => Ok(CopyMessage::Data(data)),
+        Message::CopyDone => Ok(CopyMessage::Done),
+        Message::CopyFail(reason) => {
+            Err(Error::new(ErrorKind::QueryCanceled, format!("COPY from stdin failed: {reason}")).into())
+        }
+        // Ignored, as in PostgreSQL. A client may send these before it receives the CopyInResponse.
+        Message::Flush | Message::Sync => Ok(CopyMessage::Ignored),
+        Message::Terminate => Err(Stop::Disconnected),
+        _ => {
+            let message = format!("unexpected message type 0x{:02X} during COPY from stdin", frame.tag);
+            Err(protocol_violation(message).into())
+        }
     }
 }

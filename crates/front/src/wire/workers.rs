@@ -8,11 +8,11 @@
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, Value, Zone};
 use atoll_ports::session::{
-    BatchStream, Canceller, Execution, Notice, ParameterType, Parsed, Prepared, ResultColumn, RowSink, Session,
-    TransactionStatus,
+    Canceller, Execution, Notice, ParameterType, Parsed, Prepared, ResultColumn, RowSink, Session, TransactionStatus,
 };
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use std::future::Future;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -28,6 +28,11 @@ impl Workers {
     /// Returns a handle to the current runtime.
     pub(super) fn current() -> Self {
         Workers(Handle::current())
+    }
+
+    /// Returns the runtime, for a thread that blocks on futures.
+    pub(super) fn runtime(&self) -> Handle {
+        self.0.clone()
     }
 
     /// Spawns `work` on the workers. Dropping the handle aborts it.
@@ -56,15 +61,15 @@ impl Workers {
             Execution::Batches { columns, schema, stream, tag } => {
                 Execution::Batches { columns, schema, stream: self.offload_stream(stream), tag }
             }
-            Execution::CopyOut { options, columns, schema, stream } => {
-                Execution::CopyOut { options, columns, schema, stream: self.offload_stream(stream) }
+            Execution::CopyOut { options, columns, destination, stream } => {
+                Execution::CopyOut { options, columns, destination, stream: self.offload_stream(stream) }
             }
             other => other,
         }
     }
 
     /// Wraps a stream so that its batches are produced on the workers.
-    fn offload_stream(&self, mut stream: BatchStream) -> BatchStream {
+    pub(super) fn offload_stream<T: Send + 'static>(&self, mut stream: BoxStream<'static, T>) -> BoxStream<'static, T> {
         let (sender, receiver) = mpsc::channel(1);
         let task = self.spawn(async move {
             while let Some(batch) = stream.next().await {

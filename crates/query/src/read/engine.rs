@@ -177,8 +177,8 @@ impl Engine {
         operators::spill_threshold(&*self.workspace.runtime.memory_pool, self.workspace.memory_limit)
     }
 
-    /// Creates a spill file for the row evaluator.
-    pub(crate) async fn create_spill_file(&self) -> Result<Arc<dyn SpillFile>> {
+    /// Creates a spill file for the row evaluator or for COPY.
+    pub async fn create_spill_file(&self) -> Result<Arc<dyn SpillFile>> {
         row_spill::create(Arc::clone(&self.workspace.runtime.disk_manager)).await
     }
 }

@@ -2,16 +2,15 @@
 //!
 //! Invariant: COPY needs the privileges of the SELECT or INSERT that it stands for.
 
+use super::copy_files;
 use crate::statement::StatementContext;
-use arrow_schema::Schema;
 use atoll_model::{Error, ErrorKind, Privileges, Result, Securable, Table, text};
+use atoll_ports::copy::{Compression, CopyDestination, CopySource};
 use atoll_ports::session::{CopyFormat, CopyIn, CopyInput, CopyOptions, Execution, ResultColumn};
 use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan};
 use atoll_query::{datums, object_names, rows};
 use atoll_sql::syntax::build;
-use atoll_sql::syntax::tree::{
-    CopyLocation, CopyRelation, CopyStatement, Dml, Name, OptionValue, QualifiedName, UtilityOption,
-};
+use atoll_sql::syntax::tree::{CopyRelation, CopyStatement, Dml, Name, OptionValue, QualifiedName, UtilityOption};
 use atoll_sql::types::Datum;
 use std::sync::Arc;
 
@@ -22,16 +21,17 @@ pub(crate) async fn run(
     query: Option<(Arc<RowPlan>, Vec<Datum>)>,
 ) -> Result<Execution> {
     let CopyStatement { relation, from, location, options, filter: _ } = statement;
-    if *location != CopyLocation::Client {
-        return Err(Error::unsupported("COPY with a server-side file or program is not supported")
-            .hint("Use COPY ... FROM STDIN or TO STDOUT (psql's \\copy), or `atoll load`."));
-    }
-    let mut options = copy_options(options, *from)?;
+    let file = copy_files::resolve(cx, location, *from)?;
+    let (format, compression) = file_format(options, file.as_ref().map_or("", |file| file.path.as_str()))?;
+    let mut options = copy_options(options, format, *from)?;
+    let is_file = file.is_some() || format == CopyFormat::Parquet || compression != Compression::None;
     let (plan, parameters) = match relation {
         CopyRelation::Table { name, columns } => {
+            let has_list = !columns.is_empty();
             let columns = &super::computed::copied_columns(cx, name, columns)?;
             if *from {
-                return copy_from(cx, name, columns, options, statement).await;
+                let source = if is_file { Some(copy_files::source(cx, file, has_list).await?) } else { None };
+                return copy_from(cx, name, columns, options, source, statement).await;
             }
             let targets = columns.iter().map(|name| build::column(name)).chain(columns.is_empty().then(build::star));
             (authorized_plan(cx, &build::select(targets, build::table(name.clone()), None).into())?, Vec::new())
@@ -42,12 +42,22 @@ pub(crate) async fn run(
         return Err(Error::unsupported("COPY query must have a RETURNING clause"));
     }
     let columns = plan.columns.clone();
+    check_width(format, &columns)?;
     if let Some(option) = statement.options.iter().rfind(|option| option.name == "force_quote") {
         options.force_quote = forced_columns(option, options.format, &columns)?;
         options.force_quote.sort_unstable();
     }
     let stream = cx.cancellable(row::run_to_batches(plan, cx.run_context(), parameters).await?);
-    Ok(Execution::CopyOut { options, columns, schema: Arc::new(Schema::empty()), stream })
+    let file = file.map(|file| (file.store, file.path));
+    let destination = is_file.then(|| Box::new(CopyDestination { file, compression }));
+    Ok(Execution::CopyOut { options, columns, destination, stream })
+}
+
+fn check_width(format: CopyFormat, columns: &[ResultColumn]) -> Result<()> {
+    if format == CopyFormat::Parquet && columns.is_empty() {
+        return Err(Error::unsupported("a Parquet file must have at least one column"));
+    }
+    Ok(())
 }
 
 fn authorized_plan(cx: &StatementContext, statement: &Dml) -> Result<Arc<RowPlan>> {
@@ -60,6 +70,7 @@ async fn copy_from(
     name: &QualifiedName,
     names: &[Name],
     options: CopyOptions,
+    source: Option<CopySource>,
     statement: &CopyStatement,
 ) -> Result<Execution> {
     let plan = authorized_plan(cx, &BulkInsert::statement(name.clone(), names))?;
@@ -73,6 +84,7 @@ async fn copy_from(
     let columns =
         positions.iter().map(|at| object_names::input_column(&plan.definitions, cx.identity(), &table.columns[*at]));
     let columns: Vec<ResultColumn> = columns.collect::<Result<_>>()?;
+    check_width(options.format, &columns)?;
     let input = input_options(&statement.options, options.format, &columns)?;
     let schema = rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)));
     let filter = statement.filter.as_ref();
@@ -89,6 +101,7 @@ async fn copy_from(
         )
     };
     Ok(Execution::CopyIn(Box::new(CopyIn {
+        source,
         input,
         options,
         table: table.name.to_string(),
@@ -108,12 +121,46 @@ fn check_columns(cx: &StatementContext, table: &Table, positions: &[usize]) -> R
     })
 }
 
-fn copy_options(options: &[UtilityOption], is_input: bool) -> Result<CopyOptions> {
-    let (mut format, mut header) = (CopyFormat::Text, None);
+/// Returns the format and the compression. The extensions of `path` supply the defaults.
+fn file_format(options: &[UtilityOption], path: &str) -> Result<(CopyFormat, Compression)> {
+    let value = |name: &str| options.iter().rfind(|option| option.name == name).map(string).transpose();
+    let path = path.to_lowercase();
+    let (stem, implied) = match path.rsplit_once('.') {
+        Some((stem, "gz")) => (stem, Compression::Gzip),
+        Some((stem, "zst")) => (stem, Compression::Zstd),
+        _ => (path.as_str(), Compression::None),
+    };
+    let format = match value("format")? {
+        Some(name) => copy_format(&name)?,
+        None if stem.ends_with(".parquet") => CopyFormat::Parquet,
+        None if stem.ends_with(".csv") => CopyFormat::Csv,
+        None => CopyFormat::Text,
+    };
+    let compression = match value("compression")?.map(|name| name.to_lowercase()).as_deref() {
+        None if format == CopyFormat::Parquet && implied == Compression::None => Compression::Snappy,
+        None => implied,
+        Some("snappy") if format == CopyFormat::Parquet => Compression::Snappy,
+        Some("none" | "uncompressed") => Compression::None,
+        Some("gzip") => Compression::Gzip,
+        Some("zstd") => Compression::Zstd,
+        Some(name) => {
+            return Err(invalid(format!("COPY compression \"{name}\" not recognized"))
+                .hint("Use none, gzip or zstd. Parquet also has snappy."));
+        }
+    };
+    Ok((format, compression))
+}
+
+fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -> Result<CopyOptions> {
+    let mut header = None;
     let (mut delimiter, mut null, mut quote, mut escape) = (None, None, b'"', None);
     for option in options {
         match option.name.as_str() {
-            "format" => format = copy_format(&string(option)?)?,
+            "format" | "compression" => {}
+            name @ ("delimiter" | "null" | "quote" | "escape" | "header") if format == CopyFormat::Parquet => {
+                let message = format!("cannot specify {} in PARQUET mode", name.to_uppercase());
+                return Err(Error::new(ErrorKind::Syntax, message));
+            }
             "delimiter" => delimiter = Some(byte(option)?),
             "null" => null = Some(string(option)?),
             "quote" => quote = byte(option)?,
@@ -211,6 +258,7 @@ fn copy_format(name: &str) -> Result<CopyFormat> {
         "text" => Ok(CopyFormat::Text),
         "csv" => Ok(CopyFormat::Csv),
         "binary" => Ok(CopyFormat::Binary),
+        "parquet" => Ok(CopyFormat::Parquet),
         _ => Err(Error::new(ErrorKind::InvalidParameterValue, format!("COPY format \"{name}\" not recognized"))),
     }
 }

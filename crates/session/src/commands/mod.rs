@@ -8,6 +8,7 @@ pub(crate) mod cluster;
 mod computed;
 pub(crate) mod concurrent;
 pub(crate) mod copy;
+mod copy_files;
 mod data_steps;
 mod deferred;
 pub(crate) mod large_load;

@@ -12,12 +12,14 @@ mod interrupt;
 mod json;
 mod layout;
 mod numbers;
+mod parquet;
 pub mod pipeline;
 pub mod progress;
 mod reader;
 mod records;
 mod rejects;
 mod report;
+mod site;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -52,7 +54,7 @@ pub struct LoadArgs {
     /// The target table, optionally schema-qualified
     #[arg(required_unless_present = "dir")]
     table: Option<String>,
-    /// Files or glob patterns, plain or gzip-compressed; `-` reads standard input
+    /// Files, glob patterns or `site://SITE/PATH`, plain, gzip or zstd; `-` reads standard input
     #[arg(required_unless_present_any = ["dir", "blobs"])]
     files: Vec<String>,
     /// Load each file in this directory into the table of the same name
@@ -67,7 +69,7 @@ pub struct LoadArgs {
     /// The server's connection URL
     #[arg(long, env = "ATOLL_URL", default_value = crate::sql::DEFAULT_URL, hide_env_values = true)]
     url: String,
-    /// The file format [default: JSON for .json, .jsonl and .ndjson, otherwise CSV]
+    /// The file format [default: detected from the name or content, otherwise CSV]
     #[arg(long)]
     format: Option<Format>,
     /// The encoding of files that have no byte order mark, such as windows-1252, macintosh or gbk [default: utf-8]
@@ -76,10 +78,10 @@ pub struct LoadArgs {
     /// Skip this many lines, such as a title, at the start of a CSV file
     #[arg(long, default_value_t = 0, value_name = "N")]
     skip_lines: u64,
-    /// Skip CSV columns and JSON keys that the table does not have
+    /// Skip columns and JSON keys that the table does not have
     #[arg(long)]
     ignore_extra: bool,
-    /// The columns of a CSV file in order, overriding its header
+    /// The columns of a CSV or Parquet file in order, overriding its header
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     columns: Vec<String>,
     /// Treat the first record of a CSV file as data
@@ -123,6 +125,21 @@ pub struct LoadArgs {
     batch_rows: u32,
 }
 
+impl LoadArgs {
+    /// Fails if a flag for converting text is given, or one of `others`, because it would have no effect on `input`.
+    fn reject_text_flags(&self, others: &[(&'static str, bool)], input: &str) -> Result<(), String> {
+        let flags = [
+            ("--encoding", self.encoding.is_some()),
+            ("--skip-lines", self.skip_lines > 0),
+            ("--trim", self.trim),
+            ("--decimal", self.decimal.is_some()),
+            ("--thousands", self.thousands.is_some()),
+        ];
+        let given = flags.iter().chain(others).find(|(_, is_given)| *is_given);
+        given.map_or(Ok(()), |(flag, _)| Err(format!("{flag} cannot be used with {input}")))
+    }
+}
+
 /// An input file format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Format {
@@ -130,15 +147,20 @@ enum Format {
     Csv,
     /// JSON objects, one per line or in an array
     Json,
+    /// Apache Parquet
+    Parquet,
 }
 
 impl Format {
     /// Infers the format from a file's name.
     fn of(file: &Path) -> Self {
         let name = file.to_string_lossy().to_lowercase();
-        let name = name.strip_suffix(".gz").unwrap_or(&name);
-        let json = [".json", ".jsonl", ".ndjson"].iter().any(|suffix| name.ends_with(suffix));
-        if json { Self::Json } else { Self::Csv }
+        let name = name.strip_suffix(".gz").or(name.strip_suffix(".zst")).unwrap_or(&name);
+        match name.rsplit_once('.') {
+            Some((_, "json" | "jsonl" | "ndjson")) => Self::Json,
+            Some((_, "parquet")) => Self::Parquet,
+            _ => Self::Csv,
+        }
     }
 }
 
@@ -234,7 +256,7 @@ async fn load(args: &LoadArgs) -> Result<bool, LoadCommandError> {
 fn expand(patterns: &[String]) -> Result<Vec<PathBuf>, LoadCommandError> {
     let mut files = Vec::new();
     for pattern in patterns {
-        if pattern == "-" || Path::new(pattern).exists() {
+        if pattern == "-" || pattern.starts_with(site::SCHEME) || Path::new(pattern).exists() {
             files.push(PathBuf::from(pattern));
             continue;
         }
@@ -307,6 +329,9 @@ async fn load_file(
     interrupt: &Interrupt,
 ) -> Result<bool, LoadCommandError> {
     let file_name = if file.as_os_str() == "-" { "stdin".to_owned() } else { file.display().to_string() };
+    if file_name.starts_with(site::SCHEME) {
+        return site::load(args, target, &file_name, interrupt).await;
+    }
     let bytes_read = Arc::new(AtomicU64::new(0));
     let size = std::fs::metadata(file).ok().filter(std::fs::Metadata::is_file).map(|m| m.len());
     let path = args.rejects.clone().unwrap_or_else(|| PathBuf::from(format!("{file_name}.rej")));

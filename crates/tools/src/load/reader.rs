@@ -1,4 +1,4 @@
-//! Reads a file into batches, converting CSV records and JSON objects to CSV for COPY.
+//! Reads a file into batches, converting CSV records and JSON objects to CSV for COPY, and Parquet rows to text.
 
 use std::io;
 use std::path::Path;
@@ -13,6 +13,7 @@ use super::encoding::check_utf8;
 use super::json::{JsonRows, Objects, spans_lines};
 use super::layout::{Layout, LayoutOptions, TableColumn, find_header, separator_line};
 use super::numbers::NumberFormat;
+use super::parquet::{self, NumberedRows};
 use super::pipeline::{Batch, Counters, Reject};
 use super::records::Records;
 use super::rejects::RejectFile;
@@ -44,6 +45,7 @@ enum Source {
     /// CSV records or JSON lines.
     Records(Records<Buffered>),
     JsonObjects(Objects<Buffered>),
+    Parquet(NumberedRows),
 }
 
 impl Source {
@@ -51,6 +53,7 @@ impl Source {
         match self {
             Self::Records(records) => records.next(out),
             Self::JsonObjects(objects) => objects.next(out),
+            Self::Parquet(rows) => rows.next(out),
         }
     }
 }
@@ -58,6 +61,8 @@ impl Source {
 enum Converter {
     Csv(CsvRows),
     Json(JsonRows),
+    /// The rows are already in the text format of COPY.
+    Parquet(Layout),
 }
 
 impl Converter {
@@ -66,6 +71,7 @@ impl Converter {
         let (skipped, others): (Vec<String>, Vec<String>) = match self {
             Self::Csv(rows) => (rows.layout.skipped.iter().map(quote).collect(), rows.warnings()),
             Self::Json(rows) => (rows.skipped.iter().map(quote).collect(), Vec::new()),
+            Self::Parquet(layout) => (layout.skipped.iter().map(quote).collect(), Vec::new()),
         };
         // Listing the skipped fields reveals a misspelled name. Otherwise the intended column would stay empty
         // unnoticed.
@@ -102,33 +108,41 @@ impl Reader {
     ) -> Result<Self, String> {
         let numbers = NumberFormat::new(args.decimal, args.thousands)?;
         let rules = ValueRules { numbers, null: args.null.clone(), trim: args.trim };
-        let text = text::open(file, args.encoding, bytes_read).map_err(|e| e.to_string())?;
+        let (head, input) = text::open(file, bytes_read.clone()).map_err(|e| e.to_string())?;
+        let detected = if head.starts_with(&parquet::SIGNATURE) { Format::Parquet } else { Format::of(file) };
         let mut first_row = None;
-        let (source, converter) = match args.format.unwrap_or_else(|| Format::of(file)) {
+        let (source, converter, text_head) = match args.format.unwrap_or(detected) {
+            Format::Parquet => {
+                let (rows, layout) = parquet::open(&args, &columns, file, input, bytes_read)?;
+                (Source::Parquet(rows), Converter::Parquet(layout), Vec::new())
+            }
             Format::Json => {
+                let text = text::read(input, args.encoding).map_err(|e| e.to_string())?;
                 let source = if spans_lines(&text.head) {
                     Source::JsonObjects(Objects::new(text.input))
                 } else {
                     Source::Records(Records::new(text.input, None))
                 };
-                (source, Converter::Json(JsonRows::new(columns, rules, args.ignore_extra)))
+                (source, Converter::Json(JsonRows::new(columns, rules, args.ignore_extra)), text.head)
             }
             Format::Csv => {
+                let text = text::read(input, args.encoding).map_err(|e| e.to_string())?;
                 let mut records = Records::new(text.input, Some(b'"'));
                 let layout = read_csv_layout(&args, &columns, &text.head, &mut records, &mut first_row)?;
-                (Source::Records(records), Converter::Csv(CsvRows::new(layout, rules)))
+                (Source::Records(records), Converter::Csv(CsvRows::new(layout, rules)), text.head)
             }
         };
-        let (columns_read, delimiter, null) = match &converter {
+        let (columns_read, format, delimiter, null) = match &converter {
             Converter::Csv(rows) => {
-                (rows.layout.columns.as_slice(), char::from(rows.layout.delimiter), args.null.as_str())
+                (rows.layout.columns.as_slice(), "csv", char::from(rows.layout.delimiter), args.null.as_str())
             }
-            Converter::Json(rows) => (rows.columns.as_slice(), ',', ""),
+            Converter::Json(rows) => (rows.columns.as_slice(), "csv", ',', ""),
+            Converter::Parquet(layout) => (layout.columns.as_slice(), "text", '\t', "\\N"),
         };
         let dates = if check_dates { DateCheck::new(columns_read, delimiter as u8) } else { DateCheck::default() };
         let names: Vec<String> = columns_read.iter().map(|c| quote_ident(&c.name)).collect();
         let statement = format!(
-            "COPY {} ({}) FROM STDIN WITH (FORMAT csv, DELIMITER {}, NULL {})",
+            "COPY {} ({}) FROM STDIN WITH (FORMAT {format}, DELIMITER {}, NULL {})",
             args.table.as_deref().unwrap_or_default(),
             names.join(", "),
             quote_literal(&delimiter.to_string()),
@@ -140,14 +154,18 @@ impl Reader {
             Self { args, source, converter, first_row, statement, batch, dates, counters, rejects, stop_line: None };
         if must_load_all {
             // Failing before the first row is loaded lets the user repeat the command with --encoding.
-            check_utf8(&text.head, reader.line())?;
+            check_utf8(&text_head, reader.line())?;
         }
         Ok(reader)
     }
 
-    /// Returns the unit of positions: objects for multi-line JSON, otherwise lines.
+    /// Returns the unit of positions: objects for multi-line JSON, rows for Parquet, otherwise lines.
     pub fn unit(&self) -> &'static str {
-        if matches!(self.source, Source::JsonObjects(_)) { "object" } else { "line" }
+        match self.source {
+            Source::Records(_) => "line",
+            Source::JsonObjects(_) => "object",
+            Source::Parquet(_) => "row",
+        }
     }
 
     /// Returns the line on which the next record starts.
@@ -156,6 +174,7 @@ impl Reader {
             (Some((line, _)), _) => *line,
             (None, Source::Records(records)) => records.line,
             (None, Source::JsonObjects(objects)) => objects.number,
+            (None, Source::Parquet(rows)) => rows.number,
         }
     }
 
@@ -225,6 +244,11 @@ impl Reader {
                     return Ok(());
                 };
                 (row, rows.convert(line, row, &mut self.batch.data))
+            }
+            Converter::Parquet(_) => {
+                let row = record.strip_suffix(b"\n").unwrap_or(record);
+                self.batch.data.extend_from_slice(row);
+                (row, Ok(()))
             }
             Converter::Json(_) if record.trim_ascii_start().is_empty() => return Ok(()),
             Converter::Json(rows) => {

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use atoll_front::copy::decompress;
 use encoding_rs::{Encoding, UTF_8};
-use flate2::read::MultiGzDecoder;
 
 use super::encoding::{Transcoder, check_plausible, detect};
 
@@ -19,7 +19,8 @@ const HEAD_BYTES: usize = 64 << 10;
 /// The size of the read buffer.
 const BUFFER_BYTES: usize = 256 << 10;
 
-type Input = Box<dyn Read + Send>;
+/// The bytes of a file.
+pub type Input = Box<dyn Read + Send>;
 /// A buffered reader of normalized text.
 pub type Buffered = BufReader<Input>;
 
@@ -31,24 +32,21 @@ pub struct Text {
     pub head: Vec<u8>,
 }
 
-/// Opens a file, or standard input for `-`. `count` counts the raw bytes read. `encoding` applies unless the file's
-/// first bytes identify another.
-pub fn open(path: &Path, encoding: Option<&'static Encoding>, count: Arc<AtomicU64>) -> io::Result<Text> {
+/// Opens and decompresses a file, or standard input for `-`. Returns its start, and a reader over all of it. `count`
+/// counts the raw bytes read.
+pub fn open(path: &Path, count: Arc<AtomicU64>) -> io::Result<(Vec<u8>, Input)> {
     let file: Input = if path.as_os_str() == "-" { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
-    let (head, file) = peek(CountingReader { inner: file, count })?;
+    let (head, file) = peek(decompress(CountingReader { inner: file, count })?)?;
     if head.starts_with(b"PK\x03\x04") {
         let reason = "this is a zip archive or an Excel workbook; save the table as CSV, or unpack the file";
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
-    let gzip = head.starts_with(&[0x1f, 0x8b]);
-    read(
-        if gzip { Box::new(MultiGzDecoder::new(BufReader::with_capacity(BUFFER_BYTES, file))) } else { file },
-        encoding,
-    )
+    Ok((head, file))
 }
 
-/// Normalizes the encoding and line endings of an uncompressed input.
-fn read(bytes: Input, encoding: Option<&'static Encoding>) -> io::Result<Text> {
+/// Normalizes the encoding and line endings of an uncompressed input. `encoding` applies unless its first bytes identify
+/// another.
+pub fn read(bytes: Input, encoding: Option<&'static Encoding>) -> io::Result<Text> {
     let (head, bytes) = peek(bytes)?;
     // UTF-8 needs no decoder. A malformed sequence then causes only the row that contains it to be rejected.
     let text: Input = match detect(&head).or(encoding) {

@@ -336,12 +336,13 @@ impl Session for FakeSession {
                     schema,
                     sink,
                     spread_after: None,
+                    source: None,
                 })))
             }
             s if s.starts_with("COPY t TO") => {
-                let (columns, schema) = series_columns();
+                let (columns, _) = series_columns();
                 let stream = futures::stream::iter([Ok(series(0, 25))]).boxed();
-                Ok(Execution::CopyOut { options: copy_options(s), columns, schema, stream })
+                Ok(Execution::CopyOut { options: copy_options(s), columns, destination: None, stream })
             }
             other => Err(Error::new(ErrorKind::Syntax, format!("the fake database does not support \"{other}\""))),
         }

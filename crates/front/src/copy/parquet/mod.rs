@@ -1,0 +1,52 @@
+//! The Parquet format. A file is read as lines of COPY's text format, so its values pass the same checks as any others.
+//!
+//! Invariant: a value that the file's type cannot represent is an error when it is written, and is never approximated.
+
+mod read;
+mod source;
+mod values;
+mod write;
+
+pub use read::{ParquetFile, ParquetRows};
+pub use values::ColumnKind;
+pub(super) use write::ParquetWriter;
+
+use parquet::basic::{ConvertedType, LogicalType};
+use parquet::errors::ParquetError;
+use parquet::schema::types::{SchemaDescriptor, Type, TypePtr};
+use std::sync::Arc;
+
+/// The precision and scale with which a `numeric` without a declared scale is written. A quotient often has 20 digits.
+const UNCONSTRAINED_DECIMAL: (u8, i8) = (38, 20);
+
+/// The meaning of a column of bytes.
+type Annotation = (ConvertedType, Option<LogicalType>);
+
+/// Replaces the annotations of a schema's leaves, in order. Arrow's types cannot express all of them.
+fn annotate(
+    schema: &SchemaDescriptor,
+    annotations: &mut dyn Iterator<Item = Option<Annotation>>,
+) -> Result<SchemaDescriptor, ParquetError> {
+    annotate_type(&schema.root_schema_ptr(), annotations).map(SchemaDescriptor::new)
+}
+
+fn annotate_type(
+    ty: &TypePtr,
+    annotations: &mut dyn Iterator<Item = Option<Annotation>>,
+) -> Result<TypePtr, ParquetError> {
+    Ok(Arc::new(match &**ty {
+        Type::GroupType { basic_info, fields } => {
+            let fields = fields.iter().map(|field| annotate_type(field, annotations)).collect::<Result<_, _>>()?;
+            Type::GroupType { basic_info: basic_info.clone(), fields }
+        }
+        Type::PrimitiveType { basic_info, physical_type, type_length, .. } => {
+            let Some((converted, logical)) = annotations.next().flatten() else { return Ok(ty.clone()) };
+            Type::primitive_type_builder(basic_info.name(), *physical_type)
+                .with_repetition(basic_info.repetition())
+                .with_length(*type_length)
+                .with_converted_type(converted)
+                .with_logical_type(logical)
+                .build()?
+        }
+    }))
+}
