@@ -7,7 +7,7 @@
 //!   values have identical keys, and no key is a prefix of another.
 
 mod array;
-mod binary_format;
+pub(crate) mod binary_format;
 mod bits;
 pub(crate) mod collation;
 #[cfg(test)]

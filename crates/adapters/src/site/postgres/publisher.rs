@@ -5,6 +5,7 @@
 //! - No error quotes the connection string.
 //! - Rows and changes are streamed. The server keeps the decoded changes of a call, in a file if they are large.
 
+use super::layout::quote;
 use super::options::PostgresOptions;
 use super::pgoutput;
 use super::tls::Tls;
@@ -200,7 +201,7 @@ impl Publisher for PostgresPublisher {
 
     async fn begin_copy(&self, table: &PublishedTable) -> Result<TableCopy> {
         let only = if table.is_partitioned { "" } else { "ONLY " };
-        let name = format!("{only}{}.{}", quoted(&table.schema), quoted(&table.name));
+        let name = format!("{only}{}.{}", quote(&table.schema), quote(&table.name));
         // TRUNCATE and rewrites hide rows from older snapshots, so the lock precedes the snapshot.
         let begin = format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; LOCK {name} IN ACCESS SHARE MODE");
         self.execute(&begin).await?;
@@ -273,10 +274,6 @@ fn prepared_name(slot: &str) -> String {
     format!("{slot}_new")
 }
 
-fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
 fn quoted_list(names: &[String]) -> String {
-    names.iter().map(String::as_str).map(quoted).collect::<Vec<_>>().join(",")
+    names.iter().map(String::as_str).map(quote).collect::<Vec<_>>().join(",")
 }

@@ -7,7 +7,8 @@ use super::integer::fit;
 use super::moments::{Moments, Regression};
 use crate::functions::registry::{Registry, state_of};
 use crate::functions::{Accumulator, Call};
-use crate::types::numeric::statistics::{Sum, SumOfSquares, read_field};
+use crate::types::binary_format::Reader;
+use crate::types::numeric::statistics::{Sum, SumOfSquares};
 use crate::types::{Datum, FromDatum, Numeric};
 use atoll_model::Result;
 use std::any::Any;
@@ -124,7 +125,7 @@ trait State: Default + Send + 'static {
 
     fn write_partial(&self, out: &mut Vec<u8>);
 
-    fn add_partial(&mut self, bytes: &mut &[u8]) -> Result<()>;
+    fn add_partial(&mut self, bytes: &mut Reader<'_>) -> Result<()>;
 }
 
 /// An aggregate that applies `result` to a [`State`].
@@ -163,8 +164,8 @@ impl<S: State, R: Into<Datum>> Accumulator for Summary<S, R> {
         true
     }
 
-    fn add_partial_state(&mut self, mut bytes: &[u8]) -> Result<()> {
-        self.state.add_partial(&mut bytes)
+    fn add_partial_state(&mut self, bytes: &[u8]) -> Result<()> {
+        self.state.add_partial(&mut Reader::new(bytes))
     }
 }
 
@@ -187,7 +188,7 @@ impl State for Sum {
         self.write(out);
     }
 
-    fn add_partial(&mut self, bytes: &mut &[u8]) -> Result<()> {
+    fn add_partial(&mut self, bytes: &mut Reader<'_>) -> Result<()> {
         Sum::read(bytes).map(|other| self.merge(&other))
     }
 }
@@ -203,7 +204,7 @@ impl State for SumOfSquares {
         self.write(out);
     }
 
-    fn add_partial(&mut self, bytes: &mut &[u8]) -> Result<()> {
+    fn add_partial(&mut self, bytes: &mut Reader<'_>) -> Result<()> {
         SumOfSquares::read(bytes).map(|other| self.merge(&other))
     }
 }
@@ -217,7 +218,7 @@ impl State for Moments {
         self.write(out);
     }
 
-    fn add_partial(&mut self, bytes: &mut &[u8]) -> Result<()> {
+    fn add_partial(&mut self, bytes: &mut Reader<'_>) -> Result<()> {
         self.combine(&Moments::read(bytes)?).map(drop)
     }
 }
@@ -231,7 +232,7 @@ impl State for Regression {
         self.write(out);
     }
 
-    fn add_partial(&mut self, bytes: &mut &[u8]) -> Result<()> {
+    fn add_partial(&mut self, bytes: &mut Reader<'_>) -> Result<()> {
         self.combine(&Regression::read(bytes)?)
     }
 }
@@ -250,8 +251,8 @@ impl State for RowCount {
         out.extend(self.0.to_le_bytes());
     }
 
-    fn add_partial(&mut self, bytes: &mut &[u8]) -> Result<()> {
-        self.0 += i64::from_le_bytes(read_field(bytes)?);
+    fn add_partial(&mut self, bytes: &mut Reader<'_>) -> Result<()> {
+        self.0 += i64::from_le_bytes(bytes.array()?);
         Ok(())
     }
 }

@@ -4,7 +4,7 @@
 //! value that is not finite makes the sums of squares NaN, and an overflow of finite values is an error.
 
 use super::float::overflow;
-use crate::types::numeric::statistics::read_field;
+use crate::types::binary_format::Reader;
 use atoll_model::Result;
 
 /// The count and the sum of one variable, and the sum of its squared deviations from the mean.
@@ -59,8 +59,8 @@ impl Moments {
         out.extend([self.count, self.sum, self.squares].into_iter().flat_map(f64::to_le_bytes));
     }
 
-    pub(super) fn read(bytes: &mut &[u8]) -> Result<Moments> {
-        let mut next = || read_field::<8>(bytes).map(f64::from_le_bytes);
+    pub(super) fn read(bytes: &mut Reader<'_>) -> Result<Moments> {
+        let mut next = || bytes.array::<8>().map(f64::from_le_bytes);
         Ok(Moments { count: next()?, sum: next()?, squares: next()? })
     }
 
@@ -126,9 +126,9 @@ impl Regression {
         out.extend(self.products.to_le_bytes());
     }
 
-    pub(super) fn read(bytes: &mut &[u8]) -> Result<Regression> {
+    pub(super) fn read(bytes: &mut Reader<'_>) -> Result<Regression> {
         let (x, y) = (Moments::read(bytes)?, Moments::read(bytes)?);
-        Ok(Regression { x, y, products: f64::from_le_bytes(read_field(bytes)?) })
+        Ok(Regression { x, y, products: f64::from_le_bytes(bytes.array()?) })
     }
 
     pub(super) fn sum_of_products(&self) -> Option<f64> {
@@ -175,7 +175,7 @@ mod tests {
         for split in 0..=points.len() {
             let (mut state, mut bytes) = (regression(&points[..split])?, Vec::new());
             regression(&points[split..])?.write(&mut bytes);
-            state.combine(&Regression::read(&mut bytes.as_slice())?)?;
+            state.combine(&Regression::read(&mut Reader::new(&bytes))?)?;
             for (combined, whole) in results(&state).into_iter().zip(results(&regression(&points)?)) {
                 assert!((combined - whole).abs() < 1e-9, "{combined} and {whole} after {split} points");
             }

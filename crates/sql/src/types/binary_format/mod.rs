@@ -7,7 +7,7 @@ mod range;
 mod reader;
 mod size;
 
-pub(super) use reader::{Reader, read_exactly};
+pub(crate) use reader::{Reader, read_exactly};
 
 use super::modifier::MAX_NAME_BYTES;
 use super::{

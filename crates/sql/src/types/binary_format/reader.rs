@@ -5,36 +5,36 @@
 use atoll_model::{Error, ErrorKind, Result};
 
 /// The bytes that have not been read yet.
-pub(in crate::types) struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    pub(in crate::types) fn new(bytes: &'a [u8]) -> Self {
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Reader { rest: bytes }
     }
 
     /// Reads `length` bytes.
-    pub(in crate::types) fn take(&mut self, length: usize) -> Result<&'a [u8]> {
+    pub(crate) fn take(&mut self, length: usize) -> Result<&'a [u8]> {
         let (bytes, rest) = self.rest.split_at_checked(length).ok_or_else(insufficient_data)?;
         self.rest = rest;
         Ok(bytes)
     }
 
     /// Reads `N` bytes.
-    pub(in crate::types) fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
         let (bytes, rest) = self.rest.split_first_chunk::<N>().ok_or_else(insufficient_data)?;
         self.rest = rest;
         Ok(*bytes)
     }
 
     /// Reads a big-endian integer.
-    pub(in crate::types) fn i32(&mut self) -> Result<i32> {
+    pub(crate) fn i32(&mut self) -> Result<i32> {
         self.array().map(i32::from_be_bytes)
     }
 
     /// Checks that all bytes have been read.
-    pub(in crate::types) fn finish(self) -> Result<()> {
+    pub(crate) fn finish(self) -> Result<()> {
         if self.rest.is_empty() {
             return Ok(());
         }
@@ -43,7 +43,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Returns `bytes`, which must have the length `N`.
-pub(in crate::types) fn read_exactly<const N: usize>(bytes: &[u8]) -> Result<[u8; N]> {
+pub(crate) fn read_exactly<const N: usize>(bytes: &[u8]) -> Result<[u8; N]> {
     let mut reader = Reader::new(bytes);
     let array = reader.array::<N>()?;
     reader.finish()?;

@@ -5,20 +5,10 @@
 use super::Numeric;
 use super::decimal::{Decimal, Rounding, multiply, scale_up};
 use super::digits::quotient_scale;
-use atoll_model::{Error, Result};
+use crate::types::binary_format::Reader;
+use atoll_model::Result;
 use num_bigint::BigInt;
 use num_traits::{Signed, Zero};
-
-/// Removes the next field from a written state.
-pub(crate) fn read_field<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N]> {
-    let (field, rest) = bytes.split_first_chunk::<N>().ok_or_else(truncated)?;
-    *bytes = rest;
-    Ok(*field)
-}
-
-fn truncated() -> Error {
-    Error::internal("the partial state of an aggregate is truncated")
-}
 
 /// An exact sum of finite values. Small values are added to `recent` without allocation until it overflows.
 #[derive(Default)]
@@ -61,11 +51,10 @@ impl Total {
         out.extend(earlier);
     }
 
-    fn read(bytes: &mut &[u8]) -> Result<Total> {
-        let (recent, recent_scale) = (i128::from_le_bytes(read_field(bytes)?), i32::from_le_bytes(read_field(bytes)?));
-        let (scale, length) = (i32::from_le_bytes(read_field(bytes)?), usize::from_le_bytes(read_field(bytes)?));
-        let (mantissa, rest) = bytes.split_at_checked(length).ok_or_else(truncated)?;
-        *bytes = rest;
+    fn read(bytes: &mut Reader<'_>) -> Result<Total> {
+        let (recent, recent_scale) = (i128::from_le_bytes(bytes.array()?), i32::from_le_bytes(bytes.array()?));
+        let (scale, length) = (i32::from_le_bytes(bytes.array()?), usize::from_le_bytes(bytes.array()?));
+        let mantissa = bytes.take(length)?;
         Ok(Total { recent, recent_scale, earlier: Decimal::new(BigInt::from_signed_bytes_le(mantissa), scale) })
     }
 
@@ -117,8 +106,8 @@ impl Sum {
         self.finite.write(out);
     }
 
-    pub(crate) fn read(bytes: &mut &[u8]) -> Result<Sum> {
-        let (count, special) = (i64::from_le_bytes(read_field(bytes)?), f64::from_le_bytes(read_field(bytes)?));
+    pub(crate) fn read(bytes: &mut Reader<'_>) -> Result<Sum> {
+        let (count, special) = (i64::from_le_bytes(bytes.array()?), f64::from_le_bytes(bytes.array()?));
         Ok(Sum { count, finite: Total::read(bytes)?, special })
     }
 
@@ -166,7 +155,7 @@ impl SumOfSquares {
         self.squares.write(out);
     }
 
-    pub(crate) fn read(bytes: &mut &[u8]) -> Result<SumOfSquares> {
+    pub(crate) fn read(bytes: &mut Reader<'_>) -> Result<SumOfSquares> {
         Ok(SumOfSquares { values: Sum::read(bytes)?, squares: Total::read(bytes)? })
     }
 

@@ -4,6 +4,7 @@
 
 use super::statistics::SumOfSquares;
 use super::{Numeric, math};
+use crate::types::binary_format::Reader;
 use atoll_model::Result;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -137,9 +138,9 @@ fn written_state_of_a_variance_keeps_large_totals() {
     }
     let mut bytes = Vec::new();
     second.write(&mut bytes);
-    first.merge(&SumOfSquares::read(&mut bytes.as_slice()).unwrap());
+    first.merge(&SumOfSquares::read(&mut Reader::new(&bytes)).unwrap());
     assert_eq!(first.variance(true).unwrap(), whole.variance(true).unwrap());
-    assert!(SumOfSquares::read(&mut &bytes[..bytes.len() - 1]).is_err());
+    assert!(SumOfSquares::read(&mut Reader::new(&bytes[..bytes.len() - 1])).is_err());
 }
 
 #[test]
