@@ -4,6 +4,7 @@
 //! Invariants:
 //! - No error quotes the connection string.
 //! - Rows and changes are streamed. The server keeps the decoded changes of a call, in a file if they are large.
+//! - Every wait for the server ends.
 
 use super::layout::quote;
 use super::options::PostgresOptions;
@@ -15,16 +16,25 @@ use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::publisher::{
     CopySnapshot, Field, Lsn, Message, Messages, PublishedTable, Publisher, SlotState, TableCopy, Tuple,
 };
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _, future};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_postgres::types::{FromSql, PgLsn, ToSql};
-use tokio_postgres::{Client, Row, SimpleQueryMessage};
+use tokio_postgres::{Client, Config, Row, SimpleQueryMessage};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Maximum duration of a request that waits for no transaction. TCP keepalives do not detect a server that hangs.
 const SHORT_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Maximum wait for any other response or row. Decoding a large transaction sends nothing for a long time, and starts
+/// again after a timeout.
+const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The interval at which a long wait checks that the server answers a new connection.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Maximum number of times that a slot is found in use before dropping it fails.
 const MAX_DROP_ATTEMPTS: u32 = 200;
@@ -68,13 +78,14 @@ pub(crate) async fn connect(connection: String) -> Result<Box<dyn Publisher>> {
     })?;
     let site = SiteName(options.address());
     let tls = Tls::new(&options.tls).map_err(|reason| site.unavailable(reason))?;
-    let connected = tokio::time::timeout(options.limits.connect_timeout, options.config.connect(tls)).await;
+    let connected = tokio::time::timeout(options.limits.connect_timeout, options.config.connect(tls.clone())).await;
     let (client, driver) =
         connected.map_err(|_| site.unavailable("timed out"))?.map_err(|error| site.connect_error(&error))?;
     // The client's calls report the errors of the connection.
     let driver = tokio::spawn(async move { driver.await.unwrap_or_default() });
     let user = options.config.get_user().unwrap_or_default().to_owned();
-    let publisher = PostgresPublisher { client, driver, site, user };
+    let watchdog = Arc::new(Watchdog { config: options.config.clone(), tls, site: site.clone() });
+    let publisher = PostgresPublisher { client, driver, site, user, watchdog };
     publisher.with_timeout(publisher.execute(SETTINGS)).await?;
     Ok(Box::new(publisher))
 }
@@ -84,6 +95,47 @@ struct PostgresPublisher {
     driver: tokio::task::JoinHandle<()>,
     site: SiteName,
     user: String,
+    watchdog: Arc<Watchdog>,
+}
+
+/// Tells a publisher that hangs from one that is busy.
+struct Watchdog {
+    config: Config,
+    tls: Tls,
+    site: SiteName,
+}
+
+impl Watchdog {
+    async fn watch<T>(&self, request: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T> {
+        let hang = async { tokio::time::timeout(LONG_REQUEST_TIMEOUT, self.wait_for_hang()).await };
+        tokio::select! {
+            biased;
+            result = request => result.map_err(|error| self.site.convert_postgres_error(&error)),
+            _ = hang => Err(self.site.unavailable("timed out")),
+        }
+    }
+
+    fn watch_rows<T: Send + 'static>(
+        self: Arc<Self>,
+        rows: BoxStream<'static, Result<T, tokio_postgres::Error>>,
+    ) -> BoxStream<'static, Result<T>> {
+        let watched = stream::try_unfold((self, rows), |(watchdog, mut rows)| async move {
+            let row = watchdog.watch(rows.try_next()).await?;
+            Ok::<_, Error>(row.map(|row| (row, (watchdog, rows))))
+        });
+        watched.boxed()
+    }
+
+    async fn wait_for_hang(&self) {
+        loop {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            // A rejection, as for too many connections, is an answer too.
+            let probe = Box::pin(self.config.connect(self.tls.clone()));
+            if tokio::time::timeout(SHORT_REQUEST_TIMEOUT, probe).await.is_err() {
+                return;
+            }
+        }
+    }
 }
 
 impl Drop for PostgresPublisher {
@@ -99,15 +151,15 @@ impl PostgresPublisher {
     }
 
     async fn execute(&self, sql: &str) -> Result<()> {
-        self.client.batch_execute(sql).await.map_err(|error| self.site.convert_postgres_error(&error))
+        self.watchdog.watch(self.client.batch_execute(sql)).await
     }
 
     async fn query(&self, sql: &str, parameters: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>> {
-        self.client.query(sql, parameters).await.map_err(|error| self.site.convert_postgres_error(&error))
+        self.watchdog.watch(self.client.query(sql, parameters)).await
     }
 
     async fn row(&self, sql: &str, parameters: &[&(dyn ToSql + Sync)]) -> Result<Row> {
-        self.client.query_one(sql, parameters).await.map_err(|error| self.site.convert_postgres_error(&error))
+        self.watchdog.watch(self.client.query_one(sql, parameters)).await
     }
 }
 
@@ -210,9 +262,8 @@ impl Publisher for PostgresPublisher {
         let open = get::<Vec<i64>>(&row, 1)?.into_iter().map(|xid| xid as u32).collect();
         let snapshot = CopySnapshot { xmax: get::<i64>(&row, 0)? as u32, open, end: lsn(get(&row, 2)?) };
         let select = format!("SELECT {} FROM {name} WHERE {}", quoted_list(&table.columns), table.filter);
-        let site = self.site.clone();
-        let stream = self.client.simple_query_raw(&select).await.map_err(|e| site.convert_postgres_error(&e))?;
-        let stream = stream.map_err(move |error| site.convert_postgres_error(&error));
+        let stream = self.watchdog.watch(self.client.simple_query_raw(&select)).await?;
+        let stream = self.watchdog.clone().watch_rows(stream.boxed());
         let rows = stream.try_filter_map(|message| future::ready(copied_row(message))).boxed();
         Ok(TableCopy { snapshot, rows })
     }
@@ -225,10 +276,8 @@ impl Publisher for PostgresPublisher {
 
     async fn changes(&self, slot: &str, publications: &[String], until: Lsn, limit: u32) -> Result<Messages> {
         let parameters = [slot.to_owned(), until.to_string(), limit.to_string(), quoted_list(publications)];
-        let site = self.site.clone();
-        let rows = self.client.query_raw(CHANGES, parameters).await.map_err(|e| site.convert_postgres_error(&e))?;
-        let rows = rows.map_err(move |error| site.convert_postgres_error(&error));
-        Ok(rows.map(decoded).boxed())
+        let rows = self.watchdog.watch(self.client.query_raw(CHANGES, parameters)).await?;
+        Ok(self.watchdog.clone().watch_rows(rows.boxed()).map(decoded).boxed())
     }
 }
 
@@ -276,4 +325,24 @@ fn prepared_name(slot: &str) -> String {
 
 fn quoted_list(names: &[String]) -> String {
     names.iter().map(String::as_str).map(quote).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn rows_time_out_if_the_server_hangs() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = silent.local_addr().expect("an address");
+        let url = format!("postgres://app@{address}/d?sslmode=disable&connect_timeout=60");
+        let options = PostgresOptions::parse(&BTreeMap::from([("url".to_owned(), url)])).expect("valid options");
+        let tls = Tls::new(&options.tls).expect("no TLS");
+        let watchdog = Arc::new(Watchdog { config: options.config.clone(), tls, site: SiteName(options.address()) });
+        let started_at = tokio::time::Instant::now();
+        let mut rows = watchdog.watch_rows::<u8>(stream::iter([Ok(1)]).chain(stream::pending()).boxed());
+        assert_eq!(rows.try_next().await.map_err(|error| error.kind()), Ok(Some(1)));
+        assert_eq!(rows.try_next().await.map_err(|error| error.kind()), Err(ErrorKind::SiteUnavailable));
+        assert!(started_at.elapsed() < LONG_REQUEST_TIMEOUT);
+    }
 }
