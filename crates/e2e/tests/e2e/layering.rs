@@ -52,7 +52,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "atoll-front",
         ],
     ),
-    ("atoll-tools", &["atoll-cli", "atoll-front", "atoll-http", "atoll-model", "atoll-server"]),
+    ("atoll-tools", &["atoll-cli", "atoll-front", "atoll-http", "atoll-model", "atoll-server", "atoll-sql"]),
     (
         "atoll",
         &[

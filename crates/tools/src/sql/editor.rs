@@ -1,13 +1,13 @@
 //! The interactive shell: prompts, history, and completion of keywords, tables and columns.
 
 use std::io::{self, BufRead};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
-use rustyline::history::FileHistory;
+use rustyline::history::{FileHistory, History as _};
 use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
@@ -15,6 +15,7 @@ use super::run::Shell;
 use super::split::{Piece, Splitter};
 use super::{ShellError, ShellExit};
 use atoll_cli::term;
+use atoll_sql::syntax::may_contain_password;
 
 /// Maximum number of history entries.
 const MAX_HISTORY_ENTRIES: usize = 10_000;
@@ -152,11 +153,26 @@ pub async fn interact(shell: &mut Shell, quiet: bool) -> Result<ShellExit, Shell
         if let Some(dir) = path.parent() {
             let _ = std::fs::create_dir_all(dir);
         }
-        if let Err(error) = editor.save_history(path) {
+        if let Err(error) = save_history(editor.history_mut(), path) {
             term::eprint_error(format_args!("could not save history to {}: {error}", path.display()));
         }
     }
     Ok(ShellExit::Done)
+}
+
+/// Saves the history without the entries that may contain a password, including those that the file already has.
+fn save_history(history: &mut FileHistory, path: &Path) -> rustyline::Result<()> {
+    let is_secret = |entry: &str| may_contain_password(entry) || (entry.contains("://") && entry.contains('@'));
+    let kept: Vec<String> = history.iter().filter(|entry| !is_secret(entry)).cloned().collect();
+    if kept.is_empty() && path.exists() {
+        // The library does not save an empty history.
+        return Ok(std::fs::write(path, "")?);
+    }
+    history.clear()?;
+    for entry in kept {
+        history.add_owned(entry)?;
+    }
+    history.save(path)
 }
 
 /// Returns the path of the history file: `ATOLL_HISTORY`, or the XDG state directory.
@@ -227,5 +243,23 @@ impl BufRead for TypedRows<'_> {
 
     fn consume(&mut self, n: usize) {
         self.offset += n;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{FileHistory, save_history};
+    use rustyline::history::History as _;
+
+    #[test]
+    fn saved_history_has_no_passwords() -> Result<(), Box<dyn std::error::Error>> {
+        let (file, mut history) = (tempfile::NamedTempFile::new()?, FileHistory::new());
+        for entry in ["ALTER ROLE a\nPassword 'hunter2';", "SELECT 1;", "\\connect postgres://a:hunter2@host/d"] {
+            history.add(entry)?;
+        }
+        save_history(&mut history, file.path())?;
+        let saved = std::fs::read_to_string(file.path())?;
+        assert!(saved.contains("SELECT 1;") && !saved.contains("hunter2"), "{saved}");
+        Ok(())
     }
 }
