@@ -19,6 +19,7 @@ mod concurrent_ddl;
 mod connection_limits;
 mod consumer_batches;
 mod consumers;
+mod copy_files;
 mod copy_options;
 mod cors;
 mod crash;

@@ -50,3 +50,34 @@ fn annotate_type(
         }
     }))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{ColumnKind, ParquetFile};
+    use atoll_model::{ErrorKind, Result};
+
+    fn count_rows(bytes: Vec<u8>) -> Result<usize> {
+        let length = bytes.len() as u64;
+        let file = ParquetFile::open(length, move |offset, length| Ok(bytes[offset as usize..][..length].to_vec()))?;
+        let columns: Vec<_> = (0..file.names().len()).map(|index| (index, ColumnKind::Other)).collect();
+        let (mut rows, mut count) = (file.into_rows(&columns)?, 0);
+        while rows.write_next(&mut Vec::new())? {
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    #[test]
+    fn damaged_byte_causes_neither_a_panic_nor_a_lost_row() {
+        let intact = include_bytes!("../../../../../tests/parquet/duckdb.parquet");
+        assert_eq!(count_rows(intact.to_vec()).ok(), Some(2));
+        for offset in (0..intact.len()).step_by(3) {
+            let mut bytes = intact.to_vec();
+            bytes[offset] ^= 0x06;
+            match count_rows(bytes) {
+                Ok(count) => assert_eq!(count, 2, "offset {offset}"),
+                Err(error) => assert_ne!(error.kind(), ErrorKind::Internal, "offset {offset}"),
+            }
+        }
+    }
+}

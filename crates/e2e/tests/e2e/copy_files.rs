@@ -1,0 +1,169 @@
+//! Tests Parquet, compression and files at a site, in COPY and `atoll load`.
+
+use atoll_e2e::objects::Bucket;
+use atoll_e2e::require;
+use atoll_e2e::server::{Atoll, Server as _, atoll_command};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::{Client, Error};
+
+type TestResult = Result<(), Box<dyn std::error::Error>>;
+
+const DUCKDB: &[u8] = include_bytes!("../../../../tests/parquet/duckdb.parquet");
+const PYARROW: &[u8] = include_bytes!("../../../../tests/parquet/pyarrow.parquet");
+const PYARROW_TABLE: &str =
+    "CREATE TABLE p (name text, id int, span interval, late timestamp, wide numeric, data bytea, pair real[])";
+const PYARROW_ROWS: &str = r"VALUES (E'a\tb\\N', 1, '-90 s', '9999-12-31', -0.05, '\x00ff', '{0.5,1}'),
+    ('', 2, NULL, NULL, NULL, '', '{2,NULL}'), (NULL, 200, '0', NULL, NULL, NULL, '{3,4}')";
+
+fn sqlstate(error: Error) -> String {
+    error.sqlstate().unwrap_or("connection lost").to_owned()
+}
+
+/// Returns the command tag, or the SQLSTATE of the error.
+fn copy_in(client: &mut Client, sql: &str, data: &[u8]) -> String {
+    client.copy_in(sql, data).map_or_else(sqlstate, |reply| reply.tag)
+}
+
+/// Returns the rows of a table as text, and deletes them.
+fn take_rows(client: &mut Client, table: &str) -> Vec<String> {
+    let taken = rows(client, &format!("SELECT r::text FROM {table} r ORDER BY id"));
+    run(client, &format!("DELETE FROM {table}"));
+    taken
+}
+
+/// Checks that a table has the rows of `values`, and empties it.
+fn expect_rows(client: &mut Client, table: &str, values: &str) {
+    let found = take_rows(client, table);
+    run(client, &format!("INSERT INTO {table} {values}"));
+    assert_eq!(found, take_rows(client, table));
+}
+
+/// Runs `atoll load`, and checks its success and its message.
+fn expect_load(server: &Atoll, arguments: &[&str], succeeds: bool, expected: &str) {
+    let mut command = atoll_command().expect("atoll binary should be built");
+    let output = command.args(["load", "--url", &server.url()]).args(arguments).output().expect("should run");
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() == succeeds && message.contains(expected), "{arguments:?}: {message}");
+}
+
+#[test]
+fn reads_files_of_duckdb_and_pyarrow() {
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    run(
+        client,
+        "SET timezone = 'Asia/Tokyo'; CREATE TABLE d (id bigint, big numeric, price numeric, span interval, key uuid,
+             day date, instant timestamptz, tags text[], grid int[], doc jsonb)",
+    );
+    assert_eq!(copy_in(client, "COPY d FROM STDIN (FORMAT parquet)", DUCKDB), "COPY 2");
+    let expected = r#"VALUES (1, 18446744073709551615, -1.50, '14 months 3 days 4.5 s',
+        'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11', '-infinity', '2024-02-29 10:00Z', ARRAY['a"b', NULL, 'NULL'],
+        '{{1,2},{3,4}}', '{"a": [1, null], "m": {"k": "v"}}'); INSERT INTO d VALUES (2)"#;
+    expect_rows(client, "d", expected);
+    run(client, PYARROW_TABLE);
+    assert_eq!(copy_in(client, "COPY p FROM STDIN (FORMAT parquet)", PYARROW), "COPY 3");
+    expect_rows(client, "p", PYARROW_ROWS);
+
+    run(client, "CREATE TABLE few (id numeric(2)); CREATE TABLE other (id int, note text DEFAULT 'x')");
+    for (sql, expected) in [
+        ("COPY few FROM STDIN (FORMAT parquet)", "22P04"),
+        ("COPY few (id) FROM STDIN (FORMAT parquet)", "22003"),
+        ("COPY few (id) FROM STDIN (FORMAT parquet, ON_ERROR ignore)", "COPY 2"),
+        ("COPY few (id) FROM STDIN (FORMAT parquet, HEADER)", "42601"),
+        ("COPY other (id, note) FROM STDIN (FORMAT parquet)", "22P04"),
+        ("COPY other (id) FROM STDIN (FORMAT parquet) WHERE id = 2", "COPY 1"),
+    ] {
+        assert_eq!(copy_in(client, sql, PYARROW), expected, "{sql}");
+    }
+    expect_rows(client, "other", "VALUES (2, 'x')");
+}
+
+#[test]
+fn written_files_load_the_same_rows_unless_truncated() -> TestResult {
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    let values = r#"VALUES (1, true, 'NaN', 1 / 3.0, 2.50, 'a', '\x00', '-infinity', '24:00', '2024-02-01 00:00Z',
+        '1 year 2 days 3 ms', '{a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11,NULL}', '{"a": "\n"}', '{1.5,NULL}', '{sad}',
+        '(1,2)'); INSERT INTO t (id) SELECT generate_series(2, 1100)"#;
+    run(
+        client,
+        "SET datestyle = German; SET intervalstyle = iso_8601; CREATE TYPE mood AS ENUM ('sad');
+         CREATE TABLE t (id smallint, a bool, b real, c numeric, d numeric(5,2), e char(3), f bytea, g date, h time,
+             i timestamptz, j interval, k uuid[], l jsonb, m numeric[], n mood[], o point)",
+    );
+    run(client, &format!("INSERT INTO t {values}"));
+    for (options, magic) in [
+        ("FORMAT parquet", b'P'),
+        ("FORMAT parquet, COMPRESSION gzip", b'P'),
+        ("FORMAT csv, HEADER, COMPRESSION gzip", 0x1f),
+        ("FORMAT binary, COMPRESSION zstd", 0x28),
+    ] {
+        let file = client.copy_out(&format!("COPY t TO STDOUT ({options})"))?;
+        assert_eq!(file[0], magic, "{options}");
+        let (expected, sql) = (take_rows(client, "t"), format!("COPY t FROM STDIN ({options})"));
+        assert_eq!(copy_in(client, &sql, &file[..file.len() - 1]), "22P04", "{options}");
+        assert_eq!(copy_in(client, &sql, &file), "COPY 1100", "{options}");
+        assert_eq!(rows(client, "SELECT r::text FROM t r ORDER BY id"), expected, "{options}");
+    }
+    for (targets, expected) in [
+        ("1e-21", "22003"),
+        ("'NaN'::numeric(5,2)", "22003"),
+        ("interval '-1 day'", "22015"),
+        ("interval '1 microsecond'", "22015"),
+        ("ARRAY[[1], [2]]", "0A000"),
+        ("1 AS a, 2 AS a", "42701"),
+    ] {
+        let result = client.copy_out(&format!("COPY (SELECT {targets}) TO STDOUT (FORMAT parquet)"));
+        assert_eq!(result.map_err(sqlstate), Err(expected.to_owned()), "{targets}");
+    }
+    Ok(())
+}
+
+#[test]
+fn loader_reads_parquet_and_zstd() -> TestResult {
+    let (server, directory) = (Atoll::start(), tempfile::tempdir()?);
+    let (client, file) = (&mut connect(&server), directory.path().join("data").display().to_string());
+    run(client, &format!("{PYARROW_TABLE}; CREATE TABLE few (id int CHECK (id <> 2))"));
+    std::fs::write(&file, PYARROW)?;
+    expect_load(&server, &["p", &file], true, "3 rows");
+    expect_rows(client, "p", PYARROW_ROWS);
+    expect_load(&server, &["few", &file], false, "--ignore-extra");
+    expect_load(&server, &["few", &file, "--ignore-extra", "--max-errors", "1"], true, "row 2");
+    std::fs::write(&file, client.copy_out("COPY few TO STDOUT (FORMAT csv, HEADER, COMPRESSION zstd)")?)?;
+    expect_load(&server, &["few", &file], true, "2 rows");
+    expect_rows(client, "few", "VALUES (1), (1), (200), (200)");
+    std::fs::write(&file, &PYARROW[..100])?;
+    expect_load(&server, &["p", &file], false, "truncated");
+    Ok(())
+}
+
+#[test]
+fn files_at_a_site_need_privileges_and_stay_under_its_prefix() -> TestResult {
+    let bucket = require!(Bucket::start()?, "SeaweedFS");
+    let server = Atoll::start();
+    let client = &mut connect(&server);
+    run(client, &format!("CREATE SITE lake {}", bucket.definition()));
+    run(client, "CREATE TABLE t (id int); CREATE ROLE ann; GRANT ALL ON t TO ann");
+    for (id, name) in ["a/1", "a/2", "a/b/3"].iter().enumerate() {
+        run(client, &format!("COPY (SELECT {id} AS id) TO 'site://lake/{name}.parquet'"));
+        run(client, &format!("COPY (SELECT {id} AS id) TO 'site://lake/{name}.csv.zst' (HEADER)"));
+    }
+    assert_eq!(expect_sql_error(client, "COPY (SELECT 1e30 AS id) TO 'site://lake/a/1.parquet'").0, "22003");
+    run(client, "COPY t FROM 'site://lake/a/*.parquet'");
+    expect_load(&server, &["t", "site://lake/a/*.csv.zst"], true, "2 rows");
+    expect_rows(client, "t", "VALUES (0), (0), (1), (1)");
+
+    for path in ["../x.csv", "/x.csv", "a/../../x.csv", "..\\x.csv", "0123456789abcdef0123456789abcdef", "*/*.csv"] {
+        for direction in ["FROM", "TO"] {
+            assert_eq!(expect_sql_error(client, &format!("COPY t {direction} 'site://lake/{path}'")).0, "42602");
+        }
+    }
+    assert_eq!(expect_sql_error(client, "COPY t FROM 'site://lake/a/1'").0, "58P01");
+    assert_eq!(expect_sql_error(client, "COPY t FROM 'site://pond/a/1.parquet'").0, "42704");
+    run(client, "SET ROLE ann");
+    assert_eq!(expect_sql_error(client, "COPY t FROM 'site://lake/a/1.parquet'").0, "42501");
+    run(client, "RESET ROLE; GRANT pg_read_server_files TO ann");
+    run(client, "SET ROLE ann; COPY t FROM 'site://lake/a/1.parquet'");
+    assert_eq!(expect_sql_error(client, "COPY t TO 'site://lake/a/1.parquet'").0, "42501");
+    Ok(())
+}
