@@ -10,6 +10,7 @@ mod exact;
 mod fragmentation;
 mod ids;
 mod invariants;
+pub mod jsonb;
 pub mod leaderless;
 pub mod memory;
 pub mod packed;

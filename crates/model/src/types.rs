@@ -76,6 +76,11 @@ pub enum SqlType {
 }
 
 impl SqlType {
+    /// Returns true for both column types of `jsonb`.
+    pub fn is_jsonb(&self) -> bool {
+        matches!(self, SqlType::Jsonb | SqlType::Exact(ExactType::Jsonb))
+    }
+
     /// Returns true for [`SqlType::Exact`].
     pub fn is_exact(&self) -> bool {
         matches!(self, SqlType::Exact(_))

@@ -10,7 +10,11 @@ use crate::types::json::{Cursor, Document, Escapes, Kind, Node, order, parse_ind
 use crate::types::{Array, Datum, Jsonb};
 use atoll_model::Result;
 use smol_str::SmolStr;
+use std::borrow::Cow;
 use std::collections::HashSet;
+
+/// The maximum number of keys for each of which `?|` and `?&` search an array. More keys use a hash set.
+const MAX_ARRAY_SEARCHES: usize = 8;
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -20,19 +24,20 @@ pub(super) fn register(registry: &mut Registry) {
         "json_array_element_text" (json: &str, index: i32) => select(json, &[Step::index(index)], Output::Text)?;
         "json_extract_path" (json: &str, path: &Array) => json_path(json, path, Output::Json)?;
         "json_extract_path_text" (json: &str, path: &Array) => json_path(json, path, Output::Text)?;
-        "jsonb_object_field" (json: &Jsonb, key: &str) => Cursor::new(json).field(key).map(Cursor::to_jsonb);
-        "jsonb_object_field_text" (json: &Jsonb, key: &str) => as_text(Cursor::new(json).field(key));
-        "jsonb_array_element" (json: &Jsonb, index: i32) => jsonb_element(json, index).map(Cursor::to_jsonb);
-        "jsonb_array_element_text" (json: &Jsonb, index: i32) => as_text(jsonb_element(json, index));
-        "jsonb_extract_path" (json: &Jsonb, path: &Array) => jsonb_path(json, path).map(Cursor::to_jsonb);
-        "jsonb_extract_path_text" (json: &Jsonb, path: &Array) => as_text(jsonb_path(json, path));
+        "jsonb_object_field" (json: &Jsonb, key: &str) => as_jsonb(Cursor::new(json).field(key)?)?;
+        "jsonb_object_field_text" (json: &Jsonb, key: &str) => as_text(Cursor::new(json).field(key)?)?;
+        "jsonb_array_element" (json: &Jsonb, index: i32) => as_jsonb(jsonb_element(Cursor::new(json), index)?)?;
+        "jsonb_array_element_text" (json: &Jsonb, index: i32) => as_text(jsonb_element(Cursor::new(json), index)?)?;
+        "jsonb_extract_path" (json: &Jsonb, path: &Array) => as_jsonb(Cursor::new(json).follow(strings(path))?)?;
+        "jsonb_extract_path_text" (json: &Jsonb, path: &Array) => as_text(Cursor::new(json).follow(strings(path))?)?;
         "json_typeof" | "jsonb_typeof" (json: &Datum) => type_name(json)?;
-        "json_array_length" | "jsonb_array_length" (json: &Datum) => array_length(json)?;
+        "json_array_length" (json: &str) => json_length(Document::parse(json, Escapes::Any)?.root())?;
+        "jsonb_array_length" (json: &Jsonb) => jsonb_length(Cursor::new(json))?;
         "jsonb_contains" (outer: &Jsonb, inner: &Jsonb) => contains(call, outer, inner)?;
         "jsonb_contained" (inner: &Jsonb, outer: &Jsonb) => contains(call, outer, inner)?;
-        "jsonb_exists" (json: &Jsonb, key: &str) => has_key(json, key);
-        "jsonb_exists_any" (json: &Jsonb, keys: &Array) => has_keys(json, keys).contains(&true);
-        "jsonb_exists_all" (json: &Jsonb, keys: &Array) => !has_keys(json, keys).contains(&false);
+        "jsonb_exists" (json: &Jsonb, key: &str) => has_key(Cursor::new(json), key)?;
+        "jsonb_exists_any" (json: &Jsonb, keys: &Array) => has_keys(Cursor::new(json), keys, Quantifier::Any)?;
+        "jsonb_exists_all" (json: &Jsonb, keys: &Array) => has_keys(Cursor::new(json), keys, Quantifier::All)?;
     }
     set_functions! { registry, call;
         "json_each" | "jsonb_each" (json: &Datum) => each(json, Output::Json)?;
@@ -100,7 +105,7 @@ fn select(json: &str, path: &[Step<'_>], output: Output) -> Result<Datum> {
 }
 
 /// Returns the elements of a `text[]`, with `None` for NULL.
-fn strings(array: &Array) -> impl Iterator<Item = Option<&str>> {
+pub(super) fn strings(array: &Array) -> impl Iterator<Item = Option<&str>> {
     array.elements().iter().map(|element| element.get::<Option<&str>>().ok().flatten())
 }
 
@@ -110,56 +115,80 @@ fn json_path(json: &str, path: &Array, output: Output) -> Result<Datum> {
     steps.map_or(Ok(Datum::Null), |steps| select(json, &steps, output))
 }
 
-fn jsonb_path<'a>(json: &'a Jsonb, path: &Array) -> Option<Cursor<'a>> {
-    strings(path).try_fold(Cursor::new(json), |value, step| value.child(step?))
-}
-
 /// As in PostgreSQL, a scalar counts as an array with one element.
-fn jsonb_element(json: &Jsonb, index: i32) -> Option<Cursor<'_>> {
-    let value = Cursor::new(json);
-    if json.kind().is_scalar() { resolve_index(index, 1).map(|_| value) } else { value.element(index) }
+pub(super) fn jsonb_element(value: Cursor<'_>, index: i32) -> Result<Option<Cursor<'_>>> {
+    if value.kind().is_scalar() { Ok(resolve_index(index, 1).map(|_| value)) } else { value.element(index) }
 }
 
-fn as_text(value: Option<Cursor<'_>>) -> Datum {
-    value.filter(|value| value.kind() != Kind::Null).map_or(Datum::Null, |value| Datum::from(&*value.unquoted()))
+fn as_jsonb(value: Option<Cursor<'_>>) -> Result<Option<Jsonb>> {
+    value.map(Cursor::to_jsonb).transpose()
+}
+
+fn as_text(value: Option<Cursor<'_>>) -> Result<Datum> {
+    Ok(value.map_or(Ok(None), Cursor::to_text)?.map_or(Datum::Null, |text| Datum::from(&*text)))
 }
 
 fn type_name(json: &Datum) -> Result<&'static str> {
     Input::new(json, Escapes::Any).map(|input| input.root().kind().name())
 }
 
-fn array_length(json: &Datum) -> Result<i32> {
-    let input = Input::new(json, Escapes::Any)?;
-    let root = input.root();
-    match (root.kind(), root) {
-        (Kind::Array, Value::Json(array)) => Ok(array.children().count() as i32),
-        (Kind::Array, Value::Jsonb(array)) => Ok(Cursor::new(array).array_length() as i32),
-        (Kind::Object, _) => Err(invalid_argument("cannot get array length of a non-array")),
+fn json_length(value: Node<'_>) -> Result<i32> {
+    array_length(value.kind(), value.children().count())
+}
+
+pub(super) fn jsonb_length(value: Cursor<'_>) -> Result<i32> {
+    array_length(value.kind(), value.item_count()?)
+}
+
+fn array_length(kind: Kind, items: usize) -> Result<i32> {
+    match kind {
+        Kind::Array => Ok(items as i32),
+        Kind::Object => Err(invalid_argument("cannot get array length of a non-array")),
         _ => Err(invalid_argument("cannot get array length of a scalar")),
     }
 }
 
 fn contains(call: &Call<'_>, outer: &Jsonb, inner: &Jsonb) -> Result<bool> {
-    order::contains(outer, inner, &|| call.environment.check_interrupt())
+    order::contains(Cursor::new(outer), inner, &|| call.environment.check_interrupt())
 }
 
 /// Returns true if `key` is a key of an object, a string in an array, or the string itself.
-fn has_key(json: &Jsonb, key: &str) -> bool {
-    let value = Cursor::new(json);
+pub(super) fn has_key(value: Cursor<'_>, key: &str) -> Result<bool> {
     match value.kind() {
-        Kind::Object => value.field(key).is_some(),
-        Kind::Array => value.items().any(|(_, element)| element.is_string(key)),
+        Kind::Object => Ok(value.field(key)?.is_some()),
+        Kind::Array => value.any_item(|element| element.is_string(key)),
         _ => value.is_string(key),
     }
 }
 
-/// Returns [`has_key`] for each key that is not NULL, without searching an array once for each.
-fn has_keys(json: &Jsonb, keys: &Array) -> Vec<bool> {
-    if json.kind() == Kind::Object {
-        return strings(keys).flatten().map(|key| has_key(json, key)).collect();
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Quantifier {
+    Any,
+    All,
+}
+
+/// Combines [`has_key`] for the keys that are not NULL.
+pub(super) fn has_keys(value: Cursor<'_>, keys: &Array, quantifier: Quantifier) -> Result<bool> {
+    let needs_set = value.kind() == Kind::Array && keys.elements().len() > MAX_ARRAY_SEARCHES;
+    let set = needs_set.then(|| string_elements(value)).transpose()?;
+    let decisive = quantifier == Quantifier::Any;
+    for key in strings(keys).flatten() {
+        if set.as_ref().map_or_else(|| has_key(value, key), |set| Ok(set.contains(key)))? == decisive {
+            return Ok(decisive);
+        }
     }
-    let elements: HashSet<&str> = json.as_elements().iter().filter_map(Jsonb::as_str).collect();
-    strings(keys).flatten().map(|key| elements.contains(key)).collect()
+    Ok(!decisive)
+}
+
+fn string_elements(array: Cursor<'_>) -> Result<HashSet<Cow<'_, str>>> {
+    let mut set = HashSet::new();
+    for position in 0..array.item_count()? {
+        let element = array.item(position)?;
+        if element.kind() == Kind::String {
+            set.insert(element.unquoted()?);
+        }
+    }
+    Ok(set)
 }
 
 fn each(json: &Datum, output: Output) -> Result<Rows> {
@@ -186,21 +215,32 @@ fn elements(json: &Datum, output: Output) -> Result<Rows> {
         (Kind::Array, _) => {}
         (Kind::Object, Value::Json(_)) => return Err(cannot_call(&function(), "a non-array")),
         (_, Value::Json(_)) => return Err(cannot_call(&function(), "a scalar")),
-        (Kind::Object, _) => return Err(invalid_argument("cannot extract elements from an object")),
-        _ => return Err(invalid_argument("cannot extract elements from a scalar")),
+        (kind, Value::Jsonb(_)) => check_has_elements(kind)?,
     }
     let values = root.elements().into_iter().map(|element| element.to_datum(output)).collect::<Result<Vec<_>>>()?;
     Ok(single_column(values.into_iter()))
 }
 
+pub(super) fn check_has_elements(kind: Kind) -> Result<()> {
+    match kind {
+        Kind::Array => Ok(()),
+        Kind::Object => Err(invalid_argument("cannot extract elements from an object")),
+        _ => Err(invalid_argument("cannot extract elements from a scalar")),
+    }
+}
+
+pub(super) fn check_has_keys(function: &str, kind: Kind) -> Result<()> {
+    match kind {
+        Kind::Object => Ok(()),
+        Kind::Array => Err(cannot_call(function, "an array")),
+        _ => Err(cannot_call(function, "a scalar")),
+    }
+}
+
 fn keys(function: &str, json: &Datum) -> Result<Rows> {
     let input = Input::new(json, Escapes::Representable)?;
     let root = input.root();
-    match root.kind() {
-        Kind::Object => {}
-        Kind::Array => return Err(cannot_call(function, "an array")),
-        _ => return Err(cannot_call(function, "a scalar")),
-    }
+    check_has_keys(function, root.kind())?;
     let keys: Vec<Datum> = root.members()?.into_iter().map(|(key, _)| Datum::from(&*key)).collect();
     Ok(single_column(keys.into_iter()))
 }

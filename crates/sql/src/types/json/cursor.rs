@@ -1,95 +1,123 @@
-//! Navigates a `jsonb` value in its text if it has not been expanded, and otherwise in its tree.
+//! Navigates a `jsonb` value in its binary form if it has not been expanded, and otherwise in its tree.
 //!
-//! Invariant: both forms give the same results. A step in the text takes linear time, so a caller that needs many steps
-//! from one value starts each with [`Cursor::new`], or uses the tree.
+//! Invariant: both forms give the same results. The only error is `DataCorrupted`, for a damaged binary form.
 
-use super::canonical::Canonical;
 use super::{Jsonb, Kind, parse_index, resolve_index};
+use atoll_model::Result;
+use atoll_model::jsonb::JsonbRef;
 use std::borrow::Cow;
 
 /// A `jsonb` value, or a part of one.
 #[derive(Clone, Copy)]
 pub(crate) enum Cursor<'a> {
-    Text(Canonical<'a>),
+    Binary(JsonbRef<'a>),
     Tree(&'a Jsonb),
 }
 
 impl<'a> Cursor<'a> {
     /// Starts one search of a value.
     pub(crate) fn new(value: &'a Jsonb) -> Self {
-        value.text_to_search().map_or(Cursor::Tree(value), Cursor::Text)
+        value.binary_to_search().map_or(Cursor::Tree(value), Cursor::Binary)
     }
 
+    #[inline]
     pub(crate) fn kind(self) -> Kind {
         match self {
-            Cursor::Text(text) => text.kind(),
+            Cursor::Binary(value) => Kind::of(value.text()),
             Cursor::Tree(value) => value.kind(),
         }
     }
 
     /// Returns the value of a key, if this is an object.
-    pub(crate) fn field(self, key: &str) -> Option<Self> {
-        match self {
-            Cursor::Text(text) => text.field(key).map(Cursor::Text),
+    #[inline]
+    pub(crate) fn field(self, key: &str) -> Result<Option<Self>> {
+        Ok(match self {
+            Cursor::Binary(value) => value.field(key)?.map(Cursor::Binary),
             Cursor::Tree(value) => value.field(key).map(Cursor::new),
-        }
-    }
-
-    /// Returns an element, if this is an array. A negative index counts from the end.
-    pub(crate) fn element(self, index: i32) -> Option<Self> {
-        if self.kind() != Kind::Array {
-            return None;
-        }
-        let position = usize::try_from(index).ok().or_else(|| resolve_index(index, self.array_length()))?;
-        match self {
-            Cursor::Text(text) => text.items().nth(position).map(|(_, element)| Cursor::Text(element)),
-            Cursor::Tree(value) => value.as_elements().get(position).map(Cursor::new),
-        }
-    }
-
-    /// Follows one step of a path: a key of an object, or an index of an array.
-    pub(crate) fn child(self, step: &str) -> Option<Self> {
-        if self.kind() == Kind::Array { self.element(parse_index(step)?) } else { self.field(step) }
-    }
-
-    /// Returns the length of a value that is known to be an array.
-    pub(crate) fn array_length(self) -> usize {
-        match self {
-            Cursor::Text(text) => text.items().count(),
-            Cursor::Tree(value) => value.as_elements().len(),
-        }
-    }
-
-    /// Returns the members of an object, or the elements of an array with empty keys. A scalar has none.
-    pub(crate) fn items(self) -> impl Iterator<Item = (&'a str, Cursor<'a>)> {
-        let mut texts = if let Cursor::Text(text) = self { Some(text.items()) } else { None };
-        let mut positions = 0_usize..;
-        std::iter::from_fn(move || match self {
-            Cursor::Text(_) => texts.as_mut()?.next().map(|(key, value)| (key, Cursor::Text(value))),
-            Cursor::Tree(Jsonb::Array(elements)) => Some(("", Cursor::new(elements.get(positions.next()?)?))),
-            Cursor::Tree(value) => {
-                value.members().get(positions.next()?).map(|(key, value)| (&**key, Cursor::new(value)))
-            }
         })
     }
 
-    /// Returns true if this is the given string.
-    pub(crate) fn is_string(self, text: &str) -> bool {
-        self.kind() == Kind::String && self.unquoted() == text
+    /// Returns an element, if this is an array. A negative index counts from the end.
+    pub(crate) fn element(self, index: i32) -> Result<Option<Self>> {
+        let length = if self.kind() == Kind::Array { self.item_count()? } else { 0 };
+        resolve_index(index, length).map(|position| self.item(position)).transpose()
     }
 
-    /// Returns the contents of a string, or the text format of any other value.
-    pub(crate) fn unquoted(self) -> Cow<'a, str> {
+    /// Follows a path, each step of which is a key of an object or an index of an array. A NULL step finds nothing.
+    pub(crate) fn follow<'p>(mut self, path: impl Iterator<Item = Option<&'p str>>) -> Result<Option<Self>> {
+        for step in path {
+            let child = match self.kind() {
+                Kind::Array => step.and_then(parse_index).map(|index| self.element(index)),
+                _ => step.map(|key| self.field(key)),
+            };
+            let Some(child) = child.transpose()?.flatten() else { return Ok(None) };
+            self = child;
+        }
+        Ok(Some(self))
+    }
+
+    /// Returns the number of elements or members. A scalar has none.
+    pub(crate) fn item_count(self) -> Result<usize> {
+        Ok(match self {
+            Cursor::Binary(value) => value.items()?.count(),
+            Cursor::Tree(Jsonb::Array(elements)) => elements.len(),
+            Cursor::Tree(value) => value.members().len(),
+        })
+    }
+
+    /// Returns an element, or the value of a member. The position must be less than [`Cursor::item_count`].
+    pub(crate) fn item(self, position: usize) -> Result<Self> {
+        Ok(match self {
+            Cursor::Binary(value) => Cursor::Binary(value.items()?.value(position)?),
+            Cursor::Tree(Jsonb::Array(elements)) => Cursor::new(&elements[position]),
+            Cursor::Tree(value) => Cursor::new(&value.members()[position].1),
+        })
+    }
+
+    /// Like [`Cursor::item`], for a key of a value that is known to be an object.
+    pub(crate) fn key(self, position: usize) -> Result<&'a str> {
         match self {
-            Cursor::Text(text) => text.unquoted(),
-            Cursor::Tree(value) => value.unquoted(),
+            Cursor::Binary(value) => value.items()?.key(position),
+            Cursor::Tree(value) => Ok(&*value.members()[position].0),
         }
     }
 
-    pub(crate) fn to_jsonb(self) -> Jsonb {
+    /// Returns true if an item passes a test.
+    pub(crate) fn any_item(self, test: impl Fn(Self) -> Result<bool>) -> Result<bool> {
+        for position in 0..self.item_count()? {
+            if test(self.item(position)?)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns true if this is the given string.
+    #[inline]
+    pub(crate) fn is_string(self, text: &str) -> Result<bool> {
+        Ok(self.kind() == Kind::String && self.unquoted()? == text)
+    }
+
+    /// Returns the contents of a string, or the text format of any other value.
+    #[inline]
+    pub(crate) fn unquoted(self) -> Result<Cow<'a, str>> {
         match self {
-            Cursor::Text(text) => Jsonb::from_canonical(text),
-            Cursor::Tree(value) => value.clone(),
+            Cursor::Binary(value) => value.unquoted(),
+            Cursor::Tree(value) => Ok(value.unquoted()),
+        }
+    }
+
+    /// Returns the result of `->>`, in which JSON's null is NULL.
+    #[inline]
+    pub(crate) fn to_text(self) -> Result<Option<Cow<'a, str>>> {
+        (self.kind() != Kind::Null).then(|| self.unquoted()).transpose()
+    }
+
+    /// Copies the value. An array or object must be part of a [`Jsonb`], because the copy trusts its offset tables.
+    pub(crate) fn to_jsonb(self) -> Result<Jsonb> {
+        match self {
+            Cursor::Binary(value) => Jsonb::from_binary(value),
+            Cursor::Tree(value) => Ok(value.clone()),
         }
     }
 }

@@ -79,14 +79,7 @@ impl<'a> Node<'a> {
 
     /// Returns the kind of the value.
     pub(crate) fn kind(self) -> Kind {
-        match self.text().as_bytes()[0] {
-            b'{' => Kind::Object,
-            b'[' => Kind::Array,
-            b'"' => Kind::String,
-            b't' | b'f' => Kind::Bool,
-            b'n' => Kind::Null,
-            _ => Kind::Number,
-        }
+        Kind::of(self.text())
     }
 
     /// Returns the contents of a string, or any other value as it was written.

@@ -1,18 +1,18 @@
 //! The `jsonb` type: an immutable tree whose subtrees can be shared.
 //!
-//! An array or object that is read from [canonical text](super::canonical) keeps that text. A [`Cursor`] searches it,
-//! and printing copies it. Its items are built only when they are first dereferenced.
+//! An array or object that is read from canonical text keeps its [binary form](atoll_model::jsonb). A [`Cursor`]
+//! searches that, and printing copies its text. Its items are built only when they are first dereferenced.
 //!
 //! Invariants:
 //! - The keys of an object are distinct, and sorted by length and then bytewise.
 //! - Numbers are finite.
 //! - An array or object respects the limits on depth and size. A shared subtree counts each time it occurs.
 
-use super::canonical::Canonical;
-use super::{Cursor, Document, Escapes, Kind, Node};
+use super::{Cursor, Document, Escapes, INTACT, Kind, Node};
 use super::{check_depth, decode_text, edit, encode_text, order, printer, quoted_size};
 use crate::stack::grow;
 use crate::types::{Datum, Numeric};
+use atoll_model::jsonb::{Encoder, JsonbRef, compare_keys, corrupt};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -21,9 +21,9 @@ use std::ops::Deref;
 use std::sync::atomic::{self, AtomicU8};
 use std::sync::{Arc, OnceLock};
 
-/// The number of searches in the text of a value after which building its items is cheaper.
-const MAX_TEXT_SEARCHES: u8 = 16;
-/// The maximum size of an item that keeps its own copy of its container's text.
+/// The number of searches after which a value builds its items. They are shared, whereas each search copies its result.
+const MAX_BINARY_SEARCHES: u8 = 16;
+/// The maximum size of an item that keeps a copy of its binary form.
 const MAX_COPIED_BYTES: usize = 1024;
 
 /// A `jsonb` value.
@@ -57,36 +57,42 @@ pub struct Container<T> {
     depth: usize,
 }
 
-/// The canonical text from which the items of a container can be built.
+type ReadItems<T> = fn(JsonbRef<'_>) -> Result<Box<[T]>>;
+
+/// The binary form from which the items of a container can be built.
 #[derive(Debug)]
 struct Source<T> {
-    text: Box<str>,
-    read: fn(Canonical<'_>) -> Box<[T]>,
+    binary: String,
+    read: ReadItems<T>,
     searches: AtomicU8,
 }
 
 impl<T> Container<T> {
-    /// Keeps a copy of the text if `is_lazy` is true, and otherwise reads the items at once.
-    fn from_canonical(value: Canonical<'_>, read: fn(Canonical<'_>) -> Box<[T]>, is_lazy: bool) -> Arc<Self> {
-        let items = if is_lazy { OnceLock::new() } else { OnceLock::from(read(value)) };
-        let source = is_lazy.then(|| Source { text: value.text.into(), read, searches: AtomicU8::new(0) });
-        Arc::new(Container { items, source, size: value.text.len(), depth: value.depth })
+    /// Keeps a copy of the binary form if `is_lazy` is true, and otherwise reads the items at once.
+    fn from_binary(value: JsonbRef<'_>, read: ReadItems<T>, is_lazy: bool) -> Result<Arc<Self>> {
+        let items = if is_lazy { OnceLock::new() } else { OnceLock::from(read(value)?) };
+        let source = is_lazy.then(|| {
+            let mut binary = String::new();
+            value.write(&mut binary);
+            Source { binary, read, searches: AtomicU8::new(0) }
+        });
+        Ok(Arc::new(Container { items, source, size: value.text().len(), depth: value.depth() }))
     }
 
-    fn text(&self) -> Option<Canonical<'_>> {
-        self.source.as_ref().map(|source| Canonical { text: &source.text, depth: self.depth })
+    fn binary(&self) -> Option<JsonbRef<'_>> {
+        JsonbRef::read(&self.source.as_ref()?.binary).expect(INTACT)
     }
 
-    /// Counts a search, and returns the text unless the items should be searched instead.
-    fn text_to_search(&self) -> Option<Canonical<'_>> {
+    /// Counts a search, and returns the binary form unless the items should be searched instead.
+    fn binary_to_search(&self) -> Option<JsonbRef<'_>> {
         let searches = &self.source.as_ref()?.searches;
         let count = searches.load(atomic::Ordering::Relaxed);
-        if count >= MAX_TEXT_SEARCHES || self.items.get().is_some() {
+        if count >= MAX_BINARY_SEARCHES || self.items.get().is_some() {
             return None;
         }
         // A lost update only delays the change to the items.
         searches.store(count + 1, atomic::Ordering::Relaxed);
-        self.text()
+        self.binary()
     }
 
     /// Collects `items`, and stops as soon as they exceed a limit. `measure` returns an item's size and depth.
@@ -118,8 +124,8 @@ impl<T> Deref for Container<T> {
     type Target = [T];
 
     fn deref(&self) -> &[T] {
-        self.items.get_or_init(|| match (&self.source, self.text()) {
-            (Some(source), Some(text)) => (source.read)(text),
+        self.items.get_or_init(|| match (&self.source, self.binary()) {
+            (Some(source), Some(binary)) => (source.read)(binary).expect(INTACT),
             _ => Box::default(),
         })
     }
@@ -138,10 +144,6 @@ impl<T> Drop for Container<T> {
             grow(move || drop(items));
         }
     }
-}
-
-fn compare_keys(a: &str, b: &str) -> Ordering {
-    a.len().cmp(&b.len()).then_with(|| a.cmp(b))
 }
 
 impl Jsonb {
@@ -180,36 +182,34 @@ impl Jsonb {
     /// 22P02 for malformed JSON, 22P05 for `\u0000`, 22003 for a number that is out of range, 54000 or 54001 if the
     /// value exceeds a limit.
     pub fn parse(text: &str) -> Result<Jsonb> {
-        match Canonical::new(text) {
-            Some(value) if check_value_size(text.len()).is_ok() => Ok(Jsonb::from_canonical(value)),
-            _ => Jsonb::parse_tree(text),
-        }
+        check_value_size(text.len())?;
+        Encoder::default().encode(text).map_or_else(|| Jsonb::parse_tree(text), Jsonb::from_binary)
     }
 
     /// Like [`Jsonb::parse`], but always builds the whole tree.
-    pub(super) fn parse_tree(text: &str) -> Result<Jsonb> {
+    pub(crate) fn parse_tree(text: &str) -> Result<Jsonb> {
         let document = Document::parse(text, Escapes::Representable)?;
         from_node(document.root(), &mut 0)
     }
 
-    pub(super) fn from_canonical(value: Canonical<'_>) -> Jsonb {
+    pub(super) fn from_binary(value: JsonbRef<'_>) -> Result<Jsonb> {
         read_value(value, true)
     }
 
     /// Returns the text of an array or object that has kept it.
     pub(super) fn kept_text(&self) -> Option<&str> {
         match self {
-            Jsonb::Array(elements) => elements.text().map(|value| value.text),
-            Jsonb::Object(members) => members.text().map(|value| value.text),
+            Jsonb::Array(elements) => elements.binary().map(JsonbRef::text),
+            Jsonb::Object(members) => members.binary().map(JsonbRef::text),
             _ => None,
         }
     }
 
-    /// Returns the text of an array or object, if the next search should use it.
-    pub(super) fn text_to_search(&self) -> Option<Canonical<'_>> {
+    /// Returns the binary form of an array or object, if the next search should use it.
+    pub(super) fn binary_to_search(&self) -> Option<JsonbRef<'_>> {
         match self {
-            Jsonb::Array(elements) => elements.text_to_search(),
-            Jsonb::Object(members) => members.text_to_search(),
+            Jsonb::Array(elements) => elements.binary_to_search(),
+            Jsonb::Object(members) => members.binary_to_search(),
             _ => None,
         }
     }
@@ -248,7 +248,7 @@ impl Jsonb {
     /// XX000 if a step has another type.
     pub fn subscript(&self, path: &[Datum]) -> Result<Option<Jsonb>> {
         let Some(steps) = subscript_steps(path)? else { return Ok(None) };
-        Ok(steps.iter().try_fold(Cursor::new(self), |value, step| value.child(step)).map(Cursor::to_jsonb))
+        Cursor::new(self).follow(steps.iter().map(|step| Some(step.as_str())))?.map(Cursor::to_jsonb).transpose()
     }
 
     /// Returns `target` after `SET target[a][b]… = value`. Missing arrays and objects on the path are created.
@@ -360,27 +360,33 @@ fn number_size(number: &Numeric) -> usize {
     usize::from(mantissa < 0) + digits.max(scale + 1) + usize::from(scale > 0)
 }
 
-fn read_value(value: Canonical<'_>, is_lazy: bool) -> Jsonb {
-    match value.kind() {
+fn read_value(value: JsonbRef<'_>, is_lazy: bool) -> Result<Jsonb> {
+    Ok(match Kind::of(value.text()) {
         Kind::Null => Jsonb::Null,
-        Kind::Bool => Jsonb::Bool(value.text == "true"),
-        Kind::Number => Jsonb::Number(Numeric::parse(value.text).expect("a canonical number is in range")),
-        Kind::String => Jsonb::String(Arc::from(value.unquoted())),
-        Kind::Array => Jsonb::Array(Container::from_canonical(value, read_elements, is_lazy)),
-        Kind::Object => Jsonb::Object(Container::from_canonical(value, read_members, is_lazy)),
+        Kind::Bool => Jsonb::Bool(value.text() == "true"),
+        Kind::Number => Jsonb::Number(Numeric::parse(value.text()).map_err(|_| corrupt())?),
+        Kind::String => Jsonb::String(Arc::from(value.unquoted()?)),
+        Kind::Array => Jsonb::Array(Container::from_binary(value, read_elements, is_lazy)?),
+        Kind::Object => Jsonb::Object(Container::from_binary(value, read_members, is_lazy)?),
+    })
+}
+
+fn read_items<T>(container: JsonbRef<'_>, build: impl Fn(&str, Jsonb) -> T) -> Result<Box<[T]>> {
+    let table = container.items()?;
+    let mut items = Vec::with_capacity(table.count());
+    for position in 0..table.count() {
+        let value = table.value(position)?;
+        items.push(build(table.key(position)?, read_value(value, value.text().len() <= MAX_COPIED_BYTES)?));
     }
+    Ok(items.into_boxed_slice())
 }
 
-fn read_item(item: Canonical<'_>) -> Jsonb {
-    read_value(item, item.text.len() <= MAX_COPIED_BYTES)
+fn read_elements(array: JsonbRef<'_>) -> Result<Box<[Jsonb]>> {
+    read_items(array, |_, element| element)
 }
 
-fn read_elements(array: Canonical<'_>) -> Box<[Jsonb]> {
-    array.items().map(|(_, element)| read_item(element)).collect()
-}
-
-fn read_members(object: Canonical<'_>) -> Box<[Member]> {
-    object.items().map(|(key, value)| (Arc::<str>::from(key), read_item(value))).collect()
+fn read_members(object: JsonbRef<'_>) -> Result<Box<[Member]>> {
+    read_items(object, |key, value| (Arc::<str>::from(key), value))
 }
 
 /// Maximum total size of the numbers with an exponent in one value.
@@ -416,7 +422,7 @@ fn from_node(node: Node<'_>, expanded: &mut usize) -> Result<Jsonb> {
 }
 
 /// Returns the subscripts as path elements, or `None` if one is NULL.
-fn subscript_steps(path: &[Datum]) -> Result<Option<Vec<String>>> {
+pub(crate) fn subscript_steps(path: &[Datum]) -> Result<Option<Vec<String>>> {
     let step = |datum: &Datum| match datum {
         Datum::Int4(index) => Ok(Some(index.to_string())),
         _ => datum.get::<Option<&str>>().map(|key| key.map(str::to_owned)),

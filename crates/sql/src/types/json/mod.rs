@@ -2,7 +2,6 @@
 //!
 //! Invariant: no parsed document and no [`Jsonb`] has more than [`MAX_DEPTH`] levels of arrays and objects.
 
-mod canonical;
 mod cursor;
 mod document;
 pub(crate) mod edit;
@@ -16,6 +15,7 @@ mod string;
 pub(crate) use cursor::Cursor;
 pub use document::validate;
 pub(crate) use document::{Document, Escapes, Node};
+pub(crate) use jsonb::subscript_steps;
 pub use jsonb::{Container, Jsonb, Member};
 pub use path::JsonPath;
 pub(crate) use printer::pretty;
@@ -29,6 +29,9 @@ pub const MAX_DEPTH: usize = 2000;
 /// The first byte of the binary formats of `jsonb` and `jsonpath`. The text format follows it.
 const FORMAT_VERSION: u8 = 1;
 
+/// Why reading the binary form of a [`Jsonb`] cannot fail.
+const INTACT: &str = "a value builds its own offset tables";
+
 /// The kind of a JSON value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
@@ -41,6 +44,19 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    /// Returns the kind of a valid text without leading whitespace.
+    #[inline]
+    fn of(text: &str) -> Kind {
+        match text.as_bytes().first() {
+            Some(b'{') => Kind::Object,
+            Some(b'[') => Kind::Array,
+            Some(b'"') => Kind::String,
+            Some(b't' | b'f') => Kind::Bool,
+            Some(b'n') => Kind::Null,
+            _ => Kind::Number,
+        }
+    }
+
     /// Returns the name that `json_typeof` uses.
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -104,4 +120,4 @@ fn encode_text(out: &mut Vec<u8>, write: impl FnOnce(&mut String)) {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -2,13 +2,13 @@
 //!
 //! Invariant: [`append_key`] encodes exactly the fields that [`compare`] examines, in the same order.
 
-use super::{Cursor, Jsonb, Kind, Member};
+use super::{Cursor, INTACT, Jsonb, Kind, Member};
 use crate::stack::grow;
 use atoll_model::Result;
 use std::cmp::Ordering;
 
-/// The maximum number of items that containment looks for in the text of a value. Each takes linear time.
-const MAX_ITEMS_IN_TEXT: usize = 8;
+/// The maximum number of elements that containment looks for in a binary array. Each search reads its numbers again.
+const MAX_BINARY_SEARCHES: usize = 8;
 
 /// Returns the position of a kind in the order.
 fn rank(kind: Kind) -> u8 {
@@ -52,35 +52,35 @@ fn compare_items<T>(a: &[T], b: &[T], compare_item: fn(&T, &T) -> Ordering) -> O
 }
 
 pub(super) fn append_key(value: &Jsonb, out: &mut Vec<u8>) {
-    if is_empty_array(value) { out.push(0) } else { append_nested_key(Cursor::new(value), out) }
+    if is_empty_array(value) { out.push(0) } else { append_nested_key(Cursor::new(value), out).expect(INTACT) }
 }
 
-fn append_nested_key(value: Cursor<'_>, out: &mut Vec<u8>) {
+fn append_nested_key(value: Cursor<'_>, out: &mut Vec<u8>) -> Result<()> {
     let kind = value.kind();
     out.push(rank(kind));
     match kind {
-        Kind::String => append_string_key(&value.unquoted(), out),
-        Kind::Array | Kind::Object => grow(|| append_items_key(value, out)),
-        Kind::Null | Kind::Bool | Kind::Number => match value.to_jsonb() {
+        Kind::String => append_string_key(&value.unquoted()?, out),
+        Kind::Array | Kind::Object => grow(|| append_items_key(value, out))?,
+        Kind::Null | Kind::Bool | Kind::Number => match value.to_jsonb()? {
             Jsonb::Number(number) => number.append_key(out),
             Jsonb::Bool(value) => out.push(u8::from(value)),
             _ => {}
         },
     }
+    Ok(())
 }
 
 /// Appends the number of items, and then the items.
-fn append_items_key(value: Cursor<'_>, out: &mut Vec<u8>) {
-    let (start, mut count) = (out.len(), 0_u32);
-    out.extend_from_slice(&count.to_be_bytes());
-    for (key, item) in value.items() {
+fn append_items_key(value: Cursor<'_>, out: &mut Vec<u8>) -> Result<()> {
+    let count = value.item_count()?;
+    out.extend_from_slice(&(count as u32).to_be_bytes());
+    for position in 0..count {
         if value.kind() == Kind::Object {
-            append_string_key(key, out);
+            append_string_key(value.key(position)?, out);
         }
-        append_nested_key(item, out);
-        count += 1;
+        append_nested_key(value.item(position)?, out)?;
     }
-    out[start..start + size_of::<u32>()].copy_from_slice(&count.to_be_bytes());
+    Ok(())
 }
 
 /// A string contains no zero byte, so one can terminate it.
@@ -92,9 +92,8 @@ fn append_string_key(text: &str, out: &mut Vec<u8>) {
 /// Returns `outer @> inner`. Arrays take quadratic time, so this calls `check_interrupt` for each element of `inner`.
 ///
 /// # Errors
-/// Those of `check_interrupt`.
-pub(crate) fn contains(outer: &Jsonb, inner: &Jsonb, check_interrupt: &dyn Fn() -> Result<()>) -> Result<bool> {
-    let outer = Cursor::new(outer);
+/// Those of `check_interrupt`, and `DataCorrupted`.
+pub(crate) fn contains(outer: Cursor<'_>, inner: &Jsonb, check_interrupt: &dyn Fn() -> Result<()>) -> Result<bool> {
     match outer.kind() {
         // Only at the top level does an array contain a bare scalar.
         Kind::Array if inner.kind().is_scalar() => any_contains(outer, inner, check_interrupt),
@@ -106,8 +105,10 @@ fn contains_nested(outer: Cursor<'_>, inner: &Jsonb, check_interrupt: &dyn Fn() 
     if outer.kind() != inner.kind() {
         return Ok(false);
     }
-    if matches!(outer, Cursor::Text(_)) && inner.as_elements().len().max(inner.members().len()) > MAX_ITEMS_IN_TEXT {
-        return contains_nested(Cursor::Tree(&outer.to_jsonb()), inner, check_interrupt);
+    if let Cursor::Binary(array) = outer
+        && inner.as_elements().len() > MAX_BINARY_SEARCHES
+    {
+        return contains_nested(Cursor::Tree(&Jsonb::parse(array.text())?), inner, check_interrupt);
     }
     match inner {
         Jsonb::Array(elements) => grow(|| {
@@ -121,23 +122,18 @@ fn contains_nested(outer: Cursor<'_>, inner: &Jsonb, check_interrupt: &dyn Fn() 
         }),
         Jsonb::Object(members) => grow(|| {
             for (key, value) in members.iter() {
-                let Some(candidate) = outer.field(key) else { return Ok(false) };
+                let Some(candidate) = outer.field(key)? else { return Ok(false) };
                 if !contains_nested(candidate, value, check_interrupt)? {
                     return Ok(false);
                 }
             }
             Ok(true)
         }),
-        Jsonb::String(text) => Ok(outer.is_string(text)),
-        _ => Ok(compare_nested(&outer.to_jsonb(), inner).is_eq()),
+        Jsonb::String(text) => outer.is_string(text),
+        _ => Ok(compare_nested(&outer.to_jsonb()?, inner).is_eq()),
     }
 }
 
 fn any_contains(array: Cursor<'_>, inner: &Jsonb, check_interrupt: &dyn Fn() -> Result<()>) -> Result<bool> {
-    for (_, candidate) in array.items() {
-        if contains_nested(candidate, inner, check_interrupt)? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    array.any_item(|candidate| contains_nested(candidate, inner, check_interrupt))
 }

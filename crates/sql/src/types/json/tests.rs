@@ -121,7 +121,7 @@ fn only_canonical_text_is_kept() {
 fn a_value_that_is_searched_often_is_expanded() {
     let text = format!("[{}, [1]]", "[\"a\", 1], ".repeat(200) + "null");
     let value = jsonb(&format!("[{text}]"));
-    assert!(matches!(Cursor::new(&value), Cursor::Text(_)));
+    assert!(matches!(Cursor::new(&value), Cursor::Binary(_)));
     for _ in 0..100 {
         let found = value.subscript(&[Datum::Int4(0), Datum::Int4(-1)]).expect("valid subscripts");
         assert_eq!(found, Some(jsonb("[1]")));
@@ -131,9 +131,26 @@ fn a_value_that_is_searched_often_is_expanded() {
 }
 
 #[test]
+fn offsets_of_every_width_are_read() -> Result<()> {
+    for length in (90..130).chain(16_340..16_390).chain([1 << 21]) {
+        let text = format!(r#"{{"a": ["{}", {{}}], "b": [[1]], "cc": 2}}"#, "x".repeat(length));
+        let value = jsonb(&text);
+        assert!(value.kept_text().is_some(), "{length}");
+        assert_eq!(outcome(value.subscript(&[Datum::from("b"), Datum::Int4(0)])), "Some([1])");
+        assert!(value == Jsonb::parse_tree(&text)?, "{length}");
+    }
+    // These tables are longer than their text.
+    for count in 0..40 {
+        let text = format!("[{}1]", "[[[]]], ".repeat(count));
+        assert_eq!(jsonb(&text), Jsonb::parse_tree(&text)?);
+    }
+    Ok(())
+}
+
+#[test]
 fn containment_finds_many_items() {
     let (outer, contains) =
-        ("[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]", |a, b| order::contains(&jsonb(a), &jsonb(b), &|| Ok(())));
+        ("[0, 1, 2, 3, 4, 5, 6, 7, 8, 9]", |a, b| order::contains(Cursor::new(&jsonb(a)), &jsonb(b), &|| Ok(())));
     assert_eq!(outcome(contains(outer, "[9, 8, 7, 6, 5, 4, 3, 2, 1.0]")), "true");
     assert_eq!(outcome(contains(outer, "[9, 8, 7, 6, 5, 4, 3, 2, 10]")), "false");
 }
@@ -146,7 +163,7 @@ fn follow<'a>(value: &'a Jsonb, path: &[String]) -> Option<&'a Jsonb> {
     })
 }
 
-fn values() -> impl Strategy<Value = Jsonb> {
+pub(crate) fn values() -> impl Strategy<Value = Jsonb> {
     let scalar = prop_oneof![
         Just(Jsonb::Null),
         any::<bool>().prop_map(Jsonb::Bool),
@@ -173,24 +190,24 @@ proptest! {
         prop_assert_eq!(value.text_size(), bytes.len() - 1);
         prop_assert_eq!(&Jsonb::decode(&bytes)?, &value);
         prop_assert_eq!(&Jsonb::parse(&pretty(&value)?)?, &value);
-        let contains_itself = order::contains(&value, &value, &|| Ok(()))?;
+        let contains_itself = order::contains(Cursor::new(&value), &value, &|| Ok(()))?;
         prop_assert!(contains_itself);
     }
 
     #[test]
-    fn text_is_searched_like_the_tree(
+    fn binary_form_is_searched_like_the_tree(
         tree in values(),
         other in values(),
         path in prop::collection::vec("[ab]{0,2}|-?[012]", 0..3),
     ) {
         let text = tree.to_string();
         let (parsed, expected) = (jsonb(&text), follow(&tree, &path));
-        let found = path.iter().try_fold(Cursor::new(&parsed), |value, step| value.child(step));
-        prop_assert_eq!(found.map(Cursor::unquoted), expected.map(Jsonb::unquoted));
-        prop_assert_eq!(found.map(Cursor::to_jsonb), expected.cloned());
+        let found = Cursor::new(&parsed).follow(path.iter().map(|step| Some(step.as_str())))?;
+        prop_assert_eq!(found.map(Cursor::unquoted).transpose()?, expected.map(Jsonb::unquoted));
+        prop_assert_eq!(found.map(Cursor::to_jsonb).transpose()?, expected.cloned());
         prop_assert_eq!(key(&jsonb(&text)), key(&tree));
         for inner in [&other, &tree].into_iter().chain(expected) {
-            let contains = |outer: &Jsonb| order::contains(outer, inner, &|| Ok(())).ok();
+            let contains = |outer: &Jsonb| order::contains(Cursor::new(outer), inner, &|| Ok(())).ok();
             prop_assert_eq!(contains(&jsonb(&text)), contains(&tree));
         }
     }
