@@ -2,7 +2,7 @@
 //!
 //! Invariant: converting rows to a batch and back returns the same rows, if each value has its column's type.
 
-use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
+use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value, jsonb};
 use datafusion::arrow::array::{
     Array, ArrayRef, AsArray, BinaryBuilder, BooleanBuilder, Date32Builder, Decimal128Builder, Float32Builder,
     Float64Builder, Int16Builder, Int32Builder, Int64Builder, IntervalMonthDayNanoBuilder, ListArray, RecordBatch,
@@ -89,12 +89,15 @@ pub fn value_at(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<Value> {
     read(&cast_to_sql_type(array, ty)?, index, ty)
 }
 
-/// Casts an array to the Arrow type that represents a SQL type.
+/// Casts an array to the Arrow type that represents a SQL type. A `jsonb` value becomes its text.
 ///
 /// # Errors
-/// `CannotCoerce`.
+/// `CannotCoerce`, or `DataCorrupted` for a damaged `jsonb` value.
 pub fn cast_to_sql_type(column: &ArrayRef, ty: &SqlType) -> Result<ArrayRef> {
     let target = ty.arrow();
+    if *column.data_type() == target && ty.is_jsonb() {
+        return jsonb_texts(column);
+    }
     if *column.data_type() == target || matches!(ty, SqlType::Array(_)) {
         return Ok(column.clone());
     }
@@ -102,6 +105,19 @@ pub fn cast_to_sql_type(column: &ArrayRef, ty: &SqlType) -> Result<ArrayRef> {
     let options = CastOptions { safe: false, ..CastOptions::default() };
     cast_with_options(column, &target, &options)
         .map_err(|e| Error::new(ErrorKind::CannotCoerce, format!("cannot read {} as {ty}: {e}", column.data_type())))
+}
+
+/// Replaces the values in the [binary form](atoll_model::jsonb) of `jsonb` with their text.
+pub(crate) fn jsonb_texts(column: &ArrayRef) -> Result<ArrayRef> {
+    let values = column.as_string_opt::<i32>();
+    let values = values.filter(|values| values.iter().flatten().any(|value| jsonb::is_binary(value.as_bytes())));
+    let Some(values) = values else { return Ok(column.clone()) };
+    let offsets = values.value_offsets();
+    let mut texts = StringBuilder::with_capacity(values.len(), (offsets[values.len()] - offsets[0]) as usize);
+    for value in values {
+        texts.append_option(value.map(jsonb::text_of).transpose()?);
+    }
+    Ok(Arc::new(texts.finish()))
 }
 
 /// Reads one element of an array that has the Arrow type for `ty`.

@@ -23,7 +23,7 @@ pub(crate) struct Codec {
 
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Form {
-    /// The form in which a scan returns a column of this type.
+    /// The form in which a scan returns a column of this type. A `jsonb` string is [not always text](super::jsonb).
     Stored(SqlType),
     /// A finite `numeric` as a `Decimal128`.
     Decimal(Digits, DisplayScale),

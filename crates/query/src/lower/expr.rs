@@ -55,6 +55,9 @@ impl<'a> Scope<'a> {
     }
 
     fn by_rows(self, expr: &algebra::Expr) -> Option<Value> {
+        if let Some((rest, columns)) = super::jsonb::split(expr, self.columns, self.functions) {
+            return Scope { columns: &columns, functions: self.functions, depth: self.depth }.value(&rest);
+        }
         let (mut own, mut read, mut needs_backend) = (expr.clone(), Vec::new(), false);
         own.walk_mut(&mut |part| match &mut part.kind {
             ExprKind::Column(column) => *column = ColumnId(position_or_push(&mut read, *column) as u32),

@@ -131,7 +131,8 @@ impl ScalarUDFImpl for RowFunction {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let arrays = args.args.iter().map(|value| value.to_array(args.number_rows)).collect::<Result<Vec<_>>>()?;
-        self.evaluate(&arrays, args.number_rows).map(ColumnarValue::Array).map_err(external)
+        let results = super::jsonb::evaluate(self, &arrays).unwrap_or_else(|| self.evaluate(&arrays, args.number_rows));
+        results.map(ColumnarValue::Array).map_err(external)
     }
 }
 

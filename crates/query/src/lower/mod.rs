@@ -17,6 +17,7 @@ mod context;
 mod decimal;
 mod expr;
 mod function;
+mod jsonb;
 mod node;
 mod primitive;
 mod relation;

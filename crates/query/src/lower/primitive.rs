@@ -42,6 +42,8 @@ impl Primitive {
             }
             Primitive::OnlyRow => Ok(arrays[1].clone()),
             Primitive::RowId(types) => {
+                let arrays = arrays.iter().zip(types).map(|(array, ty)| rows::cast_to_sql_type(array, ty));
+                let arrays = arrays.collect::<atoll_model::Result<Vec<_>>>()?;
                 let ids = (0..row_count).map(|row| {
                     let values = arrays.iter().zip(types).map(|(array, ty)| rows::read(array, row, ty));
                     row_id::unplaced(&values.collect::<atoll_model::Result<Vec<_>>>()?)

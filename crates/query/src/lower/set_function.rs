@@ -10,7 +10,7 @@ use super::codec::Codec;
 use super::context::{Context, SharedEnvironment};
 use super::node::{self, Node, built};
 use super::value::Value;
-use super::{relation, row_aggregate};
+use super::{jsonb, relation, row_aggregate};
 use crate::node_address::address;
 use crate::read::{DistinctRows, external, words};
 use atoll_model::{Error, ErrorKind};
@@ -83,6 +83,8 @@ pub(super) fn lower(cx: &mut Context<'_>, join: &algebra::Join) -> Option<(Node,
     let (element, mut node) = (Codec::of(&expr.ty)?, relation::closed(cx, &join.left)?);
     let arguments = call.arguments.iter().map(|argument| relation::value(cx, &mut node, argument));
     let arguments = arguments.collect::<Option<Vec<_>>>()?;
+    let has_kernel = jsonb::set_kernel(call, &arguments.first()?.codec).is_some();
+    let element = if has_kernel { jsonb::result_codec(&expr.ty)? } else { element };
     let function = ScalarUDF::from(SetFunction {
         call: call.clone(),
         code,
@@ -126,6 +128,10 @@ impl SetFunction {
 
     /// Returns the results for all rows, and their number for each row.
     fn evaluate(&self, arrays: &[ArrayRef], rows: usize) -> atoll_model::Result<(ArrayRef, Vec<usize>)> {
+        if let Some(kernel) = jsonb::set_kernel(&self.call, &self.arguments[0]) {
+            let (elements, lengths) = jsonb::run(&kernel, &arrays[0], self.ty.id, &*self.environment)?;
+            return self.check_size(elements.len() * size_of::<Datum>()).map(|()| (elements, lengths));
+        }
         let batch = Batch { codecs: &self.arguments, arrays, rows, environment: &*self.environment };
         let (mut elements, mut lengths, mut bytes) = (Vec::new(), Vec::with_capacity(rows), 0);
         batch.for_each_row(|row, arguments| {
@@ -136,16 +142,21 @@ impl SetFunction {
             for result in self.results(arguments)? {
                 let element = result?.pop().unwrap_or_default();
                 bytes += element.memory_size();
-                if bytes > MAX_RESULT_BYTES {
-                    let message = format!("function {} returns too many rows for one batch", self.call.function.name);
-                    return Err(Error::new(ErrorKind::ProgramLimit, message).hint("Set atoll.executor to rows."));
-                }
+                self.check_size(bytes)?;
                 elements.push(element);
             }
             lengths.push(elements.len() - start);
             Ok(())
         })?;
         Ok((self.element.encode(&elements)?, lengths))
+    }
+
+    fn check_size(&self, bytes: usize) -> atoll_model::Result<()> {
+        if bytes <= MAX_RESULT_BYTES {
+            return Ok(());
+        }
+        let message = format!("function {} returns too many rows for one batch", self.call.function.name);
+        Err(Error::new(ErrorKind::ProgramLimit, message).hint("Set atoll.executor to rows."))
     }
 
     fn results(&self, arguments: &[Datum]) -> atoll_model::Result<Rows> {

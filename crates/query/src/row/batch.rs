@@ -225,7 +225,7 @@ impl Part {
                 return Ok((result.ty.clone(), rows::cast_to_sql_type(batch.column(own.arrays[0]), &result.ty)?));
             }
             if own.codec.is_result_text() {
-                return Ok((SqlType::Text, batch.column(own.arrays[0]).clone()));
+                return Ok((SqlType::Text, rows::jsonb_texts(batch.column(own.arrays[0]))?));
             }
             let values = self.decode(own, batch)?.into_iter();
             let texts = values.map(|value| datums::to_result(&value, &result.ty, &self.settings));

@@ -29,7 +29,7 @@ mod text_search;
 
 pub use call::{Call, Environment};
 pub use datetime::{Resolution, list_abbreviations, list_zones};
-pub use json::to_jsonb;
+pub use json::{JsonbKernel, JsonbResult, to_jsonb};
 pub use registry::{Accumulator, Implementation, Rows};
 
 use crate::catalog::Function;

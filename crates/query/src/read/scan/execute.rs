@@ -5,7 +5,7 @@
 
 use super::conditions::ConditionBuilder;
 use super::{FragmentScanExec, Partition, ScanReader, with_canonical_nan};
-use crate::read::error::external;
+use crate::read::error::{external, map_error};
 use crate::read::lookup;
 use atoll_model::IndexId;
 use atoll_ports::index_usage;
@@ -68,9 +68,26 @@ fn open(
     index_usage::record_scan(scan.table().id, request.index);
     match &scan.reader {
         ScanReader::Transaction(txn) => txn.scan_filtered(&scan.parts[part].fragment, request, filter),
-        ScanReader::Branch(branch, replicas) => branch.scan_filtered(&replicas[part], request, filter),
+        ScanReader::Branch(branch, replicas) => {
+            // The node that pushed the query down may not know the binary form of `jsonb`.
+            let is_jsonb: Vec<bool> =
+                request.columns.iter().map(|at| scan.table().columns[*at].ty.is_jsonb()).collect();
+            let batches = branch.scan_filtered(&replicas[part], request, filter)?;
+            Ok(batches.map(move |batch| with_jsonb_texts(batch?, &is_jsonb)).boxed())
+        }
         ScanReader::Views(views) => views[part].scan_filtered(request, filter),
     }
+}
+
+fn with_jsonb_texts(batch: RecordBatch, is_jsonb: &[bool]) -> atoll_model::Result<RecordBatch> {
+    if !is_jsonb.contains(&true) {
+        return Ok(batch);
+    }
+    let (schema, mut columns, _) = batch.into_parts();
+    for (column, _) in columns.iter_mut().zip(is_jsonb).filter(|(_, is_jsonb)| **is_jsonb) {
+        *column = crate::rows::jsonb_texts(column)?;
+    }
+    RecordBatch::try_new(schema, columns).map_err(|error| map_error(error.into()))
 }
 
 /// Scans a partition using the planned access path.

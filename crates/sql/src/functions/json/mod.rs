@@ -6,6 +6,7 @@ mod aggregate;
 mod build;
 mod convert;
 mod extract;
+mod kernel;
 mod modify;
 mod path;
 mod populate;
@@ -13,6 +14,7 @@ mod validate;
 mod value;
 
 pub use convert::to_jsonb;
+pub use kernel::{JsonbKernel, JsonbResult};
 
 use crate::functions::registry::Registry;
 use atoll_model::{Error, ErrorKind};
