@@ -100,6 +100,49 @@ fn scans_follow_snapshots_and_own_writes() {
 }
 
 #[test]
+fn jsonb_in_segments_gives_the_results_of_rows() {
+    const DOCUMENTS: &str = r#"
+        CREATE TABLE docs (key jsonb PRIMARY KEY, id int, doc jsonb);
+        INSERT INTO docs
+        SELECT jsonb_build_array(i), i, CASE i % 11
+            WHEN 0 THEN NULL WHEN 1 THEN to_jsonb(i) WHEN 2 THEN '["n", {"n": 1.0}]'
+            WHEN 3 THEN '{"\n": "\u0001", "n": 1.0, "list": [[1], {"x": 7}]}'
+            ELSE jsonb_build_object('n', i % 3, 'o', jsonb_build_object('s', repeat('é"', i % 50)),
+                'list', jsonb_build_array(jsonb_build_object('x', i % 5), 'a', NULL)) END
+        FROM generate_series(1, 300) i;
+        ANALYZE docs"#;
+    let queries = [
+        "SELECT *, doc::text, doc || key, coalesce(doc -> 'o', key) FROM docs ORDER BY id",
+        "SELECT doc -> 'o', doc -> 'o' ->> 's', doc -> -1, doc #> '{list,0}', doc['list'][2] FROM docs ORDER BY id",
+        "SELECT doc ? 'n', doc -> 'list' ?| '{a,b}', doc ?& '{n,o}', jsonb_typeof(doc -> 'n') FROM docs ORDER BY id",
+        r#"SELECT doc FROM docs WHERE doc @> '{"n": 1, "list": [{}]}' ORDER BY id"#,
+        "SELECT CASE WHEN jsonb_typeof(doc) = 'array' THEN to_jsonb(jsonb_array_length(doc)) END FROM docs ORDER BY id",
+        "SELECT doc -> 'list', sum((doc ->> 'n')::numeric), count(DISTINCT doc) FROM docs GROUP BY 1 ORDER BY 1",
+        "SELECT e, sum((e ->> 'x')::int) FROM docs, jsonb_array_elements(doc -> 'list') e GROUP BY 1 ORDER BY 1",
+        "SELECT e, count(*) FROM docs, jsonb_array_elements_text(doc -> 'list') e GROUP BY 1 ORDER BY 1",
+        "SELECT k, count(*) FROM docs, jsonb_object_keys(doc -> 'o') k GROUP BY 1 ORDER BY 1",
+        "SELECT lag(doc) OVER (ORDER BY id), length((doc -> 'o')::text) FROM docs ORDER BY id",
+        "SELECT jsonb_agg(doc -> 'list' ORDER BY id) FROM docs",
+    ];
+    let atoll = Atoll::start_with_tiny_segments();
+    let mut client = connect(&atoll);
+    run(&mut client, DOCUMENTS);
+    assert_eq!(rows(&mut client, "SELECT sum(rows) FROM atoll.segments WHERE table_name = 'docs'"), ["300"]);
+    for remainder in [4, 5] {
+        for query in queries {
+            run(&mut client, "SET atoll.executor = rows");
+            let expected = rows(&mut client, query);
+            run(&mut client, "RESET atoll.executor; SET atoll.small_plans = off");
+            assert_eq!(rows(&mut client, query), expected, "{query}");
+        }
+        // The changed rows are read as text, beside the binary form of the others.
+        let update = format!("UPDATE docs SET doc = doc - 'n' WHERE id % 110 = {remainder} AND doc ? 'n' RETURNING id");
+        assert_eq!(rows(&mut client, &update).len(), 3);
+    }
+    assert_eq!(expect_sql_error(&mut client, "SELECT sum(jsonb_array_length(doc)) FROM docs").0, "22023");
+}
+
+#[test]
 fn crashes_during_builds_change_no_result() {
     let (mut atoll, mut client) = analyzed_server();
     let (seed, started) = (Rng::fresh_seed(), Instant::now());

@@ -218,7 +218,8 @@ pub trait Branch: Send + Sync {
     }
 
     /// Like [`Branch::scan`], but returns only the rows that pass `filter`. The limit counts rows before the filter.
-    /// Batches may have any size, including zero. Only this scan reads column segments.
+    /// Batches may have any size, including zero. Only this scan reads column segments, and may therefore return
+    /// `jsonb` values in the [binary form](atoll_model::jsonb).
     ///
     /// # Errors
     /// As above.

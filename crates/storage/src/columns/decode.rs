@@ -1,6 +1,6 @@
 //! Decodes the selected rows of a chunk into an Arrow array.
 //!
-//! Invariant: the result equals what [`ColumnBuilder`] makes of the same cells. Numbers, times and strings have their
+//! Invariant: [`decode`] returns what [`ColumnBuilder`] makes of the same cells. Numbers, times and strings have their
 //! own loops, and everything else goes through that builder.
 
 use super::chunk::{Chunk, Values};
@@ -22,9 +22,19 @@ pub(super) fn needs_default(chunk: &Chunk, column: &Column) -> bool {
     chunk.missing.is_some() && !column.missing.is_null()
 }
 
+/// Like [`decode`], but leaves `jsonb` values in the [binary form](atoll_model::jsonb) if the chunk has it.
+pub(super) fn decode_binary(chunk: Option<&Chunk>, column: &Column, rows: &Selection) -> Result<ArrayRef> {
+    if let Some(chunk) = chunk.filter(|chunk| column.ty.is_jsonb() && !needs_default(chunk, column))
+        && let Some(array) = decode_directly(chunk, column.ty.arrow(), rows)?
+    {
+        return Ok(array);
+    }
+    decode(chunk, column, rows)
+}
+
 /// Decodes the selected rows. `chunk` is `None` if all rows predate the column.
 pub(super) fn decode(chunk: Option<&Chunk>, column: &Column, rows: &Selection) -> Result<ArrayRef> {
-    if let Some(chunk) = chunk.filter(|chunk| !needs_default(chunk, column))
+    if let Some(chunk) = chunk.filter(|chunk| !chunk.is_jsonb && !needs_default(chunk, column))
         && let Some(array) = decode_directly(chunk, column.ty.arrow(), rows)?
     {
         return Ok(array);
@@ -33,7 +43,7 @@ pub(super) fn decode(chunk: Option<&Chunk>, column: &Column, rows: &Selection) -
     let mut scratch = [0; 8];
     for row in rows.to_vec() {
         builder.push(match chunk {
-            Some(chunk) => chunk.cell(usize::from(row), &mut scratch),
+            Some(chunk) => chunk.cell(usize::from(row), &mut scratch)?,
             None => Cell::Missing,
         })?;
     }

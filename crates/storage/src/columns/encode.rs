@@ -3,18 +3,21 @@
 //! Invariant: every encoding keeps the bytes of each cell. The column's type only guides the choice, so a segment is
 //! correct even if it was built with a table definition that was later rolled back.
 
-use super::chunk::{DICTIONARY, OFFSETS, PLAIN};
+use super::chunk::{DICTIONARY, JSONB, OFFSETS, PLAIN};
 use super::footer::{Bounds, Summary};
 use super::packed::{Integers, Strings};
 use crate::rows::Cell;
 use arrow_buffer::BooleanBuffer;
 use atoll_model::SqlType;
+use atoll_model::jsonb::{self, Encoder};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A dictionary is used if the average entry occurs at least this often.
 const MIN_REPETITIONS: usize = 4;
 /// The maximum length of a string in the bounds, which stay in memory.
 const MAX_BOUND_BYTES: usize = 64;
+/// The maximum size of a `jsonb` value that gets offset tables, which can be several times as large.
+const MAX_JSONB_BYTES: usize = 16 << 20;
 
 /// An encoded chunk before compression.
 pub(super) struct EncodedChunk {
@@ -50,6 +53,7 @@ pub(super) fn encode_chunk(cells: &[Cell<'_>], ty: &SqlType) -> EncodedChunk {
     };
     let has_strings = as_offsets.is_none();
     let bounds = as_offsets
+        .or_else(|| ty.is_jsonb().then(|| write_jsonb(cells, has_nulls, &mut bytes)).flatten())
         .or_else(|| write_dictionary(cells, has_nulls, &mut bytes))
         .unwrap_or_else(|| write_plain(cells, &mut bytes));
     let is_text = has_strings && bytes.len() > cells.len() * 4;
@@ -81,6 +85,31 @@ fn write_offsets<const N: usize>(cells: &[Cell<'_>], out: &mut Vec<u8>) -> Optio
     out.extend_from_slice(&base.to_le_bytes());
     Integers::write(&cells.iter().map(offset).collect::<Vec<_>>(), out);
     Some(bounds)
+}
+
+/// Writes each value in its binary form, if it has one. Writes nothing if a cell could not be restored from that.
+fn write_jsonb(cells: &[Cell<'_>], has_nulls: bool, out: &mut Vec<u8>) -> Option<Bounds> {
+    let (mut encoder, mut values, mut spans) = (Encoder::default(), String::new(), Vec::with_capacity(cells.len()));
+    for cell in cells {
+        let (value, start) = (value_of(cell).unwrap_or_default(), values.len());
+        (value.len() <= MAX_JSONB_BYTES && !jsonb::is_binary(value)).then_some(())?;
+        let text = std::str::from_utf8(value).ok()?;
+        match encoder.encode(text) {
+            Some(binary) => binary.write(&mut values),
+            None => values.push_str(text),
+        }
+        spans.push(start..values.len());
+    }
+    let cells = cells.iter().zip(spans).map(|(cell, span)| match cell {
+        Cell::Bytes(_) => Cell::Bytes(&values.as_bytes()[span]),
+        Cell::Null | Cell::Missing => Cell::Null,
+    });
+    let cells: Vec<_> = cells.collect();
+    out.push(JSONB);
+    if write_dictionary(&cells, has_nulls, out).is_none() {
+        write_plain(&cells, out);
+    }
+    Some(Bounds::Unknown)
 }
 
 /// Writes the distinct values and a code for each cell. Writes nothing if there are too many distinct values.

@@ -19,7 +19,7 @@ use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The end of every file. Any change to the format needs another version, which makes older segments unreadable. They
-/// are then rebuilt.
+/// are then rebuilt. A new encoding needs none, because a release that does not know it discards the segment.
 const MAGIC: [u8; 8] = *b"ATOLCOL1";
 const TRAILER_BYTES: u64 = 16;
 

@@ -5,7 +5,7 @@
 
 use super::chunk::{Chunk, Values};
 use super::corrupt;
-use super::decode::{decode, decode_entries, needs_default};
+use super::decode::{decode, decode_binary, decode_entries, needs_default};
 use super::filter::{Condition, Filter};
 use super::footer::Summary;
 use super::selection::Selection;
@@ -31,6 +31,8 @@ pub struct ColumnScan {
     schema: SchemaRef,
     input_columns: Vec<usize>,
     steps: Vec<FilterStep>,
+    /// True if the result may have `jsonb` values in the [binary form](atoll_model::jsonb). Filters always get text.
+    pub(crate) returns_binary_jsonb: bool,
 }
 
 struct FilterStep {
@@ -79,7 +81,7 @@ impl ColumnScan {
         if input_columns.iter().any(|column| *column >= table.columns.len()) {
             return Err(Error::internal(format!("filter column is out of range for table \"{}\"", table.name)));
         }
-        Ok(ColumnScan { table, schema, input_columns, steps })
+        Ok(ColumnScan { table, schema, input_columns, steps, returns_binary_jsonb: false })
     }
 
     /// Returns the schema of the result.
@@ -138,7 +140,7 @@ impl ColumnScan {
                 break;
             }
             if !self.filter_encoded(&step.filter, block, &mut selection)? {
-                let arrays = self.decode(step.filter.columns(), block, &selection)?;
+                let arrays = self.decode(step.filter.columns(), block, &selection, false)?;
                 selection.retain_masked(&step.filter.evaluate(&arrays)?);
             }
             step.passed_percent.store(selection.len() * 100 / before, Ordering::Relaxed);
@@ -152,7 +154,8 @@ impl ColumnScan {
         if selection.is_empty() {
             return Ok(None);
         }
-        let arrays = self.decode(&self.input_columns[..self.schema.fields().len()], block, &selection)?;
+        let columns = &self.input_columns[..self.schema.fields().len()];
+        let arrays = self.decode(columns, block, &selection, self.returns_binary_jsonb)?;
         Ok(Some(BlockRows { batch: self.batch(arrays, selection.len())?, block_start, selection }))
     }
 
@@ -187,7 +190,8 @@ impl ColumnScan {
     fn filter_encoded(&self, filter: &Filter, block: &mut dyn ChunkSource, rows: &mut Selection) -> Result<bool> {
         let [column] = filter.columns() else { return Ok(false) };
         let column = &self.table.columns[*column];
-        let Some(chunk) = block.chunk(column.id)?.filter(|chunk| !needs_default(chunk, column)) else {
+        let Some(chunk) = block.chunk(column.id)?.filter(|chunk| !chunk.is_jsonb && !needs_default(chunk, column))
+        else {
             return Ok(false);
         };
         Ok(match (&filter.0, &chunk.values) {
@@ -204,7 +208,14 @@ impl ColumnScan {
         })
     }
 
-    fn decode(&self, columns: &[usize], block: &mut dyn ChunkSource, rows: &Selection) -> Result<Vec<ArrayRef>> {
+    fn decode(
+        &self,
+        columns: &[usize],
+        block: &mut dyn ChunkSource,
+        rows: &Selection,
+        keeps_binary: bool,
+    ) -> Result<Vec<ArrayRef>> {
+        let decode = if keeps_binary { decode_binary } else { decode };
         let columns = columns.iter().map(|column| &self.table.columns[*column]);
         columns.map(|column| decode(block.chunk(column.id)?.as_deref(), column, rows)).collect()
     }

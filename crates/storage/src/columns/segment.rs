@@ -111,7 +111,7 @@ impl Segment {
             let middle = candidates.start.midpoint(candidates.end);
             probe.clone_from(&self.footer.key_prefix);
             for (chunk, (_, ty)) in chunks.iter().zip(&self.footer.key) {
-                append_key_cell(chunk.cell((middle - block.rows.start) as usize, &mut [0; 8]), ty, &mut probe)?;
+                append_key_cell(chunk.cell((middle - block.rows.start) as usize, &mut [0; 8])?, ty, &mut probe)?;
             }
             match key.cmp(probe.as_slice()) {
                 Ordering::Less => candidates.end = middle,
@@ -195,7 +195,7 @@ impl<'a> BlockReader<'a> {
     pub(crate) fn differs(&mut self, position: u32, column: ColumnId, row: &[u8]) -> Result<bool> {
         let (chunk, mut scratch) = (self.chunk(column)?, [0; 8]);
         let own = match &chunk {
-            Some(chunk) => chunk.cell((position - self.block.rows.start) as usize, &mut scratch),
+            Some(chunk) => chunk.cell((position - self.block.rows.start) as usize, &mut scratch)?,
             None => Cell::Missing,
         };
         Ok(own != RowReader::new(row)?.cell(column.0)?)

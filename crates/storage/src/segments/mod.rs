@@ -95,7 +95,7 @@ impl Segments {
 
     /// Returns the rows of [`TableCodec::scan`](crate::rows::TableCodec::scan) that pass all `filters`, in the same
     /// order. Scans of an index, in reverse or with a limit do not use segments. `view` must be a view of the
-    /// replica's space.
+    /// replica's space. A `jsonb` value may have the [binary form](atoll_model::jsonb).
     ///
     /// # Errors
     /// `DatatypeMismatch` if a bound does not match the column types.

@@ -115,7 +115,8 @@ impl MergedScan {
             return Ok(());
         }
         let codec = &self.replica.codec;
-        let reader = self.reader.take().map_or_else(|| BlockReader::new(codec, &self.columns, &[]), Ok)?;
+        let mut reader = self.reader.take().map_or_else(|| BlockReader::new(codec, &self.columns, &[]), Ok)?;
+        reader.scan.returns_binary_jsonb = true;
         if !segment.file.covers(&self.reader.insert(reader).scan) {
             self.add_rows(span, true);
             return Ok(());
