@@ -136,6 +136,7 @@ fn shipped_statements_behave_as_at_the_leader() -> TestResult {
     check_snapshot_and_read_set(local, remote);
     check_locks(local, remote);
     check_timeout(remote);
+    check_growing_queries(&mut connect(other));
     check_batched_lookups(remote);
     // A session that has called `setseed` ships no calls.
     check_calls(local, &mut connect(other), other)?;
@@ -186,6 +187,20 @@ fn check_timeout(remote: &mut Client) {
     run(remote, "ROLLBACK TO s");
     assert_eq!(rows(remote, "SELECT count(*) FROM users"), ["9"]);
     run(remote, "COMMIT");
+}
+
+/// Repeats short queries, which run on their host's event loop, and then makes them need many batches and the workers.
+fn check_growing_queries(client: &mut Client) {
+    run(client, "SET atoll.executor = 'rows'");
+    for (table, options) in [("in_one_group", ""), ("in_all_groups", "WITH (fragments = 12)")] {
+        run(client, &format!("CREATE TABLE {table} (id int PRIMARY KEY) {options}"));
+        run(client, &format!("INSERT INTO {table} SELECT generate_series(1, 6000)"));
+        run(client, &format!("PREPARE {table} AS SELECT id FROM {table} WHERE id <= $1 ORDER BY id LIMIT $2"));
+        for (last, limit) in [(0, 9), (1, 9), (9, 9), (6000, 3), (800, 800), (6000, 6000), (9, 9)] {
+            let expected: Vec<String> = (1..=i32::min(last, limit)).map(|id| id.to_string()).collect();
+            assert_eq!(rows(client, &format!("EXECUTE {table} ({last}, {limit})")), expected, "{table}");
+        }
+    }
 }
 
 /// Joins a table that cannot be shipped, with repeated, missing and NULL keys, and more rows than one batch has.
