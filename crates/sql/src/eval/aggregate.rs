@@ -9,6 +9,7 @@
 use super::buffer::{self, Usage};
 use super::cursor::{Cursor, Operator};
 use super::expression::{allows, evaluate, evaluate_all};
+use super::key_table::KeyTable;
 use super::machine::Machine;
 
 use super::routine::DefinedAggregate;
@@ -20,7 +21,6 @@ use crate::functions::{Accumulator, Implementation};
 use crate::types::{Datum, Type};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
-use std::collections::HashMap;
 
 pub(super) async fn open<'a>(m: &mut Machine<'a>, input: Cursor<'a>, aggregate: &'a Aggregate) -> Result<Cursor<'a>> {
     let (mut usage, mut collected, mut deferred) = (m.usage(), Collected::new(m), None::<Sorter>);
@@ -271,7 +271,7 @@ impl Group {
 }
 
 /// The groups of one set in the order of their first rows, and their indexes by [`group_key`].
-type GroupTable = (Vec<Group>, HashMap<Vec<u8>, usize>);
+type GroupTable = (Vec<Group>, KeyTable);
 
 /// Returns the groups of each set that fit in memory, and adds the rows of the others to `deferred`.
 async fn read_groups<'a>(
@@ -288,8 +288,12 @@ async fn read_groups<'a>(
         row.read(m, aggregate).await?;
         let mut is_full = false;
         for (set, (groups, by_key)) in sets.iter_mut().enumerate() {
-            group_key(aggregate, set, &row, &mut key)?;
-            let known = by_key.get(&key).copied();
+            let known = if aggregate.sets[set].is_empty() && !groups.is_empty() {
+                Some(0)
+            } else {
+                group_key(aggregate, set, &row, &mut key)?;
+                by_key.find(&key)
+            };
             // The first group is never deferred, because an empty set without a group gets one below.
             if let Some(sorter) = deferred.as_mut()
                 && !groups.is_empty()
@@ -300,7 +304,7 @@ async fn read_groups<'a>(
             }
             let index = known.unwrap_or(groups.len());
             if known.is_none() {
-                by_key.insert(key.clone(), index);
+                by_key.insert(&key);
                 groups.push(Group::new(aggregate, set, index, row.keys.clone())?);
                 let counted = count_group(usage, &row);
                 if m.must_spill(usage, counted)? && deferred.is_none() {

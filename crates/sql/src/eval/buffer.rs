@@ -1,12 +1,13 @@
 //! The limit on rows in memory, and the keys by which they are sorted and matched.
 
 use super::backend::MemoryPool;
+use super::key_table::KeyTable;
 use crate::algebra::Order;
 use crate::types::{Datum, Extended, Jsonb};
 use atoll_model::memory::Reservation;
 use atoll_model::{Error, ErrorKind, Result};
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -170,18 +171,21 @@ pub(super) fn append_sort_key(value: &Datum, order: Order, key: &mut Vec<u8>) ->
 
 /// The right side of IN.
 pub(super) struct ValueSet {
-    keys: HashSet<Vec<u8>>,
+    keys: KeyTable,
     has_null: bool,
 }
 
 impl ValueSet {
     pub fn new(values: &[Datum]) -> Result<Self> {
-        let keys = values.iter().filter(|value| !value.is_null()).map(|value| key([value])).collect::<Result<_>>()?;
+        let mut keys = KeyTable::default();
+        for value in values.iter().filter(|value| !value.is_null()) {
+            keys.insert(&key([value])?);
+        }
         Ok(ValueSet { keys, has_null: values.iter().any(Datum::is_null) })
     }
 
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty() && !self.has_null
+        self.keys.len() == 0 && !self.has_null
     }
 
     /// Returns the result of `value IN (…)`.
@@ -189,7 +193,7 @@ impl ValueSet {
         Ok(match value {
             _ if self.is_empty() => Datum::Bool(false),
             Datum::Null => Datum::Null,
-            _ if self.keys.contains(&key([value])?) => Datum::Bool(true),
+            _ if self.keys.find(&key([value])?).is_some() => Datum::Bool(true),
             _ if self.has_null => Datum::Null,
             _ => Datum::Bool(false),
         })

@@ -8,6 +8,7 @@ use super::backend::TableSize;
 use super::buffer::{MAX_BUFFERED_BYTES, Usage};
 use super::cursor::{Cursor, Operator, Step};
 use super::expression::{evaluate, is_true};
+use super::key_table::KeyTable;
 use super::machine::Machine;
 use super::merge_join::MergeJoin;
 use super::operators::{self, Hints};
@@ -16,7 +17,7 @@ use crate::algebra::{self, ColumnId, Expr, ExprKind, Join, JoinKind, Relation, S
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -56,6 +57,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
         size: None,
         batch,
         table,
+        left_key: Vec::new(),
         candidates: Candidates::None,
         pads: false,
         spilled: None,
@@ -79,6 +81,8 @@ struct Joined<'a> {
     size: Option<TableSize>,
     batch: Option<Batch<'a>>,
     table: Option<Arc<HashTable<'a>>>,
+    /// The buffer for the key that is looked up in `table`.
+    left_key: Vec<u8>,
     candidates: Candidates<'a>,
     /// True if the current left row is returned with NULLs unless it finds a match.
     pads: bool,
@@ -230,9 +234,10 @@ impl<'a> Joined<'a> {
             self.pads = false;
             return Ok(Candidates::None);
         }
-        let table = self.table(m).await?;
-        let key = key(m, &table.left_keys).await?;
-        Ok(Candidates::Hashed(key.and_then(|key| table.chains.get(&key)).map(|(first, _)| *first)))
+        let table = self.table.as_deref().expect("the table has been built");
+        let has_key = read_key(m, &table.left_keys, &mut self.left_key).await?;
+        let chain = if has_key { table.keys.find(&self.left_key) } else { None };
+        Ok(Candidates::Hashed(chain.map(|chain| table.chains[chain].0)))
     }
 
     /// Returns true until the lookups have cost as much as reading the table, or if the table is too large for memory.
@@ -270,8 +275,9 @@ impl<'a> Joined<'a> {
             return Ok(Cursor::default());
         }
         let columns = [self.columns.clone(), self.join.left.columns()].concat();
-        let rows = self.table(m).await?.rows.iter().filter(|row| !row.matched.load(Ordering::Relaxed));
-        Ok(Cursor::over(columns, rows.map(|row| row.values.clone()).collect()))
+        let table = self.table(m).await?;
+        let rows = (0..table.rows.len()).filter(|index| !table.rows[*index].matched.load(Ordering::Relaxed));
+        Ok(Cursor::over(columns, rows.map(|index| table.row(index).to_vec()).collect()))
     }
 }
 
@@ -332,18 +338,22 @@ fn can_keep_table(join: &Join, columns: &[ColumnId]) -> bool {
 }
 
 /// The right rows, by the operands of the equalities that compare the left input with the right one.
+#[derive(Default)]
 pub(super) struct HashTable<'a> {
     left_keys: Vec<&'a Expr>,
+    /// The number of values in a row, and the values of all rows.
+    width: usize,
+    values: Vec<Datum>,
     rows: Vec<HashedRow>,
+    keys: KeyTable,
     /// The indexes of the first and last row for each key.
-    chains: HashMap<Vec<u8>, (usize, usize)>,
+    chains: Vec<(usize, usize)>,
     usage: Usage,
     /// False if the rows have exceeded the requested size, or have spilled.
     is_complete: bool,
 }
 
 struct HashedRow {
-    values: Vec<Datum>,
     matched: AtomicBool,
     /// The index of the next row with the same key.
     next: Option<usize>,
@@ -360,34 +370,40 @@ impl<'a> HashTable<'a> {
     ) -> Result<HashTable<'a>> {
         let (left_keys, right_keys) = equalities(join, columns);
         let mut table =
-            HashTable { left_keys, rows: Vec::new(), chains: HashMap::new(), usage: m.usage(), is_complete: true };
+            HashTable { left_keys, width: columns.len(), usage: m.usage(), is_complete: true, ..HashTable::default() };
+        let mut key = Vec::new();
         let mut input = operators::open(m, &join.right, hints).await?;
         while table.is_complete && input.advance(m).await? {
-            let (index, key, values) = (table.rows.len(), key(m, &right_keys).await?, m.row(columns));
-            let counted = table.usage.add_row(key.as_deref().unwrap_or_default(), &values);
+            let (index, has_key) = (table.rows.len(), read_key(m, &right_keys, &mut key).await?);
+            table.values.extend(columns.iter().map(|column| m.get(*column).clone()));
+            let counted = table.usage.add_row(&key, &table.values[index * table.width..]);
             if max_bytes.is_some() {
                 counted?;
             } else if m.must_spill(&table.usage, counted)? {
-                let mut rows: Vec<_> = std::mem::take(&mut table.rows).into_iter().map(|row| row.values).collect();
-                rows.push(values);
-                (table.chains, table.is_complete) = (HashMap::new(), false);
-                table.usage.clear();
+                let rows: Vec<_> = (0..=index).map(|index| table.row(index).to_vec()).collect();
+                table = HashTable::default();
                 *spilled = Some(Box::new(Box::pin(MergeJoin::new(m, join, rows, input)).await?));
                 break;
             }
             if let Some(remaining) = &mut max_bytes {
-                *remaining = remaining.saturating_sub(values.iter().map(Datum::memory_size).sum());
+                *remaining = remaining.saturating_sub(table.row(index).iter().map(Datum::memory_size).sum());
                 table.is_complete = *remaining > 0;
             }
-            if let Some(key) = key {
-                let (_, last) = table.chains.entry(key).or_insert((index, index));
-                if let Some(previous) = table.rows.get_mut(std::mem::replace(last, index)) {
-                    previous.next = Some(index);
+            match has_key.then(|| table.keys.insert(&key)) {
+                Some((_, true)) => table.chains.push((index, index)),
+                Some((chain, false)) => {
+                    let last = std::mem::replace(&mut table.chains[chain].1, index);
+                    table.rows[last].next = Some(index);
                 }
+                None => {}
             }
-            table.rows.push(HashedRow { values, matched: AtomicBool::new(false), next: None });
+            table.rows.push(HashedRow { matched: AtomicBool::new(false), next: None });
         }
         Ok(table)
+    }
+
+    fn row(&self, index: usize) -> &[Datum] {
+        &self.values[index * self.width..][..self.width]
     }
 
     /// Writes the next row of a chain that satisfies the join's condition. Returns false if there is none.
@@ -402,7 +418,7 @@ impl<'a> HashTable<'a> {
             let row = &self.rows[index];
             *next = row.next;
             m.step().await?;
-            m.set_row(columns, &row.values);
+            m.set_row(columns, self.row(index));
             if is_true(m, &join.condition).await? {
                 row.matched.store(true, Ordering::Relaxed);
                 return Ok(true);
@@ -427,14 +443,14 @@ pub(super) fn equalities<'a>(join: &'a Join, right: &[ColumnId]) -> (Vec<&'a Exp
         .unzip()
 }
 
-/// Returns the key of the current row, or `None` if a part is NULL.
-pub(super) async fn key<'a>(m: &mut Machine<'a>, parts: &[&'a Expr]) -> Result<Option<Vec<u8>>> {
-    let mut key = Vec::new();
+/// Sets `key` to that of the current row. Returns false if a part is NULL.
+pub(super) async fn read_key<'a>(m: &mut Machine<'a>, parts: &[&'a Expr], key: &mut Vec<u8>) -> Result<bool> {
+    key.clear();
     for part in parts {
         match evaluate(m, part).await? {
-            Datum::Null => return Ok(None),
-            value => value.append_key(&mut key)?,
+            Datum::Null => return Ok(false),
+            value => value.append_key(key)?,
         }
     }
-    Ok(Some(key))
+    Ok(true)
 }

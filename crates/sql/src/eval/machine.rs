@@ -32,12 +32,12 @@ pub(super) struct Machine<'a> {
     pub operands: Vec<Datum>,
     pub common_tables: HashMap<CommonTableId, Spool<'a>>,
     /// The rows of the uncorrelated subqueries, by their first column. Copies of a subquery thus share their rows.
-    pub subqueries: HashMap<ColumnId, Spool<'a>>,
+    pub subqueries: BTreeMap<ColumnId, Spool<'a>>,
     /// The results of the uncorrelated subqueries that do not compare their rows with anything, and of the constant
     /// calls of routines, by their address.
-    pub results: HashMap<usize, Datum>,
+    pub results: BTreeMap<usize, Datum>,
     /// The right sides of IN, by their address. `None` marks one that must be evaluated for each row.
-    pub value_sets: HashMap<usize, Option<ValueSet>>,
+    pub value_sets: BTreeMap<usize, Option<ValueSet>>,
     /// The bounds of each scan that has been opened, and the number of its runs.
     pub scans: BTreeMap<ScanKey, (Arc<[Bound<'a>]>, u64)>,
     /// The scans that have or may get a temporary index.
@@ -66,9 +66,9 @@ impl<'a> Machine<'a> {
             registers: vec![Datum::Null; columns],
             operands: Vec::new(),
             common_tables: HashMap::new(),
-            subqueries: HashMap::new(),
-            results: HashMap::new(),
-            value_sets: HashMap::new(),
+            subqueries: BTreeMap::new(),
+            results: BTreeMap::new(),
+            value_sets: BTreeMap::new(),
             changed: HashSet::new(),
             scans: BTreeMap::new(),
             rescans: BTreeMap::new(),

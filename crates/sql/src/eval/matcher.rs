@@ -6,12 +6,12 @@
 
 use super::buffer::Usage;
 use super::cursor::Cursor;
+use super::key_table::KeyTable;
 use super::machine::Machine;
 use super::sorter::Sorter;
 use crate::algebra::{ColumnId, Relation};
 use crate::types::Datum;
 use atoll_model::Result;
-use std::collections::hash_map::{Entry, HashMap};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Rule {
@@ -37,7 +37,10 @@ pub(super) struct Matcher<'a> {
     key: &'a [ColumnId],
     /// The relation that has the rows, if they can have columns beyond the key.
     input: Option<&'a Relation>,
-    counts: HashMap<Vec<u8>, usize>,
+    /// The key of the current row.
+    current: Vec<u8>,
+    keys: KeyTable,
+    counts: Vec<usize>,
     usage: Usage,
     /// Replaces `counts` once that is full. The cursor must return these rows after its last one.
     pub deferred: Option<Box<Deferred>>,
@@ -45,43 +48,47 @@ pub(super) struct Matcher<'a> {
 
 impl<'a> Matcher<'a> {
     pub fn new(rule: Rule, key: &'a [ColumnId], input: Option<&'a Relation>, usage: Usage) -> Self {
-        Matcher { rule, key, input, counts: HashMap::new(), usage, deferred: None }
+        let (current, keys, counts) = Default::default();
+        Matcher { rule, key, input, current, keys, counts, usage, deferred: None }
     }
 
     /// Counts the current row of a set operation's right input.
     pub async fn add(&mut self, m: &mut Machine<'_>) -> Result<()> {
-        let key = m.key(self.key)?;
+        self.read_key(m)?;
         if let Some(deferred) = &mut self.deferred {
-            return Box::pin(deferred.add_count(m, key, 1)).await;
+            return Box::pin(deferred.add_count(m, self.current.clone(), 1)).await;
         }
-        self.count(m, key).await.map(drop)
+        self.count(m).await.map(drop)
     }
 
     /// Returns true if the current row is kept, and false if it is dropped or deferred.
     pub async fn keeps(&mut self, m: &mut Machine<'_>) -> Result<bool> {
-        let key = m.key(self.key)?;
+        self.read_key(m)?;
         if let Some(deferred) = &mut self.deferred {
-            return Box::pin(deferred.add_row(m, key)).await.map(|()| false);
+            return Box::pin(deferred.add_row(m, self.current.clone())).await.map(|()| false);
         }
         if self.rule == Rule::Distinct {
-            return self.count(m, key).await;
+            return self.count(m).await;
         }
-        Ok(self.rule.keeps(self.counts.get_mut(&key).unwrap_or(&mut 0)))
+        Ok(match self.keys.find(&self.current) {
+            Some(number) => self.rule.keeps(&mut self.counts[number]),
+            None => self.rule.keeps(&mut 0),
+        })
     }
 
-    /// Counts a key in the hash table. Returns true if it is new.
-    async fn count(&mut self, m: &mut Machine<'_>, key: Vec<u8>) -> Result<bool> {
-        let counted = match self.counts.entry(key) {
-            Entry::Occupied(entry) => {
-                *entry.into_mut() += 1;
-                return Ok(false);
-            }
-            Entry::Vacant(entry) => {
-                let counted = self.usage.add(entry.key(), &[]);
-                entry.insert(1);
-                counted
-            }
-        };
+    fn read_key(&mut self, m: &Machine<'_>) -> Result<()> {
+        self.current.clear();
+        self.key.iter().try_for_each(|column| m.get(*column).append_key(&mut self.current))
+    }
+
+    /// Counts the current key in the hash table. Returns true if it is new.
+    async fn count(&mut self, m: &mut Machine<'_>) -> Result<bool> {
+        if let (number, false) = self.keys.insert(&self.current) {
+            self.counts[number] += 1;
+            return Ok(false);
+        }
+        self.counts.push(1);
+        let counted = self.usage.add(&self.current, &[]);
         if m.must_spill(&self.usage, counted)? {
             Box::pin(self.defer(m)).await?;
         }
@@ -92,8 +99,9 @@ impl<'a> Matcher<'a> {
         let columns = self.input.map_or_else(|| self.key.to_vec(), Relation::columns);
         let mut deferred = Box::new(Deferred { rule: self.rule, columns, sorter: Sorter::new(m.usage()), rows: 0 });
         self.usage.clear();
-        for (key, count) in std::mem::take(&mut self.counts) {
-            deferred.add_count(m, key, count).await?;
+        let keys = std::mem::take(&mut self.keys);
+        for (number, count) in std::mem::take(&mut self.counts).into_iter().enumerate() {
+            deferred.add_count(m, keys.key(number).to_vec(), count).await?;
         }
         self.deferred = Some(deferred);
         Ok(())

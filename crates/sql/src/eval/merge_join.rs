@@ -26,10 +26,9 @@ struct Input<'a> {
 
 impl<'a> Input<'a> {
     async fn add(&mut self, m: &mut Machine<'a>, null_key: u8, number: Option<i64>) -> Result<()> {
-        let key = match join::key(m, &self.keys).await? {
-            Some(key) => [vec![NOT_NULL], key].concat(),
-            None => vec![null_key],
-        };
+        let mut key = Vec::new();
+        let has_key = join::read_key(m, &self.keys, &mut key).await?;
+        let key = if has_key { [vec![NOT_NULL], key].concat() } else { vec![null_key] };
         let values: Vec<Datum> =
             self.columns.iter().map(|column| m.get(*column).clone()).chain(number.map(Datum::Int8)).collect();
         self.sorter.push(m, key, values).await

@@ -10,13 +10,13 @@
 use super::backend::{Restriction, ScanRequest};
 use super::buffer::{self, Usage, ValueSet};
 use super::cursor::{Cursor, Operator};
+use super::key_table::KeyTable;
 use super::machine::Machine;
 use crate::algebra::{Bound, BoundKind, ColumnId, Expr, ExprKind, Order, Scan};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result};
 use std::cmp::Ordering;
-use std::collections::HashMap;
 use std::iter::Flatten;
 use std::ops::Range;
 use std::sync::Arc;
@@ -145,7 +145,7 @@ pub(super) struct TemporaryIndex {
     /// The numbers of the rows, by group.
     rows: Vec<usize>,
     /// The number of the group for each key.
-    groups: HashMap<Vec<u8>, usize>,
+    groups: KeyTable,
     /// The part of `rows` for each group.
     extents: Vec<Range<usize>>,
     usage: Usage,
@@ -176,7 +176,7 @@ impl TemporaryIndex {
             width: scan.read.len(),
             values: Vec::new(),
             rows: Vec::new(),
-            groups: HashMap::new(),
+            groups: KeyTable::default(),
             extents: Vec::new(),
             usage: m.usage(),
         };
@@ -227,11 +227,9 @@ impl TemporaryIndex {
             row[equality.position].append_key(key)?;
         }
         let mut bytes = ROW_BYTES + row.iter().map(Datum::memory_size).sum::<usize>();
-        let next_group = self.groups.len();
-        let group = self.groups.get(key.as_slice()).copied().unwrap_or(next_group);
-        if group == next_group {
+        let (group, is_new) = self.groups.insert(key);
+        if is_new {
             bytes += GROUP_BYTES + key.len();
-            self.groups.insert(key.clone(), group);
         }
         row_groups.push(group);
         self.values.extend(row);
@@ -338,7 +336,7 @@ impl TemporaryIndex {
         for value in values {
             key.truncate(prefix);
             value.append_key(&mut key).ok()?;
-            extents.extend(self.groups.get(&key).map(|group| self.extents[*group].clone()));
+            extents.extend(self.groups.find(&key).map(|group| self.extents[group].clone()));
         }
         // A list can repeat a value.
         extents.sort_unstable_by_key(|extent| extent.start);
