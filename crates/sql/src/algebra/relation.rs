@@ -330,13 +330,24 @@ impl Relation {
     /// Returns the output columns in order.
     pub fn columns(&self) -> Vec<ColumnId> {
         let mut columns = Vec::new();
-        self.append_columns(&mut columns);
+        self.append_columns(&mut columns, false);
         columns
     }
 
-    fn append_columns(&self, out: &mut Vec<ColumnId>) {
+    /// Returns the output columns without those that a scan leaves NULL, for an operator that stores rows.
+    pub(crate) fn written_columns(&self) -> Vec<ColumnId> {
+        let mut columns = Vec::new();
+        self.append_columns(&mut columns, true);
+        columns
+    }
+
+    fn append_columns(&self, out: &mut Vec<ColumnId>, skips_unread: bool) {
         crate::stack::grow(|| match self {
             Relation::Unit => {}
+            Relation::Scan(scan) if skips_unread => {
+                out.extend(scan.read.iter().map(|index| scan.columns[*index]));
+                out.extend(scan.identifies_rows.then_some(scan.row_id));
+            }
             Relation::Scan(scan) => out.extend(scan.columns.iter().chain([&scan.row_id])),
             Relation::Values { columns, .. }
             | Relation::Project(_, columns)
@@ -351,23 +362,23 @@ impl Relation {
             | Relation::Sort(input, _)
             | Relation::Limit(input, _)
             | Relation::Lock(input, _)
-            | Relation::With(input, _) => input.append_columns(out),
+            | Relation::With(input, _) => input.append_columns(out, skips_unread),
             Relation::Map(input, columns) => {
-                input.append_columns(out);
+                input.append_columns(out, skips_unread);
                 out.extend(columns.iter().map(|(column, _)| column));
             }
             Relation::Window(input, window) => {
-                input.append_columns(out);
+                input.append_columns(out, skips_unread);
                 out.extend(window.calls.iter().map(|(column, _)| column));
             }
             Relation::Modify(input, modify) => {
-                input.append_columns(out);
+                input.append_columns(out, skips_unread);
                 out.extend(modify.new_row.iter().chain(&modify.xmax).chain(&modify.applied));
                 out.extend(modify.applied.and(modify.conflicting_row()).unwrap_or_default());
             }
             Relation::Join(join) => {
-                join.left.append_columns(out);
-                join.right.append_columns(out);
+                join.left.append_columns(out, skips_unread);
+                join.right.append_columns(out, skips_unread);
             }
             Relation::Aggregate(_, aggregate) => {
                 out.extend(aggregate.keys.iter().map(|(column, _)| column));

@@ -39,7 +39,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
     let batch =
         if keeps_order && table.is_none() && hints.expected_rows.is_none() { Batch::new(m, join) } else { None };
     let left = operators::open(m, &join.left, if keeps_order { hints.approximate() } else { Hints::default() }).await?;
-    let (sorted_keys, columns) = (left.sorted_keys, join.right.columns());
+    let (sorted_keys, columns) = (left.sorted_keys, join.right.written_columns());
     let scan = join.lookup.then(|| algebra::filtered_scan(&join.right)).flatten().map(|(scan, _)| scan);
     let (indexed, key) = match scan {
         Some(scan) => (Some(&*scan.table), None),
@@ -115,7 +115,7 @@ impl<'a> Batch<'a> {
         }
         let (values, keys) = equalities(join, &scan.columns);
         let key = (keys.first()?.as_column()?, *values.first()?);
-        Some(Batch { key: Some(key), columns: join.left.columns(), rows: VecDeque::new(), error: None })
+        Some(Batch { key: Some(key), columns: join.left.written_columns(), rows: VecDeque::new(), error: None })
     }
 
     /// Reads the next left rows, and returns the values to look up.

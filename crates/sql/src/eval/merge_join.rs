@@ -51,9 +51,9 @@ impl<'a> MergeJoin<'a> {
         rows: Vec<Vec<Datum>>,
         mut rest: Cursor<'a>,
     ) -> Result<MergeJoin<'a>> {
-        let columns = join.right.columns();
+        let columns = join.right.written_columns();
         let (left_keys, right_keys) = join::equalities(join, &columns);
-        let left = Input { keys: left_keys, columns: join.left.columns(), sorter: Sorter::new(m.usage()) };
+        let left = Input { keys: left_keys, columns: join.left.written_columns(), sorter: Sorter::new(m.usage()) };
         let mut right = Input { keys: right_keys, columns, sorter: Sorter::new(m.usage()) };
         // The last row leaves the registers as `rest` expects them.
         for row in rows {

@@ -31,7 +31,7 @@ pub(super) async fn open<'a>(
         input: cursor,
         keys,
         kept: hints.expected_rows.filter(|_| hints.is_exact).unwrap_or(usize::MAX),
-        columns: input.columns(),
+        columns: input.written_columns(),
         next_group: None,
         rows: Sorted::default(),
     };

@@ -25,7 +25,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, window: &
     for (_, call) in &window.calls {
         frames.push(Frames::new(m, &call.frame).await?);
     }
-    let (columns, mut sorter) = (input.columns(), Sorter::new(m.usage()));
+    let (columns, mut sorter) = (input.written_columns(), Sorter::new(m.usage()));
     let mut input = operators::open(m, input, Hints::default()).await?;
     while input.advance(m).await? {
         let (key, values) = read_row(m, window, &columns).await?;
