@@ -18,6 +18,7 @@ mod frame;
 mod frame_aggregate;
 mod identities;
 mod join;
+mod key_order;
 mod key_table;
 mod limit;
 mod lock;

@@ -62,8 +62,10 @@ impl<'a> Sort<'a> {
             first_key = Some(key.clone());
             sorter.push(m, key, row).await?;
         }
+        let mut key = Vec::with_capacity(self.keys.len() * buffer::INITIAL_KEY_BYTES);
         while self.input.advance(m).await? {
-            let (mut key, mut starts_group) = (Vec::with_capacity(buffer::INITIAL_KEY_BYTES), false);
+            key.clear();
+            let mut starts_group = false;
             for (nth, SortKey { expr, order }) in self.keys.iter().enumerate() {
                 buffer::append_sort_key(&evaluate(m, expr).await?, *order, &mut key)?;
                 starts_group |=
@@ -77,7 +79,7 @@ impl<'a> Sort<'a> {
             if self.presorted > 0 && first_key.is_none() {
                 first_key = Some(key.clone());
             }
-            sorter.push(m, key, row).await?;
+            sorter.push(m, key.clone(), row).await?;
         }
         self.rows = sorter.finish(m).await?;
         Ok(())

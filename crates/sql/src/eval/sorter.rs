@@ -5,6 +5,7 @@
 use super::backend::SpillFile;
 use super::buffer::Usage;
 use super::cursor::{Cursor, Operator};
+use super::key_order::{MIN_PACKED_KEYS, sorted_positions};
 use super::machine::Machine;
 use super::spill::{PAGE_BYTES, Page, PageWriter, memory_size};
 use crate::algebra::ColumnId;
@@ -66,7 +67,7 @@ impl Sorter {
     }
 
     fn sort(&mut self) {
-        self.rows.sort_by(|(a, _), (b, _)| a.cmp(b));
+        sort(&mut self.rows);
         self.rows.truncate(self.limit);
     }
 
@@ -109,6 +110,14 @@ impl Sorter {
     }
 }
 
+fn sort(rows: &mut Vec<KeyedRow>) {
+    if !(MIN_PACKED_KEYS..u32::MAX as usize).contains(&rows.len()) {
+        return rows.sort_by(|(a, _), (b, _)| a.cmp(b));
+    }
+    let positions = sorted_positions(&rows.iter().map(|(key, _)| key.as_slice()).collect::<Vec<_>>());
+    *rows = positions.into_iter().map(|position| std::mem::take(&mut rows[position as usize])).collect();
+}
+
 /// Returns the number of leading runs that one merge can read.
 fn fan_in(runs: &[Run]) -> usize {
     let mut bytes = 0;
@@ -131,7 +140,7 @@ pub(super) struct Sorted {
 impl Sorted {
     /// Sorts rows whose memory the caller counts.
     pub fn of(mut rows: Vec<KeyedRow>) -> Sorted {
-        rows.sort_by(|(a, _), (b, _)| a.cmp(b));
+        sort(&mut rows);
         Sorted { rows: rows.into_iter(), merge: None, _usage: None }
     }
 
