@@ -6,8 +6,7 @@ use crate::algebra::Order;
 use crate::types::{Datum, Extended, Jsonb};
 use atoll_model::memory::Reservation;
 use atoll_model::{Error, ErrorKind, Result};
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -128,27 +127,6 @@ fn address_if_large(value: &Datum) -> Option<usize> {
     (value.size() >= MIN_SHARED_BYTES).then_some(address)
 }
 
-/// The keys of the rows that have been seen.
-pub(super) struct KeySet {
-    /// A map, because its entries let a key be hashed only once.
-    keys: HashMap<Vec<u8>, ()>,
-    usage: Usage,
-}
-
-impl KeySet {
-    pub fn new(usage: Usage) -> Self {
-        KeySet { keys: HashMap::new(), usage }
-    }
-
-    /// Adds a key. Returns true if it is new.
-    pub fn insert(&mut self, key: Vec<u8>) -> Result<bool> {
-        let Entry::Vacant(entry) = self.keys.entry(key) else { return Ok(false) };
-        self.usage.add(entry.key(), &[])?;
-        entry.insert(());
-        Ok(true)
-    }
-}
-
 /// Returns bytes that are equal for equal lists of values, where NULL equals NULL.
 pub(super) fn key<'v>(values: impl IntoIterator<Item = &'v Datum>) -> Result<Vec<u8>> {
     let mut key = Vec::with_capacity(INITIAL_KEY_BYTES);
@@ -169,7 +147,7 @@ pub(super) fn append_sort_key(value: &Datum, order: Order, key: &mut Vec<u8>) ->
     Ok(())
 }
 
-/// The right side of IN.
+/// The list on the right side of IN.
 pub(super) struct ValueSet {
     keys: KeyTable,
     has_null: bool,
@@ -184,7 +162,7 @@ impl ValueSet {
         Ok(ValueSet { keys, has_null: values.iter().any(Datum::is_null) })
     }
 
-    pub fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.keys.len() == 0 && !self.has_null
     }
 

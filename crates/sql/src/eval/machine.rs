@@ -6,6 +6,7 @@ use super::join::HashedInput;
 use super::rescan::Rescan;
 use super::scan::ScanKey;
 use super::spool::Spool;
+use super::subquery::Members;
 use crate::algebra::{Bound, ColumnId, CommonTableId};
 use crate::functions::Environment;
 use crate::types::Datum;
@@ -36,7 +37,9 @@ pub(super) struct Machine<'a> {
     /// The results of the uncorrelated subqueries that do not compare their rows with anything, and of the constant
     /// calls of routines, by their address.
     pub results: BTreeMap<usize, Datum>,
-    /// The right sides of IN, by their address. `None` marks one that must be evaluated for each row.
+    /// The values of the IN subqueries, by their address.
+    pub members: BTreeMap<usize, Members>,
+    /// The lists of IN, by their address. `None` marks one that must be evaluated for each row.
     pub value_sets: BTreeMap<usize, Option<ValueSet>>,
     /// The bounds of each scan that has been opened, and the number of its runs.
     pub scans: BTreeMap<ScanKey, (Arc<[Bound<'a>]>, u64)>,
@@ -69,6 +72,7 @@ impl<'a> Machine<'a> {
             subqueries: BTreeMap::new(),
             results: BTreeMap::new(),
             value_sets: BTreeMap::new(),
+            members: BTreeMap::new(),
             changed: HashSet::new(),
             scans: BTreeMap::new(),
             rescans: BTreeMap::new(),

@@ -19,6 +19,7 @@ mod frame_aggregate;
 mod identities;
 mod join;
 mod key_order;
+mod key_set;
 mod key_table;
 mod limit;
 mod lock;

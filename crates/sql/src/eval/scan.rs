@@ -28,7 +28,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
     let (bounds, number) = (bounds.clone(), *runs);
     for bound in bounds.iter() {
         let restriction = match &bound.kind {
-            BoundKind::InSubquery(subquery, value) => Some(one_of(subquery::values(m, subquery, value).await?)),
+            BoundKind::InSubquery(subquery, value) => Box::pin(subquery::values(m, subquery, value)).await?.map(one_of),
             kind if kind.values().iter().any(|value| value.may_wait()) => {
                 let mut values = Vec::new();
                 for value in kind.values() {

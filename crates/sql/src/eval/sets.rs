@@ -1,7 +1,7 @@
 //! Set operations and recursive unions. Rows are compared as in GROUP BY, so NULL equals NULL.
 
-use super::buffer::KeySet;
 use super::cursor::{Cursor, Operator, Step};
+use super::key_set::KeySet;
 use super::machine::Machine;
 use super::matcher::{Matcher, Rule};
 use super::operators::{self, Hints};
@@ -51,11 +51,16 @@ impl<'a> Operator<'a> for Iterations<'a> {
         let (recursion, columns) = (self.recursion, self.recursion.columns.as_slice());
         loop {
             while self.iteration.advance(m).await? {
-                if !recursion.distinct || self.seen.insert(m.key(columns)?)? {
-                    let row = m.row(columns);
-                    self.produced.push(m, row).await?;
-                    return Ok(true);
+                if recursion.distinct {
+                    let key = m.key(columns)?;
+                    if self.seen.contains(&key).await? {
+                        continue;
+                    }
+                    self.seen.insert(m, &key).await?;
                 }
+                let row = m.row(columns);
+                self.produced.push(m, row).await?;
+                return Ok(true);
             }
             if self.produced.is_empty() {
                 return Ok(false);

@@ -197,7 +197,7 @@ impl<'a> Operator<'a> for SortedRows {
     }
 }
 
-struct Merge {
+pub(super) struct Merge {
     readers: Vec<RunReader>,
     /// The key of each reader's current row, and the reader's index. Earlier runs thus win ties.
     heap: BinaryHeap<Reverse<(Vec<u8>, usize)>>,
@@ -211,7 +211,7 @@ struct RunReader {
 }
 
 impl Merge {
-    async fn new(runs: Vec<Run>) -> Result<Merge> {
+    pub async fn new(runs: Vec<Run>) -> Result<Merge> {
         let mut merge = Merge { readers: Vec::new(), heap: BinaryHeap::new() };
         for (index, run) in runs.into_iter().enumerate() {
             merge.readers.push(RunReader { pages: run.into_iter(), rows: Vec::new().into_iter(), values: Vec::new() });
@@ -234,7 +234,7 @@ impl Merge {
         Ok(())
     }
 
-    async fn next(&mut self) -> Result<Option<KeyedRow>> {
+    pub async fn next(&mut self) -> Result<Option<KeyedRow>> {
         let Some(Reverse((key, index))) = self.heap.pop() else { return Ok(None) };
         let values = std::mem::take(&mut self.readers[index].values);
         self.advance(index).await?;

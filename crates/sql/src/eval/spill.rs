@@ -23,6 +23,8 @@ pub(super) struct Page {
     dictionary: Dictionary,
     /// The number of rows that its writer has written before it.
     pub first_row: usize,
+    /// The first eight bytes of the first key, or 0 if that is shorter.
+    pub first_prefix: u64,
     /// The size of the rows in memory.
     pub memory: usize,
 }
@@ -44,17 +46,22 @@ pub(super) struct PageWriter {
     /// The rows for the next page.
     pub pending: Vec<KeyedRow>,
     pending_bytes: usize,
+    page_bytes: usize,
 }
 
 impl PageWriter {
     pub fn new(file: Arc<dyn SpillFile>) -> Self {
-        PageWriter { file, pages: Vec::new(), written_rows: 0, pending: Vec::new(), pending_bytes: 0 }
+        PageWriter::with_page_size(file, PAGE_BYTES)
+    }
+
+    pub fn with_page_size(file: Arc<dyn SpillFile>, page_bytes: usize) -> Self {
+        PageWriter { file, pages: Vec::new(), written_rows: 0, pending: Vec::new(), pending_bytes: 0, page_bytes }
     }
 
     pub async fn push(&mut self, m: &mut Machine<'_>, row: KeyedRow) -> Result<()> {
         self.pending_bytes += memory_size(&row);
         self.pending.push(row);
-        if self.pending_bytes >= PAGE_BYTES { self.flush(m).await } else { Ok(()) }
+        if self.pending_bytes >= self.page_bytes { self.flush(m).await } else { Ok(()) }
     }
 
     pub async fn finish(mut self, m: &mut Machine<'_>) -> Result<Vec<Page>> {
@@ -70,7 +77,9 @@ impl PageWriter {
         let (length, first_row) = (bytes.len(), self.written_rows);
         let offset = self.file.append(bytes).await?;
         let memory = std::mem::take(&mut self.pending_bytes);
-        self.pages.push(Page { file: Arc::clone(&self.file), offset, length, dictionary, first_row, memory });
+        let (file, first_prefix) =
+            (Arc::clone(&self.file), self.pending[0].0.first_chunk().copied().map_or(0, u64::from_be_bytes));
+        self.pages.push(Page { file, offset, length, dictionary, first_row, first_prefix, memory });
         self.written_rows += self.pending.len();
         self.pending.clear();
         Ok(())

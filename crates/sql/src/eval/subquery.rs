@@ -2,9 +2,10 @@
 //!
 //! Invariant: the rows of an uncorrelated subquery are computed at most once in a statement.
 
-use super::buffer::ValueSet;
+use super::buffer;
 use super::cursor::Cursor;
 use super::expression;
+use super::key_set::KeySet;
 use super::machine::Machine;
 use super::operators::{self, Hints};
 use super::scalar::{self, Connective};
@@ -26,7 +27,7 @@ pub(super) async fn evaluate<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, ty
         SubqueryKind::Any | SubqueryKind::All => return quantified(m, subquery).await,
         SubqueryKind::Single => single(m, subquery).await?,
         SubqueryKind::Array => {
-            let (parts, nested) = (values(m, subquery, &subquery.value).await?, subquery.value.ty.id == ty.id);
+            let (parts, nested) = (elements(m, subquery).await?, subquery.value.ty.id == ty.id);
             if nested {
                 parts.iter().try_for_each(check_subarray)?;
             }
@@ -39,14 +40,63 @@ pub(super) async fn evaluate<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, ty
     Ok(result)
 }
 
-/// Evaluates `value` for each row of the subquery.
-pub(super) async fn values<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, value: &'a Expr) -> Result<Vec<Datum>> {
+async fn elements<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Vec<Datum>> {
     let (mut rows, mut values, mut usage) = (open(m, subquery), Vec::new(), m.usage());
     while rows.advance(m).await? {
-        values.push(expression::evaluate(m, value).await?);
+        values.push(expression::evaluate(m, &subquery.value).await?);
         usage.add(&[], &values[values.len() - 1..])?;
     }
     Ok(values)
+}
+
+/// Evaluates `value` for each row of the subquery. Returns `None` if the results do not fit in memory.
+pub(super) async fn values<'a>(
+    m: &mut Machine<'a>,
+    subquery: &'a Subquery,
+    value: &'a Expr,
+) -> Result<Option<Vec<Datum>>> {
+    let (mut rows, mut values, mut usage) = (open(m, subquery), Vec::new(), m.usage());
+    while rows.advance(m).await? {
+        values.push(expression::evaluate(m, value).await?);
+        let counted = usage.add(&[], &values[values.len() - 1..]);
+        if m.must_spill(&usage, counted)? {
+            return Ok(None);
+        }
+    }
+    Ok(Some(values))
+}
+
+/// The values of an uncorrelated IN subquery.
+pub(super) struct Members {
+    keys: KeySet,
+    has_null: bool,
+}
+
+impl Members {
+    async fn read<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, value: &'a Expr) -> Result<Members> {
+        let (mut rows, mut keys, mut has_null) = (open(m, subquery), KeySet::new(m.usage()), false);
+        while rows.advance(m).await? {
+            match expression::evaluate(m, value).await? {
+                Datum::Null => has_null = true,
+                value => keys.insert(m, &buffer::key([&value])?).await?,
+            }
+        }
+        keys.compact(m).await?;
+        Ok(Members { keys, has_null })
+    }
+
+    fn is_empty(&self) -> bool {
+        self.keys.is_empty() && !self.has_null
+    }
+
+    /// Returns the result of `value IN (…)`, if the subquery has rows.
+    async fn test(&self, value: &Datum) -> Result<Datum> {
+        if value.is_null() {
+            return Ok(Datum::Null);
+        }
+        let is_member = self.keys.contains(&buffer::key([value])?).await?;
+        Ok((is_member || !self.has_null).then_some(is_member).into())
+    }
 }
 
 async fn single<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Datum> {
@@ -64,13 +114,15 @@ async fn single<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Datum
 async fn quantified<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Datum> {
     if let Some((outer, inner)) = subquery.as_membership() {
         let address = std::ptr::from_ref(subquery).addr();
-        if !m.value_sets.contains_key(&address) {
-            let set = ValueSet::new(&values(m, subquery, inner).await?)?;
-            m.value_sets.insert(address, Some(set));
+        if !m.members.contains_key(&address) {
+            let members = Box::pin(Members::read(m, subquery, inner)).await?;
+            m.members.insert(address, members);
         }
-        let is_empty = m.value_sets[&address].as_ref().is_none_or(ValueSet::is_empty);
-        let value = if is_empty { Datum::Null } else { expression::evaluate(m, outer).await? };
-        return m.value_sets[&address].as_ref().map_or(Ok(Datum::Null), |set| set.test(&value));
+        if m.members[&address].is_empty() {
+            return Ok(Datum::Bool(false));
+        }
+        let value = expression::evaluate(m, outer).await?;
+        return m.members[&address].test(&value).await;
     }
     let (mut rows, mut result) = (open(m, subquery), Connective::new(subquery.kind == SubqueryKind::Any));
     while rows.advance(m).await? && !result.is_decided_by(&expression::evaluate(m, &subquery.value).await?) {}
