@@ -11,11 +11,10 @@ use super::cursor::{Cursor, Operator};
 use super::expression::{allows, evaluate, evaluate_all};
 use super::key_table::KeyTable;
 use super::machine::Machine;
-
 use super::routine::DefinedAggregate;
-use super::scalar;
 use super::sorter::{Sorted, Sorter};
-use crate::algebra::{Aggregate, AggregateCall, ArgumentOrder, Expr, FunctionCall, Order};
+use super::{percentile, scalar};
+use crate::algebra::{Aggregate, AggregateCall, AggregateSteps, ArgumentOrder, Expr, FunctionCall, Order};
 use crate::catalog::FunctionKind;
 use crate::functions::{Accumulator, Implementation};
 use crate::types::{Datum, Type};
@@ -222,7 +221,7 @@ impl Group {
         for ((state, (_, call)), values) in self.states.iter_mut().zip(&aggregate.calls).zip(&row.calls) {
             match (state, values) {
                 (_, None) => {}
-                (State::Running(running), Some(values)) => running.add(m, &call.call, values, &call.ty)?,
+                (State::Running(running), Some(values)) => running.add_built_in(m, &call.call, values, &call.ty)?,
                 (State::Collecting(collected), Some(values)) => {
                     collected.push(values.clone());
                     let counted = usage.add(&[], values);
@@ -356,11 +355,25 @@ impl Running {
         }
     }
 
-    pub fn add(&mut self, m: &Machine<'_>, call: &FunctionCall, arguments: &[Datum], ty: &Type) -> Result<()> {
+    #[inline]
+    pub async fn add(
+        &mut self,
+        m: &mut Machine<'_>,
+        call: &FunctionCall,
+        arguments: &[Datum],
+        ty: &Type,
+    ) -> Result<()> {
+        match self {
+            Running::BuiltIn { .. } => self.add_built_in(m, call, arguments, ty),
+            Running::Defined(defined) => Box::pin(defined.add(m, steps_of(call)?, arguments)).await,
+        }
+    }
+
+    fn add_built_in(&mut self, m: &Machine<'_>, call: &FunctionCall, arguments: &[Datum], ty: &Type) -> Result<()> {
         match self {
             Running::BuiltIn { accepts_nulls: false, .. } if arguments.iter().any(Datum::is_null) => {}
             Running::BuiltIn { accumulator, .. } => accumulator.add(&scalar::invocation(m, call, arguments, ty))?,
-            Running::Defined(defined) => defined.queued.push(arguments.to_vec()),
+            Running::Defined(_) => return Err(Error::internal("a user-defined aggregate may have to wait")),
         }
         Ok(())
     }
@@ -387,12 +400,18 @@ impl Running {
         direct: &[Datum],
         ty: &Type,
     ) -> Result<Datum> {
-        match (self, call.routine.as_ref().and_then(|call| call.steps.as_ref())) {
-            (Running::BuiltIn { accumulator, .. }, _) => accumulator.finish(&scalar::invocation(m, call, direct, ty)),
-            (Running::Defined(defined), Some(steps)) => Box::pin(defined.finish(m, steps)).await,
-            (Running::Defined(_), None) => Err(Error::internal("an aggregate has no transition function")),
+        match self {
+            Running::BuiltIn { accumulator, .. } => accumulator.finish(&scalar::invocation(m, call, direct, ty)),
+            Running::Defined(defined) => Box::pin(defined.finish(m, steps_of(call)?)).await,
         }
     }
+}
+
+fn steps_of(call: &FunctionCall) -> Result<&AggregateSteps> {
+    let Some(steps) = call.routine.as_ref().and_then(|call| call.steps.as_ref()) else {
+        return Err(Error::internal("an aggregate has no transition function"));
+    };
+    Ok(steps)
 }
 
 enum State {
@@ -427,9 +446,9 @@ async fn aggregate_sorted(
         let own = [prefix.to_vec(), sort_key(call, direct)?].concat();
         return hypothetical(m, call.call.function.name, rows, prefix, own).await;
     }
-    // These aggregates keep their rows until the end.
-    let keeps_rows = call.call.routine.is_some() || matches!(call.call.function.kind, FunctionKind::OrderedSet { .. });
-    let mut usage = (keeps_rows && rows.is_spilled()).then(|| m.usage());
+    if rows.is_spilled() && percentile::applies_to(call) {
+        return Box::pin(percentile::compute(m, call, direct, rows, prefix)).await;
+    }
     let (mut running, mut previous) = (Running::new(&call.call)?, None::<Vec<u8>>);
     while let Some((key, row)) = rows.next_if(m, |row| row.0.starts_with(prefix)).await? {
         if call.distinct && previous.as_ref() == Some(&key) {
@@ -437,10 +456,7 @@ async fn aggregate_sorted(
         }
         previous = Some(key);
         let arguments = &row[..call.call.arguments.len()];
-        if let Some(usage) = &mut usage {
-            usage.add(&[], arguments)?;
-        }
-        running.add(m, &call.call, arguments, &call.ty)?;
+        running.add(m, &call.call, arguments, &call.ty).await?;
     }
     running.finish(m, &call.call, direct, &call.ty).await
 }

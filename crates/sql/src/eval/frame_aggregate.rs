@@ -61,7 +61,7 @@ impl Input<'_> {
         for row in rows {
             m.step().await?;
             if let Some(arguments) = self.arguments.of(row) {
-                state.add(m, &self.call.call, arguments, &self.call.ty)?;
+                state.add(m, &self.call.call, arguments, &self.call.ty).await?;
             }
         }
         Ok(())

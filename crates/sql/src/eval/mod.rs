@@ -29,6 +29,7 @@ mod measure;
 mod merge_join;
 mod modify;
 mod operators;
+mod percentile;
 mod preview;
 mod program;
 mod rescan;

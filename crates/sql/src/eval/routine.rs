@@ -36,29 +36,31 @@ pub(super) async fn scalar<'a>(
     Ok(result)
 }
 
-/// The state of a user-defined aggregate. A transition may wait, so rows are queued until a result is requested.
+/// The state of a user-defined aggregate.
 #[derive(Default)]
 pub(super) struct DefinedAggregate {
     /// `None` before the first transition.
     state: Option<Datum>,
-    pub queued: Vec<Vec<Datum>>,
 }
 
 impl DefinedAggregate {
-    /// Returns the result for the rows so far.
-    pub async fn finish(&mut self, m: &mut Machine<'_>, steps: &AggregateSteps) -> Result<Datum> {
-        for mut row in std::mem::take(&mut self.queued) {
-            m.step().await?;
-            if steps.strict && row.iter().any(Datum::is_null) {
-                continue;
-            }
-            if steps.strict && self.state.is_none() && steps.initial.is_null() {
-                self.state = row.into_iter().next();
-                continue;
-            }
-            row.insert(0, self.state.take().unwrap_or_else(|| steps.initial.clone()));
-            self.state = Some(apply(m, &steps.transition, &row).await?);
+    pub async fn add(&mut self, m: &mut Machine<'_>, steps: &AggregateSteps, arguments: &[Datum]) -> Result<()> {
+        m.step().await?;
+        if steps.strict && arguments.iter().any(Datum::is_null) {
+            return Ok(());
         }
+        if steps.strict && self.state.is_none() && steps.initial.is_null() {
+            self.state = arguments.first().cloned();
+            return Ok(());
+        }
+        let mut row = vec![self.state.take().unwrap_or_else(|| steps.initial.clone())];
+        row.extend_from_slice(arguments);
+        self.state = Some(apply(m, &steps.transition, &row).await?);
+        Ok(())
+    }
+
+    /// Returns the result for the rows so far.
+    pub async fn finish(&self, m: &mut Machine<'_>, steps: &AggregateSteps) -> Result<Datum> {
         apply(m, &steps.finish, std::slice::from_ref(self.state.as_ref().unwrap_or(&steps.initial))).await
     }
 }

@@ -6,13 +6,17 @@ use super::buffer::Usage;
 use super::cursor::{Cursor, Operator};
 use super::machine::Machine;
 use super::operators::{self, Hints};
-use super::spill::{Page, PageWriter};
+use super::spill::{PAGE_BYTES, PageWriter};
 use crate::algebra::{ColumnId, Relation};
 use crate::types::{Datum, KeyedRow};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
 use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::sync::Arc;
+
+/// The number of places in a list from which rows are usually read in turn.
+const DEFAULT_READERS: usize = 8;
 
 /// A list of rows that can grow beyond memory.
 pub(super) struct RowBuffer {
@@ -20,19 +24,32 @@ pub(super) struct RowBuffer {
     usage: Usage,
     /// The rows after those that fit in memory.
     overflow: Option<Box<PageWriter>>,
-}
-
-/// The spilled rows that a reader has loaded last.
-#[derive(Default)]
-struct LoadedPage {
-    /// The index of the first row among the spilled ones.
-    first_row: usize,
-    rows: Vec<KeyedRow>,
+    /// The pages that were read last, with their indexes.
+    loaded: VecDeque<(usize, Vec<KeyedRow>)>,
+    max_loaded_bytes: usize,
 }
 
 impl RowBuffer {
     pub fn new(usage: Usage) -> Self {
-        RowBuffer { rows: Vec::new(), usage, overflow: None }
+        RowBuffer::with_readers(usage, DEFAULT_READERS)
+    }
+
+    /// Creates a list that keeps a page in memory for this many readers.
+    pub fn with_readers(usage: Usage, readers: usize) -> Self {
+        let max_loaded_bytes = readers * PAGE_BYTES;
+        RowBuffer { rows: Vec::new(), usage, overflow: None, loaded: VecDeque::new(), max_loaded_bytes }
+    }
+
+    pub fn clear(&mut self) {
+        self.rows.clear();
+        self.usage.clear();
+        self.loaded.clear();
+        self.overflow = None;
+    }
+
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.rows.len() + self.overflow.as_ref().map_or(0, |writer| writer.written_rows + writer.pending.len())
     }
 
     pub fn is_empty(&self) -> bool {
@@ -51,24 +68,42 @@ impl RowBuffer {
         Ok(())
     }
 
-    /// Returns a row, unless it does not exist or is in a page other than `page`.
-    fn get<'r>(&'r self, index: usize, page: &'r LoadedPage) -> Option<&'r [Datum]> {
+    /// Returns a row, which must exist.
+    #[inline]
+    pub async fn read(&mut self, index: usize) -> Result<&[Datum]> {
+        if index < self.rows.len() {
+            return Ok(self.rows[index].as_slice());
+        }
+        if self.get(index).is_none() {
+            Box::pin(self.load_page(index)).await?;
+        }
+        self.get(index).ok_or_else(|| Error::internal("a buffered row does not exist"))
+    }
+
+    /// Returns a row if it is in memory.
+    fn get(&self, index: usize) -> Option<&[Datum]> {
         if let Some(row) = self.rows.get(index) {
             return Some(row.as_slice());
         }
         let (index, writer) = (index - self.rows.len(), self.overflow.as_ref()?);
+        let mut loaded = self.loaded.iter().rev();
         let (_, row) = match index.checked_sub(writer.written_rows) {
             Some(index) => writer.pending.get(index)?,
-            None => page.rows.get(index.checked_sub(page.first_row)?)?,
+            None => loaded.find_map(|(page, rows)| rows.get(index.checked_sub(writer.pages[*page].first_row)?))?,
         };
         Some(row.as_slice())
     }
 
-    /// Returns the page that has a row, if the row has been written to one.
-    fn page_of(&self, index: usize) -> Option<&Page> {
-        let (index, writer) = (index.checked_sub(self.rows.len())?, self.overflow.as_ref()?);
-        let count = writer.pages.partition_point(|page| page.first_row <= index);
-        writer.pages[..count].last().filter(|_| index < writer.written_rows)
+    async fn load_page(&mut self, index: usize) -> Result<()> {
+        let Some(writer) = &self.overflow else { return Ok(()) };
+        let (pages, index) = (&writer.pages, index - self.rows.len());
+        while self.loaded.iter().map(|(page, _)| pages[*page].memory).sum::<usize>() > self.max_loaded_bytes {
+            self.loaded.pop_front();
+        }
+        if let Some(page) = pages.partition_point(|page| page.first_row <= index).checked_sub(1) {
+            self.loaded.push_back((page, pages[page].load().await?));
+        }
+        Ok(())
     }
 }
 
@@ -98,16 +133,16 @@ impl<'a> Spool<'a> {
 
     /// Returns a cursor that writes the rows to `columns`.
     pub fn read(self, columns: Vec<ColumnId>) -> Cursor<'a> {
-        Cursor::new(Reader { spool: self, columns, next: 0, page: LoadedPage::default() })
+        Cursor::new(Reader { spool: self, columns, next: 0 })
     }
 }
 
 impl<'a> State<'a> {
     /// Loads the page of a row that [`RowBuffer::get`] lacks, or else computes the row. Returns false if there is none.
-    async fn fetch(&mut self, m: &mut Machine<'a>, index: usize, loaded: &mut LoadedPage) -> Result<bool> {
-        if let Some(page) = self.rows.page_of(index) {
+    async fn fetch(&mut self, m: &mut Machine<'a>, index: usize) -> Result<bool> {
+        if index < self.rows.len() {
             m.environment.check_interrupt()?;
-            *loaded = LoadedPage { first_row: page.first_row, rows: Box::pin(page.load()).await? };
+            self.rows.read(index).await?;
             return Ok(true);
         }
         if !self.source.advance(m).await? {
@@ -122,7 +157,6 @@ struct Reader<'a> {
     spool: Spool<'a>,
     columns: Vec<ColumnId>,
     next: usize,
-    page: LoadedPage,
 }
 
 #[dyn_async]
@@ -130,7 +164,7 @@ impl<'a> Operator<'a> for Reader<'a> {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         while self.try_next(m).is_none() {
             let mut state = self.spool.0.lock().take().ok_or_else(|| Error::internal("a common table reads itself"))?;
-            let found = state.fetch(m, self.next, &mut self.page).await;
+            let found = state.fetch(m, self.next).await;
             *self.spool.0.lock() = Some(state);
             if !found? {
                 return Ok(false);
@@ -141,7 +175,7 @@ impl<'a> Operator<'a> for Reader<'a> {
 
     fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
         let state = self.spool.0.lock();
-        m.set_row(&self.columns, state.as_ref()?.rows.get(self.next, &self.page)?);
+        m.set_row(&self.columns, state.as_ref()?.rows.get(self.next)?);
         self.next += 1;
         Some(true)
     }
