@@ -14,7 +14,7 @@ use super::machine::Machine;
 use super::routine::DefinedAggregate;
 use super::sorter::{Sorted, Sorter};
 use super::{percentile, scalar};
-use crate::algebra::{Aggregate, AggregateCall, AggregateSteps, ArgumentOrder, Expr, FunctionCall, Order};
+use crate::algebra::{Aggregate, AggregateCall, AggregateSteps, ArgumentOrder, FunctionCall, Order};
 use crate::catalog::FunctionKind;
 use crate::functions::{Accumulator, Implementation};
 use crate::types::{Datum, Type};
@@ -328,14 +328,6 @@ async fn read_groups<'a>(
 fn count_group(usage: &mut Usage, row: &InputRow) -> Result<()> {
     usage.add(&[], &row.keys)?;
     row.calls.iter().try_for_each(|values| usage.add(&[], values.as_deref().unwrap_or_default()))
-}
-
-pub(super) async fn filtered_arguments<'a>(
-    m: &mut Machine<'a>,
-    call: &'a FunctionCall,
-    filter: Option<&'a Expr>,
-) -> Result<Option<Vec<Datum>>> {
-    if allows(m, filter).await? { evaluate_all(m, &call.arguments).await.map(Some) } else { Ok(None) }
 }
 
 /// An aggregate that receives its rows one at a time.

@@ -4,6 +4,7 @@
 
 use super::expression::evaluate;
 use super::machine::Machine;
+use super::spool::RowBuffer;
 use crate::algebra::{Frame, FrameBound, FrameExclusion, FrameOffset, FrameUnit, Order};
 use crate::catalog::TypeId;
 use crate::functions::{self, Call, Implementation};
@@ -11,62 +12,87 @@ use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result};
 use std::ops::Range;
 
-/// The order of the rows in one partition.
-#[derive(Default)]
+/// The rows of one partition, and the position of the current row among them.
 pub(super) struct Partition {
-    /// For each row, the index of its peer group: the rows with the same sort keys.
-    pub group_of: Vec<usize>,
-    /// The index of each group's first row, followed by the number of rows.
-    pub group_starts: Vec<usize>,
-    /// The value of the first sort key for each row, and its direction.
-    pub values: Vec<Datum>,
-    pub order: Order,
+    pub rows: RowBuffer,
+    /// The position of the first sort key's value in a row. The number of the row's peer group follows it.
+    sort_value: usize,
+    order: Order,
+    pub current: usize,
+    /// The rows with the same sort keys as the current one, and the number of that group, counted from 1.
+    pub peers: Range<usize>,
+    pub group: i64,
 }
 
 impl Partition {
-    pub fn len(&self) -> usize {
-        self.group_of.len()
+    pub fn new(rows: RowBuffer, sort_value: usize, order: Order) -> Self {
+        Partition { rows, sort_value, order, current: 0, peers: 0..0, group: 0 }
     }
 
-    pub fn peers(&self, row: usize) -> Range<usize> {
-        self.group_starts[self.group_of[row]]..self.group_starts[self.group_of[row] + 1]
+    pub fn clear(&mut self) {
+        self.rows.clear();
+        (self.current, self.peers, self.group) = (0, 0..0, 0);
+    }
+
+    /// Finds the peers of the current row, which is the first of its group.
+    pub async fn start_group(&mut self) -> Result<()> {
+        self.group += 1;
+        self.peers = self.current..self.find_group(self.current + 1, self.group + 1).await?;
+        Ok(())
+    }
+
+    /// Returns the first index from `row` on that is not in a group before `group`.
+    async fn find_group(&mut self, mut row: usize, group: i64) -> Result<usize> {
+        while row < self.rows.len() && self.rows.read(row).await?[self.sort_value + 1].get::<i64>()? < group {
+            row += 1;
+        }
+        Ok(row)
     }
 }
 
 /// One end of a frame.
-#[derive(Clone)]
 struct Edge<'a> {
     bound: &'a FrameBound<FrameOffset>,
     distance: Datum,
     /// For RANGE with an offset, the code that compares with it.
     in_range: Option<Implementation>,
     is_end: bool,
-    /// For RANGE with an offset, the result for the previous row.
+    /// The index of the frame's first row, or that after its last row.
     position: usize,
 }
 
-/// A frame with evaluated offsets. It serves one partition.
-#[derive(Clone)]
+/// A frame with evaluated offsets, which several calls can share.
 pub(super) struct Frames<'a> {
-    frame: &'a Frame<FrameOffset>,
+    pub frame: &'a Frame<FrameOffset>,
     start: Edge<'a>,
     end: Edge<'a>,
+    /// The row for which the edges have been moved.
+    row: Option<usize>,
 }
 
 impl<'a> Frames<'a> {
     pub async fn new(m: &mut Machine<'a>, frame: &'a Frame<FrameOffset>) -> Result<Self> {
-        Ok(Frames { frame, start: Edge::new(m, frame, false).await?, end: Edge::new(m, frame, true).await? })
+        Ok(Frames { frame, start: Edge::new(m, frame, false).await?, end: Edge::new(m, frame, true).await?, row: None })
     }
 
-    /// Returns the frame of `row`. An exclusion can split it into three parts.
-    pub fn of(&mut self, m: &Machine<'_>, partition: &Partition, row: usize) -> Result<[Range<usize>; 3]> {
-        let start = self.start.locate(m, self.frame.unit, partition, row)?;
-        let end = self.end.locate(m, self.frame.unit, partition, row)?.max(start);
+    /// Prepares for another partition.
+    pub fn reset(&mut self) {
+        (self.start.position, self.end.position, self.row) = (0, 0, None);
+    }
+
+    /// Returns the frame of the current row. An exclusion can split it into three parts.
+    pub async fn of(&mut self, m: &mut Machine<'_>, partition: &mut Partition) -> Result<[Range<usize>; 3]> {
+        let row = partition.current;
+        if self.row.replace(row) != Some(row) {
+            self.start.position = self.start.locate(m, self.frame.unit, partition).await?;
+            self.end.position = self.end.locate(m, self.frame.unit, partition).await?;
+        }
+        let (start, end) = (self.start.position, self.end.position.max(self.start.position));
         let (excluded, kept) = match self.frame.exclusion {
             FrameExclusion::NoOthers => return Ok([start..end, 0..0, 0..0]),
             FrameExclusion::CurrentRow => (row..row + 1, 0..0),
-            FrameExclusion::Group => (partition.peers(row), 0..0),
-            FrameExclusion::Ties => (partition.peers(row), row..row + 1),
+            FrameExclusion::Group => (partition.peers.clone(), 0..0),
+            FrameExclusion::Ties => (partition.peers.clone(), row..row + 1),
         };
         Ok([start..excluded.start, kept, excluded.end..end]
             .map(|part| part.start.clamp(start, end)..part.end.clamp(start, end)))
@@ -92,52 +118,60 @@ impl<'a> Edge<'a> {
         Ok(Edge { bound, distance, in_range, is_end, position: 0 })
     }
 
-    /// Returns the index of the frame's first row, or that after its last row.
-    fn locate(&mut self, m: &Machine<'_>, unit: FrameUnit, partition: &Partition, row: usize) -> Result<usize> {
+    /// Returns the position for the current row.
+    async fn locate(&self, m: &mut Machine<'_>, unit: FrameUnit, partition: &mut Partition) -> Result<usize> {
         let steps = match (self.bound, unit) {
             (FrameBound::UnboundedPreceding, _) => return Ok(0),
-            (FrameBound::UnboundedFollowing, _) => return Ok(partition.len()),
-            (FrameBound::CurrentRow, _) => 0,
+            (FrameBound::UnboundedFollowing, _) => return Ok(partition.rows.len()),
+            (FrameBound::CurrentRow, FrameUnit::Rows) => 0,
+            (FrameBound::CurrentRow, _) => return Ok(self.of_peers(partition)),
             (FrameBound::Preceding(offset) | FrameBound::Following(offset), FrameUnit::Range) => {
-                while self.position < partition.len() && self.is_after(m, offset, partition, row)? {
-                    self.position += 1;
-                }
-                return Ok(self.position);
+                return self.search(m, offset, partition).await;
             }
             (FrameBound::Preceding(_), _) => -self.distance.get::<i64>()?,
             (FrameBound::Following(_), _) => self.distance.get::<i64>()?,
         };
-        let moved = |from: usize, last: usize| {
-            (from as i64 + i64::from(self.is_end)).saturating_add(steps).clamp(0, last as i64) as usize
-        };
-        Ok(match unit {
-            FrameUnit::Rows => moved(row, partition.len()),
-            _ => partition.group_starts[moved(partition.group_of[row], partition.group_starts.len() - 1)],
-        })
+        let steps = steps.saturating_add(i64::from(self.is_end));
+        if unit == FrameUnit::Rows {
+            return Ok(steps.saturating_add(partition.current as i64).clamp(0, partition.rows.len() as i64) as usize);
+        }
+        partition.find_group(self.position, steps.saturating_add(partition.group)).await
     }
 
-    /// Returns true if this edge of the frame of `row` is after the row at `self.position`.
-    fn is_after(&self, m: &Machine<'_>, offset: &FrameOffset, partition: &Partition, row: usize) -> Result<bool> {
-        let (candidate, current) = (&partition.values[self.position], &partition.values[row]);
-        // NULL is at no finite distance from other values, so the offset does not matter.
-        if candidate.is_null() || current.is_null() {
-            let peers = partition.peers(row);
-            return Ok(self.position < if self.is_end { peers.end } else { peers.start });
-        }
+    fn of_peers(&self, partition: &Partition) -> usize {
+        if self.is_end { partition.peers.end } else { partition.peers.start }
+    }
+
+    /// Implements [`Edge::locate`] for RANGE with an offset.
+    async fn search(&self, m: &mut Machine<'_>, offset: &FrameOffset, partition: &mut Partition) -> Result<usize> {
         let Some(Implementation::Scalar(in_range)) = self.in_range else {
             return Err(Error::internal("a RANGE frame has no in_range function"));
         };
-        let descending = partition.order.descending;
+        let (descending, at) = (partition.order.descending, partition.sort_value);
         let (subtract, less) =
             (matches!(self.bound, FrameBound::Preceding(_)) != descending, self.is_end != descending);
-        let inside = in_range(&Call {
-            name: "in_range",
-            arguments: &[candidate.clone(), current.clone(), self.distance.clone(), subtract.into(), less.into()],
-            argument_types: offset.in_range.map_or(&[], |function| &function.arguments),
-            result_type: &TypeId::BOOL.into(),
-            variadic: false,
-            environment: m.environment,
-        })?;
-        Ok(inside.get::<bool>()? == self.is_end)
+        let current = partition.rows.read(partition.current).await?[at].clone();
+        let mut arguments = [Datum::Null, current, self.distance.clone(), subtract.into(), less.into()];
+        for position in self.position..partition.rows.len() {
+            arguments[0] = partition.rows.read(position).await?[at].clone();
+            // NULL is at no finite distance from other values, so the offset does not matter.
+            let precedes_edge = if arguments[0].is_null() || arguments[1].is_null() {
+                position < self.of_peers(partition)
+            } else {
+                let inside = in_range(&Call {
+                    name: "in_range",
+                    arguments: &arguments,
+                    argument_types: offset.in_range.map_or(&[], |function| &function.arguments),
+                    result_type: &TypeId::BOOL.into(),
+                    variadic: false,
+                    environment: m.environment,
+                })?;
+                inside.get::<bool>()? == self.is_end
+            };
+            if !precedes_edge {
+                return Ok(position);
+            }
+        }
+        Ok(partition.rows.len())
     }
 }

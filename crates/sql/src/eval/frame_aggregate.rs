@@ -6,62 +6,39 @@
 //! Invariant: states are merged in the order of their rows, so a result is that of adding the frame's rows one by one.
 
 use super::aggregate::Running;
-use super::buffer::Usage;
 use super::machine::Machine;
+use super::spool::RowBuffer;
 use crate::algebra::WindowCall;
 use crate::types::Datum;
 use atoll_model::Result;
 use std::ops::Range;
 
-/// The approximate size of a state that can be merged.
-const STATE_BYTES: usize = 160;
+/// The number of rows up to which adding them again costs less than merging states.
+const MAX_REREAD_ROWS: usize = 8;
+/// The number of rows that share a state in a [`Queue`] until the start of the frame reaches them.
+const BLOCK_ROWS: usize = 1024;
 
-/// The arguments of a call for the rows of one partition.
+/// Where the rows of a partition have the arguments of a call.
 pub(super) struct Arguments {
-    width: usize,
-    values: Vec<Datum>,
-    is_accepted: Vec<bool>,
-}
-
-impl Arguments {
-    pub fn new(width: usize, rows: usize) -> Self {
-        Arguments { width, values: Vec::with_capacity(width * rows), is_accepted: Vec::with_capacity(rows) }
-    }
-
-    /// Adds the arguments of the next row, which are `None` if the filter rejects it.
-    pub fn push(&mut self, values: Option<Vec<Datum>>) {
-        self.is_accepted.push(values.is_some());
-        self.values.extend(values.unwrap_or_default());
-        self.values.resize(self.width * self.is_accepted.len(), Datum::Null);
-    }
-
-    /// Adds the arguments of the next row, which are at the given positions of `row`.
-    pub fn push_columns(&mut self, row: &[Datum], positions: &[usize]) {
-        debug_assert_eq!(positions.len(), self.width);
-        self.is_accepted.push(true);
-        self.values.extend(positions.iter().map(|position| row[*position].clone()));
-    }
-
-    /// Returns `None` if there is no such row, or if the filter rejects it.
-    pub fn of(&self, row: usize) -> Option<&[Datum]> {
-        self.is_accepted.get(row).filter(|is_accepted| **is_accepted)?;
-        Some(&self.values[row * self.width..][..self.width])
-    }
+    pub positions: Range<usize>,
+    /// The position of a value that is NULL if the filter rejects the row. Absent if the arguments are input columns.
+    pub marker: Option<usize>,
 }
 
 /// A call with its arguments.
-#[derive(Clone, Copy)]
 struct Input<'i> {
     call: &'i WindowCall,
     arguments: &'i Arguments,
+    rows: &'i mut RowBuffer,
 }
 
 impl Input<'_> {
-    async fn add(self, m: &mut Machine<'_>, state: &mut Running, rows: Range<usize>) -> Result<()> {
-        for row in rows {
+    async fn add(&mut self, m: &mut Machine<'_>, state: &mut Running, rows: Range<usize>) -> Result<()> {
+        for index in rows {
             m.step().await?;
-            if let Some(arguments) = self.arguments.of(row) {
-                state.add(m, &self.call.call, arguments, &self.call.ty).await?;
+            let row = self.rows.read(index).await?;
+            if self.arguments.marker.is_none_or(|marker| !row[marker].is_null()) {
+                state.add(m, &self.call.call, &row[self.arguments.positions.clone()], &self.call.ty).await?;
             }
         }
         Ok(())
@@ -76,13 +53,12 @@ pub(super) struct FrameAggregate<'a> {
     state: Running,
     result: Option<Datum>,
     parts: [Queue; 3],
-    usage: Usage,
 }
 
 impl<'a> FrameAggregate<'a> {
-    pub fn new(call: &'a WindowCall, usage: Usage) -> Result<Self> {
+    pub fn new(call: &'a WindowCall) -> Result<Self> {
         let (frame, state) = ([0..0, 0..0, 0..0], Running::new(&call.call)?);
-        Ok(FrameAggregate { call, frame, state, result: None, parts: Default::default(), usage })
+        Ok(FrameAggregate { call, frame, state, result: None, parts: Default::default() })
     }
 
     /// Returns the result for the frame of the next row.
@@ -90,31 +66,32 @@ impl<'a> FrameAggregate<'a> {
         &mut self,
         m: &mut Machine<'_>,
         arguments: &Arguments,
+        rows: &mut RowBuffer,
         frame: [Range<usize>; 3],
     ) -> Result<Datum> {
         let (call, previous) = (self.call, std::mem::replace(&mut self.frame, frame.clone()));
+        if call.call.arguments.is_empty() && call.filter.is_none() && call.call.routine.is_none() {
+            // Only `count(*)` has no arguments.
+            return Ok(Datum::Int8(frame.iter().map(Range::len).sum::<usize>() as i64));
+        }
         if let Some(result) = self.result.as_ref().filter(|_| frame == previous) {
             return Ok(result.clone());
         }
         let has_only_grown = frame[0].start == previous[0].start
             && frame[0].end >= previous[0].end
             && previous[1..].iter().all(Range::is_empty);
-        let (input, mut missing) = (Input { call, arguments }, frame);
+        let (mut input, mut missing) = (Input { call, arguments, rows }, frame);
         if has_only_grown {
             missing[0].start = previous[0].end;
         } else {
             self.state = Running::new(&call.call)?;
         }
         let merges = !has_only_grown && self.state.can_merge();
-        if merges {
-            let bytes = STATE_BYTES * missing.iter().map(Range::len).sum::<usize>();
-            self.usage.add_bytes(bytes.saturating_sub(self.usage.bytes()))?;
-        }
         for (part, rows) in missing.into_iter().enumerate() {
-            if merges && !rows.is_empty() {
-                self.parts[part].move_to(m, input, rows).await?;
+            if merges && rows.len() > MAX_REREAD_ROWS {
+                self.parts[part].move_to(m, &mut input, rows).await?;
                 self.parts[part].merge_into(&mut self.state)?;
-            } else {
+            } else if !rows.is_empty() {
                 input.add(m, &mut self.state, rows).await?;
             }
         }
@@ -125,11 +102,11 @@ impl<'a> FrameAggregate<'a> {
     }
 }
 
-/// The states for a range of rows whose ends only move forward. Each row is added at most twice.
+/// The states for a range of rows whose ends only move forward. Each row is added at most three times.
 #[derive(Default)]
 struct Queue {
-    /// For each row before `middle`, the state of the rows from it to `middle`. The range's first row is last.
-    front: Vec<Running>,
+    /// Some rows before `middle`, each with the state of the rows from it to `middle`. The range's first row is last.
+    front: Vec<(usize, Running)>,
     middle: usize,
     /// The state of the rows from `middle` to `end`.
     back: Option<Running>,
@@ -137,28 +114,32 @@ struct Queue {
 }
 
 impl Queue {
-    async fn move_to(&mut self, m: &mut Machine<'_>, input: Input<'_>, rows: Range<usize>) -> Result<()> {
+    async fn move_to(&mut self, m: &mut Machine<'_>, input: &mut Input<'_>, rows: Range<usize>) -> Result<()> {
         if rows.start <= self.middle {
-            self.front.truncate(self.middle - rows.start);
             let mut back = self.back.take().map_or_else(|| Running::new(&input.call.call), Ok)?;
             input.add(m, &mut back, self.end..rows.end).await?;
-            (self.back, self.end) = (Some(back), rows.end);
-            return Ok(());
+            self.back = Some(back);
+        } else {
+            (self.middle, self.back) = (rows.end, None);
         }
-        self.front.clear();
-        (self.middle, self.back, self.end) = (rows.end, None, rows.end);
-        for row in rows.rev() {
+        self.end = rows.end;
+        while self.front.pop_if(|(row, _)| *row < rows.start).is_some() {}
+        let mut covered = self.front.last().map_or(self.middle, |(row, _)| *row);
+        while covered > rows.start {
+            let first = covered - if covered - rows.start > BLOCK_ROWS { BLOCK_ROWS } else { 1 };
             let mut state = Running::new(&input.call.call)?;
-            input.add(m, &mut state, row..row + 1).await?;
-            if let Some(later) = self.front.last() {
+            input.add(m, &mut state, first..covered).await?;
+            if let Some((_, later)) = self.front.last() {
                 state.merge(later)?;
             }
-            self.front.push(state);
+            self.front.push((first, state));
+            covered = first;
         }
         Ok(())
     }
 
     fn merge_into(&self, state: &mut Running) -> Result<()> {
-        self.front.last().into_iter().chain(&self.back).try_for_each(|later| state.merge(later))
+        let front = self.front.last().map(|(_, front)| front);
+        front.into_iter().chain(&self.back).try_for_each(|later| state.merge(later))
     }
 }

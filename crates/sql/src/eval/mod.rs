@@ -56,6 +56,7 @@ pub use evaluator::{Evaluator, evaluate_constant};
 pub use fold::{Constants, SessionCall};
 pub use machine::INTERRUPT_INTERVAL;
 pub use preview::{ScanPreview, constant_value, hash_keys, preview_scans};
+pub use window::ntile;
 
 use crate::algebra::{ColumnId, Plan, Relation};
 use crate::functions::Environment;
