@@ -101,11 +101,14 @@ fn lower_call(cx: &mut Context<'_>, node: &mut Node, call: &WindowCall, calls: &
         }
         _ => {
             let mut has_window_form = true;
+            // A sliding `min` or `max` keeps the values of its frame in memory.
+            let is_bounded = frame.units == WindowFrameUnits::Rows && !frame.end_bound.is_unbounded();
             let collect: &mut aggregate::Collect<'_> = &mut |cx, call| match call {
                 Expr::AggregateFunction(call)
                     if call.params.order_by.is_empty()
                         && (frame.start_bound.is_unbounded()
-                            || numeric::aggregate_named(call.func.name()).is_none()) =>
+                            || (numeric::aggregate_named(call.func.name()).is_none()
+                                && (is_bounded || call.func.is_descending().is_none()))) =>
                 {
                     calls.add(cx, WindowFunction::new(call.func, call.params.args), frame.clone())
                 }
