@@ -1,6 +1,7 @@
 //! Lowers the relational operators.
 //!
-//! Invariant: a correlated condition moves up only through operators that treat each row by itself.
+//! Invariant: a correlated condition moves up only through operators that treat each row by itself, and through
+//! a limit that has become a window over its keys.
 
 use super::context::Context;
 use super::node::{self, Node, built};
@@ -39,7 +40,7 @@ fn operator(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {
         Relation::Join(operator) if let Some((node, condition)) = set_function::lower(cx, operator) => {
             filter(cx, node, &cx.fold(&condition))
         }
-        Relation::Join(operator) => join(cx, operator),
+        Relation::Join(operator) => subquery::lateral_aggregate(cx, operator).or_else(|| join(cx, operator)),
         Relation::Aggregate(input, operator) => aggregate::lower(cx, input, operator),
         Relation::Window(input, operator) => closed(cx, input).and_then(|node| window::lower(cx, node, operator)),
         Relation::Distinct(input, keys) => closed(cx, input).and_then(|node| aggregate::distinct(cx, node, keys)),
@@ -49,7 +50,7 @@ fn operator(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {
             node.order = [sort_keys(cx, &mut node, keys)?, node.order].concat();
             Some(node)
         }
-        Relation::Limit(input, operator) => closed(cx, input).and_then(|node| limit(cx, node, operator)),
+        Relation::Limit(input, operator) => limit(cx, input, operator),
         Relation::SetOperation(operation) => set_operation(cx, operation),
         Relation::CommonTableScan { id, columns, .. } => common_table(cx, *id, columns),
         Relation::Unit | Relation::Values { .. } | Relation::Functions { .. } | Relation::Recursion(_) => None,
@@ -88,7 +89,7 @@ pub(super) fn sort_keys(cx: &mut Context<'_>, node: &mut Node, keys: &[SortKey])
     Some(columns.map(|(column, key)| column.sort(!key.order.descending, key.order.nulls_first)).collect())
 }
 
-fn filter(cx: &mut Context<'_>, mut node: Node, condition: &algebra::Expr) -> Option<Node> {
+pub(super) fn filter(cx: &mut Context<'_>, mut node: Node, condition: &algebra::Expr) -> Option<Node> {
     let (mut plain, mut nested, mut guarded) = (Vec::new(), Vec::new(), Vec::new());
     for condition in condition.conjuncts().into_iter().cloned() {
         if subquery::occurs_in(&condition) {
@@ -135,6 +136,10 @@ fn join(cx: &mut Context<'_>, join: &algebra::Join) -> Option<Node> {
         node.order.clear();
         (node.correlation.is_empty() && right.correlation.is_empty()).then_some(())?;
     }
+    if join.lateral && join.right.operators().iter().any(|operator| matches!(operator, Relation::Limit(..))) {
+        // Programs expect the first rows of each group together, and in their order.
+        node.order.append(&mut right.order);
+    }
     if kind != JoinType::Inner {
         // DataFusion takes a join without a condition for a cross join.
         return node.join(cx, kind, right, vec![condition]).map(|()| node);
@@ -150,12 +155,16 @@ fn join(cx: &mut Context<'_>, join: &algebra::Join) -> Option<Node> {
     filter(cx, node, &algebra::Expr::conjunction(rest))
 }
 
-fn limit(cx: &Context<'_>, mut node: Node, limit: &algebra::Limit) -> Option<Node> {
+fn limit(cx: &mut Context<'_>, input: &Relation, limit: &algebra::Limit) -> Option<Node> {
     let [skip, fetch] = [&limit.offset, &limit.count].map(|expr| match expr.as_ref().map(|expr| cx.fold(expr)) {
         Some(expr) if expr.as_constant() != Some(&Datum::Null) => cx.count(&expr).map(Some),
         _ => Some(None),
     });
-    let (skip, fetch) = (skip?, fetch?);
+    let (skip, fetch, mut node) = (skip?, fetch?, lower(cx, input)?);
+    if !node.correlation.is_empty() {
+        (limit.ties.is_empty() && cx.is_run_often(input)).then_some(())?;
+        return window::correlated_limit(cx, node, skip.unwrap_or(0) as u64, fetch? as u64);
+    }
     if (skip, fetch) == (Some(0), None) && node.order.is_empty() {
         // Programs write OFFSET 0 to keep conditions out of a subquery.
         return node.filter(guards::fence()).map(|()| node);

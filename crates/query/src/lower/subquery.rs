@@ -10,7 +10,7 @@ use super::node::{self, Node};
 use super::primitive::Primitive;
 use super::value::{Value, case};
 use super::{aggregate, relation};
-use atoll_sql::algebra::{self, AggregateCall, ColumnId, ExprKind, Relation, Subquery, SubqueryKind, Test};
+use atoll_sql::algebra::{self, AggregateCall, ColumnId, ExprKind, JoinKind, Relation, Subquery, SubqueryKind, Test};
 use datafusion::common::JoinType;
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Join, LogicalPlan, Operator, lit};
 use std::sync::Arc;
@@ -208,6 +208,22 @@ fn join_groups(
     calls: &[(ColumnId, AggregateCall)],
     carried: Vec<(ColumnId, Value)>,
 ) -> Option<()> {
+    let keys = correlation_keys(cx, &mut rows)?;
+    let on = std::mem::take(&mut rows.correlation);
+    let groups = aggregate::group(cx, rows, keys, calls, carried)?;
+    if on.is_empty() {
+        return node.join(cx, JoinType::Inner, groups, on);
+    }
+    node.join(cx, JoinType::Left, groups, on)?;
+    let or_zero = |count: Expr| case(&[count.clone().is_null()], [lit(0_i64), count]);
+    let counts = calls.iter().filter(|(_, call)| call.call.function.name == "count");
+    let counts = counts.map(|(id, _)| (*id, node.columns[id].clone().map(or_zero))).collect();
+    node.define(cx, counts)
+}
+
+/// Returns the values that a subquery equates with its enclosing query. New columns replace them in its conditions, and
+/// the caller must define those. Returns `None` if another kind of condition reads both queries.
+pub(super) fn correlation_keys(cx: &mut Context<'_>, rows: &mut Node) -> Option<Vec<(ColumnId, Value)>> {
     let (mut on, mut keys) = (std::mem::take(&mut rows.correlation), Vec::new());
     let reads_rows = |expr: &algebra::Expr| expr.reads(|column| rows.columns.contains_key(&column));
     for condition in on.iter_mut().filter(|condition| reads_rows(condition)) {
@@ -218,13 +234,30 @@ fn join_groups(
         keys.push((column, rows.scope(cx).value(key)?));
         *key = algebra::Expr::column(column, key.ty.clone());
     }
-    let groups = aggregate::group(cx, rows, keys, calls, carried)?;
-    if on.is_empty() {
-        return node.join(cx, JoinType::Inner, groups, on);
+    rows.correlation = on;
+    Some(keys)
+}
+
+/// Lowers a lateral join whose right input is one row of aggregates.
+pub(super) fn lateral_aggregate(cx: &mut Context<'_>, join: &algebra::Join) -> Option<Node> {
+    let (mut relation, mut above) = (&*join.right, Vec::new());
+    while let Relation::Project(input, _) | Relation::Map(input, _) | Relation::Filter(input, _) = relation {
+        above.push(relation);
+        relation = input;
     }
-    node.join(cx, JoinType::Left, groups, on)?;
-    let or_zero = |count: Expr| case(&[count.clone().is_null()], [lit(0_i64), count]);
-    let counts = calls.iter().filter(|(_, call)| call.call.function.name == "count");
-    let counts = counts.map(|(id, _)| (*id, node.columns[id].clone().map(or_zero))).collect();
-    node.define(cx, counts)
+    let Relation::Aggregate(input, aggregate) = relation else { return None };
+    let always_matches =
+        join.condition.conjuncts().is_empty() && !above.iter().any(|own| matches!(own, Relation::Filter(..)));
+    (join.kind == JoinKind::Inner || (join.kind == JoinKind::Left && always_matches)).then_some(())?;
+    (join.lateral && aggregate.sets == [[0; 0]] && cx.is_run_often(input) && !join.right.is_volatile()).then_some(())?;
+    let (rows, mut node) = (relation::lower(cx, input)?, relation::lower(cx, &join.left)?);
+    join_groups(cx, &mut node, rows, &aggregate.calls, Vec::new())?;
+    for operator in above.into_iter().rev() {
+        match operator {
+            Relation::Map(_, columns) => relation::map(cx, &mut node, columns)?,
+            Relation::Filter(_, condition) => node = relation::filter(cx, node, &cx.fold(condition))?,
+            _ => {}
+        }
+    }
+    relation::filter(cx, node, &cx.fold(&join.condition))
 }

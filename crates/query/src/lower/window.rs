@@ -6,7 +6,7 @@ use super::codec::Codec;
 use super::context::Context;
 use super::node::{self, Node, built};
 use super::value::Value;
-use super::{aggregate, relation};
+use super::{aggregate, relation, subquery};
 use crate::read::{guards, numeric};
 use atoll_sql::algebra::{self, FrameBound, FrameExclusion, FrameUnit, WindowCall};
 use atoll_sql::catalog::TypeId;
@@ -62,10 +62,31 @@ pub(super) fn lower(cx: &mut Context<'_>, mut node: Node, window: &algebra::Wind
 
 /// Keeps the first row of each partition, in the node's order.
 pub(super) fn first_rows(cx: &mut Context<'_>, mut node: Node, partition: Vec<Expr>) -> Option<Node> {
+    let number = number_rows(cx, &mut node, partition)?;
+    node.filter(number.eq(lit(1_u64))).map(|()| node)
+}
+
+/// Applies the OFFSET and LIMIT of a sorted subquery to the rows that each row of the enclosing query matches.
+pub(super) fn correlated_limit(cx: &mut Context<'_>, mut node: Node, skip: u64, fetch: u64) -> Option<Node> {
+    (!node.order.is_empty()).then_some(())?;
+    let keys = subquery::correlation_keys(cx, &mut node)?;
+    node.define(cx, keys.clone())?;
+    let values: Vec<Value> = keys.iter().map(|(id, _)| node.columns[id].clone()).collect();
+    let partition = node.keys(cx, &values)?;
+    let number = number_rows(cx, &mut node, partition.clone())?;
+    node.filter(number.clone().lt_eq(lit(skip + fetch)))?;
+    if skip > 0 {
+        node.filter(number.clone().gt(lit(skip)))?;
+    }
+    node.order = partition.into_iter().chain([number]).filter(|_| fetch > 1).map(|key| key.sort(true, false)).collect();
+    Some(node)
+}
+
+/// Returns a column that numbers the rows of each partition, in the node's order.
+fn number_rows(cx: &mut Context<'_>, node: &mut Node, partition: Vec<Expr>) -> Option<Expr> {
     let mut calls = Calls { partition, order: node.order.clone(), outputs: Vec::new() };
     let number = calls.add(cx, WindowFunction::new(row_number_udwf(), vec![]), up_to_current_row());
-    calls.apply(&mut node)?;
-    node.filter(number.eq(lit(1_u64))).map(|()| node)
+    calls.apply(node).map(|()| number)
 }
 
 fn lower_call(cx: &mut Context<'_>, node: &mut Node, call: &WindowCall, calls: &mut Calls) -> Option<Value> {

@@ -6,7 +6,7 @@
 
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
-use super::{RunContext, large_scans, output};
+use super::{RunContext, large_scans, output, repeated_scans};
 use crate::lower::{self, PartColumn};
 use crate::node_address::address;
 use crate::read::{self, PhysicalPlan, PlannedPart, Refresh, SampleUse};
@@ -90,6 +90,7 @@ impl Parts {
             &large_scans::find(plan, &*cx.cluster, parameters),
             lower::Inputs {
                 definitions: &plan.definitions,
+                repeated_scans: repeated_scans::find(plan, &*cx.cluster, parameters),
                 parameters: parameters.into(),
                 environment: Arc::new(environment),
                 session: &|function, values| {

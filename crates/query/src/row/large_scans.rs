@@ -17,16 +17,19 @@ pub(super) fn find<'a>(plan: &'a RowPlan, cluster: &dyn Cluster, parameters: &[D
     if plan.has_effects {
         return Vec::new();
     }
-    let is_large = |scan: &Scan| {
-        let Ok(Source::Table(table)) = plan.source(&scan.table) else { return false };
-        let sizes = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id).rows);
-        sizes.fold(0, u64::saturating_add) >= full_scan::MIN_ROWS
-    };
+    let is_large = |scan: &Scan| table_rows(plan, cluster, scan) >= full_scan::MIN_ROWS;
     let mut found = consumed_scans(&plan.algebra.root);
     found.retain(|(scan, conditions)| {
         !scan.identifies_rows && is_large(scan) && full_scan::reads_all_rows(scan, conditions, parameters)
     });
     found.into_iter().map(|(scan, _)| scan).collect()
+}
+
+/// Returns the number of rows in the table of a scan, or 0 if that is not stored.
+pub(super) fn table_rows(plan: &RowPlan, cluster: &dyn Cluster, scan: &Scan) -> u64 {
+    let Ok(Source::Table(table)) = plan.source(&scan.table) else { return 0 };
+    let sizes = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id).rows);
+    sizes.fold(0, u64::saturating_add)
 }
 
 /// Returns the scans that an aggregate or a window reads to their end, with their conditions. A scan below a sort is
