@@ -22,6 +22,9 @@ const MAX_DEPTH: usize = 96;
 
 pub(super) type SharedEnvironment = Arc<dyn Environment + Send>;
 
+/// The columns of the common tables that the evaluator has computed before lowering.
+pub(crate) type ComputedTables = HashMap<CommonTableId, Vec<Vec<Datum>>>;
+
 /// What one execution of a query is lowered with.
 pub(crate) struct Inputs<'a> {
     pub(crate) definitions: &'a Definitions,
@@ -32,6 +35,7 @@ pub(crate) struct Inputs<'a> {
     pub(crate) reads_remote_site: bool,
     /// The correlated scans that are better run once for all rows, by their [`algebra::Scan::row_id`].
     pub(crate) repeated_scans: HashSet<ColumnId>,
+    pub(crate) computed_tables: ComputedTables,
 }
 
 pub(super) struct Context<'a> {

@@ -31,7 +31,8 @@ mod window;
 pub(crate) mod wire;
 
 use codec::Codec;
-pub(crate) use context::Inputs;
+pub(crate) use context::{ComputedTables, Inputs};
+pub(crate) use row_aggregate::ignores_order;
 pub use wire::LoweredFunctions;
 
 use atoll_sql::algebra::{self, BoundKind, ColumnId, Reach, Relation};

@@ -238,6 +238,9 @@ fn rename(node: Node, relation: &Relation, ids: &[ColumnId]) -> Option<Node> {
 /// Inlines a common table.
 fn common_table(cx: &mut Context<'_>, id: CommonTableId, columns: &[ColumnId]) -> Option<Node> {
     let (table, references) = cx.common_table(id)?;
+    if cx.inputs.computed_tables.contains_key(&id) {
+        return source::computed(cx, table, columns);
+    }
     let can_inline = !table.correlated && (references == 1 || is_repeatable(cx, &table.relation));
     let mut node = can_inline.then(|| closed(cx, &table.relation))??;
     if table.materialized == Some(true) {

@@ -46,7 +46,7 @@ pub(super) fn builds_list(call: &AggregateCall) -> bool {
 }
 
 /// Returns true if no program can depend on the order in which a call receives its rows.
-pub(super) fn ignores_order(call: &AggregateCall) -> bool {
+pub(crate) fn ignores_order(call: &AggregateCall) -> bool {
     let picks_row = matches!(call.call.function.name, "first_value" | "last_value");
     call.call.routine.is_none() && (call.distinct || !(builds_list(call) || picks_row))
 }

@@ -11,7 +11,7 @@ use crate::read::{AtollTable, external, map_error};
 use crate::row_id;
 use crate::schema::Source;
 use atoll_model::{Result, SqlType};
-use atoll_sql::algebra::{self, ExprKind, Relation};
+use atoll_sql::algebra::{self, ColumnId, ExprKind, Relation};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{Detached, Execution};
 use atoll_sql::types::Datum;
@@ -114,9 +114,7 @@ fn is_self_contained(relation: &Relation) -> bool {
 
 pub(super) fn evaluated(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {
     let ids = is_self_contained(relation).then(|| relation.columns())?;
-    let codecs = ids.iter().map(|id| Codec::of(&cx.column_types[id.index()])).collect::<Option<Vec<_>>>()?;
-    let fields: Vec<Field> = codecs.iter().map(|codec| Field::new(cx.new_name(), codec.form.arrow(), true)).collect();
-    let schema = Arc::new(Schema::new(fields));
+    let (codecs, schema) = layout(cx, &ids)?;
     let rows = EvaluatedRows {
         relation: Arc::new(relation.clone()),
         all_columns: cx.column_types.len(),
@@ -129,10 +127,36 @@ pub(super) fn evaluated(cx: &mut Context<'_>, relation: &Relation) -> Option<Nod
         Some(batch) => Arc::new(built(MemTable::try_new(schema, vec![vec![batch]]))?),
         None => Arc::new(built(StreamingTable::try_new(schema, vec![Arc::new(rows)]))?),
     };
-    let node = leaf(TableReference::bare(cx.table_name("rows")), provider, None)?;
+    leaf_with_columns(cx.table_name("rows"), provider, &ids, codecs)
+}
+
+/// Lowers a scan of one of the [`ComputedTables`](super::ComputedTables).
+pub(super) fn computed(cx: &mut Context<'_>, table: &algebra::CommonTable, ids: &[ColumnId]) -> Option<Node> {
+    let (codecs, schema) = layout(cx, ids)?;
+    let columns = codecs.iter().zip(cx.inputs.computed_tables.get(&table.id)?);
+    let arrays = columns.map(|(codec, values)| codec.encode(values).ok()).collect::<Option<Vec<_>>>()?;
+    let batch = RecordBatch::try_new(schema.clone(), arrays).ok()?;
+    let provider = built(MemTable::try_new(schema, vec![vec![batch]]))?;
+    leaf_with_columns(cx.table_name(table.name.as_str()), Arc::new(provider), ids, codecs)
+}
+
+/// Chooses the arrays for columns that the evaluator computes.
+fn layout(cx: &mut Context<'_>, ids: &[ColumnId]) -> Option<(Vec<Codec>, SchemaRef)> {
+    let codecs = ids.iter().map(|id| Codec::of(&cx.column_types[id.index()])).collect::<Option<Vec<_>>>()?;
+    let fields: Vec<Field> = codecs.iter().map(|codec| Field::new(cx.new_name(), codec.form.arrow(), true)).collect();
+    Some((codecs, Arc::new(Schema::new(fields))))
+}
+
+fn leaf_with_columns(
+    name: String,
+    provider: Arc<dyn TableProvider>,
+    ids: &[ColumnId],
+    codecs: Vec<Codec>,
+) -> Option<Node> {
+    let node = leaf(TableReference::bare(name), provider, None)?;
     let columns = node.plan.schema().columns().into_iter().map(Expr::Column);
     let values = columns.zip(codecs).map(|(column, codec)| Value::new(column, codec.ty, codec.form));
-    Some(Node { columns: ids.into_iter().zip(values).collect(), ..node })
+    Some(Node { columns: ids.iter().copied().zip(values).collect(), ..node })
 }
 
 #[derive(Clone)]

@@ -6,8 +6,8 @@
 
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
-use super::{RunContext, large_scans, output, repeated_scans};
-use crate::lower::{self, PartColumn};
+use super::{RunContext, large_scans, output, recursions, repeated_scans};
+use crate::lower::{self, ComputedTables, PartColumn};
 use crate::node_address::address;
 use crate::read::{self, PhysicalPlan, PlannedPart, Refresh, SampleUse};
 use crate::system::functions;
@@ -55,9 +55,13 @@ pub(super) struct PartSummary {
 impl Parts {
     /// Plans the parts, and runs those ahead whose errors could otherwise come too late for a restart.
     pub(super) async fn prepare(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Parts> {
+        if let Some(observer) = cx.observer_of(plan) {
+            observer.record_restart();
+        }
+        let computed_tables = recursions::compute(plan, cx, parameters).await?;
         plan.declare_reads(&*cx.txn, false);
         let observed_since = cx.observer.is_some().then(Instant::now);
-        let mut parts = Parts::plan(plan, cx, parameters).await?;
+        let mut parts = Parts::plan(plan, cx, parameters, computed_tables).await?;
         if let Some((observer, started_at)) = cx.observer_of(plan).zip(observed_since) {
             observer.record_parts(parts.summaries(), started_at.elapsed());
         }
@@ -73,13 +77,23 @@ impl Parts {
         Ok(parts)
     }
 
-    pub(super) async fn plan(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Parts> {
+    pub(super) async fn plan(
+        plan: &RowPlan,
+        cx: &RunContext,
+        parameters: &[Datum],
+        computed_tables: ComputedTables,
+    ) -> Result<Parts> {
         // Planning changes no rows, so the row evaluator can still run a statement on which DataFusion has panicked.
-        let planned = AssertUnwindSafe(Parts::lower(plan, cx, parameters)).catch_unwind().await;
+        let planned = AssertUnwindSafe(Parts::lower(plan, cx, parameters, computed_tables)).catch_unwind().await;
         planned.unwrap_or_else(|_| Err(Error::internal("the batch executor could not plan the statement")))
     }
 
-    async fn lower(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Parts> {
+    async fn lower(
+        plan: &RowPlan,
+        cx: &RunContext,
+        parameters: &[Datum],
+        computed_tables: ComputedTables,
+    ) -> Result<Parts> {
         let Some(reader) = cx.only_reader(plan).filter(|reader| plan.can_use_all_indexes(&*reader.txn)) else {
             return Ok(Parts::default());
         };
@@ -90,6 +104,7 @@ impl Parts {
             &large_scans::find(plan, &*cx.cluster, parameters),
             lower::Inputs {
                 definitions: &plan.definitions,
+                computed_tables,
                 repeated_scans: repeated_scans::find(plan, &*cx.cluster, parameters),
                 parameters: parameters.into(),
                 environment: Arc::new(environment),

@@ -3,6 +3,7 @@
 
 use super::batch::Parts;
 use super::plan::RowPlan;
+use super::recursions;
 use super::{RunContext, query};
 use crate::read::{ExplainOptions, Report, Step};
 use atoll_model::Result;
@@ -32,7 +33,16 @@ pub async fn explain(
     let uses_batches = cx.allows_batches
         && plan.allows_batches()
         && (!options.analyze || plan.may_be_large || !plan.writes_or_locks());
-    let mut parts = if uses_batches { Parts::plan(plan, &cx, parameters).await? } else { Parts::default() };
+    let mut parts = if uses_batches {
+        let tables = if options.analyze {
+            recursions::compute(plan, &cx, parameters).await?
+        } else {
+            recursions::placeholders(plan, &cx)
+        };
+        Parts::plan(plan, &cx, parameters, tables).await?
+    } else {
+        Parts::default()
+    };
     if options.costs {
         parts.add_estimates(plan, &cx).await;
     }

@@ -39,6 +39,7 @@ mod plan;
 mod point;
 mod query;
 mod recheck;
+mod recursions;
 mod repeated_scans;
 mod rounding;
 mod row_source;

@@ -55,12 +55,14 @@ impl Observer {
         std::mem::take(&mut *self.record.lock())
     }
 
-    /// Begins an attempt with parts that have not been started.
+    /// Records the parts of an attempt, which have not been started.
     pub(super) fn record_parts(&self, parts: HashMap<usize, PartSummary>, planning: Duration) {
-        *self.record.lock() = Record { parts, planning, ..Record::default() };
+        let mut record = self.record.lock();
+        record.parts = parts;
+        record.planning = planning;
     }
 
-    /// Begins an attempt without parts.
+    /// Begins an attempt on this node.
     pub(super) fn record_restart(&self) {
         *self.record.lock() = Record::default();
     }

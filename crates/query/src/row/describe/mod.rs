@@ -15,7 +15,7 @@ use super::observer::{Observer, Record};
 use super::plan::RowPlan;
 use super::query::Budget;
 use super::shipping::{self, Shipper};
-use super::{RunContext, full_scan};
+use super::{RunContext, full_scan, recursions};
 use crate::LoweredFunctions;
 use crate::explain::{Actual, CostModel, ExplainOptions, Explanation, Reads, Tree};
 use crate::node_address::address;
@@ -100,7 +100,7 @@ async fn predict(statement: Statement<'_>, cx: &RunContext) -> Result<Record> {
     if let Some(record) = predict_without_parts(statement, cx) {
         return Ok(record);
     }
-    match Parts::plan(statement.plan, cx, statement.parameters).await {
+    match Parts::plan(statement.plan, cx, statement.parameters, recursions::placeholders(statement.plan, cx)).await {
         Ok(parts) => Ok(Record { parts: parts.summaries(), ..Record::default() }),
         Err(error) if batch::may_be_own_limit(statement.plan, &error) => Ok(Record::default()),
         Err(error) => Err(error),

@@ -128,7 +128,8 @@ impl<'a> Describer<'a> {
     }
 
     fn relation(&mut self, relation: &'a Relation) -> Described {
-        if let Some(part) = self.parts.remove(&address(relation)) {
+        if let Some(mut part) = self.parts.remove(&address(relation)) {
+            self.add_computed_tables(relation, &mut part.node);
             self.state.names.extend(part.names);
             return part.node.into();
         }
@@ -551,6 +552,30 @@ impl<'a> Describer<'a> {
             own.node.inputs.extend(self.state.common_tables.remove(&table.id).and_then(|(_, input)| input));
         }
         own
+    }
+
+    /// Describes the recursions that the row executor computes for a part.
+    fn add_computed_tables(&mut self, part: &'a Relation, node: &mut Node) {
+        let mut own = Vec::<CommonTableId>::new();
+        for operator in part.operators() {
+            match operator {
+                Relation::With(_, tables) => {
+                    self.state.common_tables.extend(tables.iter().map(|table| (table.id, (table, None))));
+                    own.extend(tables.iter().map(|table| table.id));
+                }
+                Relation::CommonTableScan { id, correlated: false, .. }
+                    if self
+                        .state
+                        .common_tables
+                        .get(id)
+                        .is_some_and(|(table, _)| crate::row::recursions::can_compute(table)) =>
+                {
+                    self.common_table(*id);
+                }
+                _ => {}
+            }
+        }
+        node.inputs.extend(own.iter().filter_map(|id| self.state.common_tables.remove(id)?.1));
     }
 
     /// Returns the rows of a common table. The first call describes it.

@@ -94,6 +94,7 @@ fn lower_scans(
     let without_session = |_: &Function, _: &[Datum]| None::<Datum>;
     let inputs = lower::Inputs {
         definitions: &plan.definitions,
+        computed_tables: Default::default(),
         repeated_scans: Default::default(),
         parameters: parameters.into(),
         environment: Arc::new(StatementEnvironment::new(plan, cx)),
