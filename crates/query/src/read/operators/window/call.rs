@@ -3,6 +3,9 @@
 //! Invariant: a call reads no row before [`Call::first_needed`] or beyond its [`Call::lookahead`].
 
 use super::buffer::{Buffer, Chunk, Level};
+use super::total::Total;
+use crate::read::{SUM, numeric};
+use atoll_ports::query::Aggregate;
 use datafusion::arrow::array::{Array, ArrayRef, Float64Array, UInt64Array, new_null_array};
 use datafusion::arrow::compute::interleave;
 use datafusion::arrow::datatypes::DataType;
@@ -57,6 +60,8 @@ enum Function {
     Lead(usize),
     FirstValue,
     LastValue,
+    Count,
+    Sum,
     Aggregate(Box<AggregateFunctionExpr>),
 }
 
@@ -74,7 +79,8 @@ pub(super) struct Call {
 #[derive(Default)]
 pub(super) struct State {
     dense_rank: usize,
-    /// An aggregate over the previous frame, and its result.
+    total: Total,
+    /// Any other aggregate over the previous frame, and its result.
     accumulator: Option<Box<dyn Accumulator>>,
     frame: Range<usize>,
     result: Option<ScalarValue>,
@@ -130,8 +136,8 @@ impl Call {
     /// Returns the first row whose arguments the rows after `row` may need.
     pub fn first_needed(&self, positions: &Positions, row: usize) -> usize {
         match self.function {
-            Function::Aggregate(_) if self.start == UNBOUNDED => row + 1,
-            Function::Aggregate(_) | Function::Lag(_) | Function::FirstValue => {
+            Function::Count | Function::Sum | Function::Aggregate(_) if self.start == UNBOUNDED => row + 1,
+            Function::Count | Function::Sum | Function::Aggregate(_) | Function::Lag(_) | Function::FirstValue => {
                 let index = row - positions.first;
                 self.frame(row, &positions.partitions[index], &positions.peers[index]).start
             }
@@ -172,6 +178,11 @@ impl Call {
             }
             Function::Ntile(buckets) => {
                 return Ok(at.numbers(|row, all, _| atoll_sql::eval::ntile(*buckets, row - all.start, all.len())));
+            }
+            Function::Count | Function::Sum => {
+                let frames = at.map(|row, all, peers| self.frame(row, all, peers));
+                let sum_type = matches!(self.function, Function::Sum).then_some(&self.ty);
+                return state.total.evaluate(frames, buffer, self.arguments[0], sum_type).await;
             }
             Function::Aggregate(function) => {
                 let frames = at.map(|row, all, peers| self.frame(row, all, peers));
@@ -256,7 +267,12 @@ fn function_of(expr: &dyn WindowExpr) -> Option<Function> {
     let plain = expr.as_any().downcast_ref::<PlainAggregateWindowExpr>().map(|own| own.get_aggregate_expr());
     let sliding = expr.as_any().downcast_ref::<SlidingAggregateWindowExpr>().map(|own| own.get_aggregate_expr());
     if let Some(aggregate) = plain.or(sliding) {
-        return Some(Function::Aggregate(Box::new(aggregate.clone())));
+        return Some(match aggregate.fun().name() {
+            "count" => Function::Count,
+            name if name == SUM.name() && !aggregate.field().data_type().is_floating() => Function::Sum,
+            name if plain.is_some() && numeric::aggregate_named(name) == Some(Aggregate::Sum) => Function::Sum,
+            _ => Function::Aggregate(Box::new(aggregate.clone())),
+        });
     }
     let standard = expr.as_any().downcast_ref::<StandardWindowExpr>()?.get_standard_func_expr();
     let call = standard.as_any().downcast_ref::<WindowUDFExpr>()?;

@@ -8,6 +8,7 @@
 
 mod buffer;
 mod call;
+mod total;
 
 use super::batches;
 use super::exec::{Operator, Output, Plan, Task};
