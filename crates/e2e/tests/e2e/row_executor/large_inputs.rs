@@ -7,7 +7,7 @@ use atoll_e2e::wire::Client;
 
 const SETUP: [&str; 6] = [
     "CREATE TABLE t (id int PRIMARY KEY, k int, n int, d numeric, s text)",
-    "INSERT INTO t SELECT g, nullif(g % 1100, 5), nullif(g * 7 % 13, 3), g % 90 * 0.25, repeat(md5(g::text), 6)
+    "INSERT INTO t SELECT g, nullif(g % 1100, 5), nullif(g * 7 % 13, 3), g % 90 * 0.25, repeat(md5(g::text), $width)
      FROM generate_series(1, 10000) g",
     "CREATE TABLE owners (id int PRIMARY KEY, k bigint, parent int)",
     "INSERT INTO owners SELECT g, nullif(g % 1150, 9), nullif(g / 3, 0) FROM generate_series(1, 1200) g",
@@ -17,29 +17,29 @@ const SETUP: [&str; 6] = [
 
 /// Windows that both executors compute.
 const WINDOWS: [&str; 5] = [
-    "SELECT id, row_number() OVER w, lag(s, 2) OVER w, lead(s) OVER w, first_value(n) OVER w, sum(d) OVER w,
+    "SELECT id, row_number() OVER w, left(lag(s, 2) OVER w, 9), lead(d) OVER w, first_value(n) OVER w, sum(d) OVER w,
        avg(n) OVER (w ROWS BETWEEN 2 PRECEDING AND 1 FOLLOWING), min(n) OVER (w ROWS 3 PRECEDING), ntile(4) OVER w
      FROM t WINDOW w AS (PARTITION BY k ORDER BY id)",
-    "SELECT s, rank() OVER w, dense_rank() OVER w, percent_rank() OVER w, cume_dist() OVER w, count(k) OVER w,
+    "SELECT left(s, 9), rank() OVER w, dense_rank() OVER w, percent_rank() OVER w, cume_dist() OVER w, count(k) OVER w,
        last_value(n) OVER w, sum(k) OVER (w RANGE CURRENT ROW)
      FROM t WINDOW w AS (PARTITION BY id > 9000 ORDER BY n DESC)",
-    "SELECT id, ntile(7) OVER w, lag(s, 8500) OVER w, lead(s, 8500) OVER w, first_value(s) OVER w,
+    "SELECT id, ntile(7) OVER w, lag(s, 8500) OVER w, lead(s, 8500) OVER w, first_value(k) OVER w,
        count(s) OVER (w ROWS BETWEEN 700 PRECEDING AND UNBOUNDED FOLLOWING)
      FROM t WINDOW w AS (ORDER BY n, id)",
     // The planner reverses one of the orders.
-    "SELECT s, lag(k) OVER (ORDER BY id), lag(n) OVER w AS next, first_value(k) OVER w, sum(n) OVER w
+    "SELECT left(s, 9), lag(k) OVER (ORDER BY id), lag(n) OVER w AS next, first_value(k) OVER w, sum(n) OVER w
      FROM t WINDOW w AS (ORDER BY id DESC)",
-    "SELECT id, max(s) OVER (), count(*) FILTER (WHERE n > 4) OVER (PARTITION BY n) FROM t",
+    "SELECT id, left(max(s) OVER (), 9), count(*) FILTER (WHERE n > 4) OVER (PARTITION BY n) FROM t",
 ];
 
 const SPILLED_BY_ROWS: [&str; 6] = [
-    "SELECT s, sum(d) OVER (w RANGE BETWEEN 300 PRECEDING AND 2 FOLLOWING), nth_value(k, 5000) OVER w,
+    "SELECT left(s, 9), sum(d) OVER (w RANGE BETWEEN 300 PRECEDING AND 2 FOLLOWING), nth_value(k, 5000) OVER w,
        sum(n) OVER (w GROUPS BETWEEN 1 PRECEDING AND 1 FOLLOWING EXCLUDE TIES) AS near
      FROM t WINDOW w AS (ORDER BY k)",
     "SELECT id FROM t WHERE id % 20 = 0 AND s IN (SELECT s FROM t WHERE n > 1)",
     "SELECT id, s NOT IN (SELECT CASE WHEN n > 1 THEN s END FROM t) FROM t WHERE id % 20 = 0",
     "WITH RECURSIVE r (n, s) AS (
-       SELECT g, repeat('x', 4000) FROM generate_series(1, 50) g UNION SELECT (n + 40) % 600, s FROM r)
+       SELECT g, repeat('x', 40000) FROM generate_series(1, 50) g UNION SELECT (n + 40) % 600, s FROM r)
      SELECT n FROM r",
     "SELECT percentile_disc(ARRAY[0, 0.37, NULL, 1]) WITHIN GROUP (ORDER BY s), mode() WITHIN GROUP (ORDER BY s),
        percentile_cont(0.37) WITHIN GROUP (ORDER BY id + n) FROM t",
@@ -63,8 +63,8 @@ const JOINED: [&str; 8] = [
      SELECT sum(n) FROM t WHERE k IN (SELECT id FROM r)",
 ];
 
-fn set_up(mut client: Client) -> Client {
-    SETUP.iter().for_each(|sql| run(&mut client, sql));
+fn set_up(mut client: Client, width: &str) -> Client {
+    SETUP.iter().for_each(|sql| run(&mut client, &sql.replace("$width", width)));
     client
 }
 
@@ -79,9 +79,9 @@ fn assert_same_rows(client: &mut Client, reference: &mut Client, sql: &str) {
 #[test]
 fn blocking_operators_spill_on_both_executors() {
     let (postgres, mut atoll) = (PostgreSql::start(), Atoll::start());
-    let reference = &mut set_up(connect(&postgres));
-    drop(set_up(connect(&atoll)));
-    atoll.restart_with(vec![("ATOLL_LIMITS_MEMORY", "1 MiB".to_owned())]).expect("the server should restart");
+    let reference = &mut set_up(connect(&postgres), "80");
+    drop(set_up(connect(&atoll), "80"));
+    atoll.restart_with(vec![("ATOLL_LIMITS_MEMORY", "16 MiB".to_owned())]).expect("the server should restart");
     for executor in ["SET atoll.small_plans = off", USE_ROW_EXECUTOR] {
         let client = &mut connect(&atoll);
         run(client, executor);
@@ -96,7 +96,7 @@ fn blocking_operators_spill_on_both_executors() {
 #[test]
 fn repeated_subqueries_and_recursions_are_joined_in_batches() {
     let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
-    let (reference, client) = (&mut set_up(connect(&postgres)), &mut set_up(connect(&atoll)));
+    let (reference, client) = (&mut set_up(connect(&postgres), "1"), &mut set_up(connect(&atoll), "1"));
     run(reference, "CREATE INDEX ON t (k); CREATE INDEX ON t ((k + 1))");
     run(client, "CREATE INDEX ON t (k)");
     run(client, "SET atoll.small_plans = off");
