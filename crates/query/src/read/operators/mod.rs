@@ -13,7 +13,6 @@ mod groups;
 mod join;
 mod map;
 mod pool;
-mod running_window;
 mod sort;
 pub(super) mod spill;
 mod top_k;
@@ -31,7 +30,6 @@ use datafusion::physical_plan::{InputOrderMode, replace_children_if_necessary};
 use exec::{Operator, OperatorExec, Plan};
 use join::Join;
 use map::Map;
-use running_window::RunningWindow;
 use sort::Sort;
 use std::sync::Arc;
 use top_k::TopK;
@@ -63,8 +61,6 @@ fn replace(mut plan: Plan, needs_order: bool) -> Result<Plan> {
         let aggregate = Aggregate::of(&planned)?;
         plan = Arc::new(planned);
         aggregate.map(|aggregate| Arc::new(aggregate) as _)
-    } else if let Some(window) = RunningWindow::of(&plan) {
-        Some(Arc::new(window))
     } else if let Some(window) = Window::of(&plan) {
         Some(Arc::new(window))
     } else {
