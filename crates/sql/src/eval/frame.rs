@@ -153,6 +153,7 @@ impl<'a> Edge<'a> {
         let current = partition.rows.read(partition.current).await?[at].clone();
         let mut arguments = [Datum::Null, current, self.distance.clone(), subtract.into(), less.into()];
         for position in self.position..partition.rows.len() {
+            m.step().await?;
             arguments[0] = partition.rows.read(position).await?[at].clone();
             // NULL is at no finite distance from other values, so the offset does not matter.
             let precedes_edge = if arguments[0].is_null() || arguments[1].is_null() {
