@@ -136,7 +136,9 @@ pub(super) fn computed(cx: &mut Context<'_>, table: &algebra::CommonTable, ids: 
     let columns = codecs.iter().zip(cx.inputs.computed_tables.get(&table.id)?);
     let arrays = columns.map(|(codec, values)| codec.encode(values).ok()).collect::<Option<Vec<_>>>()?;
     let batch = RecordBatch::try_new(schema.clone(), arrays).ok()?;
-    let provider = built(MemTable::try_new(schema, vec![vec![batch]]))?;
+    let slice = |start: usize| batch.slice(start, MAX_BATCH_ROWS.min(batch.num_rows() - start));
+    let provider =
+        built(MemTable::try_new(schema, vec![(0..batch.num_rows()).step_by(MAX_BATCH_ROWS).map(slice).collect()]))?;
     leaf_with_columns(cx.table_name(table.name.as_str()), Arc::new(provider), ids, codecs)
 }
 
