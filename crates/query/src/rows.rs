@@ -95,8 +95,8 @@ pub fn value_at(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<Value> {
 /// `CannotCoerce`, or `DataCorrupted` for a damaged `jsonb` value.
 pub fn cast_to_sql_type(column: &ArrayRef, ty: &SqlType) -> Result<ArrayRef> {
     let target = ty.arrow();
-    if *column.data_type() == target && ty.is_jsonb() {
-        return jsonb_texts(column);
+    if ty.is_jsonb() {
+        return jsonb_texts(&cast_to_sql_type(column, &SqlType::Text)?);
     }
     if *column.data_type() == target || matches!(ty, SqlType::Array(_)) {
         return Ok(column.clone());
