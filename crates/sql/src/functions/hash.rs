@@ -2,19 +2,111 @@
 //!
 //! Invariant: the results equal PostgreSQL's, which uses Bob Jenkins' lookup3 hash over the bytes.
 
-use crate::functions::registry::{Registry, scalar_functions};
-use crate::types::Uuid;
+use super::Call;
+use super::registry::{Implementation, Registry};
+use super::type_io::binary_format;
+use crate::stack::grow;
+use crate::types::{Datum, Extended, Jsonb, Numeric, unpadded};
+use atoll_model::{Error, Result};
+
+#[rustfmt::skip]
+const FUNCTIONS: &[&str] = &[
+    "hash_array", "hash_array_extended", "hash_numeric", "hash_numeric_extended", "hash_record", "hash_record_extended",
+    "hashbpchar", "hashbpcharextended", "hashchar", "hashcharextended", "hashfloat4", "hashfloat4extended",
+    "hashfloat8", "hashfloat8extended", "hashinet", "hashinetextended", "hashint2", "hashint2extended", "hashint4",
+    "hashint4extended", "hashint8", "hashint8extended", "hashmacaddr", "hashmacaddrextended", "hashmacaddr8",
+    "hashmacaddr8extended", "hashname", "hashnameextended", "hashoid", "hashoidextended", "hashtext",
+    "hashtextextended", "interval_hash", "interval_hash_extended", "jsonb_hash", "jsonb_hash_extended", "pg_lsn_hash",
+    "pg_lsn_hash_extended", "time_hash", "time_hash_extended", "timestamp_hash", "timestamp_hash_extended",
+    "timetz_hash", "timetz_hash_extended", "uuid_hash", "uuid_hash_extended",
+];
+
+/// The bits that the start of a `jsonb` array or object flips in each half of the hash.
+const JSONB_ARRAY: i64 = 0x4000_0000_4000_0000;
+const JSONB_OBJECT: i64 = 0x2000_0000_2000_0000;
 
 pub(super) fn register(registry: &mut Registry) {
-    scalar_functions! { registry, call;
-        "hashtext" | "hashname" (text: &str) => hash(text.as_bytes(), 0) as i32;
-        "hashint2" | "hashint4" | "hashint8" (value: i64) => hash(&fold(value), 0) as i32;
-        "uuid_hash" (uuid: Uuid) => hash(&uuid.0, 0) as i32;
-        "hashtextextended" | "hashnameextended" (text: &str, seed: i64) => hash(text.as_bytes(), seed);
-        "hashint2extended" | "hashint4extended" | "hashint8extended" (value: i64, seed: i64) =>
-            hash(&fold(value), seed);
-        "uuid_hash_extended" (uuid: Uuid, seed: i64) => hash(&uuid.0, seed);
+    registry.add(FUNCTIONS, Implementation::Scalar(hash_argument));
+}
+
+/// A function with a seed returns 64 bits, and one without returns 32.
+fn hash_argument(call: &Call<'_>) -> Result<Datum> {
+    let seed = call.argument::<Option<i64>>(1)?;
+    let result = hash_value(call.argument(0)?, seed.unwrap_or(0))?;
+    Ok(if seed.is_some() { Datum::Int8(result) } else { Datum::Int4(result as i32) })
+}
+
+fn hash_value(value: &Datum, seed: i64) -> Result<i64> {
+    // Hashes a signed big-endian integer.
+    let integer = |bytes: &[u8]| {
+        let sign = i64::from(bytes[0].cast_signed() >> 7);
+        hash(&fold(bytes.iter().fold(sign, |number, byte| (number << 8) | i64::from(*byte))), seed)
+    };
+    Ok(match value {
+        Datum::Null => 0,
+        Datum::Text(text) => hash(text.as_bytes(), seed),
+        Datum::Bpchar(text) => hash(unpadded(text).as_bytes(), seed),
+        Datum::Int2(_) | Datum::Int4(_) | Datum::Int8(_) => hash(&fold(value.get()?), seed),
+        Datum::Oid(oid) | Datum::NamedOid(oid, _) => hash(&oid.to_le_bytes(), seed),
+        Datum::Bytea(_) | Datum::Uuid(_) | Datum::Extended(Extended::MacAddress(_)) => {
+            hash(&binary_format(value), seed)
+        }
+        Datum::Bool(_) | Datum::Char(_) | Datum::Extended(Extended::Lsn(_)) => integer(&binary_format(value)),
+        Datum::Date(_) | Datum::Time(_) | Datum::Timestamp(_) | Datum::TimestampTz(_) => integer(&binary_format(value)),
+        // The time, and then the zone.
+        Datum::TimeTz(_) => binary_format(value).chunks(8).fold(0, |result, part| result ^ integer(part)),
+        Datum::Interval(interval) => hash(&fold(interval.length() as i64), seed),
+        Datum::Float4(_) | Datum::Float8(_) => match value.get::<f64>()? {
+            0.0 => seed,
+            float if float.is_nan() => hash(&f64::NAN.to_le_bytes(), seed),
+            float => hash(&float.to_le_bytes(), seed),
+        },
+        Datum::Numeric(number) => hash_numeric(number, seed),
+        Datum::Inet(_) | Datum::Cidr(_) => {
+            // The family and the length of the prefix, and then the address.
+            let bytes = binary_format(value);
+            hash(&[&bytes[..2], &bytes[4..]].concat(), seed)
+        }
+        Datum::Jsonb(json) if json.kind().is_scalar() => add_jsonb(JSONB_ARRAY, json, seed),
+        Datum::Jsonb(json) if json.text_size() == "[]".len() => seed,
+        Datum::Jsonb(json) => add_jsonb(0, json, seed),
+        Datum::Array(array) => hash_list(1, array.elements(), seed)?,
+        Datum::Record(record) => hash_list(0, record.values(), seed)?,
+        _ => return Err(Error::unsupported("hashing is not supported for the type of an element or a field")),
+    })
+}
+
+fn hash_list(start: i64, values: &[Datum], seed: i64) -> Result<i64> {
+    let add = |sum: i64, value: &Datum| hash_value(value, seed).map(|own| sum.wrapping_mul(31).wrapping_add(own));
+    grow(|| values.iter().try_fold(start, add))
+}
+
+/// Hashes the digits and the weight of the binary format, but not the sign.
+fn hash_numeric(number: &Numeric, seed: i64) -> i64 {
+    let mut bytes = Vec::new();
+    number.encode(&mut bytes);
+    let (header, digits) = bytes.split_at_mut(8);
+    if digits.is_empty() {
+        return seed.wrapping_sub(i64::from(number.is_finite()));
     }
+    digits.chunks_exact_mut(2).for_each(<[u8]>::reverse);
+    hash(digits, seed) ^ i64::from(i16::from_be_bytes([header[2], header[3]]))
+}
+
+fn add_jsonb(state: i64, value: &Jsonb, seed: i64) -> i64 {
+    let rotate = |half: i64| i64::from((half as u32).rotate_left(1));
+    let add = |state: i64, own: i64| ((rotate(state >> 32) << 32) | rotate(state)) ^ own;
+    grow(|| match value {
+        Jsonb::Null => add(state, seed.wrapping_add(1)),
+        Jsonb::Bool(flag) if seed == 0 => add(state, if *flag { 2 } else { 4 }),
+        Jsonb::Bool(flag) => add(state, hash(&fold(i64::from(*flag)), seed)),
+        Jsonb::Number(number) => add(state, hash_numeric(number, seed)),
+        Jsonb::String(text) => add(state, hash(text.as_bytes(), seed)),
+        Jsonb::Array(elements) => elements.iter().fold(state ^ JSONB_ARRAY, |state, own| add_jsonb(state, own, seed)),
+        Jsonb::Object(members) => members.iter().fold(state ^ JSONB_OBJECT, |state, (key, own)| {
+            add_jsonb(add(state, hash(key.as_bytes(), seed)), own, seed)
+        }),
+    })
 }
 
 /// Reduces an integer to 32 bits, so that equal integers of different widths have the same hash.

@@ -26,6 +26,7 @@ mod registry;
 mod string;
 pub mod terms;
 mod text_search;
+mod type_io;
 
 pub use call::{Call, Environment};
 pub use datetime::{Resolution, list_abbreviations, list_zones};
@@ -55,6 +56,7 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
     range::register(&mut registry);
     string::register(&mut registry);
     text_search::register(&mut registry);
+    type_io::register(&mut registry);
     registry
 });
 

@@ -1,4 +1,4 @@
-//! `acldefault` and `aclexplode`, which build and take apart access control lists.
+//! The functions that build, search and take apart access control lists.
 //!
 //! Invariant: an `aclitem` is its text, `grantee=privileges/grantor`, and an empty grantee stands for PUBLIC.
 
@@ -21,6 +21,8 @@ const PRIVILEGES: [(char, &str); 15] = [
 pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
         "acldefault" => default_list,
+        "aclcontains" => contains,
+        "makeaclitem" => make_item,
         "aclexplode" => explode,
         _ => return None,
     };
@@ -46,8 +48,7 @@ fn default_list(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
             return Err(Error::new(ErrorKind::InvalidParameterValue, message));
         }
     };
-    let oid: u32 = call.argument(1)?;
-    let owner = definitions::role_by_oid(cx.catalog, oid).map_or_else(|| oid.to_string(), acl::quoted);
+    let owner = role_name(cx, call.argument(1)?);
     let entries = [("", of_public), (owner.as_str(), of_owner)].into_iter().filter(|(_, letters)| !letters.is_empty());
     let items = entries.map(|(grantee, letters)| Datum::from(format!("{grantee}={letters}/{owner}")));
     Ok(Array::from_elements(TypeId::ACLITEM, items.collect()).into())
@@ -57,11 +58,7 @@ fn default_list(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 fn explode(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let mut rows = Vec::new();
     for item in call.argument::<&Array>(0)?.elements() {
-        let Some(text) = item.get::<Option<&str>>()? else {
-            return Err(Error::new(ErrorKind::NullValueNotAllowed, "ACL arrays must not contain null values"));
-        };
-        let (grantee, letters, grantor) = split(text).ok_or_else(|| invalid_text("aclitem", text))?;
-        let (grantee, grantor) = (role_oid(cx, grantee)?, role_oid(cx, grantor)?);
+        let (grantee, letters, grantor) = read_item(cx, item)?;
         for (letter, name) in PRIVILEGES {
             if let Some((_, after)) = letters.split_once(letter) {
                 rows.push(vec![Datum::Oid(grantor), Datum::Oid(grantee), name.into(), after.starts_with('*').into()]);
@@ -70,6 +67,40 @@ fn explode(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
         check_value_size(rows.len() * size_of::<[Datum; 4]>())?;
     }
     Ok(call.records(rows))
+}
+
+fn make_item(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let (grantee, privilege): (u32, &str) = (call.argument(0)?, call.argument(2)?);
+    let mut known = PRIVILEGES.into_iter().chain([('T', "TEMP")]);
+    let Some((letter, _)) = known.find(|(_, name)| name.eq_ignore_ascii_case(privilege)) else {
+        let message = format!("unrecognized privilege type: \"{privilege}\"");
+        return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+    };
+    let grantee = if grantee == 0 { String::new() } else { role_name(cx, grantee) };
+    let (option, grantor) = (if call.flag(3) { "*" } else { "" }, role_name(cx, call.argument(1)?));
+    Ok(format!("{grantee}={letter}{option}/{grantor}").into())
+}
+
+/// Returns true if one item of a list has the roles of another item, and at least its privileges and grant options.
+fn contains(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let (grantee, wanted, grantor) = read_item(cx, call.argument(1)?)?;
+    let level = |letters: &str, letter: char| letters.split_once(letter).map(|(_, after)| after.starts_with('*'));
+    let mut found = false;
+    for item in call.argument::<&Array>(0)?.elements() {
+        let (own_grantee, held, own_grantor) = read_item(cx, item)?;
+        found |= (own_grantee, own_grantor) == (grantee, grantor)
+            && PRIVILEGES.into_iter().all(|(letter, _)| level(held, letter) >= level(wanted, letter));
+    }
+    Ok(found.into())
+}
+
+/// Like [`split`], with the OIDs of the roles.
+fn read_item<'a>(cx: &CallContext<'_>, item: &'a Datum) -> Result<(u32, &'a str, u32)> {
+    let Some(text) = item.get::<Option<&str>>()? else {
+        return Err(Error::new(ErrorKind::NullValueNotAllowed, "ACL arrays must not contain null values"));
+    };
+    let (grantee, letters, grantor) = split(text).ok_or_else(|| invalid_text("aclitem", text))?;
+    Ok((role_oid(cx, grantee)?, letters, role_oid(cx, grantor)?))
 }
 
 /// Splits an item into the grantee, the privileges and the grantor.
@@ -81,6 +112,10 @@ fn split(item: &str) -> Option<(&str, &str, &str)> {
     })?;
     let (letters, grantor) = rest.split_once('/')?;
     Some((grantee, letters, grantor))
+}
+
+fn role_name(cx: &CallContext<'_>, oid: u32) -> String {
+    definitions::role_by_oid(cx.catalog, oid).map_or_else(|| oid.to_string(), acl::quoted)
 }
 
 fn role_oid(cx: &CallContext<'_>, written: &str) -> Result<u32> {

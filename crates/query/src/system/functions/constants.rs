@@ -25,7 +25,8 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         | "inet_server_port"
         | "pg_get_partition_constraintdef"
         | "pg_get_statisticsobjdef"
-        | "pg_get_statisticsobjdef_columns" => |_, _| Ok(Datum::Null),
+        | "pg_get_statisticsobjdef_columns"
+        | "pg_get_statisticsobjdef_expressions" => |_, _| Ok(Datum::Null),
         // Monitoring tools use these in queries over the views of replication, which have no rows.
         "pg_current_wal_flush_lsn" | "pg_current_wal_insert_lsn" | "pg_current_wal_lsn" => |_, call| {
             Err(Error::unsupported(format!("function {}() is not supported", call.function.name))

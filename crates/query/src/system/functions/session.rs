@@ -34,7 +34,10 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_backend_pid" => |cx, _| Ok(cx.session.process_id().into()),
         "txid_current" | "pg_current_xact_id" => |cx, _| Ok(cx.session.transaction_id().cast_signed().into()),
         "pg_client_encoding" => |cx, _| Ok(cx.session.setting("client_encoding").into()),
-        "pg_postmaster_start_time" => |cx, _| Ok(cx.session.server_start().map(TimestampTz::from_unix_micros).into()),
+        // A server reads its configuration only when it starts.
+        "pg_postmaster_start_time" | "pg_conf_load_time" => {
+            |cx, _| Ok(cx.session.server_start().map(TimestampTz::from_unix_micros).into())
+        }
         "pg_notify" => notify,
         "pg_listening_channels" => |cx, _| {
             let names = cx.session.mailbox().channel_names().into_iter().map(Datum::from);

@@ -1,4 +1,4 @@
-//! The sizes of tables, sites and the database.
+//! The sizes of values, tables, sites and the database.
 //!
 //! Invariant: a fragment counts once, however many replicas it has. Indexes are stored with their table's rows, so a
 //! table's size includes them and their own size is 0.
@@ -12,11 +12,21 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
     let code: Code = match name {
         "pg_relation_size" | "pg_table_size" | "pg_total_relation_size" => relation_size,
         "pg_indexes_size" => |_, _| Ok(Datum::Int8(0)),
+        "pg_column_size" => value_size,
         "pg_database_size" => database_size,
         "pg_tablespace_size" => site_size,
         _ => return None,
     };
     Some(code)
+}
+
+/// Returns the size of the binary format, because the stored size depends on the site. As in PostgreSQL, a string has a
+/// length word.
+fn value_size(_: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let (value, mut bytes) = (call.argument::<&Datum>(0)?, Vec::new());
+    value.encode(&mut bytes);
+    let is_string = matches!(value, Datum::Text(_) | Datum::Bpchar(_) | Datum::Json(_) | Datum::Bytea(_));
+    Ok(Datum::Int4(i32::try_from(bytes.len() + usize::from(is_string) * size_of::<u32>()).unwrap_or(i32::MAX)))
 }
 
 fn relation_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {

@@ -26,10 +26,6 @@ pub(super) fn register(registry: &mut Registry) {
         "sha256_bytea" (data: &[u8]) => Sha256::digest(data).to_vec();
         "sha384_bytea" (data: &[u8]) => Sha384::digest(data).to_vec();
         "sha512_bytea" (data: &[u8]) => Sha512::digest(data).to_vec();
-        "boolsend" | "int2send" | "int4send" | "int8send" | "float4send" | "float8send" | "numeric_send" | "textsend"
-            | "byteasend" | "uuid_send" | "date_send" | "timestamp_send" | "timestamptz_send"
-            | "vector_send" (value: &Datum) =>
-            binary_format(value);
         "gen_random_bytes" | "pg_random_bytes" (count: i32) => random_bytes(count, call.environment)?;
         "gen_random_uuid" | "pg_random_uuid" | "uuid_generate_v4" () => random_uuid(call.environment);
         "bytea_reverse" (data: &[u8]) => data.iter().rev().copied().collect::<Vec<u8>>();
@@ -61,12 +57,6 @@ fn shifted_uuid(shift: Interval, environment: &dyn Environment) -> Result<Uuid> 
     let mut uuid = random_uuid(environment);
     uuid.0[..8].copy_from_slice(&(((micros / 1000) << 16) | 0x7000 | (micros % 1000 * 4096 / 1000)).to_be_bytes());
     Ok(uuid)
-}
-
-fn binary_format(value: &Datum) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    value.encode(&mut bytes);
-    bytes
 }
 
 fn md5_hex(data: &[u8]) -> String {

@@ -13,14 +13,14 @@ use std::cmp::Ordering;
 const MIN_KEYS: &[&str] = &[
     "min(int2)", "min(int4)", "min(int8)", "min(oid)", "min(float4)", "min(float8)", "min(numeric)", "min(text)",
     "min(bpchar)", "min(date)", "min(time)", "min(timetz)", "min(timestamp)", "min(timestamptz)", "min(interval)",
-    "min(inet)", "min(tid)", "min(money)", "min(citext)", "min(anyarray)", "min(anyenum)", "min(pg_lsn)",
+    "min(inet)", "min(tid)", "min(money)", "min(citext)", "min(anyarray)", "min(anyenum)", "min(pg_lsn)", "min(xid8)",
 ];
 
 #[rustfmt::skip]
 const MAX_KEYS: &[&str] = &[
     "max(int2)", "max(int4)", "max(int8)", "max(oid)", "max(float4)", "max(float8)", "max(numeric)", "max(text)",
     "max(bpchar)", "max(date)", "max(time)", "max(timetz)", "max(timestamp)", "max(timestamptz)", "max(interval)",
-    "max(inet)", "max(tid)", "max(money)", "max(citext)", "max(anyarray)", "max(anyenum)", "max(pg_lsn)",
+    "max(inet)", "max(tid)", "max(money)", "max(citext)", "max(anyarray)", "max(anyenum)", "max(pg_lsn)", "max(xid8)",
 ];
 
 pub(super) fn register(registry: &mut Registry) {
