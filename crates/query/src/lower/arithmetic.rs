@@ -215,7 +215,9 @@ impl Scope<'_> {
 
     /// Evaluates an operand without a kernel, for only the columns that it reads and the rows that need it.
     fn operand(self, expr: &Expr) -> Option<Numbers> {
-        (self.depth > 0).then_some(())?;
+        if self.depth == 0 {
+            return None;
+        }
         let (mut own, mut read) = (expr.clone(), Vec::new());
         own.walk_mut(&mut |part| {
             if let ExprKind::Column(column) = &mut part.kind {

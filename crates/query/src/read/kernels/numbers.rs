@@ -103,7 +103,9 @@ fn parse_short(bytes: &[u8], start: usize, end: usize) -> Option<SmallNumeric> {
     let point = marks & marks.wrapping_neg();
     let (word, before) = (word ^ point.wrapping_mul(POINT), point.saturating_sub(1));
     let invalid_bits = (word.wrapping_add(EACH_BYTE * (0x80 - 10)) | word) & (EACH_BYTE * 0x80);
-    (invalid_bits | (word & point.wrapping_mul(0xff)) == 0).then_some(())?;
+    if invalid_bits | (word & point.wrapping_mul(0xff)) != 0 {
+        return None;
+    }
     let digits = ((word & before) << 8) | (word & !before);
     let pairs = digits.wrapping_mul(10).wrapping_add(digits >> 8) & 0x00ff_00ff_00ff_00ff;
     let quads = pairs.wrapping_mul(100).wrapping_add(pairs >> 16) & 0x0000_ffff_0000_ffff;

@@ -42,7 +42,9 @@ impl RowOrder {
             self.pack(&words::nulls(key), options.nulls_first);
         }
         for index in 0..words::count(key) {
-            (index < MAX_WORDS && self.parts.len() < MAX_PARTS).then_some(())?;
+            if index >= MAX_WORDS || self.parts.len() >= MAX_PARTS {
+                return None;
+            }
             let mut words = words::at(key, index)?;
             if let Some(nulls) = nulls {
                 let filler = nulls.valid_indices().next().map_or(0, |row| words[row]);

@@ -143,14 +143,18 @@ impl DistinctRows {
     /// Returns `None` if few rows repeat, or if equal keys could be different values, such as 0 and -0.
     pub fn find(keys: &[ArrayRef]) -> Option<DistinctRows> {
         let rows = keys.first().map(|key| key.len()).filter(|rows| *rows > SAMPLE_ROWS)?;
-        keys.iter().all(|key| !key.data_type().is_floating() && !key.data_type().is_nested()).then_some(())?;
+        if keys.iter().any(|key| key.data_type().is_floating() || key.data_type().is_nested()) {
+            return None;
+        }
         let mut table = Groups::new(batches::unnamed(keys.to_vec(), rows).ok()?.schema()).ok()?;
         let mut groups = Vec::with_capacity(rows);
         // The cache learns from each slice for the next.
         for range in batches::ranges(rows, SAMPLE_ROWS) {
             let slices: Vec<ArrayRef> = keys.iter().map(|key| key.slice(range.start, range.len())).collect();
             groups.extend(table.find_or_add(&slices).ok()?);
-            (range.end - table.count() >= MIN_REPETITIONS).then_some(())?;
+            if range.end - table.count() < MIN_REPETITIONS {
+                return None;
+            }
         }
         let positions = UInt32Array::from_iter_values(groups.iter().map(|group| *group as u32));
         Some(DistinctRows { first: first_rows(&groups, 0..table.count()), positions })
