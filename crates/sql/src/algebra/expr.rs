@@ -8,7 +8,7 @@ use crate::catalog::{Function, TypeId, Volatility};
 use crate::functions::{self, Implementation};
 use crate::stack;
 use crate::syntax::tree::Position;
-use crate::types::{Datum, Type};
+use crate::types::{Datum, Settings, Type};
 use atoll_model::{Error, ErrorKind};
 use std::sync::Arc;
 
@@ -406,6 +406,9 @@ fn is_identical(a: &Datum, b: &Datum) -> bool {
         (Datum::Float8(a), Datum::Float8(b)) => a.to_bits() == b.to_bits(),
         (Datum::Array(a), Datum::Array(b)) => {
             a.dimensions() == b.dimensions() && a.elements().iter().zip(b.elements()).all(|(a, b)| is_identical(a, b))
+        }
+        (Datum::Record(_) | Datum::Range(_) | Datum::Multirange(_), _) => {
+            a == b && a.try_to_text(&Settings::default()).ok() == b.try_to_text(&Settings::default()).ok()
         }
         _ => a == b,
     }
