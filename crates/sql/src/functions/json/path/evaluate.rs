@@ -6,6 +6,7 @@
 use super::state::{Flow, Item, Scope, Sink, Stop, failure};
 use super::{datetime, method, predicate};
 use crate::stack::grow;
+use crate::types::json::Cursor;
 use crate::types::json::path::tree::{Expr, LAST_LEVEL, Method, Operator, Step};
 use crate::types::{Jsonb, Numeric};
 use atoll_model::ErrorKind;
@@ -171,8 +172,8 @@ fn member(scope: Scope<'_>, item: &Item, key: &str, rest: &[Step], sink: &mut Si
         let message = "jsonpath member accessor can only be applied to an object";
         return scope.mismatch(ErrorKind::JsonMemberNotFound, message);
     };
-    match object.field(key) {
-        Some(value) => follow(scope, Item::Json(value.clone()), rest, sink),
+    match Cursor::new(object).field(key)? {
+        Some(value) => follow(scope, Item::Json(value.to_jsonb()?), rest, sink),
         None if scope.tolerant => Ok(()),
         None => Err(failure(ErrorKind::JsonMemberNotFound, format!("JSON object does not contain key \"{key}\""))),
     }
