@@ -121,6 +121,8 @@ fn jsonb_in_segments_gives_the_results_of_rows() {
         "SELECT e, sum((e ->> 'x')::int) FROM docs, jsonb_array_elements(doc -> 'list') e GROUP BY 1 ORDER BY 1",
         "SELECT e, count(*) FROM docs, jsonb_array_elements_text(doc -> 'list') e GROUP BY 1 ORDER BY 1",
         "SELECT k, count(*) FROM docs, jsonb_object_keys(doc -> 'o') k GROUP BY 1 ORDER BY 1",
+        "SELECT e.*, count(*) FROM docs, jsonb_each(doc) e WHERE id % 11 > 3 GROUP BY 1, 2 ORDER BY 1, 2",
+        "SELECT e.*, count(*) FROM docs, jsonb_each_text(doc -> 'o') e GROUP BY 1, 2 ORDER BY 1, 2",
         "SELECT lag(doc) OVER (ORDER BY id), length((doc -> 'o')::text) FROM docs ORDER BY id",
         "SELECT jsonb_agg(doc -> 'list' ORDER BY id) FROM docs",
     ];

@@ -81,9 +81,9 @@ pub(super) fn evaluate(function: &RowFunction, arrays: &[ArrayRef]) -> Option<Re
     Some(run(&kernel, &arrays[0], output.ty, &*function.environment).map(|(results, _)| results))
 }
 
-/// Returns the kernel of a set-returning function whose first argument has the given codec.
-pub(super) fn set_kernel<'a>(call: &'a FunctionCall, argument: &Codec) -> Option<JsonbKernel<'a>> {
-    JsonbKernel::of_set(call).filter(|_| is_stored(argument))
+/// Returns the kernel for a column of a set-returning function whose first argument has the given codec.
+pub(super) fn set_kernel<'a>(call: &'a FunctionCall, column: usize, argument: &Codec) -> Option<JsonbKernel<'a>> {
+    JsonbKernel::of_set(call, column).filter(|_| is_stored(argument))
 }
 
 /// Returns the results for all values, which have the type `ty`, and their number for each value.

@@ -16,7 +16,7 @@ use crate::read::{DistinctRows, external, words};
 use atoll_model::{Error, ErrorKind};
 use atoll_sql::algebra::{self, ExprKind, FunctionCall, JoinKind, Relation, TableFunction};
 use atoll_sql::catalog::TypeId;
-use atoll_sql::functions::{Call, Implementation, Rows};
+use atoll_sql::functions::{Call, Implementation, JsonbKernel, Rows};
 use atoll_sql::types::{Datum, Type};
 use datafusion::arrow::array::{ArrayRef, LargeListArray};
 use datafusion::arrow::buffer::OffsetBuffer;
@@ -52,7 +52,7 @@ pub(super) fn find_unordered_joins(cx: &mut Context<'_>, input: &Relation, aggre
     }
 }
 
-/// Returns the function of a relation that is one call with one column, and the conditions on its rows.
+/// Returns the function of a relation that is one call, and the conditions on its rows.
 fn only_function(mut relation: &Relation) -> Option<(&TableFunction, Vec<algebra::Expr>)> {
     let mut conditions = Vec::new();
     loop {
@@ -64,7 +64,7 @@ fn only_function(mut relation: &Relation) -> Option<(&TableFunction, Vec<algebra
             }
             Relation::Functions { calls, ordinality: None } => {
                 let [function] = calls.as_slice() else { return None };
-                return (function.columns.len() == 1 && !function.expand).then_some((function, conditions));
+                return Some((function, conditions));
             }
             _ => return None,
         }
@@ -74,34 +74,45 @@ fn only_function(mut relation: &Relation) -> Option<(&TableFunction, Vec<algebra
 /// Lowers a join. Also returns the condition that its rows must still pass.
 pub(super) fn lower(cx: &mut Context<'_>, join: &algebra::Join) -> Option<(Node, algebra::Expr)> {
     (join.lateral && join.kind == JoinKind::Inner && cx.unordered_joins.contains(&address(join))).then_some(())?;
-    let (TableFunction { expr, columns: ids, .. }, mut conditions) = only_function(&join.right)?;
+    let (TableFunction { expr, columns: ids, expand }, mut conditions) = only_function(&join.right)?;
     let ExprKind::Call(call) = &expr.kind else { return None };
     let Some(Implementation::Set(code)) = call.code else { return None };
     // A function such as `jsonb_populate_recordset` returns the fields of a row, which the evaluator assembles.
     let yields_fields = expr.ty.id == TypeId::RECORD && call.function.implementation != "array_unnest";
-    (expr.reads(|_| true) && !expr.is_volatile() && !yields_fields).then_some(())?;
-    let (element, mut node) = (Codec::of(&expr.ty)?, relation::closed(cx, &join.left)?);
+    let is_single = ids.len() == 1 && !*expand && !yields_fields;
+    // Only a kernel computes one of several columns.
+    let is_supported = is_single || (*expand && JsonbKernel::of_set(call, 0).is_some());
+    (expr.reads(|_| true) && !expr.is_volatile() && is_supported).then_some(())?;
+    let mut node = relation::closed(cx, &join.left)?;
     let arguments = call.arguments.iter().map(|argument| relation::value(cx, &mut node, argument));
     let arguments = arguments.collect::<Option<Vec<_>>>()?;
-    let has_kernel = jsonb::set_kernel(call, &arguments.first()?.codec).is_some();
-    let element = if has_kernel { jsonb::result_codec(&expr.ty)? } else { element };
-    let function = ScalarUDF::from(SetFunction {
-        call: call.clone(),
-        code,
-        ty: expr.ty.clone(),
-        arguments: arguments.iter().map(|value| value.codec.clone()).collect(),
-        element: element.clone(),
-        environment: cx.inputs.environment.clone(),
-    });
+    let has_kernel = jsonb::set_kernel(call, 0, &arguments.first()?.codec).is_some();
+    (is_single || has_kernel).then_some(())?;
     // DataFusion's operator identifies columns by their names alone, so each gets a new one.
     let (mut outputs, mut columns) = (Vec::new(), Vec::new());
     for (id, value) in node.ordered_columns() {
         columns.push((id, value.map(|column| node::name(cx, column, &mut outputs))));
     }
-    let list = node::name(cx, function.call(arguments.iter().flat_map(Value::exprs).cloned().collect()), &mut outputs);
+    let mut lists = Vec::new();
+    for (column, id) in ids.iter().enumerate() {
+        let ty = if is_single { expr.ty.clone() } else { cx.column_types[id.index()].clone() };
+        let element = if has_kernel { jsonb::result_codec(&ty)? } else { Codec::of(&ty)? };
+        let function = ScalarUDF::from(SetFunction {
+            call: call.clone(),
+            code,
+            column,
+            ty,
+            arguments: arguments.iter().map(|value| value.codec.clone()).collect(),
+            element: element.clone(),
+            environment: cx.inputs.environment.clone(),
+        });
+        let list = function.call(arguments.iter().flat_map(Value::exprs).cloned().collect());
+        let list = node::name(cx, list, &mut outputs);
+        lists.push(list.try_as_col()?.clone());
+        columns.push((*id, Value::new(list, element.ty, element.form)));
+    }
     let (input, options) = (node::project(node.plan, outputs)?, UnnestOptions::new().with_preserve_nulls(false));
-    let unnest = built(Unnest::try_new(Arc::new(input), vec![list.try_as_col()?.clone()], options))?;
-    columns.push((ids[0], Value::new(list, element.ty, element.form)));
+    let unnest = built(Unnest::try_new(Arc::new(input), lists, options))?;
     conditions.push(join.condition.clone());
     Some((Node::new(LogicalPlan::Unnest(unnest), columns), algebra::Expr::conjunction(conditions)))
 }
@@ -110,6 +121,8 @@ pub(super) fn lower(cx: &mut Context<'_>, join: &algebra::Join) -> Option<(Node,
 struct SetFunction {
     call: FunctionCall,
     code: fn(&Call<'_>) -> atoll_model::Result<Rows>,
+    /// The position and the type of the result column.
+    column: usize,
     ty: Type,
     arguments: Vec<Codec>,
     element: Codec,
@@ -128,7 +141,7 @@ impl SetFunction {
 
     /// Returns the results for all rows, and their number for each row.
     fn evaluate(&self, arrays: &[ArrayRef], rows: usize) -> atoll_model::Result<(ArrayRef, Vec<usize>)> {
-        if let Some(kernel) = jsonb::set_kernel(&self.call, &self.arguments[0]) {
+        if let Some(kernel) = jsonb::set_kernel(&self.call, self.column, &self.arguments[0]) {
             let (elements, lengths) = jsonb::run(&kernel, &arrays[0], self.ty.id, &*self.environment)?;
             return self.check_size(elements.len() * size_of::<Datum>()).map(|()| (elements, lengths));
         }

@@ -196,7 +196,7 @@ fn each(json: &Datum, output: Output) -> Result<Rows> {
     let root = input.root();
     match (root.kind(), root) {
         (Kind::Object, _) => {}
-        (_, Value::Jsonb(_)) => return Err(cannot_call(&format!("jsonb_each{}", output.suffix()), "a non-object")),
+        (kind, Value::Jsonb(_)) => check_has_members(kind, output)?,
         (Kind::Array, _) => return Err(invalid_argument("cannot deconstruct an array as an object")),
         _ => return Err(invalid_argument("cannot deconstruct a scalar")),
     }
@@ -226,6 +226,13 @@ pub(super) fn check_has_elements(kind: Kind) -> Result<()> {
         Kind::Array => Ok(()),
         Kind::Object => Err(invalid_argument("cannot extract elements from an object")),
         _ => Err(invalid_argument("cannot extract elements from a scalar")),
+    }
+}
+
+pub(super) fn check_has_members(kind: Kind, output: Output) -> Result<()> {
+    match kind {
+        Kind::Object => Ok(()),
+        _ => Err(cannot_call(&format!("jsonb_each{}", output.suffix()), "a non-object")),
     }
 }
 

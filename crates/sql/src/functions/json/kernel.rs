@@ -37,6 +37,8 @@ enum Operation<'a> {
     HasKeys(&'a Array, Quantifier),
     Elements(Output),
     Keys,
+    MemberKeys(Output),
+    MemberValues(Output),
 }
 
 /// A result of a [`JsonbKernel`].
@@ -75,12 +77,15 @@ impl<'a> JsonbKernel<'a> {
         Some(JsonbKernel { operand, path, operation })
     }
 
-    /// Recognizes a call of a set-returning function. Its argument is the operand.
-    pub fn of_set(call: &'a FunctionCall) -> Option<Self> {
+    /// Recognizes a call of a set-returning function, whose argument is the operand. The kernel returns one column.
+    pub fn of_set(call: &'a FunctionCall, column: usize) -> Option<Self> {
+        let members = if column == 0 { Operation::MemberKeys } else { Operation::MemberValues };
         let operation = match built_in(call)? {
             "jsonb_array_elements" => Operation::Elements(Output::Json),
             "jsonb_array_elements_text" => Operation::Elements(Output::Text),
             "jsonb_object_keys" => Operation::Keys,
+            "jsonb_each" => members(Output::Json),
+            "jsonb_each_text" => members(Output::Text),
             _ => return None,
         };
         Some(JsonbKernel { operand: call.arguments.first()?, path: Vec::new(), operation })
@@ -97,7 +102,8 @@ impl<'a> JsonbKernel<'a> {
     }
 
     fn returns_set(&self) -> bool {
-        matches!(self.operation, Operation::Elements(_) | Operation::Keys)
+        use Operation::{Elements, Keys, MemberKeys, MemberValues};
+        matches!(self.operation, Elements(_) | Keys | MemberKeys(_) | MemberValues(_))
     }
 
     /// Passes the results for one value to `emit`. The value is text or has the [binary form](atoll_model::jsonb).
@@ -153,19 +159,31 @@ impl Operation<'_> {
             Operation::HasKeys(keys, wanted) => emit(JsonbResult::Bool(extract::has_keys(value, keys, wanted)?)),
             Operation::Elements(output) => {
                 extract::check_has_elements(value.kind())?;
-                for position in 0..value.item_count()? {
-                    emit_value(value.item(position)?, output, emit)?;
-                }
+                emit_items(value, output, emit)?;
             }
             Operation::Keys => {
                 extract::check_has_keys("jsonb_object_keys", value.kind())?;
-                for position in 0..value.item_count()? {
-                    emit(JsonbResult::Text(value.key(position)?));
-                }
+                emit_keys(value, emit)?;
+            }
+            Operation::MemberKeys(output) => {
+                extract::check_has_members(value.kind(), output)?;
+                emit_keys(value, emit)?;
+            }
+            Operation::MemberValues(output) => {
+                extract::check_has_members(value.kind(), output)?;
+                emit_items(value, output, emit)?;
             }
         }
         Ok(())
     }
+}
+
+fn emit_keys(object: Cursor<'_>, emit: Emit<'_>) -> Result<()> {
+    (0..object.item_count()?).try_for_each(|position| object.key(position).map(|key| emit(JsonbResult::Text(key))))
+}
+
+fn emit_items(value: Cursor<'_>, output: Output, emit: Emit<'_>) -> Result<()> {
+    (0..value.item_count()?).try_for_each(|position| emit_value(value.item(position)?, output, emit))
 }
 
 #[inline]
