@@ -22,6 +22,9 @@ pub(super) const NEW_FILE: &str = "next.tmp";
 const MIN_PREALLOCATION: u64 = 16 << 10;
 const MAX_PREALLOCATION: u64 = 1 << 20;
 const MAX_PREALLOCATED_FRAME: u64 = 64 << 10;
+/// The zeros of one write. Linux caches a larger write in larger folios, and visits all blocks of a folio in each later
+/// write and flush.
+static ZEROS: [u8; MIN_PREALLOCATION as usize] = [0; MIN_PREALLOCATION as usize];
 
 /// The maximum distance between batches that are read with one system call.
 const MAX_READ_GAP: u64 = 1024;
@@ -102,9 +105,11 @@ impl ActiveFile {
         let end = self.position.offset + bytes.len() as u64;
         if end > self.allocated && bytes.len() as u64 <= MAX_PREALLOCATED_FRAME {
             let zeros = end.clamp(MIN_PREALLOCATION, MAX_PREALLOCATION);
-            // The log also works without preallocation.
-            let _ = self.file.write_all_at(&vec![0; zeros as usize], end);
             self.allocated = end + zeros;
+            // The log also works without preallocation.
+            let _ = (end..self.allocated).step_by(ZEROS.len()).try_for_each(|offset| {
+                self.file.write_all_at(&ZEROS[..ZEROS.len().min((self.allocated - offset) as usize)], offset)
+            });
         }
         flush(&self.file).map_err(|e| WriteFailure::Unknown(io_error("flushing", &self.path, &e)))?;
         self.position = Position { offset: end, frame: self.position.frame + 1, ..self.position };
