@@ -282,14 +282,19 @@ impl Driver {
         bytes: Vec<u8>,
     ) -> Result<LoggedEntry<'_>> {
         let (commit_sender, index) = oneshot::channel();
-        self.update_state(|state| {
+        let is_collecting = {
+            let mut state = self.state.lock();
             // Check under the lock, so that the next leader's first batch is ordered after this entry.
             if leadership.is_cancelled() {
                 return Err(self.leader_lost());
             }
             state.enqueue(entry, bytes, commit_sender);
-            Ok(())
-        })?;
+            state.is_collecting()
+        };
+        // Otherwise the commit of the last batch wakes the members' tasks.
+        if !is_collecting {
+            self.changed.notify_waiters();
+        }
         match self.stopped.run_until_cancelled(index).await {
             Some(Ok(index)) => Ok(LoggedEntry { driver: self, index }),
             _ => Err(self.unknown_outcome("its driver has stopped")),

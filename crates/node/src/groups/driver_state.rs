@@ -227,15 +227,17 @@ impl DriverState {
         self.pending_on_leader.keys().next().map_or(Index::MAX, |index| index - 1).min(self.log.committed())
     }
 
+    /// Returns true if the queued entries wait until the last batch is committed. Until then, every quorum has a member
+    /// that cannot take them, so an earlier batch would only cost the fastest member a further flush.
+    pub(super) fn is_collecting(&self) -> bool {
+        self.uses_node_log && !self.commit_waiters.is_empty() && !self.queue.iter().any(Proposal::needs_own_batch)
+    }
+
     /// Returns true if an idle member should start a new batch. [`DriverState::create_batch`] then shortens the queue.
     pub(super) fn is_batch_due(&self, member: SiteId) -> bool {
         let accepts_batches = self.pauses == 0 && !self.log.is_terminated();
         let is_awaited = self.queue.iter().any(|proposal| proposal.commit_sender.is_some());
-        // Until the last batch is committed, every quorum has a member that cannot take the next one. A batch that
-        // started earlier would only cost the fastest member a further flush.
-        let may_grow =
-            self.uses_node_log && !self.commit_waiters.is_empty() && !self.queue.iter().any(Proposal::needs_own_batch);
-        is_awaited && !may_grow && accepts_batches && self.log.progress(member).is_some_and(Progress::votes)
+        is_awaited && !self.is_collecting() && accepts_batches && self.log.progress(member).is_some_and(Progress::votes)
     }
 
     /// Creates a batch from the queued proposals.
