@@ -19,6 +19,9 @@ const MAX_FRAME_BYTES: usize = 1 << 30;
 
 const HEADER_BYTES: usize = size_of::<u32>();
 
+/// The room with which a frame starts, so that a usual one needs no reallocation.
+const INITIAL_FRAME_BYTES: usize = 256;
+
 /// Frames waiting to be sent.
 #[derive(Default)]
 pub(super) struct Outbox {
@@ -33,6 +36,7 @@ impl Outbox {
     /// The error of `write`, or `ProgramLimit` if the frame is too large.
     pub(super) fn push_frame(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
         let start = self.buffer.len();
+        self.buffer.reserve(INITIAL_FRAME_BYTES);
         self.buffer.extend_from_slice(&[0; HEADER_BYTES]);
         let outcome = write(&mut self.buffer).and_then(|()| match self.buffer.len() - start - HEADER_BYTES {
             length if length <= MAX_FRAME_BYTES => Ok(length),
