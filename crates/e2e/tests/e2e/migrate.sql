@@ -13,5 +13,6 @@ CREATE MATERIALIZED VIEW total AS SELECT count(*) AS n FROM "Hashed";
 CREATE ROLE tellers;
 CREATE ROLE teller LOGIN IN ROLE tellers;
 GRANT SELECT, INSERT, UPDATE ON pgbench_accounts, pgbench_branches, pgbench_tellers, pgbench_history TO tellers;
+GRANT SELECT ON "Hashed", even, odd TO tellers;
 GRANT CREATE ON DATABASE postgres TO tellers;
 ALTER DATABASE postgres SET timezone = 'Asia/Tokyo';

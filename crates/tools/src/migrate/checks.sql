@@ -3,6 +3,12 @@
     SELECT r.*, i.indkey FROM relations r LEFT JOIN pg_index i ON i.indrelid = r.oid AND i.indimmediate AND i.indisvalid
         AND CASE r.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END
     WHERE r.relkind = 'r' OR r.in_hash AND r.is_table
+), grants AS (
+    SELECT r.oid, r.name, list.attname, entry.* FROM relations r, LATERAL (
+        SELECT '' AS attname, coalesce(relacl, acldefault('r', relowner)) AS acl FROM pg_class c WHERE c.oid = r.oid
+        UNION ALL SELECT attname::text, attacl FROM pg_attribute WHERE attrelid = r.oid AND NOT attisdropped
+    ) list, aclexplode(list.acl) entry
+    WHERE entry.grantee <> r.relowner
 )
 SELECT true, 'wal_level is not "logical". Change it, and restart the source.'
 WHERE current_setting('wal_level') <> 'logical'
@@ -24,6 +30,11 @@ WHERE attnum = ANY (indkey) OR relreplident = 'f' AND current_setting('server_ve
 UNION ALL SELECT true, format('partition %s needs the same replica identity as table %s.', part.name, root.name)
 FROM relations part JOIN relations root ON root.oid = pg_partition_root(part.oid)
 WHERE part.in_hash AND part.is_table AND part.relreplident <> root.relreplident
+UNION ALL SELECT DISTINCT true,
+    format('partition %s has privileges that its table lacks. Grant them on the table, or revoke them.', name)
+FROM grants part WHERE pg_partition_root(oid) <> oid AND NOT EXISTS (
+    SELECT FROM grants root WHERE root.oid = pg_partition_root(part.oid) AND root.attname IN ('', part.attname)
+        AND (root.grantee, root.privilege_type) = (part.grantee, part.privilege_type))
 UNION ALL SELECT true, format('table %s is unlogged, so it cannot be published. Run ALTER TABLE %1$s SET LOGGED.', name)
 FROM relations WHERE relkind = 'r' AND relpersistence = 'u'
 UNION ALL SELECT true, format('table %s has no column that can be published.', name)

@@ -15,6 +15,10 @@ const MIN_SOURCE_VERSION: u32 = 130_000;
 /// The beginnings of the statements of a dump that can name its database.
 const DATABASE_STATEMENTS: [&str; 5] = ["ALTER DATABASE ", "ALTER ROLE ", "COMMENT ON DATABASE ", "GRANT ", "REVOKE "];
 
+/// A query for the clauses with which a dump's GRANT and REVOKE name partitions.
+const PARTITION_CLAUSES: &str = "SELECT format(' ON TABLE %I.%I ', nspname, relname) FROM pg_class c \
+    JOIN pg_namespace n ON n.oid = c.relnamespace WHERE relispartition AND relkind = 'r'";
+
 /// Prints the report. Unless it fails or `is_trial` is true, the migration has begun afterwards.
 pub(super) async fn check_and_restore(source: &mut Connection, address: &Target, is_trial: bool) -> Result<()> {
     if let Some(target) = Connection::open_if_exists(address).await? {
@@ -42,7 +46,13 @@ async fn restore(source: &mut Connection, mut target: Connection, is_trial: bool
     let mut statements = new_roles(source, &mut target).await?;
     let old = source.value("SELECT format('DATABASE %I ', current_database())").await?;
     let new = format!("DATABASE {} ", quote_ident(target.address.database()));
+    // A partition gets its table's privileges. `checks.sql` reports those that it would lose.
+    let partitions = source.column(PARTITION_CLAUSES).await?;
     for sql in &objects {
+        let is_grant = sql.starts_with("GRANT ") || sql.starts_with("REVOKE ");
+        if is_grant && partitions.iter().any(|clause| sql.contains(clause.as_str())) {
+            continue;
+        }
         let names_database = DATABASE_STATEMENTS.iter().any(|start| sql.starts_with(*start));
         statements.push(if names_database { sql.replacen(old.as_str(), &new, 1) } else { sql.clone() });
     }
