@@ -3,6 +3,7 @@
 use super::backend::{Backend, RowId};
 use super::buffer::{self, Usage, ValueSet};
 use super::join::HashedInput;
+use super::memo::Memo;
 use super::rescan::Rescan;
 use super::scan::ScanKey;
 use super::spool::Spool;
@@ -37,6 +38,8 @@ pub(super) struct Machine<'a> {
     /// The results of the uncorrelated subqueries that do not compare their rows with anything, and of the constant
     /// calls of routines, by their address.
     pub results: BTreeMap<usize, Datum>,
+    /// The results of the correlated subqueries, by their address.
+    pub memos: BTreeMap<usize, Memo>,
     /// The values of the IN subqueries, by their address.
     pub members: BTreeMap<usize, Members>,
     /// The lists of IN, by their address. `None` marks one that must be evaluated for each row.
@@ -72,6 +75,7 @@ impl<'a> Machine<'a> {
             subqueries: BTreeMap::new(),
             results: BTreeMap::new(),
             value_sets: BTreeMap::new(),
+            memos: BTreeMap::new(),
             members: BTreeMap::new(),
             changed: HashSet::new(),
             scans: BTreeMap::new(),

@@ -26,6 +26,7 @@ mod lock;
 mod machine;
 mod matcher;
 mod measure;
+mod memo;
 mod merge_join;
 mod modify;
 mod operators;

@@ -7,6 +7,7 @@ use super::cursor::Cursor;
 use super::expression;
 use super::key_set::KeySet;
 use super::machine::Machine;
+use super::memo;
 use super::operators::{self, Hints};
 use super::scalar::{self, Connective};
 use super::spool::Spool;
@@ -18,6 +19,10 @@ pub(super) async fn evaluate<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, ty
     let address = std::ptr::from_ref(subquery).addr();
     if let Some(result) = m.results.get(&address) {
         return Ok(result.clone());
+    }
+    let key = if subquery.correlated { memo::key(m, subquery, address) } else { None };
+    if let Some(result) = key.as_ref().and_then(|key| m.memos.get_mut(&address)?.find(key)) {
+        return Ok(result);
     }
     let result = match subquery.kind {
         SubqueryKind::Exists => {
@@ -34,6 +39,11 @@ pub(super) async fn evaluate<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, ty
             scalar::array(ty, parts, nested)?
         }
     };
+    if let Some(key) = key
+        && let Some(memo) = m.memos.get_mut(&address)
+    {
+        memo.insert(&key, &result);
+    }
     if !subquery.correlated && (subquery.kind == SubqueryKind::Exists || subquery.value.as_column().is_some()) {
         m.results.insert(address, result.clone());
     }

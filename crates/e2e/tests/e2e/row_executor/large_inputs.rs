@@ -114,3 +114,20 @@ fn repeated_subqueries_and_recursions_are_joined_in_batches() {
     assert!(!is_one_part(client, &format!("{sorted} LIMIT 10")));
     assert!(!is_one_part(client, &format!("{} WHERE o.id < 10", JOINED[0])));
 }
+
+#[test]
+fn correlated_subqueries_reuse_results_only_for_identical_values() {
+    let (postgres, atoll) = (PostgreSql::start(), Atoll::start().with_setting(USE_ROW_EXECUTOR));
+    let (reference, client) = (&mut connect(&postgres), &mut connect(&atoll));
+    let outer = "(SELECT g, nullif(g % 7, 2) AS k, round(1, g % 3) AS d FROM generate_series(1, 3000) g) o";
+    let repeated = format!("SELECT g, (SELECT sum(n) FROM generate_series(1, k) n) FROM {outer}");
+    assert_same_rows(client, reference, &repeated);
+    let plan = rows(client, &format!("EXPLAIN ANALYZE {repeated}")).join("\n");
+    assert!(plan.contains("loops=2054"), "{plan}");
+    for value in ["(SELECT k)", "(SELECT d::text)", "(SELECT k + (SELECT g))", "(SELECT k + nextval('s'))"] {
+        for client in [&mut *client, &mut *reference] {
+            run(client, "CREATE SEQUENCE IF NOT EXISTS s");
+        }
+        assert_same_rows(client, reference, &format!("SELECT g, {value} FROM {outer}"));
+    }
+}
