@@ -7,7 +7,7 @@ use atoll_model::{CatalogVersion, CommitTime, RelationId};
 use atoll_ports::cluster::TransactionInfo;
 use atoll_ports::site::{Branch, ParticipantId};
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -48,7 +48,7 @@ pub(crate) trait ActiveTransaction: Send + Sync {
 }
 
 /// Transactions by number. An entry is `None` while its transaction is being constructed.
-type Shard = Mutex<HashMap<u64, Option<Weak<dyn ActiveTransaction>>>>;
+type Shard = Mutex<BTreeMap<u64, Option<Weak<dyn ActiveTransaction>>>>;
 
 /// Open transactions by number. Numbers are assigned in start order.
 pub(crate) struct ActiveTransactions {

@@ -124,7 +124,7 @@ pub(crate) struct Sites {
     environment: Box<dyn Environment>,
     /// This node's incarnation number, once it is known.
     incarnation: AtomicU32,
-    open: RwLock<HashMap<SiteId, OpenSite>>,
+    open: RwLock<BTreeMap<SiteId, OpenSite>>,
     /// The engine of each participant that stores its rows in the embedded engine.
     timestamped: RwLock<HashMap<ParticipantId, SiteEngine>>,
     pub(crate) hosts: Arc<GroupHosts>,

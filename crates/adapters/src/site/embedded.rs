@@ -45,7 +45,7 @@ use atoll_storage::{Space, Store, Txn, TxnOptions};
 use futures::StreamExt as _;
 use futures::stream;
 use parking_lot::{Mutex, RwLock};
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -65,10 +65,10 @@ pub struct EmbeddedEngine {
     meta: Arc<Space>,
     segments: Segments,
     views: Arc<EmbeddedViewRegistry>,
-    spaces: RwLock<HashMap<SiteId, Arc<Space>>>,
+    spaces: RwLock<BTreeMap<SiteId, Arc<Space>>>,
     /// The codec of the latest version seen of each table. There is one entry for each table, so the catalog bounds the
     /// size.
-    codecs: RwLock<HashMap<RelationId, Arc<TableCodec>>>,
+    codecs: RwLock<BTreeMap<RelationId, Arc<TableCodec>>>,
     /// True if the sites behave as if they were down.
     is_offline: AtomicBool,
     /// The timestamp at which all leaderless replicas were last marked stale, or 0 if they never were. See
