@@ -244,7 +244,7 @@ impl DecodedRows {
     }
 
     fn read(&mut self) -> Result<Vec<Row>> {
-        let (mut rows, mut bytes, byte_limit) = (Vec::new(), 0, max_bytes());
+        let (mut rows, mut bytes, byte_limit) = (Vec::with_capacity(self.row_limit.min(16)), 0, max_bytes());
         while rows.len() < self.row_limit
             && bytes < byte_limit
             && let Some(stored) = self.source.next_row()?

@@ -177,6 +177,7 @@ impl<'a> RowReader<'a> {
     ///
     /// # Errors
     /// Returns `DataCorrupted` if the header is invalid or truncated.
+    #[inline]
     pub fn new(bytes: &'a [u8]) -> Result<Self> {
         let (header, rest) = bytes.split_at_checked(HEADER_LEN).ok_or_else(|| corrupt("header"))?;
         let width = usize::from(header[0] & 0xf);
@@ -227,6 +228,7 @@ impl<'a> RowReader<'a> {
     ///
     /// # Errors
     /// Returns `DataCorrupted` if the cell is invalid.
+    #[inline]
     pub fn value(&self, slot: u16, ty: &SqlType, missing: &Value) -> Result<Value> {
         match self.cell(slot)? {
             Cell::Missing => Ok(missing.clone()),
@@ -274,6 +276,7 @@ pub(crate) fn next_element<'a>(bytes: &mut &'a [u8]) -> Result<Option<Option<&'a
     Ok(Some(Some(element)))
 }
 
+#[inline]
 pub(crate) fn decode_cell(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
     Ok(match ty {
         SqlType::Bool => Value::Bool(fixed::<1>(bytes)?[0] != 0),
