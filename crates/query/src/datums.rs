@@ -149,16 +149,23 @@ pub(crate) fn from_array(array: &ArrayRef, ty: &SqlType) -> Result<Vec<Datum>> {
             let days = array.as_primitive::<Date32Type>().iter();
             collect_column(days.map(|days| from_stored(days.map_or(Value::Null, Value::Date), ty)))?
         }
-        SqlType::Int2 => array.as_primitive::<Int16Type>().iter().map(Datum::from).collect(),
-        SqlType::Int4 => array.as_primitive::<Int32Type>().iter().map(Datum::from).collect(),
-        SqlType::Int8 => array.as_primitive::<Int64Type>().iter().map(Datum::from).collect(),
-        SqlType::Float8 => array.as_primitive::<Float64Type>().iter().map(Datum::from).collect(),
-        SqlType::Timestamp(_) | SqlType::TimestampTz(_) => {
-            let mut values = Vec::with_capacity(array.len());
-            for micros in array.as_primitive::<TimestampMicrosecondType>().iter() {
-                values.push(micros.map_or(Ok(Datum::Null), |micros| timestamp_datum(micros, ty))?);
-            }
-            values
+        SqlType::Int2 => {
+            with_nulls(&array, array.as_primitive::<Int16Type>().values().iter().copied().map(Datum::Int2))
+        }
+        SqlType::Int4 => {
+            with_nulls(&array, array.as_primitive::<Int32Type>().values().iter().copied().map(Datum::Int4))
+        }
+        SqlType::Int8 => {
+            with_nulls(&array, array.as_primitive::<Int64Type>().values().iter().copied().map(Datum::Int8))
+        }
+        SqlType::Float8 => {
+            with_nulls(&array, array.as_primitive::<Float64Type>().values().iter().copied().map(Datum::Float8))
+        }
+        SqlType::TimestampTz(_) if let Some(instants) = near_instants(&array) => {
+            with_nulls(&array, instants.map(Datum::TimestampTz))
+        }
+        SqlType::Timestamp(_) if let Some(instants) = near_instants(&array) => {
+            with_nulls(&array, instants.map(|instant| Datum::Timestamp(instant.without_zone())))
         }
         SqlType::Text | SqlType::Varchar(_) => array.as_string::<i32>().iter().map(Datum::from).collect(),
         SqlType::Exact(ExactType::Numeric(_)) => {
@@ -172,6 +179,22 @@ pub(crate) fn from_array(array: &ArrayRef, ty: &SqlType) -> Result<Vec<Datum>> {
         }
         _ => collect_column((0..array.len()).map(|row| from_stored(crate::rows::read(&array, row, ty)?, ty)))?,
     })
+}
+
+/// Returns the timestamps of an array if all are within 4,500 years of 1970, so that none needs a check.
+fn near_instants(array: &ArrayRef) -> Option<impl Iterator<Item = TimestampTz>> {
+    let values = array.as_primitive::<TimestampMicrosecondType>().values().iter().copied();
+    values.clone().all(|micros| micros.unsigned_abs() < 1 << 57).then(|| values.map(TimestampTz::from_unix_micros))
+}
+
+/// Collects a value for each row, and then replaces those that are NULL. Values of one variant are written in place.
+#[inline]
+pub(crate) fn with_nulls(array: &ArrayRef, values: impl Iterator<Item = Datum>) -> Vec<Datum> {
+    let mut values: Vec<Datum> = values.collect();
+    if let Some(nulls) = array.nulls() {
+        (!nulls.inner()).set_indices().for_each(|row| values[row] = Datum::Null);
+    }
+    values
 }
 
 /// Collects values with one allocation. `collect` loses the length of an iterator over results.
@@ -245,7 +268,6 @@ fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
     })
 }
 
-#[inline]
 fn timestamp_datum(micros: i64, ty: &SqlType) -> Result<Datum> {
     Ok(match (micros, ty) {
         (i64::MIN, SqlType::Timestamp(_)) => Timestamp::NEG_INFINITY.into(),

@@ -159,6 +159,9 @@ impl Codec {
         let array = arrays.next().ok_or_else(mismatch)?;
         match &self.form {
             _ if self.is_any_numeric() && *array.data_type() == self.form.arrow() => {
+                if let Some(small) = numbers::Numbers::read(&**array) {
+                    return Ok(datums::with_nulls(array, small.values.iter().map(|own| Datum::Numeric((*own).into()))));
+                }
                 let mut values = Vec::with_capacity(array.len());
                 numbers::for_each(&**array, |_, number| {
                     values.push(number.map_or(Datum::Null, Datum::Numeric));

@@ -141,13 +141,12 @@ pub(crate) fn encode(value: &Numeric, out: &mut Vec<u8>) {
 /// Passes the row and the value of each element to `visit`. Unlike [`Numbers::read`], this accepts every `numeric`.
 #[inline]
 pub(crate) fn for_each(array: &dyn Array, mut visit: impl FnMut(usize, Option<Numeric>) -> Result<()>) -> Result<()> {
-    let small = Numbers::read(array);
-    for row in 0..array.len() {
-        let value = match &small {
-            Some(numbers) => numbers.is_valid(row).then(|| Numeric::from(numbers.values[row])),
-            None => array.is_valid(row).then(|| read_one(array, row)).transpose()?,
-        };
-        visit(row, value)?;
+    let Some(numbers) = Numbers::read(array) else {
+        return (0..array.len())
+            .try_for_each(|row| visit(row, array.is_valid(row).then(|| read_one(array, row)).transpose()?));
+    };
+    for (row, value) in numbers.iter().enumerate() {
+        visit(row, value.map(Numeric::from))?;
     }
     Ok(())
 }

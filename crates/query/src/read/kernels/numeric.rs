@@ -8,6 +8,7 @@ use crate::read::external;
 use atoll_model::{ExactType, SqlType};
 use atoll_ports::query::Aggregate;
 use atoll_sql::types::Numeric;
+use atoll_sql::types::numeric::SmallNumeric;
 use datafusion::arrow::array::{Array, ArrayRef, BinaryArray, BooleanArray, RecordBatch, StringBuilder};
 use datafusion::arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer};
 use datafusion::arrow::datatypes::DataType;
@@ -139,12 +140,6 @@ pub(crate) fn aggregate_named(name: &str) -> Option<Aggregate> {
     AGGREGATES.iter().find(|(_, aggregate)| aggregate.name() == name).map(|(function, _)| *function)
 }
 
-/// Passes each number that is not NULL to `visit`, with its row.
-#[inline]
-fn for_each_number(array: &ArrayRef, mut visit: impl FnMut(usize, Numeric) -> atoll_model::Result<()>) -> Result<()> {
-    numbers::for_each(&**array, |row, number| number.map_or(Ok(()), |number| visit(row, number))).map_err(external)
-}
-
 /// Returns numbers in the form of [`TYPE`].
 pub(crate) fn text_array(numbers: impl IntoIterator<Item = Option<Numeric>>) -> ArrayRef {
     let (mut texts, mut text) = (StringBuilder::new(), String::new());
@@ -166,15 +161,45 @@ enum Step {
 }
 
 impl Step {
-    #[inline(always)]
-    fn apply(self, result: &mut Option<Numeric>, next: Numeric) -> atoll_model::Result<()> {
-        if let (Step::Sum, Some(sum)) = (self, result.as_mut())
-            && let (Some(a), Some(b)) = (sum.small(), next.small())
-            && let Some(total) = a.checked_add(b)
-        {
-            *sum = total.into();
-            return Ok(());
+    /// Adds each number to the result at the position that `target` returns for its row.
+    #[inline]
+    fn fold(
+        self,
+        array: &ArrayRef,
+        results: &mut [Option<Numeric>],
+        target: impl Fn(usize) -> Option<usize>,
+    ) -> Result<()> {
+        let Some(numbers) = Numbers::read(&**array) else {
+            let add = |row: usize, next: Option<Numeric>| match target(row).zip(next) {
+                Some((position, next)) => self.apply(&mut results[position], next),
+                None => Ok(()),
+            };
+            return numbers::for_each(&**array, add).map_err(external);
+        };
+        for (row, next) in numbers.values.iter().copied().enumerate() {
+            let Some(position) = target(row).filter(|_| numbers.is_valid(row)) else { continue };
+            if let Some(result) = &mut results[position]
+                && let Some(small) = result.small()
+                && let Some(combined) = self.apply_small(small, next)
+            {
+                *result = combined.into();
+            } else {
+                self.apply(&mut results[position], next.into()).map_err(external)?;
+            }
         }
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn apply_small(self, result: SmallNumeric, next: SmallNumeric) -> Option<SmallNumeric> {
+        match self {
+            Step::Sum => result.checked_add(next),
+            Step::Min => Some(if result.compare(next)?.is_lt() { result } else { next }),
+            Step::Max => Some(if result.compare(next)?.is_gt() { result } else { next }),
+        }
+    }
+
+    fn apply(self, result: &mut Option<Numeric>, next: Numeric) -> atoll_model::Result<()> {
         // Of two equal numbers, PostgreSQL's `min` and `max` keep the later one.
         *result = Some(match (self, result.take()) {
             (Step::Sum, Some(sum)) => sum.add(&next)?,
@@ -236,7 +261,7 @@ struct Fold {
 
 impl Accumulator for Fold {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        for_each_number(&values[0], |_, next| self.step.apply(&mut self.result, next))
+        self.step.fold(&values[0], std::slice::from_mut(&mut self.result), |_| Some(0))
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
@@ -270,9 +295,8 @@ impl GroupsAccumulator for GroupedFold {
         total: usize,
     ) -> Result<()> {
         self.results.resize(total, None);
-        for_each_number(&values[0], |row, next| {
-            let is_accepted = filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row));
-            if is_accepted { self.step.apply(&mut self.results[groups[row]], next) } else { Ok(()) }
+        self.step.fold(&values[0], &mut self.results, |row| {
+            filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row)).then_some(groups[row])
         })
     }
 

@@ -183,6 +183,7 @@ impl Timestamp {
 
 impl TimestampTz {
     /// Returns the finite instant that is closest to `micros` after 1970-01-01 00:00:00 UTC.
+    #[inline]
     pub fn from_unix_micros(micros: i64) -> TimestampTz {
         TimestampTz(micros.saturating_add(UNIX_EPOCH * DAY).max(FINITE.start))
     }
@@ -236,6 +237,7 @@ impl TimestampTz {
     }
 
     /// Returns the timestamp that clocks in UTC show at this instant.
+    #[inline]
     pub fn without_zone(self) -> Timestamp {
         Timestamp(self.0)
     }
