@@ -115,10 +115,11 @@ fn has_upper_bound(condition: &Expr, is_negated: bool, may_be_row: &dyn Fn(&Expr
             let (ExprKind::Call(call) | ExprKind::Any(call) | ExprKind::All(call)) = &expr.kind else { return false };
             let (Some(operator), [left, right]) = (call.comparison(), call.arguments.as_slice()) else { return false };
             let (lower, upper) = if operator.starts_with('<') == is_negated { (right, left) } else { (left, right) };
-            operator != "="
-                && lower.ty.id == TypeId::TID
-                && may_be_row(lower)
-                && algebra::addressed_row(upper).is_none()
+            let limits = |row: &Expr, bound: &Expr| {
+                row.ty.id == TypeId::TID && may_be_row(row) && algebra::addressed_row(bound).is_none()
+            };
+            // An enclosing expression, such as IS FALSE, can invert the comparison.
+            operator != "=" && (limits(lower, upper) || (!std::ptr::eq(expr, condition) && limits(upper, lower)))
         }),
     }
 }
