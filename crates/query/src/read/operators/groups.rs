@@ -20,9 +20,9 @@ const CACHE_BITS: u32 = 12;
 const MAX_CACHED_GROUPS: usize = 1 << (CACHE_BITS - 2);
 const MAX_CACHED_COLUMNS: usize = 4;
 /// The number of rows from which [`DistinctRows`] estimates how often values repeat, and the repetitions that it needs
-/// among them. That many are expected of about 4,000 equally frequent values.
+/// among them. That many are expected of about 8,000 equally frequent values.
 const SAMPLE_ROWS: usize = 512;
-const MIN_REPETITIONS: usize = 32;
+const MIN_REPETITIONS: usize = 16;
 const NO_GROUP: usize = usize::MAX;
 
 pub(super) struct Groups {
