@@ -99,6 +99,9 @@ impl Usage {
     }
 
     pub fn clear(&mut self) {
+        if self.own == 0 {
+            return;
+        }
         self.memory.resize(0);
         self.shared.clear();
         let bytes = std::mem::take(&mut self.own);

@@ -49,7 +49,10 @@ pub(super) async fn allows<'a>(m: &mut Machine<'a>, condition: Option<&'a Expr>)
 /// Evaluates each expression into its column.
 pub(super) async fn compute<'a>(m: &mut Machine<'a>, columns: &'a [(ColumnId, Expr)]) -> Result<()> {
     for (column, expr) in columns {
-        let value = evaluate(m, expr).await?;
+        let value = match expr.as_column() {
+            Some(source) => m.get(source).clone(),
+            None => evaluate(m, expr).await?,
+        };
         m.set(*column, value);
     }
     Ok(())

@@ -12,7 +12,11 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, limit: &'
     let skipped = count(m, limit.offset.as_ref(), ErrorKind::InvalidOffset, "OFFSET").await?.unwrap_or(0);
     let remaining = count(m, limit.count.as_ref(), ErrorKind::InvalidLimit, "LIMIT").await?;
     let expected_rows = remaining.map(|remaining| remaining.saturating_add(skipped));
-    let input = operators::lazy(input, Hints { expected_rows, is_exact: limit.ties.is_empty(), ..Hints::default() });
+    if remaining == Some(0) {
+        return Ok(Cursor::default());
+    }
+    let hints = Hints { expected_rows, is_exact: limit.ties.is_empty(), ..Hints::default() };
+    let input = operators::open(m, input, hints).await?;
     let remaining = remaining.unwrap_or(usize::MAX);
     Ok(Cursor::new(Limited { input, skipped, remaining, ties: &limit.ties, last_key: None }))
 }

@@ -103,10 +103,12 @@ impl<'a> Machine<'a> {
         Ok(bytes >= MIN_SPILL_BYTES && (counted.is_err() || bytes > threshold.min(usage.remaining_bytes())))
     }
 
+    #[inline]
     pub fn get(&self, column: ColumnId) -> &Datum {
         &self.registers[column.index()]
     }
 
+    #[inline]
     pub fn set(&mut self, column: ColumnId, value: Datum) {
         self.registers[column.index()] = value;
     }

@@ -14,18 +14,25 @@ use crate::types::{Array, Datum, Dimension, Domain, Record, Type};
 use atoll_model::{Error, Result};
 use std::cmp::Ordering;
 
+#[inline]
 pub(super) fn evaluate(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
     match &expr.kind {
         ExprKind::Constant(value) => Ok(value.clone()),
         ExprKind::Column(column) => Ok(m.get(*column).clone()),
         ExprKind::Parameter(index) => Ok(m.parameters[*index].clone()),
-        ExprKind::Call(call) if let Some(result) = compare_integers(m, call) => Ok(Datum::Bool(result)),
-        _ => {
-            let value = stack::grow(|| compound(m, expr))?;
-            m.count_value(&value)?;
-            Ok(value)
-        }
+        _ => operation(m, expr),
     }
+}
+
+fn operation(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
+    if let ExprKind::Call(call) = &expr.kind
+        && let Some(result) = compare_integers(m, call)
+    {
+        return Ok(Datum::Bool(result));
+    }
+    let value = stack::grow(|| compound(m, expr))?;
+    m.count_value(&value)?;
+    Ok(value)
 }
 
 /// Evaluates the most common condition without copying its operands. Returns `None` for any other call, and for NULL.
