@@ -92,7 +92,8 @@ impl Txn {
             past.map_or(Ok(false), |past| past.has_changed(key, current))?
         } else {
             let snapshot = self.state.lock().snapshot(&self.shared);
-            snapshot.timestamp < newest.timestamp && snapshot.read(space, key)?.as_deref() != current
+            let is_newer = latest.as_ref().and_then(StoredValue::timestamp) > Some(snapshot.timestamp);
+            snapshot.timestamp < newest.timestamp && (is_newer || snapshot.read(space, key)?.as_deref() != current)
         };
         if changed && self.options.isolation != Isolation::ReadCommitted {
             let message = "could not serialize access due to concurrent update";
