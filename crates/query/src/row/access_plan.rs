@@ -126,7 +126,12 @@ impl AccessPlan {
             let others = table.valid_indexes().filter_map(|index| whole_index(index, domains));
             path = others.fold(path, |best, other| if merit(&other) > merit(&best) { other } else { best });
         }
-        let (keys, fixed_keys) = sorted_keys(&order, table, &path);
+        let (keys, fixed_keys) = match sorted_keys(&order, table, &path) {
+            (0, _) if needs_few_rows && uniform > 0 && !cx.is_external(table) => {
+                (sorted_by_row_key(&order[..uniform], table, &path), 0)
+            }
+            sorted => sorted,
+        };
         order.truncate(if needs_few_rows || keys == request.order.len() { keys } else { 0 });
         AccessPlan { path, order: order.into_iter().map(|(_, order)| order).collect(), fixed_keys, covers }
     }
@@ -194,6 +199,17 @@ fn covers(stored: &StoredTable, table: &Table, restrictions: &[(usize, Restricti
 
 pub(super) fn index_columns<'t>(table: &'t Table, path: &AccessPath) -> &'t [ColumnId] {
     path.index.and_then(|id| table.index(id)).map_or(&table.key, |index| &index.columns)
+}
+
+/// Returns the number of leading sort keys that follow the primary key, if each range has one value of a whole index.
+/// An embedded site keeps such entries in the order of their rows.
+fn sorted_by_row_key(order: &[(&Column, Order)], table: &Table, path: &AccessPath) -> usize {
+    let has_one_value =
+        |index: &Index| index.is_btree() && !index.unique && path.equality_columns == index.columns.len();
+    if !path.index.and_then(|id| table.index(id)).is_some_and(has_one_value) {
+        return 0;
+    }
+    table.key.iter().zip(order).take_while(|(id, (column, _))| **id == column.id && has_stored_order(column)).count()
 }
 
 /// Returns the number of leading sort keys by which each range can be read, and the number of index columns with only
