@@ -21,6 +21,9 @@ pub trait TypeCodec: fmt::Debug + Send + Sync {
     /// Returns the object ID that clients see.
     fn oid(&self) -> u32;
 
+    /// Returns true for an array type.
+    fn is_array(&self) -> bool;
+
     /// Returns the size and the modifier that clients see.
     fn length_and_modifier(&self) -> (i16, i32);
 

@@ -82,6 +82,10 @@ impl TypeCodec for NameCodec {
         self.text_type().oid()
     }
 
+    fn is_array(&self) -> bool {
+        self.ty.id.element().is_some()
+    }
+
     fn length_and_modifier(&self) -> (i16, i32) {
         (TypeId::TEXT.info().length, NO_MODIFIER)
     }

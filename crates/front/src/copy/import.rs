@@ -140,7 +140,7 @@ fn match_columns(names: &[String], columns: &[ResultColumn], allows_extra: bool)
             .hint("List the columns to copy after the name of the table.")
     };
     let mut selected = Vec::new();
-    for ResultColumn { name, ty, .. } in columns {
+    for ResultColumn { name, ty, codec, .. } in columns {
         let has_exact = names.contains(name);
         let is_similar = |other: &str| other.eq_ignore_ascii_case(name) && columns.iter().all(|own| own.name != other);
         let mut found =
@@ -149,10 +149,12 @@ fn match_columns(names: &[String], columns: &[ResultColumn], allows_extra: bool)
         if found.next().is_some() {
             return Err(mismatch(format!("Parquet file has more than one column \"{name}\"")));
         }
-        let kind = match ty.base() {
-            SqlType::Array(_) => ColumnKind::Array,
-            SqlType::Bytea => ColumnKind::Bytea,
-            SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) => ColumnKind::Text,
+        // With a codec, `ty` is only the stored form.
+        let kind = match codec.as_ref().map_or(Some(ty.base()), |codec| SqlType::from_pg_oid(codec.oid())) {
+            Some(SqlType::Array(_)) => ColumnKind::Array,
+            None if codec.as_ref().is_some_and(|codec| codec.is_array()) => ColumnKind::Array,
+            Some(SqlType::Bytea) => ColumnKind::Bytea,
+            Some(SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_)) => ColumnKind::Text,
             _ => ColumnKind::Other,
         };
         selected.push((index, kind));

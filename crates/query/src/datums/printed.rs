@@ -93,6 +93,10 @@ impl TypeCodec for Codec {
         self.0.oid()
     }
 
+    fn is_array(&self) -> bool {
+        super::array_element(self.0.id).is_some()
+    }
+
     fn length_and_modifier(&self) -> (i16, i32) {
         (self.0.id.info().length, self.0.own_modifier())
     }
