@@ -98,6 +98,7 @@ pub(super) fn lower(cx: &mut Context<'_>, join: &algebra::Join) -> Option<(Node,
         let ty = if is_single { expr.ty.clone() } else { cx.column_types[id.index()].clone() };
         let element = if has_kernel { jsonb::result_codec(&ty)? } else { Codec::of(&ty)? };
         let function = ScalarUDF::from(SetFunction {
+            name: if is_single { call.function.name.to_owned() } else { format!("{}#{column}", call.function.name) },
             call: call.clone(),
             code,
             column,
@@ -119,6 +120,8 @@ pub(super) fn lower(cx: &mut Context<'_>, join: &algebra::Join) -> Option<(Node,
 
 /// Returns the results of a call as one list for each row.
 struct SetFunction {
+    /// Differs between the columns of a call, because the optimizer merges functions with the same name.
+    name: String,
     call: FunctionCall,
     code: fn(&Call<'_>) -> atoll_model::Result<Rows>,
     /// The position and the type of the result column.
@@ -182,7 +185,7 @@ impl SetFunction {
 
 impl ScalarUDFImpl for SetFunction {
     fn name(&self) -> &str {
-        self.call.function.name
+        &self.name
     }
 
     fn signature(&self) -> &Signature {
