@@ -109,8 +109,7 @@ fn jsonb_in_segments_gives_the_results_of_rows() {
             WHEN 3 THEN '{"\n": "\u0001", "n": 1.0, "list": [[1], {"x": 7}]}'
             ELSE jsonb_build_object('n', i % 3, 'o', jsonb_build_object('s', repeat('é"', i % 50)),
                 'list', jsonb_build_array(jsonb_build_object('x', i % 5), 'a', NULL)) END
-        FROM generate_series(1, 300) i;
-        ANALYZE docs"#;
+        FROM generate_series(1, 300) i"#;
     let queries = [
         "SELECT *, doc::text, doc || key, coalesce(doc -> 'o', key) FROM docs ORDER BY id",
         "SELECT doc -> 'o', doc -> 'o' ->> 's', doc -> -1, doc #> '{list,0}', doc['list'][2] FROM docs ORDER BY id",
@@ -129,6 +128,7 @@ fn jsonb_in_segments_gives_the_results_of_rows() {
     let atoll = Atoll::start_with_tiny_segments();
     let mut client = connect(&atoll);
     run(&mut client, DOCUMENTS);
+    run(&mut client, "ANALYZE docs");
     assert_eq!(rows(&mut client, "SELECT sum(rows) FROM atoll.segments WHERE table_name = 'docs'"), ["300"]);
     for remainder in [4, 5] {
         for query in queries {
