@@ -244,7 +244,7 @@ mod tests {
     use crate::syntax::tree::Position;
     use crate::types::json::tests::values;
     use atoll_model::ErrorKind;
-    use proptest::prelude::{ProptestConfig, prop, prop_assert_eq, proptest};
+    use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
 
     fn call(key: &str, arguments: Vec<Expr>) -> Expr {
