@@ -20,6 +20,11 @@ pub struct KnownDifference {
 /// The differences that do not count as failures.
 pub static KNOWN_DIFFERENCES: &[KnownDifference] = &[
     KnownDifference {
+        subjects: &["hash_record"],
+        contains: "ROW(ROW(",
+        reason: "PostgreSQL cannot hash a field that is an anonymous row.",
+    },
+    KnownDifference {
         subjects: &["cbrt(", "dcbrt(", "operator ||/("],
         contains: "Atoll:      SELECT 1",
         reason: "The last digit depends on the math library.",
