@@ -218,11 +218,17 @@ fn past_is_readable_after_spreading_moving_and_splitting() {
     assert_eq!(rows(client, TOTAL), ORIGINAL);
 
     run(reader, &format!("BEGIN AS OF SYSTEM TIME '{first}'"));
-    run(client, "ALTER CLUSTER SET snapshot_retention = '1s'");
-    run(client, "SELECT pg_sleep(2)");
-    assert_eq!(rows(reader, TOTAL), ORIGINAL);
-    run(client, "ALTER CLUSTER RESET snapshot_retention");
+    // The layout expires, but the open transaction keeps its replicas.
+    for _ in 0..20 {
+        run(client, "ALTER CLUSTER SET snapshot_retention = '1s'");
+        run(client, "SELECT pg_sleep(1.5)");
+        run(client, "ALTER CLUSTER RESET snapshot_retention");
+        if client.query(&source).is_err() {
+            break;
+        }
+    }
     assert_fails(client, &source, "72000");
+    assert_eq!(rows(reader, TOTAL), ORIGINAL);
 }
 
 #[test]
