@@ -90,7 +90,6 @@ impl Restore<'_> {
         let plan = self.plan()?;
         let mut warnings: Vec<String> = plan.warnings.iter().cloned().collect();
         for table in plan.tables() {
-            self.check_object_ids(table)?;
             warnings.extend(self.source.check_table(table)?);
         }
         self.target.progress.set_total(plan.tables().map(|table| self.source.estimated_rows(table.id)).sum());
@@ -102,18 +101,6 @@ impl Restore<'_> {
             tracing::warn!(%error, "could not clean up after a failed restore; its tables are dropped later");
         }
         Ok(Restored { tables: plan.tables().count() as u64, rows: result?, warnings })
-    }
-
-    /// Rejects a table whose stored object IDs would name other objects in the target.
-    fn check_object_ids(&self, table: &Table) -> Result<()> {
-        let keeps_ids = self.scope == RestoreScope::Cluster
-            || self.source.backup.cluster == self.target.cluster.backups().cluster();
-        let Some(column) = table.columns.iter().find(|column| !keeps_ids && column.holds_object_ids()) else {
-            return Ok(());
-        };
-        Err(Error::unsupported(format!("cannot restore \"{}\" by itself into another cluster", table.name))
-            .detail(format!("The object IDs in column \"{}\" could name other objects here.", column.name))
-            .hint("Restore the whole backup into a new cluster, and copy the table from there."))
     }
 
     fn plan(&self) -> Result<Arc<RestorePlan>> {

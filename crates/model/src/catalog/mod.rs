@@ -108,8 +108,8 @@ use std::sync::Arc;
 /// - 8 adds databases, schemas, user-defined types, routines, triggers, policies and special indexes.
 /// - 9 adds repositories, the change log, changefeeds, and online changes of layouts and indexes.
 /// - 10 adds cluster settings and default groups.
-/// - 11 adds unspread tables and their settings, predefined roles, locales of databases, `vector`, columns of object
-///   IDs, and more role attributes, membership options and privileges.
+/// - 11 adds unspread tables and their settings, predefined roles, locales of databases, `vector`, and more role
+///   attributes, membership options and privileges.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 11;

@@ -17,15 +17,6 @@ use atoll_sql::types::{Collation, Datum};
 
 const PG_CATALOG: &str = "pg_catalog";
 
-/// Reads a name or an OID as a value of `ty`.
-pub(crate) fn read(reader: &Reader<'_>, ty: TypeId, text: &str) -> Result<u32> {
-    match text {
-        "-" => Ok(0),
-        _ if text.parse::<i64>().is_ok() => Datum::parse(text, &TypeId::OID.into(), reader.settings)?.get(),
-        _ => find(reader, ty, text),
-    }
-}
-
 /// Returns the OID of the object that `text` names. `ty` determines the kind of object.
 pub(crate) fn find(reader: &Reader<'_>, ty: TypeId, text: &str) -> Result<u32> {
     let catalog = reader.catalog;
