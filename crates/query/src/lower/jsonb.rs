@@ -13,7 +13,8 @@ use atoll_model::jsonb::Encoder;
 use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType};
 use atoll_sql::algebra::{ColumnId, Expr, ExprKind, FunctionCall};
 use atoll_sql::catalog::TypeId;
-use atoll_sql::functions::{Environment, JsonbKernel, JsonbResult};
+use atoll_sql::eval::{JsonbKernel, JsonbResult};
+use atoll_sql::functions::Environment;
 use atoll_sql::types::Type;
 use datafusion::arrow::array::{
     Array as _, ArrayRef, AsArray, BooleanArray, Int32Array, NullBufferBuilder, StringArray,

@@ -18,6 +18,7 @@ mod frame;
 mod frame_aggregate;
 mod identities;
 mod join;
+mod jsonb_kernel;
 mod key_order;
 mod key_set;
 mod key_table;
@@ -55,6 +56,7 @@ pub use backend::{
 pub use detached::{Detached, evaluate_rows};
 pub use evaluator::{Evaluator, evaluate_constant};
 pub use fold::{Constants, SessionCall};
+pub use jsonb_kernel::{JsonbKernel, JsonbResult};
 pub use machine::INTERRUPT_INTERVAL;
 pub use preview::{ScanPreview, constant_value, hash_keys, preview_scans};
 pub use window::ntile;

@@ -15,7 +15,7 @@ mod general;
 mod hash;
 pub mod index_terms;
 mod introspection;
-mod json;
+pub(crate) mod json;
 pub(crate) mod kernel;
 mod network;
 mod number;
@@ -30,7 +30,7 @@ mod type_io;
 
 pub use call::{Call, Environment};
 pub use datetime::{Resolution, list_abbreviations, list_zones};
-pub use json::{JsonbKernel, JsonbResult, to_jsonb};
+pub use json::to_jsonb;
 pub use registry::{Accumulator, Implementation, Rows};
 
 use crate::catalog::Function;

@@ -105,7 +105,7 @@ fn select(json: &str, path: &[Step<'_>], output: Output) -> Result<Datum> {
 }
 
 /// Returns the elements of a `text[]`, with `None` for NULL.
-pub(super) fn strings(array: &Array) -> impl Iterator<Item = Option<&str>> {
+pub(crate) fn strings(array: &Array) -> impl Iterator<Item = Option<&str>> {
     array.elements().iter().map(|element| element.get::<Option<&str>>().ok().flatten())
 }
 
@@ -116,7 +116,7 @@ fn json_path(json: &str, path: &Array, output: Output) -> Result<Datum> {
 }
 
 /// As in PostgreSQL, a scalar counts as an array with one element.
-pub(super) fn jsonb_element(value: Cursor<'_>, index: i32) -> Result<Option<Cursor<'_>>> {
+pub(crate) fn jsonb_element(value: Cursor<'_>, index: i32) -> Result<Option<Cursor<'_>>> {
     if value.kind().is_scalar() { Ok(resolve_index(index, 1).map(|_| value)) } else { value.element(index) }
 }
 
@@ -136,7 +136,7 @@ fn json_length(value: Node<'_>) -> Result<i32> {
     array_length(value.kind(), value.children().count())
 }
 
-pub(super) fn jsonb_length(value: Cursor<'_>) -> Result<i32> {
+pub(crate) fn jsonb_length(value: Cursor<'_>) -> Result<i32> {
     array_length(value.kind(), value.item_count()?)
 }
 
@@ -153,7 +153,7 @@ fn contains(call: &Call<'_>, outer: &Jsonb, inner: &Jsonb) -> Result<bool> {
 }
 
 /// Returns true if `key` is a key of an object, a string in an array, or the string itself.
-pub(super) fn has_key(value: Cursor<'_>, key: &str) -> Result<bool> {
+pub(crate) fn has_key(value: Cursor<'_>, key: &str) -> Result<bool> {
     match value.kind() {
         Kind::Object => Ok(value.field(key)?.is_some()),
         Kind::Array => value.any_item(|element| element.is_string(key)),
@@ -162,13 +162,13 @@ pub(super) fn has_key(value: Cursor<'_>, key: &str) -> Result<bool> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Quantifier {
+pub(crate) enum Quantifier {
     Any,
     All,
 }
 
 /// Combines [`has_key`] for the keys that are not NULL.
-pub(super) fn has_keys(value: Cursor<'_>, keys: &Array, quantifier: Quantifier) -> Result<bool> {
+pub(crate) fn has_keys(value: Cursor<'_>, keys: &Array, quantifier: Quantifier) -> Result<bool> {
     let needs_set = value.kind() == Kind::Array && keys.elements().len() > MAX_ARRAY_SEARCHES;
     let set = needs_set.then(|| string_elements(value)).transpose()?;
     let decisive = quantifier == Quantifier::Any;
@@ -221,7 +221,7 @@ fn elements(json: &Datum, output: Output) -> Result<Rows> {
     Ok(single_column(values.into_iter()))
 }
 
-pub(super) fn check_has_elements(kind: Kind) -> Result<()> {
+pub(crate) fn check_has_elements(kind: Kind) -> Result<()> {
     match kind {
         Kind::Array => Ok(()),
         Kind::Object => Err(invalid_argument("cannot extract elements from an object")),
@@ -229,14 +229,14 @@ pub(super) fn check_has_elements(kind: Kind) -> Result<()> {
     }
 }
 
-pub(super) fn check_has_members(kind: Kind, output: Output) -> Result<()> {
+pub(crate) fn check_has_members(kind: Kind, output: Output) -> Result<()> {
     match kind {
         Kind::Object => Ok(()),
         _ => Err(cannot_call(&format!("jsonb_each{}", output.suffix()), "a non-object")),
     }
 }
 
-pub(super) fn check_has_keys(function: &str, kind: Kind) -> Result<()> {
+pub(crate) fn check_has_keys(function: &str, kind: Kind) -> Result<()> {
     match kind {
         Kind::Object => Ok(()),
         Kind::Array => Err(cannot_call(function, "an array")),

@@ -5,16 +5,14 @@
 mod aggregate;
 mod build;
 mod convert;
-mod extract;
-mod kernel;
+pub(crate) mod extract;
 mod modify;
 mod path;
 mod populate;
 mod validate;
-mod value;
+pub(crate) mod value;
 
 pub use convert::to_jsonb;
-pub use kernel::{JsonbKernel, JsonbResult};
 
 use crate::functions::registry::Registry;
 use atoll_model::{Error, ErrorKind};

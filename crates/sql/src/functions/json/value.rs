@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 /// The type in which a function returns parts of its argument.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Output {
+pub(crate) enum Output {
     /// The type of the argument.
     Json,
     /// `text`, in which strings have no quotes and JSON's null is NULL.

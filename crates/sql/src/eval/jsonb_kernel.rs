@@ -3,11 +3,11 @@
 //! Invariant: a kernel returns the results and errors of the registered functions, with which it shares the code for
 //! each operator.
 
-use super::extract::{self, Quantifier};
-use super::value::Output;
 use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall, Subscripts};
 use crate::catalog::TypeId;
 use crate::functions::Environment;
+use crate::functions::json::extract::{self, Quantifier};
+use crate::functions::json::value::Output;
 use crate::types::json::{Cursor, order, subscript_steps};
 use crate::types::{Array, Datum, Jsonb};
 use atoll_model::Result;
