@@ -36,14 +36,10 @@ const MICROS_PER_DAY: i128 = 86_400_000_000;
 /// Returns the results of an expression that is not volatile, if its outermost operation has a kernel.
 pub(super) fn evaluate(batch: Batch<'_>, expr: &Expr, output: &Output) -> Option<ArrayRef> {
     let mut scope = Scope { batch, needed: None, depth: 0 };
-    let form = match (output, &expr.kind) {
-        (Output::Key, ExprKind::Column(column)) if batch.column(*column).0.is_any_numeric() => {
-            return numeric::key_array(&batch.column(*column).1[0]).ok();
-        }
-        (Output::Key, _) => return None,
-        (Output::Value(codec), _) if Shortcut::of(expr, batch.codecs, &codec.form).is_some() => return None,
-        (Output::Value(codec), _) => &codec.form,
-    };
+    let Output::Value(Codec { form, .. }) = output else { return None };
+    if Shortcut::of(expr, batch.codecs, form).is_some() {
+        return None;
+    }
     if let (ExprKind::Call(call), Form::Stored(SqlType::Float8)) = (&expr.kind, form)
         && call.function.implementation == "numeric_float8"
     {

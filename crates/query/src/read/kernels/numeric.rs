@@ -47,7 +47,7 @@ pub(crate) fn is_exact(ty: &SqlType) -> bool {
 }
 
 /// Returns the comparison keys of an array of numerics.
-pub(crate) fn key_array(array: &ArrayRef) -> Result<ArrayRef> {
+fn key_array(array: &ArrayRef) -> Result<ArrayRef> {
     let (mut keys, mut offsets) = (Vec::with_capacity(10 * array.len()), vec![0_i32; array.len() + 1]);
     let append = |row: usize, number: Option<Numeric>| {
         if let Some(number) = number {
