@@ -66,7 +66,7 @@ pub(super) struct BranchInner {
     /// Held while a server transaction is started or ended, so that the branch has only one.
     transaction_lock: tokio::sync::Mutex<()>,
     /// The locks held on values of unique indexes that span fragments.
-    pub(super) value_locks: ValueLocks,
+    pub(super) value_locks: ValueLocks<u64>,
     /// The rows that the current statement has read, under `ReadCommitted`.
     pub(super) read_set: Mutex<ReadSet>,
     /// Scans that must finish before the next write.

@@ -1,17 +1,7 @@
 //! Row locks and value locks at a MySQL site.
 //!
-//! Row locks are the server's own (`FOR UPDATE`, `LOCK IN SHARE MODE`). A value lock protects an index value that may
-//! not exist yet. It is a lock on the row of `atoll_locks` that the value's hash selects ([`super::system`]). A
-//! transaction takes it when it looks a value up before writing it ([`find_unique`]) and when it writes the value
-//! ([`lock_unique_values`]).
-//!
-//! Within a replica, the server's index enforces uniqueness, and value locks only keep the result of an earlier lookup
-//! valid. Across fragments, uniqueness depends on value locks.
-//!
-//! The number of value locks is limited ([`locks`]). Beyond the limit, a transaction takes none for an index that the
-//! replica enforces by itself. For any other index it exclusively takes the *index lock*, which covers the whole index
-//! and which all holders of value locks hold in shared mode. A bulk load can therefore add a row to a locally enforced
-//! index after another transaction's `find_unique` has found none. That transaction's insert then fails with 23505.
+//! Row locks are the server's own (`FOR UPDATE`, `LOCK IN SHARE MODE`). A value lock ([`locks`]) is a lock on the row
+//! of `atoll_locks` that the value's hash selects ([`super::system`]).
 //!
 //! Invariant: two transactions that write the same value to an index that spans fragments never run concurrently. Every
 //! statement here looks rows up by their full key, so it locks no other rows.
@@ -26,7 +16,7 @@ use super::values::decode_row;
 use crate::site::{index_columns, locks};
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, SqlType, Value, hash_values};
 use atoll_ports::site::{Isolation, LockMode, LockWait, LockedRow};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 /// The maximum number of keys in one statement.
@@ -69,6 +59,11 @@ struct LockAttempt {
     row: Option<Row>,
 }
 
+/// InnoDB has only shared and exclusive row locks.
+fn locking_clause(conn: &SiteConnection, mode: LockMode) -> &'static str {
+    if mode.is_shared() { conn.flavor.share_lock_clause() } else { "FOR UPDATE" }
+}
+
 fn hash_key(key: &[Value]) -> u64 {
     hash_values(&key.iter().collect::<Vec<_>>())
 }
@@ -80,13 +75,7 @@ async fn lock_chunk(
     mode: LockMode,
     wait: LockWait,
 ) -> Result<Vec<LockAttempt>> {
-    // InnoDB has only shared and exclusive row locks.
-    let clause = if mode.is_shared() { conn.flavor.share_lock_clause() } else { "FOR UPDATE" };
-    let clause = match wait {
-        LockWait::Wait => clause.to_owned(),
-        LockWait::NoWait => format!("{clause} NOWAIT"),
-        LockWait::SkipLocked => format!("{clause} SKIP LOCKED"),
-    };
+    let clause = format!("{}{}", locking_clause(conn, mode), locks::wait_clause(wait));
     let rows = fetch_rows(conn, layout, keys, &clause).await?;
     let mut attempts: Vec<LockAttempt> =
         keys.iter().map(|key| LockAttempt { locked: true, row: rows.get(&hash_key(key)).cloned() }).collect();
@@ -205,40 +194,19 @@ pub(super) async fn find_unique(
     let conn = inner.transaction_for_write().await?;
     inner.mark_table_used(layout);
     if !inner.options.read_only {
-        acquire_value_locks(inner, &conn, &ValueLockRequest::new(layout, index, &[values.to_vec()]), mode).await?;
+        lock_values(inner, &conn, layout, index, &[values.to_vec()], mode).await?;
     }
     // A locking read sees the latest rows at every isolation level.
-    let lock_clause = if mode.is_shared() { conn.flavor.share_lock_clause() } else { "FOR UPDATE" };
     let sql = format!(
         "SELECT {} FROM {} WHERE {} {}",
         layout.columns,
         layout.relation,
         layout.equality_condition(&positions),
-        if inner.options.read_only { "" } else { lock_clause }
+        if inner.options.read_only { "" } else { locking_clause(&conn, mode) }
     );
     let params = layout.operands(positions.iter().map(|position| layout.ty(*position)).zip(values))?;
     let rows = inner.record_failure(conn.query(&sql, params).await)?;
     rows.into_iter().next().map(|row| decode_row(row, layout.types())).transpose()
-}
-
-/// The value locks to take for one index.
-struct ValueLockRequest {
-    /// The lock ID of the index itself.
-    index_lock: u64,
-    /// True if the replica's own index is sufficient to enforce uniqueness.
-    is_locally_unique: bool,
-    lock_ids: BTreeSet<u64>,
-}
-
-impl ValueLockRequest {
-    fn new(layout: &Layout, index: Option<IndexId>, values: &[Vec<Value>]) -> Self {
-        let lock_id = |values: &[Value]| index_columns::lock_id(&layout.table, index, values);
-        ValueLockRequest {
-            index_lock: VALUE_LOCK_ROWS + lock_id(&[]) % INDEX_LOCK_ROWS,
-            is_locally_unique: index_columns::is_locally_unique(&layout.table, index),
-            lock_ids: values.iter().map(|values| lock_id(values) % VALUE_LOCK_ROWS).collect(),
-        }
-    }
 }
 
 /// Locks the unique index values of rows that are about to be written.
@@ -249,44 +217,34 @@ pub(super) async fn lock_unique_values(
     rows: &[&Row],
 ) -> Result<()> {
     for (index, positions) in index_columns::unique_indexes(&layout.table)? {
-        let values: Vec<_> = locks::non_null_index_values(rows, &positions).collect();
-        acquire_value_locks(inner, conn, &ValueLockRequest::new(layout, index, &values), LockMode::Exclusive).await?;
+        let values = locks::non_null_index_values(rows, &positions);
+        lock_values(inner, conn, layout, index, &values, LockMode::Exclusive).await?;
     }
     Ok(())
 }
 
-async fn acquire_value_locks(
+async fn lock_values(
     inner: &BranchInner,
     conn: &SiteConnection,
-    request: &ValueLockRequest,
+    layout: &Layout,
+    index: Option<IndexId>,
+    values: &[Vec<Value>],
     mode: LockMode,
 ) -> Result<()> {
-    let is_over_limit = inner.value_locks.add_and_check_limit(request.lock_ids.len());
-    if request.lock_ids.is_empty() || (is_over_limit && request.is_locally_unique) {
-        return Ok(());
-    }
-    let lock_whole_index =
-        |mode| async move { acquire_locks(inner, conn, &BTreeSet::from([request.index_lock]), mode).await };
-    if !request.is_locally_unique
-        && inner.value_locks.lock_index(request.index_lock, is_over_limit, lock_whole_index).await?
-    {
-        return Ok(());
-    }
-    acquire_locks(inner, conn, &request.lock_ids, mode).await
+    let hash = |values: &[Value]| index_columns::lock_id(&layout.table, index, values);
+    let spans_fragments = !index_columns::is_locally_unique(&layout.table, index);
+    let index_lock = spans_fragments.then(|| VALUE_LOCK_ROWS + hash(&[]) % INDEX_LOCK_ROWS);
+    let value_locks = values.iter().map(|values| hash(values) % VALUE_LOCK_ROWS).collect();
+    inner.value_locks.acquire(index_lock, value_locks, mode, |ids, mode| acquire_locks(inner, conn, ids, mode)).await
 }
 
 /// Acquires the locks with the given IDs in ascending order, to avoid deadlocks.
-async fn acquire_locks(
-    inner: &BranchInner,
-    conn: &SiteConnection,
-    lock_ids: &BTreeSet<u64>,
-    mode: LockMode,
-) -> Result<()> {
+async fn acquire_locks(inner: &BranchInner, conn: &SiteConnection, lock_ids: Vec<u64>, mode: LockMode) -> Result<()> {
     let sql = format!(
         "SELECT k FROM {} FORCE INDEX (PRIMARY) WHERE k IN ({}) ORDER BY k {}",
         inner.site.system.locks,
         vec!["?"; lock_ids.len()].join(", "),
-        if mode.is_shared() { conn.flavor.share_lock_clause() } else { "FOR UPDATE" }
+        locking_clause(conn, mode)
     );
     let rows = inner.record_failure(conn.query(&sql, integer_params(lock_ids.iter().copied())).await)?;
     if rows.len() == lock_ids.len() {

@@ -67,7 +67,7 @@ pub(super) struct BranchInner {
     /// Held while a server transaction is started or ended, so that the branch has only one.
     transaction_lock: tokio::sync::Mutex<()>,
     /// The value locks held.
-    pub(super) value_locks: ValueLocks,
+    pub(super) value_locks: ValueLocks<i64>,
     pub(super) ended_transactions: Mutex<lock::EndedTransactions>,
     pub(super) last_write: LastWriteCache,
 }

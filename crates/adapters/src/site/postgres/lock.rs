@@ -1,17 +1,7 @@
 //! Row locks and value locks at a PostgreSQL site.
 //!
-//! Row locks are the server's own, in all four of its modes. A value lock protects an index value that may not exist
-//! yet. It is an advisory lock on the value's hash, so hash collisions only cause extra waiting. A transaction takes it
-//! when it looks a value up before writing it ([`find_unique`]) and when it writes the value ([`lock_unique_values`]).
-//!
-//! Within a replica, the server's index enforces uniqueness, and value locks only keep the result of an earlier lookup
-//! valid. Across fragments, uniqueness depends on value locks.
-//!
-//! The number of value locks is limited ([`locks`]). Beyond the limit, a transaction takes none for shared lookups or
-//! for an index that the replica enforces by itself. For any other index it locks the whole index in exclusive mode.
-//! Every transaction that holds value locks on such an index holds that index lock in shared mode. Because value locks
-//! are skipped beyond the limit, a bulk load can add a row to a locally enforced index after another transaction's
-//! `find_unique` has found none. That transaction's insert then fails with 23505.
+//! Row locks are the server's own, in all four of its modes. A value lock ([`locks`]) is an advisory lock on the
+//! value's hash, so hash collisions only cause extra waiting.
 //!
 //! Invariant: two transactions that write the same value to an index that spans fragments never run concurrently.
 
@@ -78,15 +68,7 @@ async fn lock_chunk(
 ) -> Result<Vec<LockAttempt>> {
     let mut attempts: Vec<LockAttempt> =
         keys.iter().map(|_| LockAttempt { locked: true, row: None, xmin: 0 }).collect();
-    let clause = format!(
-        "{} OF t{}",
-        locking_clause(mode),
-        match wait {
-            LockWait::Wait => "",
-            LockWait::NoWait => " NOWAIT",
-            LockWait::SkipLocked => " SKIP LOCKED",
-        }
-    );
+    let clause = format!("{} OF t{}", locking_clause(mode), locks::wait_clause(wait));
     let columns: Vec<String> =
         (0..layout.table.columns.len()).map(|position| format!("t.{}", layout.column(position))).collect();
     let columns = columns.join(", ");
@@ -258,12 +240,11 @@ pub(super) async fn find_unique(
         return Ok(None);
     }
     let conn = inner.transaction_for_write().await?;
-    let request = ValueLockRequest {
-        index,
-        is_locally_unique: index_columns::is_locally_unique(&layout.table, index),
-        keys: vec![advisory_key(layout, index, values)],
-    };
-    acquire_value_locks(inner, &conn, layout, &request, mode).await?;
+    // A shared lookup locks the rows that it finds and does not rely on a value being absent, so it can skip value
+    // locks beyond the limit.
+    if !(mode.is_shared() && inner.value_locks.exceeds_limit_with(1)) {
+        lock_values(inner, &conn, layout, index, &[values.to_vec()], mode).await?;
+    }
 
     let sql = format!(
         "SELECT {} FROM {} t WHERE {}",
@@ -313,14 +294,6 @@ async fn has_invisible_row(
     }
 }
 
-/// The value locks to take for one index.
-struct ValueLockRequest {
-    index: Option<IndexId>,
-    /// True if the replica's own index is sufficient to enforce uniqueness.
-    is_locally_unique: bool,
-    keys: Vec<i64>,
-}
-
 /// Locks the unique index values of rows that are about to be written.
 pub(super) async fn lock_unique_values(
     inner: &BranchInner,
@@ -332,50 +305,28 @@ pub(super) async fn lock_unique_values(
         if index_columns::is_locally_unique(&layout.table, index) && inner.value_locks.exceeds_limit_with(rows.len()) {
             continue;
         }
-        let keys: BTreeSet<i64> =
-            locks::non_null_index_values(rows, &positions).map(|v| advisory_key(layout, index, &v)).collect();
-        // Lock in ascending order to avoid deadlocks.
-        let request = ValueLockRequest {
-            index,
-            is_locally_unique: index_columns::is_locally_unique(&layout.table, index),
-            keys: keys.into_iter().collect(),
-        };
-        acquire_value_locks(inner, conn, layout, &request, LockMode::Exclusive).await?;
+        let values = locks::non_null_index_values(rows, &positions);
+        lock_values(inner, conn, layout, index, &values, LockMode::Exclusive).await?;
     }
     Ok(())
 }
 
-async fn acquire_value_locks(
+async fn lock_values(
     inner: &BranchInner,
     conn: &SiteConnection,
     layout: &Layout,
-    request: &ValueLockRequest,
+    index: Option<IndexId>,
+    values: &[Vec<Value>],
     mode: LockMode,
 ) -> Result<()> {
-    let index_lock_key = advisory_key(layout, request.index, &[]);
-    let is_over_limit = inner.value_locks.add_and_check_limit(request.keys.len());
-    // A shared lookup locks the rows that it finds and does not rely on a value being absent, so it can skip value
-    // locks beyond the limit.
-    if request.keys.is_empty() || (is_over_limit && (request.is_locally_unique || mode.is_shared())) {
-        return Ok(());
-    }
-    let function =
-        |mode: LockMode| if mode.is_shared() { "pg_advisory_xact_lock_shared" } else { "pg_advisory_xact_lock" };
-    let lock_whole_index = |mode| async move {
-        let sql = format!("SELECT {}($1)", function(mode));
-        inner.record_failure(conn.query(&sql, &[(&index_lock_key, Type::INT8)]).await).map(drop)
-    };
-    if !request.is_locally_unique
-        && inner.value_locks.lock_index(index_lock_key.cast_unsigned(), is_over_limit, lock_whole_index).await?
-    {
-        return Ok(());
-    }
-    let sql = format!("SELECT {}(k) FROM unnest($1) AS k", function(mode));
-    inner.record_failure(conn.query(&sql, &[(&request.keys, Type::INT8_ARRAY)]).await)?;
-    Ok(())
+    let key = |values: &[Value]| index_columns::lock_id(&layout.table, index, values).cast_signed();
+    let index_lock = (!index_columns::is_locally_unique(&layout.table, index)).then(|| key(&[]));
+    let value_locks = values.iter().map(|values| key(values)).collect();
+    inner.value_locks.acquire(index_lock, value_locks, mode, |keys, mode| acquire_locks(inner, conn, keys, mode)).await
 }
 
-/// Returns the advisory lock key of an index value.
-fn advisory_key(layout: &Layout, index: Option<IndexId>, values: &[Value]) -> i64 {
-    index_columns::lock_id(&layout.table, index, values).cast_signed()
+async fn acquire_locks(inner: &BranchInner, conn: &SiteConnection, keys: Vec<i64>, mode: LockMode) -> Result<()> {
+    let function = if mode.is_shared() { "pg_advisory_xact_lock_shared" } else { "pg_advisory_xact_lock" };
+    let sql = format!("SELECT {function}(k) FROM unnest($1) AS k");
+    inner.record_failure(conn.query(&sql, &[(&keys, Type::INT8_ARRAY)]).await).map(drop)
 }
