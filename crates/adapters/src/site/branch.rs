@@ -184,6 +184,107 @@ impl<L, R: Default> State<L, R> {
     }
 }
 
+/// Defines the methods of `Branch` that are the same for every engine. They use the branch's [`State`], or call the
+/// engine's modules, which must be in scope. `#[dyn_async]` does not see into a macro, so the futures are boxed here.
+macro_rules! common_branch_methods {
+    () => {
+        fn snapshot(&self) -> Timestamp {
+            self.0.state.lock().snapshot
+        }
+
+        fn get<'a>(&'a self, replica: &'a Replica, key: &'a [Value]) -> BoxFuture<'a, Result<Option<Row>>> {
+            Box::pin(async move { scan::get(&self.0, &*self.0.site.layout(replica)?, key).await })
+        }
+
+        fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
+            scan::scan(self.0.clone(), self.0.site.layout(replica)?, request)
+        }
+
+        fn lock<'a>(
+            &'a self,
+            replica: &'a Replica,
+            keys: &'a [Vec<Value>],
+            mode: LockMode,
+            wait: LockWait,
+        ) -> BoxFuture<'a, Result<Vec<LockedRow>>> {
+            Box::pin(async move { lock::lock(&self.0, &*self.0.site.layout(replica)?, keys, mode, wait).await })
+        }
+
+        fn find_unique<'a>(
+            &'a self,
+            replica: &'a Replica,
+            index: Option<IndexId>,
+            values: &'a [Value],
+            mode: LockMode,
+        ) -> BoxFuture<'a, Result<Option<Row>>> {
+            Box::pin(
+                async move { lock::find_unique(&self.0, &*self.0.site.layout(replica)?, index, values, mode).await },
+            )
+        }
+
+        fn apply<'a>(&'a self, replica: &'a Replica, changes: Vec<RowChange>) -> BoxFuture<'a, Result<()>> {
+            Box::pin(async move { write::apply(&self.0, &*self.0.site.layout(replica)?, changes).await })
+        }
+
+        fn build_index<'a>(&'a self, replica: &'a Replica, index: IndexId) -> BoxFuture<'a, Result<()>> {
+            Box::pin(async move { define::build_index(&self.0, &*self.0.site.layout(replica)?, index).await })
+        }
+
+        fn define<'a>(&'a self, replica: &'a Replica, before: Option<&'a Table>) -> BoxFuture<'a, Result<()>> {
+            Box::pin(async move { define::define(&self.0, &*self.0.site.layout(replica)?, before).await })
+        }
+
+        fn misplaced<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, Result<PlacementCheck>> {
+            Box::pin(async move { adopt::misplaced(&self.0, &*self.0.site.layout(replica)?).await })
+        }
+
+        fn native_digest<'a>(
+            &'a self,
+            replica: &'a Replica,
+            range: &'a KeyRange,
+        ) -> BoxFuture<'a, Result<Option<Digest>>> {
+            Box::pin(async move { digest::range_digest(&self.0, &*self.0.site.layout(replica)?, range).await })
+        }
+
+        fn drift<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, Result<Vec<Drift>>> {
+            Box::pin(async move { adopt::drift(&self.0, &*self.0.site.layout(replica)?).await })
+        }
+
+        fn clear<'a>(&'a self, replica: &'a Replica) -> BoxFuture<'a, Result<()>> {
+            Box::pin(async move { adopt::clear(&self.0, &*self.0.site.layout(replica)?).await })
+        }
+
+        fn meta(&self) -> Option<&dyn Meta> {
+            None
+        }
+
+        fn blocked_by(&self) -> Vec<u64> {
+            vec![]
+        }
+
+        fn savepoint(&self) -> u64 {
+            self.0.state.lock().savepoint()
+        }
+
+        fn release(&self, savepoint: u64) {
+            self.0.state.lock().release(savepoint);
+        }
+
+        fn has_writes(&self) -> bool {
+            self.0.state.lock().has_writes
+        }
+
+        fn has_locks(&self) -> bool {
+            self.0.state.lock().has_locks()
+        }
+
+        fn rollback(&self) {
+            self.0.end();
+        }
+    };
+}
+pub(super) use common_branch_methods;
+
 /// Checks that the branch is not read-only.
 pub(super) fn check_writable(options: &BranchOptions, table: &Table) -> Result<()> {
     if !options.read_only {

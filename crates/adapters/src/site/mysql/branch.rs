@@ -23,7 +23,7 @@ use super::read_set::ReadSet;
 use super::site::SharedSite;
 use super::site_connection::{SiteConnection, TransactionKind};
 use super::{adopt, digest, lock, results, scan, write};
-use crate::site::branch::{Phase, State, check_writable, commit_outcome_unknown};
+use crate::site::branch::{Phase, State, check_writable, commit_outcome_unknown, common_branch_methods};
 use crate::site::locks::ValueLocks;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value};
@@ -34,6 +34,7 @@ use atoll_ports::site::{
     Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockTimeout, LockWait, LockedRow, Meta,
     PlacementCheck, PreparedName, Replica, RowChange, ScanRequest,
 };
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -323,9 +324,7 @@ impl BranchInner {
 
 #[dyn_async]
 impl Branch for MysqlBranch {
-    fn snapshot(&self) -> Timestamp {
-        self.0.state.lock().snapshot
-    }
+    common_branch_methods!();
 
     fn begin_statement(&self) {
         if self.0.options.isolation != Isolation::ReadCommitted {
@@ -344,77 +343,13 @@ impl Branch for MysqlBranch {
         scan::run_to_completion(async move { inner.take_snapshot().await }).await
     }
 
-    async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
-        scan::get(&self.0, &*self.0.site.layout(replica)?, key).await
-    }
-
-    fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        scan::scan(self.0.clone(), self.0.site.layout(replica)?, request)
-    }
-
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
         let statement = Statement::new(&query, |replica| self.0.site.layout(replica))?;
         Ok(results::stream_query(self.0.clone(), statement))
     }
 
-    async fn lock(
-        &self,
-        replica: &Replica,
-        keys: &[Vec<Value>],
-        mode: LockMode,
-        wait: LockWait,
-    ) -> Result<Vec<LockedRow>> {
-        lock::lock(&self.0, &*self.0.site.layout(replica)?, keys, mode, wait).await
-    }
-
-    async fn find_unique(
-        &self,
-        replica: &Replica,
-        index: Option<IndexId>,
-        values: &[Value],
-        mode: LockMode,
-    ) -> Result<Option<Row>> {
-        lock::find_unique(&self.0, &*self.0.site.layout(replica)?, index, values, mode).await
-    }
-
-    async fn apply(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
-        write::apply(&self.0, &*self.0.site.layout(replica)?, changes).await
-    }
-
-    async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
-        define::build_index(&self.0, &*self.0.site.layout(replica)?, index).await
-    }
-
-    async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
-        define::define(&self.0, &*self.0.site.layout(replica)?, before).await
-    }
-
-    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
-        adopt::misplaced(&self.0, &*self.0.site.layout(replica)?).await
-    }
-
-    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        digest::range_digest(&self.0, &*self.0.site.layout(replica)?, range).await
-    }
-
-    async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
-        adopt::drift(&self.0, &*self.0.site.layout(replica)?).await
-    }
-
-    async fn clear(&self, replica: &Replica) -> Result<()> {
-        adopt::clear(&self.0, &*self.0.site.layout(replica)?).await
-    }
-
-    fn meta(&self) -> Option<&dyn Meta> {
-        None
-    }
-
     fn lock_owner(&self) -> u64 {
         self.0.state.lock().write_connection().map_or(0, |conn| conn.id.into())
-    }
-
-    fn blocked_by(&self) -> Vec<u64> {
-        vec![]
     }
 
     fn set_lock_timeout(&self, timeout: std::time::Duration) {
@@ -426,28 +361,12 @@ impl Branch for MysqlBranch {
         }
     }
 
-    fn savepoint(&self) -> u64 {
-        self.0.state.lock().savepoint()
-    }
-
-    fn release(&self, savepoint: u64) {
-        self.0.state.lock().release(savepoint);
-    }
-
     fn rollback_to(&self, savepoint: u64) {
         if self.0.state.lock().rollback_to(savepoint).is_none() {
             return;
         }
         self.0.read_set.lock().invalidate();
         self.0.value_locks.clear_index_locks();
-    }
-
-    fn has_writes(&self) -> bool {
-        self.0.state.lock().has_writes
-    }
-
-    fn has_locks(&self) -> bool {
-        self.0.state.lock().has_locks()
     }
 
     async fn commit(&self) -> Result<Timestamp> {
@@ -499,9 +418,5 @@ impl Branch for MysqlBranch {
         conn.mark_prepared();
         inner.site.hold_prepared(name.clone(), conn, xid, std::mem::take(&mut *inner.pending_index_drops.lock()));
         Ok(())
-    }
-
-    fn rollback(&self) {
-        self.0.end();
     }
 }

@@ -20,7 +20,9 @@ use super::site::SharedSite;
 use super::snapshot::Snapshot;
 use super::values::Raw;
 use super::{adopt, define, digest, lock, scan, values, write};
-use crate::site::branch::{Phase, SavepointRollback, State, check_writable, commit_outcome_unknown};
+use crate::site::branch::{
+    Phase, SavepointRollback, State, check_writable, commit_outcome_unknown, common_branch_methods,
+};
 use crate::site::locks::ValueLocks;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
@@ -31,6 +33,7 @@ use atoll_ports::site::{
     Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockTimeout, LockWait, LockedRow, Meta,
     PlacementCheck, PreparedName, Replica, RowChange, ScanRequest,
 };
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -373,9 +376,7 @@ pub(super) fn decode_columns(
 
 #[dyn_async]
 impl Branch for PostgresBranch {
-    fn snapshot(&self) -> Timestamp {
-        self.0.state.lock().snapshot
-    }
+    common_branch_methods!();
 
     fn begin_statement(&self) {
         if self.0.options.isolation != Isolation::ReadCommitted {
@@ -397,41 +398,9 @@ impl Branch for PostgresBranch {
         if needs_snapshot || !has_snapshot_per_statement { inner.record_snapshot(&conn).await } else { Ok(()) }
     }
 
-    async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
-        scan::get(&self.0, &*self.0.site.layout(replica)?, key).await
-    }
-
-    fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        scan::scan(self.0.clone(), self.0.site.layout(replica)?, request)
-    }
-
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
         let statement = Statement::new(&query, |replica| self.0.site.layout(replica))?;
         Ok(scan::query(self.0.clone(), &query, statement))
-    }
-
-    async fn lock(
-        &self,
-        replica: &Replica,
-        keys: &[Vec<Value>],
-        mode: LockMode,
-        wait: LockWait,
-    ) -> Result<Vec<LockedRow>> {
-        lock::lock(&self.0, &*self.0.site.layout(replica)?, keys, mode, wait).await
-    }
-
-    async fn find_unique(
-        &self,
-        replica: &Replica,
-        index: Option<IndexId>,
-        values: &[Value],
-        mode: LockMode,
-    ) -> Result<Option<Row>> {
-        lock::find_unique(&self.0, &*self.0.site.layout(replica)?, index, values, mode).await
-    }
-
-    async fn apply(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
-        write::apply(&self.0, &*self.0.site.layout(replica)?, changes).await
     }
 
     async fn update_returning(
@@ -447,53 +416,13 @@ impl Branch for PostgresBranch {
         write::update_row(&self.0, &*self.0.site.layout(replica)?, key, set).await
     }
 
-    async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
-        define::build_index(&self.0, &*self.0.site.layout(replica)?, index).await
-    }
-
-    async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
-        define::define(&self.0, &*self.0.site.layout(replica)?, before).await
-    }
-
-    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
-        adopt::misplaced(&self.0, &*self.0.site.layout(replica)?).await
-    }
-
-    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        digest::range_digest(&self.0, &*self.0.site.layout(replica)?, range).await
-    }
-
-    async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
-        adopt::drift(&self.0, &*self.0.site.layout(replica)?).await
-    }
-
-    async fn clear(&self, replica: &Replica) -> Result<()> {
-        adopt::clear(&self.0, &*self.0.site.layout(replica)?).await
-    }
-
-    fn meta(&self) -> Option<&dyn Meta> {
-        None
-    }
-
     fn lock_owner(&self) -> u64 {
         // A transaction that only reads holds table locks too, which block DDL.
         self.0.state.lock().connection.as_ref().map_or(0, |conn| conn.backend_pid())
     }
 
-    fn blocked_by(&self) -> Vec<u64> {
-        vec![]
-    }
-
     fn set_lock_timeout(&self, timeout: Duration) {
         self.0.lock_timeout.set(timeout);
-    }
-
-    fn savepoint(&self) -> u64 {
-        self.0.state.lock().savepoint()
-    }
-
-    fn release(&self, savepoint: u64) {
-        self.0.state.lock().release(savepoint);
     }
 
     fn rollback_to(&self, savepoint: u64) {
@@ -514,14 +443,6 @@ impl Branch for PostgresBranch {
         }
         self.0.value_locks.clear_index_locks();
         self.0.last_write.clear();
-    }
-
-    fn has_writes(&self) -> bool {
-        self.0.state.lock().has_writes
-    }
-
-    fn has_locks(&self) -> bool {
-        self.0.state.lock().has_locks()
     }
 
     async fn commit(&self) -> Result<Timestamp> {
@@ -553,9 +474,5 @@ or write to only this site in a transaction.",
                     ))
             }
         }
-    }
-
-    fn rollback(&self) {
-        self.0.end();
     }
 }
