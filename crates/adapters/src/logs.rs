@@ -4,7 +4,7 @@
 //! stores it once.
 
 use crate::http::Origin;
-use atoll_model::{SqlType, Value as SqlValue, text};
+use atoll_model::{SqlType, Value as SqlValue, clock, text};
 use base64::Engine as _;
 use chrono::{DateTime, Utc};
 use hyper::{Request, StatusCode, header};
@@ -183,8 +183,10 @@ impl Collector {
         let response =
             tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|_| Err("request timed out".into()));
         let (head, body) = response.map_err(DeliveryError::Transient)?;
-        let delay =
-            head.headers.get(header::RETRY_AFTER).and_then(|value| retry_after(value.to_str().ok()?, Utc::now()));
+        let delay = head
+            .headers
+            .get(header::RETRY_AFTER)
+            .and_then(|value| retry_after(value.to_str().ok()?, DateTime::<Utc>::UNIX_EPOCH + clock::since_epoch()));
         Ok(Response {
             status: head.status,
             retry_after: delay,

@@ -6,17 +6,17 @@
 use crate::blobs::{self, BlobStores, CONCURRENT_BLOBS};
 use crate::chunk::{ChunkEncoder, EncodedChunk};
 use crate::envelope;
-use crate::job::{Progress, blocking, now, task_error};
+use crate::job::{Progress, blocking, task_error};
 use crate::log::LogArchive;
 use crate::manifest::{
     BACKUP_FORMAT, BackupSummary, Chunk, ID_TIME_FORMAT, Manifest, ObjectRef, SUMMARIES, data_prefix, sha256,
     split_data_name, time_of_id,
 };
 use crate::store::RepositoryStore;
-use atoll_model::{ClusterId, Error, ErrorKind, FragmentId, RelationId, Result, Table};
+use atoll_model::{ClusterId, Error, ErrorKind, FragmentId, RelationId, Result, Table, clock};
 use atoll_ports::backup::{BackupSnapshot, has_backed_up_rows};
 use atoll_ports::pacing::Pacer;
-use chrono::{TimeDelta, Utc};
+use chrono::{DateTime, TimeDelta, Utc};
 use futures::TryStreamExt as _;
 use futures::future::{join_all, try_join};
 use serde::Serialize;
@@ -59,7 +59,7 @@ pub async fn last_attempt(store: &RepositoryStore, cluster: ClusterId) -> Result
 pub async fn next_backup_id(store: &RepositoryStore, after: Option<String>) -> Result<String> {
     let last = store.summary_sizes().await?.into_keys().next_back().max(after);
     let earliest = last.and_then(|id| time_of_id(&id)?.checked_add_signed(TimeDelta::milliseconds(1)));
-    let time = Utc::now().naive_utc().max(earliest.unwrap_or_default());
+    let time = (DateTime::<Utc>::UNIX_EPOCH + clock::since_epoch()).naive_utc().max(earliest.unwrap_or_default());
     Ok(format!("{}-{:04x}", time.format(ID_TIME_FORMAT), rand::random::<u16>()))
 }
 
@@ -187,7 +187,7 @@ impl BackupWriter<'_> {
             log: moment.log,
             salvage: self.options.salvage.take(),
             manifest: self.uploader.upload(move || seal_json(manifest.catalog.format, &manifest)).await?,
-            finished_at: now(),
+            finished_at: clock::now(),
         };
         let name = format!("{SUMMARIES}{}", summary.id);
         let published = async {

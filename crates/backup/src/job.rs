@@ -7,11 +7,6 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinError;
 
-/// Returns the current time, in microseconds since the Unix epoch.
-pub fn now() -> i64 {
-    chrono::Utc::now().timestamp_micros()
-}
-
 /// Runs CPU-heavy work on the blocking thread pool.
 ///
 /// # Errors

@@ -37,7 +37,7 @@ pub use blobs::BlobStores;
 pub use claims::{Claim, Claims};
 pub use create::{BackupOptions, create_backup, last_attempt, next_backup_id};
 pub use encryption::KeyFile;
-pub use job::{Progress, ProgressReport, blocking, now};
+pub use job::{Progress, ProgressReport, blocking};
 pub use listing::{ListedBackup, list_backups};
 pub use manifest::{BackupSummary, Chunk, Manifest, ObjectRef, sha256};
 pub use retention::apply_retention;

@@ -1,9 +1,11 @@
 //! Atoll's data model: IDs, types, values, rows, the catalog, fragmentation and error codes.
 //!
-//! Invariant: this crate performs no I/O, reads no clock and spawns no tasks. Every type is plain data that a test can
-//! construct directly. Terminology follows Özsu & Valduriez, *Principles of Distributed Database Systems*.
+//! Invariant: this crate performs no I/O and spawns no tasks. It provides [`clock`] to other crates, but never calls
+//! it. Every type is plain data that a test can construct directly. Terminology follows Özsu & Valduriez, *Principles
+//! of Distributed Database Systems*.
 
 mod catalog;
+pub mod clock;
 mod commit_time;
 mod error;
 mod exact;

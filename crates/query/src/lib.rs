@@ -6,7 +6,6 @@
 pub mod access;
 pub mod broker;
 pub mod catalogs;
-pub mod clock;
 pub mod collations;
 pub mod datums;
 mod explain;
@@ -29,5 +28,6 @@ pub mod system;
 pub mod user_types;
 pub mod uuids;
 
+pub use atoll_model::clock;
 pub use lower::LoweredFunctions;
 pub use read::{Workspace, WorkspaceOptions};

@@ -5,9 +5,8 @@
 //! that limit. Timestamps therefore always increase, despite crashes and wall clock changes.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use atoll_model::{Error, ErrorKind, Result, Timestamp};
+use atoll_model::{Error, ErrorKind, Result, Timestamp, clock};
 use atoll_storage::{Space, Store, TxnOptions};
 use tokio::sync::Mutex;
 
@@ -43,8 +42,7 @@ impl Clock {
     /// # Errors
     /// Returns errors from the store.
     pub async fn allocate(&self, count: u16) -> Result<Vec<Timestamp>> {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.allocate_at(wall.as_micros().try_into().unwrap_or(0), count).await
+        self.allocate_at(clock::now().cast_unsigned(), count).await
     }
 
     async fn allocate_at(&self, wall: u64, count: u16) -> Result<Vec<Timestamp>> {

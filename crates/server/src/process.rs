@@ -1,12 +1,13 @@
 //! The process's resource usage, under the metric names that Prometheus client libraries use.
 
 use crate::resources;
+use atoll_model::clock;
 use atoll_ports::supervisor;
 use atoll_ports::ticks;
 use metrics::{Unit, describe_gauge, gauge};
 use nix::time::{ClockId, clock_gettime};
 use std::fs;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 /// The sampling interval.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -18,10 +19,9 @@ pub fn watch() {
     describe_gauge!("process_open_fds", "Number of open file descriptors");
     describe_gauge!("process_max_fds", "Maximum number of open file descriptors");
     describe_gauge!("process_start_time_seconds", Unit::Seconds, "Start time of the process since the Unix epoch");
-    if let Ok(now) = SystemTime::now().duration_since(UNIX_EPOCH) {
-        gauge!("process_start_time_seconds").set(now.as_secs_f64());
-        resources::lock().started_at = now.as_micros().try_into().ok();
-    }
+    let now = clock::since_epoch();
+    gauge!("process_start_time_seconds").set(now.as_secs_f64());
+    resources::lock().started_at = now.as_micros().try_into().ok();
     let cpus = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
     resources::lock().cpus = Some(cpus);
     supervisor::spawn("process metrics", move |_| update_gauges(cpus));

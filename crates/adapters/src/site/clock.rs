@@ -1,8 +1,7 @@
 //! Generates timestamps for sites whose servers do not provide commit timestamps.
 
-use atoll_model::Timestamp;
+use atoll_model::{Timestamp, clock};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A monotonic clock that stays close to wall-clock time.
 #[derive(Default)]
@@ -16,8 +15,7 @@ impl Clock {
 
     /// Returns a unique timestamp.
     pub(super) fn now(&self) -> Timestamp {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
-        let now = u64::try_from(now).unwrap_or(u64::MAX);
+        let now = clock::now().cast_unsigned();
         let last = self.0.fetch_max(now, Ordering::Relaxed);
         if last < now { Timestamp(now) } else { Timestamp(self.0.fetch_add(1, Ordering::Relaxed) + 1) }
     }

@@ -20,7 +20,7 @@
 //! ```
 
 use super::tcp::PeerTls;
-use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_model::{Error, ErrorKind, NodeId, Result, clock};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
@@ -29,7 +29,7 @@ use std::fmt;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 /// How far a node's clock may be behind the clock of the machine that issued its certificate.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
@@ -186,7 +186,7 @@ fn common_name(name: String) -> DistinguishedName {
 }
 
 fn set_validity(params: &mut CertificateParams, validity: Duration) {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = clock::since_epoch();
     let epoch = date_time_ymd(1970, 1, 1);
     params.not_before = epoch + now.saturating_sub(MAX_CLOCK_SKEW);
     params.not_after = epoch + now + validity;

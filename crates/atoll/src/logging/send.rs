@@ -6,9 +6,10 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use atoll_adapters::logs::{Collector, DeliveryError, Entry};
+use atoll_model::clock;
 use metrics::counter;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -160,7 +161,7 @@ impl Queue {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             return count("dropped", 1);
         };
-        let time = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as i64);
+        let time = clock::now();
         let mut fields =
             Fields(Entry { id: rand::random(), time, level, target, message: String::new(), fields: vec![] });
         record(&mut fields);

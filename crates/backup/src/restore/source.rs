@@ -6,7 +6,7 @@ use super::changes::{LogSpool, TableChanges};
 use super::spool::{Spool, SpoolFile};
 use crate::log::{LogArchive, LogEnd, LogEvent};
 use crate::{BackupSummary, Chunk, Manifest, Progress, RepositoryStore, blocking};
-use atoll_model::{Catalog, ClusterId, Column, Error, ErrorKind, RelationId, Result, Row, Table, Value};
+use atoll_model::{Catalog, ClusterId, Column, Error, ErrorKind, RelationId, Result, Row, Table, Value, clock};
 use atoll_ports::cluster::Cluster;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -81,7 +81,7 @@ impl RestoreSource {
         if let Some(end) = options.as_of {
             progress.set_phase("reading the change log");
             if source.backup.cluster == own {
-                await_archiver(cluster, if let LogEnd::Time(time) = end { time } else { crate::now() }).await?;
+                await_archiver(cluster, if let LogEnd::Time(time) = end { time } else { clock::now() }).await?;
             }
             let directory = options.spill_dir;
             source.roll_forward(end, blocking(move || SpoolFile::create(directory)).await?).await?;
@@ -269,7 +269,7 @@ fn choose_cluster(
 /// Gives this cluster's archiver some time to reach `time`, unless that is in the future.
 async fn await_archiver(cluster: &dyn Cluster, time: i64) -> Result<()> {
     let started = Instant::now();
-    while time <= crate::now()
+    while time <= clock::now()
         && started.elapsed() < ARCHIVE_TIMEOUT
         && cluster.change_log().status().await?.is_some_and(|status| status.archived.stamp.time < time)
     {

@@ -1,7 +1,6 @@
 //! A minimal K2V client, with the AWS Signature Version 4 that K2V requires. All items share one partition key.
 
-use std::time::SystemTime;
-
+use atoll_model::clock;
 use atoll_model::text::civil_from_days;
 use base64::Engine as _;
 use hyper::http::HeaderValue;
@@ -71,7 +70,7 @@ impl Client {
             Some(key) => (format!("/{BUCKET}/{PARTITION}"), format!("sort_key={key}")),
             None => (format!("/{BUCKET}"), String::new()),
         };
-        let (time, content) = (now()?, hex(&sha256(body.as_bytes())));
+        let (time, content) = (now(), hex(&sha256(body.as_bytes())));
         let signed_headers = "host;x-amz-content-sha256;x-amz-date";
         let headers = format!("host:{HOST}\nx-amz-content-sha256:{content}\nx-amz-date:{time}\n");
         let canonical = format!("{method}\n{path}\n{query}\n{headers}\n{signed_headers}\n{content}");
@@ -98,10 +97,10 @@ impl Client {
 }
 
 /// Returns the current time in the format `20130524T000000Z`.
-fn now() -> Result<String, BenchError> {
-    let seconds = SystemTime::UNIX_EPOCH.elapsed().map_err(unexpected)?.as_secs();
+fn now() -> String {
+    let seconds = clock::since_epoch().as_secs();
     let (year, month, day) = civil_from_days((seconds / 86_400) as i64);
-    Ok(format!("{year}{month:02}{day:02}T{:02}{:02}{:02}Z", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60))
+    format!("{year}{month:02}{day:02}T{:02}{:02}{:02}Z", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
 }
 
 fn sha256(bytes: &[u8]) -> Vec<u8> {

@@ -397,6 +397,27 @@ fn top_level_modules_have_no_import_cycles() -> TestResult {
 }
 
 #[test]
+fn wall_clock_has_one_reader() -> TestResult {
+    const READS: [&str; 7] =
+        ["SystemTime::now", "EPOCH.elapsed", "Utc::now", "Local::now", "UnixTime::now", "Timestamp::now", "Zoned::now"];
+    let root = atoll_e2e::repository().join("crates");
+    // The other crates cannot use `atoll_model`.
+    for (name, _) in ALLOWED.iter().filter(|(name, uses)| *name == "atoll-model" || uses.contains(&"atoll-model")) {
+        let name = name.trim_start_matches("atoll-");
+        let code = read_code(&root.join(name).join("src"))?;
+        assert!(!code.is_empty(), "found no code in {name}");
+        let reads: Vec<&str> = READS.into_iter().filter(|read| code.contains(read)).collect();
+        let count: usize = reads.iter().map(|read| code.matches(read).count()).sum();
+        assert_eq!(count, usize::from(name == "model"), "{name} must use atoll_model::clock instead of {reads:?}");
+        if ["model", "protocol", "sql"].contains(&name) {
+            let calls = ["clock::now", "clock::since_epoch", "clock::seconds_since", "atoll_model::clock"];
+            assert!(!calls.iter().any(|call| code.contains(call)), "{name} must get the time from its caller");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn finds_import_cycle_through_groups_and_reexports() -> TestResult {
     let source = tempfile::tempdir()?;
     fs::create_dir(source.path().join("b"))?;

@@ -15,7 +15,7 @@
 use super::auth::{AuthMethod, Authenticator, Login};
 use super::{HttpError, body};
 use crate::client::Client;
-use atoll_model::{Error, ErrorKind};
+use atoll_model::{Error, ErrorKind, clock};
 use atoll_ports::scram::{KEY_LEN, constant_time_eq, sign};
 use atoll_ports::session::Database;
 use axum::Json;
@@ -25,7 +25,6 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 use utoipa::ToSchema;
 
 const VERSION: u8 = 1;
@@ -82,7 +81,7 @@ fn signature(verifier: &str, expires: u64, user: &str) -> [u8; KEY_LEN] {
 }
 
 fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    clock::since_epoch().as_secs()
 }
 
 /// A request for a token.

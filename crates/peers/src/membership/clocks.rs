@@ -9,11 +9,11 @@
 //! warning.
 
 use crate::wire;
-use atoll_model::{NodeId, Result};
+use atoll_model::{NodeId, Result, clock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// Offset in milliseconds above which a clock counts as wrong. It exceeds any plausible round-trip error.
@@ -61,11 +61,7 @@ pub(super) fn encode_current_time() -> Result<Bytes> {
 
 /// Returns the Unix time in milliseconds.
 fn now() -> i64 {
-    i64::try_from(now_micros() / 1000).unwrap_or(i64::MAX)
-}
-
-fn now_micros() -> u64 {
-    micros(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+    clock::now() / 1000
 }
 
 fn micros(duration: Duration) -> u64 {
@@ -81,7 +77,7 @@ impl ClockMonitor {
 
     /// See [`Members::cluster_time`](super::Members::cluster_time).
     pub(super) fn cluster_time(&self) -> u64 {
-        self.offsets.lock().cluster_time(now_micros(), Instant::now())
+        self.offsets.lock().cluster_time(clock::now().cast_unsigned(), Instant::now())
     }
 
     /// Records the time in a peer's response. The last argument is the round-trip time of the request.

@@ -3,11 +3,10 @@
 //! Invariant: an incarnation number is durable before it is used, so it is never reused.
 
 use crate::records::Records;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, clock};
 use atoll_storage::Store;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The name of the record in the store.
 const INCARNATION_RECORD: &str = "run";
@@ -60,8 +59,7 @@ impl IncarnationRecord {
 
 /// Returns an initial number that exceeds the incarnations of any earlier data directory. This works until 2106.
 fn initial_number() -> u32 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u32::try_from(since.as_secs()).unwrap_or(u32::MAX / 2).max(1)
+    u32::try_from(clock::since_epoch().as_secs()).unwrap_or(u32::MAX / 2).max(1)
 }
 
 fn exhausted() -> Error {

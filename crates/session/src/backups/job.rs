@@ -4,8 +4,9 @@
 //! record cannot be written.
 
 use super::{describe, save};
-use atoll_backup::{Progress, ProgressReport, now};
+use atoll_backup::{Progress, ProgressReport};
 use atoll_model::Result;
+use atoll_model::clock::now;
 use atoll_ports::cluster::Cluster;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

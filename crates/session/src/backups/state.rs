@@ -3,7 +3,8 @@
 //! Invariant: a repository's state is changed only under the backup lock.
 
 use super::{describe, save};
-use atoll_backup::{BackupSummary, now};
+use atoll_backup::BackupSummary;
+use atoll_model::clock::now;
 use atoll_model::{Error, Repository, Result};
 use atoll_ports::backup::{JobStore, RepositoryStatus};
 use atoll_ports::change_log::LogPosition;

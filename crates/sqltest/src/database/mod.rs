@@ -23,7 +23,7 @@ mod transaction;
 mod view;
 
 use atoll_e2e::rng::Rng;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, clock};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::tree::{Name, Statement};
 use atoll_sql::types::{Datum, Field, Settings, TimestampTz, Type};
@@ -33,7 +33,6 @@ use parking_lot::Mutex;
 use scope::Scope;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 use transaction::Transaction;
 
 pub use configuration::OPTIMIZE_SETTING;
@@ -235,8 +234,7 @@ impl Database {
 }
 
 fn current_time() -> TimestampTz {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    TimestampTz::from_unix_micros(i64::try_from(elapsed.as_micros()).unwrap_or_default())
+    TimestampTz::from_unix_micros(clock::now())
 }
 
 /// Returns 0A000 for the first feature that is used.

@@ -32,13 +32,13 @@ use super::store::{CLOCK_KEY, EPOCH_KEY, Shared, size_prefix};
 use super::tracking::CLOCK_COPY_KEY;
 use super::undo::{Recorder, Timing};
 use super::writes::WriteSet;
-use atoll_model::{Error, ErrorKind, Result, invariant};
+use atoll_model::{Error, ErrorKind, Result, clock, invariant};
 use fjall::{Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 /// The range of timestamps that one lease covers, in microseconds.
 const CLOCK_LEASE_MICROS: u64 = 1_000_000;
@@ -126,8 +126,7 @@ impl Committer {
     }
 
     fn tick(&mut self) -> u64 {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_micros() as u64);
-        self.clock = wall.max(self.clock + 1);
+        self.clock = clock::now().cast_unsigned().max(self.clock + 1);
         self.clock
     }
 

@@ -7,6 +7,7 @@
 
 use super::priority::{ENTRIES_PER_CHECK, Priority, Yielder};
 use super::store::Store;
+use atoll_model::clock;
 use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
 use fjall::{AbstractTree as _, AnyTree, Keyspace, Slice};
 use parking_lot::Mutex;
@@ -126,7 +127,7 @@ impl Factory for FilterFactory {
             all: self.all.0.clone(),
             keyspace: self.keyspace.clone(),
             entries: 0,
-            started_at: SystemTime::now(),
+            started_at: SystemTime::UNIX_EPOCH + clock::since_epoch(),
             resumed_at: Instant::now(),
             yielder: None,
             discarded: Vec::new(),

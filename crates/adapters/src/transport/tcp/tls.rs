@@ -4,7 +4,7 @@
 //! new connection. Session resumption is disabled, because it would extend the life of an old certificate.
 
 use crate::transport::certificates::node_name;
-use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_model::{Error, ErrorKind, NodeId, Result, clock};
 use parking_lot::RwLock;
 use std::fmt;
 use std::io;
@@ -50,7 +50,8 @@ impl PeerTls {
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
         let verifier = verifier.build().map_err(|error| tls_config_error("the authority's certificate", error))?;
         // Fail now. Otherwise every peer would reject the certificate and report that only in its own log.
-        verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(|error| {
+        let now = UnixTime::since_unix_epoch(clock::since_epoch());
+        verifier.verify_client_cert(&chain[0], &chain[1..], now).map_err(|error| {
             tls_config_error(
                 "the node's certificate",
                 describe_certificate_error(&error).unwrap_or_else(|| error.to_string()),

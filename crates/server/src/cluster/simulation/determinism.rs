@@ -1,8 +1,9 @@
 //! Checks that a seed determines a run.
 
+use atoll_model::clock;
 use std::collections::HashSet;
 use std::error::Error;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use super::client::Layout;
@@ -46,7 +47,7 @@ fn print_racing_threads(_seed: u64) -> Result<(), String> {
         for number in 0..4 {
             scope.spawn(move || {
                 for _ in 0..24 {
-                    println!("{number} {:?} {:?}", SystemTime::now(), (0..8).collect::<HashSet<u8>>());
+                    println!("{number} {:?} {:?}", clock::since_epoch(), (0..8).collect::<HashSet<u8>>());
                     thread::sleep(Duration::from_secs(1));
                 }
             });

@@ -43,12 +43,11 @@ use crate::kv::{LockWait, Scan, Space, Store, StoredValue, Txn, TxnOptions, View
 use atoll_model::leaderless::{
     ReplicaProgress, ReplicaRole, Rules, SchemaFingerprint, TransferItemKind, Version, Writer,
 };
-use atoll_model::{Conflict, Error, ErrorKind, Result, Row, SiteId, Table};
+use atoll_model::{Conflict, Error, ErrorKind, Result, Row, SiteId, Table, clock};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 const ROWS: u16 = 0;
 const BASE_CHECKED: u16 = 0xFFF9;
@@ -333,5 +332,5 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 }
 
 fn wall_clock() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_micros() as u64)
+    clock::now().cast_unsigned()
 }
