@@ -310,6 +310,13 @@ kinds! {
     Internal = "XX000", "internal_error";
 }
 
+impl ErrorKind {
+    /// Returns true for a conflict with another transaction, after which a new attempt may succeed.
+    pub fn is_conflict(self) -> bool {
+        matches!(self, Self::SerializationFailure | Self::Deadlock | Self::LockTimeout)
+    }
+}
+
 /// Serializes the stable code, so that nodes of different versions can exchange errors. An unknown code is deserialized
 /// as [`ErrorKind::Internal`].
 impl Serialize for ErrorKind {

@@ -74,10 +74,9 @@ pub(super) async fn run(
 
 /// Logs the failure of a background step, which will be retried.
 pub(super) fn log_failure(replica: &Replica, outcome: Result<()>) {
-    use ErrorKind::{AdminShutdown, Deadlock, LockTimeout, SerializationFailure, SiteUnavailable};
     let Err(error) = outcome else { return };
     let (table, fragment) = (&replica.table.name, replica.fragment);
-    if matches!(error.kind(), SiteUnavailable | SerializationFailure | LockTimeout | Deadlock | AdminShutdown) {
+    if error.kind().is_conflict() || matches!(error.kind(), ErrorKind::SiteUnavailable | ErrorKind::AdminShutdown) {
         tracing::debug!(%table, %fragment, %error, "replication of a leaderless table is delayed");
     } else {
         tracing::warn!(%table, %fragment, %error, "could not replicate a leaderless table");

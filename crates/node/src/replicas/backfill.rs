@@ -97,23 +97,14 @@ pub(super) async fn run(manager: Weak<ReplicaManager>, replica: ReplicaKey, job:
     }
 }
 
-/// Returns true if the error is transient.
+/// Returns true if a task that copies rows should try again after the error.
 pub(crate) fn is_transient(error: &Error) -> bool {
-    matches!(
-        error.kind(),
-        ErrorKind::SiteUnavailable
-            | ErrorKind::SerializationFailure
-            | ErrorKind::Deadlock
-            | ErrorKind::LockTimeout
-            | ErrorKind::StatementCompletionUnknown
-            | ErrorKind::UniqueViolation
-            | ErrorKind::TooManyConnections
-            | ErrorKind::DiskFull
-            | ErrorKind::OutOfMemory
-            | ErrorKind::AdminShutdown
-            | ErrorKind::CannotConnectNow
-            | ErrorKind::CoordinatorChanged
-    )
+    use ErrorKind::*;
+    let kind = error.kind();
+    kind.is_conflict()
+        || matches!(kind, SiteUnavailable | AdminShutdown | CannotConnectNow | CoordinatorChanged)
+        || matches!(kind, TooManyConnections | DiskFull | OutOfMemory)
+        || matches!(kind, StatementCompletionUnknown | UniqueViolation)
 }
 
 enum StepOutcome {

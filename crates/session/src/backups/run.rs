@@ -86,12 +86,11 @@ pub(crate) async fn back_up(
 
 /// Repeats a step after conflicts, and while the cluster has yet to notice that a site or node is down.
 async fn with_retries<T, F: Future<Output = Result<T>>>(step: impl Fn() -> F) -> Result<T> {
-    use ErrorKind::{Deadlock, LockTimeout, SerializationFailure, SiteUnavailable};
-    let is_transient = |kind| matches!(kind, Deadlock | LockTimeout | SerializationFailure | SiteUnavailable);
+    let can_retry = |kind: ErrorKind| kind.is_conflict() || kind == ErrorKind::SiteUnavailable;
     let mut attempts = 1;
     loop {
         match step().await {
-            Err(error) if is_transient(error.kind()) && attempts < MAX_ATTEMPTS => {
+            Err(error) if can_retry(error.kind()) && attempts < MAX_ATTEMPTS => {
                 tracing::info!(%error, "restarting a backup");
             }
             result => return result,

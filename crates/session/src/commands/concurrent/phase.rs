@@ -3,7 +3,7 @@
 //! Invariant: each transaction is READ COMMITTED, and is durable before the next one starts.
 
 use crate::statement::{SessionView, StatementContext};
-use atoll_model::ErrorKind::{CoordinatorChanged, Deadlock, LockTimeout, SerializationFailure};
+use atoll_model::ErrorKind::CoordinatorChanged;
 use atoll_model::{Outcome, Result};
 use atoll_ports::site::BranchOptions;
 use futures::FutureExt as _;
@@ -52,9 +52,9 @@ async fn retry<T, F: Future<Output = Result<T>>>(
             Err(error) => error,
         };
         txn.rollback();
-        let is_transient = matches!(error.kind(), CoordinatorChanged | Deadlock | LockTimeout | SerializationFailure);
+        let can_retry = error.kind().is_conflict() || error.kind() == CoordinatorChanged;
         let has_time = timeout.is_zero() || started_at.elapsed() < timeout;
-        if !(is_transient && has_time && error.outcome() == Outcome::Determinate) {
+        if !(can_retry && has_time && error.outcome() == Outcome::Determinate) {
             return Err(error);
         }
         notices.lock().truncate(earlier_notices);

@@ -42,16 +42,17 @@ pub(super) async fn run(engine: Weak<EngineShared>, id: RelationId, job: JobHand
         let has_advanced = Box::pin(worker.step(&engine, &feed)).await;
         delay = match has_advanced {
             Ok(true) => Duration::ZERO,
-            Err(error) if !is_transient(&error) => worker.job.record_failure(&error),
+            Err(error) if is_reported(&error) => worker.job.record_failure(&error),
             _ => POLL_INTERVAL,
         };
         engine.jobs.changefeeds.lock().insert(id, worker.metrics(&feed));
     }
 }
 
-fn is_transient(error: &Error) -> bool {
+/// Every error is retried. Returns true if it is also shown as the state of the feed.
+fn is_reported(error: &Error) -> bool {
     use ErrorKind::{AdminShutdown, CoordinatorChanged, Deadlock, SerializationFailure};
-    matches!(error.kind(), SerializationFailure | Deadlock | CoordinatorChanged | AdminShutdown)
+    !matches!(error.kind(), SerializationFailure | Deadlock | CoordinatorChanged | AdminShutdown)
 }
 
 impl Worker {
@@ -67,7 +68,7 @@ impl Worker {
         }
         let result = Box::pin(self.advance(engine, feed, &old)).await;
         let error = match result {
-            Err(error) if !is_transient(&error) => error,
+            Err(error) if is_reported(&error) => error,
             result => return result.inspect(|_| self.job.record_success()),
         };
         let sentences = [error.detail_text(), error.hint_text()].into_iter().flatten();
