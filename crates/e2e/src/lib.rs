@@ -23,6 +23,7 @@ pub mod objects;
 pub mod pacer;
 pub mod pgbouncer;
 mod ports;
+pub mod postgres;
 pub mod prerequisite;
 pub mod proxy;
 pub mod redis;

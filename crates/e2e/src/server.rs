@@ -3,11 +3,11 @@
 
 use crate::disk::SmallDisk;
 pub use crate::ports::free_port;
+use crate::postgres::Postmaster;
 use crate::wire::{Client, Error};
 use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -114,11 +114,7 @@ pub(crate) fn tail(log: &Path) -> String {
 /// A private PostgreSQL cluster with UTF8 encoding, C collation, Unicode character classes and fsync off.
 #[derive(Debug)]
 pub struct PostgreSql {
-    process: Option<Process>,
-    directory: TempDir,
-    bin_directory: PathBuf,
-    /// User and group to run as.
-    account: Option<(u32, u32)>,
+    postmaster: Postmaster,
     address: SocketAddr,
     database: String,
     database_count: AtomicU32,
@@ -153,58 +149,23 @@ impl PostgreSql {
     }
 
     fn try_start(bin_directory: PathBuf, settings: &[&str]) -> io::Result<Self> {
-        let directory = tempfile::Builder::new().prefix("atoll-pg-").tempdir()?;
-        let account = server_account()?;
-        if let Some((uid, gid)) = account {
-            std::os::unix::fs::chown(directory.path(), Some(uid), Some(gid))?;
-        }
+        let postmaster = Postmaster::new(bin_directory)?;
+        // Sort text in byte order, but use Unicode case mapping.
+        postmaster.initdb(&["--auth=trust", "--locale=C", "--lc-ctype=C.UTF-8"])?;
         let mut server = PostgreSql {
-            process: None,
-            directory,
-            bin_directory,
-            account,
+            postmaster,
             address: loopback(0),
             database: "postgres".to_string(),
             database_count: AtomicU32::new(0),
             settings: settings.iter().map(|setting| (*setting).to_owned()).collect(),
         };
-        let mut initdb = server.command("initdb");
-        initdb.args(["--no-sync", "--username=postgres", "--auth=trust", "--encoding=UTF8"]);
-        // Sort text in byte order, but use Unicode case mapping.
-        initdb.args(["--locale=C", "--lc-ctype=C.UTF-8"]);
-        crate::template::initialize(&mut initdb, "--pgdata", &server.data())?;
         server.start_again()?;
         Ok(server)
     }
 
-    fn data(&self) -> PathBuf {
-        self.directory.path().join("data")
-    }
-
-    fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(self.bin_directory.join(program));
-        command.current_dir(self.directory.path()).env_remove("PGDATA").stdin(Stdio::null());
-        if let Some((uid, gid)) = self.account {
-            command.uid(uid).gid(gid);
-        }
-        command
-    }
-
-    /// Sends a signal and waits for the server to exit.
-    fn stop_with_signal(&mut self, signal: &str) {
-        let Some(mut process) = self.process.take() else {
-            return;
-        };
-        let _ = Command::new("kill").args([signal, &process.0.id().to_string()]).status();
-        let deadline = Instant::now() + Duration::from_secs(10);
-        while Instant::now() < deadline && matches!(process.0.try_wait(), Ok(None)) {
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    }
-
     /// Returns the contents of the server log.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
+        std::fs::read_to_string(self.postmaster.log()).unwrap_or_default()
     }
 
     /// Adds a setting that takes effect at the next start.
@@ -219,7 +180,7 @@ impl PostgreSql {
 
     /// Like [`PostgreSql::url`], using the Unix-domain socket.
     pub fn socket_url(&self) -> String {
-        let directory = self.directory.path().display().to_string().replace('/', "%2F");
+        let directory = self.postmaster.directory().display().to_string().replace('/', "%2F");
         format!("postgres://postgres@{directory}:{}/{}", self.address.port(), self.database)
     }
 
@@ -236,48 +197,32 @@ impl PostgreSql {
     }
 }
 
-impl Drop for PostgreSql {
-    fn drop(&mut self) {
-        // A fast shutdown also stops the child processes. SIGKILL would leak shared memory.
-        self.stop_with_signal("-INT");
-    }
-}
-
 impl Crash for PostgreSql {
     fn crash(&mut self) {
-        // An immediate shutdown writes nothing, so the next start runs crash recovery.
-        self.stop_with_signal("-QUIT");
+        self.postmaster.crash();
     }
 
     fn start_again(&mut self) -> io::Result<()> {
         self.address = loopback(free_port()?);
-        let log = self.directory.path().join("log");
-        let output = File::options().create(true).append(true).open(&log)?;
-        let mut process = Process(
-            self.command("postgres")
-                .arg("-D")
-                .arg(self.data())
-                .args(["-c", "listen_addresses=127.0.0.1", "-c", "fsync=off"])
-                .args(["-c", &format!("unix_socket_directories={}", self.directory.path().display())])
-                .args(["-c", "full_page_writes=off", "-c", "timezone=UTC", "-c", "deadlock_timeout=100ms"])
-                .args(["-c", "max_prepared_transactions=64"])
-                // Tables without statistics get high cost estimates, and compiling their queries takes seconds.
-                .args(["-c", "jit=off"])
-                .args(["-c", &format!("port={}", self.address.port())])
-                .args(self.settings.iter().flat_map(|setting| ["-c", setting]))
-                .stdout(output.try_clone()?)
-                .stderr(output)
-                .spawn()?,
-        );
-        wait_until_ready(&mut process, &log, || Client::connect(self.address, "postgres", "postgres"))?;
-        self.process = Some(process);
-        Ok(())
+        let sockets = format!("unix_socket_directories={}", self.postmaster.directory().display());
+        let defaults = [
+            sockets.as_str(),
+            "full_page_writes=off",
+            "timezone=UTC",
+            "deadlock_timeout=100ms",
+            "max_prepared_transactions=64",
+            // Tables without statistics get high cost estimates, and compiling their queries takes seconds.
+            "jit=off",
+        ];
+        let settings = defaults.into_iter().chain(self.settings.iter().map(String::as_str));
+        self.postmaster.spawn(self.address.port(), settings)?;
+        self.postmaster.wait_until_ready(self.address)
     }
 }
 
 impl Server for PostgreSql {
     fn process_id(&self) -> Option<u32> {
-        self.process.as_ref().map(|p| p.0.id())
+        self.postmaster.process_id()
     }
 
     fn crash_signal(&self) -> &str {
