@@ -154,7 +154,7 @@ pub(crate) fn write_binary(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut 
 /// The input errors of the type.
 fn write_binary_from_text(oid: u32, text: &str, zone: &Zone, out: &mut Vec<u8>) -> Result<()> {
     let ty = TypeId::from_oid(oid).ok_or_else(|| Error::internal(format!("result column has unknown type {oid}")))?;
-    Datum::parse(text, &ty.into(), &Settings::with_zone(zone)?)?.encode(out);
+    Datum::parse(text, &ty.into(), &Settings::with_zone(zone))?.encode(out);
     Ok(())
 }
 

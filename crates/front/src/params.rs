@@ -76,7 +76,7 @@ pub(crate) fn parse_parameter(ty: &SqlType, input: &str, zone: &Zone) -> Result<
     let has_bounds = matches!(ty, SqlType::Array(_)) && input.trim_ascii_start().starts_with('[');
     let Some(ty) = wider_type(ty).filter(|_| has_bounds || may_be_inexact(ty, &stored)) else { return stored };
     if stored.is_err() {
-        Datum::parse(text::check_text(input)?, &ty, &Settings::with_zone(zone)?)?;
+        Datum::parse(text::check_text(input)?, &ty, &Settings::with_zone(zone))?;
     }
     // The session parses the text again, because a word such as `now` depends on its transaction.
     Ok(Value::Text(input.to_owned()))

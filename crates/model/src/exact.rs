@@ -52,7 +52,7 @@ impl ExactType {
     pub(crate) fn canonicalize(&self, text: &str, zone: &Zone) -> Result<String> {
         match self {
             ExactType::Numeric(limits) => decimal::canonicalize(text, *limits),
-            ExactType::Interval => text::parse_interval(text).map(|interval| interval.to_string()),
+            ExactType::Interval => text::parse_interval_in(text, zone).map(|interval| interval.to_string()),
             ExactType::Jsonb => text::normalise_jsonb(text),
             ExactType::Array(item) => ArrayValue::parse(item, text, zone).map(|array| array.to_text(item, &Zone::UTC)),
         }

@@ -499,6 +499,8 @@ pub enum Execution {
 
 /// The destination of a `COPY … FROM`.
 pub struct CopyIn {
+    /// The start of the transaction in microseconds since 1970, which input such as `today` refers to.
+    pub now: i64,
     /// `None` if the client sends plain rows.
     pub source: Option<CopySource>,
     /// The options that apply only to input.

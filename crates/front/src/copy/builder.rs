@@ -127,7 +127,7 @@ impl Builder {
             },
             Builder::Bytea(b) => b.append_value(text::parse_bytea(field)?),
             Builder::Date(b) => b.append_value(text::parse_date(field, zone)?),
-            Builder::Time(b, digits) => b.append_value(round_time(text::parse_time(field)?, *digits)),
+            Builder::Time(b, digits) => b.append_value(round_time(text::parse_time(field, zone)?, *digits)),
             Builder::Timestamp(b, digits) => {
                 b.append_value(round_timestamp(text::parse_timestamp(field, zone)?, *digits)?);
             }

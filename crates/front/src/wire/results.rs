@@ -192,10 +192,11 @@ impl Connection {
     }
 
     async fn copy_in_rows(&mut self, copy: CopyIn) -> Result<u64, Stop> {
-        let CopyIn { source, input, options, table, columns, schema, sink, spread_after } = copy;
+        let CopyIn { now, source, input, options, table, columns, schema, sink, spread_after } = copy;
         let (width, format) = (columns.len(), options.format);
-        let decoder =
-            Decoder::new(options, table, columns, schema)?.with_input(input).with_time_zone(self.session.zone());
+        let decoder = Decoder::new(options, table, columns, schema)?
+            .with_input(input)
+            .with_time_zone(self.session.zone().at(now));
         if source.as_ref().is_none_or(|source| source.files.is_none()) {
             // psql sends a file unchanged only in binary mode.
             let format = if source.is_some() { CopyFormat::Binary } else { format };

@@ -11,21 +11,21 @@ mod array;
 mod datetime;
 pub(crate) mod decimal;
 mod inet;
-mod interval;
 mod json;
 mod jsonb;
 mod number;
 mod numeric;
 
+pub use crate::datetime::{DateOrder, DateStyle, Interval};
 pub use array::{ArrayValue, parse_array, write_quoted_element};
+pub(crate) use datetime::parse_interval_in;
 pub use datetime::{
-    DATE_INFINITY, DATE_NEG_INFINITY, DATES, DateForm, DateOrder, DateStyle, TIMESTAMP_INFINITY,
-    TIMESTAMP_NEG_INFINITY, TIMESTAMPS, civil_from_days, date_from_postgres, date_to_postgres, days_from_civil,
-    depends_on_date_order, depends_on_time_zone, parse_date, parse_time, parse_timestamp, parse_timestamptz,
-    timestamp_from_postgres, timestamp_to_postgres, write_date, write_time, write_timestamp, write_timestamptz,
+    DATE_INFINITY, DATE_NEG_INFINITY, DATES, TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY, TIMESTAMPS, civil_from_days,
+    date_from_postgres, date_to_postgres, days_from_civil, parse_date, parse_interval, parse_time, parse_timestamp,
+    parse_timestamptz, timestamp_from_postgres, timestamp_to_postgres, write_date, write_interval, write_time,
+    write_timestamp, write_timestamptz,
 };
 pub use inet::Inet;
-pub use interval::{Interval, parse_interval, write_interval};
 pub use json::{JsonParts, check_json, json_parts, normalise_jsonb};
 pub use jsonb::{Json, Key as JsonKey};
 pub use number::{parse_f32, parse_f64, parse_i16, parse_i32, parse_i64, write_f32, write_f64, write_int};
@@ -33,22 +33,12 @@ pub use numeric::{
     fits_precision, parse_numeric, parse_numeric_as_written, parse_numeric_exact, rescale, with_scale, write_numeric,
 };
 
+use crate::output::excerpt;
 use crate::{Error, ErrorKind, Result, SqlType, Value, Zone, round_time, round_timestamp};
-
-/// The maximum number of characters of an invalid value that an error message quotes.
-const MAX_EXCERPT_CHARS: usize = 200;
 
 /// Builds PostgreSQL's error for invalid input text (22P02).
 pub fn invalid_text(type_name: &str, text: &str) -> Error {
     Error::new(ErrorKind::InvalidText, format!("invalid input syntax for type {type_name}: \"{}\"", excerpt(text)))
-}
-
-/// Truncates `text` to [`MAX_EXCERPT_CHARS`] characters.
-pub(crate) fn excerpt(text: &str) -> String {
-    match text.char_indices().nth(MAX_EXCERPT_CHARS) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_string(),
-    }
 }
 
 /// Parses a value of type `ty` from PostgreSQL's text format.
@@ -84,10 +74,10 @@ pub fn parse_in(ty: &SqlType, text: &str, zone: &Zone) -> Result<Value> {
         SqlType::Char(n) => Value::Text(fit_char(check_text(text)?, *n)?.to_string()),
         SqlType::Bytea => Value::Bytea(parse_bytea(text)?),
         SqlType::Date => Value::Date(parse_date(text, zone)?),
-        SqlType::Time(digits) => Value::Time(round_time(parse_time(text)?, *digits)),
+        SqlType::Time(digits) => Value::Time(round_time(parse_time(text, zone)?, *digits)),
         SqlType::Timestamp(digits) => Value::Timestamp(round_timestamp(parse_timestamp(text, zone)?, *digits)?),
         SqlType::TimestampTz(digits) => Value::TimestampTz(round_timestamp(parse_timestamptz(text, zone)?, *digits)?),
-        SqlType::Interval => Value::Text(parse_interval(text)?.to_string()),
+        SqlType::Interval => Value::Text(parse_interval_in(text, zone)?.to_string()),
         SqlType::Uuid => Value::Text(parse_uuid(text)?),
         SqlType::Json => {
             check_json(check_text(text)?)?;

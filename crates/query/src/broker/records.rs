@@ -109,10 +109,12 @@ pub fn decode_event(topic: &Table, broker_topic: &BrokerTopic, record: &Record) 
         return Err(Error::new(ErrorKind::InvalidText, "record is not a JSON object"));
     };
     let mut row = vec![Value::Null; visible_columns(topic).count()];
+    // Every reader must see the same event, so `today` refers to the record's time and no session's settings apply.
+    let zone = Zone::UTC.at(record.time);
     for (name, json) in fields {
         match visible_columns(topic).zip(&mut row).find(|(column, _)| column.name == name) {
             Some((column, slot)) => {
-                *slot = parse_json_value(&column.ty, json)
+                *slot = parse_json_value(&column.ty, json, &zone)
                     .and_then(|value| check_representable(&column.ty, value))
                     .map_err(|e| e.detail(format!("The invalid value is in field \"{name}\".")))?
             }
@@ -162,29 +164,29 @@ fn check_representable(ty: &SqlType, value: Value) -> Result<Value> {
     Ok(value)
 }
 
-fn parse_json_value(ty: &SqlType, json: &str) -> Result<Value> {
+fn parse_json_value(ty: &SqlType, json: &str, zone: &Zone) -> Result<Value> {
     match (ty, json.as_bytes().first()) {
-        _ if is_json(ty) => text::parse(ty, json),
+        _ if is_json(ty) => text::parse_in(ty, json, zone),
         (SqlType::Exact(exact @ ExactType::Array(element)), Some(b'[')) => {
-            Ok(Value::exact(exact, parse_json_array(element, json)?.to_text(element, &Zone::UTC)))
+            Ok(Value::exact(exact, parse_json_array(element, json, zone)?.to_text(element, &Zone::UTC)))
         }
         (SqlType::Array(item), Some(b'[')) => match json_parts(json)? {
             JsonParts::Items(items) => {
-                items.iter().map(|json| parse_json_value(item, json)).collect::<Result<_>>().map(Value::Array)
+                items.iter().map(|json| parse_json_value(item, json, zone)).collect::<Result<_>>().map(Value::Array)
             }
-            _ => text::parse(ty, json),
+            _ => text::parse_in(ty, json, zone),
         },
-        (_, Some(b'"')) if !json.contains('\\') => text::parse(ty, &json[1..json.len() - 1]),
+        (_, Some(b'"')) if !json.contains('\\') => text::parse_in(ty, &json[1..json.len() - 1], zone),
         (_, Some(b'"' | b'n')) => match Json::parse(json)? {
-            Json::Text(unescaped) => text::parse(ty, &unescaped),
+            Json::Text(unescaped) => text::parse_in(ty, &unescaped, zone),
             _ => Ok(Value::Null),
         },
-        _ => text::parse(ty, json),
+        _ => text::parse_in(ty, json, zone),
     }
 }
 
 /// Parses a JSON array. Each level of nested arrays of one length is a dimension, unless the elements are JSON.
-fn parse_json_array(element: &SqlType, json: &str) -> Result<ArrayValue> {
+fn parse_json_array(element: &SqlType, json: &str, zone: &Zone) -> Result<ArrayValue> {
     let max_dimensions = if is_json(element) { 1 } else { MAX_DIMENSIONS };
     let (mut dimensions, mut parts) = (vec![], vec![json]);
     while dimensions.len() < max_dimensions
@@ -195,7 +197,10 @@ fn parse_json_array(element: &SqlType, json: &str) -> Result<ArrayValue> {
         dimensions.push((1, i32::try_from(length).unwrap_or(i32::MAX)));
         parts = lists.concat();
     }
-    ArrayValue::new(dimensions, parts.into_iter().map(|json| parse_json_value(element, json)).collect::<Result<_>>()?)
+    ArrayValue::new(
+        dimensions,
+        parts.into_iter().map(|json| parse_json_value(element, json, zone)).collect::<Result<_>>()?,
+    )
 }
 
 fn json_items(json: &str) -> Option<Vec<&str>> {
@@ -226,9 +231,9 @@ mod tests {
         ] {
             let value = text::parse(&ty, input)?;
             assert_eq!(json_text(&ty, &value), json);
-            assert_eq!(parse_json_value(&ty, json)?, value);
+            assert_eq!(parse_json_value(&ty, json, &Zone::UTC)?, value);
         }
-        assert!(parse_json_value(&array_of(&numeric), "[[1],[2,3]]").is_err());
+        assert!(parse_json_value(&array_of(&numeric), "[[1],[2,3]]", &Zone::UTC).is_err());
         assert_eq!(key_text(&numeric, &text::parse(&numeric, "100.00")?), "100");
         Ok(())
     }

@@ -181,7 +181,7 @@ fn convert(value: Value, ty: TypeId) -> Result<Datum> {
         (Value::Int8(oid), TypeId::OID | TypeId::XID) => Datum::Oid(oid.try_into().map_err(|_| mismatch())?),
         (Value::Text(text), TypeId::CHAR) => Datum::Char(text.bytes().next().unwrap_or(0)),
         (Value::Text(name), TypeId::REGPROC) => regproc(&name),
-        (Value::Text(text), TypeId::PG_LSN) => Datum::parse(&text, &Type::from(ty), &Settings::with_zone(&Zone::UTC)?)?,
+        (Value::Text(text), TypeId::PG_LSN) => Datum::parse(&text, &Type::from(ty), &Settings::with_zone(&Zone::UTC))?,
         (Value::Array(values), _) => {
             let element = ty.element().ok_or_else(mismatch)?;
             let elements = values.into_iter().map(|value| convert(value, element)).collect::<Result<_>>()?;

@@ -98,7 +98,7 @@ impl TypeCodec for Codec {
     }
 
     fn write_binary(&self, text: &str, zone: &Zone, out: &mut Vec<u8>) -> Result<()> {
-        let value = Datum::parse(text, &self.format_type(), &Settings::with_zone(zone)?)?;
+        let value = Datum::parse(text, &self.format_type(), &Settings::with_zone(zone))?;
         check_binary_format(&value).map(|()| value.encode_as(&self.0, out))
     }
 
@@ -108,6 +108,6 @@ impl TypeCodec for Codec {
     }
 
     fn to_stored(&self, text: &str, ty: &SqlType, zone: &Zone) -> Result<Value> {
-        to_stored(&Datum::parse(text, &self.0, &Settings::with_zone(zone)?)?, ty)
+        to_stored(&Datum::parse(text, &self.0, &Settings::with_zone(zone))?, ty)
     }
 }

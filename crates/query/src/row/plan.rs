@@ -146,7 +146,7 @@ impl RowPlan {
         let schema =
             schema.for_role((!options.is_internal).then_some(caller)).with_built_ins_only(options.built_ins_only);
         let schema = options.variables.into_iter().fold(schema, |schema, variables| schema.with_variables(variables));
-        let settings = Settings::with_zone(&identity.zone)?;
+        let settings = Settings::with_zone(&identity.zone);
         let declared: Vec<_> =
             options.declared_types.iter().map(|ty| declared_type(ty.as_ref()?, definitions)).collect();
         let mut algebra = bind(Context { schema: &schema, settings: &settings, text: options.text }, &declared)?;

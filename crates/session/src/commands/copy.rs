@@ -100,6 +100,7 @@ async fn copy_from(
         )
     };
     Ok(Execution::CopyIn(Box::new(CopyIn {
+        now: cx.view.transaction_start,
         source,
         input,
         options,

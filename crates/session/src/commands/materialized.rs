@@ -172,7 +172,7 @@ async fn populate(
         return Err(Error::new(ErrorKind::DatatypeMismatch, message).hint("Drop the view and create it again."));
     }
     positions.truncate(columns.len());
-    let settings = types::Settings::with_zone(&cx.identity().zone)?;
+    let settings = types::Settings::with_zone(&cx.identity().zone);
     let conversions: Vec<Conversion<'_>> = std::iter::zip(columns, &positions)
         .map(|(column, position)| Conversion::new(&column.ty, &table.columns[*position]))
         .collect::<Result<_>>()?;

@@ -59,7 +59,7 @@ impl<'a> Binder<'a> {
     /// Returns the settings with which literals are read.
     pub(super) fn settings(&self) -> Result<Settings> {
         let now = self.session.map_or_else(clock::now, |session| session.transaction_start());
-        Ok(Settings { now: TimestampTz::from_unix_micros(now), ..Settings::with_zone(&self.identity.zone)? })
+        Ok(Settings { now: TimestampTz::from_unix_micros(now), ..Settings::with_zone(&self.identity.zone) })
     }
 
     /// Evaluates an expression without column references, and converts it as for an assignment to `ty`.

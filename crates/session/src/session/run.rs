@@ -83,7 +83,7 @@ impl Runner<'_> {
         cx.authorize(&arguments)?;
         let rows = cx.rows(&arguments, &parameters).await?;
         // The arguments are passed as text, which can carry every value of every type.
-        let settings = types::Settings::with_zone(&Zone::UTC)?;
+        let settings = types::Settings::with_zone(&Zone::UTC);
         let as_text = |value: &Datum| {
             if value.is_null() { Ok(Value::Null) } else { value.try_to_text(&settings).map(Value::Text) }
         };

@@ -31,7 +31,7 @@ pub(super) async fn apply_system_time(block: &mut TransactionBlock, modes: &[Tra
         let value = row::evaluate_constant(time, &SqlType::Text, &definitions, block.identity(), None)?;
         let text = (!matches!(value, Value::Null)).then(|| text::to_text(&SqlType::Text, &value));
         let now = TimestampTz::from_unix_micros(clock::now());
-        let settings = Settings { now, ..Settings::with_zone(&block.identity().zone)? };
+        let settings = Settings { now, ..Settings::with_zone(&block.identity().zone) };
         let at = SnapshotAt::Time(row::resolve_system_time(text.as_deref(), &settings).await?);
         block.transaction()?.set_snapshot(at).await?;
     }

@@ -26,7 +26,7 @@ use parsed::ParsedSettings;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
-use values::{format_duration, parse_zone, read_only_error, validate};
+use values::{format_duration, read_only_error, validate};
 
 /// Maximum number of user-defined settings in a session.
 const MAX_CUSTOM_SETTINGS: usize = 1024;
@@ -217,7 +217,7 @@ impl Settings {
             }
             if matches!(name, "TimeZone" | "DateStyle" | "IntervalStyle" | "bytea_output" | "extra_float_digits") {
                 // Stored values have already been validated.
-                let zone = parse_zone(&self.values["TimeZone"]).unwrap_or_default();
+                let zone = atoll_model::Zone::parse_setting(&self.values["TimeZone"]).unwrap_or_default();
                 let formats = atoll_model::OutputFormats::from_settings(|name| self.values[name].as_str());
                 self.identity.zone = zone.with_dates(self.date_style()).with_formats(formats);
             }
@@ -229,7 +229,7 @@ impl Settings {
     }
 
     fn date_style(&self) -> DateStyle {
-        DateStyle::default().set(&self.values["DateStyle"]).unwrap_or_default()
+        DateStyle::parse_setting(&self.values["DateStyle"], DateStyle::default()).unwrap_or_default()
     }
 
     fn put_custom(&mut self, name: String, value: Option<Arc<str>>) -> Result<()> {

@@ -59,9 +59,8 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
             "sqlascii" => Ok("SQL_ASCII".into()),
             _ => Err(invalid().hint("Only the UTF8 client encoding is supported.")),
         },
-        "TimeZone" if is_unsigned_offset(value) => parse_zone(value).map(|_| value.to_owned()).map_err(|_| invalid()),
         "TimeZone" => Zone::parse_setting(value).map(|zone| zone.name().to_owned()).map_err(|_| invalid()),
-        "DateStyle" => date_style.set(value).map(|style| style.to_string()).ok_or_else(invalid),
+        "DateStyle" => DateStyle::parse_setting(value, date_style).map(|style| style.to_string()),
         "IntervalStyle" => require_one_of(&atoll_model::OutputFormats::INTERVAL_STYLES).map(|_| lower.clone()),
         "search_path" if split_identifiers(value).is_none() => Err(invalid().detail("List syntax is invalid.")),
         "default_text_search_config" => {
@@ -123,15 +122,6 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         },
         _ => Ok(value.to_owned()),
     }
-}
-
-/// Parses a value of `TimeZone`. As in POSIX, an offset such as `04:30` is west of Greenwich.
-pub(super) fn parse_zone(text: &str) -> Result<Zone> {
-    if is_unsigned_offset(text) { Zone::parse_setting(&format!("+{text}")) } else { Zone::parse_setting(text) }
-}
-
-fn is_unsigned_offset(text: &str) -> bool {
-    text.starts_with(|first: char| first.is_ascii_digit()) && text.contains(':')
 }
 
 /// Parses the name of an isolation level.

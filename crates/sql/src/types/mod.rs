@@ -25,7 +25,6 @@ pub mod numeric;
 mod order;
 mod range;
 mod record;
-mod settings;
 mod sql_type;
 mod text_format;
 mod user_type;
@@ -34,7 +33,9 @@ mod uuid;
 pub use array::{Array, Dimension, MAX_DIMENSIONS, Subscript};
 pub use bits::Bits;
 pub use collation::Collation;
-pub use datetime::{Date, DateStyle, Interval, IntervalStyle, Time, TimeTz, TimeZone, Timestamp, TimestampTz};
+pub use datetime::{
+    Date, DateStyle, Interval, IntervalStyle, Settings, Time, TimeTz, TimeZone, Timestamp, TimestampTz,
+};
 pub use datum::{Datum, FromDatum};
 pub(crate) use exact_format::{Dictionary, KeyedRow};
 pub use extended::{Extended, Hstore, Language, Tid, TsQuery, TsVector};
@@ -46,7 +47,6 @@ pub use numeric::Numeric;
 pub use range::Ranges;
 pub(crate) use range::Span;
 pub use record::Record;
-pub use settings::Settings;
 pub use sql_type::{Field, NO_MODIFIER, RowType, Type};
 pub use user_type::{Domain, EnumValue, UserKind, UserType};
 pub use uuid::Uuid;

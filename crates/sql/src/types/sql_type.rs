@@ -10,7 +10,7 @@ use smol_str::SmolStr;
 use std::sync::Arc;
 
 /// The value of [`Type::modifier`] for a type without a modifier.
-pub const NO_MODIFIER: i32 = -1;
+pub const NO_MODIFIER: i32 = atoll_model::datetime::NO_MODIFIER;
 
 /// The subtype of each built-in range type, with the names of that type and of its multirange type.
 const BUILT_IN_RANGES: [(TypeId, &str, &str); 6] = [

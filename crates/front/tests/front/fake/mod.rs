@@ -329,6 +329,7 @@ impl Session for FakeSession {
                 let (columns, schema) = series_columns();
                 let sink = Box::new(Sink { fake: self.fake.clone(), batches: Vec::new() });
                 Ok(Execution::CopyIn(Box::new(CopyIn {
+                    now: 0,
                     input: Default::default(),
                     options: copy_options(s),
                     table: "t".into(),

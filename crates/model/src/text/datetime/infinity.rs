@@ -2,7 +2,7 @@
 //!
 //! Invariant: for both epochs, the infinities are the least and the greatest integer.
 
-use super::{DATES, MICROS_PER_DAY, TIMESTAMPS};
+use super::{DATES, DAY, TIMESTAMPS};
 use crate::{Error, ErrorKind, Result};
 
 /// The date `infinity`.
@@ -14,12 +14,12 @@ pub const TIMESTAMP_INFINITY: i64 = i64::MAX;
 /// The timestamp `-infinity`.
 pub const TIMESTAMP_NEG_INFINITY: i64 = i64::MIN;
 
-pub(super) const INFINITE_DATES: [i32; 2] = [DATE_NEG_INFINITY, DATE_INFINITY];
-pub(super) const INFINITE_TIMESTAMPS: [i64; 2] = [TIMESTAMP_NEG_INFINITY, TIMESTAMP_INFINITY];
+const INFINITE_DATES: [i32; 2] = [DATE_NEG_INFINITY, DATE_INFINITY];
+const INFINITE_TIMESTAMPS: [i64; 2] = [TIMESTAMP_NEG_INFINITY, TIMESTAMP_INFINITY];
 
 /// PostgreSQL's epoch, counted from 1970-01-01.
 const EPOCH_DAYS: i32 = 10_957;
-const EPOCH_MICROS: i64 = EPOCH_DAYS as i64 * MICROS_PER_DAY;
+const EPOCH_MICROS: i64 = EPOCH_DAYS as i64 * DAY;
 
 /// Converts a date from PostgreSQL's binary format.
 ///
@@ -53,16 +53,4 @@ pub fn timestamp_from_postgres(micros: i64) -> Result<i64> {
 /// Converts a timestamp to PostgreSQL's binary format.
 pub fn timestamp_to_postgres(micros: i64) -> i64 {
     if INFINITE_TIMESTAMPS.contains(&micros) { micros } else { micros.saturating_sub(EPOCH_MICROS) }
-}
-
-/// Returns the infinity that `text` names, if any.
-pub(super) fn parse<T>(text: &str, [negative, positive]: [T; 2]) -> Option<T> {
-    let word = text.trim_ascii();
-    let (value, name) = word.strip_prefix('-').map_or((positive, word), |name| (negative, name));
-    name.eq_ignore_ascii_case("infinity").then_some(value)
-}
-
-pub(super) fn write(is_negative: bool, out: &mut Vec<u8>) {
-    let text = if is_negative { "-infinity" } else { "infinity" };
-    out.extend_from_slice(text.as_bytes());
 }

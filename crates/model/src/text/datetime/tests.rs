@@ -2,6 +2,8 @@
 
 use super::super::utf8;
 use super::*;
+use crate::ErrorKind;
+use crate::datetime::DateStyle;
 use proptest::prelude::*;
 
 fn capture_output(write: impl Fn(&mut Vec<u8>)) -> String {
@@ -84,20 +86,31 @@ fn timestamps() {
 }
 
 #[test]
+fn data_may_use_spellings_that_literals_may_not() -> Result<()> {
+    for text in ["Sat 2000-01-01 00:00:00.5", "00:00:00.5 01-Jan-2000", "1999-12-31 23:59:60.5"] {
+        assert_eq!(parse_timestamp(text, &Zone::UTC)?, 946_684_800_500_000, "{text}");
+    }
+    assert_eq!(parse_time("2000-01-01T00:00:01Z", &Zone::UTC)?, 1_000_000);
+    assert_eq!(parse_interval("1 day 1 day 01:00 30 min")?.to_string(), "2 days 01:30:00");
+    Ok(())
+}
+
+#[test]
 fn times() {
-    assert_eq!(parse_time("24:00:00").ok(), Some(MICROS_PER_DAY));
+    assert_eq!(parse_time("24:00:00", &Zone::UTC).ok(), Some(DAY));
     assert_eq!(
-        parse_time("04:05:06.7").map(|t| capture_output(|o| write_time(t, o))).ok().as_deref(),
+        parse_time("04:05:06.7", &Zone::UTC).map(|t| capture_output(|o| write_time(t, o))).ok().as_deref(),
         Some("04:05:06.7")
     );
-    assert!(parse_time("24:00:01").is_err());
-    assert!(parse_time("2013-01-01").is_err());
+    assert!(parse_time("24:00:01", &Zone::UTC).is_err());
+    assert!(parse_time("2013-01-01", &Zone::UTC).is_err());
 }
 
 /// The expected values come from PostgreSQL 15.
 #[test]
 fn styles() {
-    let style = |text: &str| Zone::UTC.with_dates(DateStyle::default().set(text).unwrap_or_default());
+    let style =
+        |text: &str| Zone::UTC.with_dates(DateStyle::parse_setting(text, DateStyle::default()).unwrap_or_default());
     for (dates, text, date, timestamp) in [
         ("ISO, MDY", "01/02/2003", "2003-01-02", "2003-01-02 00:00:00"),
         ("ISO, DMY", "01/02/2003", "2003-02-01", "2003-02-01 00:00:00"),
@@ -121,10 +134,11 @@ fn styles() {
     }
     let kind = parse_date("13/02/2003", &Zone::UTC).map_err(|e| e.kind());
     assert_eq!(kind, Err(ErrorKind::DatetimeOverflow));
-    let normalize = |text: &str| DateStyle::default().set(text).map(|style| style.to_string());
+    let normalize =
+        |text: &str| DateStyle::parse_setting(text, DateStyle::default()).ok().map(|style| style.to_string());
     assert_eq!(normalize("german").as_deref(), Some("German, DMY"));
     assert_eq!(normalize("European").as_deref(), Some("ISO, DMY"));
-    assert_eq!((normalize("dmy, ymd"), normalize("Klingon"), normalize("")), (None, None, None));
+    assert_eq!((normalize("dmy, ymd"), normalize("Klingon")), (None, None));
 }
 
 proptest! {
@@ -141,7 +155,7 @@ proptest! {
         let text = capture_output(|o| write_timestamptz(micros, &Zone::UTC, o));
         prop_assert_eq!(parse_timestamptz(&text, &Zone::UTC).ok(), Some(micros), "{}", text);
         for style in ["SQL, MDY", "SQL, DMY", "Postgres, MDY", "Postgres, DMY", "German"] {
-            let zone = Zone::UTC.with_dates(DateStyle::default().set(style).unwrap_or_default());
+            let zone = Zone::UTC.with_dates(DateStyle::parse_setting(style, DateStyle::default()).unwrap_or_default());
             let text = capture_output(|o| write_timestamptz(micros, &zone, o));
             prop_assert_eq!(parse_timestamptz(&text, &zone).ok(), Some(micros), "{}", text);
         }
@@ -150,7 +164,7 @@ proptest! {
     #[test]
     fn parsing_and_formatting_never_panic(text in ".{0,40}", almost_valid in "[-+0-9:./ TZabcjpmn,]{0,30}", days: i32, micros: i64) {
         for t in [&text, &almost_valid] {
-            let _ = (parse_date(t, &Zone::UTC), parse_time(t), parse_timestamp(t, &Zone::UTC), parse_timestamptz(t, &Zone::UTC));
+            let _ = (parse_date(t, &Zone::UTC), parse_time(t, &Zone::UTC), parse_timestamp(t, &Zone::UTC), parse_timestamptz(t, &Zone::UTC));
         }
         capture_output(|o| write_date(days, &Zone::UTC, o));
         capture_output(|o| { write_time(micros, o); write_timestamp(micros, &Zone::UTC, o); });

@@ -64,6 +64,7 @@ fn is_sent(expr: Expr) -> Result<bool> {
         extra_float_digits: -3,
         escape_bytea: true,
         stored_form: false,
+        lenient: false,
         now: TimestampTz::from_unix_micros(1 << 50),
     };
     let canceller = Arc::new(Canceller::default());

@@ -80,7 +80,7 @@ pub(super) fn validate(binder: &Binder<'_>, routine: &Routine, create: &CreateFu
         identity.search_path = path.as_str().into();
     }
     let schema = CatalogSchema::new(&definitions, &identity).with_variables(&*signature);
-    let context = Context { schema: &schema, settings: &Settings::with_zone(&identity.zone)?, text: "" };
+    let context = Context { schema: &schema, settings: &Settings::with_zone(&identity.zone), text: "" };
     check_code(context, &signature, &routine.body).map_err(Error::without_position)
 }
 

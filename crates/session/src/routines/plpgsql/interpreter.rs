@@ -154,7 +154,7 @@ impl<'a> Interpreter<'a> {
     /// Returns the text format of an expression's value, or `None` for NULL.
     pub async fn text(&mut self, sql: &Sql) -> Result<Option<String>> {
         let value = self.evaluate(sql).await?.value;
-        (!value.is_null()).then(|| value.try_to_text(&Settings::with_zone(&self.frame.cx.identity().zone)?)).transpose()
+        (!value.is_null()).then(|| value.try_to_text(&Settings::with_zone(&self.frame.cx.identity().zone))).transpose()
     }
 
     pub async fn assign(&mut self, target: &Target, mut value: Typed) -> Result<()> {

@@ -2,7 +2,8 @@
 
 use super::calendar::{CivilDate, DAY, JULIAN_EPOCH};
 use super::*;
-use crate::types::{Datum, NO_MODIFIER, Settings};
+use crate::types::Datum;
+use atoll_model::Result;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
@@ -79,6 +80,8 @@ fn parses_intervals() {
         ("P1Y-2M3.5DT4H", "10 mons 3 days 16:00:00"),
         ("P0001-02-03T04:05:06", "1 year 2 mons 3 days 04:05:06"),
         ("P00010203T040506", "1 year 2 mons 3 days 04:05:06"),
+        // PostgreSQL prints this text but rejects it. Tables store it.
+        ("-2562047788:00:54.775808", "-2562047788:00:54.775808"),
         ("1 day 1 day", "22007"),
         ("2147483648 days", "22015"),
         ("2147483647 years", "22008"),
@@ -186,6 +189,20 @@ proptest! {
     fn timestamps_round_trip(micros in (JULIAN_EPOCH + 1) * DAY..4_000_000 * DAY) {
         let (instant, settings) = (TimestampTz::from_micros(micros)?, berlin());
         prop_assert_eq!(TimestampTz::parse(&outcome(Ok(instant), &settings), &settings)?, instant);
+    }
+
+    /// A leading space bypasses the fast path.
+    #[test]
+    fn iso_fast_path_agrees_with_the_decoder(
+        date in "(0000|0069|2024|2025)-(00|02|12|13)-(01|01|29|31)[ T]",
+        time in r"(00|23|24):(00|59|60):(00|59|60)(\.[059]{0,7})?(Z|[-+](00|15|16)(:30|:60|30)?)?",
+    ) {
+        let settings = berlin();
+        let read = |space: &str| {
+            let instant = TimestampTz::parse(&format!("{space}{date}{time}"), &settings);
+            (instant.ok(), Time::parse(&format!("{space}{time}"), &settings).ok())
+        };
+        prop_assert_eq!(read(""), read(" "));
     }
 
     #[test]

@@ -4,8 +4,8 @@
 //! standard abbreviation may be empty, and an offset may have up to 167 hours.
 
 use super::{Period, Rules};
-use crate::types::datetime::calendar::{CivilDate, DAY, SECOND, SECONDS_PER_DAY, weekday};
-use crate::types::datetime::{split_digits, split_while};
+use crate::datetime::calendar::{CivilDate, DAY, SECOND, SECONDS_PER_DAY, weekday};
+use crate::datetime::{split_digits, split_while};
 use smol_str::SmolStr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;

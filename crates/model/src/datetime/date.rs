@@ -8,8 +8,9 @@ use super::style::DateStyle;
 use super::{
     TimeZone, Timestamp, TimestampTz, append_integer_key, exact_bytes, input_out_of_range, out_of_range, output,
 };
-use crate::types::Settings;
-use atoll_model::{Error, ErrorKind, Result};
+use crate::datetime::Settings;
+use crate::output::Sink;
+use crate::{Error, ErrorKind, Result};
 use std::cmp::Ordering;
 
 /// The day after the last finite date.
@@ -17,7 +18,7 @@ const END_DAY: i64 = 2_145_031_949;
 
 /// A calendar date.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Date(i32);
+pub struct Date(pub(crate) i32);
 
 impl Date {
     /// `infinity`
@@ -77,7 +78,7 @@ impl Date {
     }
 
     /// Writes the text format.
-    pub fn write(&self, settings: &Settings, out: &mut String) {
+    pub fn write(&self, settings: &Settings, out: &mut impl Sink) {
         self.write_in_style(settings.date_style, out);
     }
 
@@ -86,7 +87,7 @@ impl Date {
         self.write_in_style(DateStyle::default(), out);
     }
 
-    fn write_in_style(self, style: DateStyle, out: &mut String) {
+    fn write_in_style(self, style: DateStyle, out: &mut impl Sink) {
         if self.is_finite() {
             output::write_date(CivilDate::from_days(self.0.into()), style, out);
         } else {
@@ -150,7 +151,7 @@ impl Date {
     }
 
     /// Returns the error for a date that has no timestamp.
-    pub(crate) fn beyond_timestamps() -> Error {
+    pub fn beyond_timestamps() -> Error {
         Error::new(ErrorKind::DatetimeOverflow, "date out of range for timestamp")
     }
 }

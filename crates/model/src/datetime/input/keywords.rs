@@ -4,7 +4,8 @@
 
 /// A unit of time, or another field that `extract` can return.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Unit {
+#[allow(missing_docs, reason = "the names are self-explanatory")]
+pub enum Unit {
     Microsecond,
     Millisecond,
     Second,
@@ -31,7 +32,7 @@ pub(crate) enum Unit {
 
 impl Unit {
     /// Looks up a unit of interval input or `date_trunc`. `extract` also accepts [`Keyword::Label`].
-    pub(crate) fn parse(word: &str) -> Option<Unit> {
+    pub fn parse(word: &str) -> Option<Unit> {
         Some(match significant(word) {
             "us" | "usec" | "usecs" | "usecond" | "useconds" | "microsecon" => Unit::Microsecond,
             "ms" | "msec" | "msecs" | "msecond" | "mseconds" | "millisecon" => Unit::Millisecond,
@@ -56,7 +57,8 @@ impl Unit {
 
 /// A word of date and time input, other than a zone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Keyword {
+#[allow(missing_docs, reason = "the names are self-explanatory")]
+pub enum Keyword {
     Month(i64),
     Weekday,
     Meridiem {
@@ -84,7 +86,7 @@ pub(crate) enum Keyword {
 
 impl Keyword {
     /// Looks up a word.
-    pub(crate) fn parse(word: &str) -> Option<Keyword> {
+    pub fn parse(word: &str) -> Option<Keyword> {
         Some(match significant(word) {
             "jan" | "january" => Keyword::Month(1),
             "feb" | "february" => Keyword::Month(2),
@@ -131,7 +133,7 @@ impl Keyword {
     }
 
     /// Returns true if the word is a value by itself, such as `now`.
-    pub(crate) fn is_value(self) -> bool {
+    pub fn is_value(self) -> bool {
         use Keyword::{Epoch, Infinity, Midnight, NegativeInfinity, Now, Today};
         matches!(self, Now | Today(_) | Midnight | Epoch | Infinity | NegativeInfinity)
     }

@@ -7,6 +7,7 @@ mod decoder;
 mod fields;
 mod interval;
 mod interval_sum;
+pub(super) mod iso;
 mod iso_duration;
 mod keywords;
 mod numbers;
@@ -14,14 +15,15 @@ mod tokens;
 
 pub(super) use decoder::{parse_date_time, parse_time};
 pub(super) use interval::{IntervalOptions, parse_interval};
-pub(crate) use keywords::{Keyword, Unit};
-pub(crate) use numbers::parse_offset;
+pub use keywords::{Keyword, Unit};
+pub use numbers::parse_offset;
 
 use super::zone::ZoneReference;
-use atoll_model::{Error, ErrorKind};
+use crate::output::excerpt;
+use crate::{Error, ErrorKind};
 
 /// The largest number of hours in a numeric zone offset.
-pub(super) const MAX_OFFSET_HOURS: i64 = 15;
+pub const MAX_OFFSET_HOURS: i64 = 15;
 
 /// The value of a date or timestamp literal, before the range of its type is checked.
 pub(crate) enum DateTimeInput {
@@ -32,7 +34,8 @@ pub(crate) enum DateTimeInput {
 
 /// The reason why input was rejected.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum InputError {
+#[allow(missing_docs, reason = "the names are self-explanatory")]
+pub enum InputError {
     Syntax,
     FieldRange,
     /// The month or the day is out of range, which suggests a wrong field order.
@@ -40,19 +43,23 @@ pub(crate) enum InputError {
     IntervalFieldRange,
     OffsetRange,
     UnknownZone(String),
+    /// The input has a word such as `today`, but the current time is unknown.
+    NoClock,
 }
 
 type InputResult<T> = Result<T, InputError>;
 
 impl InputError {
     /// Returns the SQL error for `text`, which was read as the named type.
-    pub(super) fn report(self, type_name: &str, text: &str) -> Error {
+    pub fn report(self, type_name: &str, text: &str) -> Error {
+        let text = excerpt(text);
         let error = |kind: ErrorKind, message: &str| Error::new(kind, format!("{message}: \"{text}\""));
         let field_range = || error(ErrorKind::DatetimeOverflow, "date/time field value out of range");
         match self {
             InputError::Syntax => {
                 error(ErrorKind::InvalidDatetime, &format!("invalid input syntax for type {type_name}"))
             }
+            InputError::NoClock => error(ErrorKind::NotSupported, "relative date or time is not supported here"),
             InputError::FieldRange => field_range(),
             InputError::MonthOrDayRange => field_range().hint("Perhaps you need a different \"datestyle\" setting."),
             InputError::IntervalFieldRange => error(ErrorKind::IntervalOverflow, "interval field value out of range"),

@@ -3,7 +3,7 @@
 //! Invariant: a token is not empty, and consists of ASCII characters without upper-case letters or white space.
 
 use super::{InputError, InputResult, Keyword, require};
-use crate::types::datetime::{is_space, split_digits, split_while};
+use crate::datetime::{is_space, split_digits, split_while};
 use std::borrow::Cow;
 
 const MAX_TOKENS: usize = 25;

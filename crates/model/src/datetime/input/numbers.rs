@@ -3,8 +3,8 @@
 //! Invariant: a missing number next to a separator is zero, so `12:` means `12:00`.
 
 use super::{InputError, InputResult, MAX_OFFSET_HOURS, require};
-use crate::types::datetime::calendar::{Clock, SECOND};
-use crate::types::datetime::split_integer;
+use crate::datetime::calendar::{Clock, SECOND};
+use crate::datetime::split_integer;
 
 /// Reads a leading 64-bit integer, and returns the remaining text.
 pub(super) fn read_int8(text: &str) -> InputResult<(i64, &str)> {
@@ -50,7 +50,7 @@ pub(super) fn parse_clock(text: &str, minutes_first: bool) -> InputResult<Clock>
 }
 
 /// Parses `±h[:m[:s]]` or `±hmm` into seconds east of Greenwich.
-pub(crate) fn parse_offset(text: &str) -> InputResult<i32> {
+pub fn parse_offset(text: &str) -> InputResult<i32> {
     let unsigned = text.strip_prefix(['+', '-']).ok_or(InputError::Syntax)?;
     let (mut hours, mut rest) = read_int4(unsigned).map_err(|_| InputError::OffsetRange)?;
     let (mut minutes, mut seconds) = (0, 0);

@@ -4,9 +4,9 @@
 
 use super::numbers::{parse_fraction, parse_micros, read_int4};
 use super::{InputError, InputResult, Keyword, Unit, require};
-use crate::types::datetime::calendar::{CivilDate, Clock, DAY, JULIAN_EPOCH};
-use crate::types::datetime::split_while;
-use crate::types::datetime::style::DateOrder;
+use crate::datetime::calendar::{CivilDate, Clock, DAY, JULIAN_EPOCH};
+use crate::datetime::split_while;
+use crate::datetime::style::DateOrder;
 
 /// Bits that stand for the parts of the input.
 pub(super) mod part {
@@ -39,6 +39,7 @@ pub(super) struct Fields {
     pub(super) is_bc: bool,
     pub(super) is_pm: bool,
     order: DateOrder,
+    lenient: bool,
     day_of_year: Option<i64>,
     has_month_name: bool,
     has_short_year: bool,
@@ -46,8 +47,8 @@ pub(super) struct Fields {
 }
 
 impl Fields {
-    pub(super) fn new(order: DateOrder) -> Self {
-        Fields { order, ..Fields::default() }
+    pub(super) fn new(order: DateOrder, lenient: bool) -> Self {
+        Fields { order, lenient, ..Fields::default() }
     }
 
     pub(super) fn has_all(&self, parts: u16) -> bool {
@@ -104,7 +105,7 @@ impl Fields {
         for piece in date_pieces(text).filter(|piece| piece.starts_with(|c: char| c.is_ascii_digit())) {
             self.read_date_field(piece, has_month_name)?;
         }
-        require(self.seen & !part::ZONE == part::DATE)
+        require(self.seen & !part::ZONE == part::DATE || (self.lenient && self.has_all(part::DATE)))
     }
 
     /// Reads a number that stands alone and has at most two digits before a decimal point.

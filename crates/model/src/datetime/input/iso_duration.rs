@@ -5,7 +5,7 @@
 
 use super::interval_sum::{IntervalSum, Quantity};
 use super::{InputError, InputResult, Unit, require};
-use crate::types::datetime::{split_digits, split_integer, split_while};
+use crate::datetime::{split_digits, split_integer, split_while};
 
 /// The largest magnitude of a number. Up to here, a float represents all integers.
 const MAX_NUMBER: f64 = 1e15;

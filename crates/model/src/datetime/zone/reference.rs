@@ -3,8 +3,8 @@
 //! Invariant: an abbreviation takes precedence over a zone with the same name, so `CET` has no daylight saving time.
 
 use super::{Period, Rules, TimeZone, database_instant};
-use crate::types::datetime::calendar::{DAY, SECOND};
-use atoll_model::{Error, ErrorKind, Result};
+use crate::datetime::calendar::{DAY, SECOND};
+use crate::{Error, ErrorKind, Result};
 use smol_str::SmolStr;
 use std::sync::LazyLock;
 
@@ -13,12 +13,12 @@ const SEARCH_END: i64 = 50 * 366 * DAY;
 
 /// The abbreviations, sorted by name.
 static ABBREVIATIONS: LazyLock<Vec<Abbreviation>> = LazyLock::new(|| {
-    include_str!("../../../../data/zone_abbreviations.tsv").lines().skip(1).filter_map(Abbreviation::from_row).collect()
+    include_str!("../../../data/zone_abbreviations.tsv").lines().skip(1).filter_map(Abbreviation::from_row).collect()
 });
 
 /// A zone abbreviation, such as `PST`.
 #[derive(Debug)]
-pub(crate) struct Abbreviation {
+pub struct Abbreviation {
     name: &'static str,
     meaning: Meaning,
 }
@@ -34,7 +34,7 @@ enum Meaning {
 }
 
 /// Returns the abbreviations, sorted by name.
-pub(crate) fn abbreviations() -> &'static [Abbreviation] {
+pub fn abbreviations() -> &'static [Abbreviation] {
     ABBREVIATIONS.as_slice()
 }
 
@@ -50,7 +50,7 @@ impl Abbreviation {
     }
 
     /// Returns the abbreviation's meaning at an instant.
-    pub(crate) fn period_at(&self, instant: i64) -> Option<Period> {
+    pub fn period_at(&self, instant: i64) -> Option<Period> {
         let (offset, is_daylight) = match self.meaning {
             Meaning::Fixed { offset, is_daylight } => (offset, is_daylight),
             Meaning::History(zone) => {
@@ -67,7 +67,7 @@ impl Abbreviation {
 
 /// A zone as a value specifies it.
 #[derive(Clone, Debug)]
-pub(crate) enum ZoneReference {
+pub enum ZoneReference {
     /// A numeric offset, or an abbreviation with a fixed offset.
     Offset(i32),
     /// An abbreviation whose offset depends on the history of a zone.
@@ -81,7 +81,7 @@ impl ZoneReference {
     ///
     /// # Errors
     /// 22023 if it is unknown.
-    pub(crate) fn resolve(name: &str) -> Result<ZoneReference> {
+    pub fn resolve(name: &str) -> Result<ZoneReference> {
         ZoneReference::from_abbreviation(name)
             .map(|(reference, _)| reference)
             .or_else(|| TimeZone::lookup(name).map(ZoneReference::Zone))
@@ -89,7 +89,7 @@ impl ZoneReference {
     }
 
     /// Looks up an abbreviation, in any case. The flag is true if it stands for a fixed offset in standard time.
-    pub(crate) fn from_abbreviation(name: &str) -> Option<(ZoneReference, bool)> {
+    pub fn from_abbreviation(name: &str) -> Option<(ZoneReference, bool)> {
         let upper_case = || name.bytes().map(|byte| byte.to_ascii_uppercase());
         let index = abbreviations().binary_search_by(|entry| entry.name.bytes().cmp(upper_case())).ok()?;
         let entry = &abbreviations()[index];
@@ -100,12 +100,12 @@ impl ZoneReference {
     }
 
     /// Returns the error for an unknown zone.
-    pub(crate) fn unknown(name: &str) -> Error {
+    pub fn unknown(name: &str) -> Error {
         Error::new(ErrorKind::InvalidParameterValue, format!("time zone \"{name}\" not recognized"))
     }
 
     /// Returns the offset at an instant.
-    pub(crate) fn offset_at(&self, instant: i64) -> i32 {
+    pub fn offset_at(&self, instant: i64) -> i32 {
         match self {
             ZoneReference::Offset(offset) => *offset,
             ZoneReference::Abbreviation(name, zone) => {
@@ -116,7 +116,7 @@ impl ZoneReference {
     }
 
     /// Returns the offset of a local time.
-    pub(crate) fn offset_for_local(&self, local: i64) -> i32 {
+    pub fn offset_for_local(&self, local: i64) -> i32 {
         match self {
             ZoneReference::Offset(offset) => *offset,
             ZoneReference::Abbreviation(name, zone) => {
@@ -129,7 +129,7 @@ impl ZoneReference {
     }
 
     /// Returns the zone. An abbreviation with a history stands for its whole zone.
-    pub(crate) fn into_zone(self) -> Option<TimeZone> {
+    pub fn into_zone(self) -> Option<TimeZone> {
         match self {
             ZoneReference::Offset(offset) => TimeZone::from_offset(offset.into()),
             ZoneReference::Abbreviation(_, zone) | ZoneReference::Zone(zone) => Some(zone),

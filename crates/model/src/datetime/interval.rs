@@ -5,10 +5,12 @@
 
 use super::calendar::{DAY, DAYS_PER_MONTH, HOUR, MINUTE, SECOND, SECONDS_PER_DAY};
 use super::input::{self, Unit};
-use super::{exact_bytes, interval_output, out_of_range, output, precision};
-use crate::types::{NO_MODIFIER, Settings};
-use atoll_model::{Error, ErrorKind, Result};
+use super::{IntervalStyle, exact_bytes, interval_output, out_of_range, output, precision};
+use crate::datetime::{NO_MODIFIER, Settings};
+use crate::output::Sink;
+use crate::{Error, ErrorKind, Result};
 use std::cmp::Ordering;
+use std::fmt;
 
 // A modifier holds a mask of these fields in its upper half, and the precision in its lower half.
 const MONTH_FIELD: i32 = 1 << 1;
@@ -56,7 +58,7 @@ impl Interval {
     }
 
     /// Returns the interval with the given fields, or 22008 if one does not fit.
-    pub(crate) fn from_fields(months: i64, days: i64, micros: i128) -> Result<Interval> {
+    pub fn from_fields(months: i64, days: i64, micros: i128) -> Result<Interval> {
         match (i32::try_from(months), i32::try_from(days), i64::try_from(micros)) {
             (Ok(months), Ok(days), Ok(micros)) => Ok(Interval { months, days, micros }),
             _ => Err(out_of_range("interval")),
@@ -69,6 +71,14 @@ impl Interval {
         i128::from(days) * i128::from(DAY) + i128::from(self.micros)
     }
 
+    /// Returns the time part in nanoseconds, the unit that Arrow uses.
+    ///
+    /// # Errors
+    /// 22008 if the time part exceeds about 292 years.
+    pub fn nanos(self) -> Result<i64> {
+        self.micros.checked_mul(1000).ok_or_else(|| Error::new(ErrorKind::DatetimeOverflow, "interval out of range"))
+    }
+
     /// Parses the text format and applies `modifier`, whose fields also determine the meaning of unlabeled numbers.
     ///
     /// # Errors
@@ -79,12 +89,13 @@ impl Interval {
             default_unit: qualifier(fields).map_or(Unit::Second, |(_, unit)| unit),
             minutes_first: fields == MINUTE_FIELD | SECOND_FIELD,
             style: settings.interval_style,
+            lenient: settings.lenient,
         };
         input::parse_interval(text, options)?.with_modifier(modifier)
     }
 
     /// Writes the text format.
-    pub fn write(&self, settings: &Settings, out: &mut String) {
+    pub fn write(&self, settings: &Settings, out: &mut impl Sink) {
         interval_output::write(*self, settings.interval_style, out);
     }
 
@@ -162,7 +173,7 @@ impl Interval {
     }
 
     /// Discards everything smaller than `unit`. Returns `None` if intervals cannot be truncated to that unit.
-    pub(crate) fn truncate(self, unit: Unit) -> Option<Interval> {
+    pub fn truncate(self, unit: Unit) -> Option<Interval> {
         let to_months = |step: i32| Interval { months: self.months / step * step, days: 0, micros: 0 };
         let to_micros = |step: i64| Interval { micros: self.micros / step * step, ..self };
         Some(match unit {
@@ -248,6 +259,15 @@ impl Interval {
             return Err(out_of_range("interval"));
         }
         Interval::from_fields(months as i64, days as i64 + carried_days as i64 + extra_days as i64, micros as i128)
+    }
+}
+
+/// Writes the canonical text, which has the style `postgres`.
+impl fmt::Display for Interval {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = String::new();
+        interval_output::write(*self, IntervalStyle::Postgres, &mut text);
+        f.write_str(&text)
     }
 }
 

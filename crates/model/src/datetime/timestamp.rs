@@ -10,8 +10,9 @@ use super::{
     Date, Interval, Time, TimeTz, TimeZone, append_integer_key, exact_bytes, input_out_of_range, out_of_range, output,
     precision,
 };
-use crate::types::{NO_MODIFIER, Settings};
-use atoll_model::Result;
+use crate::Result;
+use crate::datetime::{NO_MODIFIER, Settings};
+use crate::output::Sink;
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -20,11 +21,11 @@ const FINITE: Range<i64> = JULIAN_EPOCH * DAY..106_751_983 * DAY;
 
 /// A date and a time of day, without a zone.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Timestamp(i64);
+pub struct Timestamp(pub(crate) i64);
 
 /// An instant, which is displayed in the session's time zone.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct TimestampTz(i64);
+pub struct TimestampTz(pub(crate) i64);
 
 /// Implements the methods that do not involve a zone. `$suffix` follows the precision in the type's SQL name.
 macro_rules! timestamp_methods {
@@ -137,7 +138,7 @@ impl Timestamp {
     }
 
     /// Writes the text format.
-    pub fn write(&self, settings: &Settings, out: &mut String) {
+    pub fn write(&self, settings: &Settings, out: &mut impl Sink) {
         if self.is_finite() {
             output::write_timestamp(self.0, None, settings.date_style, out);
         } else {
@@ -168,7 +169,7 @@ impl Timestamp {
     }
 
     /// Returns the instant at which clocks with the given offset show this timestamp.
-    pub(crate) fn at_offset(self, offset: i32) -> Result<TimestampTz> {
+    pub fn at_offset(self, offset: i32) -> Result<TimestampTz> {
         self.assume_utc().add_micros(-i64::from(offset) * SECOND)
     }
 
@@ -189,7 +190,7 @@ impl TimestampTz {
     }
 
     /// Returns the instant of a local day number and time of day. `offset` receives the local time in microseconds.
-    pub(crate) fn from_local(days: i64, time: i64, offset: impl FnOnce(i64) -> i32) -> Result<TimestampTz> {
+    pub fn from_local(days: i64, time: i64, offset: impl FnOnce(i64) -> i32) -> Result<TimestampTz> {
         let instant = join_days(days, time).and_then(|local| local.checked_sub(i64::from(offset(local)) * SECOND));
         TimestampTz::from_micros(instant.ok_or_else(|| out_of_range("timestamp"))?)
     }
@@ -212,11 +213,9 @@ impl TimestampTz {
     }
 
     /// Writes the text format, in the session's time zone.
-    pub fn write(&self, settings: &Settings, out: &mut String) {
+    pub fn write(&self, settings: &Settings, out: &mut impl Sink) {
         if self.is_finite() {
-            let period = settings.zone.period_at(self.0);
-            let local = self.0.saturating_add(i64::from(period.offset) * SECOND);
-            output::write_timestamp(local, Some(&period), settings.date_style, out);
+            output::write_timestamp(self.0, Some(&settings.zone), settings.date_style, out);
         } else {
             output::write_infinity(self.0 < 0, out);
         }
@@ -251,7 +250,7 @@ impl TimestampTz {
     }
 
     /// Returns the timestamp that clocks with the given offset show at this instant.
-    pub(crate) fn at_offset(self, offset: i32) -> Result<Timestamp> {
+    pub fn at_offset(self, offset: i32) -> Result<Timestamp> {
         self.add_micros(i64::from(offset) * SECOND).map(TimestampTz::without_zone)
     }
 
@@ -274,7 +273,7 @@ impl TimestampTz {
     }
 
     /// Returns the day number and the time of day in `zone` of a finite instant.
-    pub(crate) fn local_days_and_time(self, zone: &TimeZone) -> (i64, i64) {
+    pub fn local_days_and_time(self, zone: &TimeZone) -> (i64, i64) {
         split_days(zone.to_local(self.0))
     }
 
@@ -299,7 +298,7 @@ impl TimestampTz {
     }
 
     /// Adds microseconds. An infinite instant stays unchanged.
-    pub(crate) fn add_micros(self, micros: i64) -> Result<TimestampTz> {
+    pub fn add_micros(self, micros: i64) -> Result<TimestampTz> {
         if self.is_finite() { TimestampTz::from_micros(self.0.saturating_add(micros)) } else { Ok(self) }
     }
 }

@@ -3,33 +3,42 @@
 //! Invariant: parsing the displayed form of a setting returns the same setting.
 
 use super::{invalid_setting, is_space, split_while};
-use atoll_model::Result;
+use crate::Result;
 use std::fmt;
 
 /// The output format of dates and timestamps.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub(super) enum DateFormat {
+pub enum DateFormat {
+    /// `2013-02-28`
     #[default]
     Iso,
+    /// `02/28/2013`
     Sql,
+    /// `02-28-2013`, and `Thu Feb 28 17:00:00 2013`
     Postgres,
+    /// `28.02.2013`
     German,
 }
 
 /// The order of the day, the month and the year where a format leaves it open.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub(super) enum DateOrder {
+pub enum DateOrder {
+    /// Month, day, year.
     #[default]
     Mdy,
+    /// Day, month, year.
     Dmy,
+    /// Year, month, day.
     Ymd,
 }
 
 /// A value of `DateStyle`. The default is `ISO, MDY`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct DateStyle {
-    pub(super) format: DateFormat,
-    pub(super) order: DateOrder,
+    /// The output format.
+    pub format: DateFormat,
+    /// The order of the fields.
+    pub order: DateOrder,
 }
 
 impl DateStyle {
@@ -132,7 +141,8 @@ pub enum IntervalStyle {
 }
 
 impl IntervalStyle {
-    pub(super) const ALL: [IntervalStyle; 4] =
+    /// The styles, in the order of PostgreSQL's documentation.
+    pub const ALL: [IntervalStyle; 4] =
         [IntervalStyle::Postgres, IntervalStyle::PostgresVerbose, IntervalStyle::SqlStandard, IntervalStyle::Iso8601];
 
     /// Parses a value of `SET IntervalStyle`.

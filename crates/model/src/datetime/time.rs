@@ -5,13 +5,14 @@
 use super::calendar::{DAY, SECOND, split_days};
 use super::input::{self, MAX_OFFSET_HOURS};
 use super::{append_integer_key, exact_bytes, out_of_range, output, precision};
-use crate::types::Settings;
-use atoll_model::{Error, ErrorKind, Result};
+use crate::datetime::Settings;
+use crate::output::Sink;
+use crate::{Error, ErrorKind, Result};
 use std::cmp::Ordering;
 
 /// A time of day.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Time(i64);
+pub struct Time(pub(crate) i64);
 
 impl Time {
     /// Returns the time that is `micros` after midnight.
@@ -49,12 +50,15 @@ impl Time {
     /// # Errors
     /// 22007 for invalid syntax, 22008 or 22009 for a value out of range, 22023 for an unknown zone.
     pub fn parse(text: &str, settings: &Settings) -> Result<Time> {
+        if let Some((micros, [])) = input::iso::time_of_day(text.as_bytes()) {
+            return Ok(Time(micros));
+        }
         let (micros, _) = input::parse_time(text, settings).map_err(|error| error.report("time", text))?;
         Time::from_micros(micros)
     }
 
     /// Writes the text format, which is the same in all date styles.
-    pub fn write(&self, _settings: &Settings, out: &mut String) {
+    pub fn write(&self, _settings: &Settings, out: &mut impl Sink) {
         output::write_time(self.0, out);
     }
 
@@ -130,7 +134,7 @@ impl TimeTz {
     }
 
     /// Writes the text format, which is the same in all date styles.
-    pub fn write(&self, _settings: &Settings, out: &mut String) {
+    pub fn write(&self, _settings: &Settings, out: &mut impl Sink) {
         output::write_time(self.time.0, out);
         output::write_offset(self.offset, false, out);
     }

@@ -3,7 +3,7 @@
 //! Invariant: rounding is half away from zero, so a timestamp before 2000 rounds a tie to the earlier value.
 
 use super::out_of_range;
-use atoll_model::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result};
 
 /// The number of fractional digits that values store.
 pub(super) const MAX_PRECISION: i32 = 6;

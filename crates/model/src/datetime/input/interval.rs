@@ -6,8 +6,9 @@ use super::interval_sum::{IntervalSum, Quantity};
 use super::numbers::{parse_clock, parse_fraction, read_int4, read_int8};
 use super::tokens::{Token, TokenKind, tokenize};
 use super::{InputError, InputResult, Unit, iso_duration, require};
-use crate::types::datetime::{Interval, IntervalStyle};
-use atoll_model::Result;
+use crate::Result;
+use crate::datetime::calendar::Clock;
+use crate::datetime::{Interval, IntervalStyle};
 
 /// The limit on the bytes in the tokens of one value.
 const CAPACITY: usize = 256;
@@ -29,6 +30,8 @@ pub(crate) struct IntervalOptions {
     /// True if `1:02` means minutes and seconds.
     pub(crate) minutes_first: bool,
     pub(crate) style: IntervalStyle,
+    /// True if a unit may be written more than once.
+    pub(crate) lenient: bool,
 }
 
 /// Parses an interval in any of the input formats.
@@ -54,7 +57,7 @@ fn decode(tokens: &[Token<'_>], options: IntervalOptions) -> InputResult<Interva
     let mut unit = Some(options.default_unit);
     let mut seen = 0;
     let mut is_ago = false;
-    for token in tokens.iter().rev() {
+    for (index, token) in tokens.iter().enumerate().rev() {
         let text: &str = &token.text;
         if token.kind == TokenKind::Word {
             unit = Unit::parse(text);
@@ -63,9 +66,10 @@ fn decode(tokens: &[Token<'_>], options: IntervalOptions) -> InputResult<Interva
             continue;
         }
         let is_negative = all_negative || text.starts_with('-');
-        let supplied = if let Some(micros) = read_time(token, options.minutes_first)? {
+        let supplied = if let Some(micros) = read_time(token, is_negative, options.minutes_first)? {
             // As in PostgreSQL, a time replaces the fraction of a day or month to its right.
-            sum.micros = if is_negative { -micros } else { micros };
+            let kept = if seen & TIME == 0 { 0 } else { sum.micros };
+            sum.micros = kept.checked_add(micros).ok_or(InputError::FieldRange)?;
             unit = Some(Unit::Day);
             TIME
         } else {
@@ -76,17 +80,21 @@ fn decode(tokens: &[Token<'_>], options: IntervalOptions) -> InputResult<Interva
             unit = Some(if current == Unit::Hour { Unit::Day } else { current });
             if current == Unit::Second && quantity.fraction != 0.0 { FRACTIONAL_SECONDS } else { bit(current) }
         };
-        require(seen & supplied == 0)?;
+        let names_unit = supplied == TIME || tokens.get(index + 1).is_some_and(|next| next.kind == TokenKind::Word);
+        require(seen & supplied == 0 || (options.lenient && names_unit))?;
         seen |= supplied;
     }
     require(seen != 0)?;
     if is_ago { sum.negated().ok_or(InputError::FieldRange) } else { Ok(sum) }
 }
 
-/// Returns the magnitude of a token such as `-4:05:06` in microseconds, or `None` if the token is not a time.
-fn read_time(token: &Token<'_>, minutes_first: bool) -> InputResult<Option<i64>> {
+/// Returns the value of a token such as `-4:05:06` in microseconds, or `None` if the token is not a time.
+fn read_time(token: &Token<'_>, is_negative: bool, minutes_first: bool) -> InputResult<Option<i64>> {
     let parse = |text: &str| -> InputResult<i64> {
-        parse_clock(text, minutes_first)?.to_micros().ok_or(InputError::FieldRange)
+        // The sign applies to each field, because the least interval has no positive counterpart.
+        let Clock { hour, minute, second, micro } = parse_clock(text, minutes_first)?;
+        let [hour, minute, second, micro] = [hour, minute, second, micro].map(|n| if is_negative { -n } else { n });
+        Clock { hour, minute, second, micro }.to_micros().ok_or(InputError::FieldRange)
     };
     match token.kind {
         TokenKind::Time => parse(&token.text).map(Some),

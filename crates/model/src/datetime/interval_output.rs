@@ -5,8 +5,9 @@
 use super::calendar::{Clock, MINUTE, SECOND};
 use super::output::{write_clock, write_integer, write_seconds};
 use super::{Interval, IntervalStyle};
+use crate::output::Sink;
 
-pub(super) fn write(interval: Interval, style: IntervalStyle, out: &mut String) {
+pub(super) fn write(interval: Interval, style: IntervalStyle, out: &mut impl Sink) {
     let months = i64::from(interval.months);
     let date = [months / 12, months % 12, i64::from(interval.days)];
     match style {
@@ -18,12 +19,12 @@ pub(super) fn write(interval: Interval, style: IntervalStyle, out: &mut String) 
 }
 
 /// Writes a number and its unit, in the plural unless the number is 1.
-fn write_quantity(value: i64, unit: &str, out: &mut String) {
+fn write_quantity(value: i64, unit: &str, out: &mut impl Sink) {
     write_integer(value, 0, out);
-    out.extend([" ", unit, if value == 1 { "" } else { "s" }]);
+    out.push_all([" ", unit, if value == 1 { "" } else { "s" }]);
 }
 
-fn write_postgres(date: [i64; 3], micros: i64, out: &mut String) {
+fn write_postgres(date: [i64; 3], micros: i64, out: &mut impl Sink) {
     let separator = |previous: i64, value: i64| match previous {
         0 => "",
         _ if previous < 0 && value > 0 => " +",
@@ -36,12 +37,12 @@ fn write_postgres(date: [i64; 3], micros: i64, out: &mut String) {
         previous = value;
     }
     if previous == 0 || micros != 0 {
-        out.extend([separator(previous, micros), if micros < 0 { "-" } else { "" }]);
+        out.push_all([separator(previous, micros), if micros < 0 { "-" } else { "" }]);
         write_clock(Clock::from_micros(micros), 2, out);
     }
 }
 
-fn write_verbose([years, months, days]: [i64; 3], micros: i64, out: &mut String) {
+fn write_verbose([years, months, days]: [i64; 3], micros: i64, out: &mut impl Sink) {
     let clock = Clock::from_micros(micros);
     let fields = [(years, "year"), (months, "mon"), (days, "day"), (clock.hour, "hour"), (clock.minute, "min")];
     // The first field decides whether the text ends with "ago", which negates all fields.
@@ -64,9 +65,9 @@ fn write_verbose([years, months, days]: [i64; 3], micros: i64, out: &mut String)
     }
 }
 
-fn write_sql_standard([years, months, days]: [i64; 3], micros: i64, out: &mut String) {
+fn write_sql_standard<S: Sink>([years, months, days]: [i64; 3], micros: i64, out: &mut S) {
     let total_months = years * 12 + months;
-    let write_year_month = |out: &mut String| {
+    let write_year_month = |out: &mut S| {
         write_integer(years.abs(), 0, out);
         out.push('-');
         write_integer(months.abs(), 0, out);
@@ -77,9 +78,9 @@ fn write_sql_standard([years, months, days]: [i64; 3], micros: i64, out: &mut St
         let sign = |value: i64| if value < 0 { "-" } else { "+" };
         out.push_str(sign(total_months));
         write_year_month(out);
-        out.extend([" ", sign(days)]);
+        out.push_all([" ", sign(days)]);
         write_integer(days.abs(), 0, out);
-        out.extend([" ", sign(micros)]);
+        out.push_all([" ", sign(micros)]);
         write_clock(Clock::from_micros(micros), 0, out);
         return;
     }
@@ -99,8 +100,8 @@ fn write_sql_standard([years, months, days]: [i64; 3], micros: i64, out: &mut St
     }
 }
 
-fn write_iso_8601(date: [i64; 3], micros: i64, out: &mut String) {
-    let write_fields = |values: &[i64], designators: &str, out: &mut String| {
+fn write_iso_8601<S: Sink>(date: [i64; 3], micros: i64, out: &mut S) {
+    let write_fields = |values: &[i64], designators: &str, out: &mut S| {
         for (value, designator) in values.iter().zip(designators.chars()).filter(|(value, _)| **value != 0) {
             write_integer(*value, 0, out);
             out.push(designator);

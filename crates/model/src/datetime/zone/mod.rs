@@ -6,12 +6,12 @@
 mod posix;
 mod reference;
 
-pub(crate) use reference::{ZoneReference, abbreviations};
+pub use reference::{ZoneReference, abbreviations};
 
 use super::calendar::{DAY, DAYS_PER_CYCLE, SECOND, SECONDS_PER_DAY, UNIX_EPOCH};
 use super::{Interval, invalid_setting, is_space, output, strip_prefix_ignore_case};
-use crate::types::{NO_MODIFIER, Settings};
-use atoll_model::{Error, ErrorKind, Result};
+use crate::datetime::{NO_MODIFIER, Settings};
+use crate::{Error, ErrorKind, Result};
 use posix::SeasonalRules;
 use smol_str::SmolStr;
 use std::fmt;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 const MAX_NAME_BYTES: usize = 255;
 
 /// Coordinated Universal Time. Timestamps without a zone use it to share the code of timestamps with a zone.
-pub(crate) static UTC: TimeZone = TimeZone {
+pub static UTC: TimeZone = TimeZone {
     name: SmolStr::new_inline("UTC"),
     rules: Rules::Fixed(Period { offset: 0, abbreviation: SmolStr::new_inline("UTC"), is_daylight: false }),
 };
@@ -42,10 +42,11 @@ enum Rules {
 
 /// The state of a zone between two transitions.
 #[derive(Clone, Debug)]
-pub(crate) struct Period {
-    pub(crate) offset: i32,
-    pub(crate) abbreviation: SmolStr,
-    pub(crate) is_daylight: bool,
+#[allow(missing_docs, reason = "the names are self-explanatory")]
+pub struct Period {
+    pub offset: i32,
+    pub abbreviation: SmolStr,
+    pub is_daylight: bool,
 }
 
 impl TimeZone {
@@ -82,7 +83,7 @@ impl TimeZone {
     }
 
     /// Returns the zone with an IANA name or a POSIX specification. Case is ignored.
-    pub(crate) fn lookup(name: &str) -> Option<TimeZone> {
+    pub fn lookup(name: &str) -> Option<TimeZone> {
         if name.eq_ignore_ascii_case("utc") {
             return Some(TimeZone::default());
         }
@@ -105,7 +106,7 @@ impl TimeZone {
     }
 
     /// Returns the zones of the bundled database.
-    pub(crate) fn all() -> impl Iterator<Item = TimeZone> {
+    pub fn all() -> impl Iterator<Item = TimeZone> {
         jiff::tz::db().available().filter_map(|name| TimeZone::lookup(name.as_str()))
     }
 
@@ -125,7 +126,7 @@ impl TimeZone {
     }
 
     /// Returns the offset, the abbreviation and the daylight saving flag at an instant.
-    pub(crate) fn period_at(&self, instant: i64) -> Period {
+    pub fn period_at(&self, instant: i64) -> Period {
         match &self.rules {
             Rules::Fixed(period) => period.clone(),
             Rules::Seasonal(rules) => rules.period_at(instant).clone(),
@@ -139,7 +140,7 @@ impl TimeZone {
 
     /// Returns the offset of a local time. A skipped time has the offset from before the transition, and a repeated
     /// time has the offset from after it.
-    pub(crate) fn offset_for_local(&self, local: i64) -> i32 {
+    pub fn offset_for_local(&self, local: i64) -> i32 {
         // Transitions are more than two days apart, so this is the offset after any transition near `local`. It applies
         // if the instant that it yields is not before that transition.
         let later = self.offset_at(local.saturating_add(DAY));
@@ -147,7 +148,7 @@ impl TimeZone {
     }
 
     /// Converts a finite instant to local time.
-    pub(crate) fn to_local(&self, instant: i64) -> i64 {
+    pub fn to_local(&self, instant: i64) -> i64 {
         instant.saturating_add(i64::from(self.offset_at(instant)) * SECOND)
     }
 

@@ -4,9 +4,9 @@
 //! with 30 days in a month and 24 hours in a day.
 
 use super::{InputError, InputResult, Unit};
-use crate::types::datetime::Interval;
-use crate::types::datetime::calendar::{DAY, DAYS_PER_MONTH, HOUR, MINUTE, SECOND};
-use atoll_model::Result;
+use crate::Result;
+use crate::datetime::Interval;
+use crate::datetime::calendar::{DAY, DAYS_PER_MONTH, HOUR, MINUTE, SECOND};
 
 /// A number whose two parts have the same sign.
 #[derive(Clone, Copy, Debug)]

@@ -5,17 +5,22 @@
 use super::fields::{Fields, part};
 use super::numbers::{parse_clock, parse_offset, read_int4};
 use super::tokens::{Token, TokenKind, tokenize};
-use super::{DateTimeInput, InputError, InputResult, Keyword, Unit, require};
-use crate::types::Settings;
-use crate::types::datetime::TimeZone;
-use crate::types::datetime::calendar::{CivilDate, Clock, UNIX_EPOCH, join_days};
-use crate::types::datetime::zone::ZoneReference;
+use super::{DateTimeInput, InputError, InputResult, Keyword, Unit, iso, require};
+use crate::datetime::Settings;
+use crate::datetime::TimeZone;
+use crate::datetime::calendar::{CivilDate, Clock, UNIX_EPOCH, join_days};
+use crate::datetime::zone::ZoneReference;
 
 /// The limit on the bytes in the tokens of one value.
 const CAPACITY: usize = 153;
 
 /// Parses a date with an optional time and zone.
+#[inline]
 pub(crate) fn parse_date_time(text: &str, settings: &Settings) -> InputResult<DateTimeInput> {
+    iso::date_time(text).map_or_else(|| decode_date_time(text, settings), Ok)
+}
+
+fn decode_date_time(text: &str, settings: &Settings) -> InputResult<DateTimeInput> {
     let decoder = Decoder::run(text, false, settings)?;
     Ok(match decoder.constant {
         Some(Keyword::Infinity) => DateTimeInput::Infinity,
@@ -76,7 +81,7 @@ struct Decoder<'a> {
 impl<'a> Decoder<'a> {
     fn run(text: &str, is_time: bool, settings: &'a Settings) -> InputResult<Self> {
         let tokens = tokenize(text, CAPACITY)?;
-        let fields = Fields::new(settings.date_style.order);
+        let fields = Fields::new(settings.date_style.order, settings.lenient);
         let mut decoder = Decoder {
             settings,
             is_time,
@@ -89,7 +94,9 @@ impl<'a> Decoder<'a> {
         for (index, token) in tokens.iter().enumerate() {
             let text: &str = &token.text;
             match token.kind {
-                _ if is_time && index == 0 && starts_with_date(&tokens) => decoder.fields.read_date(text)?,
+                _ if is_time && index == 0 && starts_with_date(&tokens, settings.lenient) => {
+                    decoder.fields.read_date(text)?
+                }
                 TokenKind::Compound => decoder.read_compound(text)?,
                 TokenKind::Time => decoder.read_time(text)?,
                 TokenKind::Signed => decoder.set_zone(ZoneReference::Offset(parse_offset(text)?))?,
@@ -143,7 +150,8 @@ impl<'a> Decoder<'a> {
         }
         require(!matches!(self.prefix.take(), Some(Prefix::Label(_))))?;
         let clock = parse_clock(text, false)?;
-        clock.to_time_of_day().ok_or(InputError::FieldRange)?;
+        let checked = if self.settings.lenient && clock.second == 60 { Clock { micro: 0, ..clock } } else { clock };
+        checked.to_time_of_day().ok_or(InputError::FieldRange)?;
         self.fields.set_clock(clock)
     }
 
@@ -210,6 +218,7 @@ impl<'a> Decoder<'a> {
                 self.fields.set_clock(Clock::default())?;
                 self.set_zone(ZoneReference::Offset(0))
             }
+            Keyword::Now | Keyword::Today(_) if !self.settings.now.is_finite() => Err(InputError::NoClock),
             Keyword::Now => self.read_now(),
             _ if self.is_time => Err(InputError::Syntax),
             Keyword::Month(month) => self.fields.set_named_month(month),
@@ -239,11 +248,11 @@ impl<'a> Decoder<'a> {
 }
 
 /// Returns true if the first token of a time is a date, which requires a time after it or a zone name at the end.
-fn starts_with_date(tokens: &[Token<'_>]) -> bool {
+fn starts_with_date(tokens: &[Token<'_>], lenient: bool) -> bool {
     let [first, second, ..] = tokens else { return false };
     let ends_with_compound = tokens.last().is_some_and(|last| last.kind == TokenKind::Compound);
     match first.kind {
-        TokenKind::Compound => ends_with_compound || second.kind == TokenKind::Time,
+        TokenKind::Compound => ends_with_compound || second.kind == TokenKind::Time || (lenient && second.text == "t"),
         TokenKind::Number => ends_with_compound && first.text.contains('.'),
         _ => false,
     }

@@ -1,0 +1,41 @@
+//! The session state that affects how values are read, printed and converted.
+
+use super::{DateStyle, IntervalStyle, TimeZone, TimestampTz};
+
+/// The settings and the transaction time of a session. The defaults are PostgreSQL's, with the time zone UTC.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// `TimeZone`
+    pub zone: TimeZone,
+    /// `DateStyle`
+    pub date_style: DateStyle,
+    /// `IntervalStyle`
+    pub interval_style: IntervalStyle,
+    /// `extra_float_digits`
+    pub extra_float_digits: i32,
+    /// True if `bytea_output` is `escape`.
+    pub escape_bytea: bool,
+    /// True for the text in which tables store values. It stays valid when ALTER TYPE renames a label or adds a field.
+    pub stored_form: bool,
+    /// True for parameters and loaded data, which may use some spellings that PostgreSQL rejects: a weekday or a time
+    /// before the date, an ISO timestamp as a `time`, `23:59:60.5`, and repeated units in an interval.
+    pub lenient: bool,
+    /// The start of the transaction, which `now()` returns and inputs such as `'today'` use. If it is infinite,
+    /// such input is rejected.
+    pub now: TimestampTz,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings {
+            zone: TimeZone::default(),
+            date_style: DateStyle::default(),
+            interval_style: IntervalStyle::default(),
+            extra_float_digits: 1,
+            escape_bytea: false,
+            stored_form: false,
+            lenient: false,
+            now: TimestampTz::from_unix_micros(0),
+        }
+    }
+}
