@@ -10,6 +10,7 @@
 mod array;
 mod datetime;
 pub(crate) mod decimal;
+pub mod float;
 mod inet;
 mod json;
 mod jsonb;
@@ -25,10 +26,11 @@ pub use datetime::{
     parse_timestamptz, timestamp_from_postgres, timestamp_to_postgres, write_date, write_interval, write_time,
     write_timestamp, write_timestamptz,
 };
+pub use float::{parse_f32, parse_f64};
 pub use inet::Inet;
 pub use json::{JsonParts, check_json, json_parts, normalise_jsonb};
 pub use jsonb::{Json, Key as JsonKey};
-pub use number::{parse_f32, parse_f64, parse_i16, parse_i32, parse_i64, write_f32, write_f64, write_int};
+pub use number::{parse_i16, parse_i32, parse_i64, write_f32, write_f64, write_int};
 pub use numeric::{
     fits_precision, parse_numeric, parse_numeric_as_written, parse_numeric_exact, rescale, with_scale, write_numeric,
 };

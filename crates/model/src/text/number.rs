@@ -1,12 +1,7 @@
-//! The text formats of integers and floats.
-//!
-//! Invariant: floats are written with the fewest digits that round-trip, in the `%g` layout that PostgreSQL uses.
-//! PostgreSQL uses Ryū (Adams, PLDI 2018), which produces the same digits as the standard library's shortest
-//! representation.
+//! The text format of integers, and that of floats with the default settings.
 
-use super::{excerpt, invalid_text};
+use super::{excerpt, float, invalid_text};
 use crate::{Error, ErrorKind, Result};
-use std::fmt::Write as _;
 
 macro_rules! parse_int {
     ($(#[$doc:meta])* $name:ident, $ty:ty, $sql:literal) => {
@@ -70,166 +65,19 @@ pub fn write_int<I: itoa::Integer>(value: I, out: &mut Vec<u8>) {
     out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
 }
 
-/// Parses a `double precision`.
-///
-/// # Errors
-/// 22P02 for invalid syntax, and 22003 for overflow or underflow.
-pub fn parse_f64(text: &str) -> Result<f64> {
-    let body = text.trim_ascii();
-    let value: f64 = body.parse().map_err(|_| invalid_text("double precision", text))?;
-    check_float(body, value.is_infinite(), value == 0.0, text, "double precision")?;
-    Ok(value)
-}
-
-/// Parses a `real`.
-///
-/// # Errors
-/// As [`parse_f64`].
-pub fn parse_f32(text: &str) -> Result<f32> {
-    let body = text.trim_ascii();
-    let value: f32 = body.parse().map_err(|_| invalid_text("real", text))?;
-    check_float(body, value.is_infinite(), value == 0.0, text, "real")?;
-    Ok(value)
-}
-
-fn check_float(body: &str, infinite: bool, zero: bool, text: &str, type_name: &str) -> Result<()> {
-    let overflow = infinite && body.bytes().any(|b| b.is_ascii_digit());
-    let underflow = zero && body.bytes().take_while(|b| !matches!(b, b'e' | b'E')).any(|b| matches!(b, b'1'..=b'9'));
-    if overflow || underflow {
-        return Err(Error::new(
-            ErrorKind::NumericOutOfRange,
-            format!("\"{}\" is out of range for type {type_name}", excerpt(text)),
-        ));
-    }
-    Ok(())
-}
-
 /// Writes a `double precision` with the fewest digits that round-trip.
 pub fn write_f64(value: f64, out: &mut Vec<u8>) {
-    if value.is_nan() || value.is_infinite() {
-        return write_special(value.is_nan(), value < 0.0, out);
-    }
-    let mut buffer = FloatBuffer::default();
-    // This cannot fail, because `FloatBuffer` is larger than the shortest form of any finite float.
-    let _ = write!(buffer, "{value:e}");
-    write_g_format(buffer.as_bytes(), 15, out);
+    float::write_f64(value, 1, out);
 }
 
 /// Writes a `real` with the fewest digits that round-trip.
-///
-/// Unlike the standard library, PostgreSQL rejects a representation that lies exactly halfway to a neighboring `real`,
-/// and breaks ties between candidates toward the even digit. For `double precision` the two agree.
 pub fn write_f32(value: f32, out: &mut Vec<u8>) {
-    if value.is_nan() || value.is_infinite() {
-        return write_special(value.is_nan(), value < 0.0, out);
-    }
-    let mut buffer = FloatBuffer::default();
-    // As in `write_f64`.
-    let _ = write!(buffer, "{value:e}");
-    let shortest = buffer.as_bytes().iter().take_while(|b| **b != b'e').filter(|b| b.is_ascii_digit()).count();
-    let exact = f64::from(value);
-    let halfway = |neighbour: f32| (exact + f64::from(neighbour)) / 2.0;
-    let (low, high) = (halfway(value.next_down()), halfway(value.next_up()));
-    let is_acceptable = |candidate: &FloatBuffer| {
-        let read = std::str::from_utf8(candidate.as_bytes()).ok().and_then(|t| t.parse::<f64>().ok());
-        read.is_some_and(|r| r == exact || (low < r && r < high))
-    };
-    // Nine digits distinguish any two `real` values.
-    for digits in shortest..=9 {
-        let mut candidate = FloatBuffer::default();
-        let _ = write!(candidate, "{value:.*e}", digits - 1);
-        if is_acceptable(&candidate) {
-            buffer = candidate;
-            break;
-        }
-        // The spacing of floats is smaller below a power of two than above it, so the nearest candidate may be out of
-        // range while another is in range.
-        if digits == shortest && is_acceptable(&buffer) {
-            break;
-        }
-    }
-    write_g_format(buffer.as_bytes(), 6, out);
-}
-
-fn write_special(nan: bool, negative: bool, out: &mut Vec<u8>) {
-    out.extend_from_slice(if nan {
-        b"NaN"
-    } else if negative {
-        b"-Infinity"
-    } else {
-        b"Infinity"
-    });
-}
-
-/// A buffer for `-d.dddddddddddddddde-xxx`, which takes at most 24 bytes.
-#[derive(Default)]
-struct FloatBuffer {
-    bytes: [u8; 32],
-    len: usize,
-}
-
-impl FloatBuffer {
-    fn as_bytes(&self) -> &[u8] {
-        &self.bytes[..self.len]
-    }
-}
-
-impl std::fmt::Write for FloatBuffer {
-    fn write_str(&mut self, s: &str) -> std::fmt::Result {
-        let end = self.len + s.len();
-        self.bytes.get_mut(self.len..end).ok_or(std::fmt::Error)?.copy_from_slice(s.as_bytes());
-        self.len = end;
-        Ok(())
-    }
-}
-
-/// Reformats `d.ddde±x` as `%g` does: in plain notation if `-4 <= exponent < limit`, otherwise with an exponent of at
-/// least two digits.
-fn write_g_format(scientific: &[u8], limit: i32, out: &mut Vec<u8>) {
-    let (mantissa, exponent) = match scientific.iter().position(|&b| b == b'e') {
-        Some(offset) => (&scientific[..offset], &scientific[offset + 1..]),
-        None => (scientific, &b"0"[..]),
-    };
-    let (negative_exponent, magnitude) = match exponent {
-        [b'-', digits @ ..] => (true, digits),
-        digits => (false, digits),
-    };
-    let magnitude = magnitude.iter().fold(0i32, |n, d| n * 10 + i32::from(d - b'0'));
-    let exponent = if negative_exponent { -magnitude } else { magnitude };
-    let mantissa = match mantissa {
-        [b'-', rest @ ..] => {
-            out.push(b'-');
-            rest
-        }
-        all => all,
-    };
-    let digits = mantissa.iter().copied().filter(|b| *b != b'.');
-    let count = mantissa.iter().filter(|b| **b != b'.').count() as i32;
-    if exponent < -4 || exponent >= limit {
-        out.extend_from_slice(mantissa);
-        out.extend_from_slice(if exponent < 0 { b"e-" } else { b"e+" });
-        if exponent.abs() < 10 {
-            out.push(b'0');
-        }
-        write_int(exponent.abs(), out);
-    } else if exponent < 0 {
-        out.extend_from_slice(b"0.");
-        out.resize(out.len() + (-exponent - 1) as usize, b'0');
-        out.extend(digits);
-    } else {
-        for (i, d) in digits.enumerate() {
-            if i as i32 == exponent + 1 {
-                out.push(b'.');
-            }
-            out.push(d);
-        }
-        out.resize(out.len() + (exponent + 1 - count).max(0) as usize, b'0');
-    }
+    float::write_f32(value, 1, out);
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::utf8;
+    use super::super::{parse_f32, parse_f64, utf8};
     use super::*;
     use proptest::prelude::*;
 
