@@ -3,6 +3,8 @@
 //! Invariant: each value has one canonical text, so values are equal if their texts are. [`Inet::key`] defines their
 //! order.
 
+mod parse;
+
 use super::invalid_text;
 use crate::Result;
 use std::fmt;
@@ -23,38 +25,12 @@ impl Inet {
     /// # Errors
     /// 22P02.
     pub fn parse(text: &str) -> Result<Inet> {
-        Self::read(text).ok_or_else(|| invalid_text("inet", text))
+        Self::read(text, false).ok_or_else(|| invalid_text("inet", text))
     }
 
-    fn read(text: &str) -> Option<Inet> {
-        let (address, bits) = match text.split_once('/') {
-            Some((address, bits)) if !bits.is_empty() && bits.bytes().all(|b| b.is_ascii_digit()) => {
-                (address, Some(bits.parse::<u8>().ok()?))
-            }
-            Some(_) => return None,
-            None => (text, None),
-        };
-        let address = if address.contains(':') {
-            IpAddr::V6(address.parse().ok()?)
-        } else {
-            let mut octets = [0; 4];
-            let mut count = 0;
-            for part in address.split('.') {
-                if part.is_empty() || part.len() > 3 || !part.bytes().all(|b| b.is_ascii_digit()) {
-                    return None;
-                }
-                *octets.get_mut(count)? = part.parse().ok()?;
-                count += 1;
-            }
-            // Trailing octets may be omitted if the prefix does not cover them.
-            if count < 4 && bits.is_none_or(|bits| usize::from(bits) > count * 8) {
-                return None;
-            }
-            IpAddr::V4(Ipv4Addr::from(octets))
-        };
-        let address_bits = if address.is_ipv4() { 32 } else { 128 };
-        let bits = bits.unwrap_or(address_bits);
-        (bits <= address_bits).then_some(Inet { address, bits })
+    /// Parses an `inet`, or a `cidr` if `cidr` is true. The caller checks the host bits of a `cidr`.
+    pub fn read(text: &str, cidr: bool) -> Option<Inet> {
+        parse::parse(text, cidr)
     }
 
     /// Returns true if the prefix covers the whole address.

@@ -2,8 +2,6 @@
 //!
 //! Invariant: the prefix length is at most the width of the address. A `cidr` value has no bits set after its prefix.
 
-mod parse;
-
 use super::binary_format::Reader;
 use atoll_model::text::invalid_text;
 use atoll_model::{Error, ErrorKind, Result};
@@ -80,7 +78,8 @@ impl Inet {
     /// # Errors
     /// 22P02.
     pub fn parse(text: &str, cidr: bool) -> Result<Inet> {
-        let value = parse::parse(text, cidr).ok_or_else(|| invalid_text(type_name(cidr), text))?;
+        let read = atoll_model::text::Inet::read(text, cidr).ok_or_else(|| invalid_text(type_name(cidr), text))?;
+        let value = Inet { address: read.address, prefix: read.bits };
         if cidr && value != value.network() {
             return Err(host_bits_error(ErrorKind::InvalidText, format!("invalid cidr value: \"{text}\"")));
         }
@@ -156,4 +155,53 @@ fn type_name(cidr: bool) -> &'static str {
 
 fn host_bits_error(kind: ErrorKind, message: String) -> Error {
     Error::new(kind, message).detail("Value has bits set to right of mask.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn normalized(text: &str, cidr: bool) -> Option<String> {
+        let mut out = String::new();
+        Inet::parse(text, cidr).ok()?.write(cidr, &mut out);
+        Some(out)
+    }
+
+    #[test]
+    fn inet_input_matches_postgresql() {
+        for (text, expected) in [
+            ("1.2.3.4.", "1.2.3.4"),
+            ("1.2/23", "1.2.0.0/23"),
+            ("001.2.3.4/0008", "1.2.3.4/8"),
+            ("::", "::"),
+            ("::1.2", "::1.2.0.0"),
+            ("::1..2./8", "::1.0.2.0/8"),
+            ("::1:/8", "::1/8"),
+            ("::0.0.1.2", "::102"),
+            ("::FFFF:0:0", "::ffff:0.0.0.0"),
+            ("1:0:0:2:0:0:3:0/128", "1::2:0:0:3:0"),
+        ] {
+            assert_eq!(normalized(text, false).as_deref(), Some(expected), "{text}");
+        }
+        for text in ["", "1.2", "1.2/24", "1.2.3.4/33", "+1.2.3.4", ":::", "::1:", "::1/08", "1::2:3:4:5:6:7:8"] {
+            assert_eq!(normalized(text, false), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn cidr_input_matches_postgresql() {
+        for (text, expected) in [
+            ("10", "10.0.0.0/8"),
+            ("128", "128.0.0.0/16"),
+            ("10.1.2", "10.1.2.0/24"),
+            ("224", "224.0.0.0/4"),
+            ("0xc0a", "192.160.0.0/24"),
+            ("10/32", "10.0.0.0/32"),
+        ] {
+            assert_eq!(normalized(text, true).as_deref(), Some(expected), "{text}");
+        }
+        for text in ["1.2.3.4/8", "1.2.", "0x", "0x123456789", "::1/64"] {
+            assert_eq!(normalized(text, true), None, "{text}");
+        }
+    }
 }
