@@ -3,12 +3,48 @@
 //! Invariant: canonical text is `NaN`, `Infinity`, `-Infinity`, or digits with an optional minus sign and fraction. It
 //! has no exponent, no redundant leading zeros and no negative zero.
 
+use super::float::{is_space, split_digits, split_exponent, split_sign};
 use super::invalid_text;
 use crate::{Error, ErrorKind, Result};
 
 /// PostgreSQL's limits on the digits before and after the decimal point.
 const MAX_INTEGER_DIGITS: i64 = 131_072;
 const MAX_SCALE: i64 = 16_383;
+
+/// The syntax of a `numeric`, from which each representation builds its value.
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
+pub enum NumericLiteral<'a> {
+    Finite { negative: bool, integer: &'a str, fraction: &'a str, exponent: i64 },
+    Infinity { negative: bool },
+    NaN,
+}
+
+impl<'a> NumericLiteral<'a> {
+    /// Splits a number into its parts. The magnitude of the exponent saturates at `u32::MAX`.
+    ///
+    /// # Errors
+    /// 22P02.
+    #[inline]
+    pub fn parse(text: &'a str) -> Result<Self> {
+        let invalid = || invalid_text("numeric", text);
+        let trimmed = text.trim_matches(is_space);
+        let (negative, unsigned) = split_sign(trimmed);
+        let (integer, rest) = split_digits(unsigned);
+        let (fraction, rest) = rest.strip_prefix('.').map_or(("", rest), split_digits);
+        if integer.is_empty() && fraction.is_empty() {
+            if unsigned.eq_ignore_ascii_case("inf") || unsigned.eq_ignore_ascii_case("infinity") {
+                return Ok(Self::Infinity { negative });
+            }
+            return if trimmed.eq_ignore_ascii_case("nan") { Ok(Self::NaN) } else { Err(invalid()) };
+        }
+        let (exponent, rest) = match rest.strip_prefix(['e', 'E']) {
+            Some(tail) => split_exponent(tail.trim_start_matches(is_space)).ok_or_else(invalid)?,
+            None => (0, rest),
+        };
+        if rest.is_empty() { Ok(Self::Finite { negative, integer, fraction, exponent }) } else { Err(invalid()) }
+    }
+}
 
 /// A finite number: `0.digits` times ten to the power of `point`.
 struct Decimal {
@@ -22,16 +58,12 @@ struct Decimal {
 
 impl Decimal {
     fn parse(text: &str) -> Option<Decimal> {
-        let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-        // The bounds are far beyond the type's range, and keep the arithmetic from overflowing.
-        let exponent = exponent.parse::<i64>().ok()?.clamp(i32::MIN.into(), i32::MAX.into());
-        let (whole, fraction) = split_point(mantissa.strip_prefix(['+', '-']).unwrap_or(mantissa));
-        if !are_digits(whole, fraction) {
+        let Ok(NumericLiteral::Finite { negative, integer, fraction, exponent }) = NumericLiteral::parse(text) else {
             return None;
-        }
-        let digits: Vec<u8> = whole.bytes().chain(fraction.bytes()).skip_while(|digit| *digit == b'0').collect();
+        };
+        let digits: Vec<u8> = integer.bytes().chain(fraction.bytes()).skip_while(|digit| *digit == b'0').collect();
         let scale = fraction.len() as i64 - exponent;
-        Some(Decimal { negative: text.starts_with('-'), point: digits.len() as i64 - scale, digits, scale })
+        Some(Decimal { negative, point: digits.len() as i64 - scale, digits, scale })
     }
 
     /// Returns the digit at an index of `digits`, which continue with zeros in both directions.
@@ -86,7 +118,7 @@ fn are_digits(whole: &str, fraction: &str) -> bool {
 
 /// Returns the canonical text of a number, rounded to the precision and scale if there are any.
 pub(crate) fn canonicalize(text: &str, limits: Option<(u16, i16)>) -> Result<String> {
-    let Some(mut number) = Decimal::parse(text.trim_ascii()) else { return special_value(text, limits) };
+    let Some(mut number) = Decimal::parse(text) else { return special_value(text, limits) };
     if let Some(limits @ (precision, scale)) = limits {
         number.round(scale.into());
         let exponent = i64::from(precision) - i64::from(scale);
@@ -102,12 +134,8 @@ pub(crate) fn canonicalize(text: &str, limits: Option<(u16, i16)>) -> Result<Str
 }
 
 fn special_value(text: &str, limits: Option<(u16, i16)>) -> Result<String> {
-    let infinity = match text.trim_ascii().to_ascii_lowercase().as_str() {
-        "nan" => return Ok("NaN".to_owned()),
-        "inf" | "+inf" | "infinity" | "+infinity" => "Infinity",
-        "-inf" | "-infinity" => "-Infinity",
-        _ => return Err(invalid_text("numeric", text)),
-    };
+    let NumericLiteral::Infinity { negative } = NumericLiteral::parse(text)? else { return Ok("NaN".to_owned()) };
+    let infinity = if negative { "-Infinity" } else { "Infinity" };
     match limits {
         Some(limits) => Err(field_overflow(limits, "cannot hold an infinite value")),
         None => Ok(infinity.to_owned()),

@@ -26,6 +26,7 @@ pub use datetime::{
     parse_timestamptz, timestamp_from_postgres, timestamp_to_postgres, write_date, write_interval, write_time,
     write_timestamp, write_timestamptz,
 };
+pub use decimal::NumericLiteral;
 pub use float::{parse_f32, parse_f64};
 pub use inet::Inet;
 pub use json::{JsonParts, check_json, json_parts, normalise_jsonb};

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a value is an `i128` of at most 38 digits with a scale. Rounding is half away from zero.
 
-use super::invalid_text;
+use super::NumericLiteral;
 use crate::types::UNCONSTRAINED_SCALE;
 use crate::{Error, ErrorKind, Result};
 
@@ -17,67 +17,23 @@ const MAX_DIGITS: u32 = 38;
 /// infinities.
 pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)> {
     let scale = limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s);
-    let body = text.trim_ascii().as_bytes();
-    let (negative, mut rest) = match body {
-        [b'-', rest @ ..] => (true, rest),
-        [b'+', rest @ ..] => (false, rest),
-        all => (false, all),
-    };
-    let syntax_error = || match text.trim_ascii().trim_start_matches(['+', '-']).to_ascii_lowercase().as_str() {
-        "nan" | "inf" | "infinity" => {
+    let NumericLiteral::Finite { negative, integer, fraction, exponent } = NumericLiteral::parse(text)? else {
+        return Err(
             Error::unsupported(format!("numeric cannot hold {}", text.trim_ascii())).hint("Use double precision.")
-        }
-        _ => invalid_text("numeric", text),
+        );
     };
-    let mut mantissa: u128 = 0;
-    // The number of significant digits accumulated, of fractional digits accumulated, and of integer digits dropped.
-    let (mut significant, mut fraction, mut dropped) = (0u32, 0i64, 0i64);
-    let (mut has_digits, mut point) = (false, false);
-    // The first digit that did not fit, used for rounding if no other digits are dropped.
-    let mut next = None;
-    while let Some((&b, tail)) = rest.split_first() {
-        match b {
-            b'0'..=b'9' => {
-                has_digits = true;
-                if significant < MAX_DIGITS {
-                    mantissa = mantissa * 10 + u128::from(b - b'0');
-                    significant += u32::from(mantissa != 0);
-                    fraction += i64::from(point);
-                } else {
-                    next = next.or(Some(b));
-                    dropped += i64::from(!point);
-                }
-            }
-            b'.' if !point => point = true,
-            _ => break,
+    // The digits that fit, the number of those that do not, and the first of the latter, which decides the rounding.
+    let (mut mantissa, mut dropped, mut next) = (0_u128, 0_i64, None);
+    for digit in integer.bytes().chain(fraction.bytes()) {
+        if mantissa < const { 10_u128.pow(MAX_DIGITS - 1) } {
+            mantissa = mantissa * 10 + u128::from(digit - b'0');
+        } else {
+            next = next.or(Some(digit));
+            dropped += 1;
         }
-        rest = tail;
-    }
-    if !has_digits {
-        return Err(syntax_error());
-    }
-    let mut exponent: i64 = 0;
-    if let [b'e' | b'E', tail @ ..] = rest {
-        let (minus, digits) = match tail {
-            [b'-', d @ ..] => (true, d),
-            [b'+', d @ ..] => (false, d),
-            d => (false, d),
-        };
-        if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
-            return Err(syntax_error());
-        }
-        // Any exponent above a million overflows or rounds to zero, so saturate it to keep the arithmetic in range.
-        exponent = digits.iter().fold(0i64, |n, d| (n * 10 + i64::from(d - b'0')).min(1_000_000));
-        if minus {
-            exponent = -exponent;
-        }
-        rest = &[];
-    }
-    if !rest.is_empty() {
-        return Err(syntax_error());
     }
     let overflow = || overflow(limits);
-    let shift = i64::from(scale) - (fraction - exponent - dropped);
+    let shift = i64::from(scale) + exponent + dropped - fraction.len() as i64;
     let magnitude = if mantissa == 0 {
         0
     } else if shift > 0 {
@@ -122,9 +78,8 @@ pub fn parse_numeric_exact(text: &str) -> Result<(i128, i8)> {
 /// As [`parse_numeric`].
 pub fn parse_numeric_as_written(text: &str) -> Result<(i128, i8)> {
     let exact = parse_numeric_exact(text)?;
-    let (mantissa, exponent) = text.trim_ascii().split_once(['e', 'E']).unwrap_or((text.trim_ascii(), "0"));
-    let digits = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len() as i64);
-    Ok(with_scale(exact, digits.saturating_sub(exponent.parse().unwrap_or(0))))
+    let NumericLiteral::Finite { fraction, exponent, .. } = NumericLiteral::parse(text)? else { return Ok(exact) };
+    Ok(with_scale(exact, fraction.len() as i64 - exponent))
 }
 
 /// Adds or removes trailing zeros to give a number the scale `wanted`. Returns the number unchanged if that would lose

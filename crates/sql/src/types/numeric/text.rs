@@ -5,9 +5,9 @@
 use super::decimal::Decimal;
 use super::digits::{Digits, assemble};
 use super::{Numeric, Repr, overflow};
-use crate::types::float::{self, is_space, split_digits, split_sign};
+use crate::types::float;
 use atoll_model::Result;
-use atoll_model::text::invalid_text;
+use atoll_model::text::NumericLiteral;
 use std::iter::repeat_n;
 
 /// An exponent of this magnitude is an overflow even if the digits are zero.
@@ -36,26 +36,13 @@ pub(super) fn parse(text: &str) -> Result<Numeric> {
     if let Some(value) = parse_short(text) {
         return Ok(value);
     }
-    let invalid = || invalid_text("numeric", text);
-    let trimmed = text.trim_matches(is_space);
-    let (negative, unsigned) = split_sign(trimmed);
-    let (integer, rest) = split_digits(unsigned);
-    let (fraction, rest) = rest.strip_prefix('.').map_or(("", rest), split_digits);
-    if integer.is_empty() && fraction.is_empty() {
-        if unsigned.eq_ignore_ascii_case("inf") || unsigned.eq_ignore_ascii_case("infinity") {
-            return Ok(Numeric::infinity(negative));
-        }
-        return if trimmed.eq_ignore_ascii_case("nan") { Ok(Numeric::nan()) } else { Err(invalid()) };
-    }
-    let (exponent, rest) = match rest.strip_prefix(['e', 'E']) {
-        Some(tail) => float::split_exponent(tail.trim_start_matches(is_space)).ok_or_else(invalid)?,
-        None => (0, rest),
+    let (negative, integer, fraction, exponent) = match NumericLiteral::parse(text)? {
+        NumericLiteral::Finite { negative, integer, fraction, exponent } => (negative, integer, fraction, exponent),
+        NumericLiteral::Infinity { negative } => return Ok(Numeric::infinity(negative)),
+        NumericLiteral::NaN => return Ok(Numeric::nan()),
     };
     if exponent.abs() >= EXPONENT_LIMIT {
         return Err(overflow());
-    }
-    if !rest.is_empty() {
-        return Err(invalid());
     }
     let exponent = exponent - fraction.len() as i64;
     let digits = integer.bytes().chain(fraction.bytes()).map(|digit| digit - b'0');
