@@ -4,170 +4,47 @@
 //! quote, backslash, comma or whitespace.
 
 mod dimensions;
+mod literal;
 
 pub use dimensions::ArrayValue;
+pub use literal::{ArrayLiteral, check_dimension_count, element_needs_quotes, write_array, write_bounds};
 
-use super::{excerpt, parse_in, to_text_in};
-use crate::{Error, ErrorKind, Result, SqlType, TextBudget, Value, Zone};
-
-/// The maximum number of dimensions, as in PostgreSQL.
-const MAX_DEPTH: usize = 6;
-
-fn malformed(text: &str, detail: &str) -> Error {
-    Error::new(ErrorKind::InvalidText, format!("malformed array literal: \"{}\"", excerpt(text))).detail(detail)
-}
-
-fn too_many_dimensions() -> Error {
-    Error::new(ErrorKind::ProgramLimit, format!("number of array dimensions exceeds the maximum allowed ({MAX_DEPTH})"))
-}
+use super::{parse_in, write_in};
+use crate::{Result, SqlType, TextBudget, Value, Zone};
+use std::borrow::Cow;
+use std::convert::Infallible;
 
 /// Parses an array with elements of type `item`, using the given session time zone.
 ///
 /// # Errors
 /// 22P02, or any error from parsing an element.
 pub fn parse_array(item: &SqlType, text: &str, zone: &Zone) -> Result<Vec<Value>> {
-    let mut reader = Reader { text, rest: text.trim_ascii(), zone, budget: TextBudget::default() };
-    // Skip explicit bounds (`[0:2]={…}`). Subscripts always start at 1.
-    if reader.rest.starts_with('[') {
-        let Some((_, body)) = reader.rest.split_once('=') else {
-            return Err(malformed(text, "Missing \"=\" after array dimensions."));
-        };
-        reader.rest = body.trim_ascii_start();
-    }
-    let values = reader.array(item, 0)?;
-    if !reader.rest.trim_ascii().is_empty() {
-        return Err(malformed(text, "Junk after closing right brace."));
-    }
-    Ok(values)
+    parse_elements(item, &literal::items(text, matches!(item, SqlType::Array(_)))?, zone)
 }
 
-struct Reader<'a> {
-    text: &'a str,
-    rest: &'a str,
-    zone: &'a Zone,
-    budget: TextBudget,
+fn parse_elements(item: &SqlType, elements: &[Option<Cow<'_, str>>], zone: &Zone) -> Result<Vec<Value>> {
+    let mut budget = TextBudget::default();
+    let parse = |element: Option<&str>| element.map_or(Ok(Value::Null), |text| parse_in(item, text, zone));
+    elements.iter().map(|element| budget.admit(parse(element.as_deref())?)).collect()
 }
 
-impl Reader<'_> {
-    fn syntax_error(&self, detail: &str) -> Error {
-        malformed(self.text, detail)
-    }
-
-    fn skip_space(&mut self) {
-        self.rest = self.rest.trim_ascii_start();
-    }
-
-    fn eat(&mut self, c: char) -> bool {
-        self.skip_space();
-        match self.rest.strip_prefix(c) {
-            Some(rest) => {
-                self.rest = rest;
-                true
-            }
-            None => false,
+pub(super) fn write(item: &SqlType, dimensions: &[(i32, i32)], elements: &[Value], zone: &Zone, out: &mut Vec<u8>) {
+    let Ok(()) = write_array(dimensions.iter().copied(), elements, out, |value: &Value, out: &mut Vec<u8>| {
+        let start = out.len();
+        write_in(item, value, zone, out);
+        if value.is_null() {
+            out.extend_from_slice(b"NULL");
+        } else if !matches!(value, Value::Array(_)) && element_needs_quotes(&out[start..]) {
+            let text = out.split_off(start);
+            write_quoted_element(&text, out);
         }
-    }
-
-    fn array(&mut self, item: &SqlType, depth: usize) -> Result<Vec<Value>> {
-        if depth >= MAX_DEPTH {
-            return Err(too_many_dimensions());
-        }
-        if !self.eat('{') {
-            return Err(self.syntax_error("Array value must start with \"{\" or dimension information."));
-        }
-        let mut values = Vec::new();
-        if self.eat('}') {
-            return Ok(values);
-        }
-        loop {
-            self.skip_space();
-            if self.rest.starts_with('{') {
-                let inner = match item {
-                    SqlType::Array(inner) => inner,
-                    _ => return Err(self.syntax_error("Unexpected \"{\" character.")),
-                };
-                values.push(Value::Array(self.array(inner, depth + 1)?));
-            } else {
-                let element = self.element(item)?;
-                values.push(self.budget.admit(element)?);
-            }
-            if self.eat('}') {
-                return Ok(values);
-            }
-            if !self.eat(',') {
-                return Err(self.syntax_error("Unexpected end of input."));
-            }
-        }
-    }
-
-    fn element(&mut self, item: &SqlType) -> Result<Value> {
-        let mut raw = String::new();
-        let quoted = self.eat('"');
-        let mut escaped = false;
-        // The length of `raw` without trailing unquoted whitespace.
-        let mut trimmed_len = 0;
-        let mut chars = self.rest.char_indices();
-        let end = loop {
-            let Some((offset, c)) = chars.next() else { return Err(self.syntax_error("Unexpected end of input.")) };
-            match c {
-                '\\' => {
-                    let Some((_, next)) = chars.next() else {
-                        return Err(self.syntax_error("Unexpected end of input."));
-                    };
-                    raw.push(next);
-                    trimmed_len = raw.len();
-                    escaped = true;
-                }
-                '"' if quoted => break offset + 1,
-                '"' => return Err(self.syntax_error("Incorrectly quoted array element.")),
-                ',' | '}' if !quoted => break offset,
-                '{' if !quoted => return Err(self.syntax_error("Unexpected \"{\" character.")),
-                c => {
-                    raw.push(c);
-                    if quoted || !c.is_ascii_whitespace() {
-                        trimmed_len = raw.len();
-                    }
-                }
-            }
-        };
-        self.rest = &self.rest[end..];
-        raw.truncate(trimmed_len);
-        if quoted {
-            return parse_in(item, &raw, self.zone);
-        }
-        if raw.is_empty() {
-            return Err(self.syntax_error("Unexpected \",\" or \"}\" character."));
-        }
-        if !escaped && raw.eq_ignore_ascii_case("null") { Ok(Value::Null) } else { parse_in(item, &raw, self.zone) }
-    }
-}
-
-/// Writes an array.
-pub(super) fn write_array(item: &SqlType, items: &[Value], zone: &Zone, out: &mut Vec<u8>) {
-    out.push(b'{');
-    for (i, value) in items.iter().enumerate() {
-        if i > 0 {
-            out.push(b',');
-        }
-        match value {
-            Value::Null => out.extend_from_slice(b"NULL"),
-            Value::Array(inner) => {
-                let inner_type = match item {
-                    SqlType::Array(t) => t,
-                    other => other,
-                };
-                write_array(inner_type, inner, zone, out);
-            }
-            value => write_quoted_element(to_text_in(item, value, zone).as_bytes(), out),
-        }
-    }
-    out.push(b'}');
+        Ok::<(), Infallible>(())
+    });
 }
 
 /// Writes the text of one array element, quoting it if necessary.
 pub fn write_quoted_element(text: &[u8], out: &mut Vec<u8>) {
-    let special = |b: &u8| matches!(b, b'{' | b'}' | b'"' | b'\\' | b',' | b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c);
-    if !text.is_empty() && !text.eq_ignore_ascii_case(b"null") && !text.iter().any(special) {
+    if !element_needs_quotes(text) {
         return out.extend_from_slice(text);
     }
     out.push(b'"');

@@ -18,7 +18,10 @@ mod number;
 mod numeric;
 
 pub use crate::datetime::{DateOrder, DateStyle, Interval};
-pub use array::{ArrayValue, parse_array, write_quoted_element};
+pub use array::{
+    ArrayLiteral, ArrayValue, check_dimension_count, element_needs_quotes, parse_array, write_array, write_bounds,
+    write_quoted_element,
+};
 pub(crate) use datetime::parse_interval_in;
 pub use datetime::{
     DATE_INFINITY, DATE_NEG_INFINITY, DATES, TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY, TIMESTAMPS, civil_from_days,
@@ -152,7 +155,7 @@ fn write_in(ty: &SqlType, value: &Value, zone: &Zone, out: &mut Vec<u8>) {
                 SqlType::Array(item) => item,
                 other => other,
             };
-            array::write_array(item_type, items, zone, out);
+            array::write(item_type, &[(1, items.len() as i32)], items, zone, out);
         }
     }
 }

@@ -182,11 +182,7 @@ impl Array {
     /// # Errors
     /// 54000 above [`MAX_DIMENSIONS`].
     pub(crate) fn check_dimension_count(count: usize) -> Result<()> {
-        if count <= MAX_DIMENSIONS {
-            return Ok(());
-        }
-        let message = format!("number of array dimensions ({count}) exceeds the maximum allowed ({MAX_DIMENSIONS})");
-        Err(Error::new(ErrorKind::ProgramLimit, message))
+        atoll_model::text::check_dimension_count(count)
     }
 }
 
