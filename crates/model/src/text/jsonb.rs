@@ -4,10 +4,44 @@
 //! The bytes from [`Json::key`] sort in the same order as the values and are equal for equal values.
 
 use super::decimal;
-use super::json::{self, Node};
-use crate::Result;
+use super::json::{Document, Escapes, Kind, Node, write_quoted};
+use crate::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
 use std::fmt;
+
+/// The maximum nesting depth, which keeps recursion well within the stack.
+const MAX_DEPTH: usize = 512;
+/// The maximum exponent of a number that can be expanded to plain notation.
+const MAX_EXPONENT: u64 = 131_072;
+/// The maximum number of digits that expanding exponents may add to one value.
+const MAX_ADDED_DIGITS: u64 = 32 << 20;
+
+/// Returns the text that PostgreSQL would print for this `jsonb` value.
+///
+/// # Errors
+/// Those of [`Json::parse`].
+pub fn normalise_jsonb(text: &str) -> Result<String> {
+    let mut out = String::with_capacity(text.len() + text.len() / 8);
+    Json::parse(text)?.write(&mut out);
+    Ok(out)
+}
+
+/// Checks the depth of a value, and returns the sum of the magnitudes of its exponents.
+fn added_digits(node: Node<'_>, depth: usize) -> Result<u64> {
+    if depth > MAX_DEPTH {
+        return Err(Error::new(ErrorKind::ProgramLimit, format!("json nested deeper than {MAX_DEPTH} levels")));
+    }
+    if node.kind() == Kind::Number
+        && let Some((_, exponent)) = node.text().split_once(['e', 'E'])
+    {
+        return Ok(exponent.parse::<i64>().unwrap_or(0).unsigned_abs().min(MAX_EXPONENT));
+    }
+    let mut sum = 0;
+    for child in node.children() {
+        sum += added_digits(child, depth + 1)?;
+    }
+    Ok(sum)
+}
 
 /// A `jsonb` value.
 #[derive(Clone, Debug)]
@@ -58,30 +92,69 @@ impl Json {
     /// Parses a `jsonb` value.
     ///
     /// # Errors
-    /// 22P02 for invalid JSON, and 22003 for an exponent that is out of range.
+    /// 22P02 for invalid JSON, 22P05 for `\u0000`, 22003 for a number out of range, 54000 or 54001 beyond a limit.
     pub fn parse(text: &str) -> Result<Json> {
-        Self::from_node(json::read(text, true)?)
+        let document = Document::parse(text, Escapes::Any)?;
+        if added_digits(document.root(), 0)? > MAX_ADDED_DIGITS {
+            return Err(Error::new(ErrorKind::ProgramLimit, "jsonb value is too large")
+                .detail(format!("Its exponents expand to more than {MAX_ADDED_DIGITS} digits."))
+                .hint("Use the type json, which stores numbers as they are written."));
+        }
+        Self::from_node(document.root())
     }
 
     fn from_node(node: Node<'_>) -> Result<Json> {
-        Ok(match node {
-            Node::Word("true") => Json::Bool(true),
-            Node::Word("false") => Json::Bool(false),
-            Node::Word(_) => Json::Null,
-            Node::Number(text) => {
-                let mut digits = String::with_capacity(text.len());
-                json::print_number(text, &mut digits)?;
-                Json::Number(digits)
+        let text = node.text();
+        Ok(match node.kind() {
+            Kind::Null => Json::Null,
+            Kind::Bool => Json::Bool(text == "true"),
+            Kind::Number if text.starts_with("-0") || text.contains(['e', 'E']) => {
+                Json::Number(decimal::canonicalize(text, None)?)
             }
-            Node::Text(text) => Json::Text(text),
-            Node::Array(items) => Json::Array(items.into_iter().map(Self::from_node).collect::<Result<_>>()?),
-            Node::Object(members) => Json::Object(
-                members
-                    .into_iter()
-                    .map(|(key, value)| Ok((Key(key), Self::from_node(value)?)))
-                    .collect::<Result<_>>()?,
-            ),
+            Kind::Number => Json::Number(text.to_owned()),
+            Kind::String => Json::Text(node.unquoted()?.into_owned()),
+            Kind::Array => {
+                let mut items = Vec::new();
+                for item in node.children() {
+                    items.push(Self::from_node(item)?);
+                }
+                Json::Array(items)
+            }
+            Kind::Object => {
+                let mut members = BTreeMap::new();
+                for (key, value) in node.members() {
+                    members.insert(Key(key.unquoted()?.into_owned()), Self::from_node(value)?);
+                }
+                Json::Object(members)
+            }
         })
+    }
+
+    fn write(&self, out: &mut String) {
+        match self {
+            Json::Null => out.push_str("null"),
+            Json::Bool(flag) => out.push_str(if *flag { "true" } else { "false" }),
+            Json::Number(digits) => out.push_str(digits),
+            Json::Text(text) => write_quoted(text, out),
+            Json::Array(items) => {
+                out.push('[');
+                for (index, item) in items.iter().enumerate() {
+                    out.push_str(if index > 0 { ", " } else { "" });
+                    item.write(out);
+                }
+                out.push(']');
+            }
+            Json::Object(members) => {
+                out.push('{');
+                for (index, (key, value)) in members.iter().enumerate() {
+                    out.push_str(if index > 0 { ", " } else { "" });
+                    write_quoted(&key.0, out);
+                    out.push_str(": ");
+                    value.write(out);
+                }
+                out.push('}');
+            }
+        }
     }
 
     /// Removes the trailing zeros of all fractions, so that equal values print alike.
@@ -167,35 +240,10 @@ fn write_text(text: &str, out: &mut Vec<u8>) {
 impl fmt::Display for Json {
     /// Formats the value as PostgreSQL does.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Json::Null => f.write_str("null"),
-            Json::Bool(flag) => write!(f, "{flag}"),
-            Json::Number(digits) => f.write_str(digits),
-            Json::Text(text) => write_quoted(text, f),
-            Json::Array(items) => {
-                f.write_str("[")?;
-                for (index, item) in items.iter().enumerate() {
-                    write!(f, "{}{item}", if index > 0 { ", " } else { "" })?;
-                }
-                f.write_str("]")
-            }
-            Json::Object(members) => {
-                f.write_str("{")?;
-                for (index, (key, value)) in members.iter().enumerate() {
-                    f.write_str(if index > 0 { ", " } else { "" })?;
-                    write_quoted(&key.0, f)?;
-                    write!(f, ": {value}")?;
-                }
-                f.write_str("}")
-            }
-        }
+        let mut text = String::new();
+        self.write(&mut text);
+        f.write_str(&text)
     }
-}
-
-fn write_quoted(text: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let mut quoted = String::with_capacity(text.len() + 2);
-    json::print_text(text, &mut quoted);
-    f.write_str(&quoted)
 }
 
 #[cfg(test)]

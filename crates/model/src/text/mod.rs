@@ -12,7 +12,7 @@ mod datetime;
 pub(crate) mod decimal;
 pub mod float;
 mod inet;
-mod json;
+pub mod json;
 mod jsonb;
 mod number;
 mod numeric;
@@ -32,8 +32,8 @@ pub use datetime::{
 pub use decimal::NumericLiteral;
 pub use float::{parse_f32, parse_f64};
 pub use inet::Inet;
-pub use json::{JsonParts, check_json, json_parts, normalise_jsonb};
-pub use jsonb::{Json, Key as JsonKey};
+pub use json::{JsonParts, json_parts, validate as check_json};
+pub use jsonb::{Json, Key as JsonKey, normalise_jsonb};
 pub use number::{parse_i16, parse_i32, parse_i64, write_f32, write_f64, write_int};
 pub use numeric::{
     fits_precision, parse_numeric, parse_numeric_as_written, parse_numeric_exact, rescale, with_scale, write_numeric,

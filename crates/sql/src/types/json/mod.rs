@@ -3,77 +3,28 @@
 //! Invariant: no parsed document and no [`Jsonb`] has more than [`MAX_DEPTH`] levels of arrays and objects.
 
 mod cursor;
-mod document;
 pub(crate) mod edit;
 mod jsonb;
-mod lexer;
 pub(crate) mod order;
 pub(crate) mod path;
 mod printer;
-mod string;
 
+pub(crate) use atoll_model::text::json::{Document, Escapes, Kind, Node, quoted_size, write_quoted};
+pub use atoll_model::text::json::{MAX_DEPTH, validate};
 pub(crate) use cursor::Cursor;
-pub use document::validate;
-pub(crate) use document::{Document, Escapes, Node};
 pub(crate) use jsonb::subscript_steps;
 pub use jsonb::{Container, Jsonb, Member};
 pub use path::JsonPath;
 pub(crate) use printer::pretty;
-pub(crate) use string::{quoted_size, write_quoted};
 
+use atoll_model::text::json::{check_depth, too_deep};
 use atoll_model::{Error, ErrorKind, Result};
-
-/// The maximum nesting of arrays and objects.
-pub const MAX_DEPTH: usize = 2000;
 
 /// The first byte of the binary formats of `jsonb` and `jsonpath`. The text format follows it.
 const FORMAT_VERSION: u8 = 1;
 
 /// Why reading the binary form of a [`Jsonb`] cannot fail.
 const INTACT: &str = "a value builds its own offset tables";
-
-/// The kind of a JSON value.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
-    Null,
-    Bool,
-    Number,
-    String,
-    Array,
-    Object,
-}
-
-impl Kind {
-    /// Returns the kind of a valid text without leading whitespace.
-    #[inline]
-    fn of(text: &str) -> Kind {
-        match text.as_bytes().first() {
-            Some(b'{') => Kind::Object,
-            Some(b'[') => Kind::Array,
-            Some(b'"') => Kind::String,
-            Some(b't' | b'f') => Kind::Bool,
-            Some(b'n') => Kind::Null,
-            _ => Kind::Number,
-        }
-    }
-
-    /// Returns the name that `json_typeof` uses.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Kind::Null => "null",
-            Kind::Bool => "boolean",
-            Kind::Number => "number",
-            Kind::String => "string",
-            Kind::Array => "array",
-            Kind::Object => "object",
-        }
-    }
-
-    /// Returns true unless the value is an array or an object.
-    pub(crate) fn is_scalar(self) -> bool {
-        !matches!(self, Kind::Array | Kind::Object)
-    }
-}
 
 /// Reads a path element as an array index. As in PostgreSQL, whitespace may precede the number but not follow it.
 pub(crate) fn parse_index(step: &str) -> Option<i32> {
@@ -84,17 +35,6 @@ pub(crate) fn parse_index(step: &str) -> Option<i32> {
 pub(crate) fn resolve_index(index: i32, length: usize) -> Option<usize> {
     let distance = index.unsigned_abs() as usize;
     if index < 0 { length.checked_sub(distance) } else { (distance < length).then_some(distance) }
-}
-
-fn too_deep() -> Error {
-    Error::new(ErrorKind::StatementTooComplex, "stack depth limit exceeded")
-}
-
-fn check_depth(depth: usize) -> Result<()> {
-    if depth <= MAX_DEPTH {
-        return Ok(());
-    }
-    Err(too_deep().detail(format!("A JSON value may have at most {MAX_DEPTH} levels.")))
 }
 
 /// Returns the text in the binary format of `jsonb` or `jsonpath`.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: where several tokens could start at a position, the longest one wins.
 
-use crate::types::json::string::{decode_code_points, unescape};
+use atoll_model::text::json::{decode_code_points, unescape};
 use atoll_model::{Error, ErrorKind, Result};
 
 const PUNCTUATION: &str = "?%$.[]{}()|&!=<>@#,*:-+/";

@@ -5,9 +5,10 @@
 use super::lexer::{first_token, invalid_json, is_whitespace};
 use super::string::unquote;
 use super::{Kind, check_depth};
-use crate::stack::grow;
-use atoll_model::{Error, Result, check_value_size};
+use crate::output::excerpt;
+use crate::{Error, Result, check_value_size};
 use std::borrow::Cow;
+use std::ops::Range;
 
 /// Checks that `text` is valid input for the type `json`.
 ///
@@ -19,7 +20,7 @@ pub fn validate(text: &str) -> Result<()> {
 
 /// The Unicode escapes that a document may contain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Escapes {
+pub enum Escapes {
     /// Any four hexadecimal digits.
     Any,
     /// Only those that `text` can represent. Most functions require this, even of the strings that they skip.
@@ -37,7 +38,7 @@ struct Span {
 
 /// Valid JSON text with the positions of its values.
 #[derive(Debug)]
-pub(crate) struct Document<'a> {
+pub struct Document<'a> {
     text: &'a str,
     spans: Vec<Span>,
 }
@@ -47,21 +48,21 @@ impl<'a> Document<'a> {
     ///
     /// # Errors
     /// 22P02 if it is malformed, 22P05 for a disallowed `\u0000`, 54001 if it is nested too deeply.
-    pub(crate) fn parse(text: &'a str, escapes: Escapes) -> Result<Self> {
+    pub fn parse(text: &'a str, escapes: Escapes) -> Result<Self> {
         let mut spans = Vec::new();
         Parser::run(text, escapes, Some(&mut spans))?;
         Ok(Document { text, spans })
     }
 
     /// Returns the top-level value.
-    pub(crate) fn root(&self) -> Node<'_> {
+    pub fn root(&self) -> Node<'_> {
         Node { document: self, index: 0 }
     }
 }
 
 /// A value or a key in a [`Document`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Node<'a> {
+pub struct Node<'a> {
     document: &'a Document<'a>,
     index: u32,
 }
@@ -71,14 +72,18 @@ impl<'a> Node<'a> {
         self.document.spans[self.index as usize]
     }
 
-    /// Returns the value as it was written, without surrounding whitespace.
-    pub(crate) fn text(self) -> &'a str {
+    pub(super) fn range(self) -> Range<usize> {
         let span = self.span();
-        &self.document.text[span.start as usize..span.end as usize]
+        span.start as usize..span.end as usize
+    }
+
+    /// Returns the value as it was written, without surrounding whitespace.
+    pub fn text(self) -> &'a str {
+        &self.document.text[self.range()]
     }
 
     /// Returns the kind of the value.
-    pub(crate) fn kind(self) -> Kind {
+    pub fn kind(self) -> Kind {
         Kind::of(self.text())
     }
 
@@ -86,19 +91,19 @@ impl<'a> Node<'a> {
     ///
     /// # Errors
     /// 22P02 or 22P05 for an escape that `text` cannot represent.
-    pub(crate) fn unquoted(self) -> Result<Cow<'a, str>> {
+    pub fn unquoted(self) -> Result<Cow<'a, str>> {
         if self.kind() == Kind::String { unquote(self.text()) } else { Ok(Cow::Borrowed(self.text())) }
     }
 
     /// Returns the elements of an array, or the alternating keys and values of an object.
-    pub(crate) fn children(self) -> impl Iterator<Item = Node<'a>> {
+    pub fn children(self) -> impl Iterator<Item = Node<'a>> {
         let end = self.span().next;
         let node_at = move |index: u32| (index < end).then_some(Node { document: self.document, index });
         std::iter::successors(node_at(self.index + 1), move |child| node_at(child.span().next))
     }
 
     /// Returns the keys and values of an object.
-    pub(crate) fn members(self) -> impl Iterator<Item = (Node<'a>, Node<'a>)> {
+    pub fn members(self) -> impl Iterator<Item = (Node<'a>, Node<'a>)> {
         let mut children = self.children();
         std::iter::from_fn(move || Some((children.next()?, children.next()?)))
     }
@@ -122,7 +127,7 @@ impl<'a, 'b> Parser<'a, 'b> {
         check_value_size(text.len())?;
         let mut parser = Parser { text, escapes, token: "", start: 0, previous_end: 0, spans };
         parser.advance()?;
-        parser.value(0)?;
+        parser.document()?;
         if parser.token.is_empty() { Ok(()) } else { Err(parser.expected("end of input")) }
     }
 
@@ -153,60 +158,74 @@ impl<'a, 'b> Parser<'a, 'b> {
     fn expected(&self, expectation: &str) -> Error {
         match self.token {
             "" => invalid_json("The input string ended unexpectedly."),
-            token => invalid_json(format!("Expected {expectation}, but found \"{token}\".")),
+            token => invalid_json(format!("Expected {expectation}, but found \"{}\".", excerpt(token))),
         }
     }
 
-    /// Parses a value that is inside `depth` arrays and objects.
-    fn value(&mut self, depth: usize) -> Result<()> {
-        let start = self.start as u32;
-        let index = self.spans.as_mut().map_or(0, |spans| {
-            spans.push(Span { start, end: start, next: 0 });
-            spans.len() - 1
-        });
-        match self.token {
-            "[" => grow(|| self.array(depth + 1))?,
-            "{" => grow(|| self.object(depth + 1))?,
-            "" | "]" | "}" | "," | ":" => return Err(self.expected("JSON value")),
-            _ => self.advance()?,
-        }
-        if let Some(spans) = &mut self.spans {
-            let next = spans.len() as u32;
-            spans[index] = Span { start, end: self.previous_end as u32, next };
-        }
-        Ok(())
-    }
-
-    fn array(&mut self, depth: usize) -> Result<()> {
-        check_depth(depth)?;
-        self.advance()?;
-        if self.token != "]" {
-            self.value(depth)?;
-            while self.accept(",")? {
-                self.value(depth)?;
+    /// Parses the top-level value without recursion.
+    fn document(&mut self) -> Result<()> {
+        // The span of each unfinished array or object, and whether it is an object.
+        let mut open: Vec<(usize, bool)> = Vec::new();
+        loop {
+            match self.token {
+                "[" | "{" => {
+                    let is_object = self.token == "{";
+                    check_depth(open.len() + 1)?;
+                    open.push((self.begin_span()?, is_object));
+                    match (is_object, self.token) {
+                        (false, "]") | (true, "}") => {}
+                        (false, _) => continue,
+                        (true, _) => {
+                            self.key("string or \"}\"")?;
+                            continue;
+                        }
+                    }
+                }
+                "" | "]" | "}" | "," | ":" => return Err(self.expected("JSON value")),
+                _ => self.scalar()?,
+            }
+            while let Some(&(index, is_object)) = open.last()
+                && !self.accept(",")?
+            {
+                let (end, expectation) = if is_object { ("}", "\",\" or \"}\"") } else { ("]", "\",\" or \"]\"") };
+                self.require(end, expectation)?;
+                self.end_span(index);
+                open.pop();
+            }
+            match open.last() {
+                Some((_, true)) => self.key("string")?,
+                Some(_) => {}
+                None => return Ok(()),
             }
         }
-        self.require("]", "\",\" or \"]\"")
     }
 
-    fn object(&mut self, depth: usize) -> Result<()> {
-        check_depth(depth)?;
-        self.advance()?;
-        if self.token != "}" {
-            self.member(depth, "string or \"}\"")?;
-            while self.accept(",")? {
-                self.member(depth, "string")?;
-            }
-        }
-        self.require("}", "\",\" or \"}\"")
-    }
-
-    fn member(&mut self, depth: usize, expectation: &str) -> Result<()> {
+    fn key(&mut self, expectation: &str) -> Result<()> {
         if !self.token.starts_with('"') {
             return Err(self.expected(expectation));
         }
-        self.value(depth)?;
-        self.require(":", "\":\"")?;
-        self.value(depth)
+        self.scalar()?;
+        self.require(":", "\":\"")
+    }
+
+    fn scalar(&mut self) -> Result<()> {
+        self.begin_span().map(|index| self.end_span(index))
+    }
+
+    /// Consumes the first token of a value, and returns the index of its span.
+    fn begin_span(&mut self) -> Result<usize> {
+        let start = self.start as u32;
+        self.advance()?;
+        Ok(self.spans.as_mut().map_or(0, |spans| {
+            spans.push(Span { start, end: start, next: 0 });
+            spans.len() - 1
+        }))
+    }
+
+    fn end_span(&mut self, index: usize) {
+        if let Some(spans) = &mut self.spans {
+            let (start, next) = (spans[index].start, spans.len() as u32);
+            spans[index] = Span { start, end: self.previous_end as u32, next };
+        }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Invariant: a token is a non-empty slice of the text on character boundaries. Its first byte determines its kind.
 
-use atoll_model::{Error, ErrorKind, Result};
+use crate::output::excerpt;
+use crate::{Error, ErrorKind, Result};
 
 /// Returns the error for malformed JSON.
 pub(super) fn invalid_json(detail: impl Into<String>) -> Error {
@@ -10,7 +11,7 @@ pub(super) fn invalid_json(detail: impl Into<String>) -> Error {
 }
 
 fn invalid_token(token: &str) -> Error {
-    invalid_json(format!("Token \"{token}\" is invalid."))
+    invalid_json(format!("Token \"{}\" is invalid.", excerpt(token)))
 }
 
 /// Returns true for the characters that may separate tokens.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a decoded string never contains U+0000, because `text` cannot.
 
-use atoll_model::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result};
 use std::borrow::Cow;
 use std::fmt::Write;
 
@@ -25,7 +25,7 @@ fn needs_escape(byte: u8) -> bool {
 }
 
 /// Writes `text` as a JSON string.
-pub(crate) fn write_quoted(text: &str, out: &mut String) {
+pub fn write_quoted(text: &str, out: &mut String) {
     out.push('"');
     let mut rest = text;
     while let Some(position) = rest.bytes().position(needs_escape) {
@@ -42,7 +42,7 @@ pub(crate) fn write_quoted(text: &str, out: &mut String) {
 }
 
 /// Returns the number of bytes that [`write_quoted`] writes.
-pub(crate) fn quoted_size(text: &str) -> usize {
+pub fn quoted_size(text: &str) -> usize {
     let escaped = text.bytes().filter(|byte| needs_escape(*byte));
     text.len() + 2 + escaped.map(|byte| if short_escape(byte).is_some() { 1 } else { 5 }).sum::<usize>()
 }
@@ -79,7 +79,7 @@ fn take_code_unit(rest: &mut &str) -> Option<u32> {
 }
 
 /// Returns the character that a backslash followed by `letter` stands for.
-pub(super) fn unescape(letter: char) -> char {
+pub fn unescape(letter: char) -> char {
     match letter {
         'b' => '\x08',
         'f' => '\x0c',
@@ -94,11 +94,7 @@ pub(super) fn unescape(letter: char) -> char {
 ///
 /// # Errors
 /// 22P02 for an unpaired surrogate, 22P05 for zero, 42601 above U+10FFFF.
-pub(super) fn decode_code_points(
-    codes: impl IntoIterator<Item = u32>,
-    type_name: &str,
-    out: &mut String,
-) -> Result<()> {
+pub fn decode_code_points(codes: impl IntoIterator<Item = u32>, type_name: &str, out: &mut String) -> Result<()> {
     let invalid = |detail: &str| {
         Error::new(ErrorKind::InvalidText, format!("invalid input syntax for type {type_name}")).detail(detail)
     };
