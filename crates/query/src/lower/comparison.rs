@@ -6,7 +6,6 @@
 use super::codec::{DisplayScale, Form};
 use super::decimal;
 use super::expr::Scope;
-use super::function::Output;
 use super::value::Value;
 use crate::datums;
 use crate::read::numeric;
@@ -70,7 +69,7 @@ pub(super) fn operands(scope: Scope<'_>, call: &FunctionCall) -> Option<(Expr, E
     }
     // Keys cost more than one comparison of the values, but a join can hash them.
     (may_join && left.codec.ty == right.codec.ty)
-        .then(|| [left, right].map(|value| value.convert(Output::Key, scope.functions)).into())
+        .then(|| [left, right].map(|value| value.binary_key(scope.functions)).into())
 }
 
 /// Returns the expression that the result of [`literal`] is compared with.

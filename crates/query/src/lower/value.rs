@@ -81,9 +81,18 @@ impl Value {
             // The sum turns -0 into 0.
             Form::Stored(SqlType::Float4) => self.expr.clone() + lit(0_f32),
             Form::Stored(SqlType::Float8) => self.expr.clone() + lit(0_f64),
-            form if *form == Form::EXACT_NUMERIC => numeric::key(self.expr.clone()),
+            form if *form == Form::EXACT_NUMERIC => self.binary_key(functions),
             form if form.is_ordered() => self.expr.clone(),
-            _ => self.convert(Output::Key, functions),
+            _ => self.binary_key(functions),
+        }
+    }
+
+    /// Returns a comparison key that is the same for all forms of the type.
+    pub fn binary_key(&self, functions: &Functions) -> Expr {
+        if self.codec.ty == TypeId::NUMERIC {
+            numeric::key(self.exact_numeric(functions))
+        } else {
+            self.convert(Output::Key, functions)
         }
     }
 
