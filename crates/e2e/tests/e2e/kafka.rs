@@ -20,7 +20,7 @@ type Kafka = MockCluster<'static, DefaultProducerContext>;
 type Producer = ThreadedProducer<DefaultProducerContext>;
 
 /// Starts a broker with the topic `events`, and a server that has this broker as the site `bus`.
-fn start(partitions: i32) -> (Kafka, Atoll, Client) {
+pub(crate) fn start(partitions: i32) -> (Kafka, Atoll, Client) {
     let kafka = MockCluster::new(1).expect("mock cluster should start");
     kafka.create_topic("events", partitions, 1).expect("should create the topic");
     let atoll = Atoll::start();
@@ -35,7 +35,7 @@ fn create_topic_and_consumer(client: &mut Client) {
     run(client, "CREATE CONSUMER c ON events AS INSERT INTO done SELECT n FROM events");
 }
 
-fn producer(kafka: &Kafka, (name, value): (&str, &str)) -> Producer {
+pub(crate) fn producer(kafka: &Kafka, (name, value): (&str, &str)) -> Producer {
     ClientConfig::new()
         .set("bootstrap.servers", kafka.bootstrap_servers())
         .set(name, value)
@@ -43,7 +43,7 @@ fn producer(kafka: &Kafka, (name, value): (&str, &str)) -> Producer {
         .expect("should create the producer")
 }
 
-fn send(producer: &Producer, values: impl IntoIterator<Item = impl AsRef<[u8]>>) {
+pub(crate) fn send(producer: &Producer, values: impl IntoIterator<Item = impl AsRef<[u8]>>) {
     for value in values {
         let value = value.as_ref();
         let record = BaseRecord::to("events").key(&value[..value.len().min(16)]).payload(value);

@@ -100,6 +100,7 @@ mod splits;
 mod stale_state;
 mod statement_history;
 mod subscriptions;
+mod text_formats;
 mod tpch;
 mod triggers;
 mod tutorial;

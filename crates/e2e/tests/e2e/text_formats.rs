@@ -4,7 +4,7 @@ use crate::kafka;
 use atoll_e2e::http::request;
 use atoll_e2e::server::{Server, atoll_command};
 use atoll_e2e::sql_helpers::{connect, rows, run};
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 /// A type, an input, and the output with the default settings.
 const VALUES: [(&str, &str, &str); 16] = [
@@ -63,7 +63,6 @@ fn every_path_reads_the_same_values() -> Result<(), Box<dyn std::error::Error>> 
     let response = request(atoll.http_address(), &head, body.to_string().as_bytes())?;
     assert!(response.status < 300, "{}", response.text());
 
-    // A record embeds a document, which the placeholder keeps from being normalized here.
     let field = |ty: &str, input: &str| if ty == "jsonb" { input.to_owned() } else { json!(input).to_string() };
     let record: Vec<_> =
         fields.iter().zip(1..).map(|((ty, input), n)| format!("\"c{n}\":{}", field(ty, input))).collect();
