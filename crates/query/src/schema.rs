@@ -281,14 +281,20 @@ impl<'a> CatalogSchema<'a> {
             return catalog.view(name).map(|view| self.view(view).map_err(Error::without_position)).transpose();
         };
         let (schema, name) = names::qualified(catalog, name);
-        let mut translated = stored_table(catalog, table, schema, name)?;
+        let table = self.with_computed(table, stored_table(catalog, table, schema, name)?);
+        Ok(Some(Translation { table, view_depth: 0 }))
+    }
+
+    /// Adds the generated columns and computed indexes to the translation of a table.
+    fn with_computed(&self, table: &Table, mut translated: algebra::Table) -> Arc<algebra::Table> {
+        let catalog = self.catalog();
         if self.definitions.binds_computed && table.has_computed_columns() {
             let plain = Definitions { binds_computed: false, ..Definitions::new(catalog.clone()) };
             let schema = CatalogSchema::stored(&plain, catalog.database_of(table.name.schema()));
             let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: "" };
             translated.computed = ComputedBinder { context, catalog, table, row: Arc::new(translated.clone()) }.bind();
         }
-        Ok(Some(Translation { table: Arc::new(translated), view_depth: 0 }))
+        Arc::new(translated)
     }
 
     fn view(&self, view: &View) -> Result<Translation> {

@@ -83,6 +83,7 @@ mod rewrites;
 mod routines;
 mod row_executor;
 mod row_locks;
+mod row_versions;
 mod s3;
 mod salvage;
 mod schedules;

@@ -48,6 +48,7 @@ impl Catalog {
         newest(&[
             (11, table.columns.iter().any(|column| column.not_null_name.is_some())),
             (11, allocation.is_some_and(|allocation| allocation.may_spread)),
+            (11, table.row_version_position().is_some()),
             (CLUSTER_SETTINGS_FORMAT, allocation.is_some_and(|allocation| allocation.on_default_groups)),
             (CLUSTER_SETTINGS_FORMAT, table.is_moving_by_repartition()),
             (9, table.target_layout().is_some() || table.indexes.iter().any(Index::needs_format_9)),

@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 /// Name of the hidden key column of a table without a primary key.
 pub const ROW_ID_COLUMN: &str = "atoll_row_id";
 
+/// The start of the name of the hidden column that stores `xmin`.
+pub(super) const ROW_VERSION_COLUMN: &str = "atoll_row_version";
+
 /// A table.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Table {
@@ -83,7 +86,7 @@ pub struct Column {
     pub expression: Option<String>,
     /// Identity or serial.
     pub generated: Option<Generated>,
-    /// True if statements cannot name the column, which is [`ROW_ID_COLUMN`] or [belongs to an index](Index::hidden).
+    /// True for an internal column: [`ROW_ID_COLUMN`], the row version, or [that of an index](Index::hidden).
     pub hidden: bool,
 }
 
@@ -399,6 +402,11 @@ impl Table {
     /// Extracts the key of a row.
     pub fn key_of(&self, row: &[Value]) -> Vec<Value> {
         self.key_positions().into_iter().map(|p| row[p].clone()).collect()
+    }
+
+    /// Returns the position of the hidden column that stores `xmin`. A table gets it when a statement first reads that.
+    pub fn row_version_position(&self) -> Option<usize> {
+        self.columns.iter().position(|column| column.hidden && column.name.starts_with(ROW_VERSION_COLUMN))
     }
 
     /// Returns true if the table has no primary key and is keyed by the hidden column.

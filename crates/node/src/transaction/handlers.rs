@@ -151,6 +151,7 @@ impl Txn {
             parent_cache: &self.parent_cache,
             outgoing: &self.outgoing,
             has_events: &self.has_events,
+            row_version: &self.row_version,
             rules: None,
             capture: self.capture(),
             catalog: self.catalog_view(),

@@ -69,6 +69,7 @@ use tokio::time::Instant;
 use trigger_events::{TriggerEvents, TriggerSavepoint};
 use usage::UsageLog;
 use write::event_buffer::BrokerEventBuffer;
+use write::row_version::RowVersion;
 
 /// One transaction. Dropping it rolls it back.
 pub(crate) struct Txn {
@@ -84,6 +85,7 @@ pub(crate) struct Txn {
     snapshot_state: SnapshotState,
     replica_choices: ReplicaChoices,
     usage_log: UsageLog,
+    row_version: RowVersion,
     parent_cache: Mutex<LockedParents>,
     deferred_state: Mutex<DeferredState>,
     trigger_events: Mutex<TriggerEvents>,
@@ -137,6 +139,7 @@ impl Txn {
                 snapshot_state: SnapshotState::default(),
                 replica_choices: Mutex::default(),
                 usage_log: UsageLog::default(),
+                row_version: RowVersion::default(),
                 parent_cache: Mutex::default(),
                 deferred_state: Mutex::default(),
                 trigger_events: Mutex::default(),

@@ -40,6 +40,10 @@ impl Transaction for Txn {
         self.branch_set.guest().map_or(self.id, |guest| guest.scope.transaction)
     }
 
+    fn row_version(&self) -> u32 {
+        self.row_version.get()
+    }
+
     fn options(&self) -> BranchOptions {
         BranchOptions { lock_timeout: self.lock_set.timeout.get(), ..self.options }
     }
@@ -66,6 +70,10 @@ impl Transaction for Txn {
 
     async fn fix_snapshot(&self) -> Result<()> {
         timestamp::fix(self).await
+    }
+
+    fn has_fixed_snapshot(&self) -> bool {
+        self.options.isolation != atoll_ports::site::Isolation::ReadCommitted && timestamp::has_snapshot(self)
     }
 
     async fn set_snapshot(&self, at: SnapshotAt) -> Result<()> {
@@ -287,6 +295,10 @@ impl Transaction for Txn {
 
     async fn load(&self, fragment: &FragmentRef, rows: Vec<Row>) -> Result<()> {
         self.node.deadlocks().with_deadlock_detection(self.id, self.writer().load_rows(fragment, rows)).await
+    }
+
+    async fn write_index_values(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
+        self.node.deadlocks().with_deadlock_detection(self.id, self.writer().write_images(table, changes)).await
     }
 
     async fn write_with(

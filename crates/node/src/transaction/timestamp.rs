@@ -104,7 +104,7 @@ impl Branches<'_> {
     }
 }
 
-fn has_snapshot(txn: &Txn) -> bool {
+pub(super) fn has_snapshot(txn: &Txn) -> bool {
     txn.snapshot_state.current().is_some() || !txn.branch_set.is_empty()
 }
 

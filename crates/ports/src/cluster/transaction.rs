@@ -50,6 +50,9 @@ pub trait Transaction: Send + Sync {
     /// Returns the transaction's ID, for views and logs.
     fn id(&self) -> u64;
 
+    /// Returns the `xmin` of the rows that the transaction writes.
+    fn row_version(&self) -> u32;
+
     /// Returns the options with which the transaction began, and its current lock timeout.
     fn options(&self) -> BranchOptions;
 
@@ -70,6 +73,9 @@ pub trait Transaction: Send + Sync {
     /// # Errors
     /// `SiteUnavailable`.
     async fn fix_snapshot(&self) -> Result<()>;
+
+    /// Returns true if later statements keep the current snapshot and catalog.
+    fn has_fixed_snapshot(&self) -> bool;
 
     /// Like [`Transaction::fix_snapshot`], for an earlier snapshot. An exported one comes with its catalog. A time uses
     /// the latest catalog, and reads of fragments that are newer than that time fail.
@@ -323,6 +329,12 @@ pub trait Transaction: Send + Sync {
     /// # Errors
     /// `UniqueViolation`, `ForeignKeyViolation`, `CheckViolation` (no fragment), `ReadOnlyTransaction`, `OutOfMemory`.
     async fn write(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()>;
+
+    /// Like [`Transaction::write`], for updates of only the hidden columns of an index. The rows keep their `xmin`.
+    ///
+    /// # Errors
+    /// As `write`.
+    async fn write_index_values(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()>;
 
     /// Inserts rows into all replicas of a fragment of a staging table, for RESTORE. Checks only the keys within that
     /// fragment, and records nothing in the change log.

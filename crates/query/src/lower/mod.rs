@@ -112,6 +112,9 @@ pub(crate) fn filtered_scans(
 }
 
 fn filtered_scan(cx: &mut Context<'_>, preview: &ScanPreview<'_>) -> Option<FilteredScan> {
+    if preview.scan.table.has_row_version() {
+        return None;
+    }
     cx.begin_part();
     let node = source::scan(cx, preview.scan)?;
     let mut conditions = Vec::new();

@@ -360,6 +360,9 @@ impl Backend for TransactionBackend<'_> {
 
     fn normalize(&self, table: &algebra::Table, values: &mut [Datum]) -> Result<()> {
         let stored = self.plan.table(table)?;
+        if let Some(version) = values.last_mut().filter(|_| table.has_row_version()) {
+            *version = Datum::Oid(self.cx.txn.row_version());
+        }
         if stored.table.leaderless().is_some() {
             let mut row = stored.to_row(values)?;
             changes::normalize(&stored.table, &mut row);

@@ -160,7 +160,7 @@ impl<'a> IndexBuild<'a> {
 
     async fn write(&self, old: Vec<Row>, new: Vec<Row>) -> Result<()> {
         let changes = old.into_iter().zip(new.clone()).map(|(old, new)| RowChange::Update { old, new }).collect();
-        let Err(error) = self.cx.txn.write(self.table, changes).await else { return Ok(()) };
+        let Err(error) = self.cx.txn.write_index_values(self.table, changes).await else { return Ok(()) };
         let error = Computer::new(&self.plan, &self.cx, self.table)?.with_declared_key(error, &new).await;
         Err(creation_error(error, self.table, self.index))
     }

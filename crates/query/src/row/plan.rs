@@ -249,7 +249,16 @@ impl RowPlan {
     pub(super) fn allows_batches(&self) -> bool {
         // The batch executor gives a row another ID, from which `ctid` cannot be derived.
         let reads_address = !self.row_ids.is_empty() || self.any_expr(|expr| algebra::addressed_row(expr).is_some());
-        !reads_address && self.summary.allows_batches() && self.algebra.can_reorder_conditions()
+        !reads_address
+            && self.sources.versioned.is_empty()
+            && self.summary.allows_batches()
+            && self.algebra.can_reorder_conditions()
+    }
+
+    /// Returns a table whose `xmin` the statement reads, but which does not store it in a transaction's catalog.
+    pub fn table_without_versions(&self, txn: &dyn Transaction) -> Option<Arc<Table>> {
+        let mut tables = self.sources.versioned.iter().filter_map(|id| txn.catalog().tables.get(id).cloned());
+        tables.find(|table| table.row_version_position().is_none())
     }
 
     /// Returns true if the statement changes a table or a view.
@@ -408,6 +417,7 @@ fn result_column(column: &algebra::OutputColumn, definitions: &Definitions) -> R
     let result = datums::result_column(column);
     // Like the binder, `pg_attribute` numbers the visible columns without gaps.
     let origin = column.origin.as_ref().and_then(|(table, index)| {
+        table.without_version(&table.columns).get(*index)?;
         Some(ColumnOrigin { relation: definitions.class_oid(table)?, number: i16::try_from(*index + 1).ok()? })
     });
     ResultColumn { is_oid: result.is_oid || catalogs::is_object_id(column), origin, ..result }

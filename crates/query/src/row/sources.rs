@@ -5,7 +5,7 @@
 use super::stored_table::StoredTable;
 use crate::node_address::address;
 use crate::schema::{Definitions, Source};
-use atoll_model::{Error, ErrorKind, Result, SiteId, Table};
+use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId, Table};
 use atoll_sql::algebra::{self, Modify};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,6 +19,8 @@ pub(super) struct Sources {
     pub(super) sites: BTreeSet<SiteId>,
     /// The number of scans.
     pub(super) scans: usize,
+    /// The tables whose `xmin` the statement reads.
+    pub(super) versioned: BTreeSet<RelationId>,
 }
 
 impl Sources {
@@ -88,8 +90,14 @@ impl Sources {
 
     fn add(&mut self, table: &algebra::Table, definitions: &Definitions) -> Result<Source> {
         let source = definitions.source(table)?;
+        self.versioned.extend(table.has_row_version().then_some(RelationId(table.oid)));
         self.tables.entry(address(table)).or_insert_with(|| {
             let stored = match &source {
+                Source::Table(own) | Source::Fragment(own, _)
+                    if table.has_row_version() && own.row_version_position().is_none() =>
+                {
+                    None
+                }
                 Source::Table(own) | Source::Broker(own) => Some(StoredTable::new(table, own, None)),
                 Source::Fragment(own, position) => Some(StoredTable::new(table, own, Some(*position))),
                 Source::System(_) | Source::Input => None,
@@ -118,5 +126,9 @@ impl Sources {
 }
 
 fn missing(table: &algebra::Table) -> Error {
+    if table.has_row_version() {
+        return Error::unsupported(format!("this statement cannot be the first to read xmin of \"{}\"", table.name))
+            .hint("Select xmin from the table once in an ordinary query.");
+    }
     Error::internal(format!("\"{}\" is not a table of the statement", table.name))
 }

@@ -59,21 +59,17 @@ impl StoredTable {
     }
 
     fn with_types(types: Vec<Type>, table: &Arc<Table>, fragment: Option<usize>) -> Self {
+        let mut visible = datums::visible_positions(table);
+        if types.len() > visible.len() {
+            visible.extend(table.row_version_position());
+        }
         let key = table.key_positions();
         let placement = match table.fragmentation {
             Fragmentation::Derived { direct: false, .. } => None,
             _ => table.placement_positions().iter().map(|at| key.iter().position(|own| own == at)).collect(),
         };
         let fragments = fragment.map_or(0..table.fragments.len(), |position| position..position + 1);
-        StoredTable {
-            table: table.clone(),
-            visible: datums::visible_positions(table),
-            types,
-            key,
-            placement,
-            fragments,
-            equality_path: OnceLock::new(),
-        }
+        StoredTable { table: table.clone(), visible, types, key, placement, fragments, equality_path: OnceLock::new() }
     }
 
     pub(super) fn column(&self, index: usize) -> &Column {

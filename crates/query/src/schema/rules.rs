@@ -41,6 +41,14 @@ impl Rules for CatalogSchema<'_> {
         matches!(self.definitions.source(table), Ok(Source::Table(_) | Source::Fragment(..)))
     }
 
+    fn with_row_version(&self, table: &Table) -> Result<Arc<Table>> {
+        let stored = self.catalog().tables.get(&RelationId(table.oid));
+        let stored = stored.ok_or_else(|| Error::internal("the table is not stored"))?;
+        let mut translated = Table { computed: Default::default(), ..table.clone() };
+        translated.columns.push(super::tables::row_version(self.catalog(), stored)?);
+        Ok(self.with_computed(stored, translated))
+    }
+
     fn view_options(&self, view: &Table) -> Option<&ViewOptions> {
         self.catalog().view_options.get(&RelationId(view.oid))
     }

@@ -1,12 +1,13 @@
 //! Translates the definitions of tables for the binder.
 //!
-//! Invariant: the binder sees no hidden column.
+//! Invariant: the binder sees no hidden column, except for `xmin` in a statement that reads it.
 
 use super::INPUT_OID;
 use crate::names::{self, PUBLIC};
 use crate::{collations, datums, user_types};
-use atoll_model::{Catalog, ColumnId, ExactType, Generated, Result, SqlType, Table};
+use atoll_model::{Catalog, ColumnId, Error, ExactType, Generated, Result, SqlType, Table};
 use atoll_sql::algebra::{self, ColumnDefault, UniqueKey};
+use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::tree::{Expr, Name};
 use atoll_sql::syntax::{build, parse_expression};
 use atoll_sql::types::Type;
@@ -102,6 +103,26 @@ pub(super) fn stored_table(catalog: &Catalog, table: &Table, schema: &str, name:
     }
     translated.checks.sort_by(|(a, _), (b, _)| a.cmp(b));
     Ok(translated)
+}
+
+/// Defines the system column `xmin` of a table, which need not store it yet.
+pub(super) fn row_version(catalog: &Catalog, table: &Table) -> Result<algebra::Column> {
+    let reason = if table.leaderless().is_some() {
+        "It is a leaderless table, whose replicas accept concurrent updates of a row."
+    } else if table.fragments.iter().any(|fragment| !fragment.adopted.is_empty()) {
+        "It is an adopted table, which Atoll does not alter and which other clients can write to."
+    } else if table.name.system_name().is_some()
+        || catalog.topics.contains_key(&table.id)
+        || catalog.materialized.contains_key(&table.id)
+    {
+        "It is not an ordinary table."
+    } else {
+        let column = plain_column("xmin".into(), TypeId::XID.into());
+        return Ok(algebra::Column { default: Some(ColumnDefault::RowVersion), ..column });
+    };
+    Err(Error::unsupported(format!("system column \"xmin\" is not supported in \"{}\"", table.name))
+        .detail(reason)
+        .hint("Keep a version number in an ordinary column."))
 }
 
 /// Parses a default or a CHECK condition. Invalid text becomes a call of a function with that text as its name. The

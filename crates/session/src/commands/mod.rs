@@ -17,6 +17,7 @@ mod locks;
 pub(crate) mod materialized;
 mod namespaces;
 mod ownership;
+pub(crate) mod row_versions;
 mod steps;
 pub(crate) mod subscription;
 pub(crate) mod temporary;

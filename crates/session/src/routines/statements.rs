@@ -106,6 +106,10 @@ pub(super) async fn run(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Op
             let command = format!("{:?}", plan.algebra.command).to_uppercase();
             return Err(non_volatile(if plan.writes() { &command } else { "SELECT FOR UPDATE" }));
         }
+        if let Some(table) = plan.table_without_versions(&*frame.cx.txn) {
+            Box::pin(crate::commands::row_versions::add_in_routine(&frame.cx, &table, frame.is_volatile)).await?;
+            continue;
+        }
         let can_restart = || frame.is_volatile && frame.cx.txn.options().isolation == Isolation::ReadCommitted;
         match frame.run_plan(plan, &parameters, max_rows).await {
             Ok(NestedResult { count, mut rows }) => {

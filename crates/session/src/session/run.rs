@@ -13,7 +13,7 @@ use super::bound::{Bound, Portal};
 use super::cursor::Cursors;
 use super::prepare::Preparer;
 use super::{caching, call, control, execute, shipping, utility};
-use crate::commands::{concurrent, large_load};
+use crate::commands::{concurrent, large_load, row_versions};
 use crate::privileges::{self, SuperuserCache};
 use crate::shared::CacheLookup;
 use crate::statement::StatementContext;
@@ -140,7 +140,7 @@ impl Runner<'_> {
         }
     }
 
-    /// Returns `None` if the statement could not be shipped after all, and must begin again.
+    /// Returns `None` if the statement must begin again, because it could not be shipped or its table has gained `xmin`.
     async fn attempt(
         &mut self,
         txn: &Arc<dyn Transaction>,
@@ -149,6 +149,9 @@ impl Runner<'_> {
         may_ship: bool,
     ) -> Result<Option<Execution>> {
         txn.begin_statement().await?;
+        if let Some(plan) = portal.bound.plan.as_ref().filter(|plan| plan.table_without_versions(&**txn).is_some()) {
+            return Box::pin(self.add_row_versions(txn, plan, is_first)).await.map(|()| None);
+        }
         // Other statements take the snapshot when they first need it, which is after their locks.
         if portal.bound.dml_plan().is_some() && txn.options().isolation != Isolation::ReadCommitted {
             txn.fix_snapshot().await?;
@@ -160,6 +163,10 @@ impl Runner<'_> {
             rebound = Preparer { block: self.block, cursors: self.cursors, catalog: catalog.clone() }.rebind(portal)?;
             self.rebound = Some(rebound.clone());
             portal.bound = &rebound;
+            if let Some(plan) = portal.bound.plan.as_ref().filter(|plan| plan.table_without_versions(&**txn).is_some())
+            {
+                return Box::pin(self.add_row_versions(txn, plan, is_first)).await.map(|()| None);
+            }
         }
         self.authorize(portal.bound, catalog)?;
         if may_ship
@@ -169,6 +176,19 @@ impl Runner<'_> {
             return Box::pin(shipping::run(self.block, &**txn, portal, &forecast)).await;
         }
         self.run_locally(txn, portal, is_first).await.map(Some)
+    }
+
+    /// Makes the next table whose `xmin` a plan reads store that column.
+    async fn add_row_versions(&mut self, txn: &Arc<dyn Transaction>, plan: &RowPlan, is_first: bool) -> Result<()> {
+        let Some(table) = plan.table_without_versions(&**txn) else { return Ok(()) };
+        let cx = self.context(txn);
+        cx.authorize(plan)?;
+        if !is_first {
+            return row_versions::add_in_block(&cx, &table).await;
+        }
+        row_versions::add_separately(&cx, table.id, txn.options().lock_timeout).await?;
+        self.block.current.rollback();
+        Ok(())
     }
 
     async fn run_locally(

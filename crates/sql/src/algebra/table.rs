@@ -29,14 +29,27 @@ pub struct Table {
 }
 
 impl Table {
+    /// Returns true if the last column is `xmin`, as it is only in a statement that reads it.
+    pub fn has_row_version(&self) -> bool {
+        matches!(self.columns.last(), Some(Column { default: Some(ColumnDefault::RowVersion), .. }))
+    }
+
+    /// Returns a row of the table, or its columns, without `xmin`.
+    pub fn without_version<'a, T>(&self, row: &'a [T]) -> &'a [T] {
+        &row[..row.len() - usize::from(self.has_row_version())]
+    }
+
     /// Returns the index of the column with the given name.
     pub fn column_index(&self, name: &str) -> Option<usize> {
-        self.columns.iter().position(|column| column.name == name)
+        self.without_version(&self.columns).iter().position(|column| column.name == name)
     }
 
     /// Returns the type of the table's rows.
     pub fn row_type(&self) -> Type {
-        let fields = self.columns.iter().map(|column| Field { name: column.name.clone(), ty: column.ty.clone() });
+        let fields = self
+            .without_version(&self.columns)
+            .iter()
+            .map(|column| Field { name: column.name.clone(), ty: column.ty.clone() });
         let row = Arc::new(RowType::new(fields.collect()));
         let (schema, name) = (self.schema.clone(), self.name.clone());
         match self.oid {
@@ -66,6 +79,7 @@ impl Table {
 
     pub(crate) fn with_failing_row(&self, error: Error, row: &[Datum], settings: &Settings) -> Error {
         let text = |value: &Datum| if value.is_null() { "null".into() } else { value.to_text(settings) };
+        let row = self.without_version(row);
         let detail = format!("Failing row contains ({}).", row.iter().map(text).collect::<Vec<_>>().join(", "));
         error.detail(detail).schema(self.schema.as_str()).table(self.name.as_str())
     }
@@ -100,6 +114,8 @@ pub enum ColumnDefault {
     },
     /// A stored generated column, which is computed from the other columns.
     Generated(tree::Expr),
+    /// The system column `xmin`, which the backend sets in each new row.
+    RowVersion,
 }
 
 /// A set of columns whose values are unique.

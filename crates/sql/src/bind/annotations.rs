@@ -101,10 +101,10 @@ impl Annotations {
         })
     }
 
-    fn record(context: Context<'_>, bind: impl FnOnce(&mut Binder<'_>) -> Result<()>) -> Result<Annotations> {
+    fn record(context: Context<'_>, bind: impl Fn(&mut Binder<'_>) -> Result<()>) -> Result<Annotations> {
         let mut b = Binder::new(context.schema, context.settings, &[]);
         b.annotations = Some(Box::default());
-        bind(&mut b).map_err(atoll_model::Error::without_position)?;
+        b.with_row_versions(&[], bind).map_err(atoll_model::Error::without_position)?;
         Ok(*b.annotations.unwrap_or_default())
     }
 }
@@ -242,6 +242,10 @@ fn describe(b: &Binder<'_>, position: Position, column: ColumnId) -> ColumnRefer
     let is_found = |found: Result<Option<ColumnId>>| found.is_ok_and(|found| found == Some(column));
     let mut unqualified = None;
     for item in b.scopes.outwards().flat_map(|(_, scope)| scope.visible_items()) {
+        if item.row_version == Some(column) {
+            let (name, is_unaliased) = (Some("xmin".into()), item.table.is_some());
+            return ColumnReference { item: item.name.clone(), is_unaliased, name, origin, field };
+        }
         let Some((name, _)) = item.columns.iter().find(|(_, id)| *id == column) else { continue };
         if let Some(qualifier) = item.name.as_ref().filter(|name| !name.is_empty())
             && let Ok(Some(named)) = b.scopes.item(None, qualifier, position)

@@ -47,6 +47,8 @@ pub(super) struct Binder<'a> {
     /// The collations that COLLATE clauses name.
     pub collations: Vec<crate::types::Collation>,
     pub system_times: super::system_time::SystemTimes,
+    /// The tables whose `xmin` the statement reads, each with that column.
+    pub versioned: Vec<Arc<Table>>,
     common_tables: u32,
     nodes: usize,
     depth: usize,
@@ -70,10 +72,39 @@ impl<'a> Binder<'a> {
             policies: Vec::new(),
             collations: Vec::new(),
             system_times: Default::default(),
+            versioned: Vec::new(),
             common_tables: 0,
             nodes: 0,
             depth: 0,
         }
+    }
+
+    /// Runs `bind` for a whole statement. Starts again whenever it turns out to need the `xmin` of another table.
+    pub fn with_row_versions<T>(
+        &mut self,
+        parameters: &[Option<Type>],
+        bind: impl Fn(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        loop {
+            let known = self.versioned.len();
+            let result = bind(self);
+            if self.versioned.len() == known {
+                return result;
+            }
+            let versioned = std::mem::take(&mut self.versioned);
+            let annotations = self.annotations.is_some().then(Box::default);
+            *self = Binder {
+                versioned,
+                annotations,
+                nodes: self.nodes,
+                ..Binder::new(self.schema, self.settings, parameters)
+            };
+        }
+    }
+
+    /// Returns a table with `xmin` if the statement reads that, and otherwise the table itself.
+    pub fn with_system_columns(&self, table: Arc<Table>) -> Arc<Table> {
+        self.versioned.iter().find(|own| own.oid == table.oid && own.name == table.name).cloned().unwrap_or(table)
     }
 
     /// Runs `bind` for a node that adds `depth` levels to the plan.

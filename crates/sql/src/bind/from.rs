@@ -129,6 +129,7 @@ fn named(
                     && schema.is_none_or(|schema| input.schema == schema)
             });
             let table = input.cloned().map_or_else(|| type_name::table(b.schema, name), Ok)?;
+            let table = b.with_system_columns(table);
             super::annotations::table(b, name.position, &table);
             let access = b.new_access(&table);
             b.accesses[access].select = Some(Default::default());
@@ -194,10 +195,12 @@ pub(super) fn table_item(b: &mut Binder<'_>, table: &Arc<Table>, access: Option<
         let info = b.columns.info_mut(*column);
         (info.origin, info.access) = (Some((Arc::clone(table), index)), access);
     }
-    let named = table.columns.iter().map(|column| column.name.clone()).zip(columns.iter().copied());
+    let named =
+        table.without_version(&table.columns).iter().map(|column| column.name.clone()).zip(columns.iter().copied());
     Item {
         table: Some(Arc::clone(table)),
         row_source: Some(Arc::clone(table)),
+        row_version: columns.last().copied().filter(|_| table.has_row_version()),
         ..Item::new(Some(table.name.clone()), named.collect())
     }
 }

@@ -142,7 +142,8 @@ impl<'a> ColumnList<'a> {
             columns.push((Cow::Borrowed(target), index));
         }
         if written.is_empty() {
-            columns.extend(table.named().0.columns.iter().zip(0..).map_while(|(column, index)| {
+            let (named, _) = table.named();
+            columns.extend(named.without_version(&named.columns).iter().zip(0..).map_while(|(column, index)| {
                 let name = Identifier { name: column.name.clone(), position: Position::default() };
                 Some((Cow::Owned(TargetColumn { name, path: Vec::new() }), table.assigned_column(index).ok()?))
             }));

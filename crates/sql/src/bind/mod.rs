@@ -199,7 +199,7 @@ impl Context<'_> {
             tree::Dml::Merge(_) => Command::Merge,
         };
         self.plan(command, parameters, |b| {
-            dml::statement(b, statement).map_err(|error| match command {
+            b.with_row_versions(parameters, |b| dml::statement(b, statement)).map_err(|error| match command {
                 Command::Insert => suggestion::with_string_quotes(error, self.text),
                 _ => error,
             })

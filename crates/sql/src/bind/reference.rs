@@ -30,16 +30,19 @@ fn table_column(b: &mut Binder<'_>, names: &[Name], position: Position) -> Resul
         if let Some(address) = super::row_address::bind(b, None, name, position)? {
             return Ok(address);
         }
-        return match b.scopes.item(None, name, position)?.cloned() {
-            Some(item) => row_of_item(b, &item, position),
-            None => lenient::output_column(b, name)?.ok_or_else(|| {
-                if name == "system_user" {
-                    return error_at(position, ErrorKind::NotSupported, "SYSTEM_USER is not supported");
-                }
-                let items = b.scopes.outwards().flat_map(|(_, scope)| scope.visible_items());
-                with_similar_column(missing(format!("\"{name}\"")), name, items)
-            }),
-        };
+        if let Some(item) = b.scopes.item(None, name, position)?.cloned() {
+            return row_of_item(b, &item, position);
+        }
+        if let Some(output) = lenient::output_column(b, name)? {
+            return Ok(output);
+        }
+        return super::system_column::row_version(b, None, name, position)?.ok_or_else(|| {
+            if name == "system_user" {
+                return error_at(position, ErrorKind::NotSupported, "SYSTEM_USER is not supported");
+            }
+            let items = b.scopes.outwards().flat_map(|(_, scope)| scope.visible_items());
+            with_similar_column(missing(format!("\"{name}\"")), name, items)
+        });
     };
     let column = match item(b, qualifiers, position) {
         Ok(item) => item.column(name, position)?,
@@ -54,6 +57,10 @@ fn table_column(b: &mut Binder<'_>, names: &[Name], position: Position) -> Resul
     }
     if let Some(address) = super::row_address::bind(b, Some(table), name, position)? {
         return Ok(address);
+    }
+    let named = item(b, qualifiers, position)?.clone();
+    if let Some(version) = super::system_column::row_version(b, Some(named), name, position)? {
+        return Ok(version);
     }
     let row = whole_row(b, qualifiers, position)?;
     indirection::as_function(b, row, name)?.ok_or_else(|| {

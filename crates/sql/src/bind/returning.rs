@@ -95,7 +95,8 @@ fn version(
     computed.extend(view_columns);
     let (named, access) = table.named();
     let columns = from::new_row(b, named);
-    for (column, (_, source)) in columns.iter().zip(&stored.columns) {
+    let sources = stored.columns.iter().map(|(_, column)| column).chain(&stored.row_version);
+    for (column, source) in columns.iter().zip(sources) {
         let value = b.columns.reference(*source, Position::default());
         computed.push((*column, reference::unless_null(Expr::column(presence, TypeId::TEXT), value)));
     }

@@ -17,6 +17,12 @@ pub trait Rules {
     /// Returns true if the rows of a table are stored under a key, so that they have a `ctid`.
     fn is_stored(&self, table: &Table) -> bool;
 
+    /// Returns a stored table with `xmin` as its last column.
+    ///
+    /// # Errors
+    /// 0A000 if its rows cannot have versions.
+    fn with_row_version(&self, table: &Table) -> Result<Arc<Table>>;
+
     /// Returns the options of a view, if it has any.
     fn view_options(&self, view: &Table) -> Option<&ViewOptions>;
 

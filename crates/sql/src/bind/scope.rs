@@ -34,6 +34,8 @@ pub(super) struct Item {
     pub row_source: Option<Arc<Table>>,
     /// The column that identifies the row of a stored table.
     pub row_id: Option<ColumnId>,
+    /// The system column `xmin`, if the statement reads it.
+    pub row_version: Option<ColumnId>,
     /// True for a function that returns a scalar. The item's name then stands for its only column.
     pub scalar: bool,
 }
@@ -61,6 +63,7 @@ impl Item {
             presence: None,
             row_source: None,
             row_id: None,
+            row_version: None,
             scalar: false,
         }
     }

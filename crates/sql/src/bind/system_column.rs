@@ -1,13 +1,13 @@
-//! What `pg_dump` expects of every table and name: the column `tableoid`, and subscripts of the type `name`.
+//! The system columns `tableoid` and `xmin`, and the subscripts of the type `name` that `pg_dump` uses.
 
-use super::binder::Binder;
+use super::binder::{Binder, error_at};
 use super::scope::Item;
 use super::{call, coerce, expr, operator, reference};
 use crate::algebra::{Expr, ExprKind, FunctionCall};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, Position};
 use crate::types::Datum;
-use atoll_model::Result;
+use atoll_model::{ErrorKind, Result};
 
 /// Where the `tableoid` of a table's rows comes from.
 pub enum TableOid {
@@ -48,6 +48,38 @@ pub(super) fn table_oid(
         Some(presence) => reference::unless_null(b.columns.reference(*presence, position), value),
         None => value,
     }))
+}
+
+/// Binds `xmin` for the given item, or else for the table of the innermost query that has one. If that table was bound
+/// without the column, returns `None`, and [`Binder::with_row_versions`] starts again.
+pub(super) fn row_version(
+    b: &mut Binder<'_>,
+    item: Option<Item>,
+    name: &str,
+    position: Position,
+) -> Result<Option<Expr>> {
+    let Some(rules) = b.schema.rules().filter(|_| name == "xmin") else { return Ok(None) };
+    let is_stored = |item: &Item| item.row_source.as_ref().is_some_and(|table| rules.is_stored(table));
+    let mut items = Vec::from_iter(item);
+    for (_, scope) in b.scopes.outwards() {
+        if items.is_empty() {
+            items.extend(scope.visible_items().filter(|item| item.unqualified && is_stored(item)).cloned());
+        }
+    }
+    match items.as_slice() {
+        [Item { name: table, row_version: Some(column), .. }] => {
+            b.columns.info_mut(*column).label = table.clone().map(|table| (table, name.into()));
+            Ok(Some(b.read(*column, position)))
+        }
+        [Item { row_source: Some(table), .. }] => {
+            if rules.is_stored(table) && !b.with_system_columns(table.clone()).has_row_version() {
+                b.versioned.push(rules.with_row_version(table)?);
+            }
+            Ok(None)
+        }
+        [] | [_] => Ok(None),
+        _ => Err(error_at(position, ErrorKind::AmbiguousColumn, "column reference \"xmin\" is ambiguous")),
+    }
 }
 
 /// Binds `name[index]`, which counts from 0.

@@ -43,7 +43,7 @@ impl TargetTable {
             let message = format!("relation \"{}\" cannot be the target of a modifying statement", name.name);
             return Err(Error::unsupported(message));
         }
-        let mut table = type_name::table(b.schema, name)?;
+        let mut table = b.with_system_columns(type_name::table(b.schema, name)?);
         let (mut access, mut views) = (b.new_access(&table), Vec::new());
         while table.view.is_some() {
             let event = event.map_or_else(|| merge_event(b, &table), Ok)?;
@@ -143,7 +143,9 @@ impl TargetTable {
                 assign::to_column(b, value, &column.name, &column.ty)
             }
             Some(ColumnDefault::Expression(syntax)) => bind_default(b, syntax, column),
-            Some(ColumnDefault::Generated(_)) => Ok(Expr::constant(Datum::Null, column.ty.clone())),
+            Some(ColumnDefault::Generated(_) | ColumnDefault::RowVersion) => {
+                Ok(Expr::constant(Datum::Null, column.ty.clone()))
+            }
             None => domain::default_value(b, &column.ty),
         }
     }

@@ -39,12 +39,13 @@ impl UpdatableView {
         b.accesses[access].is_barrier = rules::view_options(b, &view).is_some_and(|options| options.security_barrier);
         let (_, name, _) = parts(&view, event)?;
         let (base, base_access) = within(b, &view, |b| {
-            let base = type_name::table(b.schema, name)?;
+            let base = b.with_system_columns(type_name::table(b.schema, name)?);
             Ok((base.clone(), b.new_access(&base)))
         })?;
         let columns = from::new_row(b, &base);
+        let assignable = base.without_version(&columns);
         let mut opened = UpdatableView { view, access, base, base_access, sources: Vec::new(), event };
-        let source = |(_, expr): &(ColumnId, Expr)| columns.iter().position(|own| Some(*own) == expr.as_column());
+        let source = |(_, expr): &(ColumnId, Expr)| assignable.iter().position(|own| Some(*own) == expr.as_column());
         // The view's query binds over a scan, so only a system column can be missing from the row.
         let row = opened.row(b, &columns).map_err(|error| match error.kind() {
             ErrorKind::UndefinedColumn => not_updatable(&opened.view, event, "that read system columns"),

@@ -97,6 +97,8 @@ pub(super) async fn complete<'a>(
     update: Option<(&[Datum], &[usize])>,
 ) -> Result<Vec<Datum>> {
     let table = &modify.table;
+    // The row from a trigger lacks `xmin`.
+    row.resize(table.columns.len(), Datum::Null);
     if table.view.is_none() {
         m.backend.normalize(table, &mut row)?;
     }
@@ -146,7 +148,7 @@ async fn insert<'a>(
 ) -> Result<bool> {
     let (table, has_triggers) = (&*modify.table, m.backend.has_triggers(&modify.table));
     if has_triggers {
-        let event = RowEvent { table, old: None, new: Some(&row), assigned: &[] };
+        let event = RowEvent { table, old: None, new: Some(table.without_version(&row)), assigned: &[] };
         let Some(new) = m.backend.before_row(event).await? else { return Ok(false) };
         row = new;
     }
@@ -163,7 +165,9 @@ async fn insert<'a>(
     }
     check_row(m, modify, CheckedRow::Written).await?;
     if has_triggers {
-        m.backend.after_row(RowEvent { table, old: None, new: Some(&row), assigned: &[] }).await?;
+        m.backend
+            .after_row(RowEvent { table, old: None, new: Some(table.without_version(&row)), assigned: &[] })
+            .await?;
     }
     if table.view.is_none() {
         let id = m.backend.insert(table, row)?;
@@ -220,7 +224,12 @@ async fn update<'a>(
     }
     if has_triggers {
         modify.generated.iter().for_each(|(index, _)| row[*index] = Datum::Null);
-        let event = RowEvent { table, old: Some(&old), new: Some(&row), assigned: &targets };
+        let event = RowEvent {
+            table,
+            old: Some(table.without_version(&old)),
+            new: Some(table.without_version(&row)),
+            assigned: &targets,
+        };
         let Some(new) = m.backend.before_row(event).await? else { return Ok(skip(m, modify, id)) };
         row = new;
     }
@@ -229,7 +238,14 @@ async fn update<'a>(
     let mut assigned: Vec<usize> =
         assignments.values.iter().chain(&modify.generated).map(|(index, _)| *index).collect();
     if has_triggers {
-        m.backend.after_row(RowEvent { table, old: Some(&old), new: Some(&row), assigned: &targets }).await?;
+        m.backend
+            .after_row(RowEvent {
+                table,
+                old: Some(table.without_version(&old)),
+                new: Some(table.without_version(&row)),
+                assigned: &targets,
+            })
+            .await?;
         assigned = (0..row.len()).filter(|index| assigned.contains(index) || row[*index] != old[*index]).collect();
     }
     if table.view.is_none() {
@@ -242,7 +258,7 @@ async fn delete<'a>(m: &mut Machine<'a>, modify: &'a Modify, id: &RowId, row: &[
     let table = &*modify.table;
     check_row(m, modify, CheckedRow::ToDelete).await?;
     if m.backend.has_triggers(table) {
-        let event = RowEvent { table, old: Some(row), new: None, assigned: &[] };
+        let event = RowEvent { table, old: Some(table.without_version(row)), new: None, assigned: &[] };
         if m.backend.before_row(event).await?.is_none() {
             return Ok(skip(m, modify, id));
         }

@@ -5,9 +5,14 @@
 use super::create::{add_check, duplicate_constraint_error};
 use super::dependencies::dependent_objects_error;
 use super::foreign_keys::is_derivation_key;
+use super::indexes::take_number;
 use super::{names, rebuild};
+use crate::catalog::table::ROW_VERSION_COLUMN;
 use crate::catalog::{Catalog, Column, Generated, NewColumn, NewSequence, ObjectId, Table, TableChange};
-use crate::{ColumnId, Error, ErrorKind, Fragmentation, RelationId, RelationName, Result};
+use crate::{
+    ColumnId, DeclaredType, Error, ErrorKind, Fragmentation, RelationId, RelationName, Result, SqlType,
+    StoredComparison, TypeRef, Value,
+};
 use std::sync::Arc;
 
 impl Catalog {
@@ -76,6 +81,7 @@ impl Catalog {
                 table.indexes.iter_mut().filter(|i| i.name == *name).for_each(|i| i.constraint = true);
             }
             TableChange::AdvanceIndex(index) => self.advance_index(&mut table, *index)?,
+            TableChange::AddRowVersion(initial) => add_row_version(&mut table, *initial)?,
             TableChange::AddPartitionMember(member) => table.partition_members.push(member.clone()),
             TableChange::DropConstraint { name } => return self.drop_constraint(table, name),
             TableChange::OwnSequence { column, sequence } => {
@@ -241,4 +247,17 @@ fn column_mut<'t>(table: &'t mut Table, name: &str) -> Result<&'t mut Column> {
 
 fn generated(sequence: RelationId, always: bool) -> Generated {
     if always { Generated::Always(sequence) } else { Generated::ByDefault(sequence) }
+}
+
+fn add_row_version(table: &mut Table, initial: u32) -> Result<()> {
+    const XID_OID: u32 = 28;
+    let id = ColumnId(take_number(&mut table.next_column, "column")?);
+    let name = names::choose(ROW_VERSION_COLUMN, "", &id.0.to_string(), |name| table.position_of(name).is_some());
+    table.columns.push(Column {
+        hidden: true,
+        declared: Some(DeclaredType { ty: TypeRef::new(XID_OID), comparison: StoredComparison::Nothing, revision: 0 }),
+        missing: Value::Int8(initial.into()),
+        ..Column::new(id, name, SqlType::Int8)
+    });
+    Ok(())
 }

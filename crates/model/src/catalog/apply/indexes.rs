@@ -250,7 +250,7 @@ fn btree_columns(
     Ok(columns)
 }
 
-fn take_number(next: &mut u16, kind: &str) -> Result<u16> {
+pub(super) fn take_number(next: &mut u16, kind: &str) -> Result<u16> {
     let exhausted = || Error::new(ErrorKind::ProgramLimit, format!("all {kind} numbers of this table have been used"));
     let following = next.checked_add(1).ok_or_else(exhausted)?;
     Ok(std::mem::replace(next, following))

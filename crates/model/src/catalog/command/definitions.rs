@@ -386,4 +386,6 @@ pub enum TableChange {
         /// The expression, as SQL.
         expression: String,
     },
+    /// Adds the hidden column that stores `xmin`. The existing rows have this value.
+    AddRowVersion(u32),
 }

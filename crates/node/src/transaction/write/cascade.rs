@@ -278,6 +278,7 @@ impl<'a> Cascades<'a> {
             }
             placed.push(PlacedChange { change, from: Some(from), to });
         }
+        self.writer.row_version.stamp(child, placed.iter_mut().map(|own| &mut own.change));
         self.write(child, placed, depth).await
     }
 

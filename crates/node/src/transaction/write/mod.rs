@@ -8,6 +8,7 @@ mod cascade;
 pub(super) mod event_buffer;
 mod parents;
 pub(super) mod repartition;
+pub(super) mod row_version;
 
 use super::branches::Branches;
 use super::capture::Capture;
@@ -34,6 +35,7 @@ use event_buffer::BrokerEventBuffer;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use repartition::{TargetWriter, target_writes};
+use row_version::RowVersion;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -60,6 +62,7 @@ pub(super) struct Writer<'a> {
     pub(super) parent_cache: &'a Mutex<LockedParents>,
     pub(super) outgoing: &'a Mutex<BrokerEventBuffer>,
     pub(super) has_events: &'a AtomicBool,
+    pub(super) row_version: &'a RowVersion,
     pub(super) rules: Option<&'a dyn RowRules>,
     pub(super) capture: Capture<'a>,
     pub(super) catalog: CatalogView<'a>,
@@ -90,7 +93,13 @@ impl<'w> Writer<'w> {
     }
 
     /// Writes rows. The caller must have validated them and locked those that exist.
-    pub(super) async fn write_rows(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
+    pub(super) async fn write_rows(&self, table: &Arc<Table>, mut changes: Vec<RowChange>) -> Result<()> {
+        self.row_version.stamp(table, &mut changes);
+        self.write_images(table, changes).await
+    }
+
+    /// Like [`Writer::write_rows`], without giving the rows a new version.
+    pub(super) async fn write_images(&self, table: &Arc<Table>, changes: Vec<RowChange>) -> Result<()> {
         self.check_writes(table)?;
         if changes.iter().any(|change| matches!(change, RowChange::Update { .. })) {
             self.check_updates(table)?;
@@ -131,9 +140,10 @@ impl<'w> Writer<'w> {
         self.check_writes(table)?;
         self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
         self.catalog.check_current(table)?;
-        let changes: Vec<RowChange> = rows.into_iter().map(RowChange::Insert).collect();
+        let mut changes: Vec<RowChange> = rows.into_iter().map(RowChange::Insert).collect();
+        self.row_version.stamp(table, &mut changes);
         if table.repartition_of(*position).is_some() || self.capture.covers(table) {
-            return Box::pin(self.write_rows(table, changes)).await;
+            return Box::pin(self.write_images(table, changes)).await;
         }
         self.check_formats(table, &changes)?;
         self.apply_to_fragment(table, *position, changes).await
@@ -161,6 +171,7 @@ impl<'w> Writer<'w> {
         if route::of_fragment(table, fragment_index)?.single_write_site().is_none()
             || table.repartition_of(fragment_index).is_some()
             || table.leaderless().is_some()
+            || table.row_version_position().is_some()
             || !self.node.sites.get(replica.site)?.site.supports_update_row()
             || formats::restricts_rows(&self.node.role, table)
             || set.iter().any(|(position, _)| needs_constraint_checks(table, *position))

@@ -86,7 +86,11 @@ impl Shipment {
     /// Encodes a plan that reads only from `group`. Returns `None` if it cannot be shipped.
     pub(super) fn of(plan: &RowPlan, group: SiteId) -> Option<Shipment> {
         let needs_session = plan.has_effects || plan.summary.locks_ahead();
-        if needs_session || plan.is_point() || !plan.catalog.is_stored_embedded(group) {
+        if needs_session
+            || plan.is_point()
+            || !plan.sources.versioned.is_empty()
+            || !plan.catalog.is_stored_embedded(group)
+        {
             return None;
         }
         let ((relation, change), mut body) = (shipped_part(plan)?, Vec::new());

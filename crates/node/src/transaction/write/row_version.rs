@@ -1,0 +1,40 @@
+//! The `xmin` of the rows that a transaction writes.
+//!
+//! Each process counts from a random start, so versions need no coordination and no storage. Two transactions of
+//! different processes have the same version with a probability of 1 in 2^31.
+//!
+//! Invariant: a version fits a signed 32-bit integer, and is none of the IDs that PostgreSQL reserves.
+
+use atoll_model::{Table, Value};
+use atoll_ports::site::RowChange;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{LazyLock, OnceLock};
+
+const FIRST_VERSION: u32 = 3;
+const VERSIONS: u32 = (1 << 31) - FIRST_VERSION;
+
+static COUNTER: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(rand::random::<u32>().into()));
+
+/// A transaction's version, which is allocated when it is first needed.
+#[derive(Default)]
+pub(in crate::transaction) struct RowVersion(OnceLock<u32>);
+
+impl RowVersion {
+    pub(in crate::transaction) fn get(&self) -> u32 {
+        *self.0.get_or_init(|| FIRST_VERSION + (COUNTER.fetch_add(1, Ordering::Relaxed) % u64::from(VERSIONS)) as u32)
+    }
+
+    /// Stores the version in the new rows, if the table has versions. A restored row keeps its own.
+    pub(super) fn stamp<'a>(&self, table: &Table, changes: impl IntoIterator<Item = &'a mut RowChange>) {
+        let Some(position) = table.row_version_position() else { return };
+        for change in changes {
+            match change {
+                RowChange::Insert(new) if !new[position].is_null() => {}
+                RowChange::Insert(new) | RowChange::Update { new, .. } => {
+                    new[position] = Value::Int8(self.get().into())
+                }
+                RowChange::Delete(_) => {}
+            }
+        }
+    }
+}
