@@ -26,7 +26,7 @@ fn table() -> Table {
     let (name, adopted, joining, stale_replicas, lost) = Default::default();
     let (id, replicas) = (FragmentId(20_001), vec![SiteId(1)]);
     let bounds = FragmentBounds::Hash { modulus: 1, remainder: 0 };
-    let fragment = Fragment { id, name, bounds, replicas, adopted, joining, stale_replicas, lost };
+    let fragment = Fragment { id, name, bounds, replicas, adopted, joining, stale_replicas, lost, original_id: None };
     Table { key: vec![ColumnId(1)], fragments: vec![fragment].into(), ..Table::new(TABLE, "t".into(), columns) }
 }
 

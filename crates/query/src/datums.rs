@@ -8,7 +8,7 @@ mod printed;
 pub(crate) use printed::{STORED_FORM, check_binary_format, from_stored_as};
 pub use printed::{codec, column_codec, from_column, has_text_equality, is_readable};
 
-use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, Table, UNCONSTRAINED_SCALE, Value, text};
+use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, Table, TypeRef, UNCONSTRAINED_SCALE, Value, text};
 use atoll_ports::session::ResultColumn;
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::catalog::TypeId;
@@ -291,7 +291,7 @@ fn plain_value(value: &Datum, ty: &SqlType) -> Option<Value> {
         (Datum::Int2(value), _) => Value::Int2(*value),
         (Datum::Int4(value), _) => Value::Int4(*value),
         (Datum::Int8(value), _) => Value::Int8(*value),
-        (Datum::Oid(value), _) => Value::Int8(i64::from(*value)),
+        (Datum::Oid(value), _) | (Datum::NamedOid(value, _), SqlType::Int8) => Value::Int8(i64::from(*value)),
         (Datum::Float4(value), _) => Value::Float4(*value),
         (Datum::Float8(value), _) => Value::Float8(*value),
         (Datum::Bytea(value), _) => Value::Bytea(value.to_vec()),
@@ -334,7 +334,12 @@ pub fn to_stored(value: &Datum, ty: &SqlType) -> Result<Value> {
     {
         return Ok(value);
     }
-    let text = value.try_to_text(&STORED_FORM)?;
+    let text = match value {
+        Datum::Array(array) if TypeRef::new(array.element_type().oid()).holds_object_ids() => {
+            Datum::from(array.map(TypeId::OID, |id| Ok(id.clone().relabel(TypeId::OID)))?).try_to_text(&STORED_FORM)?
+        }
+        _ => value.try_to_text(&STORED_FORM)?,
+    };
     match (value, ty) {
         (Datum::Numeric(_), SqlType::Exact(exact @ ExactType::Numeric(None))) => Ok(Value::exact(exact, text)),
         (Datum::Uuid(_), SqlType::Uuid) => Ok(Value::Text(text)),
@@ -364,7 +369,9 @@ pub fn equal_stored(value: &Datum, ty: &SqlType) -> Option<Value> {
         (Some(integer), SqlType::Int2) => integer.try_into().ok().map(Value::Int2),
         (Some(integer), SqlType::Int4) => integer.try_into().ok().map(Value::Int4),
         (Some(integer), _) => Some(Value::Int8(integer)),
-        (None, SqlType::Int8) if let Datum::Oid(oid) = value => Some(Value::Int8((*oid).into())),
+        (None, SqlType::Int8) if let Datum::Oid(oid) | Datum::NamedOid(oid, _) = value => {
+            Some(Value::Int8((*oid).into()))
+        }
         (None, SqlType::Text | SqlType::Varchar(_) | SqlType::Uuid) => to_stored(value, ty).ok(),
         (None, _) => {
             let stored = to_stored(value, ty).ok()?;

@@ -14,6 +14,7 @@ mod lower;
 mod metrics;
 pub mod names;
 mod node_address;
+pub mod object_names;
 pub mod read;
 pub mod references;
 pub mod routines;

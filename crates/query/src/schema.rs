@@ -157,7 +157,7 @@ impl Definitions {
             return None;
         }
         match self.source(table) {
-            Ok(Source::Fragment(stored, position)) => Some(stored.fragments[position].id.0),
+            Ok(Source::Fragment(stored, position)) => Some(stored.fragments[position].oid()),
             _ => Some(table.oid),
         }
     }
@@ -415,7 +415,7 @@ impl Schema for CatalogSchema<'_> {
 
     fn table_oid(&self, table: &algebra::Table) -> TableOid {
         match self.definitions.source(table) {
-            Ok(Source::Fragment(stored, position)) => TableOid::Fixed(stored.fragments[position].id.0),
+            Ok(Source::Fragment(stored, position)) => TableOid::Fixed(stored.fragments[position].oid()),
             Ok(Source::Table(stored)) if system::definitions::has_declared_fragments(self.catalog(), &stored) => {
                 let key = stored.fragmentation_positions().into_iter();
                 TableOid::PartitionKey(key.filter_map(|at| table.column_index(&stored.columns[at].name)).collect())

@@ -7,7 +7,6 @@ use atoll_model::{
     Catalog, Column, DeclaredType, DomainType, Error, NewColumn, RelationId, Result, SchemaId, SqlType, TypeKind,
     TypeRef, Value, text,
 };
-use atoll_ports::session::ResultColumn;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::parse_expression;
 use atoll_sql::syntax::tree::Name;
@@ -55,15 +54,6 @@ pub fn column_text(catalog: &Catalog, column: &Column, value: &Value) -> String 
         Some(Ok(value)) => value.to_text(&Settings::default()),
         _ => text::to_text(&column.ty, value),
     }
-}
-
-/// Describes a column to a listener that decodes its stored values, as for COPY FROM.
-pub fn input_column(catalog: &Catalog, column: &Column) -> Result<ResultColumn> {
-    let ty = column.declared.map(|declared| resolve(catalog, declared.ty)).transpose()?;
-    Ok(ResultColumn {
-        codec: ty.as_ref().map(datums::column_codec),
-        ..ResultColumn::new(&column.name, column.ty.clone())
-    })
 }
 
 /// Returns the user-defined type with this name.

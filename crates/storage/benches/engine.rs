@@ -39,6 +39,7 @@ fn table(id: u32, indexed: bool) -> Arc<Table> {
             joining: Default::default(),
             stale_replicas: Default::default(),
             lost: false,
+            original_id: None,
         }]
         .into(),
         ..Table::new(RelationId(id), "reads".into(), columns.collect())

@@ -44,6 +44,7 @@ fn table(columns: Vec<Column>, key: &[u16], indexes: Vec<Index>) -> Table {
             joining: Default::default(),
             stale_replicas: Default::default(),
             lost: false,
+            original_id: None,
         }]
         .into(),
         ..Table::new(RelationId(9), "t".into(), columns)

@@ -268,6 +268,7 @@ pub fn fragment(name: &str, bounds: FragmentBounds) -> Fragment {
         joining: Default::default(),
         stale_replicas: Default::default(),
         lost: false,
+        original_id: None,
     }
 }
 

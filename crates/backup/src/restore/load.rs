@@ -5,6 +5,7 @@
 
 use super::RestoreTarget;
 use super::changes::{LastImages, Partitions, row_bytes};
+use super::object_ids::NameConversion;
 use super::source::TableInput;
 use super::spool::Spool;
 use crate::{Chunk, blobs, blocking};
@@ -34,6 +35,7 @@ pub(super) struct TableLoader {
     pub(super) target: RestoreTarget,
     pub(super) input: TableInput,
     pub(super) staging: RelationName,
+    pub(super) conversion: Option<NameConversion>,
 }
 
 /// The work of one task.
@@ -97,9 +99,12 @@ impl TableLoader {
         Ok(writer.rows)
     }
 
-    /// Replaces the values that are only valid in the original cluster: hidden keys, and the locations of blobs.
+    /// Replaces the values that are only valid in the original cluster: object IDs, hidden keys and blob locations.
     async fn localize(&self, rows: &mut [Row]) -> Result<()> {
         let table = &self.input.table;
+        if let Some(conversion) = &self.conversion {
+            conversion.convert(rows)?;
+        }
         if let (true, [position]) = (table.has_hidden_key(), table.key_positions().as_slice()) {
             let first = self.target.cluster.sequences().row_ids(rows.len() as u32);
             rows.iter_mut().zip(first..).for_each(|(row, id)| row[*position] = Value::Int8(id));

@@ -6,20 +6,23 @@
 
 mod changes;
 mod load;
+mod object_ids;
 mod source;
 mod spool;
 
+pub use object_ids::ObjectNamer;
 pub use source::{RestoreSource, SourceOptions};
 
 use crate::Progress;
 use atoll_model::{
-    BOOTSTRAP_ROLE, Catalog, CatalogCommand, DatabaseId, Error, ErrorKind, Fragmentation, NamespaceCommand,
+    BOOTSTRAP_ROLE, Catalog, CatalogCommand, Column, DatabaseId, Error, ErrorKind, Fragmentation, NamespaceCommand,
     RestorePlan, RestoreScope, RestoreStep, Result, SchemaId, SessionKey, SiteMapping, Table,
 };
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::objects::ObjectStore;
 use atoll_ports::site::BranchOptions;
 use load::TableLoader;
+use object_ids::NameConversion;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -66,6 +69,8 @@ pub struct Restore<'a> {
     pub staging: (String, SessionKey),
     /// Adapts the stored SQL texts of the restored objects to the target.
     pub adapt_texts: &'a TextAdapter<'a>,
+    /// Names the objects of the backup.
+    pub name_objects: Arc<ObjectNamer>,
 }
 
 /// Checks the texts that a plan adds between two catalogs of the target, and returns the command that adapts them.
@@ -90,8 +95,9 @@ impl Restore<'_> {
         let plan = self.plan()?;
         let mut warnings: Vec<String> = plan.warnings.iter().cloned().collect();
         for table in plan.tables() {
-            warnings.extend(self.source.check_table(table)?);
+            warnings.extend(self.source.check_table(&self.with_source_columns(table))?);
         }
+        warnings.extend(self.name_conversion().iter().flat_map(NameConversion::warnings));
         self.target.progress.set_total(plan.tables().map(|table| self.source.estimated_rows(table.id)).sum());
         self.target.commit(plan.new_groups.clone()).await?;
         let result = Box::pin(self.load_and_publish()).await;
@@ -103,8 +109,28 @@ impl Restore<'_> {
         Ok(Restored { tables: plan.tables().count() as u64, rows: result?, warnings })
     }
 
+    /// Returns the conversion for a single table whose object IDs would name other objects in the target.
+    fn name_conversion(&self) -> Option<NameConversion> {
+        let RestoreScope::Table(id, _) = &self.scope else { return None };
+        let table = self.source.catalog.tables.get(id)?;
+        let is_foreign = self.source.backup.cluster != self.target.cluster.backups().cluster();
+        (is_foreign && table.columns.iter().any(Column::holds_object_ids))
+            .then(|| NameConversion { table: table.clone(), namer: self.name_objects.clone() })
+    }
+
+    /// Returns a table of the plan as its rows are read, before any conversion.
+    fn with_source_columns(&self, table: &Arc<Table>) -> Arc<Table> {
+        match self.name_conversion() {
+            Some(conversion) => Arc::new(Table { columns: conversion.table.columns.clone(), ..Table::clone(table) }),
+            None => table.clone(),
+        }
+    }
+
     fn plan(&self) -> Result<Arc<RestorePlan>> {
-        let (source, target) = (self.source.catalog.clone(), self.target.cluster.catalog());
+        let (mut source, target) = (self.source.catalog.clone(), self.target.cluster.catalog());
+        if let Some(conversion) = self.name_conversion() {
+            source.tables.insert(conversion.table.id, Arc::new(conversion.definition()?));
+        }
         RestorePlan::new(source, self.scope.clone(), &target, &self.sites).map(Arc::new)
     }
 
@@ -119,8 +145,9 @@ impl Restore<'_> {
             let name = self.source.catalog.display_name(&table.name);
             self.target.progress.set_phase(format!("loading {name}"));
             let staging = RestorePlan::staging_name(schema, table.id);
+            let (table, conversion) = (self.with_source_columns(&table), self.name_conversion());
             let (input, changes) = self.source.take_table(table);
-            let loaded = TableLoader { target: self.target.clone(), input, staging }.run(changes).await;
+            let loaded = TableLoader { target: self.target.clone(), input, staging, conversion }.run(changes).await;
             rows += loaded.map_err(|error| error.within(format!("restoring table \"{name}\"")))?;
         }
         self.target.progress.set_phase("committing");

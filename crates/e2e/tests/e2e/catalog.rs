@@ -21,8 +21,8 @@ fn catalog_page_matches_the_comparison_with_postgresql() -> std::io::Result<()> 
 fn create_table_as_warns_of_a_column_that_becomes_text() {
     let server = Atoll::start();
     let mut client = connect(&server);
-    run(&mut client, "CREATE TEMP TABLE names (relation) AS VALUES ('pg_class'::regclass, 1)");
-    assert_eq!(client.notices(), ["column \"relation\" of type regclass is stored as text"]);
-    run(&mut client, "CREATE TEMP TABLE ids AS VALUES ('pg_class'::regclass::oid)");
+    run(&mut client, "CREATE TEMP TABLE names (owner) AS VALUES ('atoll'::regrole, 1)");
+    assert_eq!(client.notices(), ["column \"owner\" of type regrole is stored as text"]);
+    run(&mut client, "CREATE TEMP TABLE ids AS VALUES ('pg_class'::regclass)");
     assert!(client.notices().is_empty());
 }

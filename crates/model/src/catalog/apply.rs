@@ -33,6 +33,7 @@ mod materialized;
 mod names;
 mod namespaces;
 mod objects;
+mod partition_oids;
 mod privileges;
 mod rebuild;
 mod remove;
@@ -79,6 +80,7 @@ impl Catalog {
             next.abort_invalidated_repartitions(self);
         }
         layout::reconcile(&mut next, self, command)?;
+        partition_oids::preserve(&mut next, self);
         next.check_lost_unchanged(self, command)?;
         next.check_replicas_up_to_date(self)?;
         next.check_broker_topics(self)?;

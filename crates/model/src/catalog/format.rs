@@ -46,7 +46,7 @@ impl Catalog {
     pub(super) fn table_format(&self, table: &Table) -> u32 {
         let (allocation, repartitioning) = (self.allocations.get(&table.id), &table.repartitioning);
         newest(&[
-            (11, table.columns.iter().any(|column| column.not_null_name.is_some())),
+            (11, table.columns.iter().any(|column| column.not_null_name.is_some() || column.holds_object_ids())),
             (11, allocation.is_some_and(|allocation| allocation.may_spread)),
             (11, table.row_version_position().is_some()),
             (CLUSTER_SETTINGS_FORMAT, allocation.is_some_and(|allocation| allocation.on_default_groups)),

@@ -132,7 +132,7 @@ impl Fragment {
     /// Creates a fragment whose replicas all serve.
     pub(super) fn serving(id: FragmentId, name: String, bounds: crate::FragmentBounds, replicas: Vec<SiteId>) -> Self {
         let (adopted, joining, stale_replicas) = Default::default();
-        Fragment { id, name, bounds, replicas, adopted, joining, stale_replicas, lost: false }
+        Fragment { id, name, bounds, replicas, adopted, joining, stale_replicas, lost: false, original_id: None }
     }
 
     /// Returns true if one of the replicas is being replaced.

@@ -108,8 +108,8 @@ use std::sync::Arc;
 /// - 8 adds databases, schemas, user-defined types, routines, triggers, policies and special indexes.
 /// - 9 adds repositories, the change log, changefeeds, and online changes of layouts and indexes.
 /// - 10 adds cluster settings and default groups.
-/// - 11 adds unspread tables and their settings, predefined roles, locales of databases, `vector`, and more role
-///   attributes, membership options and privileges.
+/// - 11 adds unspread tables and their settings, predefined roles, locales of databases, `vector`, columns of object
+///   IDs, and more role attributes, membership options and privileges.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 11;
@@ -413,6 +413,12 @@ impl Catalog {
             }
             _ => None,
         }
+    }
+
+    /// Like [`Catalog::fragment_by_id`], for its OID in `pg_class`.
+    pub fn fragment_by_oid(&self, oid: u32) -> Option<(&Arc<Table>, usize)> {
+        let mut tables = self.tables_tagged(Tag::Fragment(FragmentId(oid)));
+        tables.find_map(|table| Some((table, table.fragments.iter().position(|own| own.oid() == oid)?)))
     }
 
     /// Looks up a fragment by ID and returns its table and its position in that table.

@@ -278,6 +278,9 @@ pub struct Fragment {
     /// operator accepts the loss.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
+    /// The ID under which stored `regclass` values know a partition, if it has since got new storage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original_id: Option<FragmentId>,
 }
 
 /// The state of a replica that is joining or stale.
@@ -303,6 +306,11 @@ pub enum OnReplicaDown {
 }
 
 impl Fragment {
+    /// Returns the fragment's OID in `pg_class`.
+    pub fn oid(&self) -> u32 {
+        self.original_id.unwrap_or(self.id).0
+    }
+
     /// Returns the sites of all replicas, whether serving or not.
     pub fn all_replicas(&self) -> impl Iterator<Item = SiteId> {
         self.written_replicas().chain(self.stale_replicas.keys().copied())

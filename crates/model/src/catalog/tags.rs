@@ -108,6 +108,7 @@ fn add_column(catalog: &Catalog, column: &Column, tags: &mut BTreeSet<Tag>) {
 fn add_placement(catalog: &Catalog, table: &Table, tags: &mut BTreeSet<Tag>) {
     for fragment in &table.fragments {
         tags.insert(Tag::Fragment(fragment.id));
+        tags.extend(fragment.original_id.map(Tag::Fragment));
         tags.extend(fragment.replicas.iter().copied().map(Tag::ServedBy));
         tags.extend(fragment.lost.then_some(Tag::Lost));
         if !fragment.joining.is_empty() || !fragment.stale_replicas.is_empty() {

@@ -14,6 +14,8 @@ const ARRAY_FLAG: u32 = 1 << 30;
 const MULTIRANGE_FLAG: u32 = 1 << 29;
 /// `"char"`, `name`, `oid`, `bpchar` and `interval`. Such a column is usable if a reader ignores its declared type.
 const OPTIONAL_DECLARATIONS: [u32; 5] = [18, 19, 26, 1042, 1186];
+/// `regproc`, `regprocedure`, `regclass`, `regtype`, `regnamespace` and `regcollation`. The IDs of roles can change.
+const OBJECT_ID_TYPES: [u32; 6] = [24, 2202, 2205, 2206, 4089, 4191];
 
 /// Returns the object ID of the array type of a user-defined type or a row type.
 pub fn array_oid(element: u32) -> u32 {
@@ -45,6 +47,11 @@ impl TypeRef {
     /// Like [`TypeRef::new`], but also accepts the result of [`array_oid`].
     pub fn from_oid(oid: u32) -> Self {
         TypeRef { array: oid & ARRAY_FLAG != 0, ..TypeRef::new(oid & !ARRAY_FLAG) }
+    }
+
+    /// Returns true for an alias of `oid`, or an array of one, that a column stores as object IDs.
+    pub fn holds_object_ids(&self) -> bool {
+        OBJECT_ID_TYPES.contains(&self.oid)
     }
 
     /// Returns the user-defined type, table or view that defines the type.
@@ -227,6 +234,18 @@ impl UserType {
 }
 
 impl Column {
+    /// Returns true if the column's type [holds object IDs](TypeRef::holds_object_ids).
+    pub fn holds_object_ids(&self) -> bool {
+        self.declared.is_some_and(|declared| declared.ty.holds_object_ids())
+    }
+
+    /// Returns `text` or `text[]`, whichever can hold the names for the column's object IDs.
+    pub fn type_of_names(&self) -> crate::SqlType {
+        use crate::SqlType::{Exact, Text};
+        let is_array = self.declared.is_some_and(|declared| declared.ty.array);
+        if is_array { Exact(crate::ExactType::Array(Box::new(Text))) } else { Text }
+    }
+
     /// Returns false if the declared type has equal values that are stored differently.
     pub fn has_stored_equality(&self) -> bool {
         self.declared.is_none_or(|declared| declared.comparison != StoredComparison::Nothing)

@@ -23,7 +23,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         partrelid: oid = table.id.0,
         partstrat: char = def::partition_key(table).map(|key| key.to_lowercase()),
         partnatts: int2 = table.fragmentation_positions().len(),
-        partdefid: oid = table.fragments.iter().find(|f| f.bounds == FragmentBounds::Default).map_or(0, |f| f.id.0),
+        partdefid: oid = table.fragments.iter().find(|f| f.bounds == FragmentBounds::Default).map_or(0, |f| f.oid()),
         partattrs: int2vector = key_numbers(table),
         partclass: oidvector = vec![0; key_numbers(table).len()],
         partcollation: oidvector = vec![0; key_numbers(table).len()], partexprs: pg_node_tree,

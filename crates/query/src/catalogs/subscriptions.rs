@@ -99,7 +99,7 @@ fn table_rows(cx: &Context<'_>, Entry { id, subscription, .. }: &Entry) -> Vec<R
         let name = RelationName::new(cx.catalog.schema(subscription.database, &table.schema)?.id, &table.name);
         let oid = match cx.catalog.names.get(&name)? {
             NamedObject::Table(target) => target.0,
-            _ => cx.catalog.fragment(&name).map(|(parent, position)| parent.fragments[position].id.0)?,
+            _ => cx.catalog.fragment(&name).map(|(parent, position)| parent.fragments[position].oid())?,
         };
         let end = table.copied.as_ref().map(|snapshot| snapshot.end);
         Some(vec![o(id.0), o(oid), t(if end.is_some() { "r" } else { "i" }), lsn(end)])

@@ -40,6 +40,10 @@ pub fn from_column(value: Value, column: &Column, ty: &Type) -> Result<Datum> {
 pub(crate) fn from_stored_as(value: Value, stored: &SqlType, ty: &Type) -> Result<Datum> {
     match value {
         value if value.is_null() || stored.pg_oid() == ty.id.oid() => from_stored(value, stored),
+        value if ty.reference().holds_object_ids() => {
+            let ids = ty.id.element().and(TypeId::OID.array()).unwrap_or(TypeId::OID);
+            Datum::parse(&text::to_text(stored, &value), &ids.into(), &STORED_FORM)
+        }
         Value::Text(text) => Datum::parse(&text, ty, &STORED_FORM),
         Value::Bytea(bytes) => Datum::decode(&bytes, ty, &STORED_FORM),
         other => Datum::parse(&text::to_text(stored, &other), ty, &STORED_FORM),

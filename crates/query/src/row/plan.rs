@@ -186,6 +186,7 @@ impl RowPlan {
             Some(Some(ParameterType::Stored(declared))) => declared.without_second_digits(),
             _ => datums::parameter_type(ty),
         };
+        sources.name_objects(definitions, identity);
         let summary = Arc::new(Summary::of(&algebra.root, RuleCache::new(definitions, identity, options.is_internal)));
         let is_indirect = |access: &TableAccess| !targets.is_empty() && (access.is_barrier || access.view.is_some());
         let is_plain = row_ids.is_empty() && !summary.needs_frame() && !algebra.accesses.iter().any(is_indirect);

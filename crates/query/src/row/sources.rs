@@ -3,7 +3,9 @@
 //! Invariant: only tables and topics are changed, and only stored rows with a single latest version are locked.
 
 use super::stored_table::StoredTable;
+use crate::access::Identity;
 use crate::node_address::address;
+use crate::object_names::ObjectNames;
 use crate::schema::{Definitions, Source};
 use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId, Table};
 use atoll_sql::algebra::{self, Modify};
@@ -105,6 +107,14 @@ impl Sources {
             (source.clone(), stored.map(Arc::new))
         });
         Ok(source)
+    }
+
+    /// Lets the tables name the objects whose IDs they hold. Call it before the tables are shared.
+    pub(super) fn name_objects(&mut self, definitions: &Arc<Definitions>, identity: &Identity) {
+        for stored in self.tables.values_mut().filter_map(|(_, stored)| stored.as_mut()) {
+            let stored = Arc::get_mut(stored).expect("the plan has not shared its tables yet");
+            stored.names = ObjectNames::for_columns(&stored.table.columns, definitions, identity);
+        }
     }
 
     /// Returns true if the rows of all tables are stored on sites.

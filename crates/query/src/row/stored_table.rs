@@ -4,6 +4,7 @@
 //! columns of a stored row, including the hidden ones.
 
 use crate::datums;
+use crate::object_names::{self, ObjectNames};
 use atoll_model::{Column, ColumnId, Domain, Fragmentation, IndexId, Result, Row, Table, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_sql::algebra;
@@ -24,6 +25,8 @@ pub(super) struct StoredTable {
     placement: Option<Vec<usize>>,
     /// The fragments that the statement can see.
     fragments: Range<usize>,
+    /// Set if a column holds object IDs.
+    pub(super) names: Option<ObjectNames>,
     /// The access path of the first scan that had only equalities.
     pub(super) equality_path: OnceLock<EqualityPath>,
 }
@@ -55,7 +58,10 @@ impl StoredTable {
         } else {
             Some(earlier.fragment_position(table.fragments[self.fragments.start].id)?)
         };
-        Some(Arc::new(StoredTable::with_types(self.types.clone(), &earlier, fragment)))
+        Some(Arc::new(StoredTable {
+            names: self.names.clone(),
+            ..StoredTable::with_types(self.types.clone(), &earlier, fragment)
+        }))
     }
 
     fn with_types(types: Vec<Type>, table: &Arc<Table>, fragment: Option<usize>) -> Self {
@@ -69,7 +75,16 @@ impl StoredTable {
             _ => table.placement_positions().iter().map(|at| key.iter().position(|own| own == at)).collect(),
         };
         let fragments = fragment.map_or(0..table.fragments.len(), |position| position..position + 1);
-        StoredTable { table: table.clone(), visible, types, key, placement, fragments, equality_path: OnceLock::new() }
+        StoredTable {
+            table: table.clone(),
+            visible,
+            types,
+            key,
+            placement,
+            fragments,
+            names: None,
+            equality_path: OnceLock::new(),
+        }
     }
 
     pub(super) fn column(&self, index: usize) -> &Column {
@@ -88,7 +103,7 @@ impl StoredTable {
 
     /// Converts a stored value of the column with this index.
     pub(super) fn datum(&self, index: usize, value: Value) -> Result<Datum> {
-        datums::from_column(value, self.column(index), &self.types[index])
+        object_names::from_column(self.names.as_ref(), value, self.column(index), &self.types[index])
     }
 
     pub(super) fn fragment(&self, position: usize) -> FragmentRef {

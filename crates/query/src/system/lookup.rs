@@ -17,6 +17,15 @@ use atoll_sql::types::{Collation, Datum};
 
 const PG_CATALOG: &str = "pg_catalog";
 
+/// Reads a name or an OID as a value of `ty`.
+pub(crate) fn read(reader: &Reader<'_>, ty: TypeId, text: &str) -> Result<u32> {
+    match text {
+        "-" => Ok(0),
+        _ if text.parse::<i64>().is_ok() => Datum::parse(text, &TypeId::OID.into(), reader.settings)?.get(),
+        _ => find(reader, ty, text),
+    }
+}
+
 /// Returns the OID of the object that `text` names. `ty` determines the kind of object.
 pub(crate) fn find(reader: &Reader<'_>, ty: TypeId, text: &str) -> Result<u32> {
     let catalog = reader.catalog;
@@ -110,7 +119,7 @@ fn find_relation(reader: &Reader<'_>, text: &str) -> Result<u32> {
 fn relation_oid(catalog: &Catalog, name: &RelationName) -> Option<u32> {
     match catalog.names.get(name)? {
         NamedObject::Table(id) | NamedObject::View(id) | NamedObject::Sequence(id) => Some(id.0),
-        NamedObject::Fragment(_) => catalog.fragment(name).map(|(table, position)| table.fragments[position].id.0),
+        NamedObject::Fragment(_) => catalog.fragment(name).map(|(table, position)| table.fragments[position].oid()),
         NamedObject::Index(id) => {
             let indexes = TableEntry::declaring(catalog, *id, name)?.indexes();
             indexes.iter().find(|index| index.name == name.as_str()).map(|index| index.oid)

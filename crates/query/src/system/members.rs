@@ -6,8 +6,8 @@
 
 use super::definitions::has_declared_fragments;
 use atoll_model::{
-    Catalog, Check, ColumnId, Deferral, ForeignKey, Fragment, FragmentId, IndexDefinition, KeySource, ObjectId,
-    RelationId, RelationName, Table, choose_name,
+    Catalog, Check, ColumnId, Deferral, ForeignKey, Fragment, IndexDefinition, KeySource, ObjectId, RelationId,
+    RelationName, Table, choose_name,
 };
 use std::borrow::Cow;
 
@@ -80,7 +80,7 @@ impl<'a> TableEntry<'a> {
         if let Some(table) = catalog.tables.get(&RelationId(oid)) {
             return Some(TableEntry::of(catalog, table));
         }
-        let (table, position) = catalog.fragment_by_id(FragmentId(oid))?;
+        let (table, position) = catalog.fragment_by_oid(oid)?;
         Some(TableEntry { catalog, table, partition: Some(&table.fragments[position]) })
     }
 
@@ -97,7 +97,7 @@ impl<'a> TableEntry<'a> {
     }
 
     pub fn oid(self) -> u32 {
-        self.partition.map_or(self.table.id.0, |partition| partition.id.0)
+        self.partition.map_or(self.table.id.0, |partition| partition.oid())
     }
 
     pub fn name(self) -> RelationName {

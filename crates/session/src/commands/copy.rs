@@ -8,7 +8,7 @@ use atoll_model::{Error, ErrorKind, Privileges, Result, Securable, Table, text};
 use atoll_ports::copy::{Compression, CopyDestination, CopySource};
 use atoll_ports::session::{CopyFormat, CopyIn, CopyInput, CopyOptions, Execution, ResultColumn};
 use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan};
-use atoll_query::{datums, rows, user_types};
+use atoll_query::{datums, object_names, rows};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{CopyRelation, CopyStatement, Dml, Name, OptionValue, QualifiedName, UtilityOption};
 use atoll_sql::types::Datum;
@@ -81,7 +81,8 @@ async fn copy_from(
         _ => names.iter().filter_map(|name| table.position_of(name)).collect(),
     };
     check_columns(cx, table, &positions)?;
-    let columns = positions.iter().map(|at| user_types::input_column(plan.definitions.catalog(), &table.columns[*at]));
+    let columns =
+        positions.iter().map(|at| object_names::input_column(&plan.definitions, cx.identity(), &table.columns[*at]));
     let columns: Vec<ResultColumn> = columns.collect::<Result<_>>()?;
     check_width(options.format, &columns)?;
     let input = input_options(&statement.options, options.format, &columns)?;

@@ -15,7 +15,7 @@ use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan, RunContext};
 use atoll_query::{clock, datums};
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::syntax::parse_query;
-use atoll_sql::syntax::tree::{CreateTable, Name, ObjectKind, QualifiedName};
+use atoll_sql::syntax::tree::{CreateTable, ObjectKind, QualifiedName};
 use atoll_sql::types::{self, Datum, Type};
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ async fn create_and_populate(
         return Err(Error::unsupported(format!("{tag} must not use data-modifying statements in WITH")));
     }
     let define = |binder: &ddl::Binder<'_>| -> Result<BoundDdl> {
-        let columns = ddl::columns_from_query(output(plan), &query.columns, binder.exact_types)?;
+        let columns = ddl::columns_from_query(binder, output(plan), &query.columns)?;
         ddl::create_table(binder, create, Some(columns))
     };
     // An invalid statement must fail before its query runs. The catalog can change in the meantime.
@@ -75,7 +75,7 @@ async fn create_and_populate(
     let is_skipped = bound.steps.is_empty();
     steps::execute(cx, BoundDdl { tag: "CREATE TABLE", ..bound }).await?;
     if !is_skipped {
-        warn_of_object_names(cx, output(plan), &query.columns);
+        warn_of_object_names(cx, &name, output(plan));
     }
     if is_skipped || !query.with_data {
         return Ok(Execution::Done { tag, rows: None });
@@ -83,11 +83,13 @@ async fn create_and_populate(
     Ok(Execution::Done { tag: "SELECT", rows: Some(populate(cx, &name, output(plan), rows).await?) })
 }
 
-/// Warns of each new column that has the type `text` instead of `regclass` or another alias of `oid`.
-fn warn_of_object_names(cx: &StatementContext, columns: &[OutputColumn], names: &[Name]) {
-    for (position, OutputColumn { name, ty, .. }) in columns.iter().enumerate() {
-        if ty.user.is_none() && ty.id.element().unwrap_or(ty.id).info().name.starts_with("reg") {
-            let message = format!("column \"{}\" of type {ty} is stored as text", names.get(position).unwrap_or(name));
+/// Warns of each new column that has the type `text` instead of `regrole` or another alias of `oid`.
+fn warn_of_object_names(cx: &StatementContext, table: &RelationName, columns: &[OutputColumn]) {
+    let catalog = cx.catalog();
+    let stored = catalog.table(table).into_iter().flat_map(|table| &table.columns).filter(|column| !column.hidden);
+    for (stored, OutputColumn { ty, .. }) in stored.zip(columns) {
+        if stored.declared.is_none() && ty.id.element().unwrap_or(ty.id).info().name.starts_with("reg") {
+            let message = format!("column \"{}\" of type {ty} is stored as text", stored.name);
             let warning = Notice::new("WARNING", "01000", message)
                 .detail("It holds the names of the objects, and does not change when they are renamed.")
                 .hint("Cast the value to oid or text.");

@@ -14,14 +14,18 @@ use std::collections::HashSet;
 const MAX_COLUMNS: usize = 1600;
 
 /// Derives the columns of `CREATE TABLE … AS` from the query's result. `names` overrides the first names.
-pub(crate) fn columns_from_query(output: &[OutputColumn], names: &[Name], exact_types: bool) -> Result<Vec<NewColumn>> {
+pub(crate) fn columns_from_query(
+    binder: &Binder<'_>,
+    output: &[OutputColumn],
+    names: &[Name],
+) -> Result<Vec<NewColumn>> {
     if names.len() > output.len() {
         return Err(Error::new(ErrorKind::Syntax, "too many column names were specified"));
     }
     let mut columns = Vec::with_capacity(output.len());
     for (position, column) in output.iter().enumerate() {
         let name = names.get(position).unwrap_or(&column.name);
-        let ty = types::result_type(&column.ty, exact_types).ok_or_else(|| {
+        let ty = types::result_type(binder, &column.ty).ok_or_else(|| {
             Error::unsupported(format!("cannot store column \"{name}\" of type {} in a table", column.ty))
         })?;
         let collation = column.collation.as_ref().map(|collation| collation.reference.clone());

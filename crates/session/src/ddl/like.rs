@@ -27,7 +27,7 @@ pub(super) fn copy_definition(
     if catalog.view(name).is_some() {
         let query = build::select([build::star()], build::table(super::table_name(catalog, name)), None);
         let output = binder.statement(&query.into())?.output.unwrap_or_default();
-        let columns = column::columns_from_query(&output, &[], binder.exact_types)?;
+        let columns = column::columns_from_query(binder, &output, &[])?;
         return columns.into_iter().try_for_each(|copy| column::append(&mut table.columns, copy));
     }
     let source =

@@ -1,7 +1,7 @@
 //! Resolves the types of columns.
 //!
 //! Invariant: a type that sites do not know is stored as its text, and the column keeps it as its declared type. The
-//! aliases of `oid` have no text that can be read without the catalog, so such a column is of type `text`.
+//! aliases of `oid` are stored as object IDs. If those IDs can change, the column is of type `text`.
 
 use super::Binder;
 use atoll_model::{
@@ -81,7 +81,7 @@ pub(super) fn column_type(binder: &Binder<'_>, name: &TypeName) -> Result<Column
     }
     user_types::resolve(binder.catalog, ty.reference())?;
     let keeps_type = datums::is_readable(&ty) && !matches!(ty.id.element(), Some(TypeId::OID | TypeId::NAME));
-    let column = substitute(&ty).filter(|_| !keeps_type).or_else(|| storage(&ty));
+    let column = object_ids(binder, &ty).or_else(|| substitute(&ty).filter(|_| !keeps_type)).or_else(|| storage(&ty));
     let column = column.ok_or_else(|| Error::unsupported(format!("type {ty} is not supported for columns")))?;
     Ok(ColumnType { stored: for_new_column(&column.stored, binder.exact_types)?, ..column })
 }
@@ -118,9 +118,17 @@ fn array_of(element: &SqlType) -> SqlType {
 }
 
 /// Returns the type of a new column that holds a query's values of type `ty`.
-pub(super) fn result_type(ty: &Type, exact_types: bool) -> Option<ColumnType> {
-    let column = substitute(ty).or_else(|| storage(ty))?;
-    Some(ColumnType { stored: if exact_types { column.stored.exact() } else { column.stored.base() }, ..column })
+pub(super) fn result_type(binder: &Binder<'_>, ty: &Type) -> Option<ColumnType> {
+    let column = object_ids(binder, ty).or_else(|| substitute(ty)).or_else(|| storage(ty))?;
+    Some(ColumnType { stored: if binder.exact_types { column.stored.exact() } else { column.stored.base() }, ..column })
+}
+
+/// Returns the type of a column that stores `regclass` or a similar type as object IDs.
+fn object_ids(binder: &Binder<'_>, ty: &Type) -> Option<ColumnType> {
+    let declared = DeclaredType { ty: ty.reference(), comparison: StoredComparison::Order, revision: 0 };
+    let stored = if declared.ty.array { array_of(&SqlType::Int8) } else { SqlType::Int8 };
+    let is_supported = declared.ty.holds_object_ids() && !binder.has_older_nodes;
+    is_supported.then(|| ColumnType { ty: ty.clone(), stored, declared: Some(declared) })
 }
 
 /// Decides how a column of type `ty` is stored. Returns `None` if it cannot be.
@@ -157,7 +165,7 @@ fn substitute(ty: &Type) -> Option<ColumnType> {
         _ if ty.user.is_some() || native_type(ty).is_some() => return None,
         "oid" | "xid" => SqlType::Int8,
         "bpchar" | "char" | "name" | "aclitem" | "pg_node_tree" | "int2vector" | "oidvector" => SqlType::Text,
-        name => name.starts_with("reg").then_some(SqlType::Text)?,
+        name => (name.starts_with("reg") && !datums::is_readable(ty)).then_some(SqlType::Text)?,
     };
     ColumnType::plain(&if element.is_some() { array_of(&stored) } else { stored }).ok()
 }

@@ -60,7 +60,9 @@ fn alternatives(b: &Binder<'_>, name: &str, operands: &[&Expr], actual: &[Type])
         for count in [operands.len(), 1] {
             let mut types = actual.to_vec();
             for (ty, operand) in types.iter_mut().zip(operands).take(count) {
-                if sources.contains(&ty.id) && allows(operand, target) {
+                if (sources.contains(&ty.id) && allows(operand, target))
+                    || (target == TypeId::TEXT && is_object_column(b, operand))
+                {
                     *ty = target.into();
                 }
             }
@@ -93,7 +95,7 @@ pub(super) fn operand_types<P: Clone + Into<Type>>(
 }
 
 /// Returns the types with which `text` can be tested for equality with an object ID. The text is then read as the name
-/// of an object, by default of a relation. A column stores `regclass` and the other aliases of `oid` as such names.
+/// of an object, by default of a relation. Release 0.3.0 created `text` columns for the aliases of `oid`.
 pub(super) fn object_name_types(b: &Binder<'_>, operator: &str, actual: &[Type]) -> Option<Vec<Type>> {
     let position = actual.iter().position(|ty| ty.id == TypeId::TEXT)?;
     let alias = actual.iter().find_map(|ty| match ty.id {
@@ -103,6 +105,23 @@ pub(super) fn object_name_types(b: &Binder<'_>, operator: &str, actual: &[Type])
     let mut types = actual.to_vec();
     types[position] = alias.into();
     (matches!(operator, "=" | "<>") && is_enabled(b)).then_some(types)
+}
+
+/// Returns true for a table's column of `regclass` or a similar type. Statements may use it as the name of its object.
+fn is_object_column(b: &Binder<'_>, expr: &Expr) -> bool {
+    let origin = || b.columns.info(expr.as_column()?).origin.as_ref();
+    let is_stored = |table| b.schema.rules().is_some_and(|rules| rules.is_stored(table));
+    coerce::names_object(expr.ty.id) && origin().is_some_and(|(table, _)| is_stored(&**table))
+}
+
+/// Reads an untyped value as a name if it is tested for equality with such a column. PostgreSQL accepts only a number.
+pub(super) fn convert_object_name(b: &mut Binder<'_>, operator: &str, operands: &mut [Expr]) -> Result<()> {
+    let ("=" | "<>", [left, right]) = (operator, operands) else { return Ok(()) };
+    let (name, column) = if left.ty.id == TypeId::UNKNOWN { (left, right) } else { (right, left) };
+    if name.ty.id == TypeId::UNKNOWN && is_enabled(b) && is_object_column(b, column) {
+        coerce::cast_all(b, [(name, column.ty.id)])?;
+    }
+    Ok(())
 }
 
 /// Casts expressions without a common type to the one that a substitution gives them, if there is one.

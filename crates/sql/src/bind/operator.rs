@@ -68,6 +68,7 @@ fn lenient_types(
 
 fn bind_call(b: &mut Binder<'_>, name: &QualifiedName, mut operands: Vec<Expr>) -> Result<(FunctionCall, Type)> {
     lenient::convert_integer_parameter(b, &name.name, &mut operands);
+    lenient::convert_object_name(b, &name.name, &mut operands)?;
     let types = overload::types_of(&operands);
     if let Some(defined) = user_operators::find(b.schema, name, &types) {
         let value = user_operators::apply(b, name, defined, operands)?;

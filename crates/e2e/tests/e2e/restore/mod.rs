@@ -222,3 +222,23 @@ fn restores_one_table_beside_the_original() {
     assert_eq!(expect_sql_error(other, &format!("RESTORE TABLE atoll.public.customers FROM {url}")).0, "42883");
     use_objects(client);
 }
+
+#[test]
+fn regclass_columns_keep_naming_their_objects() {
+    let (original, vault) = (Atoll::start(), Vault::new());
+    let client = &mut connect(&original);
+    run(
+        client,
+        "CREATE TABLE parted (k int) PARTITION BY LIST (k); CREATE TABLE part PARTITION OF parted FOR VALUES IN (1);
+         CREATE TABLE tracked (rel regclass PRIMARY KEY, types regtype[]); INSERT INTO tracked VALUES ('part', '{int4}');
+         TRUNCATE parted; ALTER TABLE parted ADD n serial",
+    );
+    assert_eq!(rows(client, "SELECT relname FROM tracked JOIN pg_class c ON c.oid = rel"), ["part"]);
+    run(client, &format!("BACKUP TO {}", vault.url));
+    for (scope, expected) in [("", "part,{integer},regclass"), ("TABLE tracked", "part,{integer},text")] {
+        let target = Atoll::start();
+        let client = &mut connect(&target);
+        run(client, &format!("RESTORE {scope} FROM {}", vault.url));
+        assert_eq!(rows(client, "SELECT *, pg_typeof(rel) FROM tracked"), [expected]);
+    }
+}

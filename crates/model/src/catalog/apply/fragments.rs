@@ -70,6 +70,7 @@ impl Catalog {
                     joining: Default::default(),
                     stale_replicas: Default::default(),
                     lost: false,
+                    original_id: None,
                 };
                 table.fragments.push(fragment);
                 Ok(())
@@ -133,6 +134,7 @@ impl Catalog {
                 joining: Default::default(),
                 stale_replicas: Default::default(),
                 lost: false,
+                original_id: None,
             });
         }
         Ok(())
@@ -235,6 +237,7 @@ impl Catalog {
             joining: Default::default(),
             stale_replicas: Default::default(),
             lost: false,
+            original_id: None,
         };
         self.names.insert(table.name.sibling(&new.name), NamedObject::Fragment(table.id));
         table.fragments.push(fragment.clone());
@@ -346,6 +349,7 @@ pub(super) fn derived_fragment(
         joining: Default::default(),
         stale_replicas: Default::default(),
         lost: false,
+        original_id: None,
     }
 }
 

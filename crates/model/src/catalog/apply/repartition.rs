@@ -96,6 +96,7 @@ impl Catalog {
                     joining: Default::default(),
                     stale_replicas: Default::default(),
                     lost: false,
+                    original_id: None,
                 });
             }
             let sources = plan.sources.iter().map(|position| table.fragments[*position].id).collect();

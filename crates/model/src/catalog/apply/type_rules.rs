@@ -99,7 +99,8 @@ fn check_components(catalog: &Catalog, previous: &Catalog, id: RelationId) -> Re
     if let Some(missing) = added.find(|part| name_of(catalog, *part).is_none()) {
         return Err(undefined(missing));
     }
-    if new.starts_with(&old) {
+    // The stored text of a row cannot hold object IDs.
+    if new.starts_with(&old) && !new[old.len()..].iter().any(TypeRef::holds_object_ids) {
         return Ok(());
     }
     let stores = |column: &&Column| column.declared.is_some_and(|declared| catalog.type_contains(declared.ty, id));

@@ -124,7 +124,7 @@ fn inserted_rows<'a>(input: &'a Relation, modify: &'a Modify) -> Option<&'a [Vec
 fn keyed_scan<'a>(relation: &'a Relation, sources: &Sources) -> Option<(&'a Scan, Arc<StoredTable>, Vec<Expr>)> {
     let (scan, conditions) = algebra::filtered_scan(relation).filter(|(scan, _)| scan.sample.is_none())?;
     let Ok(Source::Table(_)) = sources.source(&scan.table) else { return None };
-    let table = sources.stored(&scan.table).ok()?;
+    let table = sources.stored(&scan.table).ok().filter(|table| table.names.is_none())?;
     if conditions.iter().map(|condition| condition.conjuncts().len()).sum::<usize>() != table.key.len() {
         return None;
     }

@@ -104,6 +104,7 @@ impl Shipment {
         let (mut tables, mut fragments) = (Vec::new(), Vec::new());
         for own in &bound {
             let (table, fragment) = match plan.source(own).ok()? {
+                _ if plan.table(own).is_ok_and(|stored| stored.names.is_some()) => return None,
                 Source::Table(table) if !table.fragments.is_empty() => (table.clone(), None),
                 Source::Fragment(table, position) => (table.clone(), Some(*position)),
                 _ => return None,

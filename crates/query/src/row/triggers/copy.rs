@@ -4,9 +4,10 @@
 //! Invariant: if the table has statement or AFTER triggers, all rows form one statement.
 
 use crate::access::TransitionTable;
+use crate::object_names::{self, ObjectNames};
 use crate::row::plan::{BindOptions, RowPlan};
 use crate::row::{RunContext, Usage, attempts};
-use crate::{datums, rows, schema};
+use crate::{rows, schema};
 use atoll_macros::dyn_async;
 use atoll_model::{Column, Error, Result, SqlType, Table, TriggerEvent, TriggerTiming};
 use atoll_ports::cluster::TableLock;
@@ -94,10 +95,12 @@ impl TriggeredCopy {
 impl RowSink for TriggeredCopy {
     async fn push(&mut self, batch: RecordBatch) -> Result<()> {
         let types: Vec<SqlType> = self.columns.iter().map(|column| column.ty.clone()).collect();
+        let names = ObjectNames::for_columns(&self.columns, &self.plan.definitions, &self.plan.identity);
         for row in rows::from_batch(&batch, &types)? {
             self.usage.add(&row)?;
             let values = row.into_iter().zip(&self.columns).zip(&self.input.columns);
-            let values = values.map(|((value, stored), typed)| datums::from_column(value, stored, &typed.ty));
+            let values = values
+                .map(|((value, stored), typed)| object_names::from_column(names.as_ref(), value, stored, &typed.ty));
             self.rows.push(values.collect::<Result<_>>()?);
         }
         if self.is_one_statement { Ok(()) } else { self.insert().await }

@@ -7,7 +7,7 @@ use super::{Call, CallContext, Code};
 use crate::system::addresses::{self, Address, class};
 use crate::system::members::{ConstraintEntry, IndexEntry, TableEntry};
 use crate::system::{Reader, definitions, descriptions, print, signatures};
-use atoll_model::{Catalog, Error, ErrorKind, FragmentId, RelationId, Result, Routine, RoutineKind, Table};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Routine, RoutineKind, Table};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::types::{Array, Datum};
@@ -145,12 +145,12 @@ fn partition_oid(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
         .map(|(at, index)| crate::datums::to_stored(call.argument(index)?, &table.columns[*at].ty));
     let key = values.collect::<Result<Vec<_>>>()?;
     let position = table.fragments.containing_fragment(&key.iter().collect::<Vec<_>>());
-    Ok(position.map(|position| Datum::Oid(table.fragments[position].id.0)).into())
+    Ok(position.map(|position| Datum::Oid(table.fragments[position].oid())).into())
 }
 
 /// Returns a fragment followed by its table, or only a partitioned table, as `regclass` values.
 fn ancestors(cx: &CallContext<'_>, oid: u32) -> Vec<Datum> {
-    let oids = match cx.catalog.fragment_by_id(FragmentId(oid)) {
+    let oids = match cx.catalog.fragment_by_oid(oid) {
         Some((table, _)) => vec![oid, table.id.0],
         None => partitioned_table(cx.catalog, oid).map(|_| oid).into_iter().collect(),
     };
@@ -171,8 +171,8 @@ fn partition_tree(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let mut rows = Vec::new();
     if let Some(table) = partitioned_table(cx.catalog, oid) {
         rows.push(row(oid, None, 0));
-        rows.extend(table.fragments.iter().map(|fragment| row(fragment.id.0, Some(oid), 1)));
-    } else if let Some((table, _)) = cx.catalog.fragment_by_id(FragmentId(oid)) {
+        rows.extend(table.fragments.iter().map(|fragment| row(fragment.oid(), Some(oid), 1)));
+    } else if let Some((table, _)) = cx.catalog.fragment_by_oid(oid) {
         rows.push(row(oid, Some(table.id.0), 0));
     }
     Ok(call.records(rows))

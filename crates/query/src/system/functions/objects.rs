@@ -61,11 +61,7 @@ fn type_list(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 /// Reads a name or an OID.
 fn input(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let (reader, ty) = (reader(cx), call.function.result);
-    let oid = match call.argument::<&str>(0)? {
-        "-" => 0,
-        text if text.parse::<i64>().is_ok() => Datum::parse(text, &TypeId::OID.into(), cx.settings)?.get()?,
-        text => names::find(&reader, ty, text)?,
-    };
+    let oid = names::read(&reader, ty, call.argument(0)?)?;
     Ok(names::named(&reader, ty, oid))
 }
 

@@ -4,7 +4,7 @@
 
 use super::{Call, CallContext, Code, objects};
 use crate::system::{acl, definitions};
-use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Securable};
+use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Privileges, RelationId, Result, Securable};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::types::Datum;
@@ -59,7 +59,7 @@ impl<'a> Inquiry<'a> {
         // A fragment has the privileges of its table.
         let id = Some(RelationId(oid))
             .filter(|id| cx.catalog.has_relation(*id))
-            .or_else(|| cx.catalog.fragment_by_id(FragmentId(oid)).map(|(table, _)| table.id));
+            .or_else(|| cx.catalog.fragment_by_oid(oid).map(|(table, _)| table.id));
         let Some(id) = id else { return Ok(Datum::Null) };
         acl::has_any(cx.catalog, self.role, Securable::Relation(id), valid, self.privileges).map(Datum::Bool)
     }

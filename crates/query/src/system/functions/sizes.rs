@@ -31,7 +31,7 @@ fn value_size(_: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 
 fn relation_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let oid: u32 = call.argument(0)?;
-    Ok(total_size(cx, |table, fragment| table.id.0 == oid || fragment.id.0 == oid))
+    Ok(total_size(cx, |table, fragment| table.id.0 == oid || fragment.oid() == oid))
 }
 
 fn database_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {

@@ -8,14 +8,14 @@ use atoll_backup::log::LogEnd;
 use atoll_backup::restore::{Restore, RestoreSource, RestoreTarget, SourceOptions};
 use atoll_backup::{Progress, RepositoryStore};
 use atoll_model::{
-    BOOTSTRAP_ROLE, Catalog, CatalogCommand, ClusterId, DatabaseId, Error, ErrorKind, NamedObject, ObjectId,
+    BOOTSTRAP_ROLE, Catalog, CatalogCommand, ClusterId, Column, DatabaseId, Error, ErrorKind, NamedObject, ObjectId,
     RelationId, RelationName, RestorePlan, RestoreScope, Result, Schema, SchemaId, SiteMapping, SqlType, Table, Value,
     text,
 };
 use atoll_ports::session::{Execution, Notice, ObjectStoreRef, ResultColumn};
 use atoll_query::access::Identity;
 use atoll_query::schema::Definitions;
-use atoll_query::{references, rows};
+use atoll_query::{object_names, references, rows};
 use atoll_sql::syntax::tree::{self, QualifiedName};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -54,7 +54,19 @@ pub(super) async fn run(
         let command = translate_defaults(&definitions, &renamed, *id, table)?;
         check_new_texts(before, Arc::new(after.apply(&command)?)).map(|()| command)
     };
-    let restore = Restore { source, target: target(cx, progress), scope, sites, staging, adapt_texts: &adapt_texts };
+    let objects = definitions_of(&source.catalog);
+    let name_objects = Arc::new(move |table: &Table, column: &Column, value: Value| {
+        object_names::to_names(&objects, table, column, value)
+    });
+    let restore = Restore {
+        source,
+        target: target(cx, progress),
+        scope,
+        sites,
+        staging,
+        adapt_texts: &adapt_texts,
+        name_objects,
+    };
     let restored = Box::pin(restore.run()).await?;
 
     let warnings = backup.salvage.into_iter().flatten().chain(restored.warnings);

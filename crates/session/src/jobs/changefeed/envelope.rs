@@ -5,7 +5,8 @@
 
 use atoll_model::{Catalog, Column, Result, Row, Table, Value, text};
 use atoll_ports::changefeed::ChangeEvent;
-use atoll_query::{clock, datums, user_types};
+use atoll_query::schema::Definitions;
+use atoll_query::{clock, datums, object_names, user_types};
 use atoll_sql::functions::to_jsonb;
 use atoll_sql::types::{Settings, Type};
 use std::collections::HashMap;
@@ -52,6 +53,7 @@ pub(super) fn encode(feed: &str, events: Vec<ChangeEvent>) -> Result<Vec<Envelop
 
 /// The parts of an event that depend only on the table's definition.
 struct TableFormat {
+    definitions: Arc<Definitions>,
     table: Arc<Table>,
     visible: Vec<Field>,
     key: Vec<Field>,
@@ -68,7 +70,7 @@ struct Field {
 }
 
 impl TableFormat {
-    fn new(feed: &str, catalog: &Catalog, table: &Arc<Table>) -> Result<Self> {
+    fn new(feed: &str, catalog: &Arc<Catalog>, table: &Arc<Table>) -> Result<Self> {
         let field = |position: usize| -> Result<Field> {
             let column = &table.columns[position];
             Ok(Field { position, name: quote(&column.name), ty: user_types::column_type(catalog, column)? })
@@ -84,6 +86,7 @@ impl TableFormat {
             ("table", table.name.as_str()),
         ];
         Ok(TableFormat {
+            definitions: Arc::new(Definitions::new(catalog.clone())),
             table: table.clone(),
             visible: datums::visible_positions(table).into_iter().map(field).collect::<Result<_>>()?,
             key: key.into_iter().map(field).collect::<Result<_>>()?,
@@ -123,7 +126,13 @@ impl TableFormat {
     }
 
     fn value(&self, value: &Value, column: &Column, ty: &Type) -> String {
-        let json = datums::from_column(value.clone(), column, ty).and_then(|datum| to_jsonb(&datum, &self.settings));
+        let datum = if column.holds_object_ids() {
+            let names = object_names::to_names(&self.definitions, &self.table, column, value.clone());
+            names.and_then(|names| datums::from_stored(names, &column.type_of_names()))
+        } else {
+            datums::from_column(value.clone(), column, ty)
+        };
+        let json = datum.and_then(|datum| to_jsonb(&datum, &self.settings));
         json.map_or_else(|_| quote(&text::to_text(&column.ty, value)), |json| json.to_string())
     }
 }

@@ -5,6 +5,7 @@
 
 use super::super::limits;
 use super::{RestorePlan, RestoreScope};
+use crate::catalog::apply::partition_oids;
 use crate::{
     Catalog, Column, Error, ErrorKind, FragmentBounds, FragmentId, NamedObject, RelationId, RelationName, Result,
     SchemaId, Table,
@@ -20,12 +21,14 @@ pub(super) fn create(catalog: &mut Catalog, plan: &RestorePlan, schema: SchemaId
         }
         new_ids.insert(fragment.id, FragmentId(catalog.fresh_id()?));
     }
+    let keeps_oids = plan.scope == RestoreScope::Cluster && partition_oids::are_needed(&plan.source);
     let renumber = |id: &mut FragmentId| *id = new_ids.get(id).copied().unwrap_or(*id);
     for source in plan.tables() {
         limits::check("tables", catalog.tables.len(), limits::MAX_RELATIONS)?;
         let id = if plan.scope == RestoreScope::Cluster { source.id } else { RelationId(catalog.fresh_id()?) };
         let mut table = stored_form(source, id, RestorePlan::staging_name(schema, source.id));
         for fragment in &mut table.fragments {
+            fragment.original_id = keeps_oids.then_some(FragmentId(fragment.oid()));
             renumber(&mut fragment.id);
             if let FragmentBounds::Derived(parent) = &mut fragment.bounds {
                 renumber(parent);
