@@ -107,6 +107,9 @@ pub(super) async fn run(frame: &mut Frame<'_>, source: &Source<'_>, max_rows: Op
             return Err(non_volatile(if plan.writes() { &command } else { "SELECT FOR UPDATE" }));
         }
         if let Some(table) = plan.table_without_versions(&*frame.cx.txn) {
+            if frame.is_volatile {
+                Box::pin(frame.run.nesting.begin_utility(&frame.run)).await?;
+            }
             Box::pin(crate::commands::row_versions::add_in_routine(&frame.cx, &table, frame.is_volatile)).await?;
             continue;
         }
