@@ -15,7 +15,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, SqlType, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::site::{KeyRange, ScanRequest};
-use atoll_sql::algebra::{self, Expr, ExprKind, ROW_ADDRESS, Relation};
+use atoll_sql::algebra::{self, ColumnId, Expr, ExprKind, ROW_ADDRESS, Relation};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{Restriction, StoredRow, TableRows};
 use atoll_sql::types::{Datum, Tid};
@@ -25,6 +25,9 @@ use std::sync::Arc;
 
 /// The greatest offset of a row in a page of PostgreSQL.
 const MAX_HEAP_OFFSET: u64 = 291;
+/// The starts of the names of the functions that use the text of an address only to identify or hash its row.
+const IDENTITY_FUNCTIONS: [&str; 8] =
+    ["texteq", "textne", "textcat", "textanycat", "anytextcat", "concat", "md5", "hashtext"];
 
 /// Makes a scan run an [`EndCheck`] before it returns a row, if its restrictions call for one.
 pub(super) fn checked(
@@ -75,6 +78,7 @@ fn has_hidden_range(plan: &RowPlan) -> bool {
     let may_be_row =
         |expr: &Expr| algebra::addressed_row(expr).is_some() || (expr.as_column().is_some() && !is_stored(expr));
     let has_bound = plan.any_expr(|expr| is_supplied_address(expr) || is_stored(expr));
+    let computed = AddressColumns::of(&plan.algebra.root);
     let hides_range = |operator: &Relation| {
         let conjuncts = match operator {
             Relation::Filter(_, condition) => condition.conjuncts(),
@@ -82,20 +86,70 @@ fn has_hidden_range(plan: &RowPlan) -> bool {
             _ => return false,
         };
         conjuncts.into_iter().any(|part| {
-            selects_blocks(part)
+            computed.selects_blocks(part)
                 || (has_bound && !restricts_scan(operator, part) && has_upper_bound(part, false, &may_be_row))
         })
     };
     plan.algebra.root.operators().into_iter().any(hides_range)
 }
 
-/// Returns true if a condition reads a block number as `(ctid::text::point)[0]`. Its remainders cover all rows.
-fn selects_blocks(condition: &Expr) -> bool {
-    let reads_address = |expr: &Expr| expr.any(&mut |part| algebra::addressed_row(part).is_some());
-    condition.any(&mut |expr| expr.ty.id == TypeId::POINT && reads_address(expr))
-        && !condition.any(&mut |expr| {
-            matches!(&expr.kind, ExprKind::Call(call) if call.function.name.ends_with("mod")) && reads_address(expr)
-        })
+/// The columns that subqueries compute from the addresses of rows.
+#[derive(Default)]
+struct AddressColumns {
+    /// Those with a whole address, or its text.
+    whole: BTreeSet<ColumnId>,
+    /// Those with a part of one, such as the block number.
+    parts: BTreeSet<ColumnId>,
+}
+
+impl AddressColumns {
+    fn of(root: &Relation) -> Self {
+        let (mut found, operators) = (AddressColumns::default(), root.operators());
+        loop {
+            let mut has_grown = false;
+            for operator in &operators {
+                let Relation::Map(_, columns) = operator else { continue };
+                for (column, expr) in columns {
+                    has_grown |= found.is_whole(expr) && found.whole.insert(*column);
+                    has_grown |= found.selects_blocks(expr) && found.parts.insert(*column);
+                }
+            }
+            if !has_grown {
+                return found;
+            }
+        }
+    }
+
+    fn is_whole(&self, mut expr: &Expr) -> bool {
+        while let ExprKind::Convert(_, operand) = &expr.kind {
+            expr = operand;
+        }
+        algebra::addressed_row(expr).is_some() || expr.as_column().is_some_and(|id| self.whole.contains(&id))
+    }
+
+    /// Returns true if an expression takes the text of an address apart, or treats it as more than an identity.
+    fn is_part(&self, expr: &Expr) -> bool {
+        let is_text = |argument: &Expr| argument.ty.id != TypeId::TID && self.is_whole(argument);
+        match &expr.kind {
+            ExprKind::Call(call) | ExprKind::Any(call) | ExprKind::All(call) => {
+                call.arguments.iter().any(is_text)
+                    && !IDENTITY_FUNCTIONS.iter().any(|name| call.function.name.starts_with(name))
+            }
+            _ => {
+                (expr.ty.id == TypeId::POINT && self.is_whole(expr))
+                    || expr.as_column().is_some_and(|id| self.parts.contains(&id))
+            }
+        }
+    }
+
+    /// Returns true if an expression reads a block number, as in `(ctid::text::point)[0]`. Remainders cover all rows.
+    fn selects_blocks(&self, expr: &Expr) -> bool {
+        let reads_part = |expr: &Expr| expr.any(&mut |part| self.is_part(part));
+        reads_part(expr)
+            && !expr.any(&mut |expr| {
+                matches!(&expr.kind, ExprKind::Call(call) if call.function.name.ends_with("mod")) && reads_part(expr)
+            })
+    }
 }
 
 /// Returns true if a condition of a filter restricts the addresses of the scan below it.
