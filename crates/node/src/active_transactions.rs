@@ -1,6 +1,7 @@
 //! Registry of open transactions. It feeds the system views and determines when data that DDL has made obsolete is no
 //! longer needed.
 
+use crate::reader_gates::Ticket;
 use crate::snapshot_registry::ExportedSnapshot;
 use crate::term;
 use atoll_model::{CatalogVersion, CommitTime, RelationId};
@@ -21,6 +22,9 @@ pub(crate) trait ActiveTransaction: Send + Sync {
 
     /// Returns the cluster-wide locks that the transaction holds, and the one that it waits for.
     fn cluster_locks(&self) -> (Vec<term::ClusterLock>, Option<term::ClusterLock>);
+
+    /// Returns true if the transaction reads a relation, or is queued ahead of the gate with this ticket.
+    fn reads_before(&self, relation: RelationId, ticket: Ticket) -> bool;
 
     /// Returns true if deadlock detection ignores the transaction's table locks and its catalog lock.
     fn is_yielding(&self) -> bool;

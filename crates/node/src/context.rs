@@ -13,6 +13,7 @@ use crate::home::Home;
 use crate::leaderless::Replicator;
 use crate::meter::Meters;
 use crate::notifications::NotificationHub;
+use crate::reader_gates::ReaderGates;
 use crate::role::ClusterRole;
 use crate::sequence_ranges::SequenceRanges;
 use crate::sequences::Sequences;
@@ -49,6 +50,7 @@ pub(crate) struct NodeContext {
     pub(crate) commits: CommitOrder,
     pub(crate) meters: Meters,
     pub(crate) writer_gate: WriterGate,
+    pub(crate) reader_gates: Arc<ReaderGates>,
     pub(crate) notifications: NotificationHub,
     pub(crate) replicator: Option<Arc<Replicator>>,
     /// Set once, when the node opens.

@@ -51,6 +51,7 @@ mod persist;
 mod private_storage;
 mod publish;
 mod purge;
+mod reader_gates;
 mod references;
 mod replicas;
 mod role;

@@ -38,6 +38,11 @@ pub(crate) fn ddl_lock_id(lock: &DdlLock) -> RelationId {
     RelationId(kind * DDL_LOCK.0 + number % DDL_LOCK.0)
 }
 
+/// Returns the ID of the lock that orders the transactions which exclude a relation's readers.
+pub(crate) fn access_lock_id(relation: RelationId) -> RelationId {
+    ddl_lock_id(&DdlLock::Name(relation.0, String::new()))
+}
+
 pub(crate) fn is_ddl_lock(id: RelationId) -> bool {
     id >= DDL_LOCK
 }
@@ -66,6 +71,12 @@ enum Wait {
     Table(Arc<LockEntry>, TableLock),
     /// The catalog lock.
     Catalog,
+    /// A lock that is kept elsewhere, with the transactions on this node that block it.
+    Access {
+        relation: RelationId,
+        is_exclusive: bool,
+        blockers: Vec<Owner>,
+    },
 }
 
 /// The locks of all tables. Has one entry for each table that this process has written to.
@@ -133,6 +144,9 @@ impl TableLockManager {
             state.exclusive.iter().for_each(|owner| add(*owner, *table, true, true));
         }
         for (owner, wait) in &*self.waits.lock() {
+            if let Wait::Access { relation, is_exclusive, .. } = wait {
+                add(*owner, *relation, *is_exclusive, false);
+            }
             if let Wait::Table(awaited, lock) = wait
                 && let Some((table, _)) = entries.iter().find(|(_, entry)| Arc::ptr_eq(entry, awaited))
             {
@@ -252,6 +266,24 @@ impl TableLockManager {
         Ok(locked)
     }
 
+    /// Awaits a lock that is kept elsewhere. `granted` reports its holders with [`TableLockManager::set_blockers`].
+    pub(crate) async fn wait_for_access<T>(
+        &self,
+        relation: RelationId,
+        is_exclusive: bool,
+        granted: impl Future<Output = T>,
+        request: &TableLockRequest<'_>,
+    ) -> Result<T> {
+        let _registered = self.register(request.owner, Wait::Access { relation, is_exclusive, blockers: vec![] });
+        wait_with_deadlock_checks(granted, request).await
+    }
+
+    pub(crate) fn set_blockers(&self, owner: Owner, current: Vec<Owner>) {
+        if let Some(Wait::Access { blockers, .. }) = self.waits.lock().get_mut(&owner) {
+            *blockers = current;
+        }
+    }
+
     /// Records that a transaction is about to release the catalog lock, although it continues.
     pub(crate) fn forget_catalog_holder(&self, owner: Owner) {
         let _ = self.catalog_holder.compare_exchange(owner, 0, Ordering::AcqRel, Ordering::Acquire);
@@ -272,6 +304,7 @@ impl TableLockManager {
         let waits = self.waits.lock();
         let mut blockers = match waits.get(&owner) {
             None => return vec![],
+            Some(Wait::Access { blockers, .. }) => blockers.clone(),
             Some(Wait::Catalog) => vec![self.catalog_holder.load(Ordering::Acquire)],
             Some(Wait::Table(entry, lock)) => {
                 let state = entry.state.lock();

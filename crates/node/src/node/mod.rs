@@ -28,6 +28,7 @@ use crate::notifications::NotificationHub;
 use crate::persist;
 use crate::publish;
 use crate::purge;
+use crate::reader_gates::ReaderGates;
 use crate::replicas::{self, ReplicaManager};
 use crate::role::ClusterRole;
 use crate::sequences::Sequences;
@@ -148,6 +149,10 @@ impl Node {
         if let Some(term) = term.as_ref().filter(|_| own_stream.is_some() && state.is_none()) {
             end_previous_term(term, &sites).await?;
         }
+        let reader_gates = Arc::new(ReaderGates::default());
+        if let Some(term) = term.as_ref().filter(|_| own_stream.is_none()) {
+            reader_gates.follow_all(term).await;
+        }
         let coordinator = Coordinator::start(options, recovered, sites.clone(), home.clone(), term.clone());
         let role = Arc::new(ClusterRole { term: term.clone(), minority: state });
         let context = Arc::new(NodeContext {
@@ -168,6 +173,7 @@ impl Node {
             fragment_versions: FragmentVersions::default(),
             meters: Meters::default(),
             writer_gate: WriterGate::default(),
+            reader_gates,
             notifications: NotificationHub::default(),
             replicator,
             observers: OnceLock::new(),

@@ -109,6 +109,9 @@ impl RpcHandler for Node {
             NodeRequest::ExportedSnapshot { transaction, number, known } => {
                 wire::encode(epoch, &snapshots::export::respond(node, transaction, number, known)?)
             }
+            NodeRequest::CloseReaderGate(gate) => wire::encode(epoch, &crate::transaction::close_gate(node, gate)?),
+            NodeRequest::AwaitReaderGate(gate) => wire::encode(epoch, &node.reader_gates.poll(gate).await),
+            NodeRequest::ReaderGates => wire::encode(epoch, &node.reader_gates.all()),
             NodeRequest::ResetLoads => {
                 node.meters.reset();
                 wire::encode(epoch, &())

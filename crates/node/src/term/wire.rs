@@ -219,6 +219,22 @@ pub(crate) enum NodeRequest {
     /// Requests a transaction's exported snapshot, for a node that has the catalog `known`. Response:
     /// `Option<SnapshotMessage>`.
     ExportedSnapshot { transaction: u64, number: u32, known: CatalogVersion },
+    /// Stops a relation's new readers. Response: `bool`, true if the node has earlier ones.
+    CloseReaderGate(Gate),
+    /// Waits briefly for a gate of one of the node's transactions. Response: `bool`, true if it is open.
+    AwaitReaderGate(Gate),
+    /// Lists the closed gates. Response: `Vec<Gate>`.
+    ReaderGates,
+}
+
+/// A relation, and the transaction that excludes its readers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct Gate {
+    pub(crate) relation: RelationId,
+    pub(crate) node: Incarnation,
+    pub(crate) transaction: u64,
+    /// Distinguishes the attempts of a transaction, so that a gate never closes again on its own node.
+    pub(crate) attempt: u64,
 }
 
 /// A request to the directory of waiting transactions, about the IDs of lock owners at participants.
@@ -273,6 +289,7 @@ impl NodeRequest {
             NodeRequest::DrainUntimedCommits | NodeRequest::HoldSnapshot(_) | NodeRequest::ExportedSnapshot { .. } => {
                 12
             }
+            NodeRequest::CloseReaderGate(_) | NodeRequest::AwaitReaderGate(_) | NodeRequest::ReaderGates => 12,
             _ => FIRST_VERSION,
         }
     }

@@ -6,6 +6,7 @@
 use super::branches::Branches;
 use super::catalog::CatalogState;
 use super::ddl_locks::DdlLockState;
+use super::read_locks::ReadLocks;
 use crate::context::NodeContext;
 use crate::table_locks::{TableLockGuard, TableLockManager, TableLockRequest, is_ddl_lock};
 use crate::term::{self, Resource};
@@ -19,8 +20,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Interval between checks for whether a table's writers have ended.
-const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval between checks for whether a table's readers or writers have ended.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The locks that a transaction holds or waits for.
 #[derive(Default)]
@@ -33,6 +34,7 @@ pub(super) struct LockSet {
     /// The locks whose entries are removed when the transaction ends, because it may be their last user.
     transient: Mutex<Vec<RelationId>>,
     pub(super) ddl: Mutex<DdlLockState>,
+    pub(super) reads: Mutex<ReadLocks>,
     /// The cluster-wide lock that the transaction is waiting for.
     awaited: Mutex<Option<term::ClusterLock>>,
     /// For replicas of exclusively locked tables, true if the snapshot has their latest rows.
@@ -77,6 +79,7 @@ impl LockSet {
     }
 
     pub(super) fn release(&self, manager: &TableLockManager) {
+        *self.reads.lock() = ReadLocks::default();
         self.table_locks.lock().clear();
         self.cluster_locks.lock().clear();
         manager.remove_unused(self.transient.lock().drain(..));
@@ -103,7 +106,7 @@ impl Locker<'_> {
             if !timeout.is_zero() && started_at.elapsed() >= timeout {
                 return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout"));
             }
-            tokio::time::sleep(WRITER_POLL_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let current = detector.writers(&[table]).await;
             writers.retain(|writer| current.contains(writer));
         }

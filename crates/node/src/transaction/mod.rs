@@ -6,7 +6,7 @@
 //! | responsibility | modules |
 //! |---|---|
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
-//! | reads | `timestamp`, `snapshots`, `reader`, `views`, `shipping`, `calls`, `usage` |
+//! | reads | `timestamp`, `snapshots`, `reader`, `read_locks`, `views`, `shipping`, `calls`, `usage` |
 //! | writes | `placement`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `private` |
 //! | commit and change log | `commit`, `capture` |
@@ -33,6 +33,7 @@ mod pending_catalog;
 mod placement;
 mod port;
 mod private;
+mod read_locks;
 mod reader;
 mod row_locks;
 mod schema;
@@ -47,6 +48,7 @@ mod views;
 mod write;
 
 pub(crate) use calls::host_call;
+pub(crate) use read_locks::close_gate;
 
 use crate::context::NodeContext;
 use crate::notifications::PendingCommands;

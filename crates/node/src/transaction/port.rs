@@ -6,9 +6,11 @@ use super::branches::{BranchList, transaction_ended_error};
 use super::pending_catalog::CatalogOverlay;
 use super::private::PrivateCommit;
 use super::schema::spread;
-use super::{Savepoint, Txn, timestamp, views};
+use super::{Savepoint, Txn, read_locks, timestamp, views};
 use crate::active_transactions::ActiveTransaction;
+use crate::reader_gates::Ticket;
 use crate::snapshot_registry::ExportedSnapshot;
+use crate::table_locks::access_lock_id;
 use crate::term::{self, Resource};
 use crate::time::wall_clock;
 use atoll_macros::dyn_async;
@@ -164,6 +166,23 @@ impl Transaction for Txn {
             self.catalog_view().check_parents(table).map_err(Error::before_any_effect)?;
         }
         self.catalog_view().check_current(table).map_err(Error::before_any_effect)
+    }
+
+    fn try_lock_for_reading(&self, relation: atoll_model::RelationId) -> bool {
+        read_locks::try_lock(&self.node, &self.lock_set, relation)
+    }
+
+    async fn lock_for_reading(&self, relation: atoll_model::RelationId) -> Result<()> {
+        if self.try_lock_for_reading(relation) {
+            return Ok(());
+        }
+        self.require_own_node()?;
+        self.locker().lock_for_reading(relation).await
+    }
+
+    async fn exclude_readers(&self, relation: atoll_model::RelationId, no_wait: bool) -> Result<()> {
+        self.require_own_node()?;
+        self.locker().exclude_readers(relation, no_wait).await
     }
 
     async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>> {
@@ -502,7 +521,16 @@ impl ActiveTransaction for Txn {
         if self.catalog_view().holds_catalog_lock() {
             held.push((Resource::Catalog, Mode::Exclusive));
         }
+        for gate in self.node.reader_gates.all() {
+            if self.lock_set.reads.lock().held.contains(&gate.relation) {
+                held.push((Resource::Table(access_lock_id(gate.relation)), Mode::Shared));
+            }
+        }
         (held, awaited)
+    }
+
+    fn reads_before(&self, relation: atoll_model::RelationId, ticket: Ticket) -> bool {
+        self.lock_set.reads.lock().precedes(relation, ticket)
     }
 
     fn is_yielding(&self) -> bool {

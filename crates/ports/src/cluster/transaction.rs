@@ -183,6 +183,21 @@ pub trait Transaction: Send + Sync {
     /// `begin_statement`.
     async fn lock_table(&self, table: &Arc<Table>, lock: TableLock) -> Result<()>;
 
+    /// Like [`Transaction::lock_for_reading`], but returns false instead of waiting. It sends no request.
+    fn try_lock_for_reading(&self, relation: atoll_model::RelationId) -> bool;
+
+    /// Acquires a lock on a table or view that conflicts only with [`Transaction::exclude_readers`].
+    ///
+    /// # Errors
+    /// `LockTimeout` or `Deadlock`.
+    async fn lock_for_reading(&self, relation: atoll_model::RelationId) -> Result<()>;
+
+    /// Waits for the other readers of a table or view on all nodes, and blocks new ones until the transaction ends.
+    ///
+    /// # Errors
+    /// `LockTimeout` or `Deadlock`.
+    async fn exclude_readers(&self, relation: atoll_model::RelationId, no_wait: bool) -> Result<()>;
+
     /// Looks up a row in one fragment. `key` holds the values of `Table::key`, in order.
     ///
     /// # Errors

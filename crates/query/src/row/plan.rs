@@ -334,6 +334,22 @@ impl RowPlan {
         &self.algebra.accesses
     }
 
+    /// Locks the statement's tables and views for reading. Returns true after a wait, which makes the snapshot stale.
+    ///
+    /// # Errors
+    /// `LockTimeout` or `Deadlock`.
+    pub async fn lock_for_reading(&self, txn: &dyn Transaction) -> Result<bool> {
+        let mut has_waited = false;
+        for access in self.accesses() {
+            let relation = RelationId(access.table.oid);
+            if !txn.try_lock_for_reading(relation) {
+                txn.lock_for_reading(relation).await?;
+                has_waited = true;
+            }
+        }
+        Ok(has_waited)
+    }
+
     /// Returns the tables that a query reads, or `None` if its result can also depend on something else.
     pub fn dependencies(&self) -> Option<BTreeSet<RelationId>> {
         let varies = self.any_expr(varies) || !self.sources.are_all_stored() || !self.algebra.system_times.is_empty();

@@ -33,8 +33,12 @@ pub(crate) async fn run(
                 let source = if is_file { Some(copy_files::source(cx, file, has_list).await?) } else { None };
                 return copy_from(cx, name, columns, options, source, statement).await;
             }
-            let targets = columns.iter().map(|name| build::column(name)).chain(columns.is_empty().then(build::star));
-            (authorized_plan(cx, &build::select(targets, build::table(name.clone()), None).into())?, Vec::new())
+            let select: Dml = {
+                let targets =
+                    columns.iter().map(|name| build::column(name)).chain(columns.is_empty().then(build::star));
+                build::select(targets, build::table(name.clone()), None).into()
+            };
+            (locked_plan(cx, &select).await?, Vec::new())
         }
         CopyRelation::Query(_) => query.ok_or_else(|| Error::internal("the query of COPY has not been bound"))?,
     };
@@ -60,9 +64,16 @@ fn check_width(format: CopyFormat, columns: &[ResultColumn]) -> Result<()> {
     Ok(())
 }
 
-fn authorized_plan(cx: &StatementContext, statement: &Dml) -> Result<Arc<RowPlan>> {
-    let plan = cx.bind(statement, BindOptions::default()).map_err(Error::without_position)?;
-    cx.authorize(&plan).map(|()| plan)
+/// Binds and authorizes a statement, and locks its table for reading.
+async fn locked_plan(cx: &StatementContext, statement: &Dml) -> Result<Arc<RowPlan>> {
+    loop {
+        let plan = cx.bind(statement, BindOptions::default()).map_err(Error::without_position)?;
+        cx.authorize(&plan)?;
+        if !plan.lock_for_reading(&*cx.txn).await? {
+            return Ok(plan);
+        }
+        cx.txn.begin_statement().await?;
+    }
 }
 
 async fn copy_from(
@@ -73,7 +84,7 @@ async fn copy_from(
     source: Option<CopySource>,
     statement: &CopyStatement,
 ) -> Result<Execution> {
-    let plan = authorized_plan(cx, &BulkInsert::statement(name.clone(), names))?;
+    let plan = locked_plan(cx, &BulkInsert::statement(name.clone(), names)).await?;
     super::triggers::check_copy_target(&plan)?;
     let table = plan.targets.first().ok_or_else(|| Error::internal("COPY FROM has no target table"))?;
     let positions = match names {

@@ -1,7 +1,7 @@
-//! LOCK, which maps PostgreSQL's eight modes to the two of [`TableLock`].
+//! LOCK, which maps PostgreSQL's eight modes to the two of [`TableLock`] and to the locks of readers.
 //!
 //! Invariants:
-//! - Two modes that conflict in PostgreSQL conflict here. The exception is ACCESS SHARE in a read-only transaction.
+//! - Two modes that conflict in PostgreSQL conflict here.
 //! - Nothing is locked until the role's privileges on all relations have been checked.
 
 use crate::statement::StatementContext;
@@ -51,10 +51,10 @@ pub(super) async fn run(
 ) -> Result<()> {
     let options = cx.txn.options();
     let lock = match mode {
-        // A dump holds this mode for hours, during which a lock would keep its tables from being split or moved.
-        TableLockMode::AccessShare if options.read_only => return resolve(cx, tables, mode).map(drop),
-        TableLockMode::AccessShare | TableLockMode::RowShare | TableLockMode::RowExclusive => TableLock::Write,
-        _ => TableLock::Exclusive,
+        // A dump holds this mode for hours, during which a table lock would keep its tables from being split or moved.
+        TableLockMode::AccessShare if options.read_only => None,
+        TableLockMode::AccessShare | TableLockMode::RowShare | TableLockMode::RowExclusive => Some(TableLock::Write),
+        _ => Some(TableLock::Exclusive),
     };
     let _guard = TimeoutGuard(&*cx.txn, options.lock_timeout);
     if no_wait {
@@ -63,10 +63,10 @@ pub(super) async fn run(
     let (can_restart, mut attempts) = (options.isolation == Isolation::ReadCommitted, 0);
     loop {
         let targets = resolve(cx, tables, mode)?;
-        if no_wait {
+        if no_wait && let Some(lock) = lock {
             check_no_holder(cx, &targets, lock).await?;
         }
-        match lock_all(cx, &targets, lock, no_wait).await {
+        match lock_all(cx, &targets, mode, lock, no_wait).await {
             Ok(false) => return Ok(()),
             Ok(true) => {}
             Err(error) if can_restart && error.is_before_any_effect() && attempts < MAX_ATTEMPTS => {
@@ -79,18 +79,15 @@ pub(super) async fn run(
 }
 
 /// Returns true if the transaction has switched to a newer catalog, in which the names must be resolved again.
-async fn lock_all(cx: &StatementContext, targets: &[Target], lock: TableLock, no_wait: bool) -> Result<bool> {
+async fn lock_all(
+    cx: &StatementContext,
+    targets: &[Target],
+    mode: TableLockMode,
+    lock: Option<TableLock>,
+    no_wait: bool,
+) -> Result<bool> {
     for target in targets {
-        let locked = match &target.table {
-            Some(table) => cx.txn.lock_table(table, lock).await.map(|()| false),
-            None if target.is_temporary => Ok(false),
-            // A view has no lock of its own apart from the one that DDL takes.
-            None => {
-                let mut footprint = Footprint::default();
-                footprint.lock(DdlLock::Object(target.id), lock == TableLock::Exclusive);
-                cx.txn.lock_footprint(&footprint).await
-            }
-        };
+        let locked = lock_one(cx, target, mode, lock, no_wait).await;
         match locked {
             Ok(false) => {}
             Err(error) if no_wait && error.kind() == ErrorKind::LockTimeout => return Err(not_available(target)),
@@ -98,6 +95,32 @@ async fn lock_all(cx: &StatementContext, targets: &[Target], lock: TableLock, no
         }
     }
     Ok(false)
+}
+
+async fn lock_one(
+    cx: &StatementContext,
+    target: &Target,
+    mode: TableLockMode,
+    lock: Option<TableLock>,
+    no_wait: bool,
+) -> Result<bool> {
+    // The table lock comes last, so that a reader for which this transaction waits can still write.
+    if matches!(mode, TableLockMode::AccessExclusive) && !target.is_temporary {
+        cx.txn.exclude_readers(target.id, no_wait).await?;
+    } else {
+        cx.txn.lock_for_reading(target.id).await?;
+    }
+    let Some(lock) = lock else { return Ok(false) };
+    match &target.table {
+        Some(table) => cx.txn.lock_table(table, lock).await.map(|()| false),
+        None if target.is_temporary => Ok(false),
+        // A view has no table lock, only the lock that DDL takes.
+        None => {
+            let mut footprint = Footprint::default();
+            footprint.lock(DdlLock::Object(target.id), lock == TableLock::Exclusive);
+            cx.txn.lock_footprint(&footprint).await
+        }
+    }
 }
 
 /// Fails if another session holds a conflicting table lock. A request for an exclusive lock would block new writers

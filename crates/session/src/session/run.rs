@@ -169,6 +169,11 @@ impl Runner<'_> {
             }
         }
         self.authorize(portal.bound, catalog)?;
+        if let Some(plan) = &portal.bound.plan
+            && plan.lock_for_reading(&**txn).await?
+        {
+            return Ok(None);
+        }
         if may_ship
             && shipping::is_candidate(self.block, portal.bound)
             && let Some(forecast) = shipping::choose(self.block, &**txn, portal)

@@ -96,6 +96,9 @@ pub(super) async fn run(
     {
         return Ok(None);
     }
+    if !forecast.reads.iter().all(|relation| txn.try_lock_for_reading(*relation)) {
+        return Ok(None);
+    }
     let Some(outcome) = txn.ship_call(forecast.group, &forecast.relations, statement).await? else { return Ok(None) };
     row::record_shipped(matches!(outcome, CallOutcome::Answered(..)));
     match outcome {

@@ -32,6 +32,8 @@ pub(crate) struct Forecast {
     pub(crate) group: SiteId,
     /// The tables and sequences that the statement may write.
     pub(crate) relations: Vec<RelationId>,
+    /// The tables and views that the statement may read.
+    pub(crate) reads: Vec<RelationId>,
     remaining_local_runs: AtomicU32,
 }
 
@@ -125,9 +127,11 @@ impl<'a> Search<'a> {
                 self.visit(id, role)?;
             }
         }
+        let is_readable = |id: &RelationId| catalog.tables.contains_key(id) || catalog.views.contains_key(id);
+        let reads = visited.iter().copied().filter(is_readable).collect();
         visited.retain(|id| self.may_write && (catalog.tables.contains_key(id) || catalog.sequences.contains_key(id)));
         let relations = visited.into_iter().collect();
-        Some(Arc::new(Forecast { group: self.group?, relations, remaining_local_runs: AtomicU32::new(0) }))
+        Some(Arc::new(Forecast { group: self.group?, relations, reads, remaining_local_runs: AtomicU32::new(0) }))
     }
 
     fn visit(&mut self, id: RelationId, role: &'a str) -> Option<()> {

@@ -1,0 +1,53 @@
+//! Tests for ACCESS EXCLUSIVE locks against plain readers.
+
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::{Atoll, Server};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+
+const HAS_WAITER: &str = "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted";
+
+fn check_locks(locking: &dyn Server, reading: &dyn Server) {
+    let (admin, locker, reader) = (&mut connect(locking), &mut connect(locking), &mut connect(reading));
+    run(admin, "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int); CREATE VIEW v AS TABLE t");
+
+    run(reader, "BEGIN; TABLE t");
+    assert_eq!(expect_sql_error(locker, "BEGIN; LOCK t NOWAIT").0, "55P03");
+    run(locker, "ROLLBACK");
+    // The reader can still write while the locker waits for it.
+    std::thread::scope(|scope| {
+        scope.spawn(|| run(locker, "BEGIN; LOCK t"));
+        await_query_result(admin, HAS_WAITER, &["t"]);
+        run(reader, "INSERT INTO t VALUES (1); COMMIT");
+    });
+
+    run(reader, "SET lock_timeout = '30ms'");
+    for read in ["SELECT * FROM t WHERE id = 1", "TABLE v", "COPY t TO STDOUT", "DO 'BEGIN PERFORM * FROM t; END'"] {
+        assert_eq!(expect_sql_error(reader, read).0, "55P03", "{read}");
+    }
+    run(reader, "RESET lock_timeout");
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert_eq!(rows(reader, "TABLE t"), ["2"]));
+        await_query_result(admin, HAS_WAITER, &["t"]);
+        run(locker, "TRUNCATE t; INSERT INTO t VALUES (2); COMMIT");
+    });
+
+    run(reader, "BEGIN; TABLE u");
+    run(locker, "BEGIN; LOCK t");
+    let errors = std::thread::scope(|scope| {
+        let read = scope.spawn(|| reader.query("TABLE t").err());
+        [locker.query("LOCK u").err(), read.join().expect("the reader should not panic")]
+    });
+    assert_eq!(errors.iter().flatten().map(|error| error.sqlstate()).collect::<Vec<_>>(), [Some("40P01")]);
+}
+
+#[test]
+fn access_exclusive_lock_conflicts_with_readers() {
+    let server = Atoll::start();
+    check_locks(&server, &server);
+}
+
+#[test]
+fn access_exclusive_lock_conflicts_with_readers_on_other_nodes() {
+    let cluster = Cluster::start(3);
+    check_locks(cluster.node(2), cluster.node(3));
+}
