@@ -61,6 +61,7 @@ impl NodeContext {
     pub(crate) fn deadlocks(&self) -> DeadlockDetector<'_> {
         DeadlockDetector {
             coordinator: &self.coordinator,
+            home: &*self.home.site,
             table_locks: &self.table_locks,
             active: &self.active,
             waiters: &self.waiters,

@@ -18,10 +18,12 @@ pub(crate) use graph::{ClusterTxnId, TxnClusterLocks, TxnWaits};
 
 use crate::active_transactions::{ActiveTransaction, ActiveTransactions};
 use crate::coordinator::Coordinator;
+use crate::prepared_registry;
 use crate::table_locks::TableLockManager;
 use crate::term::wire::DirectoryRequest;
 use crate::term::{NodeRequest, Resource, Term};
 use atoll_model::{Error, ErrorKind, NodeId, ParticipantId, RelationId, Result};
+use atoll_ports::site::Site;
 use futures::future::join_all;
 use futures::join;
 use graph::{LockOwner, WaitForGraph};
@@ -48,6 +50,7 @@ const SITE_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy)]
 pub(crate) struct DeadlockDetector<'a> {
     pub(crate) coordinator: &'a Coordinator,
+    pub(crate) home: &'a dyn Site,
     pub(crate) table_locks: &'a TableLockManager,
     pub(crate) active: &'a ActiveTransactions,
     pub(crate) waiters: &'a WaiterDirectory,
@@ -186,10 +189,13 @@ impl DeadlockDetector<'_> {
     pub(crate) async fn writers(&self, tables: &[RelationId]) -> BTreeSet<ClusterTxnId> {
         let mut graph = WaitForGraph { cluster_locks: self.local_cluster_locks(), ..WaitForGraph::default() };
         self.add_remote_waits(&mut graph, None).await;
+        let mut prepared = prepared_registry::list_local(self.home).await.unwrap_or_default();
+        prepared.retain(|record| record.written.iter().any(|id| tables.contains(id)));
+        let prepared = prepared.iter().map(|record| (record.node, record.info.transaction));
         let holds = |locks: &&TxnClusterLocks| {
             locks.held.iter().any(|(own, _)| matches!(own, Resource::Table(id) if tables.contains(id)))
         };
-        graph.cluster_locks.iter().filter(holds).map(|locks| locks.txn).collect()
+        graph.cluster_locks.iter().filter(holds).map(|locks| locks.txn).chain(prepared).collect()
     }
 
     /// Returns the pairs of waiter and holder across all nodes and sites.

@@ -64,7 +64,7 @@ pub(crate) struct CommitRecord {
 }
 
 impl CommitRecord {
-    /// Returns the length of the stream, which is zero for a seal.
+    /// Returns an upper bound on the length of the stream, which is zero for a seal.
     pub(crate) fn bytes(&self) -> u64 {
         u64::from(self.pieces.count) * PIECE_BYTES as u64 + self.tail.len() as u64
     }

@@ -43,6 +43,16 @@ pub(crate) fn access_lock_id(relation: RelationId) -> RelationId {
     ddl_lock_id(&DdlLock::Name(relation.0, String::new()))
 }
 
+/// Returns the ID of the lock on the identifier of a prepared transaction.
+pub(crate) fn prepared_lock_id(gid: &str) -> RelationId {
+    ddl_lock_id(&DdlLock::Name(u32::MAX, gid.to_owned()))
+}
+
+/// Returns the ID of the lock that PREPARE TRANSACTION shares, and that turning the change log on or off needs.
+pub(crate) fn log_switch_lock_id() -> RelationId {
+    ddl_lock_id(&DdlLock::Name(0, String::new()))
+}
+
 pub(crate) fn is_ddl_lock(id: RelationId) -> bool {
     id >= DDL_LOCK
 }

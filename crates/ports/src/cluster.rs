@@ -98,6 +98,21 @@ pub trait Cluster: Send + Sync {
     fn job_store(&self) -> Arc<dyn JobStore>;
 }
 
+/// A transaction that a client has prepared.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PreparedTransaction {
+    /// The identifier that the client has chosen.
+    pub gid: String,
+    /// The transaction's number on the node that ran it.
+    pub transaction: u64,
+    /// The time at which it was prepared, in microseconds since the Unix epoch.
+    pub prepared_at: i64,
+    /// The role that prepared it.
+    pub owner: String,
+    /// The database in which it ran.
+    pub database: atoll_model::DatabaseId,
+}
+
 /// The state of a cluster node, as observed by this node.
 #[derive(Clone, Debug)]
 pub struct NodeInfo {

@@ -5,6 +5,7 @@
 
 use super::records;
 use crate::context::NodeContext;
+use crate::prepared_registry;
 use crate::term::{NodeRequest, term_ended};
 use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId};
 use atoll_ports::change_log::LogPosition;
@@ -59,6 +60,11 @@ pub(super) async fn drain(node: &NodeContext) -> Result<Vec<SiteId>> {
     let members = node.role.term.as_ref().map(|term| term.other_members()).unwrap_or_default();
     if !members.iter().all(|member| all.iter().any(|(number, _)| *number == member.number)) {
         return Err(Error::new(ErrorKind::LockTimeout, "a node entered the cluster while waiting for commits"));
+    }
+    // COMMIT PREPARED has no ticket if it has failed after its decision.
+    let prepared = prepared_registry::list(&*node.home.branch().await?)?;
+    for record in prepared {
+        record.apply(|participant| node.coordinator.site(participant)).await?;
     }
     Ok(all.into_iter().flat_map(|(_, sites)| sites).collect())
 }

@@ -128,6 +128,8 @@ pub(crate) struct Coordinator {
     contended_until: AtomicU64,
     /// True if the most recent request for a commit timestamp succeeded.
     has_timestamps: AtomicBool,
+    /// True if a participant may have orphaned branches of PREPARE TRANSACTION, which a job of their own resolves.
+    pub(crate) has_client_branches: AtomicBool,
     /// Set when this node has left its term.
     abandoned: watch::Sender<bool>,
     log_cleaner: log::LogCleaner,
@@ -186,6 +188,8 @@ impl Coordinator {
             single_participant: AtomicBool::new(others.is_empty()),
             contended_until: AtomicU64::new(0),
             has_timestamps: AtomicBool::new(true),
+            // Recovery does not list the home participant.
+            has_client_branches: AtomicBool::new(term.is_none()),
             abandoned: watch::Sender::new(false),
             sites,
             home,

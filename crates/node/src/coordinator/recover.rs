@@ -6,12 +6,14 @@
 use super::Coordinator;
 use crate::groups::decisions::{Lookup, commit_time};
 use crate::groups::request_status;
+use crate::prepared_registry;
 use crate::term::View;
 use atoll_model::{CommitTime, ErrorKind, Result, Timestamp, VoteStatus};
 use atoll_ports::group::ResolveRequest;
 use atoll_ports::site::{FinishOutcome, PreparedName, Site};
 use atoll_protocol::recovery::{Effect, Input};
 use atoll_protocol::{Decision, Gid, TransactionId, snapshot};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use tokio::sync::{Notify, watch};
 
@@ -156,6 +158,9 @@ async fn list_prepared(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, roun
             return this.recover(Input::ListFailed { participant, round });
         }
     };
+    if names.iter().any(|name| prepared_registry::lock_of(name).is_some()) {
+        this.has_client_branches.store(true, Ordering::Relaxed);
+    }
     let in_doubt: Vec<Gid> = names.iter().filter_map(|name| name.as_str().parse().ok()).collect();
     let active = {
         let active = this.active.lock();

@@ -227,6 +227,7 @@ impl Coordinator {
     fn describe_branch(&self, site: String, branch: PreparedBranch) -> InDoubt {
         let gid: Option<Gid> = branch.name.as_str().parse().ok();
         let (owner, decision) = match gid {
+            None if crate::prepared_registry::lock_of(&branch.name).is_some() => ("a client", None),
             None => ("unknown", None),
             Some(gid) => (self.owner(gid.transaction), self.verdict(gid)),
         };

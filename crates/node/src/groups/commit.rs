@@ -26,6 +26,7 @@ use super::leader::{BranchGuard, Leader, MemberHandle, PreparedSlot};
 use super::record::Record;
 use super::replay::{MemberReplicas, Replay};
 use super::votes::{parallel_commit, sole_vote};
+use crate::prepared_registry::{held_branch_of, is_held};
 use crate::time::wall_clock;
 use atoll_model::{CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, Timestamp};
 use atoll_ports::group::{LoggedCommit, Vote};
@@ -112,9 +113,13 @@ impl Leader {
         self.prepared.lock().insert(name.clone(), slot);
         run_to_completion(async move {
             let prepared = async {
-                let staged = self.stage(branch, record.finish().await?, options, true, vote).await?;
+                let mut work = record.finish().await?;
+                if let Some(held) = held_branch_of(&name) {
+                    self.add_held_writes(&held, &mut work)?;
+                }
+                let staged = self.stage(branch, work, options, true, vote).await?;
                 self.handle.log(Entry::Prepare(name.clone(), staged.work.clone())).await?;
-                Ok::<_, Error>(slot_guard.insert(staged).proposal())
+                Ok::<_, Error>(slot_guard.insert(staged.prepared_as(&name)).proposal())
             };
             let prepared = prepared.await;
             if prepared.is_err() || self.handle.ended.is_cancelled() {
@@ -123,6 +128,15 @@ impl Leader {
             prepared
         })
         .await
+    }
+
+    /// Makes the reads that wait for `work` include those of the rows that a held branch writes.
+    fn add_held_writes(&self, held: &PreparedName, work: &mut TransactionWork) -> Result<()> {
+        let held = self.handle.driver.with_state(|state| state.in_doubt.get(held).map(|(_, held)| held.writes.clone()));
+        let held = held.ok_or_else(|| self.handle.driver.unavailable("it has lost the prepared transaction"))?;
+        work.writes.fragments.extend(held.fragments);
+        work.writes.rows = work.writes.rows.take().zip(held.rows).map(|(own, held)| [own, held].concat());
+        Ok(())
     }
 
     /// Runs the second phase of a two-phase commit.
@@ -193,6 +207,7 @@ impl Leader {
             self.handle.call(Box::pin(replayed)).await?;
             self.stage_in_table(branch, work, options, in_flight).await?
         };
+        let staged = staged.prepared_as(&name);
         self.prepared.lock().insert(name, Arc::new(Some(staged).into()));
         Ok(())
     }
@@ -342,6 +357,15 @@ impl StagedCommit {
     ) -> Self {
         let (prepared_name, origin) = (None, Origin::Here);
         StagedCommit { handle, branch, work, marker, prepared_name, _in_flight, _serializable, origin, _pending }
+    }
+
+    /// A client can keep a branch prepared for any time, so neither reads nor handovers wait for it.
+    fn prepared_as(mut self, name: &PreparedName) -> Self {
+        if is_held(name) {
+            self._pending = None;
+            self.branch.unregister();
+        }
+        self
     }
 
     pub(super) fn proposal(&self) -> Option<CommitTime> {

@@ -260,7 +260,8 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
         defined.extend(definitions.into_iter().map(|(fragment, _)| fragment));
     }
     let in_doubt = driver.with_state(|state| state.in_doubt.clone());
-    let inherited = in_doubt.keys().cloned().collect();
+    // A held branch has no read set, and only its client resolves it.
+    let inherited = in_doubt.keys().filter(|name| !crate::prepared_registry::is_held(name)).cloned().collect();
     let leader = Leader {
         handle: handle.clone(),
         serving_since: wall_clock(),

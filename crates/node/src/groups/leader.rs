@@ -189,6 +189,11 @@ impl Leader {
 }
 
 impl BranchGuard {
+    /// Stops counting the branch as open. Only dropping the guard then rolls it back.
+    pub(super) fn unregister(&self) {
+        self.registry.by_number.lock().remove(&self.number);
+    }
+
     /// Returns the branch. It is usable only while `self` is alive.
     pub(super) fn clone_branch(&self) -> Arc<dyn Branch> {
         self.branch.clone()
@@ -205,7 +210,7 @@ impl Deref for BranchGuard {
 
 impl Drop for BranchGuard {
     fn drop(&mut self) {
-        self.registry.by_number.lock().remove(&self.number);
+        self.unregister();
         self.branch.rollback();
     }
 }

@@ -3,12 +3,14 @@
 use crate::allocator::{self, Allocator};
 use crate::change_log::ChangeLog;
 use crate::context::NodeContext;
+use crate::prepared_registry;
 use crate::replicas::{self, ReplicaManager};
 use crate::term::NodeRequest;
+use crate::transaction::prepared;
 use crate::verify;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, RelationName, Result, SiteId};
-use atoll_ports::cluster::{Maintenance, MoveRequest, RebalanceRequest, Release};
+use atoll_model::{DatabaseId, Error, ErrorKind, RelationName, Result, SiteId};
+use atoll_ports::cluster::{Maintenance, MoveRequest, PreparedTransaction, RebalanceRequest, Release};
 use atoll_ports::group::GroupElection;
 use atoll_ports::repair::Repair;
 use atoll_ports::verify::VerifyEvent;
@@ -27,6 +29,16 @@ pub(super) struct Admin {
 impl Maintenance for Admin {
     async fn move_fragment(&self, request: MoveRequest) -> Result<()> {
         allocator::move_fragment(&self.allocator, request).await
+    }
+
+    async fn prepared_transactions(&self) -> Result<Vec<PreparedTransaction>> {
+        self.node.role.check_majority()?;
+        let records = prepared_registry::list(&*self.node.home.branch().await?)?;
+        Ok(records.into_iter().map(|record| record.info).collect())
+    }
+
+    async fn finish_prepared(&self, gid: &str, role: &str, database: DatabaseId, commit: bool) -> Result<()> {
+        prepared::finish(&self.node, gid, role, database, commit).await
     }
 
     fn all_nodes_run(&self, release: Release) -> bool {

@@ -39,7 +39,7 @@ use crate::splits::SplitManager;
 use crate::start::StartupState;
 use crate::table_locks::TableLockManager;
 use crate::term::{Resource, member};
-use crate::transaction::Txn;
+use crate::transaction::{Txn, prepared};
 use crate::writer_gate::WriterGate;
 use admin::Admin;
 use atoll_model::leaderless::Clock;
@@ -209,6 +209,10 @@ impl Node {
         snapshots::start(&context);
         let weak_context = Arc::downgrade(&context);
         supervisor::spawn("dropped indexes", move |job| crate::dropped_indexes::run(weak_context.clone(), job));
+        if context.role.minority.is_none() {
+            let weak_context = Arc::downgrade(&context);
+            supervisor::spawn("prepared transactions", move |job| prepared::recover(weak_context.clone(), job));
+        }
         let sequences = Arc::new(SequenceService { node: context.clone(), row_ids: AtomicI64::new(next_row_id) });
         Arc::new(Node {
             backups: Arc::new(BackupService::new(context.clone(), sequences.clone())),

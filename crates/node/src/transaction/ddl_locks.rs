@@ -12,7 +12,7 @@ use super::locks::Locker;
 use super::pending_catalog::{CatalogOverlay, concurrent_change_error};
 use crate::admission::BYPASS_TIMEOUT;
 use crate::catalog::CatalogLockGuard;
-use crate::table_locks::{DDL_LOCK, TableLockRequest, ddl_lock_id};
+use crate::table_locks::{DDL_LOCK, TableLockRequest, ddl_lock_id, log_switch_lock_id};
 use crate::term::Resource;
 use atoll_model::{Catalog, DdlScope, Footprint, Result, SiteId};
 use atoll_ports::cluster::{Release, TableLock};
@@ -112,6 +112,12 @@ impl Locker<'_> {
             self.catalog_state.lock().overlay().hold(lock);
         }
         self.catalog_state.lock().overlay().rebase(self.node.catalog.current.load_full())?;
+        let log = self.catalog_state.lock().overlay().shared.change_log_id();
+        if log != self.node.catalog.latest().change_log_id() {
+            // A prepared transaction has captured its changes for the current log, or not at all.
+            self.acquire(log_switch_lock_id(), TableLock::Exclusive).await?;
+            self.wait_for_prepared(None).await?;
+        }
         self.check_nodes_stayed()
     }
 

@@ -8,6 +8,7 @@ use super::catalog::CatalogState;
 use super::ddl_locks::DdlLockState;
 use super::read_locks::ReadLocks;
 use crate::context::NodeContext;
+use crate::prepared_registry::{self, PreparedRecord};
 use crate::table_locks::{TableLockGuard, TableLockManager, TableLockRequest, is_ddl_lock};
 use crate::term::{self, Resource};
 use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
@@ -15,7 +16,7 @@ use atoll_ports::cluster::TableLock;
 use atoll_ports::site::{BranchOptions, LockTimeout};
 use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -35,6 +36,8 @@ pub(super) struct LockSet {
     transient: Mutex<Vec<RelationId>>,
     pub(super) ddl: Mutex<DdlLockState>,
     pub(super) reads: Mutex<ReadLocks>,
+    /// The exclusively locked tables to which no prepared transaction has written.
+    without_prepared: Mutex<BTreeSet<RelationId>>,
     /// The cluster-wide lock that the transaction is waiting for.
     awaited: Mutex<Option<term::ClusterLock>>,
     /// For replicas of exclusively locked tables, true if the snapshot has their latest rows.
@@ -118,15 +121,50 @@ impl Locker<'_> {
         if let Some(guest) = self.branches.branch_set.guest() {
             return guest.use_lock(table, lock);
         }
-        if self.lock_set.holds(table, lock) {
-            return Ok(());
+        if !self.lock_set.holds(table, lock) {
+            let has_locked = |id: RelationId| self.lock_set.table_locks.lock().iter().any(|h| h.table == id);
+            if lock == TableLock::Write && self.node.writer_gate.stops(table, has_locked) {
+                Box::pin(self.node.writer_gate.wait(table, has_locked, self.lock_set.timeout.get())).await;
+            }
+            self.branches.admit_for(table).await?;
+            self.acquire(table, lock).await?;
         }
-        let has_locked = |id: RelationId| self.lock_set.table_locks.lock().iter().any(|h| h.table == id);
-        if lock == TableLock::Write && self.node.writer_gate.stops(table, has_locked) {
-            Box::pin(self.node.writer_gate.wait(table, has_locked, self.lock_set.timeout.get())).await;
+        // The lock stays held if this wait fails, so holding it does not show that the wait has ended.
+        if lock == TableLock::Exclusive
+            && !self.lock_set.without_prepared.lock().contains(&table)
+            && !self.has_created(table)
+        {
+            Box::pin(self.wait_for_prepared(Some(table))).await?;
+            self.lock_set.without_prepared.lock().insert(table);
         }
-        self.branches.admit_for(table).await?;
-        self.acquire(table, lock).await
+        Ok(())
+    }
+
+    fn has_created(&self, table: RelationId) -> bool {
+        self.catalog_state.lock().ddl.as_ref().is_some_and(|ddl| ddl.has_created(table))
+    }
+
+    /// Lists the prepared transactions. A node without a majority cannot use their rows, and lists none.
+    pub(super) async fn prepared(&self) -> Result<Vec<PreparedRecord>> {
+        if self.node.role.minority.is_some() {
+            return Ok(vec![]);
+        }
+        prepared_registry::list(&*self.node.home.branch().await?)
+    }
+
+    /// Waits for the prepared transactions that have written to a table, or for all. The caller must keep out new ones.
+    pub(super) async fn wait_for_prepared(&self, table: Option<RelationId>) -> Result<()> {
+        let (timeout, started_at) = (self.lock_set.timeout.get(), Instant::now());
+        loop {
+            let mut records = self.prepared().await?;
+            records.retain(|record| table.is_none_or(|table| record.written.contains(&table)));
+            let Some(record) = records.pop() else { return Ok(()) };
+            if !timeout.is_zero() && started_at.elapsed() >= timeout {
+                return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout")
+                    .detail(format!("Prepared transaction \"{}\" holds a conflicting lock.", record.info.gid)));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Like [`Locker::acquire_table_lock`], without admission control.
@@ -135,8 +173,7 @@ impl Locker<'_> {
             return Ok(());
         }
         let held = self.lock_set.mode(table);
-        let is_own = self.catalog_state.lock().ddl.as_ref().is_some_and(|ddl| ddl.has_created(table));
-        if is_own || is_ddl_lock(table) || lock == TableLock::Exclusive {
+        if self.has_created(table) || is_ddl_lock(table) || lock == TableLock::Exclusive {
             self.lock_set.transient.lock().push(table);
         }
         let acquire = async {

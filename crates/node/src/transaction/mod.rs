@@ -9,7 +9,7 @@
 //! | reads | `timestamp`, `snapshots`, `reader`, `read_locks`, `views`, `shipping`, `calls`, `usage` |
 //! | writes | `placement`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema`, `ddl_locks`, `private` |
-//! | commit and change log | `commit`, `capture` |
+//! | commit and change log | `commit`, `prepared`, `capture` |
 //!
 //! Invariants:
 //!
@@ -32,6 +32,7 @@ mod locks;
 mod pending_catalog;
 mod placement;
 mod port;
+pub(crate) mod prepared;
 mod private;
 mod read_locks;
 mod reader;

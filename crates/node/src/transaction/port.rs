@@ -463,6 +463,11 @@ impl Transaction for Txn {
         uninterruptible(pin!(self.commit_checked())).await.map_err(report_unknown_outcome)
     }
 
+    async fn prepare(&self, gid: &str, owner: &str, database: atoll_model::DatabaseId) -> Result<()> {
+        self.node.deadlocks().with_deadlock_detection(self.id, self.deferred().check_all_deferred()).await?;
+        super::prepared::prepare(self, gid, owner, database).await.map_err(report_unknown_outcome)
+    }
+
     fn rollback(&self) {
         let Some((branches, ddl)) = self.finish() else { return };
         for (_, branch) in branches {

@@ -140,7 +140,7 @@ impl Locker<'_> {
             has_readers |= responses.into_iter().any(|response| response.unwrap_or(true));
             term.confirm_lease().await?;
         }
-        Ok(has_readers)
+        Ok(has_readers || self.prepared().await?.iter().any(|record| record.read.contains(&gate.relation)))
     }
 
     /// Awaits `granted` with the lock timeout and deadlock detection. Other nodes see a wait for the access lock.

@@ -68,6 +68,9 @@ impl OrphanCandidates {
 /// Returns the site and name of a prepared branch that has no known decision.
 fn orphan_key(branch: &InDoubt) -> Option<(String, String)> {
     let prepared = branch.branch.as_ref().filter(|_| branch.decision.is_none())?;
+    if crate::prepared_registry::lock_of(&prepared.name).is_some() {
+        return None;
+    }
     Some((branch.site.clone(), prepared.name.to_string()))
 }
 

@@ -3,7 +3,8 @@
 //! Invariant: no method has a default, so an implementation cannot omit one unnoticed.
 
 use super::{
-    EndedTransaction, InDoubt, MoveInfo, MoveRequest, NodeTransactionId, RebalanceRequest, Release, TransactionInfo,
+    EndedTransaction, InDoubt, MoveInfo, MoveRequest, NodeTransactionId, PreparedTransaction, RebalanceRequest,
+    Release, TransactionInfo,
 };
 use crate::advisory::AdvisoryLock;
 use crate::group::{GroupElection, GroupInfo};
@@ -114,6 +115,24 @@ pub trait Maintenance: Send + Sync {
     /// Any error from [`Catalog::apply`](atoll_model::Catalog::apply), or, if the call waits, the error that ended the
     /// move.
     async fn move_fragment(&self, request: MoveRequest) -> Result<()>;
+
+    /// Lists the transactions that clients have prepared.
+    ///
+    /// # Errors
+    /// `CannotConnectNow` or `CoordinatorChanged` if this node reaches no majority.
+    async fn prepared_transactions(&self) -> Result<Vec<PreparedTransaction>>;
+
+    /// Commits or rolls back a prepared transaction, for a role that is connected to `database`.
+    ///
+    /// # Errors
+    /// `UndefinedObject` or `InsufficientPrivilege`. After `SiteUnavailable`, the call must be repeated.
+    async fn finish_prepared(
+        &self,
+        gid: &str,
+        role: &str,
+        database: atoll_model::DatabaseId,
+        commit: bool,
+    ) -> Result<()>;
 
     /// Returns true if no node can run an earlier release than `release`, now or later.
     fn all_nodes_run(&self, release: Release) -> bool;

@@ -456,6 +456,13 @@ pub trait Transaction: Send + Sync {
     /// `SerializationFailure` (rolled back); `StatementCompletionUnknown` (indeterminate); `DiskFull`.
     async fn commit(&self) -> Result<Timestamp>;
 
+    /// Ends the transaction, and keeps its changes and locks until a client
+    /// [finishes](super::Maintenance::finish_prepared) it. After an error, the caller must roll it back.
+    ///
+    /// # Errors
+    /// `NotSupported`, `DuplicateObject`, or as [`Transaction::commit`].
+    async fn prepare(&self, gid: &str, owner: &str, database: atoll_model::DatabaseId) -> Result<()>;
+
     /// Rolls back.
     fn rollback(&self);
 }

@@ -107,6 +107,8 @@ static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
         (PG_CATALOG, unsupported::tables(unsupported::PUBLICATIONS)),
         (PG_CATALOG, vec![subscriptions::definitions()]),
         (PG_CATALOG, unsupported::tables(unsupported::DEFINITIONS)),
+        (PG_CATALOG, vec![transactions::prepared()]),
+        (PG_CATALOG, unsupported::tables(unsupported::LATER_DEFINITIONS)),
         (INFORMATION_SCHEMA, information_schema::tables()),
         (ATOLL, atoll::tables()),
         (ATOLL, topics::tables()),

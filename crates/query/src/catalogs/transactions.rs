@@ -1,7 +1,8 @@
 //! Views of transactions: active ones, branches prepared at sites, and the outcomes of recent ones.
 
-use super::table::{Context, Declaration, async_table, b, optional_text, t, texts, time};
-use atoll_model::Value;
+use super::table::{Context, Declaration, RowGenerator, async_table, b, o, optional_text, t, texts, time};
+use atoll_model::{Error, Result, Value};
+use atoll_sql::types::Datum;
 use futures::FutureExt as _;
 
 pub(super) fn tables() -> Vec<Declaration> {
@@ -70,6 +71,30 @@ pub(super) fn tables() -> Vec<Declaration> {
             },
         ),
     ]
+}
+
+pub(super) fn prepared() -> Declaration {
+    Declaration {
+        name: "pg_prepared_xacts",
+        columns: "transaction:xid gid:text prepared:timestamptz owner:name database:name",
+        rows: RowGenerator::Fallible(|cx| prepared_rows(cx).boxed()),
+    }
+}
+
+async fn prepared_rows(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
+    let prepared = cx.cluster.maintenance().prepared_transactions().await?;
+    let view = super::by_oid(cx.oid).ok_or_else(|| Error::internal("pg_prepared_xacts is not declared"))?;
+    let rows = prepared.into_iter().map(|x| {
+        let database = cx.catalog.databases.get(&x.database).map(|_| cx.catalog.database_name(x.database).to_owned());
+        view.convert_row(vec![
+            o(x.transaction as u32),
+            t(x.gid),
+            time(Some(x.prepared_at)),
+            t(x.owner),
+            optional_text(database),
+        ])
+    });
+    rows.collect()
 }
 
 /// Returns the milliseconds elapsed since `since`. Clamped to zero, because site clocks may differ.

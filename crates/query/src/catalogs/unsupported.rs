@@ -54,7 +54,10 @@ pub(super) const DEFINITIONS: &[(&str, &str)] = &[
     ("pg_seclabel", "objoid:oid classoid:oid objsubid:int4 provider:text label:text"),
     ("pg_event_trigger", "oid:oid evtname:name evtevent:name evtowner:oid evtfoid:oid evtenabled:char evttags:text[]"),
     ("pg_rules", "schemaname:name tablename:name rulename:name definition:text"),
-    ("pg_prepared_xacts", "transaction:xid gid:text prepared:timestamptz owner:name database:name"),
+];
+
+/// Further tables of `pg_catalog`, whose OIDs follow that of `pg_prepared_xacts`.
+pub(super) const LATER_DEFINITIONS: &[(&str, &str)] = &[
     (
         "pg_replication_slots",
         "slot_name:name plugin:name slot_type:text datoid:oid database:name temporary:bool active:bool \

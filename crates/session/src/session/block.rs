@@ -136,8 +136,9 @@ impl TransactionBlock {
 
     /// Rejects everything but COMMIT and ROLLBACK in a failed transaction.
     pub(super) fn check_allows(&self, statement: &Statement) -> Result<()> {
-        use TransactionControl::{Commit, Rollback, RollbackTo};
-        let ends_failure = matches!(statement, Statement::Transaction(Commit { .. } | Rollback { .. } | RollbackTo(_)));
+        use TransactionControl::{Commit, Prepare, Rollback, RollbackTo};
+        let ends_failure =
+            matches!(statement, Statement::Transaction(Commit { .. } | Prepare(_) | Rollback { .. } | RollbackTo(_)));
         if self.current.is_failed() && !ends_failure { Err(transaction::failed()) } else { Ok(()) }
     }
 
@@ -273,12 +274,7 @@ impl TransactionBlock {
         if let Some(txn) = self.current.txn() {
             txn.set_lock_timeout(self.settings.lock_timeout());
         }
-        if let Some(txn) = self.current.txn().filter(|txn| !self.current.is_failed() && txn.has_deferred_triggers()) {
-            let cx = Box::new(self.context(txn.clone(), Vec::new()).run_context());
-            let fired = Box::pin(atoll_query::row::fire_deferred_triggers(&cx, true)).await;
-            self.apply_pending_settings();
-            fired.inspect_err(|_| self.current.rollback())?;
-        }
+        self.fire_deferred_triggers().await?;
         let Some(txn) = self.current.txn() else { return Ok(true) };
         if !self.current.is_failed()
             && let Some(outgoing) = OutgoingEvents::take_from(&**txn)
@@ -304,6 +300,30 @@ impl TransactionBlock {
             self.shared().jobs.wake();
         }
         Ok(true)
+    }
+
+    async fn fire_deferred_triggers(&mut self) -> Result<()> {
+        if let Some(txn) = self.current.txn().filter(|txn| !self.current.is_failed() && txn.has_deferred_triggers()) {
+            let cx = Box::new(self.context(txn.clone(), Vec::new()).run_context());
+            let fired = Box::pin(atoll_query::row::fire_deferred_triggers(&cx, true)).await;
+            self.apply_pending_settings();
+            fired.inspect_err(|_| self.current.rollback())?;
+        }
+        Ok(())
+    }
+
+    /// Prepares the transaction, and detaches it from the session. The caller must then end the block.
+    pub(super) async fn prepare(&mut self, gid: &str) -> Result<()> {
+        let txn = self.transaction()?;
+        self.timer.stop();
+        self.fire_deferred_triggers().await?;
+        if self.state.advisory.has_transaction_locks() {
+            return Err(Error::unsupported("cannot PREPARE a transaction that holds transaction-level advisory locks"));
+        }
+        let identity = self.identity().clone();
+        let prepared = txn.prepare(gid, &identity.current_user, identity.database).await;
+        self.current.rollback();
+        prepared.map_err(|error| atoll_query::row::redact_violation(error, &*txn, &identity, &[]))
     }
 
     /// Commits the transaction itself, which checks its deferred constraints.

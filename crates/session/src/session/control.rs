@@ -84,7 +84,7 @@ pub(super) async fn run(
 }
 
 pub(super) fn is_commit(statement: &Statement) -> bool {
-    matches!(statement, Statement::Transaction(TransactionControl::Commit { .. }))
+    matches!(statement, Statement::Transaction(TransactionControl::Commit { .. } | TransactionControl::Prepare(_)))
 }
 
 /// Commits or rolls back the transaction, and closes its cursors. Returns true if it has committed.
@@ -153,11 +153,36 @@ async fn control_transaction(
             cursors.close_since(block.rollback_to(name).await?);
             Ok("ROLLBACK")
         }
-        Control::Prepare(_) => Err(Error::unsupported("PREPARE TRANSACTION is not supported")
-            .detail("Atoll itself prepares the commits that span several sites.")),
-        Control::CommitPrepared(_) => Err(Error::unsupported("COMMIT PREPARED is not supported")),
-        Control::RollbackPrepared(_) => Err(Error::unsupported("ROLLBACK PREPARED is not supported")),
+        Control::Prepare(gid) => Box::pin(prepare_transaction(block, cursors, gid)).await,
+        Control::CommitPrepared(gid) | Control::RollbackPrepared(gid) => {
+            let commit = matches!(control, Control::CommitPrepared(_));
+            let tag = if commit { "COMMIT PREPARED" } else { "ROLLBACK PREPARED" };
+            if block.is_open() {
+                return Err(inside_block(tag));
+            }
+            let (maintenance, identity) = (block.shared().cluster.maintenance(), block.identity());
+            maintenance.finish_prepared(gid, &identity.current_user, identity.database, commit).await.map(|()| tag)
+        }
     }
+}
+
+async fn prepare_transaction(block: &mut TransactionBlock, cursors: &mut Cursors, gid: &str) -> Result<&'static str> {
+    if !block.current.is_explicit() {
+        block.state.notice("WARNING", "25P01", "there is no transaction in progress");
+    }
+    if !block.is_open() {
+        return Ok("ROLLBACK");
+    }
+    if block.current.is_failed() {
+        return end_transaction(block, cursors, false).await.map(|_| "ROLLBACK");
+    }
+    if cursors.has_new_with_hold() {
+        return Err(Error::unsupported("cannot PREPARE a transaction that has created a cursor WITH HOLD"));
+    }
+    cursors.close_without_hold();
+    block.prepare(gid).await?;
+    // As in PostgreSQL, the session keeps the transaction's settings.
+    end_transaction(block, cursors, true).await.map(|_| "PREPARE TRANSACTION")
 }
 
 fn inside_block(command: &str) -> Error {

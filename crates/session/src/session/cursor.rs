@@ -177,6 +177,11 @@ impl Cursors {
         self.declared.retain(|_, cursor| cursor.hold);
     }
 
+    /// Returns true if the transaction has declared a cursor WITH HOLD.
+    pub(super) fn has_new_with_hold(&self) -> bool {
+        self.declared.values().any(|cursor| cursor.hold && !cursor.is_committed)
+    }
+
     /// Closes the cursors that were declared after the savepoint with the given index, which has been rolled back to.
     pub(super) fn close_since(&mut self, savepoint_index: usize) {
         self.session.routine_cursors.lock().close_since(savepoint_index);

@@ -109,7 +109,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("max_parallel_maintenance_workers", "2"),
     ("max_parallel_workers", "8"),
     ("max_parallel_workers_per_gather", "2"),
-    ("max_prepared_transactions", "0"),
+    ("max_prepared_transactions", "1000"),
     ("min_parallel_index_scan_size", "512kB"),
     ("min_parallel_table_scan_size", "8MB"),
     ("parallel_leader_participation", "on"),

@@ -74,6 +74,10 @@ impl AdvisoryLocks {
         !self.held.lock().locks.is_empty()
     }
 
+    pub(crate) fn has_transaction_locks(&self) -> bool {
+        self.held.lock().locks.iter().any(|hold| hold.savepoint_depth.is_some())
+    }
+
     /// Returns true if a running call waits for a lock.
     pub(crate) fn is_waiting(&self) -> bool {
         self.held.lock().awaited.strong_count() > 0

@@ -15,6 +15,7 @@ mod healing;
 mod hosts;
 mod large_transactions;
 mod log_switch;
+mod prepared;
 mod read_locks;
 mod readiness;
 mod removal;

@@ -236,6 +236,21 @@ impl Capture<'_> {
         Ok(())
     }
 
+    /// Writes the remaining entries as short pieces, so that another transaction can write the commit records.
+    pub(super) async fn write_all(&self) -> Result<Vec<(SiteId, Pieces)>> {
+        if self.log() != self.node.catalog.latest().change_log_id() {
+            let message = "the change log was turned on or off during the transaction";
+            return Err(Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction."));
+        }
+        let streams = std::mem::take(&mut self.state.lock().streams);
+        let (mut written, mut last_pieces) = (vec![], vec![]);
+        for SiteStream { outbox, pieces, tail, length } in streams {
+            written.push((outbox.site(), Pieces { count: pieces.count + 1, ..pieces }));
+            last_pieces.push((outbox, pieces, tail.lock()[..length].to_vec()));
+        }
+        self.write_pieces(last_pieces).await.map(|()| written)
+    }
+
     /// Obtains the commit's stamp and writes its commit records. `catalog` is in force after the commit.
     pub(super) async fn begin_commit(&self, branches: &BranchList, catalog: &Catalog) -> Result<CommitTicket> {
         let mut streams = std::mem::take(&mut self.state.lock().streams);

@@ -1,0 +1,340 @@
+//! PREPARE TRANSACTION, COMMIT PREPARED and ROLLBACK PREPARED. [`crate::prepared_registry`] defines the terms.
+//!
+//! Invariants:
+//! - A record changes, and its branches are prepared, only under the cluster-wide lock of its identifier. The lock's
+//!   holder may therefore abort any branch that no record names.
+//! - A record is stored before the transaction releases its table locks, and stays until all branches have committed.
+//! - The commit timestamp is taken after all commit branches are prepared, so it exceeds every snapshot that has not
+//!   waited for them.
+
+use super::Txn;
+use super::branches::{BranchList, transaction_ended_error};
+use super::pending_catalog::CatalogOverlay;
+use crate::change_log::CommitTicket;
+use crate::context::NodeContext;
+use crate::groups::decisions::commit_time;
+use crate::outbox::{CommitRecord, Outbox};
+use crate::prepared_registry::{self as registry, CommitDecision, PreparedRecord, missing_site_error};
+use crate::table_locks::{is_ddl_lock, log_switch_lock_id, prepared_lock_id};
+use crate::time::wall_clock;
+use atoll_model::{CommitTime, DatabaseId, Error, ErrorKind, Outcome, ParticipantId, RelationId, Result, Timestamp};
+use atoll_ports::change_log::Stamp;
+use atoll_ports::cluster::{PreparedTransaction, TableLock, Transaction as _};
+use atoll_ports::interrupt::uninterruptible;
+use atoll_ports::site::{BranchOptions, Isolation, PreparedName};
+use atoll_ports::supervisor::JobHandle;
+use atoll_ports::ticks;
+use futures::future::{BoxFuture, join_all};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// The value of `max_prepared_transactions`. Concurrent sessions can each exceed it by one.
+const MAX_PREPARED: usize = 1000;
+
+/// Interval between checks for work that a failure has left.
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs `work` to its end, so that it keeps its locks even if the session does not wait.
+async fn run_detached(work: BoxFuture<'static, Result<()>>) -> Result<()> {
+    let result = uninterruptible(tokio::spawn(work)).await;
+    result.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
+}
+
+/// Returns a transaction that holds the lock of a record.
+async fn lock_record(node: &Arc<NodeContext>, lock: RelationId) -> Result<Arc<Txn>> {
+    node.role.check_majority()?;
+    let holder = Txn::begin(node, BranchOptions::default());
+    holder.locker().acquire(lock, TableLock::Exclusive).await?;
+    Ok(holder)
+}
+
+/// Prepares a transaction that has passed its deferred checks. After an error, the caller rolls it back.
+pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: DatabaseId) -> Result<()> {
+    if gid.len() > PreparedName::MAX_LENGTH {
+        let message = format!("transaction identifier \"{gid}\" is too long");
+        return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+    }
+    if let Some(reason) = obstacle(txn) {
+        return Err(Error::unsupported(format!("cannot PREPARE a transaction that {reason}")));
+    }
+    let (node, lock) = (&txn.node, prepared_lock_id(gid));
+    let holder = lock_record(node, lock).await?;
+    holder.locker().acquire(log_switch_lock_id(), TableLock::Write).await?;
+    check_vacant(node, gid).await?;
+    let logged = txn.capture().write_all().await?;
+    let read = txn.lock_set.reads.lock().held.iter().copied().collect();
+    let (gid, owner, me) = (gid.to_owned(), owner.to_owned(), node.coordinator.me());
+    let record = PreparedRecord {
+        info: PreparedTransaction { gid, transaction: txn.id, prepared_at: wall_clock(), owner, database },
+        node: me,
+        name: registry::held_name(lock, me, txn.id)?,
+        participants: voters(txn).iter().map(|(participant, _)| *participant).collect(),
+        written: txn.lock_set.locked_tables(),
+        read,
+        logged,
+        decision: None,
+    };
+    let txn = txn.this.upgrade().ok_or_else(transaction_ended_error)?;
+    let (branches, _) = txn.finish().ok_or_else(transaction_ended_error)?;
+    run_detached(Box::pin(async move {
+        let _holder = holder;
+        let result = prepare_held_branches(&txn.node, &record, branches).await;
+        txn.release(None);
+        result
+    }))
+    .await
+}
+
+fn voters(txn: &Txn) -> BranchList {
+    txn.branch_set.all().into_iter().filter(|(_, branch)| branch.has_locks() || branch.has_writes()).collect()
+}
+
+/// Describes what a transaction has done that would not survive a crash.
+fn obstacle(txn: &Txn) -> Option<&'static str> {
+    let (node, catalog, locked) = (&txn.node, txn.catalog(), txn.lock_set.locked_tables());
+    let read = txn.lock_set.reads.lock().held.clone();
+    let is_temporary =
+        |id: &RelationId| catalog.relation_name(*id).is_some_and(|name| catalog.is_temporary(name.schema()));
+    let is_leaderless = |id: &RelationId| catalog.tables.get(id).is_some_and(|table| table.leaderless().is_some());
+    let is_strong = |id: &RelationId| is_ddl_lock(*id) || txn.lock_set.mode(*id) == Some(TableLock::Exclusive);
+    let has_ddl = txn.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::has_run_ddl);
+    let has_channel_commands = !txn.channel_commands.lock().take().is_empty();
+    let has_exports = !txn.snapshot_state.timestamp.lock().exports.is_empty();
+    let reasons = [
+        (locked.iter().chain(&read).any(is_temporary), "has operated on temporary objects"),
+        (has_channel_commands, "has executed LISTEN, UNLISTEN, or NOTIFY"),
+        (has_exports, "has exported snapshots"),
+        (has_ddl, "has executed DDL"),
+        (locked.iter().any(is_strong), "has locked a view, or has locked a table against writers"),
+        (txn.options.isolation == Isolation::Serializable, "is serializable"),
+        (txn.has_events() || txn.take_broker_rows().is_some(), "has written to a topic"),
+        (locked.iter().any(is_leaderless), "has written to a leaderless table"),
+        (node.role.term.is_some() && !node.role.uses_timestamps(), "runs during an upgrade or without a majority"),
+        (
+            voters(txn).iter().any(|(participant, _)| !can_hold(node, *participant)),
+            "has written or locked rows at a site that does not support prepared transactions",
+        ),
+    ];
+    reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+}
+
+/// Returns true if a participant can keep a branch prepared without blocking reads, and then commit it atomically.
+fn can_hold(node: &NodeContext, participant: ParticipantId) -> bool {
+    match node.role.term {
+        Some(_) => node.sites.is_timestamped_group(participant),
+        None => node.coordinator.is_home(participant),
+    }
+}
+
+async fn check_vacant(node: &NodeContext, gid: &str) -> Result<()> {
+    let home = node.home.branch().await?;
+    if registry::read(&*home, gid)?.is_some() {
+        let message = format!("transaction identifier \"{gid}\" is already in use");
+        return Err(Error::new(ErrorKind::DuplicateObject, message));
+    }
+    if registry::count(&*home)? >= MAX_PREPARED {
+        return Err(Error::new(ErrorKind::OutOfMemory, "maximum number of prepared transactions reached")
+            .hint("Commit or roll back the transactions in pg_prepared_xacts."));
+    }
+    Ok(())
+}
+
+async fn prepare_held_branches(node: &NodeContext, record: &PreparedRecord, branches: BranchList) -> Result<()> {
+    let mut prepares = vec![];
+    for (participant, branch) in &branches {
+        if record.participants.contains(participant) {
+            prepares.push(branch.prepare(&record.name));
+        } else {
+            branch.rollback();
+        }
+    }
+    let votes: Result<()> = join_all(prepares).await.into_iter().collect();
+    store_or_abort(node, record, &record.name, votes).await
+}
+
+/// Stores a record if the branches with this name were prepared. Otherwise aborts them.
+async fn store_or_abort(
+    node: &NodeContext,
+    record: &PreparedRecord,
+    name: &PreparedName,
+    votes: Result<()>,
+) -> Result<()> {
+    let error = match votes {
+        Ok(()) => match registry::store(&*node.home.site, &record.info.gid, Some(record)).await {
+            Err(error) if error.outcome() == Outcome::Determinate => error,
+            result => return result,
+        },
+        Err(error) => error,
+    };
+    abort(node, record, name).await;
+    // A prepare whose response was lost may arrive after the abort.
+    node.coordinator.has_client_branches.store(true, Ordering::Relaxed);
+    Err(error)
+}
+
+/// Aborts branches, or leaves them to recovery.
+async fn abort(node: &NodeContext, record: &PreparedRecord, name: &PreparedName) {
+    for participant in &record.participants {
+        if let Some(site) = node.coordinator.site(*participant)
+            && site.finish(name, false).await.is_err()
+        {
+            node.coordinator.has_client_branches.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Implements [`Maintenance::finish_prepared`](atoll_ports::cluster::Maintenance::finish_prepared).
+pub(crate) async fn finish(
+    node: &Arc<NodeContext>,
+    gid: &str,
+    role: &str,
+    database: DatabaseId,
+    commit: bool,
+) -> Result<()> {
+    let holder = lock_record(node, prepared_lock_id(gid)).await.map_err(unfinished_error)?;
+    let record = registry::read(&*node.home.branch().await.map_err(unfinished_error)?, gid)?;
+    let subject = format!("prepared transaction with identifier \"{gid}\"");
+    let mut record =
+        record.ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("{subject} does not exist")))?;
+    let catalog = node.catalog.latest();
+    if record.info.owner != role && !catalog.is_superuser(role) {
+        return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied to finish prepared transaction")
+            .hint("Must be superuser or the user that prepared the transaction."));
+    }
+    if record.info.database != database && catalog.databases.contains_key(&record.info.database) {
+        return Err(Error::unsupported("prepared transaction belongs to another database")
+            .hint("Connect to the database where the transaction was prepared to finish it."));
+    }
+    if !commit && record.decision.is_some() {
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, format!("{subject} is being committed")));
+    }
+    let work = async move {
+        if commit {
+            return commit_record(&holder, &mut record).await;
+        }
+        registry::store(&*holder.node.home.site, &record.info.gid, None).await?;
+        abort(&holder.node, &record, &record.name).await;
+        Ok(())
+    };
+    run_detached(Box::pin(work)).await.map_err(unfinished_error)
+}
+
+/// Gives an error the class 08, after which XA managers try again. Any other class would tell them of a rollback.
+fn unfinished_error(cause: Error) -> Error {
+    Error::new(ErrorKind::SiteUnavailable, "could not finish prepared transaction")
+        .detail(cause.message().to_owned())
+        .hint("Repeat the command while pg_prepared_xacts lists the transaction.")
+        .indeterminate()
+}
+
+async fn commit_record(holder: &Txn, record: &mut PreparedRecord) -> Result<()> {
+    let node = &holder.node;
+    let _ticket = if record.decision.is_none() { decide(holder, record).await? } else { None };
+    record.apply(|participant| node.coordinator.site(participant)).await?;
+    registry::store(&*node.home.site, &record.info.gid, None).await
+}
+
+/// Prepares the commit branches, and stores the decision.
+async fn decide(holder: &Txn, record: &mut PreparedRecord) -> Result<Option<CommitTicket>> {
+    let node = &holder.node;
+    let ticket = if record.logged.is_empty() {
+        drop(node.commits.lock_shared().await?);
+        None
+    } else {
+        Some(CommitTicket::acquire(node).await?)
+    };
+    let name = registry::commit_name(&record.name, node.coordinator.me(), holder.id)?;
+    let at = prepare_commit_branches(node, record, &name, ticket.as_ref().map(|ticket| ticket.stamp)).await;
+    let votes = at.map(|at| record.decision = Some(CommitDecision { name: name.clone(), at }));
+    store_or_abort(node, record, &name, votes).await.map(|()| ticket)
+}
+
+/// Returns the commit timestamp in a cluster.
+async fn prepare_commit_branches(
+    node: &NodeContext,
+    record: &PreparedRecord,
+    name: &PreparedName,
+    stamp: Option<Stamp>,
+) -> Result<Option<CommitTime>> {
+    let mut prepares = vec![];
+    if node.role.term.is_some() || stamp.is_some() {
+        for participant in &record.participants {
+            prepares.push(prepare_commit_branch(node, record, *participant, name, stamp));
+        }
+    }
+    join_all(prepares).await.into_iter().collect::<Result<()>>()?;
+    let Some(term) = &node.role.term else { return Ok(None) };
+    Ok(Some(commit_time(Timestamp(term.now().await?.micros))))
+}
+
+async fn prepare_commit_branch(
+    node: &NodeContext,
+    record: &PreparedRecord,
+    participant: ParticipantId,
+    name: &PreparedName,
+    stamp: Option<Stamp>,
+) -> Result<()> {
+    let site = node.coordinator.site(participant).ok_or_else(missing_site_error)?;
+    let (branch, catalog) = (site.begin(BranchOptions::default()).await?, node.catalog.latest());
+    // A remote branch that has made no request would not prepare.
+    branch.take_snapshot().await?;
+    for (site, pieces) in &record.logged {
+        if let Some((outbox, stamp)) = Outbox::at(&catalog, *site).zip(stamp)
+            && node.sites.participant(*site)? == participant
+        {
+            outbox.write_record(&*branch, CommitRecord { stamp, pieces: *pieces, tail: vec![] }).await?;
+        }
+    }
+    branch.prepare(name).await
+}
+
+/// Completes the decided commits and aborts the orphaned branches that failures leave, until the node is dropped.
+pub(crate) async fn recover(node: Weak<NodeContext>, job: JobHandle) {
+    loop {
+        ticks::pause(RECOVERY_INTERVAL).await;
+        let Some(node) = node.upgrade().filter(|node| !node.coordinator.has_ended()) else { return };
+        let mut result = if node.role.is_coordinator() { complete_commits(&node).await } else { Ok(()) };
+        let flag = &node.coordinator.has_client_branches;
+        if flag.swap(false, Ordering::Relaxed) {
+            for participant in node.sites.participants() {
+                if let Err(error) = abort_orphans(&node, participant).await {
+                    flag.store(true, Ordering::Relaxed);
+                    result = Err(error);
+                }
+            }
+        }
+        // Reads may be waiting, so there is no backoff.
+        let _ = job.record_round(result, RECOVERY_INTERVAL);
+    }
+}
+
+async fn complete_commits(node: &Arc<NodeContext>) -> Result<()> {
+    let mut result = Ok(());
+    for listed in registry::list_local(&*node.home.site).await? {
+        if listed.decision.is_some() {
+            let holder = lock_record(node, prepared_lock_id(&listed.info.gid)).await?;
+            let record = registry::read(&*node.home.branch().await?, &listed.info.gid)?;
+            if let Some(mut record) = record.filter(|record| record.decision.is_some()) {
+                result = commit_record(&holder, &mut record).await.and(result);
+            }
+        }
+    }
+    result
+}
+
+async fn abort_orphans(node: &Arc<NodeContext>, participant: ParticipantId) -> Result<()> {
+    let Some(site) = node.coordinator.site(participant).filter(|_| can_hold(node, participant)) else { return Ok(()) };
+    let mut names = site.in_doubt().await?;
+    let records = registry::list(&*node.home.branch().await?)?;
+    names.retain(|name| !records.iter().any(|record| record.has_branch(name)));
+    for name in names {
+        let Some(lock) = registry::lock_of(&name) else { continue };
+        let _holder = lock_record(node, lock).await?;
+        let records = registry::list(&*node.home.branch().await?)?;
+        if !records.iter().any(|record| record.has_branch(&name)) {
+            site.finish(&name, false).await?;
+        }
+    }
+    Ok(())
+}
