@@ -150,6 +150,7 @@ pub(crate) fn bind_view(
 
 /// Runs a view's query. Aggregates only read the fragments that have changed since the last refresh.
 async fn view_rows(cx: &StatementContext, plan: &Arc<RowPlan>) -> Result<Vec<Vec<Datum>>> {
+    plan.lock_for_reading(&*cx.txn).await?;
     let partials = plan.dependencies().map(|_| cx.shared.partial_aggregates.clone());
     row::query_rows(plan, &RunContext { partials, ..cx.run_context() }, &[]).await
 }

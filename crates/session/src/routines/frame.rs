@@ -115,7 +115,6 @@ impl<'a> Frame<'a> {
         if plan.needs_own_node() {
             self.cx.txn.require_own_node()?;
         }
-        plan.lock_for_reading(&*self.cx.txn).await?;
         let options = NestedOptions { is_volatile: self.is_volatile, max_rows };
         row::run_nested(plan, &self.run, parameters, options).await
     }

@@ -197,7 +197,12 @@ pub fn run_nested<'a>(
 ) -> BoxFuture<'a, Result<NestedResult>> {
     Box::pin(async move {
         let nesting = &*cx.nesting;
+        let waited_with = plan.lock_for_reading(&*cx.txn).await?.then(|| cx.txn.catalog().version);
         nesting.begin(plan, cx, options.is_volatile).await?;
+        if waited_with.is_some_and(|version| version != cx.txn.catalog().version) {
+            let message = "the catalog has changed while the statement waited for a table lock";
+            return Err(Error::new(atoll_model::ErrorKind::SerializationFailure, message).before_any_effect());
+        }
         let result = run(plan, cx, parameters, options.max_rows.filter(|_| !plan.writes())).await;
         if plan.writes() || plan.has_effects {
             nesting.count_write();
