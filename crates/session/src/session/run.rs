@@ -140,7 +140,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Returns `None` if the statement must begin again, because it could not be shipped or its table has gained `xmin`.
+    /// Returns `None` if the statement must begin again: it has waited for a table, it could not be shipped, or its
+    /// table has gained `xmin`.
     async fn attempt(
         &mut self,
         txn: &Arc<dyn Transaction>,
