@@ -550,6 +550,11 @@ pub struct CopyInput {
     pub force_not_null: Vec<usize>,
     /// True if the header line must have the names of the columns, in their order.
     pub matches_header: bool,
+    /// The field that stands for a column's default.
+    pub default_marker: Option<String>,
+    /// The indexes of the columns that accept `default_marker`, in ascending order. A batch ends with a Boolean column
+    /// for each of them, which is true where the field was the marker.
+    pub defaulted_columns: Vec<usize>,
 }
 
 /// The options of COPY, as PostgreSQL documents them.

@@ -1,4 +1,4 @@
-//! Tests of WHERE, FORCE_QUOTE and HEADER MATCH in COPY, whose data the sqllogictest scripts cannot carry.
+//! Tests of WHERE, DEFAULT, FORCE_QUOTE and HEADER MATCH in COPY, whose data the sqllogictest scripts cannot carry.
 
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use atoll_e2e::sql_helpers::{connect, rows, run};
@@ -11,7 +11,30 @@ fn copy_options_on_postgresql() {
 
 #[test]
 fn copy_options_on_atoll() {
-    check_all(&Atoll::start());
+    let server = Atoll::start();
+    check_all(&server);
+    check_default(&mut connect(&server));
+}
+
+/// The expected results are those of PostgreSQL 18.
+fn check_default(client: &mut Client) {
+    run(client, "CREATE DOMAIN seven AS int NOT NULL DEFAULT 7");
+    run(client, "CREATE TABLE marked (id int GENERATED ALWAYS AS IDENTITY, a varchar(3) DEFAULT 'x', b seven, c int)");
+    for (clauses, data, expected) in [
+        (r"(DEFAULT '\D')", "\\D\t1\t\\D\t\\D\n\\N\t2\t0\t50\n", "COPY 2"),
+        ("(FORMAT csv, DEFAULT 'D') WHERE b = 7", "\"D\",3,D,D\nD,4,0,60\n", "COPY 1"),
+        ("(FORMAT csv, DEFAULT 'D', ON_ERROR ignore)", "D,bad,D,D\ny,5,D,D\n", "COPY 1"),
+        ("(FORMAT csv, DEFAULT 'D')", "D,D,D,D\n", "22P04"),
+        ("(FORMAT csv, DEFAULT 'D')", "D,6,,70\n", "23502"),
+        ("(FORMAT csv, DEFAULT '')", "", "0A000"),
+        ("(FORMAT csv, DEFAULT 'a,b')", "", "0A000"),
+        ("(FORMAT binary, DEFAULT 'D')", "", "42601"),
+    ] {
+        let sql = format!("COPY marked (a, c, b, id) FROM STDIN {clauses}");
+        assert_eq!(copy_in(client, &sql, data), expected, "{sql}");
+    }
+    let loaded = rows(client, "SELECT id, coalesce(a, '-'), b, c FROM marked ORDER BY c");
+    assert_eq!(loaded, ["1,x,7,1", "50,-,0,2", "2,D,7,3", "3,y,7,5"]);
 }
 
 fn check_all(server: &dyn Server) {

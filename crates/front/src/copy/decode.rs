@@ -5,11 +5,12 @@
 
 use super::builder::Builder;
 use crate::params::utf8;
-use arrow_array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow_array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow_schema::SchemaRef;
 use atoll_model::{Error, ErrorKind, Result, Zone};
 use atoll_ports::session::{CopyFormat, CopyInput, CopyOptions, ResultColumn};
 use std::borrow::Cow;
+use std::sync::Arc;
 
 /// Rows per batch. Large enough to amortize the per-batch overhead and to let the engine work in parallel.
 const BATCH_ROWS: usize = 8192;
@@ -40,6 +41,8 @@ pub struct Decoder {
     input: CopyInput,
     /// The builders on which a row is tried first, if invalid rows are skipped. Their contents are discarded.
     trial: Vec<Builder>,
+    /// For each of the input's `defaulted_columns`, the rows of the batch that have the marker, up to the last one.
+    markers: Vec<Vec<bool>>,
     skipped_rows: u64,
     notices: Vec<String>,
     table: String,
@@ -105,6 +108,7 @@ impl Decoder {
             options,
             input: CopyInput::default(),
             trial: Vec::new(),
+            markers: Vec::new(),
             skipped_rows: 0,
             notices: Vec::new(),
             table,
@@ -134,7 +138,7 @@ impl Decoder {
     /// Sets the options that only COPY FROM has.
     #[must_use]
     pub fn with_input(self, input: CopyInput) -> Self {
-        Decoder { input, ..self }
+        Decoder { markers: vec![Vec::new(); input.defaulted_columns.len()], input, ..self }
     }
 
     /// Prepares for the data of a file. The previous file, if any, must have been finished.
@@ -415,6 +419,9 @@ impl Decoder {
         std::mem::swap(&mut self.builders, &mut self.trial);
         let Err(failure) = decoded else { return Ok(true) };
         self.trial.clear();
+        for markers in &mut self.markers {
+            markers.truncate(self.rows);
+        }
         let (kind, limit) = (failure.error.kind(), self.input.reject_limit);
         if !kind.sqlstate().starts_with("22") || matches!(kind, ErrorKind::BadCopyFormat | ErrorKind::InvalidEncoding) {
             return Err(failure);
@@ -428,6 +435,22 @@ impl Decoder {
             self.notices.push(format!("skipping row due to data type incompatibility at {}", failure.context));
         }
         Ok(false)
+    }
+
+    /// Returns true if a raw field is the default marker, and records that for the current row.
+    #[inline]
+    fn mark_default(&mut self, column: usize, field: &str, line: &str) -> Result<bool, CopyError> {
+        if self.input.default_marker.as_deref() != Some(field) || column >= self.columns.len() {
+            return Ok(false);
+        }
+        let Ok(index) = self.input.defaulted_columns.binary_search(&column) else {
+            let error = Error::new(ErrorKind::BadCopyFormat, "unexpected default marker in COPY data")
+                .detail(format!("Column \"{}\" has no default value.", self.columns[column].name));
+            return Err(self.add_context(error, None, Some(line)));
+        };
+        self.markers[index].resize(self.rows, false);
+        self.markers[index].push(true);
+        Ok(true)
     }
 
     /// Returns a CSV field, unless it stands for NULL.
@@ -490,7 +513,7 @@ impl Decoder {
                 None => (from, None),
             };
             rest = next;
-            let value = if field == self.options.null {
+            let value = if field == self.options.null || self.mark_default(column, field, line)? {
                 None
             } else if escaped {
                 Some(unescape(field).map_err(|e| self.add_context(e, None, Some(line)))?)
@@ -513,7 +536,8 @@ impl Decoder {
             let end = memchr::memchr2(delimiter, quote, &bytes[from..]).map(|i| i + from);
             if end.is_none_or(|end| bytes[end] != quote) {
                 let field = &line[from..end.unwrap_or(bytes.len())];
-                let value = self.csv_value(column, field, false);
+                let is_default = self.mark_default(column, field, line)?;
+                let value = if is_default { None } else { self.csv_value(column, field, false) };
                 self.push(column, value, line)?;
                 next = end;
             } else if end == Some(from)
@@ -645,7 +669,11 @@ impl Decoder {
     pub(super) fn finish_batch(&mut self) -> Result<RecordBatch, CopyError> {
         let rows = std::mem::take(&mut self.rows);
         self.bytes = 0;
-        let arrays: Vec<ArrayRef> = self.builders.iter_mut().map(Builder::finish).collect();
+        let mut arrays: Vec<ArrayRef> = self.builders.iter_mut().map(Builder::finish).collect();
+        for markers in &mut self.markers {
+            markers.resize(rows, false);
+            arrays.push(Arc::new(BooleanArray::from(std::mem::take(markers))));
+        }
         let cast_arrays = arrays.into_iter().zip(self.schema.fields()).map(|(array, field)| {
             if array.data_type() == field.data_type() { Ok(array) } else { arrow_cast::cast(&array, field.data_type()) }
         });

@@ -360,7 +360,7 @@ fn skips_invalid_rows_and_forces_nulls() {
             reports_rows: true,
             force_null: vec![1],
             force_not_null: vec![0],
-            matches_header: false,
+            ..CopyInput::default()
         };
         let mut decoder =
             Decoder::new(options(CopyFormat::Csv), "t".into(), columns, schema).expect("decoder").with_input(input);

@@ -4,7 +4,7 @@
 
 use super::copy_files;
 use crate::statement::StatementContext;
-use atoll_model::{Error, ErrorKind, Privileges, Result, Securable, Table, text};
+use atoll_model::{Error, ErrorKind, Privileges, Result, Securable, SqlType, Table, text};
 use atoll_ports::copy::{Compression, CopyDestination, CopySource};
 use atoll_ports::session::{CopyFormat, CopyIn, CopyInput, CopyOptions, Execution, ResultColumn};
 use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan};
@@ -96,14 +96,23 @@ async fn copy_from(
         positions.iter().map(|at| object_names::input_column(&plan.definitions, cx.identity(), &table.columns[*at]));
     let columns: Vec<ResultColumn> = columns.collect::<Result<_>>()?;
     check_width(options.format, &columns)?;
-    let input = input_options(&statement.options, options.format, &columns)?;
-    let schema = rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)));
+    let mut input = input_options(&statement.options, options.format, &columns)?;
+    if let Some(marker) = &input.default_marker {
+        check_default_marker(marker, &options)?;
+        let has_default = |index: &usize| row::TriggeredCopy::has_default(&plan, &columns[*index].name);
+        input.defaulted_columns = (0..columns.len()).filter(has_default).collect();
+    }
+    let defaulted = input.defaulted_columns.as_slice();
+    let schema = {
+        let markers = std::iter::repeat_n(("default marker", &SqlType::Bool), defaulted.len());
+        rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)).chain(markers))
+    };
     let filter = statement.filter.as_ref();
-    let runs_as_insert = filter.is_some() || row::TriggeredCopy::is_needed(&plan, table);
+    let runs_as_insert = filter.is_some() || !defaulted.is_empty() || row::TriggeredCopy::is_needed(&plan, table);
     let threshold = super::large_load::copy_threshold(table, &positions, &*cx.txn, &*cx.shared.cluster);
     let spread_after = threshold.filter(|_| !runs_as_insert).map(|bytes| (table.id, bytes));
     let sink: Box<dyn atoll_ports::session::RowSink> = if runs_as_insert {
-        let copy = row::TriggeredCopy::new(cx.run_context(), &plan, table, &positions, filter).await?;
+        let copy = row::TriggeredCopy::new(cx.run_context(), &plan, table, &positions, filter, defaulted).await?;
         cx.authorize(copy.plan())?;
         Box::new(copy)
     } else {
@@ -169,7 +178,9 @@ fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -
     for option in options {
         match option.name.as_str() {
             "format" | "compression" => {}
-            name @ ("delimiter" | "null" | "quote" | "escape" | "header") if format == CopyFormat::Parquet => {
+            name @ ("delimiter" | "null" | "quote" | "escape" | "header" | "default")
+                if format == CopyFormat::Parquet =>
+            {
                 let message = format!("cannot specify {} in PARQUET mode", name.to_uppercase());
                 return Err(Error::new(ErrorKind::Syntax, message));
             }
@@ -197,7 +208,11 @@ fn copy_options(options: &[UtilityOption], format: CopyFormat, is_input: bool) -
                 return Err(Error::unsupported("COPY FORCE_QUOTE cannot be used with COPY FROM"));
             }
             "on_error" | "reject_limit" | "force_not_null" | "force_null" | "force_quote" | "log_verbosity" => {}
-            "default" => return Err(Error::unsupported("COPY option DEFAULT is not supported")),
+            "default" if format == CopyFormat::Binary => {
+                return Err(Error::new(ErrorKind::Syntax, "cannot specify DEFAULT in BINARY mode"));
+            }
+            "default" if is_input => {}
+            "default" => return Err(Error::unsupported("COPY DEFAULT cannot be used with COPY TO")),
             name => return Err(Error::new(ErrorKind::Syntax, format!("option \"{name}\" not recognized"))),
         }
     }
@@ -233,6 +248,7 @@ fn input_options(options: &[UtilityOption], format: CopyFormat, columns: &[Resul
                 return Err(invalid(format!("COPY {} \"{value}\" not recognized", name.to_uppercase())));
             }
             ("header", value) => input.matches_header = value == "match",
+            ("default", _) => input.default_marker = Some(string(option)?),
             ("force_null", _) => input.force_null = forced_columns(option, format, columns)?,
             ("force_not_null", _) => input.force_not_null = forced_columns(option, format, columns)?,
             _ => {}
@@ -244,6 +260,20 @@ fn input_options(options: &[UtilityOption], format: CopyFormat, columns: &[Resul
         return Err(invalid("COPY REJECT_LIMIT requires ON_ERROR to be set to IGNORE".to_owned()));
     }
     Ok(input)
+}
+
+fn check_default_marker(marker: &str, options: &CopyOptions) -> Result<()> {
+    if marker.contains(['\r', '\n']) {
+        Err(invalid("COPY default representation cannot use newline or carriage return".to_owned()))
+    } else if marker.as_bytes().contains(&options.delimiter) {
+        Err(Error::unsupported("COPY delimiter character must not appear in the DEFAULT specification"))
+    } else if options.format == CopyFormat::Csv && marker.as_bytes().contains(&options.quote) {
+        Err(Error::unsupported("CSV quote character must not appear in the DEFAULT specification"))
+    } else if marker == options.null {
+        Err(Error::unsupported("NULL specification and DEFAULT specification cannot be the same"))
+    } else {
+        Ok(())
+    }
 }
 
 fn forced_columns(option: &UtilityOption, format: CopyFormat, columns: &[ResultColumn]) -> Result<Vec<usize>> {

@@ -16,7 +16,7 @@ use atoll_model::{Error, ErrorKind, Result, TriggerEvent};
 pub(super) fn statement(b: &mut Binder<'_>, statement: &Dml) -> Result<Output> {
     match statement {
         Dml::Query(query) => query::bind(b, query, None),
-        Dml::Insert(syntax) => change(b, syntax.with.as_ref(), |b| insert::bind(b, syntax, None)),
+        Dml::Insert(syntax) => change(b, syntax.with.as_ref(), |b| insert::bind(b, syntax, None, &[])),
         Dml::Update(syntax) => change(b, syntax.with.as_ref(), |b| update(b, syntax)),
         Dml::Delete(syntax) => change(b, syntax.with.as_ref(), |b| delete(b, syntax)),
         Dml::Merge(syntax) => change(b, syntax.with.as_ref(), |b| merge(b, syntax)),
@@ -24,8 +24,13 @@ pub(super) fn statement(b: &mut Binder<'_>, statement: &Dml) -> Result<Output> {
 }
 
 /// Binds the INSERT that COPY FROM stands for.
-pub(super) fn copy_from(b: &mut Binder<'_>, syntax: &tree::Insert, filter: Option<&tree::Expr>) -> Result<Output> {
-    change(b, None, |b| insert::bind(b, syntax, filter))
+pub(super) fn copy_from(
+    b: &mut Binder<'_>,
+    syntax: &tree::Insert,
+    filter: Option<&tree::Expr>,
+    defaulted: &[usize],
+) -> Result<Output> {
+    change(b, None, |b| insert::bind(b, syntax, filter, defaulted))
 }
 
 fn change(

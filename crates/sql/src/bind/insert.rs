@@ -7,15 +7,20 @@ use super::query::{self, Output};
 use super::scope::Item;
 use super::target_table::TargetTable;
 use super::{collation, conflict_target, domain, from, set_calls, updatable};
-use crate::algebra::{Action, ColumnDefault, ConflictUpdate, Expr, OnConflict, Relation};
+use crate::algebra::{Action, ColumnDefault, ConflictUpdate, Expr, ExprKind, OnConflict, Relation};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, ConflictAction, Identifier, Overriding, Position, QueryBody, TargetColumn};
 use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result, TriggerEvent};
 use std::borrow::Cow;
 
-/// Binds an INSERT. `filter` is the WHERE clause of COPY FROM.
-pub(super) fn bind(b: &mut Binder<'_>, insert: &tree::Insert, filter: Option<&tree::Expr>) -> Result<Output> {
+/// Binds an INSERT. Only [COPY FROM](super::Context::copy_from) has `filter` and `defaulted`.
+pub(super) fn bind(
+    b: &mut Binder<'_>,
+    insert: &tree::Insert,
+    filter: Option<&tree::Expr>,
+    defaulted: &[usize],
+) -> Result<Output> {
     let table = TargetTable::open(b, &insert.target, Some(TriggerEvent::Insert))?;
     let list = ColumnList::new(&table, &insert.columns, insert.overriding)?;
     let (mut input, mut row) = match &insert.source {
@@ -23,7 +28,7 @@ pub(super) fn bind(b: &mut Binder<'_>, insert: &tree::Insert, filter: Option<&tr
         Some(source) => match plain_values(source) {
             Some([row]) => single_row(b, &list, row)?,
             Some(rows) => several_rows(b, &list, rows)?,
-            None => from_query(b, &list, source)?,
+            None => from_query(b, &list, source, defaulted)?,
         },
     };
     if let Some(filter) = filter {
@@ -100,7 +105,12 @@ fn several_rows(b: &mut Binder<'_>, list: &ColumnList<'_>, rows: &[Vec<tree::Exp
     Ok((Relation::Values { columns, rows }, row))
 }
 
-fn from_query(b: &mut Binder<'_>, list: &ColumnList<'_>, source: &tree::Query) -> Result<(Relation, Vec<Expr>)> {
+fn from_query(
+    b: &mut Binder<'_>,
+    list: &ColumnList<'_>,
+    source: &tree::Query,
+    defaulted: &[usize],
+) -> Result<(Relation, Vec<Expr>)> {
     let mut output = query::bind(b, source, None)?;
     // An untyped literal takes the type of its column.
     for (target, (written, index)) in output.targets.iter_mut().zip(&list.columns) {
@@ -116,7 +126,16 @@ fn from_query(b: &mut Binder<'_>, list: &ColumnList<'_>, source: &tree::Query) -
         .iter()
         .zip(positions)
         .map(|((_, column), position)| Some(b.columns.reference(*column, position)));
-    Ok((projection.relation, list.complete_row(b, values.collect(), false)?))
+    let mut values: Vec<Value> = values.collect();
+    let markers = values.split_off(values.len() - defaulted.len());
+    let mut row = list.complete_row(b, values, false)?;
+    for (listed, marker) in defaulted.iter().zip(markers.into_iter().flatten()) {
+        let index = list.columns[*listed].1;
+        let branch = (marker, list.table.default_value(b, index)?);
+        let choice = ExprKind::Case(vec![branch], Box::new(std::mem::take(&mut row[index])));
+        row[index] = Expr::new(choice, list.table.table.columns[index].ty.clone(), Position::default());
+    }
+    Ok((projection.relation, row))
 }
 
 /// The columns that an INSERT gives values for.

@@ -207,11 +207,13 @@ impl Context<'_> {
     }
 
     /// Binds the INSERT that COPY FROM stands for. `filter` sees each new row with its defaults, before any trigger.
+    /// `defaulted` has indexes into the column list. The source ends with a Boolean column for each of them, which
+    /// replaces the value with the column's default.
     ///
     /// # Errors
     /// As for [`Context::statement`].
-    pub fn copy_from(self, insert: &tree::Insert, filter: Option<&tree::Expr>) -> Result<Plan> {
-        let plan = self.plan(Command::Insert, &[], |b| dml::copy_from(b, insert, filter))?;
+    pub fn copy_from(self, insert: &tree::Insert, filter: Option<&tree::Expr>, defaulted: &[usize]) -> Result<Plan> {
+        let plan = self.plan(Command::Insert, &[], |b| dml::copy_from(b, insert, filter, defaulted))?;
         match plan.parameters.len() {
             0 => Ok(plan),
             number => Err(Error::new(ErrorKind::UndefinedParameter, format!("there is no parameter ${number}"))),

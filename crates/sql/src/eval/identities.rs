@@ -35,7 +35,8 @@ pub(super) fn reserving<'a>(m: &mut Machine<'a>, rows: Cursor<'a>, input: &Relat
 /// Returns the sequence of each identity value in the expressions.
 fn sequences<'e>(values: impl Iterator<Item = &'e Expr>) -> Vec<u32> {
     let mut sequences = Vec::new();
-    for value in values.filter(|value| value.may_wait()) {
+    // The CASE of a default marker in COPY needs a value for only some rows.
+    for value in values.filter(|value| value.may_wait() && !matches!(value.kind, ExprKind::Case(..))) {
         value.walk(&mut |expr| {
             if let ExprKind::NextIdentity(sequence) = expr.kind {
                 sequences.push(sequence);

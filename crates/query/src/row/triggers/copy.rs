@@ -1,4 +1,4 @@
-//! COPY FROM with a WHERE clause, or into a table with triggers or disabled foreign keys. It runs as `INSERT … SELECT`
+//! COPY FROM with WHERE or DEFAULT, or into a table with triggers or disabled foreign keys. It runs as `INSERT … SELECT`
 //! over the copied rows.
 //!
 //! Invariant: if the table has statement or AFTER triggers, all rows form one statement.
@@ -9,10 +9,11 @@ use crate::row::plan::{BindOptions, RowPlan};
 use crate::row::{RunContext, Usage, attempts};
 use crate::{rows, schema};
 use atoll_macros::dyn_async;
-use atoll_model::{Column, Error, Result, SqlType, Table, TriggerEvent, TriggerTiming};
+use atoll_model::{Column, Error, Result, SqlType, Table, TriggerEvent, TriggerTiming, Value};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::session::RowSink;
 use atoll_sql::algebra;
+use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::{build, tree};
 use atoll_sql::types::Datum;
 use datafusion::arrow::array::RecordBatch;
@@ -26,7 +27,7 @@ pub struct TriggeredCopy {
     plan: RowPlan,
     table: Arc<Table>,
     input: Arc<algebra::Table>,
-    /// The stored form of each column of `input`.
+    /// The stored form of each column of `input`, apart from the default markers at its end.
     columns: Vec<Column>,
     is_one_statement: bool,
     rows: Vec<Vec<Datum>>,
@@ -40,7 +41,16 @@ impl TriggeredCopy {
         !insert.summary.triggered.is_empty() || insert.summary.rules.skips_foreign_keys(table.id)
     }
 
-    /// Locks the target of an authorized INSERT, for rows that have the columns at `positions`.
+    /// Returns true if a column of an INSERT's target has a default, which may be that of its domain.
+    pub fn has_default(insert: &RowPlan, name: &str) -> bool {
+        let mut columns = insert.accesses().first().into_iter().flat_map(|access| &access.table.columns);
+        columns.find(|column| column.name == name).is_some_and(|column| {
+            column.default.is_some() || column.ty.domain().is_some_and(|domain| domain.default.is_some())
+        })
+    }
+
+    /// Locks the target of an authorized INSERT, for rows that have the columns at `positions`, and then a default
+    /// marker for each of their indexes in `defaulted`.
     ///
     /// # Errors
     /// Those of locking the table, and of binding `filter`.
@@ -50,6 +60,7 @@ impl TriggeredCopy {
         table: &Arc<Table>,
         positions: &[usize],
         filter: Option<&tree::Expr>,
+        defaulted: &[usize],
     ) -> Result<Self> {
         cx.txn.lock_table(table, TableLock::Write).await?;
         // The statement may name a single fragment of the table.
@@ -57,7 +68,16 @@ impl TriggeredCopy {
         let columns: Vec<Column> = positions.iter().map(|position| table.columns[*position].clone()).collect();
         let names = || columns.iter().map(|column| column.name.as_str());
         let typed = names().filter_map(|name| target.column_index(name)).map(|index| target.columns[index].clone());
-        let input = schema::transition_table(INPUT, typed.collect());
+        let markers = defaulted.iter().map(|index| algebra::Column {
+            name: format!("default marker {index}").into(),
+            ty: TypeId::BOOL.into(),
+            not_null: true,
+            default: None,
+            collation: None,
+        });
+        // A column is NULL where it has the marker, and constraints have yet to be checked.
+        let typed = typed.map(|column| algebra::Column { not_null: false, ..column });
+        let input = schema::transition_table(INPUT, typed.chain(markers).collect());
 
         let source = build::select([build::star()], build::table(build::name(INPUT)), None);
         let statement = build::insert(build::qualified_name(&target.schema, &target.name), names(), source);
@@ -65,8 +85,10 @@ impl TriggeredCopy {
         let transition_tables = &[TransitionTable { table: input.clone(), rows: Arc::default() }];
         let options = BindOptions { transition_tables, ..BindOptions::default() };
         let (definitions, identity) = (&insert.definitions, &insert.identity);
-        let plan = RowPlan::new(definitions, identity, options, &|context, _| context.copy_from(&statement, filter))
-            .map_err(Error::without_position)?;
+        let plan = RowPlan::new(definitions, identity, options, &|context, _| {
+            context.copy_from(&statement, filter, defaulted)
+        })
+        .map_err(Error::without_position)?;
 
         let mut triggers = insert.summary.rules.triggers(table.id).filter(|t| t.events.contains(&TriggerEvent::Insert));
         let is_one_statement = triggers.any(|trigger| !trigger.for_each_row || trigger.timing == TriggerTiming::After);
@@ -94,14 +116,17 @@ impl TriggeredCopy {
 #[dyn_async]
 impl RowSink for TriggeredCopy {
     async fn push(&mut self, batch: RecordBatch) -> Result<()> {
-        let types: Vec<SqlType> = self.columns.iter().map(|column| column.ty.clone()).collect();
+        let mut types: Vec<SqlType> = self.columns.iter().map(|column| column.ty.clone()).collect();
+        types.resize(self.input.columns.len(), SqlType::Bool);
         let names = ObjectNames::for_columns(&self.columns, &self.plan.definitions, &self.plan.identity);
-        for row in rows::from_batch(&batch, &types)? {
+        for mut row in rows::from_batch(&batch, &types)? {
             self.usage.add(&row)?;
+            let markers = row.split_off(self.columns.len());
+            let markers = markers.iter().map(|marker| Ok(Datum::Bool(matches!(marker, Value::Bool(true)))));
             let values = row.into_iter().zip(&self.columns).zip(&self.input.columns);
             let values = values
                 .map(|((value, stored), typed)| object_names::from_column(names.as_ref(), value, stored, &typed.ty));
-            self.rows.push(values.collect::<Result<_>>()?);
+            self.rows.push(values.chain(markers).collect::<Result<_>>()?);
         }
         if self.is_one_statement { Ok(()) } else { self.insert().await }
     }
