@@ -30,6 +30,26 @@ use std::sync::Arc;
 /// The default of the setting `search_path`.
 pub const DEFAULT_SEARCH_PATH: &str = "\"$user\", public";
 
+/// A setting as `pg_settings` shows it.
+pub struct SettingDescription {
+    /// The name.
+    pub name: &'static str,
+    /// The type: `bool`, `enum`, `integer`, `real` or `string`.
+    pub kind: &'static str,
+    /// Who can change the setting, in PostgreSQL's terms.
+    pub context: &'static str,
+    /// The unit of the values.
+    pub unit: Option<&'static str>,
+    /// The values that an enum accepts.
+    pub choices: Option<&'static [&'static str]>,
+    /// The current value.
+    pub value: String,
+    /// The value before any configuration.
+    pub boot_value: String,
+    /// The value that RESET restores.
+    pub reset_value: String,
+}
+
 /// The session's roles, time zone and namespace, on which the names and constants in its plans depend.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
@@ -96,8 +116,8 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// # Errors
     /// `UndefinedObject` or `InvalidParameterValue`.
     fn set_setting(&self, name: &str, value: Option<&str>, local: bool) -> Result<String>;
-    /// Returns all settings and their values.
-    fn settings(&self) -> Vec<(&'static str, String)>;
+    /// Returns the built-in settings, ordered by name.
+    fn settings(&self) -> Vec<SettingDescription>;
     /// Returns the session with the owner of a table as its current role.
     fn as_owner_of(&self, table: RelationId) -> Arc<dyn SessionAccess>;
     /// Returns the session with another transaction for its routines.

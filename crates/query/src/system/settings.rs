@@ -1,39 +1,35 @@
 //! The rows of `pg_settings` and `pg_show_all_settings()`.
 
-use crate::access::SessionAccess;
-use atoll_sql::types::Datum;
-use std::collections::BTreeMap;
-
-/// The values that clients look for, unless the session has its own.
-const FIXED: [(&str, &str); 4] =
-    [("block_size", "8192"), ("max_function_args", "100"), ("max_index_keys", "32"), ("server_version", "15.0")];
+use crate::access::{SessionAccess, SettingDescription};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::{Array, Datum};
 
 /// Returns one row for each setting, ordered by name.
 pub(crate) fn rows(session: &dyn SessionAccess) -> Vec<Vec<Datum>> {
-    let mut settings = BTreeMap::from(FIXED.map(|(name, value)| (name, value.to_owned())));
-    settings.extend(session.settings());
-    settings.iter().map(|(name, value)| row(name, value)).collect()
+    session.settings().into_iter().map(row).collect()
 }
 
-fn row(name: &str, value: &str) -> Vec<Datum> {
-    let kind = if matches!(value, "on" | "off") { "bool" } else { "string" };
+fn row(setting: SettingDescription) -> Vec<Datum> {
+    let SettingDescription { name, kind, context, unit, choices, value, boot_value, reset_value } = setting;
+    let source = if value == reset_value { "default" } else { "session" };
+    let choices = choices.map(|all| Array::from_elements(TypeId::TEXT, all.iter().copied().map(Datum::from).collect()));
     vec![
         name.into(),
         value.into(),
-        Datum::Null,      // unit
-        "Atoll".into(),   // category
-        "".into(),        // short_desc
-        Datum::Null,      // extra_desc
-        "user".into(),    // context
-        kind.into(),      // vartype
-        "session".into(), // source
-        Datum::Null,      // min_val
-        Datum::Null,      // max_val
-        Datum::Null,      // enumvals
-        value.into(),     // boot_val
-        value.into(),     // reset_val
-        Datum::Null,      // sourcefile
-        Datum::Null,      // sourceline
-        false.into(),     // pending_restart
+        unit.into(),
+        "Atoll".into(), // category
+        "".into(),      // short_desc
+        Datum::Null,    // extra_desc
+        context.into(),
+        kind.into(),
+        source.into(),
+        Datum::Null, // min_val
+        Datum::Null, // max_val
+        choices.into(),
+        boot_value.into(),
+        reset_value.into(),
+        Datum::Null,  // sourcefile
+        Datum::Null,  // sourceline
+        false.into(), // pending_restart
     ]
 }

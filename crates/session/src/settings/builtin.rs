@@ -38,6 +38,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("atoll.request_id", ""),
     (SESSION_CLOCK, ""),
     ("atoll.small_plans", "on"),
+    ("block_size", "8192"),
     ("bytea_output", "hex"),
     ("check_function_bodies", "on"),
     ("client_encoding", "UTF8"),
@@ -104,6 +105,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("log_min_duration_statement", "-1"),
     ("maintenance_work_mem", "64MB"),
     ("max_connections", "200"),
+    ("max_function_args", "100"),
     ("max_identifier_length", "63"),
     ("max_index_keys", "32"),
     ("max_parallel_maintenance_workers", "2"),
@@ -146,14 +148,16 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
 ];
 
 /// Read-only settings that describe the server or the session.
-pub(super) const READ_ONLY_SETTINGS: [&str; 13] = [
+pub(super) const READ_ONLY_SETTINGS: &[&str] = &[
     LAST_WRITE,
+    "block_size",
     "in_hot_standby",
     "integer_datetimes",
     "is_superuser",
     "lc_collate",
     "lc_ctype",
     "max_connections",
+    "max_function_args",
     "max_identifier_length",
     "max_index_keys",
     "max_prepared_transactions",
@@ -161,6 +165,9 @@ pub(super) const READ_ONLY_SETTINGS: [&str; 13] = [
     "server_version",
     "server_version_num",
 ];
+
+/// The settings that only a superuser can change.
+pub(super) const SUPERUSER_SETTINGS: [&str; 2] = ["log_min_duration_statement", "session_replication_role"];
 
 /// The settings that identify the session's roles, which RESET ALL leaves unchanged.
 pub(super) const ROLE_SETTINGS: [&str; 3] = ["role", "is_superuser", "session_authorization"];

@@ -6,6 +6,7 @@
 
 mod builtin;
 mod clock;
+mod describe;
 mod parsed;
 #[cfg(test)]
 mod tests;
@@ -20,7 +21,7 @@ use atoll_ports::calls::CallSettings;
 use atoll_ports::site::{BranchOptions, ReadConsistency};
 use atoll_query::access::Identity;
 use atoll_query::read::DistributionMode;
-use builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS};
+use builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS, SUPERUSER_SETTINGS};
 use clock::ClockChange;
 use parsed::ParsedSettings;
 use std::collections::BTreeMap;
@@ -130,9 +131,7 @@ impl Settings {
     pub(crate) fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
         match Self::canonical(name)? {
             SettingName::Builtin(SESSION_CLOCK) => self.clock.set(value)?,
-            SettingName::Builtin(name @ ("session_replication_role" | "log_min_duration_statement"))
-                if self.values["is_superuser"] != "on" =>
-            {
+            SettingName::Builtin(name) if SUPERUSER_SETTINGS.contains(&name) && self.values["is_superuser"] != "on" => {
                 let message = format!("permission denied to set parameter \"{name}\"");
                 return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
             }

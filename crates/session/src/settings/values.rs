@@ -44,6 +44,26 @@ pub(crate) fn text_of(name: &str, values: &[OptionValue]) -> String {
     values.iter().map(text).collect::<Vec<_>>().join(", ")
 }
 
+/// Returns the values that a setting accepts, if it is an enum.
+pub(super) fn choices(name: &str) -> Option<&'static [&'static str]> {
+    let allowed: &'static [&'static str] = match name {
+        "IntervalStyle" => &atoll_model::OutputFormats::INTERVAL_STYLES,
+        "bytea_output" => &["escape", "hex"],
+        "session_replication_role" => &["origin", "replica", "local"],
+        "atoll.distribute" => &["auto", "on", "off", "shuffle"],
+        "atoll.executor" => &["auto", "rows"],
+        "atoll.forwarding" => &["on", "notice", "off"],
+        "atoll.small_plans" => &["on", "off"],
+        "atoll.read_consistency" => &["site", "cluster", "follower"],
+        "default_transaction_isolation" | "transaction_isolation" => {
+            &["serializable", "repeatable read", "read committed", "read uncommitted"]
+        }
+        "synchronous_commit" => &["local", "remote_write", "remote_apply", "on", "off"],
+        _ => return None,
+    };
+    Some(allowed)
+}
+
 /// Validates a value of a built-in setting. A new `DateStyle` keeps the parts of `date_style` that it omits.
 pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -> Result<String> {
     let invalid =
@@ -61,7 +81,6 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         },
         "TimeZone" => Zone::parse_setting(value).map(|zone| zone.name().to_owned()).map_err(|_| invalid()),
         "DateStyle" => DateStyle::parse_setting(value, date_style).map(|style| style.to_string()),
-        "IntervalStyle" => require_one_of(&atoll_model::OutputFormats::INTERVAL_STYLES).map(|_| lower.clone()),
         "search_path" if split_identifiers(value).is_none() => Err(invalid().detail("List syntax is invalid.")),
         "default_text_search_config" => {
             let language = atoll_sql::types::Language::of_configuration(value).map_err(|_| invalid())?;
@@ -72,7 +91,6 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
             threshold.map(|threshold| threshold.to_string()).ok_or_else(invalid)
         }
         "lc_numeric" | "lc_time" => require_one_of(&["c", "posix", ""]),
-        "bytea_output" => require_one_of(&["hex", "escape"]).map(|_| lower.clone()),
         "extra_float_digits" => {
             let digits = value.trim().parse::<i8>().ok().filter(|digits| (-15..=3).contains(digits));
             digits.map(|digits| digits.to_string()).ok_or_else(invalid)
@@ -80,17 +98,8 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         "standard_conforming_strings" => require_one_of(&["on", "true", "1", "yes"]).map(|_| "on".into()),
         "atoll.cache_ttl" if lower == "tables" => Ok(lower),
         "atoll.request_id" if value.len() > 255 => Err(invalid().detail("A request ID can be at most 255 bytes long.")),
-        "session_replication_role" => require_one_of(&["origin", "replica", "local"]).map(|_| lower.clone()),
         "atoll.check_ctid_ranges" | "atoll.explain_internal" | "atoll.report_writes" | "row_security" => {
             Ok(if parse_bool(value).map_err(|_| invalid())? { "on" } else { "off" }.into())
-        }
-        "atoll.distribute" => require_one_of(&["auto", "on", "off", "shuffle"]).map(|_| lower.clone()),
-        "atoll.executor" => require_one_of(&["auto", "rows"]).map(|_| lower.clone()),
-        "atoll.forwarding" => require_one_of(&["on", "notice", "off"]).map(|_| lower.clone()),
-        "atoll.small_plans" => require_one_of(&["on", "off"]).map(|_| lower.clone()),
-        "atoll.read_consistency" => require_one_of(&["site", "cluster", "follower"]).map(|_| lower.clone()),
-        "default_transaction_isolation" | "transaction_isolation" => {
-            isolation(&lower).map(|_| lower.clone()).ok_or_else(invalid)
         }
         "log_min_duration_statement" if lower == "-1" => Ok(lower),
         "lock_timeout"
@@ -101,12 +110,9 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         | "atoll.cache_ttl"
         | "idle_in_transaction_session_timeout"
         | "deadlock_timeout" => parse_duration(&lower).map(format_duration).ok_or_else(invalid),
-        "synchronous_commit" => match lower.as_str() {
-            "on" | "off" | "local" | "remote_write" | "remote_apply" => Ok(lower),
-            "true" | "yes" | "1" => Ok("on".into()),
-            "false" | "no" | "0" => Ok("off".into()),
-            _ => Err(invalid()),
-        },
+        "synchronous_commit" if matches!(lower.as_str(), "true" | "yes" | "1") => Ok("on".into()),
+        "synchronous_commit" if matches!(lower.as_str(), "false" | "no" | "0") => Ok("off".into()),
+        _ if let Some(allowed) = choices(name) => require_one_of(allowed).map(|_| lower.clone()),
         // See [`Settings::set_session_authorization`].
         "session_authorization" => Err(read_only_error(name)),
         _ if READ_ONLY_SETTINGS.contains(&name) => Err(read_only_error(name)),

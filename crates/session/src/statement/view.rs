@@ -15,7 +15,9 @@ use atoll_model::{
 use atoll_ports::cluster::Transaction;
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{HistoryPeriod, LocalMonitor, Monitor};
-use atoll_query::access::{AdvisoryCall, RandomGenerator, SessionAccess, StatementTotals, Totals, TriggerCall};
+use atoll_query::access::{
+    AdvisoryCall, RandomGenerator, SessionAccess, SettingDescription, StatementTotals, Totals, TriggerCall,
+};
 use atoll_sql::algebra::RoutineCall;
 use atoll_sql::types::Datum;
 use futures::FutureExt as _;
@@ -156,8 +158,11 @@ impl SessionAccess for SessionView {
         Ok(value.unwrap_or_default())
     }
 
-    fn settings(&self) -> Vec<(&'static str, String)> {
-        self.settings.all().map(|(name, value)| (name, self.effective_setting(name, value))).collect()
+    fn settings(&self) -> Vec<SettingDescription> {
+        self.settings
+            .all()
+            .map(|(name, value)| self.settings.describe(name, &self.effective_setting(name, value)))
+            .collect()
     }
 
     fn may_select(&self, table: RelationId) -> bool {
