@@ -131,6 +131,9 @@ fn define(written: &[StorageOption], bytewise: Collation) -> Result<Collation> {
     const ATTRIBUTES: [&str; 7] = ["from", "locale", "lc_collate", "lc_ctype", "provider", "deterministic", "version"];
     let values: BTreeMap<String, String> = options::pairs(written).into_iter().collect();
     let get = |name: &str| values.get(name).map(String::as_str);
+    if get("rules").is_some() {
+        return Err(Error::unsupported("collation attribute \"rules\" is not supported"));
+    }
     if let Some(other) = values.keys().find(|name| !ATTRIBUTES.contains(&name.as_str())) {
         return Err(Error::new(ErrorKind::Syntax, format!("collation attribute \"{other}\" not recognized")));
     }
@@ -160,6 +163,7 @@ fn define(written: &[StorageOption], bytewise: Collation) -> Result<Collation> {
                 None => Ok(Collation { locale: locales[0].to_owned(), ..bytewise }),
             }
         }
+        "builtin" => Err(Error::unsupported("collation provider builtin is not supported")),
         other => Err(invalid(format!("unrecognized collation provider: {other}"))),
     }
 }

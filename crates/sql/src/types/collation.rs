@@ -73,6 +73,10 @@ impl Collation {
                 Error::unsupported(format!("collation \"{name}\" is not supported"))
                     .hint(format!("Use an ICU collation, such as \"{}-x-icu\".", &name[..2]))
             }
+            b"unicode" | b"pg_c_utf8" | b"pg_unicode_fast" => {
+                Error::unsupported(format!("collation \"{name}\" is not supported"))
+                    .hint("Use \"und-x-icu\" for the Unicode order, or \"C\" for the order of code points.")
+            }
             _ => {
                 let message = format!("collation \"{name}\" for encoding \"UTF8\" does not exist");
                 Error::new(ErrorKind::UndefinedObject, message)

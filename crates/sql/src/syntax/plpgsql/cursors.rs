@@ -65,7 +65,7 @@ fn arguments(s: &mut State<'_>, cursor: VariableId, parameters: &[VariableId]) -
         if !values.is_empty() && !s.p.eat(',') {
             return Err(syntax_error(format!("not enough arguments for {cursor}")));
         }
-        if s.p.at_nth(1, TokenKind::ColonEquals) {
+        if matches!(s.p.peek_nth(1), TokenKind::ColonEquals | TokenKind::Arrow) {
             let name = s.p.col_label()?;
             s.p.advance();
             let named = parameters.iter().find(|parameter| s.variables[**parameter].name == name);

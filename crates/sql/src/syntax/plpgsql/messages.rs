@@ -99,6 +99,9 @@ pub(super) fn get_diagnostics(s: &mut State<'_>) -> Result<StatementKind> {
             return Err(s.p.unexpected());
         }
         let name = s.p.token_text().to_ascii_uppercase();
+        if name == "PG_ROUTINE_OID" {
+            return Err(s.p.unsupported("PG_ROUTINE_OID"));
+        }
         let items = [("row_count", RowCount), ("pg_context", Context), ("pg_exception_context", ExceptionContext)];
         let item = s.choose(items.into_iter().chain(FIELDS.map(|(field, _, name)| (name, Exception(field)))));
         let item = item.ok_or_else(|| s.p.error_near("unrecognized GET DIAGNOSTICS item"))?;
