@@ -2,7 +2,7 @@
 # Shared by the scripts in this directory. Sourcing it starts a cluster of three nodes in a temporary directory, and
 # stops it and all other background jobs when the script ends.
 #
-# Input:  ATOLL (the binary), ATOLL_PORT (the first of nine free ports), ATOLL_APP_CACHE (for installed packages).
+# Input:  ATOLL (the binary), ATOLL_PORT (the first of ten free ports), ATOLL_APP_CACHE (for installed packages).
 # Output: PGHOST, PGPORT, PGUSER, PGDATABASE and DATABASE_URL for an empty database on node 2, `ports` with the SQL port
 #         of each node, and the directories `here`, `cache` and `work`. The last becomes the current directory.
 set -euo pipefail
