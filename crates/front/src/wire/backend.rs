@@ -222,6 +222,19 @@ pub(super) fn data_row<'a>(
     finish_message(out, length_offset)
 }
 
+/// Writes FunctionCallResponse.
+pub(super) fn function_result(
+    out: &mut Vec<u8>,
+    column: &ResultColumn,
+    cell: Cell<'_>,
+    format: Format,
+    zone: &Zone,
+) -> Result<()> {
+    let length_offset = begin_message(out, b'V');
+    write_field(column, cell, format, zone, out).inspect_err(|_| out.truncate(length_offset - 1))?;
+    finish_message(out, length_offset)
+}
+
 /// Writes `CopyInResponse` (`G`) or `CopyOutResponse` (`H`). All columns use the same format.
 pub(super) fn copy_response(out: &mut Vec<u8>, tag: u8, columns: usize, format: CopyFormat) {
     let code = u8::from(format == CopyFormat::Binary);

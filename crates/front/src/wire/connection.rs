@@ -110,13 +110,9 @@ impl Connection {
             Message::Terminate => Err(Stop::Disconnected),
             // Ignore leftover messages of a COPY that has already failed.
             Message::CopyData(_) | Message::CopyDone | Message::CopyFail(_) => Ok(()),
-            Message::FunctionCall => {
-                self.fail(
-                    &Error::unsupported("function call protocol is not supported")
-                        .hint("Call the function with SELECT."),
-                    None,
-                );
-                self.sync_and_send_ready(true).await
+            Message::FunctionCall(call) => {
+                let result = Box::pin(self.call_function(call)).await;
+                self.finish_request(result).await
             }
             Message::Password => Err(Stop::Fatal(protocol_violation("unexpected password message"))),
             extended => match self.handle_extended_message(extended).await {
@@ -148,7 +144,7 @@ impl Connection {
     /// Waits for the database to become available if the message would start a transaction.
     async fn wait_for_database(&mut self, tag: u8) -> Result<Result<(), Error>, Stop> {
         let starts_transaction =
-            matches!(tag, b'Q' | b'P' | b'B' | b'E') && self.session.status() == TransactionStatus::Idle;
+            matches!(tag, b'Q' | b'P' | b'B' | b'E' | b'F') && self.session.status() == TransactionStatus::Idle;
         if !starts_transaction || self.access.is_available() {
             return Ok(Ok(()));
         }
@@ -195,7 +191,13 @@ impl Connection {
         // A simple query destroys the unnamed statement and portal.
         self.statements.remove("");
         self.portals.remove("");
-        let failed = match self.run_simple_statements(sql).await {
+        let result = self.run_simple_statements(sql).await;
+        self.finish_request(result).await
+    }
+
+    /// Ends a request that no Sync follows.
+    async fn finish_request(&mut self, result: Result<(), Stop>) -> Result<(), Stop> {
+        let failed = match result {
             Ok(()) => false,
             Err(Stop::Failed { error, context }) => {
                 self.fail(&error, context.as_deref());

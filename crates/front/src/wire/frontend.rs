@@ -117,7 +117,16 @@ pub(crate) enum Message<'a> {
     CopyFail(&'a str),
     /// A password or SASL response. Its content is read only during authentication.
     Password,
-    FunctionCall,
+    FunctionCall(FunctionCall<'a>),
+}
+
+/// A FunctionCall message, with its arguments still encoded.
+#[derive(Debug)]
+pub(crate) struct FunctionCall<'a> {
+    pub(crate) function: u32,
+    pub(crate) formats: Formats,
+    pub(crate) values: Vec<Option<&'a [u8]>>,
+    pub(crate) result_format: Format,
 }
 
 /// A Bind message, with its parameter values still encoded.
@@ -160,6 +169,14 @@ impl Formats {
             Formats::All(_) => 1,
             Formats::Each(formats) => formats.len(),
         }
+    }
+}
+
+fn format(code: u16) -> Result<Format> {
+    match code {
+        0 => Ok(Format::Text),
+        1 => Ok(Format::Binary),
+        other => Err(Error::new(ErrorKind::InvalidParameterValue, format!("unsupported format code: {other}"))),
     }
 }
 
@@ -213,16 +230,25 @@ impl<'a> Fields<'a> {
     fn formats(&mut self) -> Result<Formats> {
         let count = usize::from(self.u16()?);
         let bytes = self.take(count * 2)?;
-        let mut codes = bytes.chunks_exact(2).map(|b| match u16::from_be_bytes([b[0], b[1]]) {
-            0 => Ok(Format::Text),
-            1 => Ok(Format::Binary),
-            other => Err(Error::new(ErrorKind::InvalidParameterValue, format!("unsupported format code: {other}"))),
-        });
+        let mut codes = bytes.chunks_exact(2).map(|b| format(u16::from_be_bytes([b[0], b[1]])));
         match count {
             0 => Ok(Formats::All(Format::Text)),
             1 => Ok(Formats::All(codes.next().unwrap_or(Ok(Format::Text))?)),
             _ => Ok(Formats::Each(codes.collect::<Result<_>>()?)),
         }
+    }
+
+    fn values(&mut self) -> Result<Vec<Option<&'a [u8]>>> {
+        let count = usize::from(self.u16()?);
+        // Each value takes at least four bytes.
+        let mut values = Vec::with_capacity(count.min(self.rest.len() / 4));
+        for _ in 0..count {
+            values.push(match self.i32()? {
+                -1 => None,
+                n => Some(self.take(usize::try_from(n).map_err(|_| protocol_violation("invalid parameter length"))?)?),
+            });
+        }
+        Ok(values)
     }
 
     fn target(&mut self) -> Result<Target> {
@@ -245,57 +271,45 @@ impl Frame {
     /// 08P01, 22021 or 22023. The stream remains usable.
     pub(crate) fn decode(&self) -> Result<Message<'_>> {
         let mut fields = Fields::new(&self.body);
-        let message =
-            match self.tag {
-                b'Q' => Message::Query(fields.text()?),
-                b'P' => {
-                    let (name, sql) = (fields.text()?, fields.text()?);
-                    let count = usize::from(fields.u16()?);
-                    let types = fields.take(count * 4)?;
-                    let types = types.chunks_exact(4).map(|b| u32::from_be_bytes([b[0], b[1], b[2], b[3]])).collect();
-                    Message::Parse { name, sql, types }
-                }
-                b'B' => {
-                    let (portal, statement) = (fields.text()?, fields.text()?);
-                    let formats = fields.formats()?;
-                    let count = usize::from(fields.u16()?);
-                    // Each value takes at least four bytes.
-                    let mut values = Vec::with_capacity(count.min(self.body.len() / 4));
-                    for _ in 0..count {
-                        values.push(match fields.i32()? {
-                            -1 => None,
-                            n => Some(fields.take(
-                                usize::try_from(n).map_err(|_| protocol_violation("invalid parameter length"))?,
-                            )?),
-                        });
-                    }
-                    let result_formats = fields.formats()?;
-                    Message::Bind(Bind { portal, statement, formats, values, result_formats })
-                }
-                b'D' => Message::Describe(fields.target()?, fields.text()?),
-                b'C' => Message::Close(fields.target()?, fields.text()?),
-                b'E' => {
-                    let portal = fields.text()?;
-                    // As in PostgreSQL, zero or a negative number means no limit.
-                    let max_rows = usize::try_from(fields.i32()?).unwrap_or(0);
-                    Message::Execute { portal, max_rows }
-                }
-                b'H' => Message::Flush,
-                b'S' => Message::Sync,
-                b'X' => Message::Terminate,
-                b'd' => Message::CopyData(fields.rest()),
-                b'c' => Message::CopyDone,
-                b'f' => Message::CopyFail(fields.text()?),
-                b'p' => {
-                    fields.rest();
-                    Message::Password
-                }
-                b'F' => {
-                    fields.rest();
-                    Message::FunctionCall
-                }
-                other => return Err(protocol_violation(format!("invalid frontend message type {other}"))),
-            };
+        let message = match self.tag {
+            b'Q' => Message::Query(fields.text()?),
+            b'P' => {
+                let (name, sql) = (fields.text()?, fields.text()?);
+                let count = usize::from(fields.u16()?);
+                let types = fields.take(count * 4)?;
+                let types = types.chunks_exact(4).map(|b| u32::from_be_bytes([b[0], b[1], b[2], b[3]])).collect();
+                Message::Parse { name, sql, types }
+            }
+            b'B' => {
+                let (portal, statement) = (fields.text()?, fields.text()?);
+                let (formats, values) = (fields.formats()?, fields.values()?);
+                let result_formats = fields.formats()?;
+                Message::Bind(Bind { portal, statement, formats, values, result_formats })
+            }
+            b'D' => Message::Describe(fields.target()?, fields.text()?),
+            b'C' => Message::Close(fields.target()?, fields.text()?),
+            b'E' => {
+                let portal = fields.text()?;
+                // As in PostgreSQL, zero or a negative number means no limit.
+                let max_rows = usize::try_from(fields.i32()?).unwrap_or(0);
+                Message::Execute { portal, max_rows }
+            }
+            b'H' => Message::Flush,
+            b'S' => Message::Sync,
+            b'X' => Message::Terminate,
+            b'd' => Message::CopyData(fields.rest()),
+            b'c' => Message::CopyDone,
+            b'f' => Message::CopyFail(fields.text()?),
+            b'p' => {
+                fields.rest();
+                Message::Password
+            }
+            b'F' => {
+                let (function, formats, values) = (fields.i32()?.cast_unsigned(), fields.formats()?, fields.values()?);
+                Message::FunctionCall(FunctionCall { function, formats, values, result_format: format(fields.u16()?)? })
+            }
+            other => return Err(protocol_violation(format!("invalid frontend message type {other}"))),
+        };
         fields.end(message)
     }
 }

@@ -4,7 +4,7 @@
 //! Each property derives messages and corruptions from a byte string. One harness thus serves both tools, and a fuzzer
 //! finding can be pasted into a test unchanged. A property fails by panicking.
 
-use super::frontend::{Bind, Formats, Frame, Message, Target, frame, missing_bytes, startup_packet};
+use super::frontend::{Bind, Formats, Frame, FunctionCall, Message, Target, frame, missing_bytes, startup_packet};
 use super::startup::parse_startup_parameters;
 use crate::cells::Cell;
 use crate::encode::{Format, write_binary};
@@ -122,7 +122,7 @@ pub fn messages(data: &[u8]) {
     assert!(decoded.as_ref().is_ok_and(|message| format!("{message:?}") == expected), "{decoded:?} is not {expected}");
 
     // Messages with an opaque body are valid at any length.
-    if !matches!(tag, b'd' | b'p' | b'F') {
+    if !matches!(tag, b'd' | b'p') {
         let longer = [&body[..], &[0]].concat();
         let parts = (0..body.len()).map(|end| &body[..end]);
         for invalid_body in parts.chain([&longer[..]]) {
@@ -204,7 +204,13 @@ fn message(source: &mut ChoiceSource<'_>) -> (u8, Vec<u8>, String) {
         }
         11 => (b'c', body, expect(Message::CopyDone)),
         12 => (b'f', body.text(&name), expect(Message::CopyFail(&name))),
-        _ => (b'F', body.raw(&source.bytes(20)), expect(Message::FunctionCall)),
+        _ => {
+            let data = source.bytes(20);
+            let body = body.int(955).short(0).short(1).int(data.len() as i32).raw(&data).short(1);
+            let values = vec![Some(&data[..])];
+            let call = FunctionCall { function: 955, formats: formats(&[]), values, result_format: Format::Binary };
+            (b'F', body, expect(Message::FunctionCall(call)))
+        }
     };
     (tag, body.0, expected)
 }

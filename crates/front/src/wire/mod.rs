@@ -13,6 +13,7 @@ mod copy_files;
 mod copy_pipeline;
 mod extended;
 mod frontend;
+mod function_call;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod results;

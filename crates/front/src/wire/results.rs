@@ -48,7 +48,10 @@ impl Cursor {
 }
 
 /// Returns the next batch, or an error if the statement is cancelled first.
-async fn next_batch(stream: &mut BatchStream, canceller: &Canceller) -> Option<Result<arrow_array::RecordBatch>> {
+pub(super) async fn next_batch(
+    stream: &mut BatchStream,
+    canceller: &Canceller,
+) -> Option<Result<arrow_array::RecordBatch>> {
     tokio::select! {
         biased;
         batch = stream.next() => batch,

@@ -501,7 +501,7 @@ async fn malformed_input_returns_errors() {
     }
     raw.send(&message(b'Q', b"\xff\xfe\0")).await;
     assert_eq!(raw.until_ready().await[0].sqlstate(), "22021");
-    raw.send(&message(b'F', &[0; 8])).await;
+    raw.send(&message(b'F', &[0; 10])).await;
     assert_eq!(raw.until_ready().await[0].sqlstate(), "0A000");
     // A malformed frame causes a fatal error, and the connection is closed.
     for (bytes, sqlstate) in [
