@@ -432,6 +432,10 @@ impl Schema for CatalogSchema<'_> {
         functions::exists(function)
     }
 
+    fn is_routine(&self, function: &Function) -> bool {
+        functions::routines::is_routine(function)
+    }
+
     fn definition_settings(&self) -> Option<&Settings> {
         Some(&DEFINITION_SETTINGS)
     }

@@ -460,6 +460,11 @@ impl Catalog {
         if let Securable::Column(relation, _) = object {
             list.extend(self.effective_acl(Securable::Relation(relation)));
         }
+        self.best_grantor(&list, role, requested)
+    }
+
+    /// Chooses the grantor for a role that lacks the owner's privileges.
+    pub(super) fn best_grantor(&self, list: &[AccessEntry], role: &str, requested: Privileges) -> (String, Privileges) {
         let grantable_by = |grantor: &str| {
             let own = list.iter().filter(|e| e.grantee.as_deref() == Some(grantor));
             own.fold(Privileges::NONE, |sum, e| sum.union(e.grantable)).intersection(requested)

@@ -25,6 +25,7 @@ mod fragments;
 mod groups;
 mod indexes;
 mod key_comparison;
+pub(super) mod large_objects;
 mod layout;
 mod leaderless;
 mod limits;

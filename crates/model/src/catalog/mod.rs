@@ -51,6 +51,7 @@ mod user_type;
 
 pub use access::*;
 pub use apply::choose_name;
+pub use apply::large_objects::{LargeObjectAccess, large_object_table, large_object_tables};
 pub use apply::{RestorePlan, RestoreScope, RestoreStep, SiteMapping};
 pub use blob::*;
 pub use change_log::ChangeLog;

@@ -198,6 +198,12 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// # Errors
     /// Those of the function.
     fn call_trigger<'a>(&'a self, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>>;
+    /// Runs a query with one parameter on the database's [tables of large objects](atoll_model::large_object_tables),
+    /// which it names as in `@pages`. Privileges are not checked.
+    ///
+    /// # Errors
+    /// Those of the tables' sites.
+    fn query_large_objects(&self, sql: &'static str, parameter: i64) -> BoxFuture<'_, Result<Vec<Vec<Datum>>>>;
     /// Returns the generator of `random()`.
     fn random(&self) -> &Arc<RandomGenerator>;
     /// Implements `nextval(…)`.

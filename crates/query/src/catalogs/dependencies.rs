@@ -6,14 +6,15 @@
 use super::attributes::Attribute;
 use super::declare::{declare, list};
 use super::relations::{Class, classes};
-use super::table::{Context, Declaration};
-use super::{rules, types};
+use super::table::{Context, Declaration, RowGenerator};
+use super::{large_objects, rules, types};
 use crate::system::addresses::{self, Address, class, domain_checks};
 use crate::system::definitions as def;
 use crate::system::members::{ConstraintEntry, ConstraintKind, IndexEntry};
 use crate::system::reader::{type_oid, type_ref};
 use atoll_model::{CollationRef, ColumnId, ObjectId, RelationId, RelationName, Table, TriggerFunction, TypeRef};
 use atoll_sql::catalog;
+use atoll_sql::types::Datum;
 
 /// The dependent object can be dropped separately.
 const NORMAL: char = 'n';
@@ -30,15 +31,29 @@ pub(super) fn tables() -> Vec<Declaration> {
         classid: oid = from.class, objid: oid = from.oid, objsubid: int4 = from.column,
         refclassid: oid = to.class, refobjid: oid = to.oid, refobjsubid: int4 = to.column, deptype: char = kind,
     };
-    let local = declare! { pg_description(cx) for (object, text) in comments(cx, |object| is_local(cx, object)) =>
-        objoid: oid = object.oid, classoid: oid = object.class, objsubid: int4 = object.column,
-        description: text = text,
+    let local = Declaration {
+        name: "pg_description",
+        columns: "objoid:oid classoid:oid objsubid:int4 description:text",
+        rows: RowGenerator::Fallible(|cx| Box::pin(local_comments(cx))),
     };
     let shared = declare! { pg_shdescription(cx)
         for (object, text) in comments(cx, |object| matches!(object, ObjectId::Database(_) | ObjectId::Role(_))) =>
         objoid: oid = object.oid, classoid: oid = object.class, description: text = text,
     };
     vec![dependencies, local, shared]
+}
+
+async fn local_comments(cx: Context<'_>) -> atoll_model::Result<Vec<Vec<Datum>>> {
+    let mut rows = large_objects::comments(cx).await?;
+    for (object, text) in comments(&cx, |object| is_local(&cx, object)) {
+        rows.push(vec![
+            Datum::Oid(object.oid),
+            Datum::Oid(object.class),
+            Datum::Int4(object.column.into()),
+            text.into(),
+        ]);
+    }
+    Ok(rows)
 }
 
 /// Returns true for the objects of the current database.

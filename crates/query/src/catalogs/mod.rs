@@ -20,6 +20,7 @@ mod groups;
 mod index_usage;
 mod information_schema;
 mod jobs;
+mod large_objects;
 mod leaderless;
 mod lookup;
 mod maps;
@@ -60,7 +61,8 @@ pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";
 pub(crate) const ATOLL: &str = "atoll";
 
 /// The tables of `pg_catalog` that have the same OID as in PostgreSQL.
-const WELL_KNOWN_OIDS: [(&str, u32); 21] = [
+const WELL_KNOWN_OIDS: [(&str, u32); 22] = [
+    ("pg_largeobject", large_objects::CLASS),
     ("pg_policy", 3256),
     ("pg_class", 1259),
     ("pg_type", 1247),
@@ -107,8 +109,12 @@ static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
         (PG_CATALOG, unsupported::tables(unsupported::PUBLICATIONS)),
         (PG_CATALOG, vec![subscriptions::definitions()]),
         (PG_CATALOG, unsupported::tables(unsupported::DEFINITIONS)),
+        (PG_CATALOG, vec![large_objects::pages()]),
+        (PG_CATALOG, unsupported::tables(unsupported::STATISTICS_AND_WRAPPERS)),
         (PG_CATALOG, vec![transactions::prepared()]),
         (PG_CATALOG, unsupported::tables(unsupported::LATER_DEFINITIONS)),
+        (PG_CATALOG, vec![large_objects::metadata()]),
+        (PG_CATALOG, unsupported::tables(unsupported::OTHER_DEFINITIONS)),
         (INFORMATION_SCHEMA, information_schema::tables()),
         (ATOLL, atoll::tables()),
         (ATOLL, topics::tables()),

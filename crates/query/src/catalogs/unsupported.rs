@@ -39,7 +39,10 @@ pub(super) const DEFINITIONS: &[(&str, &str)] = &[
     ),
     ("pg_shdepend", "dbid:oid classid:oid objid:oid objsubid:int4 refclassid:oid refobjid:oid deptype:char"),
     ("pg_init_privs", "objoid:oid classoid:oid objsubid:int4 privtype:char initprivs:aclitem[]"),
-    ("pg_largeobject", "loid:oid pageno:int4 data:bytea"),
+];
+
+/// The tables that are numbered after `pg_largeobject`.
+pub(super) const STATISTICS_AND_WRAPPERS: &[(&str, &str)] = &[
     (
         "pg_stats",
         "schemaname:name tablename:name attname:name inherited:bool null_frac:float4 avg_width:int4 n_distinct:float4 \
@@ -97,7 +100,10 @@ pub(super) const LATER_DEFINITIONS: &[(&str, &str)] = &[
     ),
     ("pg_user_mapping", "oid:oid umuser:oid umserver:oid umoptions:text[]"),
     ("pg_user_mappings", "umid:oid srvid:oid srvname:name umuser:oid usename:name umoptions:text[]"),
-    ("pg_largeobject_metadata", "oid:oid lomowner:oid lomacl:aclitem[]"),
+];
+
+/// The tables that are numbered after `pg_largeobject_metadata`.
+pub(super) const OTHER_DEFINITIONS: &[(&str, &str)] = &[
     ("pg_transform", "oid:oid trftype:oid trflang:oid trffromsql:regproc trftosql:regproc"),
     ("pg_parameter_acl", "oid:oid parname:text paracl:aclitem[]"),
     (

@@ -392,7 +392,9 @@ impl RowPlan {
     pub fn declare_reads(&self, txn: &dyn Transaction, announces_scans: bool) {
         let summary = &self.summary;
         let shares_snapshot = summary.calls_routines || summary.has_early_triggers;
-        if summary.may_scan_again && (shares_snapshot || (!announces_scans && self.sources.sites.len() > 1)) {
+        // A system table may read the tables of large objects.
+        let has_hidden_reads = shares_snapshot || self.sources.has_system_table();
+        if summary.may_scan_again && (has_hidden_reads || (!announces_scans && self.sources.sites.len() > 1)) {
             txn.set_reads_announced(false);
         } else if self.sources.scans > 0 {
             txn.set_reads_announced(true);

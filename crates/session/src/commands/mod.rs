@@ -12,6 +12,7 @@ mod copy_files;
 mod data_steps;
 mod deferred;
 pub(crate) mod large_load;
+mod large_objects;
 mod lock_table;
 mod locks;
 pub(crate) mod materialized;
@@ -31,13 +32,16 @@ pub(crate) use namespaces::run_ddl;
 use crate::ddl::{self, BoundDdl};
 use crate::statement::{StatementContext, channels};
 use crate::{privileges, services};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{BOOTSTRAP_ROLE, Error, ErrorKind, Result};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
 use atoll_sql::syntax::tree::{ImportForeignSchema, Statement};
 
 /// Binds and runs a DDL statement that was parsed from `text`.
 async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) -> Result<Execution> {
+    if let Some(tag) = Box::pin(large_objects::run(cx, statement)).await? {
+        return Ok(done(tag));
+    }
     loop {
         cx.with_binder(|binder| privileges::check_before_binding(statement, &cx.authorization(), binder))?;
         if !locks::lock_target(cx, statement).await? {
@@ -67,6 +71,13 @@ async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) 
     let tag = bound.tag;
     steps::execute(cx, bound).await.map_err(|error| with_table_schema(cx, statement, error))?;
     Ok(done(tag))
+}
+
+/// Creates the current database's tables of large objects in the session's transaction, unless they exist.
+pub(crate) async fn create_large_object_tables(cx: &StatementContext) -> Result<()> {
+    let (run, cx) = (cx.run_context(), cx.restricted_to(BOOTSTRAP_ROLE));
+    run.nesting.begin_utility(&run).await?;
+    steps::execute(&cx, steps::bind_with(&cx, "", large_objects::bind_tables).await?).await
 }
 
 /// Adds the schema to an error about the existing rows of a table.

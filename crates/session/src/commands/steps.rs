@@ -3,7 +3,7 @@
 //! Invariant: privileges are checked before any lock is taken, and again before the first step. The generated queries
 //! and changes are not checked separately, because the role need not be able to read a table that it owns.
 
-use super::{computed, data_steps, deferred, locks, ownership, unreplicated};
+use super::{computed, data_steps, deferred, large_objects, locks, ownership, unreplicated};
 use crate::ddl::{Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
@@ -66,6 +66,7 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 super::triggers::fire_for_truncate(cx, truncation, atoll_model::TriggerTiming::Before).await?;
                 let before = cx.catalog();
                 ownership::apply_as_owner(&cx.txn, command.clone(), &cx.identity().current_user).await?;
+                Box::pin(large_objects::follow_role(cx, command)).await?;
                 cx.shared.external.prepare(&cx.catalog(), command).await?;
                 Box::pin(check_new_repository(cx, command)).await?;
                 cx.view.session.nesting.check_unused(&before, &cx.catalog(), tag)?;

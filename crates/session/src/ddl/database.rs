@@ -217,6 +217,11 @@ fn drop_database(binder: &Binder<'_>, drop: &DropObjects) -> Result<BoundDdl> {
     let schemas = if database == DatabaseId::DEFAULT { vec![] } else { schemas };
     let identity = Identity { database, ..binder.identity.clone() };
     let mut bound = drop_silently(&Binder { identity: &identity, ..*binder }, &schemas, "DROP DATABASE")?;
+    for table in atoll_model::large_object_tables(database) {
+        if binder.catalog.table(&table.name).is_some() {
+            bound.cascade(CatalogCommand::DropTable { name: table.name, cascade: false });
+        }
+    }
     bound.apply(CatalogCommand::Namespace(NamespaceCommand::DropDatabase(database)));
     Ok(bound)
 }

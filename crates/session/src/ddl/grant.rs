@@ -110,13 +110,10 @@ fn change_privileges(
     if grantable.is_empty() && catalog.privileges_of(role, object).is_empty() {
         return Err(catalog.permission_denied(object));
     }
-    // ALL means all privileges that the grantor may grant.
-    if granted.is_empty() || (granted != requested && grant.privileges.iter().all(|p| p.name.is_some())) {
-        let quantifier = if granted.is_empty() { "no" } else { "not all" };
-        let (verb, sqlstate) = if change.revoke { ("could be revoked", "01006") } else { ("were granted", "01007") };
+    if let Some((sqlstate, message)) = incomplete_grant(grant, requested, granted) {
         let column = column.map(|name| format!("column \"{name}\" of relation ")).unwrap_or_default();
         let (_, name) = catalog.kind_and_name(object);
-        bound.warning(sqlstate, format!("{quantifier} privileges {verb} for {column}\"{name}\""));
+        bound.warning(sqlstate, format!("{message} for {column}\"{name}\""));
     }
     if granted.is_empty() {
         return Ok(());
@@ -133,6 +130,19 @@ fn change_privileges(
     }
     bound.apply(command(binder, change, target, granted, &grantor));
     Ok(())
+}
+
+/// Returns the SQLSTATE and the start of a warning, if a statement changes fewer privileges than it requests.
+pub(crate) fn incomplete_grant(
+    grant: &tree::Grant,
+    requested: Privileges,
+    granted: Privileges,
+) -> Option<(&'static str, String)> {
+    // ALL means all privileges that the grantor may grant.
+    let is_partial = granted != requested && grant.privileges.iter().all(|p| p.name.is_some());
+    let quantifier = if granted.is_empty() { "no" } else { "not all" };
+    let (verb, sqlstate) = if grant.change.revoke { ("could be revoked", "01006") } else { ("were granted", "01007") };
+    (granted.is_empty() || is_partial).then(|| (sqlstate, format!("{quantifier} privileges {verb}")))
 }
 
 fn command(
@@ -152,7 +162,7 @@ fn command(
 }
 
 /// Returns the privileges that a statement names. Fails if one does not apply to this kind of object.
-fn parse_privileges<'p>(
+pub(crate) fn parse_privileges<'p>(
     privileges: impl IntoIterator<Item = &'p Privilege>,
     applicable: Privileges,
     kind: &str,

@@ -41,12 +41,12 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
 }
 
 /// Resolves a role specification to a role name. Rejects PUBLIC.
-pub(super) fn role_name(role: &RoleName, identity: &Identity) -> Result<String> {
+pub(crate) fn role_name(role: &RoleName, identity: &Identity) -> Result<String> {
     grantee(role, identity).ok_or_else(|| Error::new(ErrorKind::Syntax, "PUBLIC cannot be used as a role name here"))
 }
 
 /// Resolves a role specification to a role name, or to `None` for PUBLIC.
-pub(super) fn grantee(role: &RoleName, identity: &Identity) -> Option<String> {
+pub(crate) fn grantee(role: &RoleName, identity: &Identity) -> Option<String> {
     match role {
         RoleName::Named(name) => Some(name.to_string()),
         RoleName::CurrentUser => Some(identity.current_user.to_string()),
@@ -56,7 +56,7 @@ pub(super) fn grantee(role: &RoleName, identity: &Identity) -> Option<String> {
 }
 
 /// Rejects GRANTED BY with any role but the current one.
-pub(super) fn check_granted_by(granted_by: Option<&RoleName>, identity: &Identity) -> Result<()> {
+pub(crate) fn check_granted_by(granted_by: Option<&RoleName>, identity: &Identity) -> Result<()> {
     if granted_by.is_none_or(|role| grantee(role, identity).as_deref() == Some(&*identity.current_user)) {
         return Ok(());
     }

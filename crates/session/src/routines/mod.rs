@@ -7,6 +7,7 @@
 
 mod convert;
 mod frame;
+mod large_objects;
 mod plpgsql;
 mod results;
 mod sql_function;
@@ -27,9 +28,10 @@ use atoll_query::access::TriggerCall;
 use atoll_query::routines::{self, Code};
 use atoll_query::row::RowPlan;
 use atoll_query::schema::{CatalogSchema, DEFINITION_SETTINGS};
+use atoll_query::system::functions::routines as built_in;
 use atoll_sql::algebra::Routine;
 use atoll_sql::bind::Context;
-use atoll_sql::catalog::TypeId;
+use atoll_sql::catalog::{self, TypeId};
 use atoll_sql::stack::Recursion;
 use atoll_sql::types::Datum;
 use frame::Frame;
@@ -46,6 +48,14 @@ impl RoutineRunner for Routines {
         routine: &'a Routine,
         arguments: Vec<Datum>,
     ) -> BoxFuture<'a, Result<Vec<Datum>>> {
+        if catalog::function(routine.oid).is_some_and(built_in::uses_large_objects) {
+            return Box::pin(async move {
+                // The frame has the role that the statement has set so far.
+                let cx = Frame::new(&cx, None)?.cx;
+                let result = large_objects::call(&cx, &routine.name, &arguments).await;
+                result.map(|value| vec![value]).map_err(|error| error.after_effects().without_position())
+            });
+        }
         Box::pin(invoke(cx, routine, arguments, Caller::Statement))
     }
 

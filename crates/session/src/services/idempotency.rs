@@ -15,6 +15,8 @@ use atoll_ports::session::{RequestKey, StoredResponse};
 use atoll_ports::site::RowChange;
 use atoll_query::broker::{ExternalServices, OutgoingEvents};
 use atoll_query::clock;
+use atoll_query::system::functions::routines::uses_large_objects;
+use atoll_sql::catalog::functions_named;
 use atoll_sql::syntax;
 use atoll_sql::syntax::tree::{ClusterOperation, Dml, QualifiedName, Statement, TransactionControl};
 use atoll_sql::syntax::visit::{self, NameKind, Visitor};
@@ -102,8 +104,9 @@ struct VolatileCalls<'a> {
 impl Visitor for VolatileCalls<'_> {
     fn name(&mut self, kind: NameKind, name: &mut QualifiedName) {
         let mut named = self.catalog.routines.values().filter(|routine| name.name == routine.name.as_str());
-        self.found |=
-            kind == NameKind::Function && named.any(|routine| routine.volatility == RoutineVolatility::Volatile);
+        self.found |= kind == NameKind::Function
+            && (named.any(|routine| routine.volatility == RoutineVolatility::Volatile)
+                || functions_named(&name.name).iter().copied().any(uses_large_objects));
     }
 }
 

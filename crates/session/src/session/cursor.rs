@@ -198,7 +198,7 @@ impl Cursors {
 
     /// Closes cursors at the end of a transaction. Cursors declared WITH HOLD survive a commit.
     pub(super) fn end_transaction(&mut self, committed: bool) {
-        self.session.routine_cursors.lock().close_all();
+        self.session.routine_cursors.lock().end_transaction();
         self.session.nesting.trackers.end_transaction(committed);
         self.declared.retain(|_, cursor| {
             cursor.is_committed |= committed && cursor.hold;

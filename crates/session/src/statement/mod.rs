@@ -6,6 +6,8 @@ mod advisory;
 mod cancel;
 pub(crate) mod channels;
 pub(crate) mod current_row;
+pub(crate) mod descriptors;
+pub(crate) mod large_objects;
 mod locate;
 mod named;
 mod pending;

@@ -5,6 +5,7 @@
 //! - Rows are numbered from 1. Position 0 is before the first row. A row that is skipped gets no number.
 
 use super::current_row::CurrentRow;
+use super::descriptors::Descriptors;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_query::row::RowTracker;
 use atoll_sql::syntax::tree::FetchDirection;
@@ -93,6 +94,8 @@ impl RoutineCursor {
 pub(crate) struct RoutineCursors {
     open: HashMap<String, RoutineCursor>,
     unnamed: u64,
+    /// The open large objects, which follow savepoints in the same way.
+    pub(crate) descriptors: Descriptors,
 }
 
 fn undefined_cursor(name: &str) -> Error {
@@ -128,17 +131,24 @@ impl RoutineCursors {
         self.open.is_empty()
     }
 
+    pub(crate) fn end_transaction(&mut self) {
+        self.close_all();
+        self.descriptors = Descriptors::default();
+    }
+
     pub(crate) fn close_all(&mut self) {
         self.open.clear();
     }
 
     /// Closes the cursors that were opened after the savepoint with the given index.
     pub(crate) fn close_since(&mut self, savepoint_index: usize) {
+        self.descriptors.close_if(|descriptor| descriptor.savepoint_depth > savepoint_index);
         self.open.retain(|_, cursor| cursor.savepoint_depth <= savepoint_index);
     }
 
     /// Passes the cursors of released savepoints to the innermost of the `remaining` ones.
     pub(crate) fn release_savepoints(&mut self, remaining: usize) {
+        self.descriptors.release_savepoints(remaining);
         self.open.values_mut().for_each(|cursor| cursor.savepoint_depth = cursor.savepoint_depth.min(remaining));
     }
 }

@@ -5,7 +5,7 @@
 
 use super::StatementContext;
 use crate::privileges::PrivilegeCheckCache;
-use atoll_model::{Catalog, RelationId, Result};
+use atoll_model::{Catalog, DatabaseId, RelationId, Result};
 use atoll_query::access::TriggerCall;
 use atoll_query::routines::{self, Code};
 use atoll_query::row::RowPlan;
@@ -72,6 +72,8 @@ pub(crate) struct RoutineCache {
     pub(crate) routines: HashMap<RoutineKey, Arc<Compiled>>,
     /// The key has the OIDs of the source and target types, and the target's modifier.
     pub(crate) conversions: HashMap<(u32, u32, i32), Arc<RowPlan>>,
+    /// The plans of the fixed statements on large objects.
+    pub(super) large_objects: HashMap<(DatabaseId, &'static str), Arc<RowPlan>>,
 }
 
 impl RoutineCache {

@@ -2,6 +2,7 @@
 //!
 //! Invariant: an operation on a sequence, a table or another session checks the privileges of the current role.
 
+use super::large_objects::LargeObjectStore;
 use super::locate::locate;
 use super::{SessionState, StatementContext, current_row};
 use crate::batch_plan;
@@ -320,6 +321,11 @@ impl SessionAccess for SessionView {
 
     fn call_trigger<'a>(&'a self, call: TriggerCall<'a>) -> BoxFuture<'a, Result<Option<Vec<Datum>>>> {
         self.session.routines.trigger(StatementContext::new(self.clone()), call)
+    }
+
+    fn query_large_objects(&self, sql: &'static str, parameter: i64) -> BoxFuture<'_, Result<Vec<Vec<Datum>>>> {
+        let cx = StatementContext::new(self.clone());
+        Box::pin(async move { LargeObjectStore::new(&cx).query(sql, &[Datum::Int8(parameter)]).await })
     }
 
     fn random(&self) -> &Arc<RandomGenerator> {

@@ -196,7 +196,10 @@ pub(super) fn bind_candidate(
     }
     let result = overload::convert_arguments(b, &mut arguments, &candidate.declared, function.result, position)?;
     let result = output_row(function, &arguments).unwrap_or(result);
-    let call = arrange(b, candidate, arguments, syntax)?;
+    let mut call = arrange(b, candidate, arguments, syntax)?;
+    if b.schema.is_routine(function) {
+        call.routine = Some(routine::of_built_in(b, &call, candidate, &result)?);
+    }
     finish(b, syntax, call, result)
 }
 

@@ -165,6 +165,11 @@ pub trait Schema {
     /// Returns true if the evaluator's backend implements the function.
     fn has_session_function(&self, function: &Function) -> bool;
 
+    /// Returns true if such a function runs statements, so that it must be called as a routine.
+    fn is_routine(&self, _function: &Function) -> bool {
+        false
+    }
+
     /// Returns the settings with which the literals of views, defaults and constraints are read, unless they are those
     /// of the statement.
     fn definition_settings(&self) -> Option<&Settings>;

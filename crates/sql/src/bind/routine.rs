@@ -6,11 +6,13 @@ use super::binder::{Binder, error_at};
 use super::candidates::Candidate;
 use super::clause::{self, Clause};
 use super::{assign, call, coerce, constructor, overload, polymorphic};
-use crate::algebra::{AggregateSteps, AggregateSupport, Callee, Expr, ExprKind, FunctionCall, Routine, RoutineCall};
+use crate::algebra::{
+    AggregateSteps, AggregateSupport, Callee, Expr, ExprKind, FunctionCall, Routine, RoutineCall, RoutineParameter,
+};
 use crate::catalog::TypeId;
 use crate::syntax::tree::Position;
 use crate::types::{Datum, Type};
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, ParameterMode, Result, RoutineKind};
 use std::sync::Arc;
 
 /// Converts and arranges the arguments. Returns the call and its result type.
@@ -59,6 +61,35 @@ pub(super) fn bind_call(
     let mut call = FunctionCall::new(routine.stand_in(), by_parameter.into_iter().flatten().collect());
     call.routine = Some(Arc::new(RoutineCall { routine: Arc::new(routine), written, steps }));
     Ok((call, result))
+}
+
+/// Describes the call of a built-in function that runs statements.
+pub(super) fn of_built_in(
+    b: &Binder<'_>,
+    call: &FunctionCall,
+    candidate: &Candidate,
+    result: &Type,
+) -> Result<Arc<RoutineCall>> {
+    let parameter = |argument: &Expr| RoutineParameter {
+        name: "".into(),
+        mode: ParameterMode::In,
+        ty: argument.ty.without_modifier(),
+        default: None,
+    };
+    let routine = Routine {
+        oid: call.function.oid,
+        name: call.function.name.into(),
+        kind: RoutineKind::Function,
+        parameters: call.arguments.iter().map(parameter).collect(),
+        result: result.clone(),
+        returns_set: call.function.returns_set,
+        strict: call.function.strict,
+        volatility: call.function.volatility,
+        aggregate: None,
+        collation: None,
+    };
+    b.system_times.check_call(&routine)?;
+    Ok(Arc::new(RoutineCall { routine: Arc::new(routine), written: candidate.parameters.clone(), steps: None }))
 }
 
 fn aggregate_steps(b: &mut Binder<'_>, routine: &Routine, support: &AggregateSupport) -> Result<AggregateSteps> {

@@ -66,40 +66,17 @@ impl Catalog {
     pub(super) fn grant(&mut self, grant: &Grant) -> Result<()> {
         self.role_named(&grant.grantor)?;
         let (owner, mut list) = self.load_acl(grant)?;
+        let inherited = match grant.object {
+            GrantObject::Existing(Securable::Column(relation, _)) => self.effective_acl(Securable::Relation(relation)),
+            _ => Vec::new(),
+        };
+        let grantable = if grant.grantable { grant.privileges } else { Privileges::NONE };
         for grantee in &grant.grantees {
             if let Some(name) = grantee {
                 self.role_named(name)?;
-            } else if grant.grantable {
-                return Err(Error::new(ErrorKind::InvalidGrant, "grant options can only be granted to roles"));
             }
-            // The owner implicitly has all grant options.
-            let grantable = grant.grantable && grantee.as_deref() != Some(&owner);
-            if grantable {
-                let mut sources = list.clone();
-                if let GrantObject::Existing(Securable::Column(relation, _)) = grant.object {
-                    sources.extend(self.effective_acl(Securable::Relation(relation)));
-                }
-                check_circularity(&sources, &owner, grantee.as_deref(), grant)?;
-            }
-            let position = list.iter().position(|e| e.grantee == *grantee && e.grantor == grant.grantor);
-            let entry = match position {
-                Some(position) => &mut list[position],
-                None => {
-                    limits::check("entries in an access control list", list.len(), limits::MAX_ACCESS_ENTRIES)?;
-                    list.push(AccessEntry {
-                        grantee: grantee.clone(),
-                        grantor: grant.grantor.clone(),
-                        privileges: Privileges::NONE,
-                        grantable: Privileges::NONE,
-                    });
-                    let last = list.len() - 1;
-                    &mut list[last]
-                }
-            };
-            entry.privileges = entry.privileges.union(grant.privileges);
-            if grantable {
-                entry.grantable = entry.grantable.union(grant.privileges);
-            }
+            let entry = AccessEntry::new(grantee.as_deref(), &grant.grantor, grant.privileges);
+            add_entry(&mut list, &owner, AccessEntry { grantable, ..entry }, &inherited)?;
         }
         self.save_acl(grant, list)
     }
@@ -130,12 +107,7 @@ impl Catalog {
         let Some(list) = self.stored_acl(object) else { return Ok(()) };
         let owner = self.owner(object).to_owned();
         let mut list = list.clone();
-        let grantors: Vec<String> =
-            list.iter().filter(|e| e.grantee.as_deref() == Some(role)).map(|e| e.grantor.clone()).collect();
-        let all = self.applicable_privileges(object).nameable();
-        for grantor in grantors {
-            revoke_recursively(&mut list, &owner, Some(role), &grantor, all, false, true)?;
-        }
+        revoke_from_all_grantors(&mut list, &owner, role, self.applicable_privileges(object).nameable())?;
         self.store_acl(object, list);
         Ok(())
     }
@@ -178,9 +150,44 @@ fn built_in_defaults(role: &str, schema: Option<SchemaId>, kind: DefaultKind) ->
     if schema.is_some() { vec![] } else { AccessEntry::default_list(role, kind.privileges(), kind.public_privileges()) }
 }
 
+/// Merges a grant into a list. The grantor may also hold its grant options through the `inherited` entries.
+pub(super) fn add_entry(
+    list: &mut Vec<AccessEntry>,
+    owner: &str,
+    mut new: AccessEntry,
+    inherited: &[AccessEntry],
+) -> Result<()> {
+    match new.grantee.as_deref() {
+        _ if new.grantable.is_empty() => {}
+        None => return Err(Error::new(ErrorKind::InvalidGrant, "grant options can only be granted to roles")),
+        // The owner implicitly has all grant options.
+        Some(grantee) if grantee == owner => new.grantable = Privileges::NONE,
+        grantee => check_circularity(&[list.as_slice(), inherited].concat(), owner, grantee, &new)?,
+    }
+    if let Some(entry) = list.iter_mut().find(|e| e.grantee == new.grantee && e.grantor == new.grantor) {
+        entry.privileges = entry.privileges.union(new.privileges);
+        entry.grantable = entry.grantable.union(new.grantable);
+    } else {
+        limits::check("entries in an access control list", list.len(), limits::MAX_ACCESS_ENTRIES)?;
+        list.push(new);
+    }
+    Ok(())
+}
+
+pub(super) fn revoke_from_all_grantors(
+    list: &mut Vec<AccessEntry>,
+    owner: &str,
+    role: &str,
+    all: Privileges,
+) -> Result<()> {
+    let grantors: Vec<String> =
+        list.iter().filter(|e| e.grantee.as_deref() == Some(role)).map(|e| e.grantor.clone()).collect();
+    grantors.iter().try_for_each(|grantor| revoke_recursively(list, owner, Some(role), grantor, all, false, true))
+}
+
 /// Revokes privileges from a grantee, along with the grants that depend on them. With `option_only`, revokes only the
 /// grant option.
-fn revoke_recursively(
+pub(super) fn revoke_recursively(
     list: &mut Vec<AccessEntry>,
     owner: &str,
     grantee: Option<&str>,
@@ -217,7 +224,7 @@ fn revoke_recursively(
 }
 
 /// Rejects circular grant options, which would let the grantor keep its option after the original grant is revoked.
-fn check_circularity(list: &[AccessEntry], owner: &str, grantee: Option<&str>, grant: &Grant) -> Result<()> {
+fn check_circularity(list: &[AccessEntry], owner: &str, grantee: Option<&str>, grant: &AccessEntry) -> Result<()> {
     let (Some(grantee), true) = (grantee, grant.grantor != owner) else { return Ok(()) };
     // The grantor must still hold the grant option once everything that derives from the grantee is removed.
     let mut rest = list.to_vec();

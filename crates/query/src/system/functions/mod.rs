@@ -10,6 +10,7 @@ mod describe;
 mod indexes;
 mod objects;
 mod privileges;
+pub mod routines;
 mod session;
 mod sizes;
 mod standard;
@@ -81,9 +82,11 @@ fn lookup(name: &str) -> Option<Code> {
         .or_else(|| constants::lookup(name))
 }
 
-/// Returns true if [`call`] implements the function.
+/// Returns true if [`call`] or a [routine](routines) implements the function.
 pub fn exists(function: &Function) -> bool {
-    waiting::Operation::named(function.name).is_some() || lookup(function.name).is_some()
+    waiting::Operation::named(function.name).is_some()
+        || lookup(function.name).is_some()
+        || routines::is_routine(function)
 }
 
 /// Returns true if a function needs only the catalog, and the state that a shipped call carries.
@@ -109,6 +112,11 @@ pub async fn call(cx: &CallContext<'_>, function: &Function, arguments: &[Datum]
     };
     if let Some(operation) = waiting::Operation::named(function.name) {
         return operation.run(cx, &call).await;
+    }
+    if function.name == "obj_description" && call.argument::<Option<&str>>(1)? == Some("pg_largeobject") {
+        let id = call.argument::<u32>(0)?.into();
+        let rows = cx.session.query_large_objects("SELECT comment FROM @comments WHERE id = $1", id).await?;
+        return Ok(rows.into_iter().flatten().next().unwrap_or_default());
     }
     let unsupported = || Error::unsupported(format!("function {function:?} is not supported"));
     lookup(function.name).ok_or_else(unsupported)?(cx, &call)

@@ -27,6 +27,11 @@ pub(super) fn alter(p: &mut Parser) -> Result<Statement> {
     if words::clause(p, "DEFAULT PRIVILEGES")? {
         return grant::alter_default_privileges(p);
     }
+    if words::clause(p, "LARGE OBJECT")? {
+        let name = object::object_name(p, O::LargeObject)?;
+        words::expect(p, "OWNER TO")?;
+        return Ok(altered(O::LargeObject, name, ObjectAction::OwnerTo(role::role_name(p)?)));
+    }
     match words::among(p, object::DROPPABLE)? {
         O::Site => cluster::alter_site(p),
         O::Type => alter_type(p),

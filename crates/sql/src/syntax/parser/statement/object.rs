@@ -112,7 +112,10 @@ pub(super) fn drop_objects(p: &mut Parser) -> Result<Statement> {
 
 pub(super) fn comment(p: &mut Parser) -> Result<Statement> {
     words::expect(p, "COMMENT ON")?;
-    let kind = match words::optional_among(p, &[ObjectKind::Column, ObjectKind::Constraint, ObjectKind::Role])? {
+    let kind = match words::optional_among(
+        p,
+        &[ObjectKind::Column, ObjectKind::Constraint, ObjectKind::Role, ObjectKind::LargeObject],
+    )? {
         Some(kind) => kind,
         None => words::among(p, DROPPABLE)?,
     };

@@ -35,7 +35,6 @@ const OBJECTS: &[ObjectCommands] = objects![
     "FOREIGN DATA WRAPPER",
     "FOREIGN TABLE",
     "LANGUAGE",
-    "LARGE OBJECT",
     "OPERATOR CLASS",
     "OPERATOR FAMILY",
     "PUBLICATION",

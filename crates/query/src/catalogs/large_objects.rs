@@ -1,0 +1,67 @@
+//! `pg_largeobject` and `pg_largeobject_metadata`.
+//!
+//! Invariant: only superusers can read the pages. Owners and privileges are public, as in PostgreSQL.
+
+use super::table::{Context, Declaration, RowGenerator};
+use crate::system::acl;
+use atoll_model::{Error, ErrorKind, LargeObjectAccess, Result};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::{Array, Datum};
+
+/// The class of a large object in `pg_description`.
+pub(super) const CLASS: u32 = 2613;
+/// Maximum number of rows that a statement generates without the contents of pages, and with them.
+const MAX_ROWS: usize = 1 << 22;
+const MAX_PAGES: usize = 1 << 17;
+const DATA_COLUMN: usize = 2;
+
+pub(super) fn pages() -> Declaration {
+    let rows = RowGenerator::Fallible(|cx| Box::pin(page_rows(cx)));
+    Declaration { name: "pg_largeobject", columns: "loid:oid pageno:int4 data:bytea", rows }
+}
+
+pub(super) fn metadata() -> Declaration {
+    let rows = RowGenerator::Fallible(|cx| Box::pin(metadata_rows(cx)));
+    Declaration { name: "pg_largeobject_metadata", columns: "oid:oid lomowner:oid lomacl:aclitem[]", rows }
+}
+
+async fn page_rows(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
+    if !cx.catalog.is_superuser(cx.user) {
+        return Err(Error::new(ErrorKind::InsufficientPrivilege, "permission denied for table pg_largeobject"));
+    }
+    if cx.read.contains(&DATA_COLUMN) {
+        read(cx, "SELECT id::pg_catalog.oid, page::integer, data FROM @pages LIMIT $1", MAX_PAGES).await
+    } else {
+        read(cx, "SELECT id::pg_catalog.oid, page::integer, NULL FROM @pages LIMIT $1", MAX_ROWS).await
+    }
+}
+
+async fn metadata_rows(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
+    let mut rows = read(cx, "SELECT id::pg_catalog.oid, access, NULL FROM @objects LIMIT $1", MAX_ROWS).await?;
+    for row in &mut rows {
+        let access: LargeObjectAccess =
+            serde_json::from_str(row[1].get()?).map_err(|error| Error::internal(error.to_string()))?;
+        row[1] = Datum::Oid(cx.role(&access.owner));
+        if let Some(list) = access.list {
+            let items = list.iter().map(|entry| Datum::from(acl::format_entry(entry)));
+            row[2] = Array::from_elements(TypeId::ACLITEM, items.collect()).into();
+        }
+    }
+    Ok(rows)
+}
+
+/// Returns the rows that large objects have in `pg_description`.
+pub(super) async fn comments(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
+    let mut rows = read(cx, "SELECT id::pg_catalog.oid, 0, comment FROM @comments LIMIT $1", MAX_ROWS).await?;
+    rows.iter_mut().for_each(|row| row.insert(1, Datum::Oid(CLASS)));
+    Ok(rows)
+}
+
+async fn read(cx: Context<'_>, query: &'static str, limit: usize) -> Result<Vec<Vec<Datum>>> {
+    let rows = cx.session.query_large_objects(query, limit as i64 + 1).await?;
+    if rows.len() > limit {
+        let message = format!("a system catalog cannot show more than {limit} rows about large objects");
+        return Err(Error::new(ErrorKind::ProgramLimit, message).hint("Read the objects with lo_get()."));
+    }
+    Ok(rows)
+}
