@@ -49,6 +49,24 @@ fn pg_dump_round_trip_keeps_schema_and_rows() {
     assert_eq!(pg_dump(&postgres, &[]), original);
 }
 
+/// `pg_dump` reads large objects through the fast path.
+#[test]
+fn dumps_keep_large_objects() {
+    let (source, target) = (Atoll::start(), Atoll::start());
+    run(&mut connect(&target), "CREATE ROLE reader");
+    restore(
+        &source,
+        "CREATE ROLE reader; SELECT lo_from_bytea(4000000000, convert_to(repeat('abc', 9000), 'UTF8')), lo_create(7);
+         GRANT SELECT ON LARGE OBJECT 7 TO reader; COMMENT ON LARGE OBJECT 7 IS 'empty';",
+    );
+    restore(&target, &pg_dump(&source, &[]));
+    let query = "SELECT oid, lomacl::text, md5(lo_get(oid)), obj_description(oid, 'pg_largeobject')
+                 FROM pg_largeobject_metadata ORDER BY 1";
+    let expected = rows(&mut connect(&source), query);
+    assert_eq!(expected.len(), 2);
+    assert_eq!(rows(&mut connect(&target), query), expected);
+}
+
 #[test]
 fn atoll_dump_keeps_definitions_and_placement() {
     let (source, target) = (Atoll::start(), Atoll::start());
