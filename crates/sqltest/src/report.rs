@@ -132,6 +132,11 @@ pub static KNOWN_DIFFERENCES: &[KnownDifference] = &[
         reason: "Every unknown parser is 42704. PostgreSQL reports XX000 for an OID, and 42602 for a malformed name.",
     },
     KnownDifference {
+        subjects: &["float4_accum(", "float8_"],
+        contains: "-element float8 array",
+        reason: "A malformed state is 22023. PostgreSQL reports XX000.",
+    },
+    KnownDifference {
         subjects: &["syntax of"],
         contains: "subquery in FROM must have an alias",
         reason: "The alias is optional, as in PostgreSQL 16.",

@@ -112,7 +112,7 @@ pub(crate) fn run_block<'a>(
 
 fn definition(cx: &StatementContext, id: RelationId) -> Result<Arc<atoll_model::Routine>> {
     let missing = || Error::new(ErrorKind::UndefinedFunction, format!("function with OID {} does not exist", id.0));
-    cx.catalog().routines.get(&id).cloned().ok_or_else(missing)
+    cx.catalog().routines.get(&id).cloned().or_else(|| built_in::definition(id.0)).ok_or_else(missing)
 }
 
 /// Runs a routine of the catalog, and returns one value for each row of its result.
@@ -130,8 +130,8 @@ fn invoke<'a>(
             Caller::NonAtomic(control) => (Some(control).filter(|_| !has_own_settings), None),
             Caller::Trigger(call) => (None, Some(call)),
         };
-        // CREATE TRIGGER has checked the privilege for a trigger function.
-        if trigger.is_none() {
+        // CREATE TRIGGER has checked the privilege for a trigger function. Built-in functions need none.
+        if trigger.is_none() && built_in::definition(routine.oid).is_none() {
             check_execute(&cx, &definition)?;
         }
         let mut frame = Frame::new(&cx, control)?;

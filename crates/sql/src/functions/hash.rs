@@ -6,7 +6,7 @@ use super::Call;
 use super::registry::{Implementation, Registry};
 use super::type_io::binary_format;
 use crate::stack::grow;
-use crate::types::{Datum, Extended, Jsonb, Numeric, unpadded};
+use crate::types::{Datum, Extended, Jsonb, Numeric, Ranges, unpadded};
 use atoll_model::{Error, Result};
 
 #[rustfmt::skip]
@@ -18,7 +18,8 @@ const FUNCTIONS: &[&str] = &[
     "hashmacaddr8extended", "hashname", "hashnameextended", "hashoid", "hashoidextended", "hashtext",
     "hashtextextended", "interval_hash", "interval_hash_extended", "jsonb_hash", "jsonb_hash_extended", "pg_lsn_hash",
     "pg_lsn_hash_extended", "time_hash", "time_hash_extended", "timestamp_hash", "timestamp_hash_extended",
-    "timetz_hash", "timetz_hash_extended", "uuid_hash", "uuid_hash_extended",
+    "timetz_hash", "timetz_hash_extended", "uuid_hash", "uuid_hash_extended", "hash_range", "hash_range_extended",
+    "hash_multirange", "hash_multirange_extended",
 ];
 
 /// The bits that the start of a `jsonb` array or object flips in each half of the hash.
@@ -70,6 +71,10 @@ fn hash_value(value: &Datum, seed: i64) -> Result<i64> {
         Datum::Jsonb(json) if json.kind().is_scalar() => add_jsonb(JSONB_ARRAY, json, seed),
         Datum::Jsonb(json) if json.text_size() == "[]".len() => seed,
         Datum::Jsonb(json) => add_jsonb(0, json, seed),
+        Datum::Range(range) => hash_spans(range, seed)?.pop().unwrap_or_else(|| rotate_halves(hash(&fold(1), seed))),
+        Datum::Multirange(ranges) => {
+            hash_spans(ranges, seed)?.into_iter().fold(1_i64, |sum, own| sum.wrapping_mul(31).wrapping_add(own))
+        }
         Datum::Array(array) => hash_list(1, array.elements(), seed)?,
         Datum::Record(record) => hash_list(0, record.values(), seed)?,
         _ => return Err(Error::unsupported("hashing is not supported for the type of an element or a field")),
@@ -93,9 +98,25 @@ fn hash_numeric(number: &Numeric, seed: i64) -> i64 {
     hash(digits, seed) ^ i64::from(i16::from_be_bytes([header[2], header[3]]))
 }
 
-fn add_jsonb(state: i64, value: &Jsonb, seed: i64) -> i64 {
+/// Hashes the bounds of each range with PostgreSQL's flags, of which the lowest marks an empty range.
+fn hash_spans(ranges: &Ranges, seed: i64) -> Result<Vec<i64>> {
+    let mut hashes = Vec::new();
+    for span in ranges.spans() {
+        let (lower, upper) = (&span.lower.value, &span.upper.value);
+        let flags = [upper.is_null(), lower.is_null(), span.includes_upper(), span.includes_lower(), false];
+        let flags = flags.into_iter().fold(0, |all, flag| 2 * all + i64::from(flag));
+        hashes.push(rotate_halves(hash(&fold(flags), seed) ^ hash_value(lower, seed)?) ^ hash_value(upper, seed)?);
+    }
+    Ok(hashes)
+}
+
+fn rotate_halves(state: i64) -> i64 {
     let rotate = |half: i64| i64::from((half as u32).rotate_left(1));
-    let add = |state: i64, own: i64| ((rotate(state >> 32) << 32) | rotate(state)) ^ own;
+    (rotate(state >> 32) << 32) | rotate(state)
+}
+
+fn add_jsonb(state: i64, value: &Jsonb, seed: i64) -> i64 {
+    let add = |state: i64, own: i64| rotate_halves(state) ^ own;
     grow(|| match value {
         Jsonb::Null => add(state, seed.wrapping_add(1)),
         Jsonb::Bool(flag) if seed == 0 => add(state, if *flag { 2 } else { 4 }),

@@ -4,7 +4,8 @@
 
 use super::Call;
 use super::registry::{Implementation, Registry};
-use crate::types::{Datum, NO_MODIFIER};
+use crate::catalog::{self, TypeId};
+use crate::types::{Array, Datum, NO_MODIFIER, Type};
 use atoll_model::{Error, Result};
 
 #[rustfmt::skip]
@@ -13,7 +14,7 @@ const INPUT: &[&str] = &[
     "inet_in", "int2in", "int4in", "int8in", "interval_in", "json_in", "jsonb_in", "jsonpath_in", "macaddr8_in",
     "macaddr_in", "namein", "numeric_in", "oidin", "pg_lsn_in", "point_in", "textin", "tidin", "time_in",
     "timestamp_in", "timestamptz_in", "timetz_in", "tsqueryin", "tsvectorin", "uuid_in", "varbit_in", "varcharin",
-    "xidin", "xid8in", "xml_in",
+    "xidin", "xid8in", "xml_in", "cstring_in", "int2vectorin", "oidvectorin",
 ];
 
 #[rustfmt::skip]
@@ -24,7 +25,9 @@ const OUTPUT: &[&str] = &[
     "oidout", "pg_lsn_out", "point_out", "range_out", "record_out", "regclassout", "regconfigout", "regnamespaceout",
     "regprocout", "regprocedureout", "regroleout", "regtypeout", "textout", "tidout", "time_out", "timestamp_out",
     "timestamptz_out", "timetz_out", "tsqueryout", "tsvectorout", "uuid_out", "varbit_out", "varcharout", "xidout",
-    "xid8out", "xml_out",
+    "xid8out", "xml_out", "anyarray_out", "anycompatiblearray_out", "anycompatiblemultirange_out",
+    "anycompatiblerange_out", "anyenum_out", "anymultirange_out", "anyrange_out", "cstring_out", "int2vectorout",
+    "oidvectorout", "pg_node_tree_out", "regcollationout", "regdictionaryout", "void_out",
 ];
 
 #[rustfmt::skip]
@@ -34,10 +37,19 @@ const SEND: &[&str] = &[
     "jsonb_send", "jsonpath_send", "macaddr8_send", "macaddr_send", "multirange_send", "namesend", "numeric_send",
     "oidsend", "pg_lsn_send", "point_send", "range_send", "textsend", "tidsend", "time_send", "timestamp_send",
     "timestamptz_send", "timetz_send", "tsquerysend", "tsvectorsend", "uuid_send", "varbit_send", "varcharsend",
-    "vector_send", "xidsend", "xid8send", "xml_send",
+    "vector_send", "xidsend", "xid8send", "xml_send", "cstring_send", "pg_node_tree_send", "regclasssend",
+    "regcollationsend", "regconfigsend", "regdictionarysend", "regnamespacesend", "regoperatorsend", "regopersend",
+    "regproceduresend", "regprocsend", "regrolesend", "regtypesend", "void_send",
+];
+
+#[rustfmt::skip]
+const MODIFIER_INPUT: &[&str] = &[
+    "bittypmodin", "bpchartypmodin", "numerictypmodin", "timestamptypmodin", "timestamptztypmodin", "timetypmodin",
+    "timetztypmodin", "varbittypmodin", "varchartypmodin",
 ];
 
 pub(super) fn register(registry: &mut Registry) {
+    registry.add(MODIFIER_INPUT, Implementation::Scalar(modifier));
     registry.add(INPUT, Implementation::Scalar(input));
     registry.add(OUTPUT, Implementation::Scalar(output));
     registry.add(SEND, Implementation::Scalar(|call| Ok(binary_format(call.argument(0)?).into())));
@@ -49,6 +61,18 @@ fn input(call: &Call<'_>) -> Result<Datum> {
             .hint("Pass -1, and cast the result."));
     }
     Datum::parse(call.argument(0)?, call.result_type, call.settings())
+}
+
+fn modifier(call: &Call<'_>) -> Result<Datum> {
+    let ty = catalog::type_named(call.name.trim_end_matches("typmodin"));
+    let ty = ty.ok_or_else(|| Error::internal("a modifier function has no type"))?;
+    let mut arguments: Vec<i32> = Vec::new();
+    for text in call.argument::<&Array>(0)?.elements() {
+        let null = || Error::with_sqlstate("22004", "typmod array must not contain nulls");
+        let text = text.get::<Option<&str>>()?.ok_or_else(null)?;
+        arguments.push(Datum::parse(text, &TypeId::INT4.into(), call.settings())?.get()?);
+    }
+    Ok(Type::from_arguments(ty, &arguments)?.modifier.into())
 }
 
 fn output(call: &Call<'_>) -> Result<Datum> {

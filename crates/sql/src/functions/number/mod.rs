@@ -14,6 +14,7 @@ mod percentile;
 mod point;
 mod range;
 mod size;
+mod transition;
 mod trigonometry;
 
 use super::registry::Registry;
@@ -32,6 +33,7 @@ pub(super) fn register(registry: &mut Registry) {
     percentile::register(registry);
     range::register(registry);
     size::register(registry);
+    transition::register(registry);
     trigonometry::register(registry);
 }
 

@@ -64,6 +64,15 @@ impl Moments {
         Ok(Moments { count: next()?, sum: next()?, squares: next()? })
     }
 
+    /// Converts from the array that PostgreSQL's transition functions use.
+    pub(super) fn from_state([count, sum, squares]: [f64; 3]) -> Moments {
+        Moments { count, sum, squares }
+    }
+
+    pub(super) fn state(&self) -> [f64; 3] {
+        [self.count, self.sum, self.squares]
+    }
+
     pub(super) fn mean(&self) -> Option<f64> {
         self.per_value(self.sum, false)
     }
@@ -129,6 +138,15 @@ impl Regression {
     pub(super) fn read(bytes: &mut Reader<'_>) -> Result<Regression> {
         let (x, y) = (Moments::read(bytes)?, Moments::read(bytes)?);
         Ok(Regression { x, y, products: f64::from_le_bytes(bytes.array()?) })
+    }
+
+    /// Converts from the array that PostgreSQL's transition functions use.
+    pub(super) fn from_state([count, x, xx, y, yy, products]: [f64; 6]) -> Regression {
+        Regression { x: Moments::from_state([count, x, xx]), y: Moments::from_state([count, y, yy]), products }
+    }
+
+    pub(super) fn state(&self) -> [f64; 6] {
+        [self.x.count, self.x.sum, self.x.squares, self.y.sum, self.y.squares, self.products]
     }
 
     pub(super) fn sum_of_products(&self) -> Option<f64> {

@@ -22,6 +22,9 @@ pub(super) fn register(registry: &mut Registry) {
         "point_ne" (a: &Point, b: &Point) => !is_same(a, b);
         "point_add" (a: &Point, b: &Point) => Point([add(a.0[0], b.0[0])?, add(a.0[1], b.0[1])?]);
         "point_sub" (a: &Point, b: &Point) => Point([add(a.0[0], -b.0[0])?, add(a.0[1], -b.0[1])?]);
+        "point_mul" (a: &Point, b: &Point) => Point(product(a.0, b.0)?);
+        "point_div" (a: &Point, b: &Point) => quotient(a.0, b.0)?;
+        "point_slope" (a: &Point, b: &Point) => slope(a.0, b.0)?;
         "point_distance" (a: &Point, b: &Point) => length(add(a.0[0], -b.0[0])?, add(a.0[1], -b.0[1])?)?;
     }
 }
@@ -44,6 +47,39 @@ fn checked(result: f64, a: f64, b: f64) -> Result<f64> {
 
 fn add(a: f64, b: f64) -> Result<f64> {
     checked(a + b, a, b)
+}
+
+fn multiply(a: f64, b: f64) -> Result<f64> {
+    if a * b == 0.0 && a != 0.0 && b != 0.0 { Err(underflow()) } else { checked(a * b, a, b) }
+}
+
+fn divide(a: f64, b: f64) -> Result<f64> {
+    if b == 0.0 && !a.is_nan() {
+        return Err(float::division_by_zero());
+    }
+    if a / b == 0.0 && a != 0.0 && b.is_finite() { Err(underflow()) } else { checked(a / b, a, b) }
+}
+
+fn underflow() -> Error {
+    Error::new(ErrorKind::NumericOutOfRange, "value out of range: underflow")
+}
+
+/// Multiplies points as complex numbers.
+fn product([a, b]: [f64; 2], [c, d]: [f64; 2]) -> Result<[f64; 2]> {
+    Ok([add(multiply(a, c)?, -multiply(b, d)?)?, add(multiply(a, d)?, multiply(b, c)?)?])
+}
+
+fn quotient(dividend: [f64; 2], [c, d]: [f64; 2]) -> Result<Point> {
+    let (norm, [x, y]) = (add(multiply(c, c)?, multiply(d, d)?)?, product(dividend, [c, -d])?);
+    Ok(Point([divide(x, norm)?, divide(y, norm)?]))
+}
+
+fn slope(a: [f64; 2], b: [f64; 2]) -> Result<f64> {
+    match (is_close(a[0], b[0]), is_close(a[1], b[1])) {
+        (true, _) => Ok(f64::INFINITY),
+        (_, true) => Ok(0.0),
+        _ => divide(add(a[1], -b[1])?, add(a[0], -b[0])?),
+    }
 }
 
 /// Returns the length of a vector. The formula rounds as PostgreSQL does, which `f64::hypot` does not.

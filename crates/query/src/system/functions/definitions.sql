@@ -1,0 +1,227 @@
+-- The built-in functions that are defined in SQL or PL/pgSQL. A definition starts with `--:` and the keys of its
+-- functions, from the column `implementation` of `sql/data/functions.tsv`.
+--
+-- Invariant: a body runs with the caller's privileges, and with the search path `pg_catalog`. If its keys are followed
+-- by `(caller's path)`, it must qualify its own names instead.
+
+--: pg_lock_status
+SELECT * FROM pg_locks
+--: pg_cursor
+SELECT * FROM pg_cursors
+--: pg_prepared_statement (caller's path)
+SELECT name, statement, prepare_time, parameter_types::pg_catalog.regtype[], from_sql, generic_plans, custom_plans
+FROM pg_catalog.pg_prepared_statements
+--: pg_prepared_xact
+SELECT transaction, gid, prepared, r.oid, d.oid
+FROM pg_prepared_xacts LEFT JOIN pg_roles r ON rolname = owner LEFT JOIN pg_database d ON datname = database
+--: pg_available_extension_versions
+SELECT name, version, superuser, trusted, relocatable, schema, requires, comment FROM pg_available_extension_versions
+--: pg_extension_update_paths
+SELECT a.version, b.version, NULL::text
+FROM pg_available_extension_versions a JOIN pg_available_extension_versions b USING (name)
+WHERE name = $1 AND a.version <> b.version
+--: pg_tablespace_databases
+SELECT oid FROM pg_database WHERE dattablespace = $1
+--: pg_sequence_parameters
+BEGIN
+    IF NOT has_sequence_privilege($1, 'SELECT, UPDATE, USAGE') THEN
+        RAISE 'permission denied for sequence %', $1::regclass USING ERRCODE = '42501';
+    END IF;
+    RETURN (SELECT ROW(seqstart, seqmin, seqmax, seqincrement, seqcycle, seqcache, seqtypid)
+            FROM pg_sequence WHERE seqrelid = $1);
+END
+--: pg_identify_object
+DECLARE
+    kind text; namespace oid; own text; identity text; parent oid;
+BEGIN
+    CASE $1::regclass::text
+    WHEN 'pg_class' THEN
+        SELECT CASE relkind WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view' WHEN 'S' THEN 'sequence'
+                   WHEN 'c' THEN 'composite type' WHEN 'i' THEN 'index' WHEN 'I' THEN 'index' ELSE 'table' END,
+               relnamespace, relname, format('%s.%I', relnamespace::regnamespace, relname)
+        INTO kind, namespace, own, identity FROM pg_class WHERE oid = $2;
+        IF $3 <> 0 THEN
+            kind := kind || ' column';
+            identity := identity || '.'
+                || (SELECT quote_ident(attname) FROM pg_attribute WHERE attrelid = $2 AND attnum = $3);
+        END IF;
+        kind := coalesce(kind, 'relation');
+    WHEN 'pg_type' THEN
+        kind := 'type';
+        -- Only the names of the SQL standard have no schema.
+        SELECT typnamespace, typname, CASE
+                   WHEN typnamespace = 11 AND typname !~ '^_?(bit|interval|numeric)$'
+                       AND btrim(format_type(oid, NULL), '"[]') = ltrim(typname, '_')
+                   THEN 'pg_catalog.' ELSE '' END || format_type(oid, NULL)
+        INTO namespace, own, identity FROM pg_type WHERE oid = $2;
+    WHEN 'pg_proc' THEN
+        SELECT CASE prokind WHEN 'a' THEN 'aggregate' WHEN 'p' THEN 'procedure' ELSE 'function' END, pronamespace,
+               format('%s.%I(%s)', pronamespace::regnamespace, proname,
+                      (SELECT string_agg((pg_identify_object(1247, t, 0)).identity, ',' ORDER BY n)
+                       FROM unnest(proargtypes::oid[]) WITH ORDINALITY a (t, n)))
+        INTO kind, namespace, identity FROM pg_proc WHERE oid = $2;
+        kind := coalesce(kind, 'routine');
+    WHEN 'pg_constraint' THEN
+        SELECT CASE conrelid WHEN 0 THEN 'domain ' ELSE 'table ' END, connamespace, quote_ident(conname) || ' on '
+               || coalesce((pg_identify_object(1259, conrelid, 0)).identity, format_type(contypid, NULL))
+        INTO kind, namespace, identity FROM pg_constraint WHERE oid = $2;
+        kind := concat(kind, 'constraint');
+    WHEN 'pg_attrdef' THEN
+        kind := 'default value';
+        SELECT 'for ' || (pg_identify_object(1259, adrelid, adnum)).identity INTO identity
+        FROM pg_attrdef WHERE oid = $2;
+    WHEN 'pg_trigger' THEN kind := 'trigger'; SELECT tgname, tgrelid INTO own, parent FROM pg_trigger WHERE oid = $2;
+    WHEN 'pg_policy' THEN kind := 'policy'; SELECT polname, polrelid INTO own, parent FROM pg_policy WHERE oid = $2;
+    WHEN 'pg_rewrite' THEN kind := 'rule'; SELECT rulename, ev_class INTO own, parent FROM pg_rewrite WHERE oid = $2;
+    WHEN 'pg_namespace' THEN kind := 'schema'; SELECT nspname INTO own FROM pg_namespace WHERE oid = $2;
+    WHEN 'pg_extension' THEN kind := 'extension'; SELECT extname INTO own FROM pg_extension WHERE oid = $2;
+    WHEN 'pg_language' THEN kind := 'language'; SELECT lanname INTO own FROM pg_language WHERE oid = $2;
+    WHEN 'pg_database' THEN kind := 'database'; SELECT datname INTO own FROM pg_database WHERE oid = $2;
+    WHEN 'pg_authid' THEN kind := 'role'; SELECT rolname INTO own FROM pg_roles WHERE oid = $2;
+    ELSE RAISE 'pg_identify_object is not supported for objects of %', $1::regclass USING ERRCODE = '0A000';
+    END CASE;
+    IF parent IS NOT NULL THEN
+        identity := format('%I on %s', own, (pg_identify_object(1259, parent, 0)).identity);
+        own := NULL;
+    ELSIF namespace IS NULL AND identity IS NULL THEN
+        identity := quote_ident(own);
+    ELSIF identity IS NULL THEN
+        SELECT NULL, NULL INTO namespace, own;
+    END IF;
+    RETURN ROW(kind, namespace::regnamespace::text, quote_ident(own), identity);
+END
+
+--: pg_stat_get_activity
+SELECT datid, pid, usesysid, application_name, state, query, wait_event_type, wait_event, xact_start, query_start,
+       backend_start, state_change, client_addr, client_hostname, client_port,
+       (backend_xid::text::int8 & 4294967295)::text::xid, backend_xmin::text::xid, backend_type,
+       NULL::bool, NULL, NULL, NULL::int, NULL, NULL::numeric, NULL, false, NULL, false, leader_pid, query_id
+FROM pg_stat_activity WHERE $1 IS NULL OR pid = $1
+--: pg_stat_get_backend_idset
+SELECT pid FROM pg_stat_activity
+--: pg_stat_get_backend_pid
+SELECT pid FROM pg_stat_activity WHERE pid = $1
+--: pg_stat_get_backend_dbid
+SELECT datid FROM pg_stat_activity WHERE pid = $1
+--: pg_stat_get_backend_userid
+SELECT usesysid FROM pg_stat_activity WHERE pid = $1
+--: pg_stat_get_backend_activity
+SELECT query FROM pg_stat_activity WHERE pid = $1
+--: pg_stat_get_backend_activity_start
+SELECT query_start FROM pg_stat_activity WHERE pid = $1
+--: pg_stat_get_backend_xact_start
+SELECT xact_start FROM pg_stat_activity WHERE pid = $1
+--: pg_stat_get_backend_start
+SELECT backend_start FROM pg_stat_activity WHERE pid = $1
+--: pg_stat_get_backend_client_addr
+SELECT client_addr FROM pg_stat_activity WHERE pid = $1
+--: pg_stat_get_backend_client_port
+SELECT client_port FROM pg_stat_activity WHERE pid = $1
+--: pg_stat_get_backend_wait_event
+SELECT wait_event FROM pg_stat_activity WHERE pid = $1
+--: pg_stat_get_backend_wait_event_type
+SELECT wait_event_type FROM pg_stat_activity WHERE pid = $1
+--: pg_stat_get_db_numbackends
+SELECT coalesce(max(numbackends), 0) FROM pg_stat_database WHERE datid = $1
+--: pg_stat_get_live_tuples
+SELECT n_live_tup FROM pg_stat_all_tables WHERE relid = $1
+--: pg_stat_get_mod_since_analyze
+SELECT n_mod_since_analyze FROM pg_stat_all_tables WHERE relid = $1
+--: pg_stat_get_subscription
+SELECT subid, relid, pid, received_lsn, last_msg_send_time, last_msg_receipt_time, latest_end_lsn, latest_end_time
+FROM pg_stat_subscription WHERE $1 IS NULL OR subid = $1
+--: pg_stat_get_snapshot_timestamp
+SELECT NULL::timestamptz -- A transaction does not cache statistics.
+--: pg_isolation_test_session_is_blocked
+SELECT pg_blocking_pids($1) && $2
+
+--: ts_stat1 (caller's path)
+BEGIN
+    RETURN QUERY SELECT * FROM pg_catalog.ts_stat($1, '');
+END
+--: ts_stat2 (caller's path)
+BEGIN
+    RETURN QUERY EXECUTE pg_catalog.format(
+        'SELECT lexeme, pg_catalog.count(*)::int, pg_catalog.sum(coalesce(pg_catalog.cardinality(positions), 1))::int
+         FROM (%s
+         ) q (v), pg_catalog.unnest(CASE WHEN $1 IS NULL THEN v ELSE pg_catalog.ts_filter(v, $1) END) GROUP BY 1',
+        pg_catalog.rtrim($1, E'; \t\r\n'))
+    USING (SELECT pg_catalog.array_agg(m[1]::pg_catalog."char") FROM pg_catalog.regexp_matches($2, '[a-dA-D]', 'g') m);
+END
+--: tsquery_rewrite_query (caller's path)
+DECLARE
+    result pg_catalog.tsquery := $1; target pg_catalog.tsquery; substitute pg_catalog.tsquery;
+BEGIN
+    FOR target, substitute IN EXECUTE $2 LOOP
+        result := coalesce(pg_catalog.ts_rewrite(result, target, substitute), result);
+    END LOOP;
+    RETURN result;
+END
+
+--: xmlcomment
+BEGIN
+    IF $1 ~ '--|-$' THEN
+        RAISE 'invalid XML comment' USING ERRCODE = '2200S';
+    END IF;
+    RETURN ('<!--' || $1 || '-->')::xml;
+END
+--: xml_is_well_formed
+BEGIN
+    IF lower(current_setting('xmloption')) <> 'content' THEN
+        RAISE 'xml_is_well_formed is supported only if xmloption is "content"' USING ERRCODE = '0A000';
+    END IF;
+    RETURN pg_input_is_valid($1, 'xml');
+END
+--: xml_is_well_formed_content
+SELECT pg_input_is_valid($1, 'xml')
+
+--: enum_larger tidlarger xid8_larger
+SELECT CASE WHEN $1 > $2 THEN $1 ELSE $2 END
+--: enum_smaller tidsmaller xid8_smaller
+SELECT CASE WHEN $1 < $2 THEN $1 ELSE $2 END
+--: int4range_canonical int8range_canonical daterange_canonical
+SELECT $1 -- Every value of these types is canonical.
+--: int4range_subdiff int8range_subdiff
+SELECT $1::float8 - $2::float8
+--: numrange_subdiff daterange_subdiff
+SELECT ($1 - $2)::float8
+--: tsrange_subdiff tstzrange_subdiff
+SELECT extract(epoch FROM $1 - $2)::float8
+--: range_intersect_agg_transfn multirange_intersect_agg_transfn
+SELECT $1 * $2
+
+--: int8inc int8inc_any int8inc_float8_float8
+SELECT $1 + 1
+--: int8dec int8dec_any
+SELECT $1 - 1
+--: int2_sum int4_sum int8_sum
+SELECT coalesce($1 + $2, $1, $2)
+--: int2_avg_accum int4_avg_accum
+SELECT ARRAY[$1[1] + 1, $1[2] + $2]
+--: int2_avg_accum_inv int4_avg_accum_inv
+SELECT ARRAY[$1[1] - 1, $1[2] - $2]
+--: int4_avg_combine interval_combine
+SELECT ARRAY[$1[1] + $2[1], $1[2] + $2[2]]
+--: int8_avg
+SELECT $1[2]::numeric / nullif($1[1], 0)
+--: int2int4_sum
+SELECT CASE WHEN $1[1] <> 0 THEN $1[2] END
+--: interval_accum
+SELECT ARRAY[$1[1] + $2, $1[2] + '1 microsecond']
+--: interval_accum_inv
+SELECT ARRAY[$1[1] - $2, $1[2] - '1 microsecond']
+--: interval_avg
+SELECT $1[1] / nullif(extract(epoch FROM $1[2]) * 1000000, 0)::float8
+
+--: bittypmodout varbittypmodout
+SELECT textout(CASE WHEN $1 >= 0 THEN format('(%s)', $1) ELSE '' END)
+--: bpchartypmodout varchartypmodout
+SELECT textout(CASE WHEN $1 > 4 THEN format('(%s)', $1 - 4) ELSE '' END)
+--: numerictypmodout
+SELECT textout(replace(format_type('numeric'::regtype, $1), 'numeric', ''))
+--: intervaltypmodout
+SELECT textout(replace(format_type('interval'::regtype, $1), 'interval', ''))
+--: timetypmodout timestamptypmodout
+SELECT textout(replace(format_type('timestamp'::regtype, $1), 'timestamp', ''))
+--: timetztypmodout timestamptztypmodout
+SELECT textout(replace(format_type('timestamptz'::regtype, $1), 'timestamp', ''))
