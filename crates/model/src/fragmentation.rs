@@ -5,8 +5,10 @@
 //! a necessary one.
 
 mod fragments;
+mod nested;
 
 pub use fragments::Fragments;
+pub use nested::NestedBounds;
 
 use crate::{ColumnId, FragmentId, RelationId, Table, Value};
 use serde::{Deserialize, Serialize};
@@ -36,6 +38,13 @@ pub enum Fragmentation {
         /// True if the parent is fragmented by `parent_column` alone, so the value determines the fragment. Otherwise
         /// the parent row must exist and be looked up.
         direct: bool,
+    },
+    /// By a tree of partitions.
+    Nested {
+        /// The columns of the keys of all levels.
+        columns: Vec<ColumnId>,
+        /// The scheme of the first level.
+        root: Box<Fragmentation>,
     },
 }
 
@@ -74,6 +83,8 @@ pub enum FragmentBounds {
         /// The bucket number: the hash of a row's [`Table::key`] values modulo `buckets`.
         bucket: u32,
     },
+    /// A fragment of a table with subpartitions.
+    Nested(Box<NestedBounds>),
 }
 
 impl FragmentBounds {
@@ -136,14 +147,8 @@ impl Table {
     }
 
     /// Returns the positions of the columns by which `scheme` would fragment this table.
-    pub(crate) fn key_positions_of(&self, scheme: &Fragmentation) -> Vec<usize> {
-        match scheme {
-            Fragmentation::None => vec![],
-            Fragmentation::List(c) | Fragmentation::Derived { column: c, .. } => {
-                self.position(*c).into_iter().collect()
-            }
-            Fragmentation::Range(cs) | Fragmentation::Hash(cs) => cs.iter().filter_map(|c| self.position(*c)).collect(),
-        }
+    pub fn key_positions_of(&self, scheme: &Fragmentation) -> Vec<usize> {
+        scheme.columns().iter().filter_map(|column| self.position(*column)).collect()
     }
 
     /// Returns the positions of the columns that determine a row's fragment: the fragmentation key, followed by the
@@ -162,18 +167,32 @@ impl Table {
     pub fn place_key(&self, values: &[&Value]) -> Option<usize> {
         let width = if self.fragments.are_salted() { self.fragmentation_positions().len() } else { values.len() };
         let (key, row_key) = values.split_at_checked(width)?;
-        self.fragments.find(key, row_key)
+        self.fragments.route(&self.fragmentation, key, row_key)
     }
 
     /// Returns the positions, in ascending order, of the fragments that can contain rows within all of `domains`.
     pub fn reduce(&self, domains: &[(ColumnId, Domain)]) -> Vec<usize> {
-        let all = 0..self.fragments.len();
+        match &self.fragmentation {
+            Fragmentation::None | Fragmentation::Derived { direct: false, .. } => (0..self.fragments.len()).collect(),
+            Fragmentation::Nested { .. } => self.reduce_below(None, domains),
+            flat => self.reduce_level(&self.fragments, flat.columns(), domains),
+        }
+    }
+
+    /// Returns the leaves under a nested fragment, or else under the table, that can contain rows within `domains`.
+    fn reduce_below(&self, parent: Option<usize>, domains: &[(ColumnId, Domain)]) -> Vec<usize> {
+        let key = self.partition_key(parent);
+        if *key == Fragmentation::None {
+            return Vec::from_iter(parent);
+        }
+        let Some(level) = self.fragments.level(parent) else { return vec![] };
+        let children = self.reduce_level(&level.fragments, key.columns(), domains);
+        children.into_iter().flat_map(|child| self.reduce_below(Some(level.positions[child]), domains)).collect()
+    }
+
+    fn reduce_level(&self, fragments: &Fragments, columns: &[ColumnId], domains: &[(ColumnId, Domain)]) -> Vec<usize> {
+        let all = 0..fragments.len();
         let domain = |c: ColumnId| domains.iter().filter(move |(d, _)| *d == c).map(|(_, d)| d);
-        let columns: &[ColumnId] = match &self.fragmentation {
-            Fragmentation::None | Fragmentation::Derived { direct: false, .. } => return all.collect(),
-            Fragmentation::List(c) | Fragmentation::Derived { column: c, .. } => std::slice::from_ref(c),
-            Fragmentation::Range(cs) | Fragmentation::Hash(cs) => cs,
-        };
         // If every column has a list of values and there are few combinations, compute the exact fragments.
         const MAX_COMBINATIONS: usize = 4096;
         let mut keys: Option<Vec<Vec<&Value>>> = Some(vec![vec![]]);
@@ -190,8 +209,8 @@ impl Table {
             };
         }
         if let Some(keys) = keys {
-            let mut positions: Vec<usize> = keys.iter().filter_map(|k| self.fragments.find(k, &[])).collect();
-            if self.fragments.are_salted() {
+            let mut positions: Vec<usize> = keys.iter().filter_map(|k| fragments.find(k, &[])).collect();
+            if fragments.are_salted() {
                 let single_value = |c: &ColumnId| {
                     domain(*c).find_map(|d| match d {
                         Domain::Values(vs) if vs.len() == 1 => vs.first(),
@@ -199,8 +218,8 @@ impl Table {
                     })
                 };
                 match self.key.iter().map(single_value).collect::<Option<Vec<&Value>>>() {
-                    Some(row_key) => positions.extend(keys.iter().filter_map(|k| self.fragments.find(k, &row_key))),
-                    None => positions.extend(keys.iter().flat_map(|k| self.fragments.buckets_of(k))),
+                    Some(row_key) => positions.extend(keys.iter().filter_map(|k| fragments.find(k, &row_key))),
+                    None => positions.extend(keys.iter().flat_map(|k| fragments.buckets_of(k))),
                 }
             }
             positions.sort_unstable();
@@ -210,7 +229,7 @@ impl Table {
         // Otherwise, prune list and range fragments by the first column only.
         let Some(first) = columns.first() else { return all.collect() };
         all.filter(|position| {
-            domain(*first).all(|d| match (&self.fragments[*position].bounds, d) {
+            domain(*first).all(|d| match (&fragments[*position].bounds, d) {
                 (FragmentBounds::Bucket { key, .. }, d) => key.first().is_none_or(|v| d.contains(v)),
                 (FragmentBounds::List(values), d) => values.iter().any(|v| d.contains(v)),
                 (FragmentBounds::Range { from, to }, Domain::Range(lo, hi)) => {

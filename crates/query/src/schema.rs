@@ -415,8 +415,12 @@ impl Schema for CatalogSchema<'_> {
 
     fn table_oid(&self, table: &algebra::Table) -> TableOid {
         match self.definitions.source(table) {
-            Ok(Source::Fragment(stored, position)) => TableOid::Fixed(stored.fragments[position].oid()),
-            Ok(Source::Table(stored)) if system::definitions::has_declared_fragments(self.catalog(), &stored) => {
+            Ok(Source::Fragment(stored, position)) if stored.fragments[position].bounds.partition_key().is_none() => {
+                TableOid::Fixed(stored.fragments[position].oid())
+            }
+            Ok(Source::Table(stored) | Source::Fragment(stored, _))
+                if system::definitions::has_declared_fragments(self.catalog(), &stored) =>
+            {
                 let key = stored.fragmentation_positions().into_iter();
                 TableOid::PartitionKey(key.filter_map(|at| table.column_index(&stored.columns[at].name)).collect())
             }

@@ -97,6 +97,7 @@ impl<'a, D: Dialect> Condition<'a, D> {
             FragmentBounds::Hash { .. }
             | FragmentBounds::Bucket { .. }
             | FragmentBounds::Derived(_)
+            | FragmentBounds::Nested(_)
             | FragmentBounds::Default => None,
         }
     }

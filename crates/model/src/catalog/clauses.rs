@@ -5,6 +5,7 @@
 use super::{Catalog, Column, ForeignKey, Generated, ReferentialAction, Sequence, Table};
 use crate::{ColumnId, SqlType};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// The less common clauses of a foreign key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,10 +95,20 @@ impl Table {
         self.partition_members.iter().find(|member| member.name == name)
     }
 
-    /// Returns the position of the only fragment to which a constraint applies, or `None` if it applies to all.
-    pub fn constrained_fragment(&self, constraint: &str) -> Option<usize> {
+    /// Returns the positions of the only fragments to which a constraint applies, or `None` if it applies to all.
+    pub fn constrained_fragments(&self, constraint: &str) -> Option<Range<usize>> {
         let member = self.partition_member(constraint)?;
-        self.fragments.iter().position(|fragment| fragment.name == member.fragment)
+        Some(self.fragments.subtree(self.fragments.position_of(&member.fragment)?))
+    }
+
+    /// Returns true if an index or constraint applies to all rows of a fragment, or else of the table.
+    pub fn applies_to(&self, member: &str, fragment: Option<usize>) -> bool {
+        self.partition_member(member).is_none_or(|member| self.is_within(fragment, &member.fragment))
+    }
+
+    /// Returns true if a fragment has the name `ancestor`, or is under the one that has it.
+    pub fn is_within(&self, fragment: Option<usize>, ancestor: &str) -> bool {
+        fragment.is_some_and(|own| self.fragments.ancestors(own).any(|at| self.fragments[at].name == ancestor))
     }
 
     /// Returns the names of the primary key and the secondary indexes.

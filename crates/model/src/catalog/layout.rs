@@ -193,6 +193,7 @@ impl Catalog {
             Fragmentation::List(_) => by("by list"),
             Fragmentation::Range(_) => by("by range"),
             Fragmentation::Hash(_) => by("by hash"),
+            Fragmentation::Nested { .. } => by("in subpartitions by"),
             Fragmentation::Derived { parent, .. } => {
                 by(&format!("co-located with {} on", self.tables.get(parent).map_or("", |parent| parent.name.as_str())))
             }

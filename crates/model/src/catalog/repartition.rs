@@ -141,7 +141,7 @@ impl Table {
         let values = |positions: Vec<usize>| positions.into_iter().map(|position| &row[position]).collect::<Vec<_>>();
         let targets = &self.repartitioning.in_progress.as_ref()?.targets;
         let scheme = self.target_layout().map_or(&self.fragmentation, |layout| &layout.fragmentation);
-        targets.find(&values(self.key_positions_of(scheme)), &values(self.key_positions()))
+        targets.route(scheme, &values(self.key_positions_of(scheme)), &values(self.key_positions()))
     }
 
     /// Returns true if writers cannot keep the targets up to date. The switching transaction then fills the targets

@@ -445,12 +445,6 @@ impl Table {
         if self.fragments.are_salted() && !self.key.iter().all(|c| columns.contains(c)) {
             return false;
         }
-        self.fragments.len() == 1
-            || match &self.fragmentation {
-                Fragmentation::None => true,
-                Fragmentation::List(c) => columns.contains(c),
-                Fragmentation::Range(cs) | Fragmentation::Hash(cs) => cs.iter().all(|c| columns.contains(c)),
-                Fragmentation::Derived { column, .. } => columns.contains(column),
-            }
+        self.fragments.len() == 1 || self.fragmentation.columns().iter().all(|column| columns.contains(column))
     }
 }

@@ -5,13 +5,14 @@
 //! Invariant: the index always matches the list. It is built on the first lookup and discarded whenever the list is
 //! borrowed mutably.
 
-use super::{FragmentBounds, RangeBound, compare_bound, compare_bounds, hash_values};
-use crate::{Fragment, Value};
+use super::nested::{Level, Tree};
+use super::{FragmentBounds, Fragmentation, RangeBound, compare_bound, compare_bounds, hash_values};
+use crate::{ColumnId, Fragment, Value};
 use serde::{Deserialize, Serialize};
 use std::cell::LazyCell;
 use std::cmp::Ordering;
 use std::fmt;
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 use std::sync::OnceLock;
 
 /// The fragments of one table. Serialized as a plain list.
@@ -38,11 +39,12 @@ struct Index {
     buckets: Vec<(u64, (u32, usize))>,
     /// The default fragment, or the only fragment of an unfragmented table.
     fallback: Option<usize>,
+    tree: Tree,
 }
 
 impl Index {
     fn build(list: &[Fragment]) -> Index {
-        let mut index = Index::default();
+        let mut index = Index { tree: Tree::build(list), ..Index::default() };
         for (position, fragment) in list.iter().enumerate() {
             match &fragment.bounds {
                 FragmentBounds::All | FragmentBounds::Default => index.fallback = index.fallback.or(Some(position)),
@@ -56,7 +58,7 @@ impl Index {
                 FragmentBounds::Bucket { key, bucket, .. } => {
                     index.buckets.push((hash_values(&key.iter().collect::<Vec<_>>()), (*bucket, position)));
                 }
-                FragmentBounds::Derived(_) => {}
+                FragmentBounds::Derived(_) | FragmentBounds::Nested(_) => {}
             }
         }
         index.hashed.sort_unstable();
@@ -104,6 +106,55 @@ impl Fragments {
         }
     }
 
+    /// Like [`Fragments::find`], and also for fragments that are nested.
+    pub fn route(&self, scheme: &Fragmentation, key: &[&Value], row_key: &[&Value]) -> Option<usize> {
+        let Fragmentation::Nested { columns, root } = scheme else { return self.find(key, row_key) };
+        let value = |id: &ColumnId| key.get(columns.iter().position(|own| own == id)?).copied();
+        let (mut position, mut next) = (None, Some(&**root));
+        while let Some(scheme) = next {
+            let level = self.level(position)?;
+            let values = scheme.columns().iter().map(value).collect::<Option<Vec<_>>>()?;
+            let child = level.positions[level.fragments.containing_fragment(&values)?];
+            (position, next) = (Some(child), self.list[child].bounds.partition_key());
+        }
+        position
+    }
+
+    pub(super) fn level(&self, parent: Option<usize>) -> Option<&Level> {
+        self.index().tree.levels.get(&parent)
+    }
+
+    /// Returns the position of the fragment with this name.
+    pub fn position_of(&self, name: &str) -> Option<usize> {
+        self.list.iter().position(|fragment| fragment.name == name)
+    }
+
+    /// Returns the fragment of which this one is a partition.
+    pub fn parent(&self, position: usize) -> Option<usize> {
+        self.index().tree.parents.get(position).copied().flatten()
+    }
+
+    /// Returns a fragment, followed by those above it.
+    pub fn ancestors(&self, position: usize) -> impl Iterator<Item = usize> {
+        std::iter::successors(Some(position), move |child| self.parent(*child))
+    }
+
+    /// Returns the direct partitions of a fragment, or else of the table.
+    pub fn children(&self, parent: Option<usize>) -> impl Iterator<Item = usize> {
+        self.descendants(parent).filter(move |child| self.parent(*child) == parent)
+    }
+
+    /// Returns the fragments under a fragment, or else all of them.
+    pub fn descendants(&self, parent: Option<usize>) -> Range<usize> {
+        parent.map_or(0..self.list.len(), |parent| parent + 1..self.subtree(parent).end)
+    }
+
+    /// Returns a fragment and those under it.
+    pub fn subtree(&self, position: usize) -> Range<usize> {
+        let (depth, next) = (self.list[position].bounds.depth(), position + 1);
+        position..next + self.list[next..].iter().take_while(|other| other.bounds.depth() > depth).count()
+    }
+
     /// Returns the positions of a key's buckets, ordered by bucket number. Empty if the key is not salted.
     pub fn buckets_of(&self, key: &[&Value]) -> Vec<usize> {
         if !self.are_salted() {
@@ -141,7 +192,7 @@ impl Fragments {
         index.moduli.iter().find_map(hashed).or_else(listed).or_else(ranged).or(index.fallback)
     }
 
-    /// Returns `position` and the positions of the buckets of all salted keys within that fragment's bounds. Together
+    /// Returns a fragment's subtree and the buckets of all salted keys within its bounds. Together
     /// they hold all rows that the fragment's name refers to.
     pub fn with_buckets(&self, position: usize) -> Vec<usize> {
         let is_within = |other: &usize| {
@@ -149,7 +200,7 @@ impl Fragments {
             key.is_some_and(|key| self.containing_fragment(&key.iter().collect::<Vec<_>>()) == Some(position))
         };
         let buckets = self.index().buckets.iter().map(|(_, (_, position))| *position);
-        let mut all: Vec<usize> = buckets.filter(is_within).chain([position]).collect();
+        let mut all: Vec<usize> = buckets.filter(is_within).chain(self.subtree(position)).collect();
         all.sort_unstable();
         all
     }

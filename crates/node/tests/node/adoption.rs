@@ -30,7 +30,14 @@ fn expect_rejection(rig: &Rig, command: CatalogCommand) -> TestResult<(ErrorKind
 }
 
 fn adopt(name: &str, bounds: FragmentBounds, site: &str, adopted: &str) -> CatalogCommand {
-    let fragment = NewFragment { name: name.into(), bounds, sites: vec![site.into()], adopted: Some(adopted.into()) };
+    let fragment = NewFragment {
+        name: name.into(),
+        bounds,
+        sites: vec![site.into()],
+        adopted: Some(adopted.into()),
+        parent: None,
+        key: None,
+    };
     CatalogCommand::CreateFragment { table: "users".into(), fragment }
 }
 

@@ -177,8 +177,14 @@ async fn rejects_unique_index_with_duplicates_across_fragments() -> Result<()> {
 async fn rejects_new_fragment_that_covers_rows_of_default_fragment() -> Result<()> {
     let test_node = TestNode::new().await?;
     test_node.create(by_list(table("t", "id int key, region text"), "region")).await?;
-    let default_fragment =
-        NewFragment { name: "t_rest".into(), bounds: FragmentBounds::Default, sites: vec![], adopted: None };
+    let default_fragment = NewFragment {
+        name: "t_rest".into(),
+        bounds: FragmentBounds::Default,
+        sites: vec![],
+        adopted: None,
+        parent: None,
+        key: None,
+    };
     test_node.ddl(CatalogCommand::CreateFragment { table: "t".into(), fragment: default_fragment }).await?;
     test_node.insert("t", vec![vec![int(1), text("x")]]).await?;
     assert_eq!(

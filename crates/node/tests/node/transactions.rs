@@ -188,6 +188,8 @@ fn server_without_prepared_transactions_allows_only_single_site_writes() -> Test
         bounds: FragmentBounds::List(vec![text("pa")]),
         sites: vec!["pa".into()],
         adopted: Some("kept".into()),
+        parent: None,
+        key: None,
     };
     rig.ddl(CatalogCommand::CreateFragment { table: "kept".into(), fragment })?;
     for site in ["home", "pb"] {

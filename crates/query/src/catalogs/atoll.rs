@@ -44,7 +44,7 @@ pub(super) fn tables() -> Vec<Declaration> {
                             Fragmentation::Derived { parent, .. } => {
                                 format!("as {}", s.catalog.tables.get(parent).map_or("?", |p| p.name.as_str()))
                             }
-                            _ => def::partition_key(x).unwrap_or_default().to_lowercase(),
+                            _ => def::partition_key(x, None).unwrap_or_default().to_lowercase(),
                         };
                         vec![
                             o(x.id.0),

@@ -7,11 +7,11 @@
 
 use super::table::Context;
 use crate::system::definitions as def;
-use atoll_model::{FragmentBounds, Table};
+use atoll_model::{Fragment, FragmentBounds, Table};
 
 /// Formats a fragment's bounds, with a placeholder for each value that the role may not see.
-pub(super) fn format_bounds(source: &Context<'_>, table: &Table, bounds: &FragmentBounds) -> String {
-    def::bounds(source.catalog, table, bounds, are_hidden(source, table, bounds))
+pub(super) fn format_bounds(source: &Context<'_>, table: &Table, fragment: &Fragment) -> String {
+    def::bounds(source.catalog, table, fragment, are_hidden(source, table, &fragment.bounds))
 }
 
 /// Returns true if the values in a fragment's bounds are hidden from the role.
@@ -21,6 +21,7 @@ pub(super) fn are_hidden(source: &Context<'_>, table: &Table, bounds: &FragmentB
     let may_come_from_rows = match bounds {
         FragmentBounds::Range { .. } => root.repartitioning.generation > 0,
         FragmentBounds::Bucket { .. } => true,
+        FragmentBounds::Nested(nested) => return are_hidden(source, table, &nested.bounds),
         FragmentBounds::All
         | FragmentBounds::List(_)
         | FragmentBounds::Hash { .. }

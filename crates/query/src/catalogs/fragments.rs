@@ -47,7 +47,7 @@ fn row(s: &Context<'_>, x: &Table, f: &Fragment, load: Option<&FragmentLoad>) ->
         o(f.id.0),
         t(s.catalog.display_name(&x.name)),
         t(&f.name),
-        t(super::bounds::format_bounds(s, x, &f.bounds)),
+        t(super::bounds::format_bounds(s, x, f)),
         Value::Array(sites.collect()),
         number(size.rows),
         number(size.bytes),

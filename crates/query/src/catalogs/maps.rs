@@ -20,7 +20,10 @@ fn row(source: &Context<'_>, table: &Table) -> Option<Row> {
     // Drivers do not need `repartitioning`, and it would expose the bounds of past and ongoing splits.
     let repartitioning = RepartitionState::default();
     let mut stripped = Table { indexes: vec![], checks: vec![], foreign_keys: vec![], repartitioning, ..table.clone() };
-    if table.fragments.iter().any(|fragment| bounds::are_hidden(source, table, &fragment.bounds)) {
+    // Older drivers cannot read a map with subpartitions.
+    if table.has_subpartitions()
+        || table.fragments.iter().any(|fragment| bounds::are_hidden(source, table, &fragment.bounds))
+    {
         stripped.fragmentation = Fragmentation::None;
         stripped.fragments.truncate(1);
         for fragment in &mut stripped.fragments {
@@ -67,6 +70,7 @@ fn with_base_types(table: &Table) -> Option<Table> {
             FragmentBounds::All
             | FragmentBounds::Hash { .. }
             | FragmentBounds::Derived(_)
+            | FragmentBounds::Nested(_)
             | FragmentBounds::Default => {}
         }
     }

@@ -19,20 +19,28 @@ pub(super) fn tables() -> Vec<Declaration> {
         inhrelid: oid = class.oid, inhparent: oid = class.parent(), inhseqno: int4 = 1, inhdetachpending: bool = false,
     };
     let partitioned = declare! { pg_partitioned_table(cx)
-        for TableEntry { table, .. } in cx.reader.entries().filter(|entry| entry.is_partitioned()) =>
-        partrelid: oid = table.id.0,
-        partstrat: char = def::partition_key(table).map(|key| key.to_lowercase()),
-        partnatts: int2 = table.fragmentation_positions().len(),
-        partdefid: oid = table.fragments.iter().find(|f| f.bounds == FragmentBounds::Default).map_or(0, |f| f.oid()),
-        partattrs: int2vector = key_numbers(table),
-        partclass: oidvector = vec![0; key_numbers(table).len()],
-        partcollation: oidvector = vec![0; key_numbers(table).len()], partexprs: pg_node_tree,
+        for entry in cx.reader.entries().filter(|entry| entry.is_partitioned()) =>
+        partrelid: oid = entry.oid(),
+        partstrat: char = def::partition_key(entry.table, entry.position()).map(|key| key.to_lowercase()),
+        partnatts: int2 = key_numbers(entry).len(),
+        partdefid: oid = default_partition(entry).map_or(0, Fragment::oid),
+        partattrs: int2vector = key_numbers(entry),
+        partclass: oidvector = vec![0; key_numbers(entry).len()],
+        partcollation: oidvector = vec![0; key_numbers(entry).len()], partexprs: pg_node_tree,
     };
     vec![class_table(), inherits, partitioned]
 }
 
-fn key_numbers(table: &Table) -> Vec<i16> {
-    list(table.fragmentation_positions().iter().filter_map(|position| def::attnum(table, table.columns[*position].id)))
+fn key_numbers(entry: TableEntry<'_>) -> Vec<i16> {
+    list(entry.table.partition_key(entry.position()).columns().iter().filter_map(|id| def::attnum(entry.table, *id)))
+}
+
+fn default_partition(entry: TableEntry<'_>) -> Option<&Fragment> {
+    let fragments = &entry.table.fragments;
+    fragments
+        .children(entry.position())
+        .map(|at| &fragments[at])
+        .find(|own| *own.bounds.own() == FragmentBounds::Default)
 }
 
 fn pages(bytes: i64) -> i64 {
@@ -99,9 +107,9 @@ impl<'a> Class<'a> {
         Class { oid: index.oid, index: Some(index), ..class }
     }
 
-    /// Returns the table of a partition, or the index that this one is a copy of.
+    /// Returns the parent of a partition, or the index that this one is a copy of.
     pub fn parent(&self) -> Option<u32> {
-        self.index.as_ref().map_or_else(|| self.table?.partition.map(|_| self.id.0), |index| index.parent)
+        self.index.as_ref().map_or_else(|| self.table?.parent().map(TableEntry::oid), |index| index.parent)
     }
 
     pub fn has_indexes(&self) -> bool {
@@ -149,7 +157,7 @@ impl<'a> Class<'a> {
     }
 
     fn bounds(&self, cx: &Context<'_>) -> Option<String> {
-        Some(super::bounds::format_bounds(cx, self.table?.table, &self.table?.partition?.bounds))
+        Some(super::bounds::format_bounds(cx, self.table?.table, self.table?.partition?))
     }
 }
 

@@ -436,7 +436,7 @@ impl Backend for TransactionBackend<'_> {
             datums::to_stored(&values[*at], &stored.column(*at).ty).map(|value| (stored.visible[*at], value))
         });
         let assigned = assigned.collect::<Result<Vec<_>>>()?;
-        stored.check_assigned(&assigned)?;
+        stored.check_updated(&values)?;
         self.change(table, id, Some(assigned))?;
         self.conflicts.as_mut().map_or(Ok(()), |conflicts| conflicts.record_new_version(table, id, &values))
     }

@@ -5,7 +5,7 @@
 
 use crate::datums;
 use crate::object_names::{self, ObjectNames};
-use atoll_model::{Column, ColumnId, Domain, Fragmentation, IndexId, Result, Row, Table, Value};
+use atoll_model::{Column, ColumnId, Domain, Fragmentation, IndexId, Result, Row, RowPlacement, Table, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_sql::algebra;
 use atoll_sql::types::{Datum, Type};
@@ -74,7 +74,7 @@ impl StoredTable {
             Fragmentation::Derived { direct: false, .. } => None,
             _ => table.placement_positions().iter().map(|at| key.iter().position(|own| own == at)).collect(),
         };
-        let fragments = fragment.map_or(0..table.fragments.len(), |position| position..position + 1);
+        let fragments = fragment.map_or(0..table.fragments.len(), |position| table.fragments.subtree(position));
         StoredTable {
             table: table.clone(),
             visible,
@@ -143,7 +143,7 @@ impl StoredTable {
 
     /// Checks that a row that is written to a fragment by its name belongs there.
     pub(super) fn check_bounds(&self, row: &Row) -> Result<()> {
-        let is_inside = || self.table.place(row) == atoll_model::RowPlacement::Fragment(self.fragments.start);
+        let is_inside = || matches!(self.table.place(row), RowPlacement::Fragment(at) if self.fragments.contains(&at));
         if self.fragments.len() == self.table.fragments.len() || is_inside() {
             return Ok(());
         }
@@ -152,18 +152,12 @@ impl StoredTable {
         Err(atoll_model::Error::new(atoll_model::ErrorKind::CheckViolation, message).table(name))
     }
 
-    /// Like [`StoredTable::check_bounds`], for the positions and values that an update assigns.
-    pub(super) fn check_assigned(&self, assigned: &[(usize, Value)]) -> Result<()> {
+    /// Like [`StoredTable::check_bounds`], for the new values of an updated row.
+    pub(super) fn check_updated(&self, values: &[Datum]) -> Result<()> {
         if self.fragments.len() == self.table.fragments.len() {
             return Ok(());
         }
-        let (key, mut row) = (self.table.placement_positions(), vec![Value::Null; self.table.columns.len()]);
-        assigned.iter().for_each(|(position, value)| row[*position] = value.clone());
-        match assigned.iter().filter(|(position, _)| key.contains(position)).count() {
-            0 => Ok(()),
-            count if count == key.len() => self.check_bounds(&row),
-            _ => Err(atoll_model::Error::unsupported("cannot update a part of the partition key through a fragment")),
-        }
+        self.check_bounds(&self.to_row(values)?)
     }
 
     /// Converts all visible columns of a stored row.

@@ -1,8 +1,8 @@
 //! The fixed OIDs of PostgreSQL's catalogs, the numbers of roles and columns, and the fragmentation of tables as SQL.
 
 use atoll_model::{
-    BOOTSTRAP_ROLE, Catalog, ColumnId, FragmentBounds, Fragmentation, NamedObject, RangeBound, RelationId, Replication,
-    SqlType, Table, Value, predefined_role_oid,
+    BOOTSTRAP_ROLE, Catalog, ColumnId, Fragment, FragmentBounds, Fragmentation, NamedObject, RangeBound, RelationId,
+    Replication, SqlType, Table, Value, predefined_role_oid,
 };
 use atoll_sql::syntax::quote_identifier;
 
@@ -60,13 +60,13 @@ pub fn column_number(catalog: &Catalog, relation: RelationId, id: ColumnId) -> O
     catalog.tables.get(&relation).map_or_else(|| i16::try_from(id.0).ok(), |table| attnum(table, id))
 }
 
-/// Implements `pg_get_partkeydef`.
-pub fn partition_key(table: &Table) -> Option<String> {
-    Some(match &table.fragmentation {
+/// Implements `pg_get_partkeydef` for a fragment, or else for the table.
+pub fn partition_key(table: &Table, fragment: Option<usize>) -> Option<String> {
+    Some(match table.partition_key(fragment) {
         Fragmentation::List(c) => format!("LIST ({})", column_list(table, &[*c])),
         Fragmentation::Range(cs) => format!("RANGE ({})", column_list(table, cs)),
         Fragmentation::Hash(cs) => format!("HASH ({})", column_list(table, cs)),
-        Fragmentation::None | Fragmentation::Derived { .. } => return None,
+        Fragmentation::None | Fragmentation::Derived { .. } | Fragmentation::Nested { .. } => return None,
     })
 }
 
@@ -79,8 +79,9 @@ pub fn replication(catalog: &Catalog, table: &Table) -> Replication {
 }
 
 /// Formats a fragment's bounds as `FOR VALUES …`. With `hide_values`, each value is replaced by a placeholder.
-pub fn bounds(catalog: &Catalog, table: &Table, bounds: &FragmentBounds, hide_values: bool) -> String {
-    let keys: Vec<_> = table.fragmentation_positions().iter().map(|p| &table.columns[*p]).collect();
+pub fn bounds(catalog: &Catalog, table: &Table, fragment: &Fragment, hide_values: bool) -> String {
+    let parent = table.fragment_position(fragment.id).and_then(|position| table.fragments.parent(position));
+    let keys: Vec<_> = table.key_positions_of(table.partition_key(parent)).iter().map(|p| &table.columns[*p]).collect();
     let value = |v: &Value, position: usize| match v {
         _ if hide_values => "<insufficient privilege>".to_string(),
         Value::Null => "NULL".to_string(),
@@ -104,8 +105,8 @@ pub fn bounds(catalog: &Catalog, table: &Table, bounds: &FragmentBounds, hide_va
             .collect();
         parts.join(", ")
     };
-    match bounds {
-        FragmentBounds::All => "all rows".into(),
+    match fragment.bounds.own() {
+        FragmentBounds::All | FragmentBounds::Nested(_) => "all rows".into(),
         FragmentBounds::List(values) => {
             let parts: Vec<String> = values.iter().map(|v| value(v, 0)).collect();
             format!("FOR VALUES IN ({})", parts.join(", "))

@@ -92,7 +92,9 @@ impl<'a> TableEntry<'a> {
     }
 
     pub fn with_partitions(self) -> Vec<Self> {
-        let partitions = self.is_partitioned().then(|| self.table.fragments.partitions()).into_iter().flatten();
+        let fragments = &self.table.fragments;
+        let below = if self.is_partitioned() { fragments.descendants(self.position()) } else { 0..0 };
+        let partitions = fragments[below].iter().filter(|fragment| fragment.bounds.salted_key().is_none());
         std::iter::once(self).chain(partitions.map(|own| TableEntry { partition: Some(own), ..self })).collect()
     }
 
@@ -104,9 +106,29 @@ impl<'a> TableEntry<'a> {
         self.partition.map_or_else(|| self.table.name.clone(), |partition| self.table.name.sibling(&partition.name))
     }
 
-    /// Returns true for a table whose fragments were declared. PostgreSQL cannot partition a materialized view.
+    /// Returns the position of a partition in its table.
+    pub fn position(self) -> Option<usize> {
+        self.table.fragment_position(self.partition?.id)
+    }
+
+    /// Returns the table or partition of which this is a partition.
+    pub fn parent(self) -> Option<Self> {
+        let is_nested = self.partition?.bounds.depth() > 0;
+        let parent = if is_nested { self.table.fragments.parent(self.position()?) } else { None };
+        Some(TableEntry { partition: parent.map(|position| &self.table.fragments[position]), ..self })
+    }
+
+    /// Returns this entry, followed by those above it.
+    pub fn ancestors(self) -> Vec<Self> {
+        std::iter::successors(Some(self), |child| child.parent()).collect()
+    }
+
+    /// Returns true if the entry has a declared partition key. PostgreSQL cannot partition a materialized view.
     pub fn is_partitioned(self) -> bool {
-        self.partition.is_none() && has_declared_fragments(self.catalog, self.table) && !self.is_materialized()
+        match self.partition {
+            Some(partition) => partition.bounds.partition_key().is_some(),
+            None => has_declared_fragments(self.catalog, self.table) && !self.is_materialized(),
+        }
     }
 
     pub fn is_materialized(self) -> bool {
@@ -115,10 +137,20 @@ impl<'a> TableEntry<'a> {
 
     /// Returns `None` unless a member of the table applies here, and otherwise true if it is inherited.
     fn inherits(self, member: &str) -> Option<bool> {
-        match self.table.partition_member(member) {
-            Some(member) => (self.partition?.name == member.fragment).then_some(false),
-            None => Some(self.partition.is_some()),
+        self.inherits_from(self.table.partition_member(member).map(|member| member.fragment.as_str()))
+    }
+
+    /// Like [`TableEntry::inherits`], for something that was declared on a fragment, or else on the table.
+    fn inherits_from(self, fragment: Option<&str>) -> Option<bool> {
+        if self.partition.map(|own| own.name.as_str()) == fragment {
+            return Some(false);
         }
+        self.parent()?.inherits_from(fragment).map(|_| true)
+    }
+
+    /// Returns the OID of the member with this number in the entry's parent.
+    fn parent_member(self, first: u32, number: u32) -> u32 {
+        derived_oid(first, self.parent().unwrap_or(self).oid(), number)
     }
 
     pub fn indexes(self) -> Vec<IndexEntry<'a>> {
@@ -140,7 +172,7 @@ impl<'a> TableEntry<'a> {
                 is_primary: number == 0 || definition.primary,
                 definition,
                 is_constraint,
-                parent: is_inherited.then(|| derived_oid(FIRST_INDEX, table.id.0, number)),
+                parent: is_inherited.then(|| self.parent_member(FIRST_INDEX, number)),
             };
             if is_inherited {
                 index.name = index.default_name(&all);
@@ -160,7 +192,7 @@ impl<'a> TableEntry<'a> {
         let checks = table.checks.iter().map(|check| (&check.name, Some(ConstraintKind::Check(check))));
         let foreign = table.foreign_keys.iter().map(|key| (&key.name, Some(ConstraintKind::Foreign(key))));
         let entries = (0..).zip(keys.chain(checks).chain(foreign)).filter_map(|(number, (name, kind))| {
-            let parent = self.inherits(name)?.then(|| derived_oid(FIRST_CONSTRAINT, table.id.0, number));
+            let parent = self.inherits(name)?.then(|| self.parent_member(FIRST_CONSTRAINT, number));
             let name = if let Some(ConstraintKind::Index(index)) = &kind { index.name.clone() } else { name.clone() };
             let oid = derived_oid(FIRST_CONSTRAINT, self.oid(), number);
             Some(ConstraintEntry { owner: self, oid, name, kind: kind?, parent })

@@ -95,7 +95,9 @@ impl Names for Naming<'_> {
         if old.system_name().unwrap_or(old.as_str()) != table.name.as_str() {
             let (_, position) = before.fragment(old.sibling(&table.name))?;
             self.found.push(ObjectId::Fragment(id, table.name.to_string()));
-            name = name.sibling(&after.tables.get(&id)?.fragments.get(position)?.name);
+            // Other DDL than a rename can shift the positions.
+            let fragments = &after.tables.get(&id)?.fragments;
+            name = name.sibling(&fragments.get(fragments.position_of(&table.name).unwrap_or(position))?.name);
         }
         Some(if is_hidden(&name) { self.target.qualified(&name) } else { self.target.relation(&name) })
     }

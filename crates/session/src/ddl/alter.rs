@@ -77,6 +77,11 @@ pub(super) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
     if *if_exists && binder.find_relation(&target.name)?.is_none() {
         return Ok(BoundDdl::skipped_missing(bound.tag, &target.name.name));
     }
+    if let [TableAction::AttachIndex(child)] = actions.as_slice()
+        && binder.find_relation(&target.name)?.is_none()
+    {
+        return partition_member::attach_to_merged_index(binder, &target.name, child, &mut bound).map(|()| bound);
+    }
     let object = match kind {
         ObjectKind::Table => object::relation(binder, &target.name)?,
         _ => object::resolve(binder, *kind, &ObjectName::Plain(target.name.clone()))?,
@@ -191,8 +196,8 @@ fn bind_action(binder: &Binder<'_>, table: &Table, action: &TableAction, bound: 
         TableAction::AlterConstraint { name, attributes } => {
             alter_constraint::set_deferral(table, name, *attributes, bound)
         }
-        TableAction::AttachPartition(partition) => partition::attach(binder, table, partition, bound),
-        TableAction::DetachPartition { name, mode: _ } => partition::detach(binder, table, name, bound),
+        TableAction::AttachPartition(partition) => partition::attach(binder, table, None, partition, bound),
+        TableAction::DetachPartition { name, mode: _ } => partition::detach(binder, table, None, name, bound),
         TableAction::Toggle(toggle @ (TableToggle::SetLogged | TableToggle::SetUnlogged)) => {
             let (table, unlogged) = (table.name.clone(), *toggle == TableToggle::SetUnlogged);
             bound.apply(CatalogCommand::Namespace(NamespaceCommand::SetUnlogged { table, unlogged }));
@@ -220,6 +225,12 @@ fn alter_fragment(
                 && table.partition_member(name).map_or(!table.has_constraint(name), |own| own.fragment == fragment) =>
         {
             bind_action(binder, table, action, bound)
+        }
+        TableAction::AttachPartition(partition) => {
+            partition::attach(binder, table, table.fragments.position_of(fragment), partition, bound)
+        }
+        TableAction::DetachPartition { name, mode: _ } => {
+            partition::detach(binder, table, table.fragments.position_of(fragment), name, bound)
         }
         // A dump repeats the defaults of a table for each partition.
         TableAction::AlterColumn { action, .. } if matches!(**action, ColumnAction::SetDefault(_)) => {

@@ -100,6 +100,17 @@ pub(crate) fn drop_with_dependents(
     closure.append_steps(binder, bound)
 }
 
+/// Drops what belongs to a fragment and its subpartitions, but not the fragments. Other dependents are an error.
+pub(super) fn drop_members(binder: &Binder<'_>, fragment: ObjectId, bound: &mut BoundDdl) -> Result<()> {
+    let targets = [fragment];
+    let mut closure = Closure::of(binder, &targets);
+    if !closure.cascaded.is_empty() {
+        return Err(has_dependents(binder, &targets, &closure));
+    }
+    closure.objects.retain(|object| !matches!(object, ObjectId::Fragment(..)));
+    closure.append_steps(binder, bound)
+}
+
 fn has_dependents(binder: &Binder<'_>, objects: &[ObjectId], closure: &Closure) -> Error {
     let message = match objects {
         [object] => format!("cannot drop {} because other objects depend on it", describe(binder, object)),

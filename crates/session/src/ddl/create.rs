@@ -53,8 +53,10 @@ fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColu
     let options = options::parse_table_options(&options::pairs(&create.options), create.tablespace.as_deref())?;
     let adopted = options::adopted_table(&create.site_options)?;
     if let Some(partition) = &create.partition_of {
-        let bound = fragment::create_fragment(binder, &name, partition, options, adopted)?;
-        return constrain_fragment(binder, &name, &binder.relation_name(&partition.table)?, &create.elements, bound);
+        let key = create.partition_by.as_ref().map(placement::partitioning).transpose()?;
+        let bound = fragment::create_fragment(binder, &name, partition, key, options, adopted)?;
+        let (table, _) = fragment::find(binder.catalog, &binder.relation_name(&partition.table)?)?;
+        return constrain_fragment(binder, &name, &table.name, &create.elements, bound);
     }
     let broker = topic::broker_topic_definition(binder, create, &options)?;
     check_intervals(create.kind, &options)?;
@@ -165,7 +167,7 @@ fn reject_unsupported_clauses(create: &CreateTable) -> Result<()> {
         partition_of,
         elements,
         inherits,
-        partition_by,
+        partition_by: _,
         access_method: _,
         options: _,
         on_commit: _,
@@ -180,8 +182,6 @@ fn reject_unsupported_clauses(create: &CreateTable) -> Result<()> {
     } else if partition_of.is_some() && !elements.iter().all(has_only_constraints) {
         Error::unsupported("a fragment cannot have its own column options other than constraints")
             .hint("Declare them on its table.")
-    } else if partition_of.is_some() && partition_by.is_some() {
-        Error::unsupported("a fragment cannot be fragmented further")
     } else if *kind == ObjectKind::Topic && (query.is_some() || !site_options.is_empty()) {
         Error::unsupported("cannot create a topic from a query or an existing table")
     } else {

@@ -65,6 +65,7 @@ pub(super) fn is_automatic(catalog: &Catalog, object: &ObjectId, dependent: &Obj
             ObjectId::Column(own, _) | ObjectId::Fragment(own, _),
             ObjectId::Index(id, _) | ObjectId::Constraint(id, _),
         ) => own == id,
+        (ObjectId::Fragment(..), ObjectId::Fragment(..)) => true,
         (ObjectId::Relation(own), ObjectId::Trigger(id, name)) => {
             catalog.triggers_of(*id).iter().any(|t| t.name == *name && t.referenced_table == Some(*own))
         }
@@ -156,7 +157,9 @@ fn index_users(catalog: &Catalog, object: &ObjectId) -> Vec<ObjectId> {
 
 fn partition_members(table: &Table, fragment: &str) -> Vec<ObjectId> {
     let members = table.partition_members.iter().filter(|member| member.fragment == fragment);
-    members.map(|member| ObjectId::Index(table.id, member.name.clone())).collect()
+    let children = table.fragments.position_of(fragment).into_iter().flat_map(|at| table.fragments.children(Some(at)));
+    let children = children.map(|child| ObjectId::Fragment(table.id, table.fragments[child].name.clone()));
+    members.map(|member| ObjectId::Index(table.id, member.name.clone())).chain(children).collect()
 }
 
 fn users_of_type(catalog: &Catalog, id: RelationId) -> Vec<ObjectId> {

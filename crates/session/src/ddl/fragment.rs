@@ -8,20 +8,29 @@ use super::placement::{are_groups, check_sites_exist};
 use super::{Binder, BoundDdl, undefined_table, validation};
 use atoll_model::{
     Allocation, Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, Fragmentation, NewFragment,
-    RangeBound, RelationName, Replication, Result, Table, Value,
+    NewFragmentation, RangeBound, RelationName, Replication, Result, Table, Value,
 };
 use atoll_query::user_types::ColumnType;
 use atoll_sql::syntax::tree::{self, Expr, Partition, PartitionBound};
+
+/// Looks up a table, or a fragment with its table.
+pub(super) fn find<'c>(catalog: &'c Catalog, name: &RelationName) -> Result<(&'c Table, Option<usize>)> {
+    match catalog.fragment(name) {
+        Some((table, position)) => Ok((&**table, Some(position))),
+        None => catalog.table(name).map(|table| (&**table, None)).ok_or_else(|| undefined_table(name)),
+    }
+}
 
 pub(super) fn create_fragment(
     binder: &Binder<'_>,
     name: &RelationName,
     partition: &Partition,
+    key: Option<NewFragmentation>,
     options: TableOptions,
     adopted: Option<String>,
 ) -> Result<BoundDdl> {
     let parent = binder.relation_name(&partition.table)?;
-    let table = binder.catalog.table(&parent).ok_or_else(|| undefined_table(&parent))?;
+    let (table, position) = find(binder.catalog, &parent)?;
     if name.schema() != parent.schema() {
         return Err(Error::unsupported("a partition must be in the schema of its table"));
     }
@@ -41,11 +50,14 @@ pub(super) fn create_fragment(
     let is_adopted = adopted.is_some();
     let fragment = NewFragment {
         name: name.to_string(),
-        bounds: bounds(binder, table, &partition.bound)?,
+        bounds: bounds(binder, &table.level(position), &partition.bound)?,
         sites: options.sites,
         adopted,
+        parent: position.map(|_| parent.to_string()),
+        key,
     };
-    let mut bound = BoundDdl::single("CREATE TABLE", CatalogCommand::CreateFragment { table: parent, fragment });
+    let mut bound =
+        BoundDdl::single("CREATE TABLE", CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
     if options.retention.or(options.refresh).is_some()
         || options.topic.is_some()
         || options.ignores_unknown_fields.is_some()
@@ -91,10 +103,11 @@ fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -
     }
 }
 
+/// Binds the bounds of a partition of one [level](Table::level).
 pub(super) fn bounds(binder: &Binder<'_>, table: &Table, bound: &PartitionBound) -> Result<FragmentBounds> {
     let keys: Vec<_> = table.fragmentation_positions().into_iter().map(|position| &table.columns[position]).collect();
     match (&table.fragmentation, bound) {
-        (Fragmentation::None | Fragmentation::Derived { .. }, _) => {
+        (Fragmentation::None | Fragmentation::Derived { .. } | Fragmentation::Nested { .. }, _) => {
             Err(Error::new(ErrorKind::InvalidObjectDefinition, format!("\"{}\" is not partitioned", table.name)))
         }
         (Fragmentation::Hash(_), PartitionBound::Default) => {

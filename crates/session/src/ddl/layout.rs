@@ -175,12 +175,7 @@ fn partitioning(
             return Err(invalid("only the option \"sites\" is valid for a partition"));
         }
         let sites = options::parse_table_options(&options, tablespace.as_deref())?.sites;
-        Ok(NewFragment {
-            name: name.to_string(),
-            bounds: fragment::bounds(binder, &target, bound)?,
-            sites,
-            adopted: None,
-        })
+        Ok(NewFragment::new(name, fragment::bounds(binder, &target, bound)?, sites))
     };
     Ok((scheme, partitions.iter().map(declare).collect::<Result<_>>()?))
 }

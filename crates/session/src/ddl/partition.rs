@@ -10,26 +10,34 @@ use super::{
     table_name, validation,
 };
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, ForeignKey, Fragmentation, NamedObject, NewForeignKey, NewFragment,
+    Catalog, CatalogCommand, Error, ErrorKind, ForeignKey, Fragment, Fragmentation, NewForeignKey, NewFragment,
     NewFragmentation, NewIndex, NewTable, ObjectCommand, ObjectId, RelationName, Result, Table, TableChange,
 };
 use atoll_query::system::Relations as _;
+use atoll_query::system::definitions::has_declared_fragments;
 use atoll_sql::syntax::tree::{
     Expr, ExprKind, LikeOption, ObjectKind, ObjectName, Partition, QualifiedName, Query, Select,
 };
 use atoll_sql::syntax::{build, parse_expression};
 
-pub(super) fn attach(binder: &Binder<'_>, table: &Table, partition: &Partition, bound: &mut BoundDdl) -> Result<()> {
+/// Attaches a table to the fragment `parent`, or else to `table`.
+pub(super) fn attach(
+    binder: &Binder<'_>,
+    table: &Table,
+    parent: Option<usize>,
+    partition: &Partition,
+    bound: &mut BoundDdl,
+) -> Result<()> {
     let catalog = binder.catalog;
     let object = object::resolve(binder, ObjectKind::Table, &ObjectName::Plain(partition.table.clone()))?;
     object::check_owner(binder, &object)?;
     let name = binder.relation_name(&partition.table)?;
     let is_attached = || Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is already a partition"));
     let child = catalog.table(&name).ok_or_else(is_attached)?;
-    let bounds = fragment::bounds(binder, table, &partition.bound)?;
+    let bounds = fragment::bounds(binder, &table.level(parent), &partition.bound)?;
     check_can_attach(catalog, table, child)?;
     check_columns(table, child)?;
-    let is_own = |member: &str| !is_inherited(catalog, table, child, member);
+    let is_own = |member: &str| !is_inherited(catalog, table, parent, child, member);
     check_gains_no_privileges(binder, table, child, is_own)?;
     if column::visible(table).zip(column::visible(child)).any(|(first, second)| first.name != second.name) {
         bound.warning("01000", format!("columns of \"{name}\" now have the order of those of \"{}\"", table.name));
@@ -37,8 +45,20 @@ pub(super) fn attach(binder: &Binder<'_>, table: &Table, partition: &Partition, 
     let (mut preview, staging) = (CatalogPreview::new(binder, bound), rebuild::staging_name(binder, &name));
     let sites = catalog.allocations.get(&child.id).into_iter().flat_map(|allocation| &allocation.sites);
     let sites = sites.map(|site| catalog.site_name(*site)).collect();
-    let fragment = NewFragment { name: staging.to_string(), bounds, sites, adopted: None };
+    let is_partitioned = child.fragments.is_empty() || has_declared_fragments(catalog, child);
+    let fragment = NewFragment {
+        parent: parent.map(|position| table.fragments[position].name.clone()),
+        key: declared_key(child, None).filter(|_| is_partitioned),
+        ..NewFragment::new(&staging, bounds, sites)
+    };
     bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
+    let staged = |fragment: &Fragment| staging_fragment(binder, child, fragment);
+    if is_partitioned {
+        for mut fragment in subpartitions(catalog, child, None, staged) {
+            fragment.parent.get_or_insert_with(|| staging.to_string());
+            bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
+        }
+    }
     bound.steps.push(DdlStep::Copy {
         source: name.clone(),
         statement: rebuild::copy(binder, table, &name, &table.name, &[]),
@@ -54,6 +74,14 @@ pub(super) fn attach(binder: &Binder<'_>, table: &Table, partition: &Partition, 
     });
     let text = catalog.comment_on(&object).map(str::to_owned);
     bound.object(ObjectCommand::Comment { object: ObjectId::Fragment(table.id, name.to_string()), text });
+    for own in child.fragments.partitions().filter(|_| is_partitioned) {
+        let text = catalog.comment_on(&ObjectId::Fragment(child.id, own.name.clone())).map(str::to_owned);
+        bound.object(ObjectCommand::Rename {
+            object: ObjectId::Fragment(table.id, staged(own)),
+            name: own.name.clone(),
+        });
+        bound.object(ObjectCommand::Comment { object: ObjectId::Fragment(table.id, own.name.clone()), text });
+    }
     // Columns belong to the table, so a NOT NULL of only the partition becomes a CHECK constraint.
     for own in column::visible(child).filter(|own| own.not_null) {
         let (binder, table) = preview.table_after(bound, &table.name)?;
@@ -66,15 +94,54 @@ pub(super) fn attach(binder: &Binder<'_>, table: &Table, partition: &Partition, 
     copy_members(&preview.after(bound)?, child, is_own, &table.name, Some(&name), bound)
 }
 
-/// Returns true if a constraint of `child` equals the one of that name which applies to all of `table`.
-fn is_inherited(catalog: &Catalog, table: &Table, child: &Table, name: &str) -> bool {
+/// Returns the PARTITION BY clause of a fragment, or else of the table.
+fn declared_key(table: &Table, fragment: Option<usize>) -> Option<NewFragmentation> {
+    let key = table.partition_key(fragment);
+    let names = column_names(table, key.columns());
+    match key {
+        Fragmentation::List(_) => Some(NewFragmentation::List(names.concat())),
+        Fragmentation::Range(_) => Some(NewFragmentation::Range(names)),
+        Fragmentation::Hash(_) => Some(NewFragmentation::Hash(names)),
+        Fragmentation::None | Fragmentation::Derived { .. } | Fragmentation::Nested { .. } => None,
+    }
+}
+
+/// Returns a free name for a fragment while it exists in two tables.
+fn staging_fragment(binder: &Binder<'_>, table: &Table, fragment: &Fragment) -> String {
+    rebuild::staging_name(binder, &table.name.sibling(&fragment.id.0.to_string())).to_string()
+}
+
+/// Defines copies of the fragments under `top`, parents first. The direct partitions of `top` get no parent.
+fn subpartitions(
+    catalog: &Catalog,
+    table: &Table,
+    top: Option<usize>,
+    name_of: impl Fn(&Fragment) -> String,
+) -> Vec<NewFragment> {
+    let fragments = &table.fragments;
+    let define = |position: usize| {
+        let own = &fragments[position];
+        let sites = own.replicas.iter().filter(|site| !catalog.is_default_group(**site));
+        let sites = sites.map(|site| catalog.site_name(*site)).collect();
+        NewFragment {
+            parent: fragments.parent(position).filter(|at| Some(*at) != top).map(|at| name_of(&fragments[at])),
+            key: declared_key(table, Some(position)),
+            ..NewFragment::new(&name_of(own), own.bounds.own().clone(), sites)
+        }
+    };
+    fragments.descendants(top).filter(|at| fragments[*at].bounds.salted_key().is_none()).map(define).collect()
+}
+
+/// Returns true if a constraint of `child` equals the one of that name which applies to its new parent.
+fn is_inherited(catalog: &Catalog, table: &Table, parent: Option<usize>, child: &Table, name: &str) -> bool {
     let definition = |owner: &Table| {
         let (check, key) =
             (owner.checks.iter().find(|own| own.name == name), owner.foreign_keys.iter().find(|own| own.name == name));
-        (check.map(|own| own.expression.clone()), key.and_then(|own| declaration(catalog, owner, own).ok()))
+        let condition = check.and_then(|own| partition_member::without_guards(owner, name, &own.expression));
+        (condition, key.and_then(|own| declaration(catalog, owner, own).ok()))
     };
     let own = definition(child);
-    (own.0.is_some() || own.1.is_some()) && is_shared(table, name) && own == definition(table)
+    (own.0.is_some() || own.1.is_some()) && table.applies_to(name, parent) && own == definition(table)
 }
 
 /// Returns true if `table` has a constraint of that name which applies to all its fragments.
@@ -114,10 +181,8 @@ fn check_gains_no_privileges(
 }
 
 fn check_can_attach(catalog: &Catalog, table: &Table, child: &Table) -> Result<()> {
-    let is_partitioned = matches!(child.fragmentation, Fragmentation::List(_) | Fragmentation::Range(_))
-        || catalog.names.values().any(|object| *object == NamedObject::Fragment(child.id));
-    if is_partitioned || child.id == table.id {
-        return Err(Error::unsupported("a fragment cannot be fragmented further"));
+    if child.id == table.id {
+        return Err(Error::new(ErrorKind::DuplicateTable, "circular inheritance not allowed"));
     }
     if child.name.schema() != table.name.schema() {
         return Err(Error::unsupported("a partition must be in the schema of its table"));
@@ -193,10 +258,18 @@ fn with_dependents(verb: &str, name: &str, error: Error) -> Error {
     Error::unsupported(format!("cannot {verb} partition \"{name}\" while other objects depend on it")).detail(detail)
 }
 
-pub(super) fn detach(binder: &Binder<'_>, table: &Table, name: &QualifiedName, bound: &mut BoundDdl) -> Result<()> {
+/// Detaches a partition of the fragment `parent`, or else of `table`.
+pub(super) fn detach(
+    binder: &Binder<'_>,
+    table: &Table,
+    parent: Option<usize>,
+    name: &QualifiedName,
+    bound: &mut BoundDdl,
+) -> Result<()> {
     let (catalog, object, name) = (binder.catalog, object::relation(binder, name)?, binder.relation_name(name)?);
-    let Some((_, position)) = catalog.fragment(&name).filter(|(parent, _)| parent.id == table.id) else {
-        let message = format!("relation \"{name}\" is not a partition of relation \"{}\"", table.name);
+    let found = catalog.fragment(&name).filter(|(own, at)| own.id == table.id && own.fragments.parent(*at) == parent);
+    let Some((_, position)) = found else {
+        let message = format!("relation \"{name}\" is not a partition of relation \"{}\"", table.level(parent).name);
         return Err(Error::new(ErrorKind::UndefinedTable, message));
     };
     if catalog.topics.contains_key(&table.id) {
@@ -205,7 +278,8 @@ pub(super) fn detach(binder: &Binder<'_>, table: &Table, name: &QualifiedName, b
     check_can_copy(catalog, table)?;
     let (mut preview, staging) = (CatalogPreview::new(binder, bound), rebuild::staging_name(binder, &name));
     let sites = table.fragments[position].replicas.iter().map(|site| catalog.site_name(*site)).collect();
-    let mut new = NewTable { fragmentation: NewFragmentation::Replicated, sites, ..NewTable::new(&staging, vec![]) };
+    let fragmentation = declared_key(table, Some(position)).unwrap_or(NewFragmentation::Replicated);
+    let mut new = NewTable { fragmentation, sites, ..NewTable::new(&staging, vec![]) };
     like::copy_definition(
         binder,
         &mut new,
@@ -214,25 +288,53 @@ pub(super) fn detach(binder: &Binder<'_>, table: &Table, name: &QualifiedName, b
     )?;
     let key = atoll_model::choose_name(&name, "", "pkey", |key| catalog.names.contains_key(&name.sibling(key)));
     new.primary_key = table.primary_key.as_ref().map(|_| (Some(key), column_names(table, &table.key)));
+    cascade::drop_members(binder, object, bound).map_err(|error| with_dependents("detach", &name, error))?;
     bound.apply(CatalogCommand::CreateTable(Box::new(new)));
+    for own in &table.fragments[table.fragments.descendants(Some(position))] {
+        let object = ObjectId::Fragment(table.id, own.name.clone());
+        bound.object(ObjectCommand::Rename { object, name: staging_fragment(binder, table, own) });
+    }
+    for fragment in subpartitions(catalog, table, Some(position), |own| own.name.clone()) {
+        bound.cascade(CatalogCommand::CreateFragment { table: staging.clone(), fragment });
+    }
     bound.steps.push(DdlStep::Copy {
         source: name.clone(),
         statement: rebuild::copy(binder, table, &name, &staging, &[]),
         staging: None,
         role: super::CopyRole::Owner,
     });
-    cascade::drop_with_dependents(&preview.after(bound)?, &[object], false, bound)
-        .map_err(|error| with_dependents("detach", &name, error))?;
+    bound.alter(table, TableChange::DetachFragment(name.to_string()));
+    check_unreferenced(preview.after(bound)?.catalog, table, &name, bound)?;
     bound.cascade(CatalogCommand::AlterTable { table: staging, change: TableChange::Rename(name.to_string()) });
     bound.cascade(CatalogCommand::SetOwner { relation: name.clone(), owner: catalog.owner_of(table.id).to_owned() });
     let applies = |member: &str| {
-        table.primary_key.as_deref() != Some(member)
-            && table.partition_member(member).is_none_or(|own| own.fragment == name.as_str())
+        let is_below = table.constrained_fragments(member).is_some_and(|own| table.is_within(Some(own.start), &name));
+        table.primary_key.as_deref() != Some(member) && (is_below || table.applies_to(member, Some(position)))
     };
     copy_members(&preview.after(bound)?, table, applies, &name, None, bound)
 }
 
+/// Appends the steps that fail if a row has lost its parent with the detached partition.
+fn check_unreferenced(catalog: &Catalog, table: &Table, partition: &str, bound: &mut BoundDdl) -> Result<()> {
+    for (child, key) in catalog.references_to(table.id) {
+        let mut step = validation::constraint(catalog, child, &key.name, catalog.owner_of(child.id))?;
+        if let Some(DdlStep::Check { error, .. }) = &mut step {
+            let message =
+                format!("removing partition \"{partition}\" violates foreign key constraint \"{}\"", key.name);
+            *error = Error::new(ErrorKind::ForeignKeyViolation, message).table(&child.name).constraint(&key.name);
+        }
+        bound.steps.extend(step);
+    }
+    Ok(())
+}
+
+/// Returns true if `table` has a declared fragment of this name.
+fn has_partition(catalog: &Catalog, table: &RelationName, name: &str) -> bool {
+    catalog.fragment(table.sibling(name)).is_some_and(|(owner, _)| owner.name == *table)
+}
+
 /// Adds the selected indexes and constraints of `source` to the table `target`, or to only its `fragment`.
+/// Those of a subpartition stay with it.
 fn copy_members(
     binder: &Binder<'_>,
     source: &Table,
@@ -244,6 +346,8 @@ fn copy_members(
     let mut preview = CatalogPreview::new(binder, bound);
     let mut add = |name: &str, constraint: TableConstraint<'_>| {
         let ((binder, table), is_valid) = (preview.table_after(bound, target)?, validation::is_valid(source, name));
+        let own = source.partition_member(name).map(|member| member.fragment.as_str());
+        let fragment = own.filter(|own| has_partition(binder.catalog, target, own)).or(fragment);
         validation::with_stored_path(&binder, |binder| {
             let validator = is_valid.then(|| binder.catalog.owner_of(table.id));
             alter_constraint::add_resolved(binder, table, fragment, constraint, validator, bound)

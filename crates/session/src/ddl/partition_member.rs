@@ -4,14 +4,14 @@
 //! therefore stored with the table, behind *guards*: conditions that test the fragment's bounds.
 
 use super::names::column_names;
-use super::{Binder, BoundDdl, DdlStep, index, table_name, validation};
+use super::{Binder, BoundDdl, DdlStep, index, object, table_name, undefined_table, validation};
 use atoll_model::{
-    Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, IndexDefinition, NewIndex, PartitionMember,
-    RangeBound, Result, Table, TableChange, Value, choose_name,
+    Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, IndexDefinition, NewIndex, ObjectId,
+    PartitionMember, RangeBound, Result, Table, TableChange, Value, choose_name,
 };
 use atoll_query::schema::DEFINITION_SETTINGS;
 use atoll_query::{datums, user_types};
-use atoll_sql::syntax::tree::{CreateIndex, Expr, ExprKind, IsTest};
+use atoll_sql::syntax::tree::{CreateIndex, Expr, ExprKind, IsTest, QualifiedName};
 use atoll_sql::syntax::{build, parse_expression};
 
 /// Binds CREATE INDEX on a table or fragment.
@@ -30,7 +30,7 @@ pub(super) fn create_index(binder: &Binder<'_>, create: &CreateIndex) -> Result<
     Ok(bound)
 }
 
-/// Adds an index to one fragment, unless the whole table has an equal one.
+/// Adds an index to one fragment, unless it inherits an equal one.
 pub(super) fn add_index(
     binder: &Binder<'_>,
     table: &Table,
@@ -40,9 +40,7 @@ pub(super) fn add_index(
 ) -> Result<()> {
     index::bind(binder, table, &mut index)?;
     let mut definition = index.declared();
-    let shared = table.primary_key.iter().chain(table.valid_indexes().map(|index| &index.name));
-    let mut shared = shared.filter(|name| table.partition_member(name).is_none());
-    if let Some(name) = shared.find(|name| definition_of(table, name) == definition) {
+    if let Some(name) = inherited_index(table, fragment, &definition) {
         bound.notice("00000", format!("index \"{name}\" already covers partition \"{fragment}\", skipping"));
         return Ok(());
     }
@@ -68,6 +66,17 @@ pub(super) fn add_index(
     validation::with_stored_path(binder, |binder| index::add(binder, table, index, bound))?;
     assign(table, fragment, &name, count, bound);
     Ok(())
+}
+
+/// Returns an index with this definition that a fragment inherits.
+fn inherited_index<'t>(table: &'t Table, fragment: &str, definition: &IndexDefinition<String>) -> Option<&'t String> {
+    let mut names = table.primary_key.iter().chain(table.valid_indexes().map(|index| &index.name));
+    names.find(|name| inherits(table, fragment, name) && definition_of(table, name) == *definition)
+}
+
+/// Returns true if an index or constraint applies to the parent of a fragment.
+fn inherits(table: &Table, fragment: &str, member: &str) -> bool {
+    table.applies_to(member, table.fragments.position_of(fragment).and_then(|own| table.fragments.parent(own)))
 }
 
 /// Returns the definition of a secondary index without its guards, or else that of the primary key.
@@ -99,8 +108,7 @@ pub(super) fn without_guards(table: &Table, name: &str, condition: &str) -> Opti
 pub(super) fn attach_index(table: &Table, parent: &str, child: &str, bound: &mut BoundDdl) -> Result<()> {
     // The child was not stored if the table already had an equal index.
     let Some(index) = table.declared_indexes().find(|index| index.name == child) else { return Ok(()) };
-    if table.partition_member(child).is_none()
-        || table.partition_member(parent).is_some()
+    if table.partition_member(child).is_none_or(|member| !inherits(table, &member.fragment, parent))
         || definition_of(table, child) != definition_of(table, parent)
     {
         let message = format!("cannot attach index \"{child}\" as a partition of index \"{parent}\"");
@@ -114,6 +122,29 @@ pub(super) fn attach_index(table: &Table, parent: &str, child: &str, bound: &mut
         bound.apply(CatalogCommand::DropIndex { name: table.name.sibling(child) });
     }
     Ok(())
+}
+
+/// Like [`attach_index`], for a `parent` that is not stored. That is normal for the index of a partitioned fragment,
+/// because an equal index of its table replaces it.
+pub(super) fn attach_to_merged_index(
+    binder: &Binder<'_>,
+    parent: &QualifiedName,
+    child: &QualifiedName,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let (catalog, missing) = (binder.catalog, || undefined_table(&parent.name));
+    if binder.find_relation(child)?.is_none() {
+        let schemas = binder.schemas_for(parent)?;
+        let mut nested = catalog.tables.values().filter(|table| table.has_subpartitions());
+        return if nested.any(|table| schemas.contains(&table.name.schema())) { Ok(()) } else { Err(missing()) };
+    }
+    let index = object::relation(binder, child)?;
+    object::check_owner(binder, &index)?;
+    let ObjectId::Index(id, name) = &index else { return Err(missing()) };
+    let table = catalog.tables.get(id).filter(|table| table.has_subpartitions()).ok_or_else(missing)?;
+    let member = table.partition_member(name).ok_or_else(missing)?;
+    let inherited = inherited_index(table, &member.fragment, &definition_of(table, name)).ok_or_else(missing)?;
+    attach_index(table, inherited, name, bound)
 }
 
 /// Records that an index or constraint belongs to a fragment.
@@ -147,13 +178,20 @@ pub(super) fn guard_check(
 
 /// Returns conditions that together hold for exactly the rows of a fragment. None of them is an AND or an OR.
 fn guards(catalog: &Catalog, table: &Table, fragment: &str) -> Result<Vec<Expr>> {
-    let unsupported = || {
-        Error::unsupported(format!("fragment \"{fragment}\" cannot have its own CHECK or unique constraint"))
-            .detail("This requires list or range bounds.")
-    };
-    let keys: Vec<_> = table.fragmentation_positions().into_iter().map(|position| &table.columns[position]).collect();
-    let bounds = &table.fragments.iter().find(|other| other.name == fragment).ok_or_else(unsupported)?.bounds;
-    match (bounds, keys.as_slice()) {
+    let mut all = vec![];
+    for position in
+        table.fragments.ancestors(table.fragments.position_of(fragment).ok_or_else(|| undefined_table(fragment))?)
+    {
+        all.extend(own_guards(catalog, table, position)?);
+    }
+    Ok(all)
+}
+
+/// Returns the guards that distinguish a fragment from the other partitions of its parent.
+fn own_guards(catalog: &Catalog, table: &Table, position: usize) -> Result<Vec<Expr>> {
+    let key = table.partition_key(table.fragments.parent(position));
+    let keys: Vec<_> = table.key_positions_of(key).into_iter().map(|at| &table.columns[at]).collect();
+    match (table.fragments[position].bounds.own(), keys.as_slice()) {
         (FragmentBounds::List(values), [key]) => {
             let column = || build::column(&key.name);
             let listed = values.iter().filter(|value| !value.is_null());
@@ -176,7 +214,11 @@ fn guards(catalog: &Catalog, table: &Table, fragment: &str) -> Result<Vec<Expr>>
             all.extend(later.iter().map(|key| build::is_not_null(build::column(&key.name))));
             Ok(all)
         }
-        _ => Err(unsupported()),
+        _ => {
+            let name = &table.fragments[position].name;
+            Err(Error::unsupported(format!("fragment \"{name}\" cannot have its own CHECK or unique constraint"))
+                .detail("This requires list or range bounds."))
+        }
     }
 }
 

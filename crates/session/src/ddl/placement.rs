@@ -22,7 +22,10 @@ pub(super) fn apply_placement(
     table.fragmentation = match (&options.colocate_with, partition_by) {
         (Some(_), Some(_)) => return Err(invalid("cannot specify both colocate_with and PARTITION BY")),
         (Some(parent), None) => colocation(table, parent, &options, catalog)?,
-        (None, Some(partition_by)) => partitioning(table, partition_by)?,
+        (None, Some(partition_by)) => {
+            check_columns_exist(table, &partition_columns(partition_by)?, "named in partition key")?;
+            partitioning(partition_by)?
+        }
         (None, None) if options.replication.is_some() && options.fragments.is_none() && options.replicas.is_none() => {
             NewFragmentation::Replicated
         }
@@ -101,9 +104,9 @@ fn colocation(table: &NewTable, parent: &str, options: &TableOptions, catalog: &
     Ok(NewFragmentation::Derived { parent: table.name.sibling(parent), column })
 }
 
-fn partitioning(table: &NewTable, partition_by: &PartitionBy) -> Result<NewFragmentation> {
+/// Binds PARTITION BY, without looking up its columns.
+pub(super) fn partitioning(partition_by: &PartitionBy) -> Result<NewFragmentation> {
     let columns = partition_columns(partition_by)?;
-    check_columns_exist(table, &columns, "named in partition key")?;
     match (partition_by.strategy, columns.as_slice()) {
         (PartitionStrategy::List, [column]) => Ok(NewFragmentation::List(column.clone())),
         (PartitionStrategy::List, _) => Err(Error::new(

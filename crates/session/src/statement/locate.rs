@@ -39,7 +39,7 @@ pub(super) async fn locate(
     match parse_key(&table.fragmentation_positions()) {
         Ok(values) if !matches!(table.fragmentation, Fragmentation::Derived { .. }) => {
             // The rows of a salted key are spread over several fragments, so such a key alone does not identify one.
-            Ok(table.fragments.find(&values.iter().collect::<Vec<_>>(), &[]))
+            Ok(table.fragments.route(&table.fragmentation, &values.iter().collect::<Vec<_>>(), &[]))
         }
         _ => key.map(|_| None),
     }

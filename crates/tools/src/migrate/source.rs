@@ -111,7 +111,7 @@ pub(super) async fn publish(source: &mut Connection) -> Result<()> {
     }
     let list = "SELECT 'FOR TABLE ' || string_agg(name, ', ') FROM relations WHERE";
     let plain = source.value(&format!("{RELATIONS} {list} relkind = 'r' AND NOT in_hash")).await?;
-    let hashed = source.value(&format!("{RELATIONS} {list} relkind = 'p' AND in_hash")).await?;
+    let hashed = source.value(&format!("{RELATIONS} {list} relkind = 'p' AND in_hash AND NOT relispartition")).await?;
     let sql = format!(
         "DROP PUBLICATION IF EXISTS {PUBLICATIONS}; CREATE PUBLICATION atoll_migration {plain}; \
          CREATE PUBLICATION atoll_migration_hash {hashed} WITH (publish_via_partition_root)"

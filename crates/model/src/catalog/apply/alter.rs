@@ -82,6 +82,7 @@ impl Catalog {
             }
             TableChange::AdvanceIndex(index) => self.advance_index(&mut table, *index)?,
             TableChange::AddRowVersion(initial) => add_row_version(&mut table, *initial)?,
+            TableChange::DetachFragment(fragment) => return self.remove_fragment(&name.sibling(fragment), vec![]),
             TableChange::AddPartitionMember(member) => table.partition_members.push(member.clone()),
             TableChange::DropConstraint { name } => return self.drop_constraint(table, name),
             TableChange::OwnSequence { column, sequence } => {
@@ -174,12 +175,7 @@ impl Catalog {
     /// Checks that a column is not in this table's fragmentation key and is not the parent column of a derived table.
     fn check_not_fragmentation_key(&self, table: &Table, id: ColumnId) -> Result<()> {
         let name = table.column_names(&[id]).concat();
-        let is_in_key = match &table.fragmentation {
-            Fragmentation::None => false,
-            Fragmentation::List(c) | Fragmentation::Derived { column: c, .. } => *c == id,
-            Fragmentation::Range(cs) | Fragmentation::Hash(cs) => cs.contains(&id),
-        };
-        if is_in_key {
+        if table.fragmentation.columns().contains(&id) {
             return Err(Error::new(
                 ErrorKind::InvalidTableDefinition,
                 format!(

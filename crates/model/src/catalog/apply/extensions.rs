@@ -61,12 +61,12 @@ fn has_strings(ty: &SqlType) -> bool {
 
 /// Describes a key that would ignore the ICU collation of a column.
 fn conflicting_key(table: &Table, column: ColumnId, deterministic: bool) -> Option<&'static str> {
-    let places_rows = match &table.fragmentation {
-        Fragmentation::None => false,
+    let places_rows = table.partition_keys().any(|key| match key {
+        Fragmentation::None | Fragmentation::Nested { .. } => false,
         Fragmentation::Range(ids) => ids.contains(&column),
         // An index keeps such a primary key unique across all fragments.
         Fragmentation::Hash(ids) => !deterministic && *ids != table.key && ids.contains(&column),
         Fragmentation::List(id) | Fragmentation::Derived { column: id, .. } => !deterministic && *id == column,
-    };
+    });
     places_rows.then_some("this fragmentation key")
 }

@@ -136,7 +136,9 @@ impl Catalog {
         match &table.fragmentation {
             Fragmentation::None => RowLocation::SingleFragment(table.id),
             Fragmentation::List(c) => RowLocation::ByColumns(table.id, vec![*c]),
-            Fragmentation::Range(cs) | Fragmentation::Hash(cs) => RowLocation::ByColumns(table.id, cs.clone()),
+            Fragmentation::Range(cs) | Fragmentation::Hash(cs) | Fragmentation::Nested { columns: cs, .. } => {
+                RowLocation::ByColumns(table.id, cs.clone())
+            }
             Fragmentation::Derived { parent, column, parent_column, direct: false } => {
                 RowLocation::WithParentRow { parent: *parent, parent_column: *parent_column, column: *column }
             }

@@ -18,13 +18,13 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// The maximum number of levels of partitions.
+const MAX_LEVELS: usize = 16;
+
 impl Catalog {
     /// Sets the fragmentation of a new table and creates its implicit fragments. Declared fragments are added later.
     pub(super) fn fragment_table(&mut self, table: &mut Table, new: &NewTable, allocation: &Allocation) -> Result<()> {
         let sites = self.resolve_allocation(allocation)?;
-        let partition_column = |name: &str| {
-            Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" named in partition key does not exist"))
-        };
         if new.fragments.is_some()
             && !matches!(new.fragmentation, NewFragmentation::Default | NewFragmentation::Hash(_))
         {
@@ -152,6 +152,10 @@ impl Catalog {
             .hint("A derived table uses its parent's sites. Omit \"sites\" and \"replicas\"."));
         }
         let parent = self.table_named(parent)?;
+        if parent.has_subpartitions() {
+            let message = format!("cannot co-locate with table \"{}\", which has subpartitions", parent.name);
+            return Err(Error::unsupported(message));
+        }
         let id = table.bind(&[column.to_string()], |name| {
             Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" named in colocate_on does not exist"))
         })?[0];
@@ -207,8 +211,11 @@ impl Catalog {
     pub(super) fn create_fragment(&mut self, table: &RelationName, new: &NewFragment) -> Result<()> {
         names::check(&new.name)?;
         let mut table = (*self.table_named(table)?).clone();
-        if matches!(table.fragmentation, Fragmentation::None | Fragmentation::Derived { .. }) {
-            let error = Error::new(ErrorKind::WrongObjectType, format!("\"{}\" is not partitioned", table.name));
+        let find = |name: &str| table.fragments.position_of(name).ok_or_else(|| names::no_relation(name));
+        let parent = new.parent.as_deref().map(find).transpose()?;
+        let level = table.level(parent);
+        if matches!(level.fragmentation, Fragmentation::None | Fragmentation::Derived { .. }) {
+            let error = Error::new(ErrorKind::WrongObjectType, format!("\"{}\" is not partitioned", level.name));
             return Err(match table.fragmentation {
                 Fragmentation::Derived { .. } => {
                     error.hint("A derived table follows its parent's fragmentation. Add the fragment to the parent.")
@@ -218,8 +225,16 @@ impl Catalog {
         }
         self.check_name_unused(&table.name.sibling(&new.name))?;
         limits::check("fragments in a table", table.fragments.len(), limits::MAX_FRAGMENTS)?;
-        check_bounds(&table, &new.name, &new.bounds)?;
-        let replicas = if new.sites.is_empty() {
+        let depth = parent.map_or(0, |parent| table.fragments[parent].bounds.depth() + 1);
+        limits::check("levels of partitions", depth, MAX_LEVELS)?;
+        check_bounds(&level, &new.name, &new.bounds)?;
+        let key = new.key.as_ref().map(|key| subpartition_key(self, &table, key)).transpose()?;
+        let inherited = parent.map(|parent| &table.fragments[parent].replicas);
+        let inherited =
+            inherited.filter(|sites| new.sites.is_empty() && sites.iter().any(|site| !self.is_default_group(*site)));
+        let replicas = if let Some(sites) = inherited {
+            sites.clone()
+        } else if new.sites.is_empty() {
             let allocation = self.allocations.get(&table.id).cloned().unwrap_or(Allocation::new(vec![], 1));
             round_robin_sites(&self.resolve_allocation(&allocation)?, table.fragments.len(), allocation.replicas)
         } else {
@@ -240,7 +255,7 @@ impl Catalog {
             original_id: None,
         };
         self.names.insert(table.name.sibling(&new.name), NamedObject::Fragment(table.id));
-        table.fragments.push(fragment.clone());
+        table.insert_partition(parent, fragment.clone(), key);
         let id = table.id;
         self.tables.insert(id, Arc::new(table));
         self.add_derived_fragments(id, &fragment)
@@ -269,10 +284,22 @@ impl Catalog {
 
     /// Drops a declared fragment (`DROP TABLE` on a partition).
     pub(super) fn drop_fragment(&mut self, name: &RelationName) -> Result<()> {
+        let mut references = vec![];
+        if let Some((table, _)) = self.fragment(name) {
+            // Self-references count too, because rows in other fragments may reference rows in this one.
+            references.extend(self.references_to(table.id).map(|(child, key)| {
+                format!("constraint {} on table {} depends on table {}", key.name, child.name, table.name)
+            }));
+        }
+        self.remove_fragment(name, references)
+    }
+
+    /// Removes a declared fragment with its subpartitions. `references` describes the foreign keys that prevent it.
+    pub(super) fn remove_fragment(&mut self, name: &RelationName, references: Vec<String>) -> Result<()> {
         let Some((table, position)) = self.fragment(name) else {
             return Err(Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")));
         };
-        if table.fragments.with_buckets(position).len() > 1 {
+        if table.fragments.are_salted() && table.fragments.with_buckets(position).len() > 1 {
             return Err(Error::new(
                 ErrorKind::DependentObjects,
                 format!("cannot drop table {name} because it covers a salted key"),
@@ -285,10 +312,7 @@ impl Catalog {
             .iter()
             .map(|t| format!("table {} is derived from table {}", t.name, table.name))
             .collect();
-        // Self-references count too, because rows in other fragments may reference rows in this one.
-        dependents.extend(self.references_to(table.id).map(|(child, key)| {
-            format!("constraint {} on table {} depends on table {}", key.name, child.name, table.name)
-        }));
+        dependents.extend(references);
         if !dependents.is_empty() {
             return Err(Error::new(
                 ErrorKind::DependentObjects,
@@ -297,11 +321,39 @@ impl Catalog {
             .detail(super::dependencies::format_dependents(&dependents))
             .hint("DELETE the fragment's rows instead, or drop the dependent objects first."));
         }
-        table.fragments.remove(position);
-        self.names.remove(name);
+        for removed in table.remove_partition(position) {
+            self.names.remove(&name.sibling(&removed.name));
+        }
         self.tables.insert(table.id, Arc::new(table));
         Ok(())
     }
+}
+
+fn partition_column(name: &str) -> Error {
+    Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" named in partition key does not exist"))
+}
+
+/// Binds the key of a partitioned fragment, and checks that its table can have one.
+fn subpartition_key(catalog: &Catalog, table: &Table, key: &NewFragmentation) -> Result<Fragmentation> {
+    let obstacles = [
+        (catalog.topics.contains_key(&table.id), "It is a topic."),
+        (!catalog.derived_from(table.id).is_empty(), "Another table is co-located with it."),
+        (table.fragments.are_salted(), "It has a salted key."),
+        (table.repartitioning.auto, "It has the option auto_split."),
+    ];
+    if let Some((_, reason)) = obstacles.into_iter().find(|(applies, _)| *applies) {
+        return Err(Error::unsupported(format!("table \"{}\" cannot have subpartitions", table.name)).detail(reason));
+    }
+    let key = match key {
+        NewFragmentation::List(name) => {
+            Fragmentation::List(table.bind(std::slice::from_ref(name), partition_column)?[0])
+        }
+        NewFragmentation::Range(names) => Fragmentation::Range(table.bind(names, partition_column)?),
+        NewFragmentation::Hash(names) => Fragmentation::Hash(table.bind(names, partition_column)?),
+        _ => return Err(table_definition_error("a partition can be partitioned only by list, range or hash")),
+    };
+    key.columns().iter().try_for_each(|column| check_indexable(table, *column))?;
+    Ok(key)
 }
 
 /// Returns the parent column that the child's `column` refers to, and whether the value alone determines the fragment.

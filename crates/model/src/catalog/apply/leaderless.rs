@@ -169,6 +169,9 @@ fn check_constraints(table: &Table) -> Result<()> {
     if !table.foreign_keys.is_empty() {
         return Err(foreign_key_error(table));
     }
+    if table.has_subpartitions() {
+        return Err(unsupported_feature_error(table, "subpartitioning", "Its partitions cannot be written by name."));
+    }
     if table.fragmentation_positions().iter().any(|position| !table.key.contains(&table.columns[*position].id)) {
         return Err(unsupported_feature_error(
             table,

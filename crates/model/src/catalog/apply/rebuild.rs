@@ -120,7 +120,7 @@ impl Catalog {
     /// Returns true if the bounds of a table's fragments, or of later ones, hold values of its key's type.
     pub(super) fn has_typed_bounds(&self, table: &Table) -> bool {
         match &table.fragmentation {
-            Fragmentation::List(_) | Fragmentation::Range(_) => true,
+            Fragmentation::List(_) | Fragmentation::Range(_) | Fragmentation::Nested { .. } => true,
             Fragmentation::Derived { parent, direct: true, .. } => {
                 self.tables.get(parent).is_some_and(|parent| self.has_typed_bounds(parent))
             }

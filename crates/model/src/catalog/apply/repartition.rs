@@ -61,6 +61,11 @@ impl Catalog {
             return Err(Error::unsupported(format!("cannot repartition \"{}\"", root.name))
                 .detail(format!("\"{}\" applies only to its fragment \"{}\".", member.name, member.fragment)));
         }
+        if root.has_subpartitions() {
+            return Err(
+                Error::unsupported(format!("cannot repartition \"{}\"", root.name)).detail("It has subpartitions.")
+            );
+        }
         let is_special = |t: &Arc<Table>| self.topics.contains_key(&t.id) || t.name.starts_with(SYSTEM_SCHEMA);
         match self.co_located_tables(root.id).into_iter().find(is_special) {
             Some(table) => Err(Error::unsupported(format!("cannot repartition \"{}\"", table.name))
@@ -168,7 +173,9 @@ impl Catalog {
     pub(super) fn set_auto_split(&self, table: &mut Table, auto: bool) -> Result<()> {
         match table.fragmentation {
             _ if !auto => {}
-            Fragmentation::Hash(_) | Fragmentation::Range(_) => self.check_may_be_split(table)?,
+            Fragmentation::Hash(_) | Fragmentation::Range(_) | Fragmentation::Nested { .. } => {
+                self.check_may_be_split(table)?
+            }
             Fragmentation::Derived { .. } => {
                 return Err(Error::unsupported(format!("cannot set auto_split on derived table \"{}\"", table.name))
                     .hint("Set auto_split on the parent table. It applies to all co-located tables."));

@@ -187,7 +187,7 @@ fn with_foreign_key(mut table: NewTable, key: NewForeignKey) -> NewTable {
 
 fn fragment(table: &str, name: &str, bounds: FragmentBounds, sites: &[&str]) -> CatalogCommand {
     let sites = sites.iter().map(|s| s.to_string()).collect();
-    let fragment = NewFragment { name: name.into(), bounds, sites, adopted: None };
+    let fragment = NewFragment { name: name.into(), bounds, sites, adopted: None, parent: None, key: None };
     CatalogCommand::CreateFragment { table: RelationName::public(table), fragment }
 }
 

@@ -132,8 +132,12 @@ fn check_broker_topic(catalog: &Catalog, table: &Table) -> Result<()> {
 }
 
 fn check_fragmentation(table: &Table) -> Result<()> {
-    let (ids, is_range) = match &table.fragmentation {
-        Fragmentation::None => return Ok(()),
+    table.partition_keys().try_for_each(|key| check_partition_key(table, key))
+}
+
+fn check_partition_key(table: &Table, key: &Fragmentation) -> Result<()> {
+    let (ids, is_range) = match key {
+        Fragmentation::None | Fragmentation::Nested { .. } => return Ok(()),
         // An index keeps the primary key unique across fragments, so equal values need not have the same hash.
         Fragmentation::Hash(ids) if *ids == table.key => return Ok(()),
         Fragmentation::List(column) | Fragmentation::Derived { column, .. } => (std::slice::from_ref(column), false),

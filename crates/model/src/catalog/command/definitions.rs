@@ -263,6 +263,19 @@ pub struct NewFragment {
     /// The existing external table (`schema.name`) to adopt as the fragment's only replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted: Option<String>,
+    /// The fragment of which this is a partition, unless it is one of the table.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<String>,
+    /// The key by which the fragment is partitioned itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<NewFragmentation>,
+}
+
+impl NewFragment {
+    /// Defines a direct partition of a table, without subpartitions.
+    pub fn new(name: &str, bounds: crate::FragmentBounds, sites: Vec<String>) -> Self {
+        NewFragment { name: name.to_owned(), bounds, sites, adopted: None, parent: None, key: None }
+    }
 }
 
 /// An ALTER TABLE action.
@@ -388,4 +401,6 @@ pub enum TableChange {
     },
     /// Adds the hidden column that stores `xmin`. The existing rows have this value.
     AddRowVersion(u32),
+    /// Drops a declared fragment. The caller must validate the foreign keys that reference the table.
+    DetachFragment(String),
 }

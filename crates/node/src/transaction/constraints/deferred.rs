@@ -260,7 +260,7 @@ impl DeferredChecks<'_> {
     }
 
     async fn has_child(&self, child: &Arc<Table>, key: &ForeignKey, values: &[Value]) -> Result<bool> {
-        let fragments = child.constrained_fragment(&key.name).map_or(0..child.fragments.len(), |only| only..only + 1);
+        let fragments = child.constrained_fragments(&key.name).unwrap_or(0..child.fragments.len());
         self.has_row(child, fragments, key.compared_columns(), values).await
     }
 

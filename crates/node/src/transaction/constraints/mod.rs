@@ -252,14 +252,14 @@ struct ForeignKeyReference {
     parent: Arc<Table>,
     parent_index: ParentIndex,
     match_full: bool,
-    /// The only fragment to which the key applies.
-    fragment: Option<usize>,
+    /// The only fragments to which the key applies.
+    fragments: Option<std::ops::Range<usize>>,
 }
 
 impl ForeignKeyReference {
     /// Returns the values that need a parent row. They include NULL only if they violate MATCH FULL.
     fn values_to_check(&self, old: Option<&Row>, new: &Row, fragment_index: usize) -> Option<Vec<Value>> {
-        if self.fragment.is_some_and(|fragment| fragment != fragment_index) {
+        if self.fragments.as_ref().is_some_and(|only| !only.contains(&fragment_index)) {
             return None;
         }
         let values = || self.child_positions.iter().map(|position| &new[*position]);
@@ -267,7 +267,7 @@ impl ForeignKeyReference {
             return Some(values().cloned().collect());
         }
         // The old row may come from a fragment without the key.
-        changed_values(old.filter(|_| self.fragment.is_none()), new, &self.child_positions)
+        changed_values(old.filter(|_| self.fragments.is_none()), new, &self.child_positions)
     }
 }
 
@@ -280,14 +280,14 @@ fn foreign_key_references(table: &Table, definitions: &IndexedCatalog) -> Result
             .ok_or_else(|| Error::internal(format!("the parent of foreign key \"{}\" is missing", key.name)))?;
         let parent_index = ParentIndex::for_columns(&parent, key.compared_parent_columns())?;
         let child_positions = key.compared_columns().iter().filter_map(|c| table.position(*c)).collect();
-        let (match_full, fragment) = (key.options.match_full, table.constrained_fragment(&key.name));
+        let (match_full, fragments) = (key.options.match_full, table.constrained_fragments(&key.name));
         Ok(ForeignKeyReference {
             foreign_key_index: position,
             child_positions,
             parent,
             parent_index,
             match_full,
-            fragment,
+            fragments,
         })
     };
     table.foreign_keys.iter().enumerate().map(reference).collect()

@@ -184,24 +184,22 @@ impl StorageChange<'_> {
         next: &Arc<Catalog>,
         command: &CatalogCommand,
     ) -> Result<()> {
-        let CatalogCommand::CreateFragment { table, .. } = command else { return Ok(()) };
+        let CatalogCommand::CreateFragment { table, fragment } = command else { return Ok(()) };
         let (Some(old), Some(new)) = (previous.table(table), next.table(table)) else { return Ok(()) };
-        let Some(default) = old.fragments.iter().position(|f| f.bounds == FragmentBounds::Default) else {
-            return Ok(());
-        };
-        let positions = old.placement_positions();
-        let mut rows = self.stored_columns(old, default, None, &positions).await?;
-        while let Some(batch) = rows.try_next().await? {
-            for values in batch {
-                if new.place_key(&values.iter().collect::<Vec<_>>()) != Some(default) {
-                    return Err(Error::new(
-                        ErrorKind::CheckViolation,
-                        format!(
-                            "updated partition constraint for default partition \"{}\" would be violated by some row",
-                            old.fragments[default].name
-                        ),
-                    )
-                    .table(&old.fragments[default].name));
+        let parent = fragment.parent.as_deref().and_then(|name| old.fragments.position_of(name));
+        let default =
+            old.fragments.children(parent).find(|at| *old.fragments[*at].bounds.own() == FragmentBounds::Default);
+        let Some(default) = default else { return Ok(()) };
+        let (positions, name) = (new.placement_positions(), &old.fragments[default].name);
+        for position in old.fragments.subtree(default) {
+            let expected = new.fragment_position(old.fragments[position].id);
+            let mut rows = self.stored_columns(old, position, None, &positions).await?;
+            while let Some(batch) = rows.try_next().await? {
+                if batch.iter().any(|values| new.place_key(&values.iter().collect::<Vec<_>>()) != expected) {
+                    let message = format!(
+                        "updated partition constraint for default partition \"{name}\" would be violated by some row"
+                    );
+                    return Err(Error::new(ErrorKind::CheckViolation, message).table(name));
                 }
             }
         }

@@ -45,8 +45,9 @@ impl Reference<'_> {
     fn children_of(&self, parent_change: &ParentChange) -> ChildQuery<'_> {
         let Reference { parent, child, key, is_co_located } = *self;
         let parent_fragment = moved_to(parent, child, parent_change).unwrap_or(parent_change.from);
-        let only = child.constrained_fragment(&key.name).or(is_co_located.then_some(parent_fragment));
-        let fragments = only.map_or(0..child.fragments.len(), |only| only..only + 1);
+        let only =
+            child.constrained_fragments(&key.name).or(is_co_located.then_some(parent_fragment..parent_fragment + 1));
+        let fragments = only.unwrap_or(0..child.fragments.len());
         ChildQuery { child, columns: key.compared_columns(), fragments, is_co_located }
     }
 }

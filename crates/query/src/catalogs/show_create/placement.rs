@@ -47,7 +47,7 @@ pub(super) fn placement(catalog: &Catalog, table: &Table, mut options: Vec<Strin
     options.extend(table.repartitioning.auto.then(|| "auto_split = true".to_owned()));
     options.extend(interval_option("cache_ttl", catalog.cache_ttls.get(&table.id).copied()));
     let by_hidden_key = table.fragmentation_positions().iter().any(|position| table.columns[*position].hidden);
-    clauses(def::partition_key(table).filter(|_| !by_hidden_key && !catalog.is_unspread(table)), &options)
+    clauses(def::partition_key(table, None).filter(|_| !by_hidden_key && !catalog.is_unspread(table)), &options)
 }
 
 pub(super) fn clauses(key: Option<String>, options: &[String]) -> String {
@@ -62,10 +62,14 @@ pub(super) fn fragments(cx: &Context<'_>, table: &Table) -> Vec<String> {
         return vec![];
     }
     let statements = table.fragments.partitions().map(|fragment| {
-        let (name, parent) = (cx.reader.relation(&table.name.sibling(&fragment.name)), cx.reader.relation(&table.name));
-        let bounds = bounds::format_bounds(cx, table, &fragment.bounds);
+        let position = table.fragment_position(fragment.id);
+        let parent = position.and_then(|position| table.fragments.parent(position));
+        let parent = table.name.sibling(parent.map_or(table.name.as_str(), |parent| &table.fragments[parent].name));
+        let (name, parent) = (cx.reader.relation(&table.name.sibling(&fragment.name)), cx.reader.relation(&parent));
+        let (bounds, key) =
+            (bounds::format_bounds(cx, table, fragment), clauses(def::partition_key(table, position), &[]));
         let sites = clause(" WITH (", sites(catalog, fragment.replicas.iter()), ")");
-        format!("CREATE TABLE {name} PARTITION OF {parent} {bounds}{sites}{}", adoption(fragment))
+        format!("CREATE TABLE {name} PARTITION OF {parent} {bounds}{key}{sites}{}", adoption(fragment))
     });
     statements.collect()
 }

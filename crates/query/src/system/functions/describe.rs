@@ -123,7 +123,8 @@ fn partitioned_table(catalog: &Catalog, oid: u32) -> Option<&Table> {
 }
 
 fn partition_key(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    Ok(partitioned_table(cx.catalog, call.argument(0)?).and_then(definitions::partition_key).into())
+    let entry = tree_member(cx.catalog, call.argument(0)?);
+    Ok(entry.and_then(|entry| definitions::partition_key(entry.table, entry.position())).into())
 }
 
 /// Returns the `tableoid` for the values of a partition key.
@@ -144,17 +145,21 @@ fn partition_oid(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
         .zip(1..)
         .map(|(at, index)| crate::datums::to_stored(call.argument(index)?, &table.columns[*at].ty));
     let key = values.collect::<Result<Vec<_>>>()?;
-    let position = table.fragments.containing_fragment(&key.iter().collect::<Vec<_>>());
+    let key: Vec<_> = key.iter().collect();
+    let position =
+        if table.has_subpartitions() { table.place_key(&key) } else { table.fragments.containing_fragment(&key) };
     Ok(position.map(|position| Datum::Oid(table.fragments[position].oid())).into())
 }
 
-/// Returns a fragment followed by its table, or only a partitioned table, as `regclass` values.
+/// Looks up a partition or a partitioned table.
+fn tree_member(catalog: &Catalog, oid: u32) -> Option<TableEntry<'_>> {
+    TableEntry::find(catalog, oid).filter(|entry| entry.partition.is_some() || entry.is_partitioned())
+}
+
+/// Returns a partition or a partitioned table, followed by those above it, as `regclass` values.
 fn ancestors(cx: &CallContext<'_>, oid: u32) -> Vec<Datum> {
-    let oids = match cx.catalog.fragment_by_oid(oid) {
-        Some((table, _)) => vec![oid, table.id.0],
-        None => partitioned_table(cx.catalog, oid).map(|_| oid).into_iter().collect(),
-    };
-    oids.into_iter().map(|oid| objects::named(cx, TypeId::REGCLASS, oid)).collect()
+    let entries = tree_member(cx.catalog, oid).into_iter().flat_map(TableEntry::ancestors);
+    entries.map(|entry| objects::named(cx, TypeId::REGCLASS, entry.oid())).collect()
 }
 
 fn partition_ancestors(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
@@ -162,18 +167,15 @@ fn partition_ancestors(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 }
 
 fn partition_tree(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let oid = call.argument(0)?;
-    let regclass = |oid: u32| objects::named(cx, TypeId::REGCLASS, oid);
-    // Only a fragment has a parent, and it is always a leaf.
-    let row = |oid: u32, parent: Option<u32>, level: i32| -> Vec<Datum> {
-        vec![regclass(oid), parent.map(regclass).into(), parent.is_some().into(), level.into()]
-    };
-    let mut rows = Vec::new();
-    if let Some(table) = partitioned_table(cx.catalog, oid) {
-        rows.push(row(oid, None, 0));
-        rows.extend(table.fragments.iter().map(|fragment| row(fragment.oid(), Some(oid), 1)));
-    } else if let Some((table, _)) = cx.catalog.fragment_by_oid(oid) {
-        rows.push(row(oid, Some(table.id.0), 0));
+    let regclass = |entry: TableEntry<'_>| objects::named(cx, TypeId::REGCLASS, entry.oid());
+    let mut rows: Vec<Vec<Datum>> = Vec::new();
+    if let Some(top) = tree_member(cx.catalog, call.argument(0)?) {
+        let mut entries = top.with_partitions();
+        entries.sort_by_cached_key(|entry| entry.ancestors().len());
+        for entry in entries {
+            let (is_leaf, level) = (!entry.is_partitioned(), (entry.ancestors().len() - top.ancestors().len()) as i32);
+            rows.push(vec![regclass(entry), entry.parent().map(regclass).into(), is_leaf.into(), level.into()]);
+        }
     }
     Ok(call.records(rows))
 }

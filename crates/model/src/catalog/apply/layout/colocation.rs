@@ -32,6 +32,9 @@ pub(super) fn attach(
     if parent.fragments.is_empty() || catalog.broker_topic(parent.id).is_some() {
         return Err(refuse("The parent has no fragments."));
     }
+    if parent.has_subpartitions() {
+        return Err(refuse("The parent has subpartitions."));
+    }
     check_idle(catalog, &parent)?;
     check_all_serve(&parent)?;
     parent.fragments.iter().try_for_each(|fragment| parent.check_not_lost(fragment))?;
@@ -66,7 +69,7 @@ fn derive(
         Fragmentation::None => true,
         Fragmentation::List(key) | Fragmentation::Derived { column: key, direct: true, .. } => *key == parent_column,
         Fragmentation::Range(key) | Fragmentation::Hash(key) => *key == [parent_column],
-        Fragmentation::Derived { direct: false, .. } => false,
+        Fragmentation::Derived { direct: false, .. } | Fragmentation::Nested { .. } => false,
     };
     let ty = |table: &Table, id| table.position(id).map(|position| table.columns[position].ty.clone());
     let is_hashed = |own: &Fragment| matches!(own.bounds, FragmentBounds::All | FragmentBounds::Hash { .. });

@@ -1,0 +1,170 @@
+//! Subpartitions: fragments that are partitioned again.
+//!
+//! Invariants:
+//! - A table has [`Fragmentation::Nested`] exactly while one of its fragments is partitioned. All its fragments then
+//!   have [`FragmentBounds::Nested`].
+//! - The fragments are listed in preorder, so the descendants of each one directly follow it.
+//! - A partitioned fragment stores no rows.
+
+use super::{FragmentBounds, Fragmentation, Fragments};
+use crate::{ColumnId, Fragment, Table};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The place of a fragment in a tree of partitions.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NestedBounds {
+    /// The number of fragments above this one.
+    pub depth: usize,
+    /// The bounds on the key of its parent.
+    pub bounds: FragmentBounds,
+    /// The key by which the fragment is partitioned.
+    pub key: Option<Fragmentation>,
+}
+
+impl Fragmentation {
+    /// Returns the columns of the fragmentation key.
+    pub fn columns(&self) -> &[ColumnId] {
+        match self {
+            Fragmentation::None => &[],
+            Fragmentation::List(column) | Fragmentation::Derived { column, .. } => std::slice::from_ref(column),
+            Fragmentation::Range(columns) | Fragmentation::Hash(columns) | Fragmentation::Nested { columns, .. } => {
+                columns
+            }
+        }
+    }
+
+    /// Returns the scheme of the first level.
+    pub fn root(&self) -> &Fragmentation {
+        match self {
+            Fragmentation::Nested { root, .. } => root,
+            flat => flat,
+        }
+    }
+}
+
+impl FragmentBounds {
+    /// Returns the bounds on the key of the fragment's parent.
+    pub fn own(&self) -> &FragmentBounds {
+        self.nested().map_or(self, |nested| &nested.bounds)
+    }
+
+    /// Returns the key by which the fragment is partitioned.
+    pub fn partition_key(&self) -> Option<&Fragmentation> {
+        self.nested()?.key.as_ref()
+    }
+
+    /// Returns the number of fragments above this one.
+    pub fn depth(&self) -> usize {
+        self.nested().map_or(0, |nested| nested.depth)
+    }
+
+    fn nested(&self) -> Option<&NestedBounds> {
+        if let FragmentBounds::Nested(nested) = self { Some(nested) } else { None }
+    }
+}
+
+/// The direct partitions of a table or fragment.
+#[derive(Default)]
+pub(super) struct Level {
+    /// The partitions, with their [own](FragmentBounds::own) bounds.
+    pub fragments: Fragments,
+    /// The position of each in the table.
+    pub positions: Vec<usize>,
+}
+
+/// The structure of a list of nested fragments. It is empty for any other list.
+#[derive(Default)]
+pub(super) struct Tree {
+    pub parents: Vec<Option<usize>>,
+    /// The levels by the position of their parent, which is `None` for the table.
+    pub levels: BTreeMap<Option<usize>, Level>,
+}
+
+impl Tree {
+    pub fn build(list: &[Fragment]) -> Tree {
+        let (mut tree, mut path) = (Tree::default(), Vec::<usize>::new());
+        for (position, fragment) in list.iter().enumerate() {
+            let Some(nested) = fragment.bounds.nested() else { break };
+            path.truncate(nested.depth);
+            let parent = path.last().copied();
+            let level = tree.levels.entry(parent).or_default();
+            level.fragments.push(Fragment { bounds: nested.bounds.clone(), ..fragment.clone() });
+            level.positions.push(position);
+            tree.parents.push(parent);
+            path.push(position);
+        }
+        tree
+    }
+}
+
+impl Table {
+    /// Returns true if one of the fragments is partitioned.
+    pub fn has_subpartitions(&self) -> bool {
+        matches!(self.fragmentation, Fragmentation::Nested { .. })
+    }
+
+    /// Returns the key by which a fragment, or else the table, is directly partitioned.
+    pub fn partition_key(&self, fragment: Option<usize>) -> &Fragmentation {
+        match fragment {
+            Some(position) => self.fragments[position].bounds.partition_key().unwrap_or(&Fragmentation::None),
+            None => self.fragmentation.root(),
+        }
+    }
+
+    /// Returns the keys of the table and of its partitioned fragments.
+    pub fn partition_keys(&self) -> impl Iterator<Item = &Fragmentation> {
+        let nested = self.fragments.iter().filter_map(|fragment| fragment.bounds.partition_key());
+        std::iter::once(self.fragmentation.root()).chain(nested)
+    }
+
+    /// Describes a fragment, or else the table, as a table that has only its direct partitions.
+    pub fn level(&self, fragment: Option<usize>) -> Table {
+        let flat = |position: usize| {
+            let child = &self.fragments[position];
+            Fragment { bounds: child.bounds.own().clone(), ..child.clone() }
+        };
+        Table {
+            name: fragment.map_or_else(|| self.name.clone(), |at| self.name.sibling(&self.fragments[at].name)),
+            fragmentation: self.partition_key(fragment).clone(),
+            fragments: self.fragments.children(fragment).map(flat).collect(),
+            ..self.clone()
+        }
+    }
+
+    /// Adds a partition of the fragment `parent`, or else of the table. With a `key`, it is partitioned itself.
+    pub(crate) fn insert_partition(&mut self, parent: Option<usize>, fragment: Fragment, key: Option<Fragmentation>) {
+        let position = self.fragments.descendants(parent).end;
+        let depth = parent.map_or(0, |parent| self.fragments[parent].bounds.depth() + 1);
+        let bounds = FragmentBounds::Nested(Box::new(NestedBounds { depth, bounds: fragment.bounds.clone(), key }));
+        self.fragments.insert(position, Fragment { bounds, ..fragment });
+        self.normalize_nesting();
+    }
+
+    /// Removes and returns a fragment and its descendants.
+    pub(crate) fn remove_partition(&mut self, position: usize) -> Vec<Fragment> {
+        let subtree = self.fragments.subtree(position);
+        let removed = self.fragments.drain(subtree).collect();
+        self.normalize_nesting();
+        removed
+    }
+
+    /// Restores the first invariant of this module.
+    fn normalize_nesting(&mut self) {
+        let (root, is_nested) = (self.fragmentation.root().clone(), self.partition_keys().count() > 1);
+        let columns: BTreeSet<ColumnId> = self.partition_keys().flat_map(Fragmentation::columns).copied().collect();
+        for fragment in self.fragments.iter_mut().filter(|own| own.bounds.nested().is_some() != is_nested) {
+            let bounds = fragment.bounds.own().clone();
+            fragment.bounds = if is_nested {
+                FragmentBounds::Nested(Box::new(NestedBounds { depth: 0, bounds, key: None }))
+            } else {
+                bounds
+            };
+        }
+        self.fragmentation = if is_nested {
+            Fragmentation::Nested { columns: columns.into_iter().collect(), root: Box::new(root) }
+        } else {
+            root
+        };
+    }
+}
