@@ -79,6 +79,7 @@ pub(super) fn of(catalog: &Catalog, id: RelationId) -> BTreeSet<Tag> {
     }
     tags.extend(catalog.sequences.get(&id).and_then(|own| own.owned_by).map(|(table, _)| Tag::OwnedBy(table)));
     tags.extend(catalog.triggers_of(id).iter().filter_map(|trigger| trigger.referenced_table).map(Tag::TriggerFrom));
+    tags.extend(catalog.triggers_of(id).iter().any(|own| own.partition.is_some()).then_some(Tag::Format(11)));
     let reads = [
         catalog.views.get(&id).map(|view| &view.depends_on),
         catalog.materialized.get(&id).map(|view| &view.depends_on),

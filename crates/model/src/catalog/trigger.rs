@@ -1,8 +1,8 @@
 //! Triggers on tables and views.
 //!
-//! Invariant: the triggers of a relation are sorted by name, which is the order in which they fire.
+//! Invariant: the triggers of a relation are sorted by their declared names, which is the order in which they fire.
 
-use super::{Catalog, Deferral};
+use super::{Catalog, Deferral, Table};
 use crate::{ColumnId, RelationId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub struct Trigger {
     /// The trigger's ID.
     pub id: RelationId,
-    /// The name, which is unique within the relation.
+    /// The name, which is unique within the relation. It is generated for the trigger of a partition.
     pub name: String,
     /// The time at which the trigger fires.
     pub timing: TriggerTiming,
@@ -38,6 +38,18 @@ pub struct Trigger {
     pub referenced_table: Option<RelationId>,
     /// The sessions in which the trigger fires.
     pub firing: TriggerFiring,
+    /// Present if the trigger is stored with a table, but belongs to one of its declared fragments.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition: Option<TriggerPartition>,
+}
+
+/// The partition to which a trigger belongs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TriggerPartition {
+    /// The name of the fragment.
+    pub fragment: String,
+    /// The declared name of the trigger, which other partitions can use too.
+    pub name: String,
 }
 
 /// The time at which a trigger fires.
@@ -110,6 +122,27 @@ pub enum TriggerFiring {
 }
 
 impl Trigger {
+    /// Returns the name that statements use.
+    pub fn declared_name(&self) -> &String {
+        self.partition.as_ref().map_or(&self.name, |own| &own.name)
+    }
+
+    /// Returns the name of the only partition to which the trigger belongs.
+    pub fn fragment(&self) -> Option<&str> {
+        self.partition.as_ref().map(|own| own.fragment.as_str())
+    }
+
+    /// Returns true for a row trigger of `table`, or of a partition above `fragment`.
+    pub fn is_inherited_by(&self, table: &Table, fragment: &str) -> bool {
+        let parent = || table.fragments.parent(table.fragments.position_of(fragment)?);
+        self.for_each_row && self.fragment().is_none_or(|own| table.is_within(parent(), own))
+    }
+
+    /// Returns true if a statement of this kind can fire the trigger. An update can move rows between partitions.
+    pub fn may_fire_for(&self, event: TriggerEvent) -> bool {
+        self.events.contains(&event) || (event == TriggerEvent::Update && self.for_each_row && self.partition.is_some())
+    }
+
     /// Returns true if the trigger fires in a session with the given replication role.
     pub fn is_enabled(&self, is_replica: bool) -> bool {
         match self.firing {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a row has one value for each column of the trigger's table.
 
-use atoll_model::{RelationId, Trigger, TriggerEvent};
+use atoll_model::{Fragment, RelationId, Trigger, TriggerEvent};
 use atoll_sql::algebra::Table;
 use atoll_sql::types::Datum;
 use std::sync::Arc;
@@ -17,6 +17,8 @@ pub struct TriggerCall<'a> {
     pub event: TriggerEvent,
     /// The trigger's table or view.
     pub table: &'a Arc<Table>,
+    /// The partition for which the trigger fires, unless the trigger belongs to the whole table.
+    pub partition: Option<&'a Fragment>,
     /// The row before an update or delete.
     pub old: Option<&'a [Datum]>,
     /// The row after an insert or update.

@@ -143,9 +143,9 @@ pub(super) fn constraints<'a>(cx: &Context<'a>) -> Vec<Constraint<'a>> {
             all.push(Constraint { domain: Some((ty.id, check)), ..own });
         }
     }
-    for (table, name, trigger) in triggers(cx) {
-        let own = Constraint::new(trigger.id.0, name.sibling(&trigger.name), 't');
-        all.extend(trigger.constraint.map(|deferral| Constraint { deferral, relation: table.0, ..own }));
+    for entry in triggers(cx) {
+        let own = Constraint::new(entry.oid, entry.relation_name.sibling(entry.trigger.declared_name()), 't');
+        all.extend(entry.trigger.constraint.map(|deferral| Constraint { deferral, relation: entry.relation, ..own }));
     }
     all
 }

@@ -204,9 +204,11 @@ impl Graph<'_> {
             defined.types().for_each(|ty| self.on_type(own, *ty));
             self.add(own, defined.support_functions().map(routine), NORMAL);
         }
-        for (table, _, trigger) in rules::triggers(&self.cx) {
-            let own = Address::new(class::TRIGGER, trigger.id.0);
-            self.add(own, [table].into_iter().chain(trigger.referenced_table).map(|id| relation(id.0)), AUTOMATIC);
+        for entry in rules::triggers(&self.cx) {
+            let (own, trigger) = (Address::new(class::TRIGGER, entry.oid), entry.trigger);
+            self.add(own, [relation(entry.relation)], AUTOMATIC);
+            self.add(own, trigger.referenced_table.map(|id| relation(id.0)), AUTOMATIC);
+            self.add(own, entry.parent.map(|parent| Address::new(class::TRIGGER, parent)), PARTITION);
             if let TriggerFunction::Routine(id) = trigger.function {
                 self.add(own, [routine(id)], NORMAL);
             }

@@ -6,9 +6,10 @@ use super::declare::{declare, list, nonempty};
 use super::relations::classes_of;
 use super::table::{Context, Declaration};
 use crate::names::SearchPath;
+use crate::system::members::TriggerEntry;
 use crate::system::{definitions as def, print, texts, with_context};
 use atoll_model::{
-    Deferral, ObjectId, Policy, PolicyCommand, RelationId, RelationName, Table, Trigger, TriggerEvent, TriggerFiring,
+    Deferral, ObjectId, Policy, PolicyCommand, RelationId, Table, Trigger, TriggerEvent, TriggerFiring,
     TriggerFunction, TriggerTiming,
 };
 use atoll_sql::algebra::OutputColumn;
@@ -68,8 +69,9 @@ fn result_columns(cx: &Context<'_>, view: RelationId) -> Option<Vec<OutputColumn
 }
 
 fn trigger_table() -> Declaration {
-    declare! { pg_trigger(cx) for (table, _, trigger) in triggers(cx) =>
-        oid: oid = trigger.id.0, tgrelid: oid = table.0, tgparentid: oid = 0, tgname: name = &trigger.name,
+    declare! { pg_trigger(cx) for TriggerEntry { oid, trigger, table, relation, parent, .. } in triggers(cx) =>
+        oid: oid = oid, tgrelid: oid = relation, tgparentid: oid = parent.unwrap_or(0),
+        tgname: name = trigger.declared_name(),
         tgfoid: oid = function_oid(trigger), tgtype: int2 = type_bits(trigger),
         tgenabled: char = match trigger.firing {
             TriggerFiring::Origin => 'O',
@@ -78,7 +80,7 @@ fn trigger_table() -> Declaration {
             TriggerFiring::Disabled => 'D',
         },
         tgisinternal: bool = false, tgconstrrelid: oid = trigger.referenced_table.map_or(0, |id| id.0),
-        tgconstrindid: oid = 0, tgconstraint: oid = trigger.constraint.map_or(0, |_| trigger.id.0),
+        tgconstrindid: oid = 0, tgconstraint: oid = trigger.constraint.map_or(0, |_| oid),
         tgdeferrable: bool = trigger.constraint.is_some_and(|deferral| !deferral.is_never()),
         tginitdeferred: bool = trigger.constraint == Some(Deferral::Deferred), tgnargs: int2 = trigger.arguments.len(),
         tgattr: int2vector = list(trigger.columns.iter().filter_map(|id| def::column_number(cx.catalog, table, *id))),
@@ -88,12 +90,12 @@ fn trigger_table() -> Declaration {
     }
 }
 
-/// Returns the triggers, each after the ID and the name of its relation.
-pub(super) fn triggers<'a>(cx: &Context<'a>) -> Vec<(RelationId, &'a RelationName, &'a Trigger)> {
+/// Returns the triggers of the current database.
+pub(super) fn triggers<'a>(cx: &Context<'a>) -> Vec<TriggerEntry<'a>> {
     let catalog = cx.reader.catalog;
     let relations = catalog.triggers.keys().filter_map(|id| Some((*id, catalog.relation_name(*id)?)));
     let relations = relations.filter(|(_, name)| cx.reader.contains(name));
-    list(relations.flat_map(|(id, name)| catalog.triggers_of(id).iter().map(move |trigger| (id, name, &**trigger))))
+    list(relations.flat_map(|(id, _)| TriggerEntry::all(catalog, id)))
 }
 
 fn function_oid(trigger: &Trigger) -> u32 {

@@ -7,12 +7,13 @@
 use super::definitions::has_declared_fragments;
 use atoll_model::{
     Catalog, Check, ColumnId, Deferral, ForeignKey, Fragment, IndexDefinition, KeySource, ObjectId, RelationId,
-    RelationName, Table, choose_name,
+    RelationName, Table, Trigger, choose_name,
 };
 use std::borrow::Cow;
 
 const FIRST_INDEX: u32 = 0x4000_0000;
 const FIRST_CONSTRAINT: u32 = 0x8000_0000;
+const FIRST_TRIGGER: u32 = 0xC000_0000;
 /// The number of OIDs that each relation has for its indexes, and for its constraints.
 const OIDS_PER_RELATION: u32 = 1024;
 /// The number of relation IDs after which derived OIDs repeat.
@@ -289,5 +290,55 @@ impl<'a> ConstraintEntry<'a> {
             ConstraintKind::Check(check) => !check.not_valid,
             ConstraintKind::Foreign(key) => !key.options.not_valid,
         }
+    }
+}
+
+/// A trigger, or its copy for a partition.
+#[derive(Clone)]
+pub(crate) struct TriggerEntry<'a> {
+    pub oid: u32,
+    pub trigger: &'a Trigger,
+    /// The table or view with which the trigger is stored.
+    pub table: RelationId,
+    pub relation: u32,
+    pub relation_name: RelationName,
+    /// The trigger of the relation's parent, if this is its copy.
+    pub parent: Option<u32>,
+}
+
+impl<'a> TriggerEntry<'a> {
+    /// Returns the triggers of a view, or of a table and its partitions.
+    pub fn all(catalog: &'a Catalog, id: RelationId) -> Vec<Self> {
+        if let Some(table) = catalog.tables.get(&id) {
+            return TableEntry::of(catalog, table).with_partitions().into_iter().flat_map(TriggerEntry::of).collect();
+        }
+        let entries = catalog.triggers_of(id).iter().filter_map(|trigger| {
+            let relation_name = catalog.relation_name(id)?.clone();
+            Some(TriggerEntry { oid: trigger.id.0, trigger, table: id, relation: id.0, relation_name, parent: None })
+        });
+        entries.collect()
+    }
+
+    pub fn find(catalog: &'a Catalog, oid: u32) -> Option<Self> {
+        let declaring = catalog.triggers.iter().find(|(_, all)| all.iter().any(|trigger| trigger.id.0 == oid));
+        let declared = declaring.into_iter().flat_map(|(id, _)| TriggerEntry::all(catalog, *id));
+        declared.chain(owners(catalog, FIRST_TRIGGER, oid).flat_map(TriggerEntry::of)).find(|own| own.oid == oid)
+    }
+
+    fn of(owner: TableEntry<'a>) -> Vec<Self> {
+        let (table, relation, mut all) = (owner.table.id, owner.oid(), vec![]);
+        for (number, trigger) in (0..).zip(owner.catalog.triggers_of(table)) {
+            let oid_at = |entry: TableEntry<'_>| {
+                if entry.inherits_from(trigger.fragment())? {
+                    trigger.for_each_row.then(|| derived_oid(FIRST_TRIGGER, entry.oid(), number))
+                } else {
+                    Some(trigger.id.0)
+                }
+            };
+            let Some(oid) = oid_at(owner) else { continue };
+            let parent = owner.parent().and_then(oid_at);
+            all.push(TriggerEntry { oid, trigger, table, relation, relation_name: owner.name(), parent });
+        }
+        all
     }
 }

@@ -3,11 +3,11 @@
 //! Invariant: the SQL recreates the object, in PostgreSQL too, when it runs with the reader's search path.
 
 use super::definitions::column_list;
-use super::members::{ConstraintEntry, ConstraintKind, IndexEntry};
+use super::members::{ConstraintEntry, ConstraintKind, IndexEntry, TriggerEntry};
 use super::{Reader, operator_classes, texts};
 use atoll_model::{
     Column, Deferral, DomainCheck, ForeignKey, Generated, IndexKey, KeySource, ObjectId, ReferentialAction, RelationId,
-    RelationName, Table, Trigger, TriggerEvent, TriggerFunction,
+    Table, Trigger, TriggerEvent, TriggerFunction,
 };
 use atoll_sql::syntax::tree::ExprKind;
 use atoll_sql::syntax::{build, parse_expression, quote_identifier};
@@ -204,9 +204,9 @@ fn foreign_key(reader: &Reader<'_>, table: &Table, key: &ForeignKey) -> String {
 }
 
 /// Implements `pg_get_triggerdef`.
-pub(crate) fn trigger(reader: &Reader<'_>, table: RelationId, trigger: &Trigger, pretty: bool) -> Option<String> {
+pub(crate) fn trigger(reader: &Reader<'_>, entry: &TriggerEntry<'_>, pretty: bool) -> Option<String> {
     use TriggerEvent::{Delete, Insert, Truncate, Update};
-    let name: &RelationName = reader.catalog.relation_name(table)?;
+    let (table, name, trigger) = (entry.table, &entry.relation_name, entry.trigger);
     let columns = trigger.columns.iter().filter_map(|id| reader.catalog.column_name(table, *id)).map(quote_identifier);
     let columns = clause(" OF ", columns, "");
     let events = [Insert, Delete, Update, Truncate].into_iter().filter(|event| trigger.events.contains(event));
@@ -221,7 +221,7 @@ pub(crate) fn trigger(reader: &Reader<'_>, table: RelationId, trigger: &Trigger,
     Some(format!(
         "CREATE {}TRIGGER {} {} {} ON {}{}{timing}{} FOR EACH {}{} {}",
         when(trigger.constraint.is_some(), "CONSTRAINT "),
-        quote_identifier(&trigger.name),
+        quote_identifier(trigger.declared_name()),
         trigger.timing.name(),
         events.join(" OR "),
         if pretty { reader.relation(name) } else { reader.qualified(name) },

@@ -103,8 +103,12 @@ pub(super) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
 fn bind_actions(binder: &Binder<'_>, object: &ObjectId, actions: &[&TableAction], bound: &mut BoundDdl) -> Result<()> {
     let (Some(id), Some(&action)) = (object.root(), actions.first()) else { return Ok(()) };
     let (name, kind) = (object::name_of(binder.catalog, id), object::kind_of(binder.catalog, object));
-    if object.parent().is_none()
-        && let Some(commands) = rules::bind_action(binder, &name, action)?
+    let with_rules = match (object, action) {
+        (ObjectId::Fragment(_, fragment), TableAction::SetTrigger { .. }) => Some(name.sibling(fragment)),
+        _ => object.parent().is_none().then(|| name.clone()),
+    };
+    if let Some(relation) = with_rules
+        && let Some(commands) = rules::bind_action(binder, &relation, action)?
     {
         commands.into_iter().for_each(|command| bound.apply(command));
         return Ok(());

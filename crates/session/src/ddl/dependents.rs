@@ -24,7 +24,10 @@ pub(super) fn of(binder: &Binder<'_>, object: &ObjectId) -> Vec<ObjectId> {
                 |key: &ForeignKey, table: &Table| table.keys_on(&key.parent_columns).all(|other| other == name);
             foreign_keys(catalog, *id, |key| catalog.tables.get(id).is_some_and(|t| needs_key(key, t)))
         }
-        ObjectId::Fragment(id, name) => catalog.tables.get(id).map_or(vec![], |table| partition_members(table, name)),
+        ObjectId::Fragment(id, name) => {
+            let members = catalog.tables.get(id).map_or(vec![], |table| partition_members(table, name));
+            [members, triggers(catalog, [*id], |own| own.fragment() == Some(name.as_str()))].concat()
+        }
         ObjectId::Type(id) => users_of_type(catalog, *id),
         ObjectId::Routine(id) => {
             let aggregates = catalog.routines.values().filter(|routine| routine.support_functions().any(|f| f == *id));
@@ -65,7 +68,7 @@ pub(super) fn is_automatic(catalog: &Catalog, object: &ObjectId, dependent: &Obj
             ObjectId::Column(own, _) | ObjectId::Fragment(own, _),
             ObjectId::Index(id, _) | ObjectId::Constraint(id, _),
         ) => own == id,
-        (ObjectId::Fragment(..), ObjectId::Fragment(..)) => true,
+        (ObjectId::Fragment(..), ObjectId::Fragment(..) | ObjectId::Trigger(..)) => true,
         (ObjectId::Relation(own), ObjectId::Trigger(id, name)) => {
             catalog.triggers_of(*id).iter().any(|t| t.name == *name && t.referenced_table == Some(*own))
         }

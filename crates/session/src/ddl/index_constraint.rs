@@ -122,7 +122,8 @@ fn obstacle(name: &str, definition: &IndexDefinition<String>) -> Option<String> 
 pub(crate) fn constraint_names(binder: &Binder<'_>, names: &[QualifiedName]) -> Result<Vec<RelationName>> {
     let resolve = |written: &QualifiedName| {
         let (catalog, name) = (binder.catalog, written.name.as_str());
-        let has_trigger = |id| catalog.triggers_of(id).iter().any(|own| own.constraint.is_some() && own.name == name);
+        let has_trigger =
+            |id| catalog.triggers_of(id).iter().any(|own| own.constraint.is_some() && own.declared_name() == name);
         let tables = catalog.tables.values().filter(|table| table.has_constraint(name) || has_trigger(table.id));
         let schemas: Vec<_> = tables.map(|table| table.name.schema()).collect();
         let schema = binder.schemas_for(written)?.into_iter().find(|schema| schemas.contains(schema));

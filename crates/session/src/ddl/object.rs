@@ -33,10 +33,14 @@ pub(super) fn resolve(binder: &Binder<'_>, kind: ObjectKind, name: &ObjectName) 
         ObjectName::Member { name, parent, on_domain: true } => {
             part(binder.catalog, kind, resolve_type(binder, ObjectKind::Domain, parent)?, name)
         }
-        ObjectName::Member { parent, .. }
-            if kind != ObjectKind::Constraint && matches!(relation(binder, parent)?, ObjectId::Fragment(..)) =>
+        ObjectName::Member { name, parent, .. }
+            if kind != ObjectKind::Constraint
+                && let ObjectId::Fragment(table, fragment) = relation(binder, parent)? =>
         {
-            Err(Error::unsupported("a fragment has no triggers or policies of its own").hint("Name its table instead."))
+            if kind != ObjectKind::Trigger {
+                return Err(Error::unsupported("a fragment has no policies of its own").hint("Name its table instead."));
+            }
+            partition_trigger(binder.catalog, table, &fragment, name)
         }
         ObjectName::Member { name, parent, .. } => part(binder.catalog, kind, relation_id(binder, parent)?, name),
         ObjectName::Endpoint(name) => {
@@ -118,6 +122,21 @@ pub(super) fn column(catalog: &Catalog, parent: RelationId, name: &str) -> Resul
     })
 }
 
+/// Looks up a trigger that was declared on a fragment.
+fn partition_trigger(catalog: &Catalog, table: RelationId, fragment: &str, name: &str) -> Result<ObjectId> {
+    let named = || catalog.triggers_of(table).iter().filter(|own| own.declared_name() == name);
+    if let Some(trigger) = named().find(|own| own.fragment() == Some(fragment)) {
+        return Ok(ObjectId::Trigger(table, trigger.name.clone()));
+    }
+    let (kind, problem) = match catalog.tables.get(&table) {
+        Some(table) if named().any(|own| own.is_inherited_by(table, fragment)) => {
+            (ErrorKind::DependentObjects, "is inherited")
+        }
+        _ => (ErrorKind::UndefinedObject, "does not exist"),
+    };
+    Err(Error::new(kind, format!("trigger \"{name}\" for table \"{fragment}\" {problem}")))
+}
+
 /// Looks up a trigger, policy or constraint.
 pub(super) fn part(catalog: &Catalog, kind: ObjectKind, parent: RelationId, name: &str) -> Result<ObjectId> {
     let object = match kind {
@@ -197,6 +216,12 @@ pub(super) fn describe(binder: &Binder<'_>, object: &ObjectId) -> String {
         ObjectId::Column(id, column) => {
             let composite = if catalog.types.contains_key(id) { "composite " } else { "" };
             format!("{} of {composite}{}", catalog.column_name(*id, *column).unwrap_or_default(), parent(id))
+        }
+        ObjectId::Trigger(id, name)
+            if let Some(own) = catalog.triggers_of(*id).iter().find(|own| own.name == *name)
+                && let Some(partition) = &own.partition =>
+        {
+            format!("{} on {}", partition.name, describe(binder, &ObjectId::Fragment(*id, partition.fragment.clone())))
         }
         ObjectId::Constraint(id, name) if catalog.types.contains_key(id) => name.clone(),
         ObjectId::Constraint(id, name) | ObjectId::Trigger(id, name) | ObjectId::Policy(id, name) => {

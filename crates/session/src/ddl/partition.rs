@@ -1,6 +1,6 @@
 //! Binds ATTACH PARTITION and DETACH PARTITION. A fragment is not a table, so both copy its rows.
 //!
-//! Invariant: the rows, indexes and constraints of the partition survive. It must have no other dependents.
+//! Invariant: the rows, indexes, constraints and triggers of the partition survive. It must have no other dependents.
 
 use super::constraint::TableConstraint;
 use super::names::{column_names, wrong_kind};
@@ -11,7 +11,8 @@ use super::{
 };
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, ForeignKey, Fragment, Fragmentation, NewForeignKey, NewFragment,
-    NewFragmentation, NewIndex, NewTable, ObjectCommand, ObjectId, RelationName, Result, Table, TableChange,
+    NewFragmentation, NewIndex, NewTable, ObjectCommand, ObjectId, RelationId, RelationName, Result, RuleChange, Table,
+    TableChange, Trigger, TriggerPartition,
 };
 use atoll_query::system::Relations as _;
 use atoll_query::system::definitions::has_declared_fragments;
@@ -91,6 +92,9 @@ pub(super) fn attach(
             alter_constraint::add_resolved(&binder, table, Some(&name), check, Some(owner), bound)?;
         }
     }
+    for trigger in catalog.triggers_of(child.id) {
+        copy_trigger(trigger, child, table, Some(trigger.fragment().unwrap_or(name.as_str())), bound)?;
+    }
     copy_members(&preview.after(bound)?, child, is_own, &table.name, Some(&name), bound)
 }
 
@@ -160,6 +164,13 @@ fn check_gains_no_privileges(
     if binder.catalog.has_privileges_of_role(binder.catalog.owner_of(child.id), owner) {
         return Ok(());
     }
+    // The actions of foreign keys fire triggers as the table's owner.
+    if let Some(trigger) = binder.catalog.triggers_of(child.id).first() {
+        let name = trigger.declared_name();
+        return Err(Error::unsupported(format!("cannot attach partition \"{}\" of another owner", child.name))
+            .detail(format!("Trigger \"{name}\" could run with the privileges of role \"{owner}\"."))
+            .hint("If you trust the trigger, give both tables the same owner."));
+    }
     let may_run_code = |object: &ObjectId| match object {
         ObjectId::Type(id) => {
             !binder.catalog.types.get(id).is_some_and(|ty| matches!(ty.kind, atoll_model::TypeKind::Enum(_)))
@@ -187,8 +198,8 @@ fn check_can_attach(catalog: &Catalog, table: &Table, child: &Table) -> Result<(
     if child.name.schema() != table.name.schema() {
         return Err(Error::unsupported("a partition must be in the schema of its table"));
     }
-    if !catalog.triggers_of(child.id).is_empty() || !catalog.policies_of(child.id).is_empty() {
-        return Err(Error::unsupported("a fragment cannot have its own triggers or policies"));
+    if !catalog.policies_of(child.id).is_empty() {
+        return Err(Error::unsupported("a fragment cannot have its own policies"));
     }
     check_can_copy(catalog, table).and(check_can_copy(catalog, child))
 }
@@ -307,6 +318,12 @@ pub(super) fn detach(
     check_unreferenced(preview.after(bound)?.catalog, table, &name, bound)?;
     bound.cascade(CatalogCommand::AlterTable { table: staging, change: TableChange::Rename(name.to_string()) });
     bound.cascade(CatalogCommand::SetOwner { relation: name.clone(), owner: catalog.owner_of(table.id).to_owned() });
+    let (_, detached) = preview.table_after(bound, &name)?;
+    for trigger in catalog.triggers_of(table.id) {
+        if table.is_within(trigger.fragment().and_then(|own| table.fragments.position_of(own)), &name) {
+            copy_trigger(trigger, table, detached, trigger.fragment().filter(|own| *own != name.as_str()), bound)?;
+        }
+    }
     let applies = |member: &str| {
         let is_below = table.constrained_fragments(member).is_some_and(|own| table.is_within(Some(own.start), &name));
         table.primary_key.as_deref() != Some(member) && (is_below || table.applies_to(member, Some(position)))
@@ -325,6 +342,27 @@ fn check_unreferenced(catalog: &Catalog, table: &Table, partition: &str, bound: 
         }
         bound.steps.extend(step);
     }
+    Ok(())
+}
+
+/// Adds a trigger of `source` to the table `target`, or to only its `fragment`.
+fn copy_trigger(
+    trigger: &Trigger,
+    source: &Table,
+    target: &Table,
+    fragment: Option<&str>,
+    bound: &mut BoundDdl,
+) -> Result<()> {
+    let (name, columns) = (trigger.declared_name(), column_names(source, &trigger.columns));
+    let copy = Trigger {
+        id: RelationId(0),
+        name: name.clone(),
+        columns: columns.iter().map(|own| column::find(target, own).map(|own| own.id)).collect::<Result<_>>()?,
+        referenced_table: trigger.referenced_table.filter(|id| *id != source.id),
+        partition: fragment.map(|own| TriggerPartition { fragment: own.to_owned(), name: name.clone() }),
+        ..trigger.clone()
+    };
+    bound.cascade(CatalogCommand::Rule(target.name.clone(), RuleChange::PutTrigger(Box::new(copy))));
     Ok(())
 }
 

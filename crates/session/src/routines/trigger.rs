@@ -12,6 +12,7 @@ use atoll_sql::types::{Array, Datum, Dimension, Record};
 /// Returns the values of the [`TRIGGER_VARIABLES`].
 pub(super) fn variables(call: &TriggerCall<'_>) -> Result<Vec<Typed>> {
     let TriggerCall { trigger, table, .. } = call;
+    let (oid, name) = call.partition.map_or((table.oid, table.name.as_str()), |own| (own.oid(), own.name.as_str()));
     let row_type = table.row_type();
     let row = |values: Option<&[Datum]>| Some(Record::new(row_type.row.clone()?, values?.to_vec()));
     let arguments: Vec<Datum> = trigger.arguments.iter().map(|argument| argument.as_str().into()).collect();
@@ -20,13 +21,13 @@ pub(super) fn variables(call: &TriggerCall<'_>) -> Result<Vec<Typed>> {
     let values: [Datum; TRIGGER_VARIABLES.len()] = [
         row(call.new).into(),
         row(call.old).into(),
-        trigger.name.as_str().into(),
+        trigger.declared_name().as_str().into(),
         trigger.timing.name().into(),
         if trigger.for_each_row { "ROW" } else { "STATEMENT" }.into(),
         call.event.name().into(),
-        table.oid.into(),
-        table.name.clone().into(),
-        table.name.clone().into(),
+        oid.into(),
+        name.into(),
+        name.into(),
         table.schema.clone().into(),
         length.into(),
         arguments.transpose()?.into(),

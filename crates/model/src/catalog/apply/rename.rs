@@ -19,6 +19,11 @@ impl Catalog {
             ObjectId::Index(id, from) => self.rename_index(*id, from, to),
             ObjectId::Constraint(id, from) => self.rename_constraint(*id, from, to),
             ObjectId::Trigger(id, from) => {
+                let trigger = self.triggers.get_or_default(*id).iter_mut().find(|own| own.name == *from);
+                if let Some(partition) = trigger.and_then(|own| Arc::make_mut(own).partition.as_mut()) {
+                    partition.name = to.into();
+                    return Ok(());
+                }
                 self.claim_part_name(
                     object,
                     &ObjectId::Trigger(*id, to.into()),
@@ -144,6 +149,8 @@ impl Catalog {
         replace(table.fragments.iter_mut().map(|fragment| &mut fragment.name), from, to);
         replace(table.partition_members.iter_mut().map(|member| &mut member.fragment), from, to);
         let name = table.name.sibling(from);
+        let triggers = self.triggers.get_mut(&id).into_iter().flatten().filter(|own| own.fragment() == Some(from));
+        replace(triggers.filter_map(|own| Some(&mut Arc::make_mut(own).partition.as_mut()?.fragment)), from, to);
         self.copy_comment(&ObjectId::Fragment(id, from.into()), &ObjectId::Fragment(id, to.into()));
         self.move_name(&name, name.sibling(to))
     }

@@ -66,6 +66,10 @@ impl Catalog {
                 Error::unsupported(format!("cannot repartition \"{}\"", root.name)).detail("It has subpartitions.")
             );
         }
+        if let Some(fragment) = self.triggers_of(root.id).iter().find_map(|trigger| trigger.fragment()) {
+            return Err(Error::unsupported(format!("cannot repartition \"{}\"", root.name))
+                .detail(format!("Its fragment \"{fragment}\" has triggers.")));
+        }
         let is_special = |t: &Arc<Table>| self.topics.contains_key(&t.id) || t.name.starts_with(SYSTEM_SCHEMA);
         match self.co_located_tables(root.id).into_iter().find(is_special) {
             Some(table) => Err(Error::unsupported(format!("cannot repartition \"{}\"", table.name))

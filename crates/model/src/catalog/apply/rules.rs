@@ -5,8 +5,9 @@
 use super::{limits, names};
 use crate::{
     Catalog, DatabaseId, Error, ErrorKind, NamedObject, Policy, RelationId, RelationName, Result, RowSecurity,
-    RuleChange, Tag, Trigger, ViewOptions,
+    RuleChange, Table, Tag, Trigger, TriggerEvent, ViewOptions,
 };
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum number of triggers, and of policies, on one relation.
@@ -32,14 +33,47 @@ fn put_trigger(catalog: &mut Catalog, relation: RelationId, relation_name: &str,
     names::check(&trigger.name)?;
     let mut triggers = catalog.triggers.remove(&relation).unwrap_or_default();
     let replaces = triggers.extract_if(.., |old| old.id == trigger.id).count() > 0;
-    if triggers.iter().any(|other| other.name == trigger.name) {
-        let message = format!("trigger \"{}\" for relation \"{relation_name}\" already exists", trigger.name);
-        return Err(Error::new(ErrorKind::DuplicateObject, message));
-    }
+    let is_taken = |name: &str| triggers.iter().any(|other| other.name == name);
+    let name = match &trigger.partition {
+        Some(own) if !replaces => names::choose(&own.name, &own.fragment, "part", is_taken),
+        _ if is_taken(&trigger.name) => return Err(duplicate_trigger(&trigger.name, relation_name)),
+        _ => trigger.name.clone(),
+    };
     limits::check("triggers on a relation", triggers.len(), MAX_RULES)?;
     let id = if replaces { trigger.id } else { RelationId(catalog.fresh_id()?) };
-    triggers.push(Arc::new(Trigger { id, ..trigger.clone() }));
+    triggers.push(Arc::new(Trigger { id, name, ..trigger.clone() }));
     catalog.triggers.insert(relation, triggers);
+    Ok(())
+}
+
+fn duplicate_trigger(name: &str, relation: &str) -> Error {
+    Error::new(ErrorKind::DuplicateObject, format!("trigger \"{name}\" for relation \"{relation}\" already exists"))
+}
+
+/// Checks that the partitions with triggers exist, and that none has or inherits two triggers of one name.
+fn check_partition_triggers(table: &Table, triggers: &[Arc<Trigger>]) -> Result<()> {
+    let is_generated = |position: usize| table.columns[position].expression.is_some();
+    let has_plain_key = !table.fragments.are_salted() && !table.fragmentation_positions().into_iter().any(is_generated);
+    let by_name: BTreeMap<_, _> = triggers.iter().map(|own| ((own.declared_name(), own.fragment()), own)).collect();
+    for trigger in triggers {
+        let (name, Some(fragment)) = (trigger.declared_name(), trigger.fragment()) else { continue };
+        let Some(position) = table.fragments.position_of(fragment).filter(|_| has_plain_key) else {
+            return Err(Error::unsupported(format!("partition \"{fragment}\" cannot have triggers"))
+                .detail("Its table is being repartitioned, or has a salted or generated partition key."));
+        };
+        if trigger.old_table.is_some()
+            || trigger.new_table.is_some()
+            || trigger.events.contains(&TriggerEvent::Truncate)
+        {
+            return Err(Error::unsupported(format!("trigger \"{name}\" is not supported on partition \"{fragment}\""))
+                .detail("The triggers of a partition cannot fire on TRUNCATE or have transition tables."));
+        }
+        let owners = table.fragments.ancestors(position).map(|at| Some(table.fragments[at].name.as_str()));
+        let mut namesakes = owners.chain([None]).filter_map(|owner| by_name.get(&(name, owner)));
+        if namesakes.any(|other| other.id != trigger.id && (other.for_each_row || other.fragment() == Some(fragment))) {
+            return Err(duplicate_trigger(name, fragment));
+        }
+    }
     Ok(())
 }
 
@@ -80,7 +114,7 @@ pub(super) fn normalize(catalog: &mut Catalog, checked: &Catalog) -> Result<()> 
     for id in &affected {
         triggers.retain_entry(id, |triggers| {
             triggers.retain(|trigger| trigger.referenced_table.iter().all(exists));
-            triggers.sort_by(|a, b| a.name.cmp(&b.name));
+            triggers.sort_by(|a, b| a.declared_name().cmp(b.declared_name()));
             exists(id) && !triggers.is_empty()
         });
         row_security.retain_entry(id, |security| {
@@ -91,6 +125,9 @@ pub(super) fn normalize(catalog: &mut Catalog, checked: &Catalog) -> Result<()> 
     }
     unchecked_tables.retain(exists);
 
+    for (table, own) in affected.iter().filter_map(|id| tables.get(id).zip(triggers.get(id))) {
+        check_partition_triggers(table, own)?;
+    }
     let mut with_triggers = affected.iter().filter(|id| triggers.contains_key(id)).filter_map(|id| tables.get(id));
     if let Some(table) = with_triggers.find(|table| table.leaderless().is_some()) {
         return Err(Error::unsupported(format!("leaderless table \"{}\" cannot have triggers", table.name))

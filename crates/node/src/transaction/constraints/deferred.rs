@@ -321,8 +321,9 @@ fn find_constraints(catalog: &Catalog, names: &[RelationName]) -> Result<Vec<(Re
     let mut constraints = vec![];
     for name in names {
         let (schema, name) = (name.schema(), name.as_str());
-        let triggers =
-            |table: &Table| catalog.triggers_of(table.id).iter().filter_map(|own| Some((&own.name, own.constraint?)));
+        let triggers = |table: &Table| {
+            catalog.triggers_of(table.id).iter().filter_map(|own| Some((own.declared_name(), own.constraint?)))
+        };
         let has_name = |table: &Table| table.has_constraint(name) || triggers(table).any(|(own, _)| own == name);
         for table in catalog.tables.values().filter(|table| table.name.schema() == schema && has_name(table)) {
             let indexes = table.indexes.iter().map(|index| (&index.name, index.declared().deferral));

@@ -1,11 +1,13 @@
 //! User-defined routines, their parameters, and triggers.
 
 use super::data_type::DataType;
-use crate::catalogs::declare::{declare, list};
+use crate::catalogs::declare::declare;
 use crate::catalogs::rules;
 use crate::catalogs::table::{Context, Declaration};
+use crate::system::members::TriggerEntry;
 use crate::system::{print, signatures};
-use atoll_model::{RelationId, RelationName, Routine, RoutineKind, RoutineVolatility, Trigger, TriggerEvent};
+use atoll_model::{Routine, RoutineKind, RoutineVolatility, TriggerEvent};
+use std::collections::BTreeMap;
 
 pub(super) fn tables() -> Vec<Declaration> {
     let routines = declare! { routines(cx) for own in cx.reader.routines() =>
@@ -62,15 +64,13 @@ pub(super) fn tables() -> Vec<Declaration> {
 }
 
 fn triggers() -> Declaration {
-    declare! { triggers(cx) for (id, table, own, event) in events(cx) =>
-        trigger_catalog: text = cx.database(), trigger_schema: text = cx.schema(table), trigger_name: text = &own.name,
+    declare! { triggers(cx)
+        for (TriggerEntry { table: id, relation_name: table, trigger: own, .. }, event, order) in events(cx) =>
+        trigger_catalog: text = cx.database(), trigger_schema: text = cx.schema(&table),
+        trigger_name: text = own.declared_name(),
         event_manipulation: text = event.name(), event_object_catalog: text = cx.database(),
-        event_object_schema: text = cx.schema(table), event_object_table: text = table,
-        action_order: int4 = cx.catalog.triggers_of(id).iter().filter(|other| {
-            (other.timing, other.for_each_row) == (own.timing, own.for_each_row)
-                && other.events.contains(&event)
-                && other.name <= own.name
-        }).count(),
+        event_object_schema: text = cx.schema(&table), event_object_table: text = &table,
+        action_order: int4 = order,
         action_condition: text = print::trigger_condition(cx.reader, id, own, false),
         action_statement: text = print::trigger_action(cx.reader, own),
         action_orientation: text = if own.for_each_row { "ROW" } else { "STATEMENT" },
@@ -80,11 +80,19 @@ fn triggers() -> Declaration {
     }
 }
 
-/// Returns each trigger once for each of its events. The standard has no triggers for TRUNCATE.
-fn events<'a>(cx: &Context<'a>) -> Vec<(RelationId, &'a RelationName, &'a Trigger, TriggerEvent)> {
-    list(rules::triggers(cx).into_iter().flat_map(|(id, table, own)| {
-        own.events.iter().filter(|event| **event != TriggerEvent::Truncate).map(move |event| (id, table, own, *event))
-    }))
+/// Returns each trigger once for each of its events, with its place in the firing order. The standard has no triggers
+/// for TRUNCATE.
+fn events<'a>(cx: &Context<'a>) -> Vec<(TriggerEntry<'a>, TriggerEvent, usize)> {
+    let (mut all, mut counts) = (vec![], BTreeMap::new());
+    for entry in rules::triggers(cx) {
+        let own = entry.trigger;
+        for event in own.events.iter().filter(|event| **event != TriggerEvent::Truncate) {
+            let count = counts.entry((entry.relation, own.timing.name(), own.for_each_row, *event)).or_insert(0_usize);
+            *count += 1;
+            all.push((entry.clone(), *event, *count));
+        }
+    }
+    all
 }
 
 pub(super) fn specific_name(routine: &Routine) -> String {

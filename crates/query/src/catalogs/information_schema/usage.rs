@@ -26,7 +26,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         specific_catalog: text = cx.database(), specific_schema: text = cx.schema(&used.name),
         specific_name: text = specific_name(used),
     };
-    let updates = declare! { triggered_update_columns(cx) for (parent, trigger, name) in update_columns(cx) =>
+    let updates = declare! { triggered_update_columns(cx) for (ref parent, trigger, name) in update_columns(cx) =>
         trigger_catalog: text = cx.database(), trigger_schema: text = cx.schema(parent), trigger_name: text = trigger,
         event_object_catalog: text = cx.database(), event_object_schema: text = cx.schema(parent),
         event_object_table: text = parent, event_object_column: text = name,
@@ -111,10 +111,11 @@ fn constraint<'a>(cx: &Context<'a>, object: &'a ObjectId) -> Option<(&'a Relatio
 }
 
 /// Returns the names of the relation, the trigger and the column for each column after UPDATE OF.
-fn update_columns<'a>(cx: &Context<'a>) -> Vec<(&'a RelationName, &'a str, &'a str)> {
+fn update_columns<'a>(cx: &Context<'a>) -> Vec<(RelationName, &'a str, &'a str)> {
     let catalog = cx.reader.catalog;
-    list(triggers(cx).into_iter().flat_map(|(id, parent, trigger)| {
+    list(triggers(cx).into_iter().flat_map(|entry| {
+        let (id, parent, trigger) = (entry.table, entry.relation_name, entry.trigger);
         let names = trigger.columns.iter().filter_map(move |column| catalog.column_name(id, *column));
-        names.map(move |name| (parent, trigger.name.as_str(), name))
+        names.map(move |name| (parent.clone(), trigger.declared_name().as_str(), name))
     }))
 }

@@ -122,7 +122,11 @@ fn describe(cx: &Context<'_>, object: &ObjectId) -> Option<(&'static str, String
             Some(table) => ("CONSTRAINT", member(name, named(&table.name())?)),
             None => ("CONSTRAINT", member(name, format!("DOMAIN {}", parent(id)?))),
         },
-        ObjectId::Trigger(id, name) => ("TRIGGER", member(name, parent(id)?)),
+        ObjectId::Trigger(id, name) => {
+            let (table, own) =
+                (catalog.relation_name(*id)?, catalog.triggers_of(*id).iter().find(|t| t.name == *name)?);
+            ("TRIGGER", member(own.declared_name(), named(&table.sibling(own.fragment().unwrap_or(table.as_str())))?))
+        }
         ObjectId::Policy(id, name) => ("POLICY", member(name, parent(id)?)),
         ObjectId::Type(id) => ("TYPE", parent(id)?),
         ObjectId::Routine(id) => {

@@ -9,7 +9,7 @@ use crate::catalogs::dependencies::is_identity_sequence;
 use crate::catalogs::relations::Class;
 use crate::catalogs::rules;
 use crate::catalogs::table::Context;
-use crate::system::members::{ConstraintEntry, ConstraintKind, TableEntry};
+use crate::system::members::{ConstraintEntry, ConstraintKind, TableEntry, TriggerEntry};
 use crate::system::print::{self, clause, commas, when};
 use crate::system::reader::type_ref;
 use atoll_model::{
@@ -69,15 +69,16 @@ pub(super) fn complete(cx: &Context<'_>, id: RelationId) -> Vec<String> {
         }
         all.extend(policies(cx, table));
     }
-    for trigger in catalog.triggers_of(id) {
-        all.extend(print::trigger(reader, id, trigger, true));
+    for entry in TriggerEntry::all(catalog, id).iter().filter(|entry| entry.parent.is_none()) {
+        let (name, trigger) = (reader.relation(&entry.relation_name), entry.trigger);
+        all.extend(print::trigger(reader, entry, true));
         let action = match trigger.firing {
             TriggerFiring::Origin => continue,
             TriggerFiring::Replica => "ENABLE REPLICA",
             TriggerFiring::Always => "ENABLE ALWAYS",
             TriggerFiring::Disabled => "DISABLE",
         };
-        all.push(format!("ALTER TABLE {name} {action} TRIGGER {}", quote_identifier(&trigger.name)));
+        all.push(format!("ALTER TABLE {name} {action} TRIGGER {}", quote_identifier(trigger.declared_name())));
     }
     all
 }

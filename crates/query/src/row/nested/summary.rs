@@ -109,7 +109,8 @@ impl Summary {
             if event != TriggerEvent::Insert {
                 self.add_referential_actions(&catalog, id, event);
             }
-            let triggers: Vec<_> = self.rules.triggers(id).filter(|trigger| trigger.events.contains(&event)).collect();
+            self.rules.targets.push((id, modify.table.name.clone(), event));
+            let triggers: Vec<_> = self.rules.triggers(id).filter(|trigger| trigger.may_fire_for(event)).collect();
             self.has_early_triggers |= triggers.iter().any(|t| t.for_each_row && t.timing != TriggerTiming::After);
             match self.triggered.iter_mut().find(|(table, own, _)| (*table, *own) == (id, event)) {
                 Some((.., known)) => known.extend(columns),

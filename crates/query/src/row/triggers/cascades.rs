@@ -57,7 +57,7 @@ impl RowRules for Cascades<'_> {
     ) -> Result<Vec<Option<RowChange>>> {
         let Frame { cx, summary, events, .. } = self.frame;
         let event = if columns.is_empty() { TriggerEvent::Delete } else { TriggerEvent::Update };
-        let has_triggers = summary.rules.triggers(table.id).any(|trigger| trigger.events.contains(&event));
+        let has_triggers = summary.rules.triggers(table.id).any(|trigger| trigger.may_fire_for(event));
         if !has_triggers && (columns.is_empty() || !RuleCache::has_expressions(table)) {
             cx.nesting.record(table, changes.iter())?;
             return Ok(changes.into_iter().map(Some).collect());

@@ -6,6 +6,7 @@
 mod built_in;
 mod cascades;
 mod copy;
+mod partition;
 mod queue;
 mod table;
 
@@ -20,6 +21,7 @@ use crate::access::Identity;
 use crate::schema::Definitions;
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Table, Trigger, TriggerEvent, TriggerTiming};
 use atoll_ports::cluster::Transaction;
+use atoll_sql::syntax::tree::Name;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,13 +33,15 @@ pub(super) struct RuleCache {
     identity: Identity,
     /// True for a statement of the server, which fires no triggers.
     is_internal: bool,
+    /// The operations of the statement, each with the name by which it refers to the table. That can be a partition's.
+    pub targets: Vec<(RelationId, Name, TriggerEvent)>,
     tables: Mutex<BTreeMap<RelationId, Arc<TableRules>>>,
 }
 
 impl RuleCache {
     pub fn new(definitions: &Arc<Definitions>, identity: &Identity, is_internal: bool) -> Self {
         let (definitions, identity) = (definitions.clone(), identity.clone());
-        RuleCache { definitions, identity, is_internal, tables: Mutex::default() }
+        RuleCache { definitions, identity, is_internal, targets: Vec::new(), tables: Mutex::default() }
     }
 
     pub fn catalog(&self) -> &Arc<Catalog> {
@@ -48,6 +52,15 @@ impl RuleCache {
     pub fn triggers(&self, relation: RelationId) -> impl Iterator<Item = &Arc<Trigger>> {
         let triggers = self.catalog().triggers_of(relation).iter();
         triggers.filter(|trigger| !self.is_internal && trigger.is_enabled(self.identity.is_replica))
+    }
+
+    /// Returns the events for which a trigger fires. A partition's statement trigger needs a statement that names it.
+    fn events(&self, relation: RelationId, trigger: &Trigger) -> Vec<TriggerEvent> {
+        let mut events = trigger.events.clone();
+        if let Some(fragment) = trigger.fragment().filter(|_| !trigger.for_each_row) {
+            events.retain(|event| self.targets.contains(&(relation, fragment.into(), *event)));
+        }
+        events
     }
 
     /// Returns true if foreign keys are off for changes to a table. PostgreSQL enforces them with triggers.

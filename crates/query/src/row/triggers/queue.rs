@@ -2,7 +2,7 @@
 //!
 //! Invariant: a statement trigger fires once for each table and operation, after the last row trigger for them.
 
-use super::table::{TableRules, Transitions, event_of};
+use super::table::{Scope, TableRules, Transitions, event_of};
 use crate::row::{RunContext, Usage};
 use atoll_model::{Error, ErrorKind, RelationId, Result, TriggerEvent, TriggerTiming};
 use atoll_ports::cluster::DeferredTrigger;
@@ -49,6 +49,16 @@ struct QueuedRow {
 impl EventQueue {
     /// Queues the row triggers for a change, and adds the row to the transition tables.
     pub async fn add_row(&self, cx: &RunContext, rules: &Arc<TableRules>, row: RowEvent<'_>) -> Result<()> {
+        if !rules.moves(row)? {
+            return self.add_for(cx, rules, row, Scope::All).await;
+        }
+        self.add_for(cx, rules, RowEvent { new: None, ..row }, Scope::Partitions).await?;
+        self.add_for(cx, rules, RowEvent { old: None, ..row }, Scope::Partitions).await?;
+        self.add_for(cx, rules, row, Scope::Table).await
+    }
+
+    async fn add_for(&self, cx: &RunContext, rules: &Arc<TableRules>, row: RowEvent<'_>, scope: Scope) -> Result<()> {
+        let position = rules.position(row)?;
         let (event, mut keeps_old, mut keeps_new) = (event_of(row), false, false);
         for (index, trigger) in rules.triggers.iter().enumerate() {
             let definition = &trigger.definition;
@@ -57,14 +67,14 @@ impl EventQueue {
             }
             keeps_old |= definition.old_table.is_some();
             keeps_new |= definition.new_table.is_some();
-            if definition.for_each_row && trigger.applies(cx, event, row).await? {
+            if rules.covers(definition, scope, position) && trigger.applies(cx, event, row).await? {
                 let (old, new) = (row.old.map(<[Datum]>::to_vec), row.new.map(<[Datum]>::to_vec));
                 let mut state = self.0.lock();
                 state.usage.add_bytes(size(row))?;
                 state.entries.push(Entry::Row(Arc::new(QueuedRow { rules: rules.clone(), trigger: index, old, new })));
             }
         }
-        if keeps_old || keeps_new {
+        if (keeps_old || keeps_new) && scope != Scope::Partitions {
             let mut state = self.0.lock();
             state.usage.add_bytes(size(row))?;
             let Transitions { old, new } = &mut state.operations.entry((rules.id(), event)).or_default().transitions;
@@ -124,7 +134,7 @@ impl QueuedRow {
     fn defer(self: &Arc<Self>, cx: &RunContext) -> Result<bool> {
         let trigger = &self.rules.triggers[self.trigger].definition;
         let Some(deferral) = trigger.constraint else { return Ok(false) };
-        let (table, name, bytes) = (self.rules.id(), trigger.name.clone(), size(self.event()));
+        let (table, name, bytes) = (self.rules.id(), trigger.declared_name().clone(), size(self.event()));
         let is_deferred =
             cx.txn.defer_trigger(DeferredTrigger { table, name, deferral, event: self.clone(), bytes })?;
         if is_deferred && cx.session.is_restricted() {

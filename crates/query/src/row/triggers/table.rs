@@ -2,6 +2,7 @@
 //!
 //! Invariant: triggers with the same timing fire in the order of their names.
 
+use super::partition::{Router, left_partition};
 use super::{RuleCache, built_in};
 use crate::access::{Identity, TransitionTable, TriggerCall};
 use crate::row::backend::TransactionBackend;
@@ -23,6 +24,8 @@ pub(in crate::row) struct TableRules {
     pub table: Arc<algebra::Table>,
     /// The enabled triggers.
     pub(super) triggers: Vec<BoundTrigger>,
+    /// Present if a partition has triggers of its own.
+    router: Option<Router>,
     definitions: Arc<Definitions>,
     identity: Identity,
     insert_plan: OnceLock<Result<Arc<RowPlan>>>,
@@ -30,11 +33,20 @@ pub(in crate::row) struct TableRules {
 
 pub(super) struct BoundTrigger {
     pub definition: Arc<Trigger>,
+    events: Vec<TriggerEvent>,
     /// The indexes of the columns whose update fires the trigger. Empty if every update does.
     columns: Vec<usize>,
     condition: Option<RowPlan>,
     /// The plan that a built-in function evaluates.
     pub built_in_plan: OnceLock<Result<RowPlan>>,
+}
+
+/// Selects row triggers by the relation to which they belong.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    All,
+    Table,
+    Partitions,
 }
 
 /// The rows that one operation of a statement has changed in a table.
@@ -61,6 +73,7 @@ impl TableRules {
         let mut rules = TableRules {
             table: definitions.relation(name)?.ok_or_else(missing)?,
             triggers: Vec::new(),
+            router: None,
             definitions: definitions.clone(),
             identity: identity.clone(),
             insert_plan: OnceLock::new(),
@@ -68,10 +81,14 @@ impl TableRules {
         for trigger in cache.triggers(relation) {
             rules.triggers.push(BoundTrigger {
                 definition: trigger.clone(),
+                events: cache.events(relation, trigger),
                 columns: rules.firing_columns(trigger),
                 condition: trigger.condition.as_ref().map(|text| rules.bind_condition(text)).transpose()?,
                 built_in_plan: OnceLock::new(),
             });
+        }
+        if cache.triggers(relation).any(|trigger| trigger.partition.is_some()) {
+            rules.router = cache.catalog().tables.get(&relation).map(|table| Router::new(table, &rules.table));
         }
         Ok(rules)
     }
@@ -128,15 +145,54 @@ impl TableRules {
         self.insert_plan.get_or_init(bind).clone()
     }
 
+    /// Returns the partition of a change's row, if triggers depend on it.
+    pub(super) fn position(&self, row: RowEvent<'_>) -> Result<Option<usize>> {
+        self.router.as_ref().map_or(Ok(None), |router| router.position(row))
+    }
+
+    /// Returns true if the triggers of partitions see an update as a delete and an insert.
+    pub(super) fn moves(&self, row: RowEvent<'_>) -> Result<bool> {
+        self.router.as_ref().map_or(Ok(false), |router| router.moves(row))
+    }
+
+    /// Returns true for a row trigger within `scope` that applies to the partition at `position`.
+    pub(super) fn covers(&self, trigger: &Trigger, scope: Scope, position: Option<usize>) -> bool {
+        let own = if trigger.partition.is_some() { Scope::Partitions } else { Scope::Table };
+        trigger.for_each_row
+            && (scope == Scope::All || scope == own)
+            && self.router.as_ref().is_none_or(|router| router.covers(trigger, position))
+    }
+
     /// Fires the BEFORE or INSTEAD OF triggers for a row. Returns the row to continue with, or `None` to skip it.
     pub async fn fire_before_row(&self, cx: &RunContext, row: RowEvent<'_>) -> Result<Option<Vec<Datum>>> {
+        let Some(current) = self.fire_early(cx, row, Scope::All).await? else { return Ok(None) };
+        let row = RowEvent { new: row.new.and(Some(current.as_slice())), ..row };
+        if !self.moves(row)? {
+            return Ok(Some(current));
+        }
+        if self.fire_early(cx, RowEvent { new: None, ..row }, Scope::Partitions).await?.is_none() {
+            return Ok(None);
+        }
+        let inserted = self.fire_early(cx, RowEvent { old: None, ..row }, Scope::Partitions).await?;
+        inserted
+            .map(Some)
+            .ok_or_else(|| Error::unsupported("a trigger cannot skip a row that moves into its partition"))
+    }
+
+    async fn fire_early(&self, cx: &RunContext, row: RowEvent<'_>, scope: Scope) -> Result<Option<Vec<Datum>>> {
         let (event, mut current) = (event_of(row), row.new.or(row.old).unwrap_or_default().to_vec());
+        let mut position = self.position(row)?;
         for trigger in &self.triggers {
-            let is_early = trigger.definition.for_each_row && trigger.definition.timing != TriggerTiming::After;
+            let definition = &trigger.definition;
+            let is_due = definition.timing != TriggerTiming::After && self.covers(definition, scope, position);
             let row = RowEvent { new: row.new.and(Some(current.as_slice())), ..row };
-            if is_early && trigger.applies(cx, event, row).await? {
+            if is_due && trigger.applies(cx, event, row).await? {
                 let Some(returned) = self.call(cx, trigger, event, row, None).await? else { return Ok(None) };
-                current = returned;
+                let next = self.position(RowEvent { new: Some(returned.as_slice()), ..row })?;
+                if let Some(fragment) = definition.fragment().filter(|_| next != position) {
+                    return Err(left_partition(fragment));
+                }
+                (current, position) = (returned, next);
             }
         }
         Ok(Some(current))
@@ -184,8 +240,11 @@ impl TableRules {
             }
         }
         let (table, old, new) = (&self.table, row.old, row.new);
+        let partition = self.router.as_ref().map_or(Ok(None), |router| router.relation(trigger, row))?;
         let _depth = DepthGuard::enter(&cx.nesting.trigger_depth);
-        cx.session.call_trigger(TriggerCall { function, trigger, event, table, old, new, transition_tables }).await
+        cx.session
+            .call_trigger(TriggerCall { function, trigger, event, table, partition, old, new, transition_tables })
+            .await
     }
 }
 
@@ -196,7 +255,7 @@ impl BoundTrigger {
             || self.columns.is_empty()
             || self.columns.iter().any(|column| row.assigned.contains(column));
         match &self.condition {
-            _ if !has_column || !self.definition.events.contains(&event) => Ok(false),
+            _ if !has_column || !self.events.contains(&event) => Ok(false),
             Some(condition) => is_true(condition, cx, row).await,
             None => Ok(true),
         }

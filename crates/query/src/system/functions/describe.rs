@@ -5,7 +5,7 @@
 use super::objects::{self, reader};
 use super::{Call, CallContext, Code};
 use crate::system::addresses::{self, Address, class};
-use crate::system::members::{ConstraintEntry, IndexEntry, TableEntry};
+use crate::system::members::{ConstraintEntry, IndexEntry, TableEntry, TriggerEntry};
 use crate::system::{Reader, definitions, descriptions, print, signatures};
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Routine, RoutineKind, Table};
 use atoll_sql::catalog::TypeId;
@@ -77,7 +77,7 @@ fn constraint(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     if let Some((domain, check)) = addresses::find_domain_check(cx.catalog, oid) {
         return Ok(print::domain_check(&reader, domain, check, pretty).into());
     }
-    let deferral = addresses::find_trigger(cx.catalog, oid).and_then(|(_, trigger)| trigger.constraint);
+    let deferral = TriggerEntry::find(cx.catalog, oid).and_then(|own| own.trigger.constraint);
     Ok(deferral.map(|deferral| format!("TRIGGER{}", print::deferral(deferral))).into())
 }
 
@@ -96,8 +96,8 @@ fn index(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
 }
 
 fn trigger(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
-    let found = addresses::find_trigger(cx.catalog, call.argument(0)?);
-    Ok(found.and_then(|(table, trigger)| print::trigger(&reader(cx), table, trigger, call.flag(1))).into())
+    let found = TriggerEntry::find(cx.catalog, call.argument(0)?);
+    Ok(found.and_then(|entry| print::trigger(&reader(cx), &entry, call.flag(1))).into())
 }
 
 fn of_routine(

@@ -45,6 +45,7 @@ pub(super) fn bind_action(
             None => return Ok(None),
         },
     };
+    let (relation, _) = trigger::storing_relation(binder, relation);
     Ok(Some(changes.into_iter().map(|change| CatalogCommand::Rule(relation.clone(), change)).collect()))
 }
 

@@ -6,8 +6,8 @@ use super::{Target, reject_parameters};
 use crate::ddl::names::{duplicate_column, strings};
 use crate::ddl::{Binder, routine, stored};
 use atoll_model::{
-    Catalog, CatalogCommand, ColumnId, Deferral, Error, ErrorKind, Privileges, RelationId, RelationName, Result,
-    RuleChange, Securable, Trigger, TriggerEvent, TriggerFiring, TriggerFunction, TriggerTiming,
+    CatalogCommand, ColumnId, Deferral, Error, ErrorKind, Privileges, RelationId, RelationName, Result, RuleChange,
+    Securable, Trigger, TriggerEvent, TriggerFiring, TriggerFunction, TriggerPartition, TriggerTiming,
 };
 use atoll_query::row::BUILT_IN_TRIGGER_FUNCTIONS;
 use atoll_sql::algebra::{self, ColumnDefault};
@@ -20,14 +20,19 @@ use std::sync::Arc;
 
 pub(super) fn create(binder: &Binder<'_>, create: &CreateTrigger) -> Result<CatalogCommand> {
     let open = |name: &QualifiedName| Target::open(binder, &binder.relation_name(name)?, "triggers");
-    let (target, referenced) = (open(&create.table)?, create.referenced_table.as_ref().map(open).transpose()?);
+    let relation = binder.relation_name(&create.table)?;
+    let (table, fragment) = storing_relation(binder, &relation);
+    let (target, referenced) =
+        (Target::open(binder, &table, "triggers")?, create.referenced_table.as_ref().map(open).transpose()?);
     for relation in referenced.iter().chain([&target]) {
         check_privilege(binder, relation.id, Privileges::TRIGGER, relation.kind(), &relation.name)?;
     }
     check_timing(&target, create)?;
+    let (id, name) = identity(binder, &target, fragment, create)?;
     let mut trigger = Trigger {
-        id: replaced_id(binder, &target, create)?,
-        name: create.name.to_string(),
+        id,
+        name,
+        partition: fragment.map(|own| TriggerPartition { fragment: own.to_owned(), name: create.name.to_string() }),
         timing: match create.timing {
             tree::TriggerTiming::Before => TriggerTiming::Before,
             tree::TriggerTiming::After => TriggerTiming::After,
@@ -54,6 +59,14 @@ pub(super) fn create(binder: &Binder<'_>, create: &CreateTrigger) -> Result<Cata
         add_transition_table(&target, &mut trigger, *kind, name)?;
     }
     Ok(CatalogCommand::Rule(target.name, RuleChange::PutTrigger(Box::new(trigger))))
+}
+
+/// Returns the relation that stores the triggers of `name`, and `name` itself if it is a fragment.
+pub(super) fn storing_relation<'n>(binder: &Binder<'_>, name: &'n RelationName) -> (RelationName, Option<&'n str>) {
+    binder
+        .catalog
+        .fragment(name)
+        .map_or_else(|| (name.clone(), None), |(table, _)| (table.name.clone(), Some(name.as_str())))
 }
 
 fn event(event: tree::TriggerEvent) -> TriggerEvent {
@@ -103,14 +116,22 @@ fn check_timing(target: &Target, create: &CreateTrigger) -> Result<()> {
     reject(&clauses, Error::unsupported)
 }
 
-/// Returns the ID of the trigger that OR REPLACE replaces, or 0.
-fn replaced_id(binder: &Binder<'_>, target: &Target, create: &CreateTrigger) -> Result<RelationId> {
-    match binder.catalog.triggers_of(target.id).iter().find(|old| create.or_replace && old.name == create.name) {
+/// Returns the ID and the stored name of the trigger that OR REPLACE replaces, or else 0 and the declared name.
+fn identity(
+    binder: &Binder<'_>,
+    target: &Target,
+    fragment: Option<&str>,
+    create: &CreateTrigger,
+) -> Result<(RelationId, String)> {
+    let name = create.name.as_str();
+    let mut own = binder.catalog.triggers_of(target.id).iter().filter(|old| old.fragment() == fragment);
+    match own.find(|old| create.or_replace && old.declared_name() == name) {
         Some(old) if old.constraint.is_some() => {
-            let message = format!("trigger \"{}\" for relation \"{}\" is a constraint trigger", old.name, target.name);
+            let message = format!("trigger \"{name}\" for relation \"{}\" is a constraint trigger", target.name);
             Err(Error::new(ErrorKind::DuplicateObject, message))
         }
-        old => Ok(old.map_or(RelationId(0), |old| old.id)),
+        Some(old) => Ok((old.id, old.name.clone())),
+        None => Ok((RelationId(0), name.to_owned())),
     }
 }
 
@@ -207,34 +228,38 @@ fn add_transition_table(target: &Target, trigger: &mut Trigger, kind: Transition
 /// Binds ENABLE TRIGGER or DISABLE TRIGGER. As in PostgreSQL, ALL includes the enforcement of foreign keys.
 pub(super) fn set_firing(
     binder: &Binder<'_>,
-    table: &RelationName,
+    relation: &RelationName,
     mode: FiringMode,
     selection: &TriggerSelection,
 ) -> Result<Vec<RuleChange>> {
-    // Tools repeat the action for each partition, which is accepted if its table is already in that state.
-    if let Some((parent, _)) = binder.catalog.fragment(table) {
-        let apply = |catalog: Catalog, change| catalog.apply(&CatalogCommand::Rule(parent.name.clone(), change));
-        let after =
-            set_firing(binder, &parent.name, mode, selection)?.into_iter().try_fold(binder.catalog.clone(), apply)?;
-        if after.has_same_rules(binder.catalog, parent.id) {
-            return Ok(Vec::new());
-        }
-    }
-    let (catalog, id) = (binder.catalog, Target::owned_table(binder, table, "triggers")?.id);
+    let (table, fragment) = storing_relation(binder, relation);
+    let (catalog, id) = (binder.catalog, Target::owned_table(binder, &table, "triggers")?.id);
     let firing = match mode {
         FiringMode::Always => TriggerFiring::Always,
         FiringMode::Replica => TriggerFiring::Replica,
         FiringMode::Enabled => TriggerFiring::Origin,
         FiringMode::Disabled => TriggerFiring::Disabled,
     };
-    let is_selected = |own: &&Arc<Trigger>| !matches!(selection, TriggerSelection::Named(name) if own.name != *name);
+    let is_selected = |own: &&Arc<Trigger>| !matches!(selection, TriggerSelection::Named(name) if own.declared_name() != name.as_str());
     let put = |trigger: &Arc<Trigger>| RuleChange::PutTrigger(Box::new(Trigger { firing, ..Trigger::clone(trigger) }));
-    let mut changes: Vec<RuleChange> = catalog.triggers_of(id).iter().filter(is_selected).map(put).collect();
+    let selected: Vec<_> = catalog.triggers_of(id).iter().filter(is_selected).collect();
+    let mut changes: Vec<_> = selected.iter().copied().filter(|own| own.fragment() == fragment).map(put).collect();
+    let partition = catalog.tables.get(&id).zip(fragment);
+    let is_inherited = |own: &&Arc<Trigger>| partition.is_some_and(|(table, name)| own.is_inherited_by(table, name));
+    let inherited: Vec<_> = selected.into_iter().filter(is_inherited).collect();
+    let shared = || {
+        Error::unsupported(format!("cannot enable or disable the triggers that partition \"{relation}\" inherits"))
+            .hint("Use the partitioned table instead.")
+    };
+    // Tools repeat the action for each partition, which is accepted if its table is already in that state.
+    if inherited.iter().any(|own| own.firing != firing) {
+        return Err(shared());
+    }
     let has_foreign_keys =
         catalog.tables.values().any(|child| child.foreign_keys.iter().any(|key| child.id == id || key.parent == id));
     match selection {
-        TriggerSelection::Named(name) if changes.is_empty() => {
-            let message = format!("trigger \"{name}\" for table \"{table}\" does not exist");
+        TriggerSelection::Named(name) if changes.is_empty() && inherited.is_empty() => {
+            let message = format!("trigger \"{name}\" for table \"{relation}\" does not exist");
             return Err(Error::new(ErrorKind::UndefinedObject, message));
         }
         TriggerSelection::All if has_foreign_keys && !catalog.is_superuser(&binder.identity.current_user) => {
@@ -242,7 +267,11 @@ pub(super) fn set_firing(
             return Err(Error::new(ErrorKind::InsufficientPrivilege, message).hint("Use USER instead of ALL."));
         }
         TriggerSelection::All => {
-            changes.push(RuleChange::EnableForeignKeys(!has_foreign_keys || firing != TriggerFiring::Disabled));
+            let are_enforced = !has_foreign_keys || firing != TriggerFiring::Disabled;
+            if fragment.is_some() && are_enforced == catalog.unchecked_tables.contains(&id) {
+                return Err(shared());
+            }
+            changes.push(RuleChange::EnableForeignKeys(are_enforced));
         }
         TriggerSelection::Named(_) | TriggerSelection::User => {}
     }
