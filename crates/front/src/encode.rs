@@ -28,8 +28,8 @@ pub(crate) fn write_text(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Ve
         Cell::Null => {}
         Cell::Bool(v) => out.push(if v { b't' } else { b'f' }),
         Cell::Int(v) => text::write_int(v, out),
-        Cell::Float4(v) => text::write_f32(v, out),
-        Cell::Float8(v) => text::write_f64(v, out),
+        Cell::Float4(v) => text::float::write_f32(v, 1, out),
+        Cell::Float8(v) => text::float::write_f64(v, 1, out),
         Cell::Numeric(v, scale) => {
             let digits = match ty {
                 SqlType::Numeric(Some((_, s))) => Some(*s),

@@ -1,6 +1,7 @@
 //! The text format of `real` and `double precision`.
 //!
-//! Invariant: by default, a float is written with the fewest digits that identify it, and with PostgreSQL's digits.
+//! Invariant: results have PostgreSQL's digits. Canonical text differs from them in rare cases and must never change,
+//! because stored arrays, digests and the keys of Kafka records contain it.
 
 use super::{excerpt, invalid_text};
 use crate::{Error, ErrorKind, Result, Sink};
@@ -14,15 +15,43 @@ use std::str::FromStr;
 /// Appends a `double precision`. If `extra_digits` is positive, the output is the shortest that identifies the value.
 /// Otherwise it is rounded to `15 + extra_digits` significant digits.
 pub fn write_f64(value: f64, extra_digits: i32, out: &mut impl Sink) {
-    write_float(value, 15, extra_digits, out);
+    write_float(value, 15, extra_digits, DecimalForm::shortest, out);
 }
 
 /// Appends a `real` like [`write_f64`], with 6 digits instead of 15.
 pub fn write_f32(value: f32, extra_digits: i32, out: &mut impl Sink) {
-    write_float(value, 6, extra_digits, out);
+    write_float(value, 6, extra_digits, DecimalForm::shortest, out);
 }
 
-fn write_float<T: Float + LowerExp + FromStr>(value: T, digits: i32, extra_digits: i32, out: &mut impl Sink) {
+/// Appends the canonical text of a `double precision`. It has the standard library's digits, such as `1e+23`.
+pub fn write_canonical_f64(value: f64, out: &mut Vec<u8>) {
+    write_float(value, 15, 1, |value: f64| DecimalForm::read(format_args!("{value:e}")), out);
+}
+
+/// Appends the canonical text of a `real`. It identifies the value even if it is first read as a `double precision`.
+pub fn write_canonical_f32(value: f32, out: &mut Vec<u8>) {
+    let shortest = |value: f32| {
+        let midpoints = [value.next_down(), value.next_up()].map(|next| f64::from(value).midpoint(next.into()));
+        let mut form = DecimalForm::shortest(value);
+        for precision in form.digits.ilog10() as usize + 2..=9 {
+            if !format!("{}e{}", form.digits, form.exponent).parse::<f64>().is_ok_and(|read| midpoints.contains(&read))
+            {
+                break;
+            }
+            form = DecimalForm::rounded(value, precision);
+        }
+        form
+    };
+    write_float(value, 6, 1, shortest, out);
+}
+
+fn write_float<T: Float + LowerExp>(
+    value: T,
+    digits: i32,
+    extra_digits: i32,
+    shortest: impl FnOnce(T) -> DecimalForm,
+    out: &mut impl Sink,
+) {
     if value.is_nan() {
         return out.push_str("NaN");
     }
@@ -34,9 +63,7 @@ fn write_float<T: Float + LowerExp + FromStr>(value: T, digits: i32, extra_digit
     } else if value == T::zero() {
         out.push('0');
     } else if extra_digits > 0 {
-        DecimalForm::short(value.abs(), digits)
-            .unwrap_or_else(|| DecimalForm::shortest(value.abs()))
-            .write(digits, out);
+        DecimalForm::short(value.abs(), digits).unwrap_or_else(|| shortest(value.abs())).write(digits, out);
     } else {
         let precision = (digits + extra_digits).max(1);
         DecimalForm::rounded(value.abs(), precision as usize).trimmed().write(precision, out);

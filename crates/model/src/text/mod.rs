@@ -30,11 +30,11 @@ pub use datetime::{
     write_timestamp, write_timestamptz,
 };
 pub use decimal::NumericLiteral;
-pub use float::{parse_f32, parse_f64};
+pub use float::{parse_f32, parse_f64, write_canonical_f32 as write_f32, write_canonical_f64 as write_f64};
 pub use inet::Inet;
 pub use json::{JsonParts, json_parts, validate as check_json};
 pub use jsonb::{Json, Key as JsonKey, normalise_jsonb};
-pub use number::{parse_i16, parse_i32, parse_i64, write_f32, write_f64, write_int};
+pub use number::{parse_i16, parse_i32, parse_i64, write_int};
 pub use numeric::{
     fits_precision, parse_numeric, parse_numeric_as_written, parse_numeric_exact, rescale, with_scale, write_numeric,
 };

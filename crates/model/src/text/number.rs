@@ -1,6 +1,6 @@
-//! The text format of integers, and that of floats with the default settings.
+//! The text format of integers.
 
-use super::{excerpt, float, invalid_text};
+use super::{excerpt, invalid_text};
 use crate::{Error, ErrorKind, Result};
 
 macro_rules! parse_int {
@@ -65,19 +65,9 @@ pub fn write_int<I: itoa::Integer>(value: I, out: &mut Vec<u8>) {
     out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
 }
 
-/// Writes a `double precision` with the fewest digits that round-trip.
-pub fn write_f64(value: f64, out: &mut Vec<u8>) {
-    float::write_f64(value, 1, out);
-}
-
-/// Writes a `real` with the fewest digits that round-trip.
-pub fn write_f32(value: f32, out: &mut Vec<u8>) {
-    float::write_f32(value, 1, out);
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::{parse_f32, parse_f64, utf8};
+    use super::super::{parse_f32, parse_f64, utf8, write_f32, write_f64};
     use super::*;
     use proptest::prelude::*;
 
@@ -106,6 +96,12 @@ mod tests {
         for bad in ["", "-", "1 2", "1.0", "0x10", "１"] {
             assert_eq!(parse_i64(bad).map_err(|e| e.kind()), Err(ErrorKind::InvalidText), "{bad}");
         }
+    }
+
+    #[test]
+    fn canonical_floats_keep_their_stored_digits() {
+        assert_eq!(f64_text(1e23), "1e+23");
+        assert_eq!(f32_text(f32::from_bits(0x15ae_43fd)), "7.0385307e-26");
     }
 
     /// The right-hand sides were printed by PostgreSQL 15.
