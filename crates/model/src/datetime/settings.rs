@@ -17,8 +17,9 @@ pub struct Settings {
     pub escape_bytea: bool,
     /// True for the text in which tables store values. It stays valid when ALTER TYPE renames a label or adds a field.
     pub stored_form: bool,
-    /// True for parameters and loaded data, which may use some spellings that PostgreSQL rejects: a weekday or a time
-    /// before the date, an ISO timestamp as a `time`, `23:59:60.5`, and repeated units in an interval.
+    /// True for parameters and loaded data. They may use spellings that PostgreSQL rejects, such as `Mar. 4, 2020`,
+    /// `23:59:60.5` and `1 day 1 day`, and half a microsecond rounds away from zero. Stored keys and the events in
+    /// Kafka topics depend on these rules.
     pub lenient: bool,
     /// The start of the transaction, which `now()` returns and inputs such as `'today'` use. If it is infinite,
     /// such input is rejected.

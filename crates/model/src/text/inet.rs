@@ -25,7 +25,12 @@ impl Inet {
     /// # Errors
     /// 22P02.
     pub fn parse(text: &str) -> Result<Inet> {
-        Self::read(text, false).ok_or_else(|| invalid_text("inet", text))
+        // Unlike a literal, data may have leading zeros in the prefix length of an IPv6 address.
+        let without_zeros = || {
+            let (address, bits) = text.split_once("/0")?;
+            Self::read(&format!("{address}/{}", parse::decimal(bits)?), false)
+        };
+        Self::read(text, false).or_else(without_zeros).ok_or_else(|| invalid_text("inet", text))
     }
 
     /// Parses an `inet`, or a `cidr` if `cidr` is true. The caller checks the host bits of a `cidr`.

@@ -5,11 +5,10 @@
 use super::fields::{Fields, part};
 use super::numbers::{parse_clock, parse_offset, read_int4};
 use super::tokens::{Token, TokenKind, tokenize};
-use super::{DateTimeInput, InputError, InputResult, Keyword, Unit, iso, require};
-use crate::datetime::Settings;
-use crate::datetime::TimeZone;
+use super::{DateTimeInput, InputError, InputResult, Keyword, Unit, iso, lenient, require};
 use crate::datetime::calendar::{CivilDate, Clock, UNIX_EPOCH, join_days};
 use crate::datetime::zone::ZoneReference;
+use crate::datetime::{DateOrder, Settings, TimeZone};
 
 /// The limit on the bytes in the tokens of one value.
 const CAPACITY: usize = 153;
@@ -17,7 +16,23 @@ const CAPACITY: usize = 153;
 /// Parses a date with an optional time and zone.
 #[inline]
 pub(crate) fn parse_date_time(text: &str, settings: &Settings) -> InputResult<DateTimeInput> {
-    iso::date_time(text).map_or_else(|| decode_date_time(text, settings), Ok)
+    iso::date_time(text).map_or_else(|| decode_or_rewrite(text, false, settings, decode_date_time), Ok)
+}
+
+/// Calls `decode`. If it rejects lenient input, calls it again with the standard spelling.
+fn decode_or_rewrite<T>(
+    text: &str,
+    is_time: bool,
+    settings: &Settings,
+    decode: fn(&str, &Settings) -> InputResult<T>,
+) -> InputResult<T> {
+    match decode(text, settings) {
+        Err(error) if settings.lenient => {
+            let order = if is_time { DateOrder::Mdy } else { settings.date_style.order };
+            lenient::date_time(text, order, is_time).and_then(|text| decode(&text, settings).ok()).ok_or(error)
+        }
+        result => result,
+    }
 }
 
 fn decode_date_time(text: &str, settings: &Settings) -> InputResult<DateTimeInput> {
@@ -37,6 +52,10 @@ fn decode_date_time(text: &str, settings: &Settings) -> InputResult<DateTimeInpu
 
 /// Parses a time with an optional date and zone. Returns the microseconds since midnight and the zone's offset.
 pub(crate) fn parse_time(text: &str, settings: &Settings) -> InputResult<(i64, i32)> {
+    decode_or_rewrite(text, true, settings, decode_time)
+}
+
+fn decode_time(text: &str, settings: &Settings) -> InputResult<(i64, i32)> {
     let decoder = Decoder::run(text, true, settings)?;
     let fields = &decoder.fields;
     let time = fields.clock.to_time_of_day().ok_or(InputError::FieldRange)?;
@@ -81,7 +100,7 @@ struct Decoder<'a> {
 impl<'a> Decoder<'a> {
     fn run(text: &str, is_time: bool, settings: &'a Settings) -> InputResult<Self> {
         let tokens = tokenize(text, CAPACITY)?;
-        let fields = Fields::new(settings.date_style.order, settings.lenient);
+        let fields = Fields::new(settings.date_style.order);
         let mut decoder = Decoder {
             settings,
             is_time,
@@ -94,9 +113,7 @@ impl<'a> Decoder<'a> {
         for (index, token) in tokens.iter().enumerate() {
             let text: &str = &token.text;
             match token.kind {
-                _ if is_time && index == 0 && starts_with_date(&tokens, settings.lenient) => {
-                    decoder.fields.read_date(text)?
-                }
+                _ if is_time && index == 0 && starts_with_date(&tokens) => decoder.fields.read_date(text)?,
                 TokenKind::Compound => decoder.read_compound(text)?,
                 TokenKind::Time => decoder.read_time(text)?,
                 TokenKind::Signed => decoder.set_zone(ZoneReference::Offset(parse_offset(text)?))?,
@@ -109,7 +126,8 @@ impl<'a> Decoder<'a> {
     }
 
     fn current_day_and_time(&self) -> (i64, i64) {
-        self.settings.now.local_days_and_time(&self.settings.zone)
+        let now = self.settings.now;
+        if now.is_finite() { now.local_days_and_time(&self.settings.zone) } else { (UNIX_EPOCH, 0) }
     }
 
     fn set_zone(&mut self, zone: ZoneReference) -> InputResult<()> {
@@ -146,10 +164,10 @@ impl<'a> Decoder<'a> {
 
     fn read_time(&mut self, text: &str) -> InputResult<()> {
         if self.is_time {
-            return self.fields.set_clock(parse_clock(text, false)?);
+            return self.fields.set_clock(parse_clock(text, false, self.settings.lenient)?);
         }
         require(!matches!(self.prefix.take(), Some(Prefix::Label(_))))?;
-        let clock = parse_clock(text, false)?;
+        let clock = parse_clock(text, false, self.settings.lenient)?;
         let checked = if self.settings.lenient && clock.second == 60 { Clock { micro: 0, ..clock } } else { clock };
         checked.to_time_of_day().ok_or(InputError::FieldRange)?;
         self.fields.set_clock(clock)
@@ -248,11 +266,11 @@ impl<'a> Decoder<'a> {
 }
 
 /// Returns true if the first token of a time is a date, which requires a time after it or a zone name at the end.
-fn starts_with_date(tokens: &[Token<'_>], lenient: bool) -> bool {
+fn starts_with_date(tokens: &[Token<'_>]) -> bool {
     let [first, second, ..] = tokens else { return false };
     let ends_with_compound = tokens.last().is_some_and(|last| last.kind == TokenKind::Compound);
     match first.kind {
-        TokenKind::Compound => ends_with_compound || second.kind == TokenKind::Time || (lenient && second.text == "t"),
+        TokenKind::Compound => ends_with_compound || second.kind == TokenKind::Time,
         TokenKind::Number => ends_with_compound && first.text.contains('.'),
         _ => false,
     }

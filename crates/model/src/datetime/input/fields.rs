@@ -39,7 +39,6 @@ pub(super) struct Fields {
     pub(super) is_bc: bool,
     pub(super) is_pm: bool,
     order: DateOrder,
-    lenient: bool,
     day_of_year: Option<i64>,
     has_month_name: bool,
     has_short_year: bool,
@@ -47,8 +46,8 @@ pub(super) struct Fields {
 }
 
 impl Fields {
-    pub(super) fn new(order: DateOrder, lenient: bool) -> Self {
-        Fields { order, lenient, ..Fields::default() }
+    pub(super) fn new(order: DateOrder) -> Self {
+        Fields { order, ..Fields::default() }
     }
 
     pub(super) fn has_all(&self, parts: u16) -> bool {
@@ -105,7 +104,7 @@ impl Fields {
         for piece in date_pieces(text).filter(|piece| piece.starts_with(|c: char| c.is_ascii_digit())) {
             self.read_date_field(piece, has_month_name)?;
         }
-        require(self.seen & !part::ZONE == part::DATE || (self.lenient && self.has_all(part::DATE)))
+        require(self.seen & !part::ZONE == part::DATE)
     }
 
     /// Reads a number that stands alone and has at most two digits before a decimal point.

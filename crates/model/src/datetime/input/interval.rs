@@ -5,7 +5,7 @@
 use super::interval_sum::{IntervalSum, Quantity};
 use super::numbers::{parse_clock, parse_fraction, read_int4, read_int8};
 use super::tokens::{Token, TokenKind, tokenize};
-use super::{InputError, InputResult, Unit, iso_duration, require};
+use super::{InputError, InputResult, Unit, iso_duration, lenient, require};
 use crate::Result;
 use crate::datetime::calendar::Clock;
 use crate::datetime::{Interval, IntervalStyle};
@@ -30,14 +30,18 @@ pub(crate) struct IntervalOptions {
     /// True if `1:02` means minutes and seconds.
     pub(crate) minutes_first: bool,
     pub(crate) style: IntervalStyle,
-    /// True if a unit may be written more than once.
+    /// See [`Settings::lenient`](crate::datetime::Settings::lenient).
     pub(crate) lenient: bool,
 }
 
 /// Parses an interval in any of the input formats.
 pub(crate) fn parse_interval(text: &str, options: IntervalOptions) -> Result<Interval> {
-    let sum = match tokenize(text, CAPACITY).and_then(|tokens| decode(&tokens, options)) {
-        Err(InputError::Syntax) => iso_duration::parse(text),
+    let read = |text: &str| match tokenize(text, CAPACITY).and_then(|tokens| decode(&tokens, options)) {
+        Err(InputError::Syntax) => iso_duration::parse(text, options.lenient),
+        other => other,
+    };
+    let sum = match read(text) {
+        Err(InputError::Syntax) if options.lenient => read(&lenient::interval(text)),
         other => other,
     };
     match sum {
@@ -53,7 +57,7 @@ fn decode(tokens: &[Token<'_>], options: IntervalOptions) -> InputResult<Interva
         && tokens.split_first().is_some_and(|(first, others)| {
             first.text.starts_with('-') && !others.iter().any(|token| token.text.starts_with(['+', '-']))
         });
-    let mut sum = IntervalSum::default();
+    let mut sum = IntervalSum::new(options.lenient);
     let mut unit = Some(options.default_unit);
     let mut seen = 0;
     let mut is_ago = false;
@@ -66,9 +70,9 @@ fn decode(tokens: &[Token<'_>], options: IntervalOptions) -> InputResult<Interva
             continue;
         }
         let is_negative = all_negative || text.starts_with('-');
-        let supplied = if let Some(micros) = read_time(token, is_negative, options.minutes_first)? {
-            // As in PostgreSQL, a time replaces the fraction of a day or month to its right.
-            let kept = if seen & TIME == 0 { 0 } else { sum.micros };
+        let supplied = if let Some(micros) = read_time(token, is_negative, options)? {
+            // In PostgreSQL, a time replaces the fraction of a day or month to its right.
+            let kept = if options.lenient { sum.micros } else { 0 };
             sum.micros = kept.checked_add(micros).ok_or(InputError::FieldRange)?;
             unit = Some(Unit::Day);
             TIME
@@ -89,10 +93,10 @@ fn decode(tokens: &[Token<'_>], options: IntervalOptions) -> InputResult<Interva
 }
 
 /// Returns the value of a token such as `-4:05:06` in microseconds, or `None` if the token is not a time.
-fn read_time(token: &Token<'_>, is_negative: bool, minutes_first: bool) -> InputResult<Option<i64>> {
+fn read_time(token: &Token<'_>, is_negative: bool, options: IntervalOptions) -> InputResult<Option<i64>> {
     let parse = |text: &str| -> InputResult<i64> {
         // The sign applies to each field, because the least interval has no positive counterpart.
-        let Clock { hour, minute, second, micro } = parse_clock(text, minutes_first)?;
+        let Clock { hour, minute, second, micro } = parse_clock(text, options.minutes_first, options.lenient)?;
         let [hour, minute, second, micro] = [hour, minute, second, micro].map(|n| if is_negative { -n } else { n });
         Clock { hour, minute, second, micro }.to_micros().ok_or(InputError::FieldRange)
     };

@@ -28,9 +28,15 @@ pub(super) struct IntervalSum {
     months: i32,
     days: i32,
     pub(super) micros: i64,
+    /// True if half a microsecond rounds away from zero instead of toward it.
+    pub(super) lenient: bool,
 }
 
 impl IntervalSum {
+    pub(super) fn new(lenient: bool) -> Self {
+        IntervalSum { lenient, ..IntervalSum::default() }
+    }
+
     pub(super) fn add_quantity(&mut self, quantity: Quantity, unit: Unit) -> InputResult<()> {
         let result = match unit {
             Unit::Microsecond => self.add_micros(quantity, 1),
@@ -52,8 +58,7 @@ impl IntervalSum {
 
     fn add_micros(&mut self, quantity: Quantity, scale: i64) -> Option<()> {
         let scaled = quantity.fraction * scale as f64;
-        // Exactly half a microsecond rounds toward zero.
-        let rounded = if scaled.fract().abs() > 0.5 { scaled.round() } else { scaled.trunc() };
+        let rounded = if self.lenient || scaled.fract().abs() > 0.5 { scaled.round() } else { scaled.trunc() };
         self.micros = self.micros.checked_add(quantity.whole.checked_mul(scale)?)?.checked_add(rounded as i64)?;
         Some(())
     }
@@ -82,6 +87,7 @@ impl IntervalSum {
             months: self.months.checked_neg()?,
             days: self.days.checked_neg()?,
             micros: self.micros.checked_neg()?,
+            lenient: self.lenient,
         })
     }
 

@@ -23,7 +23,7 @@ pub(super) fn date_time(text: &str) -> Option<DateTimeInput> {
     (year > 0 && date.is_valid()).then(|| DateTimeInput::Finite { days: date.to_days(), time, zone })
 }
 
-/// Reads `HH:MM:SS` with up to six fractional digits. Returns the microseconds and the remaining text.
+/// Reads `HH:MM:SS` with up to nine fractional digits. Returns the microseconds and the remaining text.
 #[inline]
 pub(crate) fn time_of_day(text: &[u8]) -> Option<(i64, &[u8])> {
     let (&[h1, h2, b':', m1, m2, b':', s1, s2], rest) = text.split_first_chunk::<8>()? else { return None };
@@ -34,7 +34,13 @@ pub(crate) fn time_of_day(text: &[u8]) -> Option<(i64, &[u8])> {
         micros += i64::from(digit - b'0') * unit;
         rest = tail;
     }
-    Some((micros, rest))
+    let extra = rest.iter().take(3).take_while(|byte| byte.is_ascii_digit()).count();
+    match rest[..extra] {
+        // The rounding of a tie depends on the settings.
+        [b'5'] | [b'5', b'0'] | [b'5', b'0', b'0'] => None,
+        [b'5'..=b'9', ..] => Some((micros + 1, &rest[extra..])),
+        _ => Some((micros, &rest[extra..])),
+    }
 }
 
 fn offset(text: &[u8]) -> Option<i32> {

@@ -4,6 +4,7 @@
 //! fraction.
 
 use super::interval_sum::{IntervalSum, Quantity};
+use super::numbers::{parse_fraction, read_int8};
 use super::{InputError, InputResult, Unit, require};
 use crate::datetime::{split_digits, split_integer, split_while};
 
@@ -35,9 +36,9 @@ const TIME: Section = Section {
     compact: (6, Unit::Microsecond),
 };
 
-pub(super) fn parse(text: &str) -> InputResult<IntervalSum> {
+pub(super) fn parse(text: &str, lenient: bool) -> InputResult<IntervalSum> {
     let body = text.strip_prefix('P').filter(|body| !body.is_empty()).ok_or(InputError::Syntax)?;
-    let mut sum = IntervalSum::default();
+    let mut sum = IntervalSum::new(lenient);
     let mut parts = body.split('T').enumerate().peekable();
     while let Some((index, part)) = parts.next() {
         let section = if index == 0 { &DATE } else { &TIME };
@@ -57,7 +58,14 @@ fn has_designators(part: &str, section: &Section) -> InputResult<bool> {
 
 fn read_designated(mut rest: &str, section: &Section, sum: &mut IntervalSum) -> InputResult<()> {
     while !rest.is_empty() {
-        let (quantity, after) = read_number(rest)?;
+        let (mut quantity, after) = read_number(rest)?;
+        // PostgreSQL reads the number as one float, which loses digits of the fraction.
+        if sum.lenient
+            && let Ok((whole, fraction)) = read_int8(&rest[..rest.len() - after.len()])
+            && let Ok(fraction) = parse_fraction(fraction)
+        {
+            quantity = Quantity { whole, fraction: if rest.starts_with('-') { -fraction } else { fraction } };
+        }
         let designator = section.designators.iter().find(|(letter, _)| after.starts_with(*letter));
         sum.add_quantity(quantity, designator.ok_or(InputError::Syntax)?.1)?;
         rest = &after[1..];

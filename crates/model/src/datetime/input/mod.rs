@@ -10,6 +10,7 @@ mod interval_sum;
 pub(super) mod iso;
 mod iso_duration;
 mod keywords;
+mod lenient;
 mod numbers;
 mod tokens;
 

@@ -33,13 +33,17 @@ pub(super) fn parse_micros(text: &str) -> InputResult<i64> {
 }
 
 /// Parses `h:m`, `m:s.f` or `h:m:s[.f]`. If `minutes_first` is set, two fields always mean minutes and seconds. The
-/// hours have no upper limit.
-pub(super) fn parse_clock(text: &str, minutes_first: bool) -> InputResult<Clock> {
+/// hours have no upper limit. If `lenient` is set, half a microsecond in the last form rounds up.
+pub(super) fn parse_clock(text: &str, minutes_first: bool, lenient: bool) -> InputResult<Clock> {
     let (first, rest) = read_int8(text)?;
     let (second, rest) = read_int4(rest.strip_prefix(':').ok_or(InputError::Syntax)?)?;
     let clock = if let Some(rest) = rest.strip_prefix(':') {
         let (third, rest) = read_int4(rest)?;
-        Clock { hour: first, minute: second, second: third, micro: parse_micros(rest)? }
+        let mut micro = parse_micros(rest)?;
+        if lenient && let Some(seventh) = rest.as_bytes().get(7) {
+            micro = read_int4(&rest[1..7])?.0 + i64::from(*seventh >= b'5');
+        }
+        Clock { hour: first, minute: second, second: third, micro }
     } else if rest.is_empty() && !minutes_first {
         Clock { hour: first, minute: second, second: 0, micro: 0 }
     } else {

@@ -41,7 +41,9 @@ impl<'a> ArrayLiteral<'a> {
 
 /// Returns the items of the outermost list, and ignores the bounds. If `keeps_lists` is true, an item may be a list.
 pub(super) fn items(text: &str, keeps_lists: bool) -> Result<Vec<Option<Cow<'_, str>>>> {
-    let mut parser = Parser { literal: text, rest: text, elements: Vec::new(), element_size: 1, keeps_lists };
+    let bounds = text.trim_ascii_start().strip_prefix('[').and_then(|rest| rest.split_once('='));
+    let rest = bounds.map_or(text, |(_, contents)| contents);
+    let mut parser = Parser { literal: text, rest, elements: Vec::new(), element_size: 1, keeps_lists };
     parser.bounds()?;
     if parser.contents()?.len() > 1 { Err(malformed(text, "Unexpected \"{\" character.")) } else { Ok(parser.elements) }
 }

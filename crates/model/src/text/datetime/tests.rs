@@ -3,7 +3,7 @@
 use super::super::utf8;
 use super::*;
 use crate::ErrorKind;
-use crate::datetime::DateStyle;
+use crate::datetime::{DateStyle, Settings};
 use proptest::prelude::*;
 
 fn capture_output(write: impl Fn(&mut Vec<u8>)) -> String {
@@ -90,8 +90,32 @@ fn data_may_use_spellings_that_literals_may_not() -> Result<()> {
     for text in ["Sat 2000-01-01 00:00:00.5", "00:00:00.5 01-Jan-2000", "1999-12-31 23:59:60.5"] {
         assert_eq!(parse_timestamp(text, &Zone::UTC)?, 946_684_800_500_000, "{text}");
     }
-    assert_eq!(parse_time("2000-01-01T00:00:01Z", &Zone::UTC)?, 1_000_000);
-    assert_eq!(parse_interval("1 day 1 day 01:00 30 min")?.to_string(), "2 days 01:30:00");
+    for text in ["Mar. 4, 2020", "2020. 3. 4.", "3/4 2020", "4 20 Mar", "20200304T", "01:00 Europe/Berlin Mar 4 2020"] {
+        assert_eq!(parse_timestamptz(text, &Zone::UTC)?, 1_583_280_000_000_000, "{text}");
+        assert!(TimestampTz::parse(text, &Settings::default()).is_err(), "{text}");
+    }
+    for text in ["2000-01-01T00:00:00Z", "epoch", "00:00 Europe/Berlin", "Mar 4 2020 12:00 AM"] {
+        assert_eq!(parse_time(text, &Zone::UTC)?, 0, "{text}");
+    }
+    for (text, expected) in [
+        ("1 day 1 day 01:00 30 min", "2 days 01:30:00"),
+        ("01:00 1.5 days", "1 day 13:00:00"),
+        ("1 2 ago", "-00:00:03"),
+        ("-.5 days", "-12:00:00"),
+        (" P+1D ", "1 day"),
+    ] {
+        assert_eq!(parse_interval(text)?.to_string(), expected);
+    }
+    Ok(())
+}
+
+#[test]
+fn data_rounds_half_a_microsecond_up() -> Result<()> {
+    assert_eq!(parse_timestamp("1970-01-01 00:00:00.0000005", &Zone::UTC)?, 1);
+    assert_eq!(Time::parse("00:00:00.0000005", &Settings::default())?.micros(), 0);
+    for text in ["00:00:01.0000005", "1.0000005 s", "PT1.0000005S"] {
+        assert_eq!(parse_interval(text)?.micros, 1_000_001, "{text}");
+    }
     Ok(())
 }
 
@@ -143,6 +167,12 @@ fn styles() {
 
 proptest! {
     #[test]
+    fn stored_intervals_round_trip(months: i32, days: i32, micros: i64) {
+        let interval = Interval { months, days, micros };
+        prop_assert_eq!(parse_interval(&interval.to_string()).ok(), Some(interval));
+    }
+
+    #[test]
     fn dates_round_trip(days in *DATES.start() as i32..=2_145_000_000) {
         let text = capture_output(|o| write_date(days, &Zone::UTC, o));
         prop_assert_eq!(parse_date(&text, &Zone::UTC).ok(), Some(days), "{}", text);
@@ -164,6 +194,7 @@ proptest! {
     #[test]
     fn parsing_and_formatting_never_panic(text in ".{0,40}", almost_valid in "[-+0-9:./ TZabcjpmn,]{0,30}", days: i32, micros: i64) {
         for t in [&text, &almost_valid] {
+            let _ = parse_interval(t);
             let _ = (parse_date(t, &Zone::UTC), parse_time(t, &Zone::UTC), parse_timestamp(t, &Zone::UTC), parse_timestamptz(t, &Zone::UTC));
         }
         capture_output(|o| write_date(days, &Zone::UTC, o));

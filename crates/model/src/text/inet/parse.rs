@@ -114,7 +114,7 @@ fn hexadecimal_octets(text: &str) -> Option<Vec<u8>> {
     (!digits.is_empty()).then(|| octets.collect())
 }
 
-fn decimal(text: &str) -> Option<u8> {
+pub(super) fn decimal(text: &str) -> Option<u8> {
     text.parse().ok().filter(|_| !text.starts_with('+'))
 }
 
