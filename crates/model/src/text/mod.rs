@@ -34,7 +34,7 @@ pub use float::{parse_f32, parse_f64, write_canonical_f32 as write_f32, write_ca
 pub use inet::Inet;
 pub use json::{JsonParts, json_parts, validate as check_json};
 pub use jsonb::{Json, Key as JsonKey, normalise_jsonb};
-pub use number::{parse_i16, parse_i32, parse_i64, write_int};
+pub use number::{parse_i16, parse_i32, parse_i64, parse_integer, parse_oid, write_int};
 pub use numeric::{
     fits_precision, parse_numeric, parse_numeric_as_written, parse_numeric_exact, rescale, with_scale, write_numeric,
 };
@@ -244,36 +244,10 @@ pub fn fit_char(text: &str, n: u32) -> Result<&str> {
 /// # Errors
 /// 22P02.
 pub fn parse_bytea(text: &str) -> Result<Vec<u8>> {
-    let bytes = text.as_bytes();
-    if let Some(hex) = bytes.strip_prefix(b"\\x") {
-        let mut out = Vec::with_capacity(hex.len() / 2);
-        let mut high = None;
-        for &b in hex {
-            if b.is_ascii_whitespace() && high.is_none() {
-                continue;
-            }
-            let digit = (b as char).to_digit(16).ok_or_else(|| {
-                Error::new(
-                    ErrorKind::InvalidParameterValue,
-                    format!("invalid hexadecimal digit: \"{}\"", b.escape_ascii()),
-                )
-            })?;
-            // A hex digit is below 16, so two of them fit in a byte.
-            high = match high {
-                None => Some(digit as u8),
-                Some(h) => {
-                    out.push(h << 4 | digit as u8);
-                    None
-                }
-            };
-        }
-        return match high {
-            None => Ok(out),
-            Some(_) => {
-                Err(Error::new(ErrorKind::InvalidParameterValue, "invalid hexadecimal data: odd number of digits"))
-            }
-        };
+    if let Some(hex) = text.strip_prefix("\\x") {
+        return parse_hex(check_text(hex)?, |byte| byte.is_ascii_whitespace());
     }
+    let bytes = text.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
     let mut rest = bytes;
     while let Some((&b, tail)) = rest.split_first() {
@@ -292,6 +266,33 @@ pub fn parse_bytea(text: &str) -> Result<Vec<u8>> {
                 rest = &tail[3..];
             }
             _ => return Err(Error::new(ErrorKind::InvalidText, "invalid input syntax for type bytea")),
+        }
+    }
+    Ok(out)
+}
+
+/// Parses pairs of hexadecimal digits. ASCII characters that satisfy `is_space` may stand between the pairs.
+///
+/// # Errors
+/// 22023.
+pub fn parse_hex(text: &str, is_space: impl Fn(u8) -> bool) -> Result<Vec<u8>> {
+    let invalid = |index: usize| {
+        let message = match text[index..].chars().next() {
+            Some(c) => format!("invalid hexadecimal digit: \"{c}\""),
+            None => "invalid hexadecimal data: odd number of digits".to_owned(),
+        };
+        Error::new(ErrorKind::InvalidParameterValue, message)
+    };
+    let digit = |index: usize| text.as_bytes().get(index).and_then(|byte| char::from(*byte).to_digit(16));
+    let (mut out, mut index) = (Vec::with_capacity(text.len() / 2), 0);
+    while let Some(&byte) = text.as_bytes().get(index) {
+        match (digit(index), digit(index + 1)) {
+            (Some(high), Some(low)) => {
+                out.push((high * 16 + low) as u8);
+                index += 2;
+            }
+            (None, _) if is_space(byte) => index += 1,
+            (high, _) => return Err(invalid(index + usize::from(high.is_some()))),
         }
     }
     Ok(out)

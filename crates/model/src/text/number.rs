@@ -1,36 +1,74 @@
 //! The text format of integers.
+//!
+//! Invariant: for input that is both malformed and out of range, the error is the one that PostgreSQL finds first.
 
+use super::float::{is_space, split_digits, split_sign};
 use super::{excerpt, invalid_text};
 use crate::{Error, ErrorKind, Result};
 
-macro_rules! parse_int {
-    ($(#[$doc:meta])* $name:ident, $ty:ty, $sql:literal) => {
-        $(#[$doc])*
-        ///
-        /// # Errors
-        /// 22P02 for invalid syntax, and 22003 if the value is out of range.
-        #[inline]
-        pub fn $name(text: &str) -> Result<$ty> {
-            let digits = text.trim_ascii();
-            let (negative, digits) = match digits.as_bytes() {
-                [b'-', rest @ ..] => (true, rest),
-                [b'+', rest @ ..] => (false, rest),
-                all => (false, all),
-            };
-            if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
-                return Err(invalid_text($sql, text));
-            }
-            // Accumulate negatively, because the minimum value has no positive counterpart.
-            let mut value: $ty = 0;
-            for d in digits {
-                value = value
-                    .checked_mul(10)
-                    .and_then(|v| v.checked_sub(<$ty>::from(d - b'0')))
-                    .ok_or_else(|| out_of_range(text, $sql))?;
-            }
-            if negative { Ok(value) } else { value.checked_neg().ok_or_else(|| out_of_range(text, $sql)) }
-        }
-    };
+/// Parses a `smallint`.
+///
+/// # Errors
+/// Those of [`parse_integer`].
+#[inline]
+pub fn parse_i16(text: &str) -> Result<i16> {
+    text.parse::<i16>().or_else(|_| parse_integer(text, "smallint"))
+}
+
+/// Parses an `integer`.
+///
+/// # Errors
+/// Those of [`parse_integer`].
+#[inline]
+pub fn parse_i32(text: &str) -> Result<i32> {
+    text.parse::<i32>().or_else(|_| parse_integer(text, "integer"))
+}
+
+/// Parses a `bigint`.
+///
+/// # Errors
+/// Those of [`parse_integer`].
+#[inline]
+pub fn parse_i64(text: &str) -> Result<i64> {
+    text.parse::<i64>().or_else(|_| parse_integer(text, "bigint"))
+}
+
+/// Parses a signed integer of the named type.
+///
+/// # Errors
+/// 22P02 for invalid syntax, and 22003 if the value is out of range.
+pub fn parse_integer<T: TryFrom<i128>>(text: &str, type_name: &str) -> Result<T> {
+    let (value, rest) = leading_integer(text, type_name)?;
+    // Before other characters, the digits are out of range only if their negation is too.
+    if !rest.is_empty() && T::try_from(-value.abs()).is_ok() {
+        return Err(invalid_text(type_name, text));
+    }
+    T::try_from(value).map_err(|_| out_of_range(text, type_name))
+}
+
+/// Parses an `oid`. Negative numbers in the range of `integer` wrap around.
+///
+/// # Errors
+/// As [`parse_integer`].
+pub fn parse_oid(text: &str) -> Result<u32> {
+    let (value, "") = leading_integer(text, "oid")? else { return Err(invalid_text("oid", text)) };
+    // PostgreSQL reduces the number to 64 bits before it checks the range.
+    let value = value as i64;
+    if !(i64::from(i32::MIN)..=i64::from(u32::MAX)).contains(&value) {
+        return Err(out_of_range(text, "oid"));
+    }
+    Ok(value as u32)
+}
+
+/// Returns the number at the start of `text`, whose magnitude must fit in 64 bits, and the trimmed text after it.
+fn leading_integer<'a>(text: &'a str, type_name: &str) -> Result<(i128, &'a str)> {
+    let (negative, unsigned) = split_sign(text.trim_matches(is_space));
+    let (digits, rest) = split_digits(unsigned);
+    if digits.is_empty() {
+        return Err(invalid_text(type_name, text));
+    }
+    let magnitude = i128::from(digits.parse::<u64>().map_err(|_| out_of_range(text, type_name))?);
+    Ok((if negative { -magnitude } else { magnitude }, rest))
 }
 
 fn out_of_range(text: &str, type_name: &str) -> Error {
@@ -39,25 +77,6 @@ fn out_of_range(text: &str, type_name: &str) -> Error {
         format!("value \"{}\" is out of range for type {type_name}", excerpt(text)),
     )
 }
-
-parse_int!(
-    /// Parses a `smallint`.
-    parse_i16,
-    i16,
-    "smallint"
-);
-parse_int!(
-    /// Parses an `integer`.
-    parse_i32,
-    i32,
-    "integer"
-);
-parse_int!(
-    /// Parses a `bigint`.
-    parse_i64,
-    i64,
-    "bigint"
-);
 
 /// Writes an integer.
 #[inline]

@@ -34,17 +34,7 @@ impl Datum {
     /// # Errors
     /// 22023.
     pub(crate) fn bytea_from_hex(text: &str) -> Result<Datum> {
-        let invalid = |message: String| Error::new(ErrorKind::InvalidParameterValue, message);
-        let digit = |c: Option<char>| match c {
-            Some(c) => c.to_digit(16).ok_or_else(|| invalid(format!("invalid hexadecimal digit: \"{c}\""))),
-            None => Err(invalid("invalid hexadecimal data: odd number of digits".to_string())),
-        };
-        let mut bytes = Vec::with_capacity(text.len() / 2);
-        let mut chars = text.chars();
-        while let Some(first) = chars.find(|c| !matches!(c, ' ' | '\t' | '\n' | '\r')) {
-            bytes.push((digit(Some(first))? * 16 + digit(chars.next())?) as u8);
-        }
-        Ok(Datum::from(bytes))
+        atoll_model::text::parse_hex(text, |byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r')).map(Datum::from)
     }
 
     /// Parses the escape format.

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::catalog::TypeId;
 use crate::stack;
-use atoll_model::text::check_text;
+use atoll_model::text::{check_text, parse_i16, parse_i32, parse_i64, parse_integer, parse_oid};
 use atoll_model::{Result, check_value_size};
 
 impl Datum {
@@ -29,13 +29,14 @@ impl Datum {
     pub fn parse(text: &str, ty: &Type, settings: &Settings) -> Result<Datum> {
         let value = match ty.id {
             TypeId::BOOL => Datum::Bool(primitive::parse_bool(text)?),
-            TypeId::INT2 => Datum::Int2(primitive::parse_integer(text, ty.id)?),
-            TypeId::INT4 => Datum::Int4(primitive::parse_integer(text, ty.id)?),
-            TypeId::INT8 | TypeId::XID8 => Datum::Int8(primitive::parse_integer(text, ty.id)?),
+            TypeId::INT2 => Datum::Int2(parse_i16(text)?),
+            TypeId::INT4 => Datum::Int4(parse_i32(text)?),
+            TypeId::INT8 => Datum::Int8(parse_i64(text)?),
+            TypeId::XID8 => Datum::Int8(parse_integer(text, "xid8")?),
             TypeId::FLOAT4 => Datum::Float4(float::parse_f32(text)?),
             TypeId::FLOAT8 => Datum::Float8(float::parse_f64(text)?),
             TypeId::NUMERIC => Datum::Numeric(Numeric::parse(text)?),
-            TypeId::OID | TypeId::XID => Datum::Oid(primitive::parse_oid(text)?),
+            TypeId::OID | TypeId::XID => Datum::Oid(parse_oid(text)?),
             TypeId::CHAR => Datum::Char(primitive::parse_char(text)),
             TypeId::TEXT | TypeId::VARCHAR | TypeId::NAME | TypeId::CSTRING | TypeId::UNKNOWN => {
                 Datum::from(check_text(text)?)

@@ -1,59 +1,12 @@
-//! The text formats of `boolean`, the integers, `oid` and `"char"`.
-//!
-//! Invariant: for input that is both malformed and out of range, the error is the one that PostgreSQL finds first.
+//! The text formats of `boolean` and `"char"`.
 
 use super::bytea::write_octal;
 use super::is_space;
-use crate::catalog::TypeId;
+use atoll_model::Result;
 use atoll_model::text::invalid_text;
-use atoll_model::{Error, ErrorKind, Result};
 
 pub(super) fn parse_bool(text: &str) -> Result<bool> {
     atoll_model::text::parse_bool(text.trim_matches(is_space)).map_err(|_| invalid_text("boolean", text))
-}
-
-/// Parses a signed integer of the type `ty`.
-pub(super) fn parse_integer<T: TryFrom<i128>>(text: &str, ty: TypeId) -> Result<T> {
-    let (value, rest) = leading_integer(text, ty)?;
-    if !rest.is_empty() {
-        // The digits alone are an error only if their negation is out of range too.
-        return Err(if T::try_from(-value.abs()).is_ok() { invalid(text, ty) } else { out_of_range(text, ty) });
-    }
-    T::try_from(value).map_err(|_| out_of_range(text, ty))
-}
-
-/// Parses an `oid`. Negative numbers in the range of `integer` wrap around.
-pub(super) fn parse_oid(text: &str) -> Result<u32> {
-    let (value, rest) = leading_integer(text, TypeId::OID)?;
-    if !rest.is_empty() {
-        return Err(invalid(text, TypeId::OID));
-    }
-    // PostgreSQL reduces the number to 64 bits before it checks the range.
-    let value = value as i64;
-    if !(i64::from(i32::MIN)..=i64::from(u32::MAX)).contains(&value) {
-        return Err(out_of_range(text, TypeId::OID));
-    }
-    Ok(value as u32)
-}
-
-/// Returns the number at the start of `text`, whose magnitude must fit in 64 bits, and the trimmed text after it.
-fn leading_integer(text: &str, ty: TypeId) -> Result<(i128, &str)> {
-    let signed = text.trim_matches(is_space);
-    let unsigned = signed.strip_prefix(['+', '-']).unwrap_or(signed);
-    let (digits, rest) = unsigned.split_at(unsigned.bytes().take_while(u8::is_ascii_digit).count());
-    if digits.is_empty() {
-        return Err(invalid(text, ty));
-    }
-    let magnitude = i128::from(digits.parse::<u64>().map_err(|_| out_of_range(text, ty))?);
-    Ok((if signed.starts_with('-') { -magnitude } else { magnitude }, rest))
-}
-
-fn invalid(text: &str, ty: TypeId) -> Error {
-    invalid_text(ty.info().sql_name, text)
-}
-
-fn out_of_range(text: &str, ty: TypeId) -> Error {
-    Error::new(ErrorKind::NumericOutOfRange, format!("value \"{text}\" is out of range for type {ty}"))
 }
 
 /// Parses a `"char"`: an octal escape, or else the first byte.
