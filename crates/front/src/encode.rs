@@ -9,6 +9,7 @@ use atoll_model::{Error, ErrorKind, OutputFormats, Result, SqlType, Zone};
 use atoll_ports::session::ResultColumn;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Settings};
+use std::convert::Infallible;
 
 /// The wire format of a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,12 +70,8 @@ fn reformat(ty: &SqlType, cell: Cell<'_>, formats: OutputFormats) -> Option<Stri
 }
 
 fn write_text_list(item: &SqlType, items: List<'_>, zone: &Zone, out: &mut Vec<u8>) {
-    out.push(b'{');
     let mut scratch = Vec::new();
-    for (i, cell) in items.iter().enumerate() {
-        if i > 0 {
-            out.push(b',');
-        }
+    let Ok(()) = text::write_list(items.iter(), out, |cell, out: &mut Vec<u8>| {
         match cell {
             Cell::Null => out.extend_from_slice(b"NULL"),
             Cell::List(inner) => write_text_list(item_type(item), inner, zone, out),
@@ -84,8 +81,8 @@ fn write_text_list(item: &SqlType, items: List<'_>, zone: &Zone, out: &mut Vec<u
                 text::write_quoted_element(&scratch, out);
             }
         }
-    }
-    out.push(b'}');
+        Ok::<(), Infallible>(())
+    });
 }
 
 fn mismatch(ty: &SqlType, cell: Cell<'_>) -> Error {

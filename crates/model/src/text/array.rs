@@ -7,7 +7,7 @@ mod dimensions;
 mod literal;
 
 pub use dimensions::ArrayValue;
-pub use literal::{ArrayLiteral, check_dimension_count, element_needs_quotes, write_array, write_bounds};
+pub use literal::{ArrayLiteral, check_dimension_count, element_needs_quotes, write_array, write_bounds, write_list};
 
 use super::{parse_in, write_in};
 use crate::{Result, SqlType, TextBudget, Value, Zone};

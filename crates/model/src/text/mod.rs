@@ -20,7 +20,7 @@ mod numeric;
 pub use crate::datetime::{DateOrder, DateStyle, Interval};
 pub use array::{
     ArrayLiteral, ArrayValue, check_dimension_count, element_needs_quotes, parse_array, write_array, write_bounds,
-    write_quoted_element,
+    write_list, write_quoted_element,
 };
 pub(crate) use datetime::parse_interval_in;
 pub use datetime::{

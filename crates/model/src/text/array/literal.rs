@@ -294,9 +294,25 @@ fn write_level<T, S: Sink, E>(
     let Some((_, length)) = dimensions.next() else {
         return elements.iter().try_for_each(|element| write(element, out));
     };
-    for (index, part) in elements.chunks((elements.len() / length.max(1) as usize).max(1)).enumerate() {
-        out.push(if index == 0 { '{' } else { ',' });
-        write_level(dimensions.clone(), part, out, write)?;
+    let parts = elements.chunks((elements.len() / length.max(1) as usize).max(1));
+    write_list(parts, out, |part, out| write_level(dimensions.clone(), part, out, write))
+}
+
+/// Writes one level of an array. `write` writes an element or an inner level.
+///
+/// # Errors
+/// Those of `write`.
+pub fn write_list<T, S: Sink, E>(
+    items: impl Iterator<Item = T>,
+    out: &mut S,
+    mut write: impl FnMut(T, &mut S) -> Result<(), E>,
+) -> Result<(), E> {
+    out.push('{');
+    for (index, item) in items.enumerate() {
+        if index > 0 {
+            out.push(',');
+        }
+        write(item, out)?;
     }
     out.push('}');
     Ok(())
