@@ -12,11 +12,10 @@ use crate::context::NodeContext;
 use crate::route;
 use crate::sequences::Peak;
 use crate::term::Resource;
-use crate::time::wall_clock;
 use crate::transaction::Txn;
 use atoll_macros::dyn_async;
 use atoll_model::leaderless::Clock;
-use atoll_model::{Catalog, ClusterId, Column, Error, ErrorKind, FragmentId, Result, SiteEngine, SiteId, Table};
+use atoll_model::{Catalog, ClusterId, Column, Error, ErrorKind, FragmentId, Result, SiteEngine, SiteId, Table, clock};
 use atoll_ports::backup::{BackupMoment, BackupSnapshot, BackupSource, has_backed_up_rows};
 use atoll_ports::cluster::{SequenceAllocator, SiteInfo as _, Transaction as _};
 use atoll_ports::digest::whole_rows;
@@ -163,7 +162,7 @@ async fn open_branches(txn: &Txn, replicas: &[Replica]) -> Result<(Vec<Arc<dyn B
     let (node, mut opened, mut branches) = (txn.node(), BTreeMap::<_, Arc<dyn Branch>>::new(), vec![]);
     replicas.iter().for_each(|replica| txn.snapshots().announce(replica.site));
     txn.fix_snapshot().await?;
-    let time = wall_clock();
+    let time = clock::now();
     for replica in replicas {
         // A branch that reads at a timestamp sees the latest leaderless rows, even while their replica is rebuilt.
         let needs_own_branch = replica.table.leaderless().is_some() && node.role.uses_timestamps();

@@ -5,8 +5,7 @@
 
 use crate::role::ClusterRole;
 use crate::term::{ClusterLockGuard, NodeRequest, Resource};
-use crate::time::wall_clock;
-use atoll_model::{Result, SiteId};
+use atoll_model::{Result, SiteId, clock};
 use atoll_ports::change_log::Stamp;
 use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
@@ -65,7 +64,7 @@ impl CommitOrder {
 
     fn next_stamp(&self) -> Stamp {
         let run = self.role.term.as_ref().map_or(self.incarnation, |term| term.role.run());
-        let now = wall_clock();
+        let now = clock::now();
         let mut state = self.state.lock();
         state.last_time = now.max(state.last_time + 1);
         Stamp { run, time: state.last_time }

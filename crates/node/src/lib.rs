@@ -70,7 +70,6 @@ mod start;
 mod statistics;
 mod table_locks;
 mod term;
-mod time;
 mod transaction;
 mod verify;
 mod write_metrics;

@@ -44,7 +44,7 @@ impl ClusterRole {
 
     /// Returns the time that the cluster's clocks show, in microseconds since the Unix epoch.
     pub(crate) fn cluster_time(&self) -> u64 {
-        self.term.as_ref().map_or_else(|| crate::time::wall_clock().unsigned_abs(), |term| term.links().cluster_time())
+        self.term.as_ref().map_or_else(|| atoll_model::clock::now().unsigned_abs(), |term| term.links().cluster_time())
     }
 
     /// Starts a job with the coordinator's epoch each time that this node becomes the coordinator, and cancels it when

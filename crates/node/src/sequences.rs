@@ -10,8 +10,7 @@
 //! values. Its position is written when the CREATE commits. A private temporary sequence stays in that state.
 
 use crate::persist;
-use crate::time::wall_clock;
-use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Sequence};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, Sequence, clock};
 use atoll_ports::site::Branch;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
@@ -272,7 +271,7 @@ impl Sequences {
             && furthest(sequence, reached, value) == reached
         {
             let value = position.peak.map_or(reached, |peak| furthest(sequence, peak.value, reached));
-            position.peak = Some(Peak { value, set_at: wall_clock() });
+            position.peak = Some(Peak { value, set_at: clock::now() });
         }
         if let Some(epoch) = counter.epoch {
             write(sequence.id, &position, store, epoch).await?;

@@ -29,6 +29,5 @@ pub mod system;
 pub mod user_types;
 pub mod uuids;
 
-pub use atoll_model::clock;
 pub use lower::LoweredFunctions;
 pub use read::{Workspace, WorkspaceOptions};

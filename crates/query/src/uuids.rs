@@ -3,7 +3,7 @@
 //!
 //! Invariant: each UUID is greater than the previous one from this process, even if the clock goes backwards.
 
-use crate::clock;
+use atoll_model::clock;
 use atoll_ports::broker::Record;
 use std::sync::atomic::{AtomicU64, Ordering};
 use uuid::Uuid;

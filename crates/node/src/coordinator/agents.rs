@@ -151,7 +151,7 @@ impl Agents {
         loop {
             match self.find(agent, id).await {
                 Ok(Lookup::Committed(decision)) => {
-                    return Ok(decision.timestamp.unwrap_or(Timestamp(crate::time::wall_clock().cast_unsigned())));
+                    return Ok(decision.timestamp.unwrap_or(Timestamp(atoll_model::clock::now().cast_unsigned())));
                 }
                 Ok(Lookup::CommittedAt(at)) => return Ok(Timestamp(at.micros)),
                 // Without a lease, recovery on another node may have applied the decision and deleted it.

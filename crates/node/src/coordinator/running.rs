@@ -7,8 +7,7 @@ use super::Coordinator;
 use super::history::Entry;
 use super::recover::{finish_branch, recover_in_group};
 use crate::groups::decisions::Lookup;
-use crate::time::wall_clock;
-use atoll_model::{CommitTime, Error, ErrorKind, ParticipantId, Result, SiteEngine, Timestamp, VoteStatus};
+use atoll_model::{CommitTime, Error, ErrorKind, ParticipantId, Result, SiteEngine, Timestamp, VoteStatus, clock};
 use atoll_ports::cluster::{EndedTransaction, InDoubt, TransactionInfo, TransactionState};
 use atoll_ports::site::{PreparedBranch, Site};
 use atoll_protocol::recovery::{Input, Verdict};
@@ -40,7 +39,7 @@ impl Coordinator {
     /// Allocates a transaction ID and registers the transaction as active.
     pub(super) fn register_commit(&self, number: u64, participants: Vec<ParticipantId>) -> TransactionId {
         let id = self.next_transaction_id();
-        let (started_at, state, pending) = (wall_clock(), TransactionState::Preparing, BTreeSet::new());
+        let (started_at, state, pending) = (clock::now(), TransactionState::Preparing, BTreeSet::new());
         self.active
             .lock()
             .insert(id, RunningCommit { number, participants, started_at, state, pending, timestamp: None });
@@ -86,7 +85,7 @@ impl Coordinator {
             Some(running) => (running.participants.clone(), Some(running.started_at), running.timestamp),
             None => return,
         };
-        let (ended_at, timestamp) = (wall_clock(), timestamp.filter(|_| committed));
+        let (ended_at, timestamp) = (clock::now(), timestamp.filter(|_| committed));
         self.log_cleaner.add_to_history(Entry {
             transaction: id,
             committed,
@@ -106,7 +105,7 @@ impl Coordinator {
             committed: true,
             participants: decision.prepared.clone(),
             started_at: None,
-            ended_at: wall_clock(),
+            ended_at: clock::now(),
             reason: Some("finished after a restart".into()),
             timestamp: decision.timestamp,
             is_transient: decision.ledger.is_some(),
@@ -126,7 +125,7 @@ impl Coordinator {
             committed: commit,
             participants,
             started_at: None,
-            ended_at: wall_clock(),
+            ended_at: clock::now(),
             reason: Some(reason.to_owned()),
             timestamp: None,
             is_transient: false,

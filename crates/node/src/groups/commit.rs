@@ -27,8 +27,7 @@ use super::record::Record;
 use super::replay::{MemberReplicas, Replay};
 use super::votes::{parallel_commit, sole_vote};
 use crate::prepared_registry::{held_branch_of, is_held};
-use crate::time::wall_clock;
-use atoll_model::{CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, Timestamp};
+use atoll_model::{CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, Timestamp, clock};
 use atoll_ports::group::{LoggedCommit, Vote};
 use atoll_ports::site::{BranchOptions, CommitTiming, FinishOutcome, Isolation, PreparedName};
 use atoll_protocol::group::{Index, Progress};
@@ -409,7 +408,7 @@ impl StagedCommit {
     /// Commits the branch, or deposes the leader.
     async fn commit_locally(&mut self, leader: &Leader) -> Timestamp {
         let StagedCommit { handle, branch, work, prepared_name, origin, .. } = self;
-        let now = || Timestamp(wall_clock().cast_unsigned());
+        let now = || Timestamp(clock::now().cast_unsigned());
         if *origin == Origin::Applied {
             return now();
         }

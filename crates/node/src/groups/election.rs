@@ -13,8 +13,7 @@ use super::driver::{Driver, DriverState, LeaderState, MemberState};
 use super::leader::{Leader, MemberHandle};
 use super::supervise::SupervisedGroup;
 use super::{definitions, resolver};
-use crate::time::wall_clock;
-use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId, invariant};
+use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId, clock, invariant};
 use atoll_ports::group::{GroupElection, LogCommand};
 use atoll_protocol::election::nomination::{Candidate, Nomination, NominationRequest, Policy, Position};
 use atoll_protocol::group::Progress;
@@ -264,7 +263,7 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
     let inherited = in_doubt.keys().filter(|name| !crate::prepared_registry::is_held(name)).cloned().collect();
     let leader = Leader {
         handle: handle.clone(),
-        serving_since: wall_clock(),
+        serving_since: clock::now(),
         in_flight: Arc::default(),
         prepared: Default::default(),
         inherited,

@@ -12,10 +12,10 @@ use super::driver::{DriverState, unavailable};
 use super::leader::{Leader, LeaderSlot, MemberHandle};
 use super::supervise::{self, DriverSetup, SupervisedGroup};
 use super::{DriverContext, election, roster, status};
-use crate::time::wall_clock;
 use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, CommitTime, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value,
+    clock,
 };
 use atoll_ports::group::{GroupElection, GroupInfo, ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
@@ -353,7 +353,7 @@ impl Site for GroupSite {
         let leader_statistics = self.last_leader().map(|leader| leader.handle.member.site.statistics(fragment));
         // Each member counts modifications separately, so the counts of different leaders are not comparable. Return a
         // new value every time, so that callers never assume unchanged content.
-        FragmentStatistics { change_version: wall_clock().cast_unsigned(), ..leader_statistics.unwrap_or_default() }
+        FragmentStatistics { change_version: clock::now().cast_unsigned(), ..leader_statistics.unwrap_or_default() }
     }
 
     async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {

@@ -9,9 +9,8 @@
 use super::branch::RoutedBranch;
 use super::router::Router;
 use crate::groups::LocalMember;
-use crate::time::wall_clock;
 use atoll_macros::dyn_async;
-use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
+use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value, clock};
 use atoll_ports::exchange::BranchViews;
 use atoll_ports::group::{ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
@@ -80,7 +79,7 @@ async fn close(router: &Router, at: CommitTime) -> Option<Closed> {
     let (node, catalog) = (&hosts.context().ok()?.driver, hosts.catalog().ok()?);
     let member = LocalMember::open(node, &catalog, router.id)?;
     let mut applied = member.applied().await?;
-    let is_old = wall_clock().cast_unsigned().saturating_sub(at.micros) >= MIN_AGE_TO_CLOSE_AHEAD;
+    let is_old = clock::now().cast_unsigned().saturating_sub(at.micros) >= MIN_AGE_TO_CLOSE_AHEAD;
     let time = if is_old { node.term.as_ref()?.now().await.ok()?.max(at) } else { at };
     let response = router.call(|host| async move { host.site.resolve(ResolveRequest::Close(time)).await }).await;
     let Ok(ResolveResponse::Closed(index)) = response else { return None };

@@ -5,9 +5,8 @@
 use super::branch::RoutedBranch;
 use super::commands;
 use super::router::{Destination, Route, Router};
-use crate::time::wall_clock;
 use atoll_macros::dyn_async;
-use atoll_model::{CommitTime, Error, ErrorKind, FragmentId, Result, Row, SiteEngine, SiteId, Value};
+use atoll_model::{CommitTime, Error, ErrorKind, FragmentId, Result, Row, SiteEngine, SiteId, Value, clock};
 use atoll_ports::group::{ResolveRequest, ResolveResponse};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
@@ -102,7 +101,7 @@ impl Site for RoutedSite {
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
         let statistics = self.0.current().map(|host| host.site.statistics(fragment));
         // The versions of different hosts are not comparable.
-        FragmentStatistics { change_version: wall_clock().cast_unsigned(), ..statistics.unwrap_or_default() }
+        FragmentStatistics { change_version: clock::now().cast_unsigned(), ..statistics.unwrap_or_default() }
     }
 
     async fn sample(&self, replica: &Replica, effort: SampleEffort) -> Result<ReplicaSample> {

@@ -7,9 +7,8 @@
 use super::layout::Layout;
 use super::wire::LeaderlessRequest;
 use super::{LeaderlessReplicaId, Replicator};
-use crate::time::wall_clock;
 use atoll_model::leaderless::{ReplicaProgress, ReplicaRole};
-use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
+use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId, clock};
 use atoll_protocol::leaderless::AllocationStatus;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -84,7 +83,7 @@ pub(super) async fn run(
         let clock_offset = response
             .as_ref()
             .ok()
-            .map(|remote_time| remote_time.saturating_sub(wall_clock()))
+            .map(|remote_time| remote_time.saturating_sub(clock::now()))
             .or(link.0.borrow().clock_offset);
         if link.0.send_replace(LinkState { is_up: Some(response.is_ok()), clock_offset }).is_up
             != Some(response.is_ok())

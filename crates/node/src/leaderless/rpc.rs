@@ -2,9 +2,8 @@
 
 use super::Replicator;
 use super::wire::{LeaderlessRequest, decode, encode};
-use crate::time::wall_clock;
 use atoll_macros::dyn_async;
-use atoll_model::{NodeId, Result};
+use atoll_model::{NodeId, Result, clock};
 use atoll_ports::transport::{RpcHandler, RpcStream};
 use bytes::Bytes;
 
@@ -15,7 +14,7 @@ impl RpcHandler for Replicator {
         match decode(&request)? {
             LeaderlessRequest::ReportProgress(reports) => {
                 self.record_remote_progress(reports);
-                encode(&wall_clock())
+                encode(&clock::now())
             }
             LeaderlessRequest::GetProgress(replica) => {
                 layout.local(replica)?;

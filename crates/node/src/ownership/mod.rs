@@ -14,9 +14,8 @@ mod site;
 
 use crate::persist;
 use crate::term::Links;
-use crate::time::wall_clock;
 use atoll_macros::dyn_async;
-use atoll_model::{Catalog, ClusterId, ErrorKind, Result, Site as Definition, SiteEngine, SiteId, Tag};
+use atoll_model::{Catalog, ClusterId, ErrorKind, Result, Site as Definition, SiteEngine, SiteId, Tag, clock};
 use atoll_ports::cluster::DataDirectory;
 use atoll_ports::site::{Branch, BranchOptions, ParticipantId, Site};
 use atoll_ports::supervisor;
@@ -138,7 +137,7 @@ impl Ownership {
                 Some(stored) if stored.id == directory => current = stored,
                 stored => {
                     is_relocated = stored.is_some();
-                    current.relocated_at = is_relocated.then(wall_clock);
+                    current.relocated_at = is_relocated.then(clock::now);
                     persist::write(&*branch, DIRECTORY_KEY, FORMAT, &current)?;
                 }
             }

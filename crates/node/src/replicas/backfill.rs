@@ -11,9 +11,10 @@ use crate::indexed_catalog::IndexedCatalog;
 use crate::persist;
 use crate::serving::maintenance_options;
 use crate::term::term_ended;
-use crate::time::wall_clock;
 use crate::transaction::Txn;
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, PendingReplica, Result, Table, Tag};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, PendingReplica, Result, Table, Tag, clock,
+};
 use atoll_ports::cluster::{MoveInfo, Transaction as _};
 use atoll_ports::pacing::Pacer;
 use atoll_ports::site::BranchOptions;
@@ -315,7 +316,7 @@ pub(super) async fn remove_obsolete_checkpoints(node: &Arc<NodeContext>) -> Resu
 }
 
 fn initial_checkpoint(member: &BackfillMember) -> BackfillCheckpoint {
-    BackfillCheckpoint::new(member.pending.since, wall_clock())
+    BackfillCheckpoint::new(member.pending.since, clock::now())
 }
 
 /// Returns a replica's checkpoint from memory or from the store, or a new one.

@@ -85,7 +85,7 @@ impl Salvage {
         let sources = Sources::open(survivors, &metadata, &mut problems).await;
         let moment = BackupMoment {
             cluster: metadata.cluster,
-            taken_at: crate::time::wall_clock(),
+            taken_at: atoll_model::clock::now(),
             catalog: catalog.clone(),
             sequences: metadata.sequences.clone(),
             log: None,

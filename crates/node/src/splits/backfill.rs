@@ -14,9 +14,8 @@ use crate::replicas::BatchSizer;
 use crate::route;
 use crate::rows::{self, Key};
 use crate::serving::maintenance_options;
-use crate::time::wall_clock;
 use crate::transaction::Txn;
-use atoll_model::{Catalog, Error, ErrorKind, RelationId, RepartitionStep, Result, SiteId, Table};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, RepartitionStep, Result, SiteId, Table, clock};
 use atoll_ports::cluster::{MoveInfo, SiteInfo, TableLock, Transaction as _};
 use atoll_ports::pacing::Pacer;
 use atoll_ports::site::{BranchOptions, Isolation, KeyRange, LockWait};
@@ -68,7 +67,7 @@ pub(super) fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
         rows: 0,
         rows_estimated: 0,
         rows_written: 0,
-        started_at: Some(wall_clock()),
+        started_at: Some(clock::now()),
         last_error: None,
     }
 }

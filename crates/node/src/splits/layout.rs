@@ -7,11 +7,10 @@ use super::execute::{self, LOCK_TIMEOUT};
 use super::{RepartitionId, SplitManager, ended_error};
 use crate::context::NodeContext;
 use crate::term::NodeRequest;
-use crate::time::wall_clock;
 use crate::transaction::Txn;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, LayoutRequest, LayoutStep, RelationName, Result, SiteId,
-    Table,
+    Table, clock,
 };
 use atoll_ports::cluster::{MoveInfo, SiteInfo as _, TableLock, Transaction as _};
 use atoll_ports::site::BranchOptions;
@@ -159,7 +158,7 @@ pub(super) fn initial_move_info(catalog: &Catalog, table: &Table) -> MoveInfo {
         rows: 0,
         rows_estimated: 0,
         rows_written: 0,
-        started_at: Some(wall_clock()),
+        started_at: Some(clock::now()),
         last_error: None,
     }
 }

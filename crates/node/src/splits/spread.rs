@@ -9,9 +9,8 @@ use super::saturation::{self, Saturation};
 use super::{SplitManager, execute, layout, load};
 use crate::context::NodeContext;
 use crate::term::NodeRequest;
-use crate::time::wall_clock;
 use crate::transaction::Txn;
-use atoll_model::{Catalog, Error, ErrorKind, LayoutRequest, RelationId, Result, SiteId, SpreadCause, Table};
+use atoll_model::{Catalog, Error, ErrorKind, LayoutRequest, RelationId, Result, SiteId, SpreadCause, Table, clock};
 use atoll_ports::cluster::{SiteInfo as _, TransactionInfo};
 use atoll_ports::site::Isolation;
 use atoll_ports::supervisor::JobHandle;
@@ -200,5 +199,5 @@ pub(super) async fn check_snapshots(node: &Arc<NodeContext>, since: Instant) -> 
 
 fn has_long_snapshot(txn: &TransactionInfo) -> bool {
     txn.isolation.is_some_and(|level| level != Isolation::ReadCommitted)
-        && txn.started_at.is_some_and(|start| wall_clock().saturating_sub(start) > LONG_SNAPSHOT_MICROS)
+        && txn.started_at.is_some_and(|start| clock::now().saturating_sub(start) > LONG_SNAPSHOT_MICROS)
 }

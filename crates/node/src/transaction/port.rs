@@ -12,11 +12,10 @@ use crate::reader_gates::Ticket;
 use crate::snapshot_registry::ExportedSnapshot;
 use crate::table_locks::access_lock_id;
 use crate::term::{self, Resource};
-use crate::time::wall_clock;
 use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, CatalogCommand, CatalogVersion, CommitTime, Error, ErrorKind, IndexId, NodeId, Outcome, Result, Row,
-    SiteId, Table, Timestamp, Value,
+    SiteId, Table, Timestamp, Value, clock,
 };
 use atoll_ports::calls::{CallOutcome, CallStatement};
 use atoll_ports::cluster::{
@@ -577,7 +576,7 @@ impl ActiveTransaction for Txn {
             state: TransactionState::Active,
             participants,
             pending: vec![],
-            started_at: Some(wall_clock().saturating_sub(age)),
+            started_at: Some(clock::now().saturating_sub(age)),
             isolation: Some(self.options.isolation),
             has_writes: self.has_writes(),
         }

@@ -16,8 +16,9 @@ use crate::groups::decisions::commit_time;
 use crate::outbox::{CommitRecord, Outbox};
 use crate::prepared_registry::{self as registry, CommitDecision, PreparedRecord, missing_site_error};
 use crate::table_locks::{is_ddl_lock, log_switch_lock_id, prepared_lock_id};
-use crate::time::wall_clock;
-use atoll_model::{CommitTime, DatabaseId, Error, ErrorKind, Outcome, ParticipantId, RelationId, Result, Timestamp};
+use atoll_model::{
+    CommitTime, DatabaseId, Error, ErrorKind, Outcome, ParticipantId, RelationId, Result, Timestamp, clock,
+};
 use atoll_ports::change_log::Stamp;
 use atoll_ports::cluster::{PreparedTransaction, TableLock, Transaction as _};
 use atoll_ports::interrupt::uninterruptible;
@@ -66,7 +67,7 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     let read = txn.lock_set.reads.lock().held.iter().copied().collect();
     let (gid, owner, me) = (gid.to_owned(), owner.to_owned(), node.coordinator.me());
     let record = PreparedRecord {
-        info: PreparedTransaction { gid, transaction: txn.id, prepared_at: wall_clock(), owner, database },
+        info: PreparedTransaction { gid, transaction: txn.id, prepared_at: clock::now(), owner, database },
         node: me,
         name: registry::held_name(lock, me, txn.id)?,
         participants: voters(txn).iter().map(|(participant, _)| *participant).collect(),

@@ -4,8 +4,8 @@
 
 use super::table::{Context, Declaration, async_table, optional_text, t, time};
 use crate::broker::feeds;
-use crate::{clock, rows};
-use atoll_model::{Changefeed, RelationId, Row, Value};
+use crate::rows;
+use atoll_model::{Changefeed, RelationId, Row, Value, clock};
 use atoll_ports::changefeed::{FeedPhase, FeedProgress};
 use atoll_ports::supervisor::{JobId, JobStatus};
 use futures::FutureExt as _;

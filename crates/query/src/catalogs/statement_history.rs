@@ -6,9 +6,8 @@
 
 use super::table::{Context, Declaration, async_table, database_name, optional_node, t};
 use crate::access::HIDDEN_TEXT;
-use crate::clock;
 use crate::rows::number;
-use atoll_model::{Row, Value};
+use atoll_model::{Row, Value, clock};
 use atoll_ports::monitor::{CallTotals, StatementHistory, StatementKey};
 use futures::FutureExt as _;
 

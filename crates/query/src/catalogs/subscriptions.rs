@@ -5,9 +5,9 @@
 use super::table::{
     Context, Declaration, RowGenerator, async_table, b, database_name, o, optional_float, optional_text, t, texts, time,
 };
+use crate::rows;
 use crate::subscriptions::{self, JOB, Progress, PublisherStatus, Subscription};
-use crate::{clock, rows};
-use atoll_model::{Error, NamedObject, RelationId, RelationName, Result, Row, Value};
+use atoll_model::{Error, NamedObject, RelationId, RelationName, Result, Row, Value, clock};
 use atoll_ports::publisher::Lsn;
 use atoll_ports::supervisor::JobId;
 use atoll_sql::types::Datum;

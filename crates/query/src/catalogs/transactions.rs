@@ -99,6 +99,6 @@ async fn prepared_rows(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
 
 /// Returns the milliseconds elapsed since `since`. Clamped to zero, because site clocks may differ.
 fn age(since: Option<i64>) -> Value {
-    let now = crate::clock::now();
+    let now = atoll_model::clock::now();
     since.map_or(Value::Null, |since| Value::Int8(now.saturating_sub(since).max(0) / 1000))
 }

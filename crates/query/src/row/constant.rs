@@ -5,11 +5,11 @@
 use super::environment::StatementEnvironment;
 use super::rounding;
 use crate::access::{Identity, SessionAccess};
+use crate::datums;
 use crate::schema::{CatalogSchema, Definitions};
 use crate::system::functions::{self, CallContext};
 use crate::user_types::ColumnType;
-use crate::{clock, datums};
-use atoll_model::{Error, Result, SqlType, Value};
+use atoll_model::{Error, Result, SqlType, Value, clock};
 use atoll_sql::algebra::Expr;
 use atoll_sql::bind::Context;
 use atoll_sql::eval::{self, Constants};

@@ -3,9 +3,8 @@
 use super::RunContext;
 use super::plan::RowPlan;
 use crate::access::SessionAccess;
-use crate::clock;
 use crate::read::{Interrupt, check_time_slice};
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, clock};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::{Settings, TimestampTz};
 use std::sync::Arc;

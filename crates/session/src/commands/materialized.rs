@@ -9,10 +9,11 @@ use crate::settings::Settings;
 use crate::statement::StatementContext;
 use atoll_model::{
     CatalogCommand, Error, ErrorKind, MaterializedView, RelationName, Result, SqlType, UNCONSTRAINED_SCALE, Value,
+    clock,
 };
 use atoll_ports::session::{Execution, Notice};
+use atoll_query::datums;
 use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan, RunContext};
-use atoll_query::{clock, datums};
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::syntax::parse_query;
 use atoll_sql::syntax::tree::{CreateTable, ObjectKind, QualifiedName};

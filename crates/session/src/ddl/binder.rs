@@ -2,11 +2,11 @@
 //!
 //! Invariant: literals are read with the settings and the transaction time of the session.
 
-use atoll_model::{Catalog, Error, ErrorKind, RelationName, Result, SqlType, Value};
+use atoll_model::{Catalog, Error, ErrorKind, RelationName, Result, SqlType, Value, clock};
 use atoll_query::access::{Identity, SessionAccess};
+use atoll_query::row;
 use atoll_query::schema::{CatalogSchema, Definitions, Source};
 use atoll_query::user_types::ColumnType;
-use atoll_query::{clock, row};
 use atoll_sql::algebra::{self, Plan, TableAccess};
 use atoll_sql::bind::Context;
 use atoll_sql::syntax::tree::{Dml, Expr};

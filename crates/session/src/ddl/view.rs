@@ -5,8 +5,7 @@
 use super::column::repeated_name;
 use super::names::duplicate_column;
 use super::{Binder, BoundDdl, rules, stored};
-use atoll_model::{CatalogCommand, Error, ErrorKind, NewTable, RefreshSettings, Result};
-use atoll_query::clock;
+use atoll_model::{CatalogCommand, Error, ErrorKind, NewTable, RefreshSettings, Result, clock};
 use atoll_sql::algebra::{self, OutputColumn, Plan, Relation};
 use atoll_sql::syntax::tree::{CreateView, Dml, Name, Persistence, TableQuery, TableSource};
 

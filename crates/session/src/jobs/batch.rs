@@ -9,11 +9,10 @@ use super::internal::finish_transaction;
 use super::program::Program;
 use crate::session::SqlSession;
 use crate::shared::EngineShared;
-use atoll_model::{Catalog, Consumer, Error, ErrorKind, Result, Row, Table, Value};
+use atoll_model::{Catalog, Consumer, Error, ErrorKind, Result, Row, Table, Value, clock};
 use atoll_ports::cluster::{TableLock, Transaction};
 use atoll_ports::site::RowChange;
 use atoll_ports::supervisor::JobHandle;
-use atoll_query::clock;
 use std::sync::Arc;
 
 /// The context for running a consumer's statements.

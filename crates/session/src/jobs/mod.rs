@@ -20,12 +20,12 @@ mod subscription;
 mod temporary;
 
 use crate::shared::EngineShared;
-use atoll_model::{Catalog, RelationId};
+use atoll_model::{Catalog, RelationId, clock};
 use atoll_ports::index_usage;
 use atoll_ports::monitor::LocalMonitor as _;
 use atoll_ports::supervisor::{self, JobHandle, JobId};
 use atoll_ports::ticks;
-use atoll_query::{clock, subscriptions};
+use atoll_query::subscriptions;
 use metrics::describe_counter;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

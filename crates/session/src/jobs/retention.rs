@@ -7,10 +7,10 @@ use crate::ddl::public_name;
 use crate::session::SqlSession;
 use crate::shared::EngineShared;
 use atoll_model::{
-    BOOTSTRAP_ROLE, Catalog, EVENT_AT, EVENT_ID, Error, RESPONSES_TABLE, RelationId, Result, SqlType, Value,
+    BOOTSTRAP_ROLE, Catalog, EVENT_AT, EVENT_ID, Error, RESPONSES_TABLE, RelationId, Result, SqlType, Value, clock,
 };
 use atoll_ports::supervisor::JobHandle;
-use atoll_query::{clock, uuids};
+use atoll_query::uuids;
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Expr, ExprKind, QuantifiedSource};
 use std::sync::{Arc, Weak};

@@ -4,13 +4,13 @@
 //! This holds whether or not the blob already existed.
 
 use crate::shared::EngineShared;
-use atoll_model::{BLOBS_TABLE, Blob, CatalogCommand, Error, ErrorKind, Result, Row, Site, Value};
+use atoll_model::{BLOBS_TABLE, Blob, CatalogCommand, Error, ErrorKind, Result, Row, Site, Value, clock};
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};
 use atoll_ports::session::ObjectStoreRef;
 use atoll_ports::site::{BranchOptions, KeyRange, RowChange};
 use atoll_ports::verify::{Finding, FindingKind};
 use atoll_query::broker::queue::scan_rows;
-use atoll_query::{clock, rows};
+use atoll_query::rows;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use std::ops::Bound;

@@ -8,13 +8,12 @@
 
 use super::changes_rows;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Outcome, RESPONSES_TABLE, Result, RoutineVolatility, Table, Value,
+    Catalog, CatalogCommand, Error, ErrorKind, Outcome, RESPONSES_TABLE, Result, RoutineVolatility, Table, Value, clock,
 };
 use atoll_ports::cluster::{TableLock, Transaction};
 use atoll_ports::session::{RequestKey, StoredResponse};
 use atoll_ports::site::RowChange;
 use atoll_query::broker::{ExternalServices, OutgoingEvents};
-use atoll_query::clock;
 use atoll_query::system::functions::routines::uses_large_objects;
 use atoll_sql::catalog::functions_named;
 use atoll_sql::syntax;

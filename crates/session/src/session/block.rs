@@ -218,7 +218,7 @@ impl TransactionBlock {
             settings: self.settings.clone(),
             txn,
             transaction_start: self.current.start_time(),
-            statement_start: atoll_query::clock::now(),
+            statement_start: atoll_model::clock::now(),
             settings_version: 0,
             routine_depth: 0,
             savepoints: self.current.savepoints(),

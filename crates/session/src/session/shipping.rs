@@ -9,11 +9,11 @@ use crate::commands::large_load;
 use crate::shared::MAX_STATEMENT_BYTES;
 use crate::shared::forecast::Forecast;
 use crate::statement::SessionState;
-use atoll_model::{CompleteError, Result, Value};
+use atoll_model::{CompleteError, Result, Value, clock};
 use atoll_ports::calls::{CallAnswer, CallNotice, CallOutcome, CallOutput, CallStatement};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{Execution, Notice};
-use atoll_query::{clock, row};
+use atoll_query::row;
 use atoll_sql::syntax::tree::Statement;
 use std::sync::Arc;
 

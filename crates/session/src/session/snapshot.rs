@@ -3,10 +3,10 @@
 //! Invariant: the transaction then counts as used, so no later SET can replace it with one that has another snapshot.
 
 use super::block::TransactionBlock;
-use atoll_model::{Error, ErrorKind, Result, SqlType, Value, text};
+use atoll_model::{Error, ErrorKind, Result, SqlType, Value, clock, text};
 use atoll_ports::cluster::SnapshotAt;
 use atoll_ports::site::Isolation;
-use atoll_query::{clock, row};
+use atoll_query::row;
 use atoll_sql::syntax::tree::TransactionMode;
 use atoll_sql::types::{Settings, TimestampTz};
 

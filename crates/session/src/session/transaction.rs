@@ -3,10 +3,9 @@
 //! Invariant: a failed transaction never commits.
 
 use crate::settings::Settings;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, clock};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::TransactionStatus;
-use atoll_query::clock;
 use atoll_query::row::RowTrackers;
 use std::sync::Arc;
 

@@ -4,11 +4,10 @@
 
 use crate::settings::Settings;
 use crate::stats::normalized_text;
-use atoll_model::{DatabaseId, Error, ErrorKind};
+use atoll_model::{DatabaseId, Error, ErrorKind, clock};
 use atoll_ports::mailbox::Mailbox;
 use atoll_ports::monitor::{LockInfo, SessionInfo, Signal};
 use atoll_ports::session::{Canceller, TransactionStatus};
-use atoll_query::clock;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;

@@ -3,9 +3,9 @@
 //! Invariant: reports are complete. The node that shows them checks the reader's privileges.
 
 use super::EngineShared;
+use atoll_model::clock;
 use atoll_ports::index_usage;
 use atoll_ports::monitor::{HistoryPeriod, IndexUsage, LocalMonitor, Resources, SessionInfo, Signal, StatementHistory};
-use atoll_query::clock;
 
 impl LocalMonitor for EngineShared {
     fn sessions(&self, process_id: Option<i32>) -> Vec<SessionInfo> {

@@ -7,12 +7,11 @@
 use super::result_encoding::{decode, encode, hash};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
-use atoll_model::{CatalogVersion, Result, Row, Value};
+use atoll_model::{CatalogVersion, Result, Row, Value, clock};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion, Transaction};
 use atoll_ports::services::CacheServer;
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_query::access::Identity;
-use atoll_query::clock;
 use atoll_query::rows::number;
 use futures::{StreamExt, TryStreamExt, stream};
 use metrics::counter;

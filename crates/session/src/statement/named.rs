@@ -3,9 +3,8 @@
 //! Invariant: statements named through the client protocol are owned by the front end. They are tracked here only for
 //! `pg_prepared_statements`.
 
-use atoll_model::{Error, ErrorKind, Result, Row, Value};
+use atoll_model::{Error, ErrorKind, Result, Row, Value, clock};
 use atoll_ports::session::Prepared;
-use atoll_query::clock;
 use std::collections::HashMap;
 use std::sync::Arc;
 

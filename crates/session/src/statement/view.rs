@@ -250,7 +250,7 @@ impl SessionAccess for SessionView {
     }
 
     fn history(&self) -> Vec<HistoryPeriod> {
-        self.shared().statement_stats.history.periods(atoll_query::clock::now())
+        self.shared().statement_stats.history.periods(atoll_model::clock::now())
     }
 
     fn endpoint_stats(&self, endpoint: RelationId) -> Totals {

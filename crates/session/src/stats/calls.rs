@@ -2,9 +2,9 @@
 //!
 //! Invariant: a reported percentile is never below the true value, and at most 25% above it.
 
+use atoll_model::clock;
 use atoll_ports::monitor::CallTotals;
 use atoll_query::access::Totals;
-use atoll_query::clock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Duration;

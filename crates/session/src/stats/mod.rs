@@ -11,12 +11,11 @@ mod statement_history;
 pub(crate) use lock_waits::LockWaits;
 
 use arrow_array::RecordBatch;
-use atoll_model::{Catalog, DatabaseId, FragmentId, RelationId, Result, SiteId, SqlType, Value, hash_values};
+use atoll_model::{Catalog, DatabaseId, FragmentId, RelationId, Result, SiteId, SqlType, Value, clock, hash_values};
 use atoll_ports::cluster::{ReplicaAccess, Transaction};
 use atoll_ports::monitor::StatementKey;
 use atoll_ports::session::{BatchStream, Execution};
 use atoll_query::access::{FilterColumns, HIDDEN_TEXT, Identity, StatementTotals, Totals};
-use atoll_query::clock;
 use atoll_query::row::RowPlan;
 use atoll_sql::syntax;
 use calls::{Call, CallStats};

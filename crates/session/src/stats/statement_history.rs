@@ -5,8 +5,8 @@
 //!
 //! Invariant: each call is counted once, either for its statement or in the rest of its interval.
 
+use atoll_model::clock;
 use atoll_ports::monitor::{CallTotals, StatementHistory, StatementInterval, StatementKey};
-use atoll_query::clock;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::mem::take;

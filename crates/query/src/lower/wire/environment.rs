@@ -2,10 +2,9 @@
 //!
 //! Invariant: the functions that read further state of the session are never encoded.
 
-use crate::clock;
 use crate::lower::context::SharedEnvironment;
 use crate::read::Interrupt;
-use atoll_model::Result;
+use atoll_model::{Result, clock};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::{DateStyle, IntervalStyle, Settings, TimeZone, TimestampTz};
 use serde::{Deserialize, Serialize};

@@ -6,9 +6,8 @@
 //! Invariant: a shipped query stops at its first check after at most [`MAX_POLL_TIME`] without yielding.
 
 use super::plan::Arguments;
-use crate::clock;
 use crate::read::check_time_slice;
-use atoll_model::{Error, Result};
+use atoll_model::{Error, Result, clock};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::{Settings, TimestampTz};
 use parking_lot::Mutex;

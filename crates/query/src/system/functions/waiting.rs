@@ -4,8 +4,7 @@
 
 use super::{Call, CallContext, backends, objects};
 use crate::access::AdvisoryCall;
-use crate::clock;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result, clock};
 use atoll_ports::advisory::AdvisoryKey;
 use atoll_ports::monitor::Signal;
 use atoll_sql::catalog::TypeId;

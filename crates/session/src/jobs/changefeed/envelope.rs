@@ -3,10 +3,10 @@
 //! Invariant: a value appears as `to_jsonb` shows it in UTC, or as a string if `jsonb` cannot hold it. No value can
 //! stop a changefeed here.
 
-use atoll_model::{Catalog, Column, Result, Row, Table, Value, text};
+use atoll_model::{Catalog, Column, Result, Row, Table, Value, clock, text};
 use atoll_ports::changefeed::ChangeEvent;
 use atoll_query::schema::Definitions;
-use atoll_query::{clock, datums, object_names, user_types};
+use atoll_query::{datums, object_names, user_types};
 use atoll_sql::functions::to_jsonb;
 use atoll_sql::types::{Settings, Type};
 use std::collections::HashMap;
