@@ -4,7 +4,7 @@
 //! tables are exempt.
 
 use crate::change_log::LogPosition;
-use crate::session::BatchStream;
+use crate::scan::BatchStream;
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, ClusterId, FragmentId, RelationId, Repository, Result, Table};
 use std::collections::BTreeMap;

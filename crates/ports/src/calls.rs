@@ -3,9 +3,9 @@
 //!
 //! Invariant: a call that the host declines leaves no write or lock behind, so the caller can run it itself.
 
+use crate::branch_options::BranchOptions;
 use crate::codec::ParameterType;
 use crate::group::Blob;
-use crate::site::BranchOptions;
 use atoll_model::{CatalogVersion, CompleteError, DatabaseId, FragmentId, RelationId, Row, SiteId, SqlType, Value};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};

@@ -8,19 +8,15 @@ mod transaction;
 
 pub use private::PrivateObjects;
 pub use rules::{DeferredTrigger, ParentChange, ParentChanges, RowRules};
-pub use services::{AdvisoryLocks, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
+pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use snapshot::{SnapshotAt, SnapshotId};
 pub use transaction::{FragmentRef, FragmentVersion, TableLock, Transaction};
 
-use crate::backup::{BackupSource, JobStore};
-use crate::monitor::Monitor;
-use crate::site::{BranchOptions, Isolation, PreparedBranch};
-use crate::splits::Splitter;
-use atoll_model::leaderless::Clock;
-use atoll_model::{Catalog, FragmentId, NodeId, RelationName, SiteId, Timestamp};
+use crate::branch_options::Isolation;
+use crate::site::PreparedBranch;
+use atoll_model::{FragmentId, NodeId, RelationName, SiteId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// A release with formats that its predecessor would misread. A cluster writes them only once
@@ -39,63 +35,6 @@ pub struct DataDirectory {
     pub id: u64,
     /// The last time that a standalone server started with a changed `id`, in microseconds since the Unix epoch.
     pub relocated_at: Option<i64>,
-}
-
-/// The node, as the query layer sees it.
-///
-/// The services that its methods return belong to the current term. Request a service again for each operation instead
-/// of storing it.
-pub trait Cluster: Send + Sync {
-    /// Returns the latest committed catalog.
-    fn catalog(&self) -> Arc<Catalog>;
-
-    /// Begins a transaction. This is cheap because branches are opened on first use.
-    fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction>;
-
-    /// Returns true if this node is the cluster coordinator, which runs the cluster-wide tasks.
-    fn is_cluster_coordinator(&self) -> bool;
-
-    /// Returns the current cluster term, or 0 on a standalone server. Advisory locks are lost when the term ends.
-    fn term(&self) -> u64;
-
-    /// Returns the nodes of the cluster, for `atoll.nodes`. Empty on a standalone server.
-    fn nodes(&self) -> Vec<NodeInfo>;
-
-    /// Returns the identity of this server's data directory, if known.
-    fn data_directory(&self) -> Option<DataDirectory>;
-
-    /// Returns true if all replicas of a leaderless fragment are known to have every change that the clock covers.
-    fn is_fully_replicated(&self, fragment: FragmentId, clock: &Clock) -> bool;
-
-    /// Returns the properties of sites.
-    fn sites(&self) -> Arc<dyn SiteInfo>;
-
-    /// Returns the allocator of sequence values.
-    fn sequences(&self) -> Arc<dyn SequenceAllocator>;
-
-    /// Returns the advisory lock service.
-    fn advisory_locks(&self) -> Arc<dyn AdvisoryLocks>;
-
-    /// Returns the administrative commands.
-    fn maintenance(&self) -> Arc<dyn Maintenance>;
-
-    /// Returns the captured changes of the change log.
-    fn change_log(&self) -> Arc<dyn crate::change_log::ChangeCapture>;
-
-    /// Returns the source of the system views.
-    fn views(&self) -> Arc<dyn ClusterViews>;
-
-    /// Returns the service that observes the sessions and resources of all nodes.
-    fn monitor(&self) -> Arc<dyn Monitor>;
-
-    /// Returns the service that splits and merges fragments.
-    fn splitter(&self) -> Arc<dyn Splitter>;
-
-    /// Returns the source of backups.
-    fn backups(&self) -> Arc<dyn BackupSource>;
-
-    /// Returns the durable state of background jobs.
-    fn job_store(&self) -> Arc<dyn JobStore>;
 }
 
 /// A transaction that a client has prepared.

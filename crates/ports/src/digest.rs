@@ -12,9 +12,9 @@
 //! Invariant: an engine that computes a digest in its own SQL gets the same result as this module. Accidental
 //! collisions have a probability of 2^-60. The digest does not protect against deliberate collisions.
 
+use crate::replica::Replica;
 use crate::rows::value_at;
-use crate::session::BatchStream;
-use crate::site::{KeyRange, Replica, ScanRequest};
+use crate::scan::{BatchStream, KeyRange, ScanRequest};
 use atoll_model::{Result, SqlType, Value, text};
 use futures::TryStreamExt as _;
 use serde::{Deserialize, Serialize};

@@ -6,9 +6,10 @@
 //!
 //! Invariant: a token resolves to the view that it was issued for, or to an error.
 
-use crate::session::BatchStream;
-use crate::site::{FragmentStatistics, ParticipantId, Replica, ScanAdvisor, ScanFilter, ScanRequest};
+use crate::replica::{FragmentStatistics, Replica};
+use crate::scan::{BatchStream, ScanAdvisor, ScanFilter, ScanRequest};
 use crate::transport::Transport;
+use atoll_model::ParticipantId;
 use atoll_model::{Error, NodeId, Result};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};

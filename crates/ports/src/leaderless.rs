@@ -6,7 +6,6 @@
 //!
 //! Transactions write to these replicas through [`crate::site`], as they do for other tables.
 
-use crate::site::Replica;
 use atoll_macros::dyn_async;
 use atoll_model::leaderless::{
     Clock, DiscardedWrite, GcBounds, ReplicaProgress, RequestRecord, TransferChunk, TransferHeader, TransferRequest,
@@ -16,6 +15,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use crate::replica::Replica;
 
 /// The chunks of a transfer, read lazily.
 pub type TransferChunks = Box<dyn Iterator<Item = Result<TransferChunk>> + Send>;

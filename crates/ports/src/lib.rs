@@ -11,6 +11,7 @@
 
 pub mod advisory;
 pub mod backup;
+mod branch_options;
 pub mod broker;
 pub mod calls;
 pub mod change_log;
@@ -29,11 +30,15 @@ pub mod mailbox;
 pub mod monitor;
 pub mod objects;
 pub mod pacing;
+mod prepared_name;
 pub mod publisher;
 pub mod query;
 pub mod repair;
+mod replica;
 pub mod replica_health;
+mod row_lock;
 pub mod rows;
+mod scan;
 pub mod scram;
 pub mod services;
 pub mod session;

@@ -6,9 +6,10 @@
 //! Invariant: a site that accepts a query either returns the same result as the engine or fails. Where its semantics
 //! differ, as in text ordering, division or case-insensitive comparison, it rejects the query or rewrites it to match.
 
-use crate::site::Replica;
 use atoll_model::{FragmentId, SqlType, Value};
 use serde::{Deserialize, Serialize};
+
+use crate::replica::Replica;
 
 /// A query over replicas on one site. `R` is the type that identifies a replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]

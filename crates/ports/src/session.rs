@@ -11,19 +11,16 @@ pub use crate::codec::{ParameterType, TypeCodec};
 use crate::copy::{CopyDestination, CopySource};
 use crate::mailbox::Mailbox;
 use crate::objects::ObjectStore;
+pub use crate::scan::BatchStream;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
 use atoll_macros::dyn_async;
 use atoll_model::{Blob, Catalog, Error, RelationId, Result, Site, SqlType, Value, Zone};
-use futures::stream::BoxStream;
 use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
-
-/// A stream of result batches. Dropping it cancels the query.
-pub type BatchStream = BoxStream<'static, Result<RecordBatch>>;
 
 /// The listeners' interface to the SQL engine.
 #[dyn_async]

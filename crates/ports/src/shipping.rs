@@ -5,7 +5,8 @@
 //! itself, in the same snapshot.
 
 use crate::group::Blob;
-use crate::site::{LockMode, LockWait, LockedRow, ScanRequest};
+use crate::row_lock::{LockMode, LockWait, LockedRow};
+use crate::scan::ScanRequest;
 use atoll_model::{FragmentId, Table, Value};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

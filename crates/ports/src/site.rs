@@ -24,17 +24,17 @@
 //!   reachable again.
 
 mod branch;
-mod filter;
 mod guarded;
 mod lock_timeout;
 mod row_stream;
 
+pub use crate::branch_options::{BranchOptions, Isolation, ReadConsistency};
+pub use crate::prepared_name::PreparedName;
+pub use crate::replica::{FragmentStatistics, Replica};
+pub use crate::row_lock::{LockMode, LockWait, LockedRow};
+pub use crate::scan::{Condition, KeyRange, RowTest, ScanAdvisor, ScanFilter, ScanRequest};
 pub use atoll_model::ParticipantId;
-pub use branch::{
-    Branch, CommitTiming, Drift, KeyRange, LockMode, LockWait, LockedRow, Meta, Misplaced, ParentLookup,
-    PlacementCheck, RowChange, ScanRequest,
-};
-pub use filter::{Condition, RowTest, ScanAdvisor, ScanFilter};
+pub use branch::{Branch, CommitTiming, Drift, Meta, Misplaced, ParentLookup, PlacementCheck, RowChange};
 pub use guarded::GuardedInsert;
 pub use lock_timeout::LockTimeout;
 pub use row_stream::{RowChunk, RowStream, scan_rows_in_batches};
@@ -44,66 +44,12 @@ use crate::query::SiteQuery;
 use crate::statistics::{ReplicaSample, SampleEffort, SegmentUsage};
 use atoll_macros::dyn_async;
 use atoll_model::{
-    ClusterId, CommitTime, Error, FragmentId, NewSequence, Result, Row, SiteEngine, SiteId, SqlType, Table, Value,
+    ClusterId, CommitTime, Error, FragmentId, NewSequence, Result, Row, SiteEngine, SiteId, SqlType, Value,
 };
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The name that identifies a prepared branch at its participant until the branch is resolved.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct PreparedName(String);
-
-impl PreparedName {
-    /// The prefix of every name, which distinguishes Atoll's prepared transactions from those of other applications.
-    pub const PREFIX: &'static str = "atoll_";
-
-    /// The maximum length of a name in bytes, which is PostgreSQL's limit.
-    pub const MAX_LENGTH: usize = 199;
-
-    /// Validates a name, which must start with the prefix and contain only letters, digits and `_.:-`. The restriction
-    /// makes it safe to embed in SQL statements.
-    ///
-    /// # Errors
-    /// `Internal` if the name is invalid.
-    pub fn new(name: impl Into<String>) -> Result<Self> {
-        let name = name.into();
-        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"_.:-".contains(&b);
-        let is_valid = name.starts_with(Self::PREFIX) && name.len() <= Self::MAX_LENGTH && name.bytes().all(is_allowed);
-        if is_valid {
-            Ok(PreparedName(name))
-        } else {
-            Err(Error::internal(format!("invalid prepared transaction name: {name:?}")))
-        }
-    }
-
-    /// Returns the name as a string.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl TryFrom<String> for PreparedName {
-    type Error = Error;
-
-    fn try_from(name: String) -> Result<Self> {
-        Self::new(name)
-    }
-}
-
-impl From<PreparedName> for String {
-    fn from(name: PreparedName) -> String {
-        name.0
-    }
-}
-
-impl fmt::Display for PreparedName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 /// A site's limit on concurrent branches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -460,81 +406,24 @@ pub enum FinishOutcome {
     Missing,
 }
 
-/// Isolation levels. `READ UNCOMMITTED` is `ReadCommitted`, as in PostgreSQL.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Isolation {
-    /// A new snapshot for every statement.
-    #[default]
-    ReadCommitted,
-    /// One snapshot; first updater wins (snapshot isolation).
-    RepeatableRead,
-    /// Equivalent to some serial execution of the transactions.
-    Serializable,
-}
-
-/// The consistency guarantee of a read that spans several sites.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum ReadConsistency {
-    /// A multi-participant commit is seen either completely or not at all.
-    #[default]
-    Cluster,
-    /// Each site is read independently, so a multi-participant commit may be only partly visible.
-    Site,
-    /// Like `Cluster`, but a read-only, single-snapshot transaction reads from a caught-up follower of a replica group.
-    /// Other sites are unaffected.
-    Follower,
-}
-
-/// The options of a branch.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct BranchOptions {
-    /// The isolation level.
-    pub isolation: Isolation,
-    /// True if writes are rejected.
-    pub read_only: bool,
-    /// How long to wait for a lock. Zero means indefinitely.
-    pub lock_timeout: Duration,
-    /// True if a commit waits until it is durable.
-    pub synchronous_commit: bool,
-    /// The consistency of reads across participants. Has no effect on a single participant.
-    pub read_consistency: ReadConsistency,
-}
-
-impl BranchOptions {
-    /// The default lock timeout.
-    pub const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
-}
-
-impl Default for BranchOptions {
-    fn default() -> Self {
-        BranchOptions {
-            isolation: Isolation::default(),
-            read_only: false,
-            lock_timeout: Self::LOCK_TIMEOUT,
-            synchronous_commit: true,
-            read_consistency: ReadConsistency::default(),
+impl GuardedInsert {
+    /// Executes the insert through a branch. See [`Site::insert_guarded`].
+    ///
+    /// # Errors
+    /// Any error of the branch.
+    pub async fn execute(self, site: &(impl Site + ?Sized), replica: &Replica) -> Result<bool> {
+        let branch = site.begin(BranchOptions::default()).await?;
+        let keys = [replica.table.key_of(&self.guard)];
+        let mut locked = branch.lock(replica, &keys, LockMode::Exclusive, LockWait::Wait).await?;
+        if locked.pop().and_then(|locked| locked.row) != Some(self.guard) {
+            return Ok(false);
         }
+        if let Some(key) = &self.predecessor
+            && branch.get(replica, key).await?.is_none()
+        {
+            return Ok(false);
+        }
+        branch.apply(replica, self.rows.into_iter().map(RowChange::Insert).collect()).await?;
+        branch.commit().await.map(|_| true)
     }
-}
-
-/// A replica of a fragment, with the table definition used to interpret its rows.
-#[derive(Clone, Debug)]
-pub struct Replica {
-    /// The replica's site.
-    pub site: SiteId,
-    /// The replica's fragment.
-    pub fragment: FragmentId,
-    /// The table definition from the transaction's catalog.
-    pub table: Arc<Table>,
-}
-
-/// The approximate size of a replica.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FragmentStatistics {
-    /// The number of rows.
-    pub rows: u64,
-    /// The size of the rows in bytes, excluding index entries.
-    pub bytes: u64,
-    /// A number that increases with every commit that writes to the fragment. Equal values imply equal contents.
-    pub change_version: u64,
 }

@@ -1,24 +1,89 @@
-//! The services that a [`Cluster`](super::Cluster) provides, one trait for each kind of caller.
+//! The services that a [`Cluster`](Cluster) provides, one trait for each kind of caller.
 //!
 //! Invariant: no method has a default, so an implementation cannot omit one unnoticed.
 
+use super::transaction::Transaction;
 use super::{
-    EndedTransaction, InDoubt, MoveInfo, MoveRequest, NodeTransactionId, PreparedTransaction, RebalanceRequest,
-    Release, TransactionInfo,
+    DataDirectory, EndedTransaction, InDoubt, MoveInfo, MoveRequest, NodeInfo, NodeTransactionId, PreparedTransaction,
+    RebalanceRequest, Release, TransactionInfo,
 };
 use crate::advisory::AdvisoryLock;
+use crate::backup::{BackupSource, JobStore};
+use crate::branch_options::BranchOptions;
 use crate::group::{GroupElection, GroupInfo};
 use crate::leaderless::{LeaderlessReplicaInfo, LostUpdate};
+use crate::monitor::Monitor;
 use crate::query::SiteQuery;
 use crate::repair::Repair;
-use crate::site::{FragmentStatistics, Replica, ScanAdvisor, SiteTable};
+use crate::replica::{FragmentStatistics, Replica};
+use crate::scan::ScanAdvisor;
+use crate::site::SiteTable;
+use crate::splits::Splitter;
 use crate::statistics::{SegmentUsage, TableStatistics};
 use crate::verify::VerifyEvent;
 use atoll_macros::dyn_async;
-use atoll_model::{FragmentId, RelationId, RelationName, Result, SiteId, Table};
+use atoll_model::leaderless::Clock;
+use atoll_model::{Catalog, FragmentId, RelationId, RelationName, Result, SiteId, Table};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use std::sync::Arc;
+
+/// The node, as the query layer sees it.
+///
+/// The services that its methods return belong to the current term. Request a service again for each operation instead
+/// of storing it.
+pub trait Cluster: Send + Sync {
+    /// Returns the latest committed catalog.
+    fn catalog(&self) -> Arc<Catalog>;
+
+    /// Begins a transaction. This is cheap because branches are opened on first use.
+    fn begin(&self, options: BranchOptions) -> Arc<dyn Transaction>;
+
+    /// Returns true if this node is the cluster coordinator, which runs the cluster-wide tasks.
+    fn is_cluster_coordinator(&self) -> bool;
+
+    /// Returns the current cluster term, or 0 on a standalone server. Advisory locks are lost when the term ends.
+    fn term(&self) -> u64;
+
+    /// Returns the nodes of the cluster, for `atoll.nodes`. Empty on a standalone server.
+    fn nodes(&self) -> Vec<NodeInfo>;
+
+    /// Returns the identity of this server's data directory, if known.
+    fn data_directory(&self) -> Option<DataDirectory>;
+
+    /// Returns true if all replicas of a leaderless fragment are known to have every change that the clock covers.
+    fn is_fully_replicated(&self, fragment: FragmentId, clock: &Clock) -> bool;
+
+    /// Returns the properties of sites.
+    fn sites(&self) -> Arc<dyn SiteInfo>;
+
+    /// Returns the allocator of sequence values.
+    fn sequences(&self) -> Arc<dyn SequenceAllocator>;
+
+    /// Returns the advisory lock service.
+    fn advisory_locks(&self) -> Arc<dyn AdvisoryLocks>;
+
+    /// Returns the administrative commands.
+    fn maintenance(&self) -> Arc<dyn Maintenance>;
+
+    /// Returns the captured changes of the change log.
+    fn change_log(&self) -> Arc<dyn crate::change_log::ChangeCapture>;
+
+    /// Returns the source of the system views.
+    fn views(&self) -> Arc<dyn ClusterViews>;
+
+    /// Returns the service that observes the sessions and resources of all nodes.
+    fn monitor(&self) -> Arc<dyn Monitor>;
+
+    /// Returns the service that splits and merges fragments.
+    fn splitter(&self) -> Arc<dyn Splitter>;
+
+    /// Returns the source of backups.
+    fn backups(&self) -> Arc<dyn BackupSource>;
+
+    /// Returns the durable state of background jobs.
+    fn job_store(&self) -> Arc<dyn JobStore>;
+}
 
 /// Properties of sites that the planner and the catalog views need.
 #[dyn_async]

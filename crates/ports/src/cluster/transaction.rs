@@ -4,14 +4,16 @@
 //! to all replicas, enforces uniqueness across fragments, enforces foreign keys, and moves rows whose fragment changes.
 
 use super::{DeferredTrigger, ParentChanges, ReplicaAccess, RowRules, SnapshotAt, SnapshotId};
+use crate::branch_options::BranchOptions;
 use crate::calls::{CallOutcome, CallStatement};
 use crate::exchange::SharedViews;
 use crate::leaderless::SessionClock;
 use crate::mailbox::ChannelCommand;
 use crate::query::{SiteExpr, SiteQuery};
-use crate::session::BatchStream;
+use crate::row_lock::{LockMode, LockWait, LockedRow};
+use crate::scan::{BatchStream, ScanFilter, ScanRequest};
 use crate::shipping::{ShippedQuery, ShippedResult, ShippedTable};
-use crate::site::{BranchOptions, LockMode, LockWait, LockedRow, RowChange, RowStream, ScanFilter, ScanRequest};
+use crate::site::{RowChange, RowStream};
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, CatalogCommand, IndexId, NodeId, Result, Row, SiteId, Table, Timestamp, Value};
 use std::sync::Arc;

@@ -5,11 +5,12 @@
 //!
 //! Invariant: the order of fields and variants is part of the stored format.
 
-use crate::site::PreparedName;
 use atoll_model::{CommitOutcome, CommitTime, Error, ErrorKind, FragmentId, Result, SiteId};
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
+
+use crate::prepared_name::PreparedName;
 
 /// The first byte of a batch. Lower values belong to the log table.
 pub const BATCH_FORMAT: u8 = 3;

@@ -1,107 +1,21 @@
 //! Branches (a transaction's part at one participant) and their request types. See [`crate::site`] for the contract.
 
-use super::{PreparedName, Replica, RowStream, ScanFilter, scan_rows_in_batches};
+use super::{RowStream, scan_rows_in_batches};
 use crate::calls::{CallOutcome, ShippedCall};
 use crate::digest::{self, Digest};
 use crate::exchange::BranchViews;
 use crate::group::{MemberId, PhysicalRequest, PhysicalResponse, VoteRequest};
+use crate::prepared_name::PreparedName;
 use crate::query::{SiteExpr, SiteQuery};
-use crate::session::BatchStream;
+use crate::replica::Replica;
+use crate::row_lock::{LockMode, LockWait, LockedRow};
+use crate::scan::{BatchStream, KeyRange, ScanFilter, ScanRequest};
 use crate::shipping::{ShippedQuery, ShippedResult};
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, IndexId, Result, Row, Table, Timestamp, Value};
 use futures::StreamExt as _;
 use serde::{Deserialize, Serialize};
-use std::ops::Bound;
 use std::time::Duration;
-
-/// A range of primary key or index entries. Bounds are key prefixes: for a key `(a, b)`, `Included([1])` includes every
-/// `b`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct KeyRange {
-    /// Lower bound.
-    pub lower: Bound<Vec<Value>>,
-    /// Upper bound.
-    pub upper: Bound<Vec<Value>>,
-}
-
-impl KeyRange {
-    /// The unbounded range.
-    pub const ALL: KeyRange = KeyRange { lower: Bound::Unbounded, upper: Bound::Unbounded };
-
-    /// Returns the range of all entries that start with `values`.
-    pub fn prefix(values: Vec<Value>) -> Self {
-        KeyRange { lower: Bound::Included(values.clone()), upper: Bound::Included(values) }
-    }
-}
-
-/// A request to scan one replica.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ScanRequest {
-    /// The positions in `Table::columns` to return, in this order. May be empty if only the row count matters.
-    pub columns: Vec<usize>,
-    /// The index to scan, or `None` for the primary key.
-    pub index: Option<IndexId>,
-    /// The range to scan, in terms of the key's or the index's columns. NULLs sort last in an index.
-    pub range: KeyRange,
-    /// True to scan in descending order.
-    pub reverse: bool,
-    /// The maximum number of rows to return.
-    pub limit: Option<usize>,
-    /// Rows per batch.
-    pub batch_size: usize,
-}
-
-/// Strength of a row lock, with PostgreSQL's conflict table. A site may take a stronger lock than requested.
-///
-/// The order of the variants is part of the wire and log formats. It is not the order of strength.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum LockMode {
-    /// Used by `FOR SHARE`. Conflicts with `NoKeyExclusive` and `Exclusive`.
-    Shared,
-    /// Used by `FOR UPDATE`, and to delete a row or change one of its unique keys. Conflicts with every mode.
-    Exclusive,
-    /// Used by `FOR KEY SHARE` and for the parent row of a foreign key. Conflicts only with `Exclusive`.
-    KeyShared,
-    /// Used by `FOR NO KEY UPDATE` and by updates. Conflicts with every mode except `KeyShared`.
-    NoKeyExclusive,
-}
-
-impl LockMode {
-    /// Returns true if several transactions can hold this mode on one row.
-    pub fn is_shared(self) -> bool {
-        matches!(self, LockMode::KeyShared | LockMode::Shared)
-    }
-
-    /// Returns the weakest of `Shared` and `Exclusive` that covers this mode, for sites that have only those two.
-    pub fn to_shared_or_exclusive(self) -> LockMode {
-        if self.is_shared() { LockMode::Shared } else { LockMode::Exclusive }
-    }
-}
-
-/// The behavior when another transaction holds a conflicting lock.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum LockWait {
-    /// Wait up to `lock_timeout`.
-    Wait,
-    /// Fail immediately with 55P03.
-    NoWait,
-    /// Skip the row.
-    SkipLocked,
-}
-
-/// The result of locking a row.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LockedRow {
-    /// False if `SkipLocked` skipped the row, in which case the other fields are meaningless.
-    pub locked: bool,
-    /// The latest committed row or the branch's own version, which no other transaction can now change. `None` if the
-    /// row does not exist. [`LockMode::KeyShared`] protects only the columns of unique keys.
-    pub row: Option<Row>,
-    /// True if the row differs from the statement's snapshot. In `ReadCommitted` the caller must then re-evaluate the
-    /// statement. At stricter levels `lock` fails with 40001 instead.
-    pub changed: bool,
-}
 
 /// A change to one row. Rows are complete, with one value for each live column.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

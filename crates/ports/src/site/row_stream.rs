@@ -2,12 +2,12 @@
 //!
 //! Invariant: both forms have exactly the requested columns, in the requested order.
 
-use super::ScanRequest;
-use crate::session::BatchStream;
 use arrow_array::RecordBatch;
 use atoll_model::{Error, Result, Row};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+
+use crate::scan::{BatchStream, ScanRequest};
 
 /// Consecutive rows of a scan.
 pub enum RowChunk {

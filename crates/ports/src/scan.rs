@@ -1,13 +1,56 @@
-//! Filtered scans, and the information with which they are planned.
+//! Scan requests, their filters and results, and the information with which scans are planned.
 //!
 //! Invariant: a filtered scan returns the same rows whether a site tests encoded values or Arrow arrays.
 
-use super::KeyRange;
+use std::fmt;
+use std::ops::Bound;
+use std::sync::Arc;
+
 use arrow_array::{ArrayRef, BooleanArray, RecordBatch};
 use arrow_select::filter::filter_record_batch;
 use atoll_model::{Domain, Error, IndexId, Result, Value};
-use std::fmt;
-use std::sync::Arc;
+use futures::stream::BoxStream;
+use serde::{Deserialize, Serialize};
+
+/// A stream of result batches. Dropping it cancels the query.
+pub type BatchStream = BoxStream<'static, Result<RecordBatch>>;
+
+/// A range of primary key or index entries. Bounds are key prefixes: for a key `(a, b)`, `Included([1])` includes every
+/// `b`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct KeyRange {
+    /// Lower bound.
+    pub lower: Bound<Vec<Value>>,
+    /// Upper bound.
+    pub upper: Bound<Vec<Value>>,
+}
+
+impl KeyRange {
+    /// The unbounded range.
+    pub const ALL: KeyRange = KeyRange { lower: Bound::Unbounded, upper: Bound::Unbounded };
+
+    /// Returns the range of all entries that start with `values`.
+    pub fn prefix(values: Vec<Value>) -> Self {
+        KeyRange { lower: Bound::Included(values.clone()), upper: Bound::Included(values) }
+    }
+}
+
+/// A request to scan one replica.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ScanRequest {
+    /// The positions in `Table::columns` to return, in this order. May be empty if only the row count matters.
+    pub columns: Vec<usize>,
+    /// The index to scan, or `None` for the primary key.
+    pub index: Option<IndexId>,
+    /// The range to scan, in terms of the key's or the index's columns. NULLs sort last in an index.
+    pub range: KeyRange,
+    /// True to scan in descending order.
+    pub reverse: bool,
+    /// The maximum number of rows to return.
+    pub limit: Option<usize>,
+    /// Rows per batch.
+    pub batch_size: usize,
+}
 
 /// Evaluates a condition for each row of its columns. NULL counts as false.
 pub type RowTest = Arc<dyn Fn(&[ArrayRef]) -> Result<BooleanArray> + Send + Sync>;
