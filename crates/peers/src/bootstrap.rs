@@ -9,6 +9,7 @@
 //! started, and every node in its join list has reported during that time that it is blank too.
 
 use crate::marks::HighWaterMarks;
+use crate::node_status::{Request, State, Status, status};
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
@@ -16,53 +17,14 @@ use atoll_ports::transport::{RpcHandler, Service, Transport};
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// The timeout for a request to create a cluster. It allows for two rounds of status requests: one by the node that
 /// receives the request, and another by the founder.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
-
-#[derive(Serialize, Deserialize)]
-enum Request {
-    /// The response is a [`Status`].
-    Status,
-    /// Creates the cluster. The response is the result of [`request_cluster_creation`].
-    CreateCluster,
-}
-
-/// A node's bootstrap status.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Status {
-    node: NodeId,
-    /// The node's advertised address.
-    pub(crate) address: String,
-    state: State,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum State {
-    /// The node belongs to no cluster but is not waiting for `atoll init`: it is starting, is creating a cluster, or is
-    /// a spare that waits for `ADD NODE`.
-    Busy,
-    /// The node has no consensus state, and waits for `atoll init`.
-    Blank,
-    /// The node belongs to this cluster, but does not serve clients yet.
-    Joining(ClusterId),
-    /// The node has served clients as a member of this cluster.
-    Ready(ClusterId),
-}
-
-/// Requests the status of the node at `address`.
-pub(crate) async fn status(transport: &dyn Transport, address: &str) -> Result<Status> {
-    let request = wire::encode(&Request::Status)?;
-    wire::decode(&transport.call(address, Service::Bootstrap, request, STATUS_TIMEOUT).await?)
-}
 
 /// Asks the node at `address` to create a cluster. Returns `None` if creation has started. If a cluster already exists,
 /// returns its ID and the address of one of its nodes.

@@ -24,6 +24,7 @@ pub mod coordinator;
 pub mod disks;
 pub mod marks;
 pub mod membership;
+mod node_status;
 mod records;
 pub mod timestamps;
 mod wire;

@@ -5,41 +5,20 @@
 //! that result is certain. The wait lasts for as long as there is no majority.
 
 use super::Consensus;
-use super::entry::{self, Command, Commit};
+use super::entry::{self, Command, Commit, check_size};
 use super::record::Value;
+use super::retry::{RETRY_DELAY, RetryLogger};
 use super::state::CommitOutcome;
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
-
-/// Maximum size of one command in bytes. It must fit in one message with room to spare.
-const MAX_COMMAND_BYTES: usize = 32 << 20;
+use tokio::time::sleep;
 
 /// Time allowed for a submitted commit to be applied here before it is resubmitted.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time after which a leader without a majority resubmits a commit, in case it is not in the log after all.
 const LEADER_RESUBMIT_DELAY: Duration = Duration::from_secs(60);
-
-/// Delay before the first warning about a long wait, and the interval between further warnings.
-const WARNING_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Delay before a failed operation is retried.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// Rejects a command that would not fit in one message.
-pub(super) fn check_size(bytes: usize) -> Result<()> {
-    if bytes <= MAX_COMMAND_BYTES {
-        return Ok(());
-    }
-    Err(Error::new(
-        ErrorKind::ProgramLimit,
-        format!(
-            "write of {bytes} bytes to the cluster's replicated state exceeds the maximum of {MAX_COMMAND_BYTES} bytes"
-        ),
-    ))
-}
 
 /// Builds the error for an epoch that another coordinator has superseded.
 pub(super) fn superseded(epoch: u64) -> Error {
@@ -50,31 +29,6 @@ pub(super) fn superseded(epoch: u64) -> Error {
 fn outcome_unknown(cause: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::StatementCompletionUnknown, format!("could not determine the outcome of the commit: {cause}"))
         .indeterminate()
-}
-
-/// Waits between attempts and periodically logs the reason.
-pub(super) struct RetryLogger {
-    operation: &'static str,
-    next_warning: Instant,
-}
-
-impl RetryLogger {
-    pub(super) fn new(operation: &'static str) -> RetryLogger {
-        RetryLogger { operation, next_warning: Instant::now() + WARNING_INTERVAL }
-    }
-
-    /// Waits before the next attempt.
-    pub(super) async fn wait(&mut self, cause: &Error) {
-        self.warn_periodically(cause);
-        sleep(RETRY_DELAY).await;
-    }
-
-    fn warn_periodically(&mut self, cause: &Error) {
-        if self.next_warning <= Instant::now() {
-            tracing::warn!(error = %cause, "{} is taking a long time; retrying", self.operation);
-            self.next_warning = Instant::now() + WARNING_INTERVAL;
-        }
-    }
 }
 
 impl Consensus {

@@ -4,11 +4,12 @@
 //! that case, so the write is retried until there is space. In the meantime this node rejects all Raft requests. The
 //! other nodes continue without it, and no backlog builds up here.
 
-use super::commit::RetryLogger;
 use atoll_model::{ErrorKind, Result};
 use atoll_storage::{Store, Txn, TxnOptions};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::retry::RetryLogger;
 
 #[derive(Clone)]
 pub(super) struct Disk {

@@ -4,7 +4,7 @@
 //! waiting at the same time therefore share an entry.
 
 use super::record::Value;
-use atoll_model::{ClusterId, NodeId};
+use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_protocol::election::holder::Proposal;
 use serde::{Deserialize, Serialize};
 use std::io::Cursor;
@@ -20,6 +20,9 @@ openraft::declare_raft_types!(
         Node = openraft::BasicNode,
         SnapshotData = Cursor<Vec<u8>>,
 );
+
+/// Maximum size of one command in bytes. It must fit in one message with room to spare.
+const MAX_COMMAND_BYTES: usize = 32 << 20;
 
 pub(super) type Raft = openraft::Raft<Types>;
 pub(super) type LogId = openraft::LogId<u64>;
@@ -98,4 +101,17 @@ impl Command {
 /// Returns the total size of the keys and values in bytes.
 pub(super) fn size(changes: &[(Vec<u8>, Option<Value>)]) -> usize {
     changes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Value::len)).sum()
+}
+
+/// Rejects a command that would not fit in one message.
+pub(super) fn check_size(bytes: usize) -> Result<()> {
+    if bytes <= MAX_COMMAND_BYTES {
+        return Ok(());
+    }
+    Err(Error::new(
+        ErrorKind::ProgramLimit,
+        format!(
+            "write of {bytes} bytes to the cluster's replicated state exceeds the maximum of {MAX_COMMAND_BYTES} bytes"
+        ),
+    ))
 }

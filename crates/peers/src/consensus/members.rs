@@ -11,9 +11,9 @@
 //! Invariant: an ID identifies one node. A node that is alive at another address is never replaced.
 
 use super::entry::{Membership, Types};
-use super::message::{Candidate, ConsensusRequest, INVITE_VERSION, Lags, LeaderReply, LeaderRequest};
-use super::peer::{Peer, unavailable, write_failure};
-use crate::{bootstrap, wire};
+use super::message::{Candidate, ConsensusRequest, INVITE_VERSION, LeaderReply, LeaderRequest};
+use super::peer::{Peer, lags, unavailable, write_failure};
+use crate::{node_status, wire};
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
 use atoll_ports::transport::{RpcError, Service, Transport};
 use atoll_protocol::voters::MAX_VOTERS;
@@ -80,13 +80,6 @@ pub struct Member {
     /// The number of log entries by which the node is behind, as last reported by the leader. `None` if the leader has
     /// not reached it yet.
     pub lag: Option<u64>,
-}
-
-/// Returns the replication lag of each member, if this node is the leader.
-pub(super) fn lags(metrics: &RaftMetrics<u64, BasicNode>) -> Option<Lags> {
-    let (last, replication) = (metrics.last_log_index?, metrics.replication.as_ref()?);
-    let lag = |node| Some(last.saturating_sub(replication.get(node)?.as_ref()?.index));
-    Some(metrics.membership_config.membership().nodes().map(|(node, _)| (*node, lag(node))).collect())
 }
 
 /// Returns all members, ordered by ID, without their replication lag.
@@ -312,7 +305,7 @@ impl Peer {
         if !self.is_alive(candidate.node, address).await {
             return false;
         }
-        match bootstrap::status(&*self.transport, address).await {
+        match node_status::status(&*self.transport, address).await {
             Ok(status) => status.address != candidate.address,
             Err(_) => true,
         }

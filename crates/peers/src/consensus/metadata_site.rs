@@ -27,9 +27,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Creates the site for the transactions of `incarnation_id` in `epoch`.
-pub(super) fn site(consensus: Arc<Consensus>, epoch: u64, incarnation_id: u64) -> Arc<dyn Site> {
-    Arc::new(MetadataSite { consensus, epoch, incarnation_id, branches: AtomicU64::new(0) })
+impl Consensus {
+    /// Returns the cluster metadata as a site, for transactions in `epoch`. Reads and writes fail once a later epoch
+    /// has started. Writes also fail once `incarnation_id` has been [fenced](Consensus::fence).
+    pub fn metadata_site(self: &Arc<Self>, epoch: u64, incarnation_id: u64) -> Arc<dyn Site> {
+        Arc::new(MetadataSite { consensus: self.clone(), epoch, incarnation_id, branches: AtomicU64::new(0) })
+    }
 }
 
 #[derive(Debug)]

@@ -16,7 +16,7 @@
 //! | `terms` | the current term |
 //! | `upgrade` | the release that all members run |
 //! | `writes` | batches commands into log entries |
-//! | `commit` | retries a transaction's writes until their outcome is known |
+//! | `commit`, `retry` | retry a transaction's writes until their outcome is known |
 //! | `members`, `invitation` | add and remove nodes |
 //! | `topology` | the zones of the nodes, and the choice of voters |
 //! | `leases` | the leases that the voters grant to nodes |
@@ -24,7 +24,7 @@
 //! | `resignation` | hands the leadership over before a shutdown |
 //! | `registry` | exposes the coordinator's register |
 //! | `maintenance` | background maintenance |
-//! | `metadata_site` | exposes the cluster metadata as a [`Site`] |
+//! | `metadata_site` | exposes the cluster metadata as a `Site` |
 //!
 //! Invariants: an acknowledged commit is durable in the log of a majority. A rejected commit never takes effect.
 
@@ -46,6 +46,7 @@ mod record;
 mod registry;
 mod replica;
 mod resignation;
+mod retry;
 mod state;
 mod stored;
 #[cfg(test)]
@@ -66,7 +67,6 @@ pub use upgrade::complete_upgrade;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
-use atoll_ports::site::Site;
 use atoll_ports::supervisor::spawn_essential;
 use atoll_ports::transport::{RpcHandler, Transport};
 use atoll_storage::Store;
@@ -179,7 +179,7 @@ impl Consensus {
         }
         let values = values.into_iter().map(|(key, value)| (key, value.into())).collect();
         let command = Command::CreateCluster(Arc::new(InitialState { cluster, values }));
-        commit::check_size(command.size())?;
+        entry::check_size(command.size())?;
         if self.peer.is_blank() {
             self.peer.is_participating.store(true, Ordering::Release);
             let initial_members = BTreeMap::from([(self.peer.node_id, BasicNode::new(&*self.peer.address))]);
@@ -240,7 +240,7 @@ impl Consensus {
 
     /// Returns the zone that a member has recorded, if any.
     pub fn zone(&self, node: NodeId) -> Option<String> {
-        String::from_utf8(self.value(&topology::zone_key(node))?).ok()
+        String::from_utf8(self.value(&state::zone_key(node))?).ok()
     }
 
     /// Returns the remaining time of this node's lease. For that long, the applied state that the caller reads *after*
@@ -285,12 +285,6 @@ impl Consensus {
         let mut index = self.peer.replica.index();
         let applied = timeout(CLUSTER_REQUEST_TIMEOUT, index.wait_for(|index| *index >= read_index)).await;
         applied.map(|_| ()).map_err(|_| unavailable("this node is not receiving committed log entries"))
-    }
-
-    /// Returns the cluster metadata as a site, for transactions in `epoch`. Reads and writes fail once a later epoch
-    /// has started. Writes also fail once `incarnation_id` has been [fenced](Consensus::fence).
-    pub fn metadata_site(self: &Arc<Self>, epoch: u64, incarnation_id: u64) -> Arc<dyn Site> {
-        metadata_site::site(self.clone(), epoch, incarnation_id)
     }
 
     /// Generates a random ID that distinguishes the commits of one incarnation from those of all others, including

@@ -3,7 +3,6 @@
 //! Invariant: a failed request may still have taken effect, so every request is safe to retry.
 
 use super::entry::Raft;
-use super::members::lags;
 use super::message::{ConsensusRequest, Lags, LeaderReply, LeaderRequest};
 use super::replica::Replica;
 use crate::wire;
@@ -12,7 +11,7 @@ use atoll_ports::supervisor::spawn_essential;
 use atoll_ports::transport::{RpcError, Service, Transport};
 use openraft::error::{ClientWriteError, Fatal, ForwardToLeader, InstallSnapshotError, RaftError, SnapshotMismatch};
 use openraft::metrics::RaftServerMetrics;
-use openraft::{BasicNode, ServerState};
+use openraft::{BasicNode, RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -269,4 +268,11 @@ pub(super) fn write_failure(error: RaftError<u64, ClientWriteError<u64, BasicNod
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => Err(unavailable(error)),
         RaftError::Fatal(fatal) => Err(stopped(&fatal)),
     }
+}
+
+/// Returns the replication lag of each member, if this node is the leader.
+pub(super) fn lags(metrics: &RaftMetrics<u64, BasicNode>) -> Option<Lags> {
+    let (last, replication) = (metrics.last_log_index?, metrics.replication.as_ref()?);
+    let lag = |node| Some(last.saturating_sub(replication.get(node)?.as_ref()?.index));
+    Some(metrics.membership_config.membership().nodes().map(|(node, _)| (*node, lag(node))).collect())
 }

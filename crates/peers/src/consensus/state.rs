@@ -19,7 +19,7 @@ use super::entry::{Command, Commit, CommitId, InitialState};
 use super::message::LEASE_VERSION;
 use super::record::Value;
 use crate::wire;
-use atoll_model::ClusterId;
+use atoll_model::{ClusterId, NodeId};
 use atoll_protocol::election::holder::Register;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -116,7 +116,7 @@ impl State {
             }
             Command::Commit(_) => {}
             Command::SetZone { node, zone } => {
-                let key = super::topology::zone_key(*node);
+                let key = zone_key(*node);
                 touched(&key);
                 match zone {
                     Some(zone) => self.values.insert(key, zone.clone().into_bytes().into()),
@@ -209,6 +209,11 @@ impl Head {
         }
         self.is_fenced(id.epoch, id.incarnation_id).then_some(CommitOutcome::Rejected)
     }
+}
+
+/// Returns the key of a node's zone among the replicated values.
+pub(super) fn zone_key(node: NodeId) -> Vec<u8> {
+    format!("zone/{}", node.0).into_bytes()
 }
 
 #[cfg(test)]

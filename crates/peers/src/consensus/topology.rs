@@ -24,11 +24,6 @@ const REPLACEMENT_DELAY: Duration = Duration::from_secs(5);
 /// Maximum time that a change of voters or the recording of a zone delays other work.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the key of a node's zone among the replicated values.
-pub(super) fn zone_key(node: NodeId) -> Vec<u8> {
-    format!("zone/{}", node.0).into_bytes()
-}
-
 /// Records this node's zone in the background. If the zone has changed, waits briefly for that, so that no replicas are
 /// placed on a new node before its zone is known.
 pub async fn record_zone(consensus: &Arc<Consensus>, node: NodeId, zone: Option<String>) {

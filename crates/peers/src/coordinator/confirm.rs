@@ -12,44 +12,14 @@ use super::{Coordination, Role};
 use crate::wire;
 use atoll_model::{NodeId, Result};
 use atoll_ports::ticks;
-use atoll_protocol::Time;
 use atoll_protocol::election::holder::{Input, Register};
 use atoll_protocol::election::nomination::Position;
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// The protocol version that introduced [`ElectionRequest::Confirm`].
 const CONFIRM_VERSION: u8 = 4;
-
-/// The time after which a coordinator that has not applied an entry of another node's log counts as stuck.
-const MAX_LOG_DELAY: Duration = Duration::from_secs(10);
-
-/// The coordinator's record of the nodes that ask it.
-#[derive(Default)]
-pub(super) struct Followers {
-    /// The time of each member's last confirmation.
-    confirmed_at: BTreeMap<NodeId, Time>,
-    /// A position that this node has not applied, and the time at which another node reported it.
-    awaited: Option<(Position, Time)>,
-}
-
-impl Followers {
-    /// Records the log position of a follower. Returns false if this node's log is stuck.
-    fn keeps_up(&mut self, now: Time, own: Position, reported: Position) -> bool {
-        let is_ahead = |(position, _): &(Position, Time)| own < *position;
-        self.awaited = self.awaited.into_iter().chain([(reported, now)]).find(is_ahead);
-        self.awaited.is_none_or(|(_, since)| now.since(since) < MAX_LOG_DELAY)
-    }
-
-    /// Returns the time since which all `nodes` but `exceptions` have had a confirmation.
-    fn confirmed_since(&self, nodes: &[NodeId], exceptions: usize) -> Time {
-        let mut times: Vec<_> = nodes.iter().map(|node| self.confirmed_at.get(node).copied()).collect();
-        times.sort_unstable();
-        times.get(exceptions).copied().flatten().unwrap_or_default()
-    }
-}
 
 impl Coordination {
     /// Handles [`ElectionRequest::Confirm`].
@@ -104,19 +74,4 @@ async fn ask(coordination: &Weak<Coordination>, electorate: &Electorate, registe
     }
     let request = wire::encode_since(CONFIRM_VERSION, &ElectionRequest::Confirm { epoch, position })?;
     wire::decode(&electorate.members.call_election(node, &request, electorate.options.lease).await?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn log_is_stuck_only_if_it_lacks_the_same_entry_for_long() {
-        let (mut followers, at) = (Followers::default(), |index| Position { epoch: 1, index });
-        for (second, own, reported, expected) in
-            [(0, 1, 2, true), (9, 2, 3, true), (18, 2, 4, true), (19, 2, 2, false), (20, 3, 4, true)]
-        {
-            assert_eq!(followers.keeps_up(Time(second * 1000), at(own), at(reported)), expected, "{second}");
-        }
-    }
 }

@@ -12,7 +12,7 @@
 //!
 //! Invariant: a nomination takes at most three times [`Options::poll_timeout`], even if nodes do not respond.
 
-use super::Options;
+use super::options::Options;
 use crate::consensus::Registry;
 use crate::membership::Members;
 use crate::wire;

@@ -1,6 +1,6 @@
 //! Elects the cluster coordinator by driving [`atoll_protocol::election`].
 //!
-//! The *register*, which names the coordinator and its epoch, is stored in the replicated state machine ([`Registry`]).
+//! The *register*, which names the coordinator and its epoch, is stored in the replicated state machine (`Registry`).
 //! This module passes its changes to the election state machine and submits that machine's proposals. When there is no
 //! coordinator, the nodes are polled for liveness and a policy nominates one (`electorate.rs`). A coordinator
 //! periodically checks whether the policy prefers another node, and if so hands over gracefully. It normally keeps
@@ -9,85 +9,37 @@
 //! After a coordinator fails, a new one starts once the lease has expired, a nomination is made and the register is
 //! updated. If its process has exited, the successor may skip the wait for the lease (`takeover.rs`).
 //!
-//! Invariant: each epoch has one coordinator. Unless [`Registry::allows_early_takeover`] is true,
+//! Invariant: each epoch has one coordinator. Unless `Registry::allows_early_takeover` is true,
 //! [`Coordination::held_epoch`] also returns an epoch on at most one node at a time, provided that clock rates are
 //! within the configured bound. It reads the clock, so it is correct even in a process that was paused and whose
 //! [`Coordination::role`] is outdated.
 
 mod confirm;
 mod electorate;
+mod followers;
+mod options;
+mod service;
 mod takeover;
 
 pub use atoll_protocol::election::nomination::{Nomination, Policy};
 
 use crate::clock::{Alarm, Driver};
-use crate::consensus::Registry;
-use crate::membership::Members;
 use crate::wire;
-use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, NodeId, Result};
+use atoll_model::{NodeId, Result};
 use atoll_ports::supervisor::spawn_essential;
-use atoll_ports::transport::RpcHandler;
-use atoll_protocol::election::holder::{self, Effect, Holder, Input, Proposal, Register, Skew};
+use atoll_protocol::election::holder::{Effect, Holder, Input, Proposal, Register};
 use atoll_protocol::election::nomination::Outcome;
 use atoll_protocol::{Incarnation, Time};
-use bytes::Bytes;
 use electorate::{ElectionRequest, Electorate};
+pub use options::Options;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-/// Settings of the coordinator election.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Options {
-    /// The lease duration, which is approximately the time without a coordinator after one fails.
-    pub lease: Duration,
-    /// Maximum error of clock rates.
-    pub skew: Skew,
-    /// The nomination policy.
-    pub policy: Policy,
-    /// Timeout for a node's response to a liveness poll.
-    pub poll_timeout: Duration,
-    /// For the `raft` policy: the range of the random delay before a node proposes itself.
-    pub timeouts: (Duration, Duration),
-    /// The interval at which the coordinator checks whether the policy prefers another node.
-    pub review_interval: Duration,
-    /// For the `seer` policy: the percentage by which another node must be better than the coordinator to replace it.
-    pub margin: u32,
-    /// Maximum time for a successor to catch up.
-    pub handover: Duration,
-}
-
-impl Default for Options {
-    /// Uses a lease of 1.2 s that is renewed three times per period. It is long enough to survive a Raft leader
-    /// election.
-    fn default() -> Self {
-        let holder::Options { skew, handover, .. } = holder::Options::default();
-        Options {
-            lease: Duration::from_millis(1200),
-            skew,
-            policy: Policy::default(),
-            poll_timeout: Duration::from_millis(150),
-            timeouts: (Duration::ZERO, Duration::from_millis(100)),
-            review_interval: Duration::from_secs(10),
-            margin: 25,
-            handover,
-        }
-    }
-}
-
-impl Options {
-    fn holder(&self) -> holder::Options {
-        let Options { lease, skew, handover, .. } = *self;
-        // Retry several times per lease, so that one lost proposal does not let the lease expire.
-        holder::Options { lease, skew, retry: lease / 6, handover }
-    }
-}
 
 /// A node's role in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -138,47 +90,12 @@ pub struct Coordination {
     electorate: Arc<Electorate>,
     alarm: Alarm,
     /// Locked before `machine`.
-    followers: Mutex<confirm::Followers>,
+    followers: Mutex<followers::Followers>,
     machine: Mutex<Holder>,
     role: watch::Sender<Role>,
 }
 
 impl Coordination {
-    /// Starts participating in elections, until the result is dropped. Requires a tokio runtime.
-    pub fn start(options: Options, registry: Arc<dyn Registry>, members: Arc<Members>) -> Arc<Coordination> {
-        let (incarnation, alarm) = (members.me(), Alarm::new());
-        let mut register = registry.register();
-        let current = *register.borrow_and_update();
-        let machine = Holder::begin(alarm.now(), options.holder(), incarnation, current);
-        let role = Role::of(&machine, incarnation, alarm.now());
-        let coordination = Arc::new_cyclic(|this: &Weak<Coordination>| Coordination {
-            weak_self: this.clone(),
-            incarnation,
-            electorate: Arc::new(Electorate {
-                options,
-                registry,
-                members,
-                is_term_member: AtomicBool::new(false),
-                is_degraded: AtomicBool::new(false),
-            }),
-            alarm,
-            followers: Mutex::default(),
-            machine: Mutex::new(machine),
-            role: watch::Sender::new(role),
-        });
-        coordination.electorate.members.set_election_handler(coordination.weak_self.clone());
-        Alarm::spawn(&coordination);
-        let registry = &coordination.electorate.registry;
-        spawn_essential(watch_register(coordination.weak_self.clone(), registry.clone(), register));
-        spawn_essential(takeover::run(coordination.weak_self.clone(), registry.clone(), options, incarnation.node));
-        spawn_essential(confirm::run(coordination.weak_self.clone(), coordination.electorate.clone()));
-        // The `raft` policy never replaces a running coordinator.
-        if options.policy != Policy::Raft {
-            spawn_essential(review(coordination.weak_self.clone(), options));
-        }
-        coordination
-    }
-
     /// Returns a watch of this node's role. It may skip intermediate values, but never the latest. A coordinator that
     /// loses its role can regain it only in a new epoch, except with [`Coordination::set_term_member`].
     pub fn role(&self) -> watch::Receiver<Role> {
@@ -341,32 +258,6 @@ async fn catch_up(this: Weak<Coordination>, electorate: Arc<Electorate>, success
     }
 }
 
-/// Passes register changes to the state machine.
-async fn watch_register(
-    this: Weak<Coordination>,
-    registry: Arc<dyn Registry>,
-    mut changes: watch::Receiver<Option<Register>>,
-) {
-    while changes.changed().await.is_ok() {
-        let register = *changes.borrow_and_update();
-        let Some(this) = this.upgrade() else { return };
-        if let Some(register) = register {
-            this.step(Input::AppliedLate(register, registry.register_age()));
-        }
-    }
-}
-
-/// Periodically makes the coordinator hand over if the policy prefers another node.
-async fn review(this: Weak<Coordination>, options: Options) {
-    loop {
-        tokio::time::sleep(options.review_interval).await;
-        let Some(this) = this.upgrade() else { return };
-        if this.held_epoch().is_some() {
-            this.elect_locally(options.policy).await;
-        }
-    }
-}
-
 impl Driver for Coordination {
     fn alarm(&self) -> &Alarm {
         &self.alarm
@@ -378,23 +269,6 @@ impl Driver for Coordination {
 
     fn tick(&self) {
         self.step(Input::Tick);
-    }
-}
-
-/// Handles election requests from peers, which arrive through [`Members`].
-#[dyn_async]
-impl RpcHandler for Coordination {
-    async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
-        match wire::decode(&request)? {
-            ElectionRequest::Poll { at_least, max_wait: time_limit } => {
-                wire::encode(&self.electorate.local_status(at_least, time_limit).await?)
-            }
-            ElectionRequest::Elect(_) if self.held_epoch().is_none() => {
-                Err(Error::new(ErrorKind::CoordinatorChanged, "this node is no longer the coordinator"))
-            }
-            ElectionRequest::Elect(policy) => wire::encode(&self.elect_locally(policy).await),
-            ElectionRequest::Confirm { epoch, position } => wire::encode(&self.confirm(from, epoch, position)),
-        }
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Invariant: the register is taken over early only after every lease has ended that an older release relied on.
 
-use super::{Coordination, Options};
+use super::Coordination;
+use super::options::Options;
 use crate::consensus::Registry;
 use atoll_model::NodeId;
 use atoll_protocol::Incarnation;

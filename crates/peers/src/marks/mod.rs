@@ -26,7 +26,7 @@ use atoll_storage::Store;
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use state::{Record, State};
+use state::{COMPARISON_TTL, Record, State};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -38,9 +38,6 @@ pub const MARK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time for which a node without peers waits to be contacted by a cluster that has it as a member.
 pub const CONTACT_WAIT: Duration = Duration::from_secs(1);
-
-/// Time for which a peer may send requests after marks were compared with it.
-const COMPARISON_TTL: Duration = Duration::from_secs(6);
 
 /// Interval between two rounds of mark comparisons.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);

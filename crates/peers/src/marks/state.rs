@@ -5,13 +5,17 @@
 //!
 //! Invariant: reports from other clusters never change the mark table.
 
-use super::{COMPARISON_TTL, errors};
+use super::errors;
 use crate::consensus::{Member, StoredState};
 use atoll_model::{ClusterId, Error, NodeId, Result};
 use atoll_protocol::marks::{Conflict, Histories, MarkTable, Phase, StoreStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use tokio::time::Instant;
+
+/// Time for which a peer may send requests after marks were compared with it.
+pub(super) const COMPARISON_TTL: Duration = Duration::from_secs(6);
 
 /// The members of a cluster.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]

@@ -5,12 +5,15 @@
 use super::Members;
 use crate::activity::WriteActivity;
 use crate::records::Records;
+use atoll_model::Result;
+use atoll_ports::supervisor::spawn_essential;
 use atoll_ports::ticks;
 use atoll_protocol::membership::NodeStats;
+use atoll_storage::Store;
 use nix::time::{ClockId, clock_gettime};
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,7 +28,7 @@ const WRITE_SAMPLES: usize = 8;
 const PROBE_RECORD: &str = "probe";
 
 /// Reports measurements until this incarnation ends.
-pub(super) async fn run(members: Weak<Members>, records: Records) {
+async fn run(members: Weak<Members>, records: Records) {
     let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get) as f64;
     let (records, mut activity) = (records.periodic(), WriteActivity::default());
     let mut writes = VecDeque::with_capacity(WRITE_SAMPLES);
@@ -53,4 +56,17 @@ pub(super) async fn run(members: Weak<Members>, records: Records) {
 /// Returns the CPU time used by all threads of this process.
 fn processor_time() -> Duration {
     clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map_or(Duration::ZERO, Duration::from)
+}
+
+impl Members {
+    /// Starts to measure and report this node's load and write latency, until this incarnation ends. Requires a tokio
+    /// runtime.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be opened.
+    pub fn start_measuring(&self, store: &Arc<Store>) -> Result<()> {
+        let records = Records::open(store)?;
+        spawn_essential(run(self.this.clone(), records));
+        Ok(())
+    }
 }

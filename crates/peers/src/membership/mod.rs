@@ -18,15 +18,12 @@ pub use atoll_protocol::membership::{InvalidOptions, NodeStats, Options, State, 
 pub use incarnations::IncarnationRecord;
 
 use crate::clock::{Alarm, Driver};
-use crate::records::Records;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
-use atoll_ports::supervisor::spawn_essential;
 use atoll_ports::transport::{RpcError, RpcHandler, Service, Transport};
 use atoll_protocol::membership::{Address, Effect, Input, Membership, Message};
 use atoll_protocol::{Incarnation, Time};
-use atoll_storage::Store;
 use bytes::Bytes;
 use clocks::ClockMonitor;
 use parking_lot::Mutex;
@@ -178,17 +175,6 @@ impl Members {
     /// Sets the load statistics that this node reports to its peers.
     pub fn set_stats(&self, stats: NodeStats) {
         self.step(Input::SetStats(stats));
-    }
-
-    /// Starts to measure and report this node's load and write latency, until this incarnation ends. Requires a tokio
-    /// runtime.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be opened.
-    pub fn start_measuring(&self, store: &Arc<Store>) -> Result<()> {
-        let records = Records::open(store)?;
-        spawn_essential(measure::run(self.this.clone(), records));
-        Ok(())
     }
 
     /// Permanently removes a node's current incarnation, at an operator's request.

@@ -18,17 +18,23 @@
 //! server, so the result is below the new generation's floor. An old-generation session that starts after the seal
 //! cannot reach a majority.
 
-use super::{Generation, ServerList, TimestampContext, TimestampRequest};
+use super::router::TimestampRequest;
+use super::server_list::{Generation, ServerList};
 use crate::consensus::{Consensus, Registry};
+use crate::coordinator::Coordination;
+use crate::membership::Members;
 use crate::wire;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_ports::site::{Branch, BranchOptions, Meta};
+use atoll_ports::transport::Transport;
+use atoll_storage::Store;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The smallest number of servers that tolerates one failure.
 pub(super) const MIN_FAULT_TOLERANT_SERVERS: usize = 3;
@@ -45,6 +51,20 @@ const CURRENT_GENERATION_KEY: &[u8] = b"timestamps/generation";
 
 /// The metadata key of an unfinished change: the number of the next generation, and its planned [`ServerSet`].
 const PLAN_KEY: &[u8] = b"timestamps/plan";
+
+/// The components of a node that the timestamp service uses.
+pub struct TimestampContext {
+    /// The node's store.
+    pub store: Arc<Store>,
+    /// The transport to other nodes.
+    pub transport: Arc<dyn Transport>,
+    /// The node's replica of the cluster state.
+    pub consensus: Arc<Consensus>,
+    /// The node's view of the cluster's members.
+    pub members: Arc<Members>,
+    /// The node's participation in the coordinator election.
+    pub coordination: Arc<Coordination>,
+}
 
 /// A set of servers. A server is identified by its node and its store ID, because a replaced store does not contain the
 /// server's clock.

@@ -3,7 +3,7 @@
 //!
 //! Invariant: the state machine is notified whenever a waiter stops waiting, for any reason.
 
-use super::ServerRouter;
+use super::router::ServerRouter;
 use crate::clock::{Alarm, Driver};
 use atoll_model::{Error, Result, Timestamp};
 use atoll_protocol::timestamp::client::{Effect, Input, Options};

@@ -4,19 +4,21 @@
 //!
 //! Invariant: a node serves a generation only with the store that it had when that generation was chosen.
 
-use super::choice::{MIN_FAULT_TOLERANT_SERVERS, NodeCaller, Occasion, ServerChoice, ServerChooser, ServerSet};
-use super::{Generation, Options, TimestampRequest, Timestamps};
-use crate::consensus::{Consensus, Registry};
-use crate::coordinator::{Coordination, Role};
-use crate::membership::Members;
+use super::choice::{
+    MIN_FAULT_TOLERANT_SERVERS, NodeCaller, Occasion, ServerChoice, ServerChooser, ServerSet, TimestampContext,
+};
+use super::router::TimestampRequest;
+use super::server_list::Generation;
+use super::{Options, Timestamps};
+use crate::consensus::Registry;
+use crate::coordinator::Role;
 use crate::records::Records;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_ports::supervisor::spawn_essential;
 use atoll_ports::ticks;
-use atoll_ports::transport::{RpcHandler, Service, Transport};
-use atoll_storage::Store;
+use atoll_ports::transport::{RpcHandler, Service};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
@@ -39,20 +41,6 @@ const CHOICE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The name of the record that holds the store's ID.
 const STORE_ID_RECORD: &str = "store";
-
-/// The components of a node that the timestamp service uses.
-pub struct TimestampContext {
-    /// The node's store.
-    pub store: Arc<Store>,
-    /// The transport to other nodes.
-    pub transport: Arc<dyn Transport>,
-    /// The node's replica of the cluster state.
-    pub consensus: Arc<Consensus>,
-    /// The node's view of the cluster's members.
-    pub members: Arc<Members>,
-    /// The node's participation in the coordinator election.
-    pub coordination: Arc<Coordination>,
-}
 
 /// Obtains timestamps on a cluster node, and serves them if the node is one of the servers. It must be registered as
 /// the handler of [`Service::Timestamps`].

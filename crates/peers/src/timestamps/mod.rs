@@ -20,94 +20,31 @@ mod choice;
 mod client;
 mod cluster;
 mod quorum;
+mod router;
 mod server;
+mod server_list;
 
 pub use atoll_protocol::timestamp::client::Options;
+pub use choice::TimestampContext;
+pub use cluster::ClusterTimestamps;
 pub(crate) use cluster::retire;
-pub use cluster::{ClusterTimestamps, TimestampContext};
+pub use server_list::ServerList;
 
 use crate::membership::Members;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
-use atoll_ports::transport::{RpcHandler, Service, Transport};
-use atoll_protocol::timestamp::{Reply, Request, ServerCount, ServerId};
+use atoll_ports::transport::{RpcHandler, Transport};
+use atoll_protocol::timestamp::Request;
 use atoll_storage::Store;
 use bytes::Bytes;
 use client::Client;
 use quorum::QuorumClient;
-use serde::{Deserialize, Serialize};
+use router::{ServerRouter, TimestampRequest};
 use server::Server;
+use server_list::Generation;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// The nodes that act as timestamp servers, in server ID order. The set is fixed for a generation.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ServerList(Vec<NodeId>);
-
-impl ServerList {
-    /// Chooses the servers from the given nodes. It uses an odd number, because one more server would require one more
-    /// response and tolerate no more failures.
-    ///
-    /// # Errors
-    /// Returns `InvalidParameterValue` if there are no nodes.
-    pub fn choose_from(candidates: impl IntoIterator<Item = NodeId>) -> Result<ServerList> {
-        let mut nodes: Vec<NodeId> = candidates.into_iter().collect();
-        nodes.sort_unstable();
-        nodes.dedup();
-        nodes.truncate(usize::from(ServerCount::MAX));
-        if nodes.len().is_multiple_of(2) {
-            nodes.pop();
-        }
-        let server_list = ServerList(nodes);
-        server_list.server_count().map(|_| server_list)
-    }
-
-    fn server_count(&self) -> Result<ServerCount> {
-        let number = u8::try_from(self.0.len()).unwrap_or(u8::MAX);
-        ServerCount::new(number).map_err(|error| Error::new(ErrorKind::InvalidParameterValue, error.to_string()))
-    }
-
-    fn server_id(&self, node: NodeId) -> Option<ServerId> {
-        (0..).map(ServerId).zip(&self.0).find(|(_, server)| **server == node).map(|(id, _)| id)
-    }
-
-    fn node(&self, server: ServerId) -> Option<NodeId> {
-        self.0.get(usize::from(server.0)).copied()
-    }
-}
-
-/// One instance of the protocol, with its own servers.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Generation {
-    number: u64,
-    /// All timestamps of this generation are greater than this value, and none of an earlier generation is.
-    floor: Timestamp,
-}
-
-impl Generation {
-    const FIRST: Generation = Generation { number: 0, floor: Timestamp(0) };
-}
-
-/// A request to [`Service::Timestamps`].
-#[derive(Serialize, Deserialize)]
-enum TimestampRequest {
-    /// A request to a server of the first generation. The response is a [`Reply`].
-    Tick { server_list: ServerList, request: Request },
-    /// Requests the random ID of the node's store.
-    Store,
-    /// Requests the set of servers from the coordinator, which chooses it if necessary.
-    Servers,
-    /// A request to a server of a later generation. The response is a [`Reply`].
-    TickIn { generation: u64, server_list: ServerList, request: Request },
-    /// Has no effect. Release 0.3.0 sends it before it begins a generation.
-    SupportsGenerations,
-    /// Stops a server permanently. The response is an upper bound on the timestamps that it issued.
-    Seal { generation: u64 },
-    /// Asks the coordinator to replace this generation, if it is still the current one.
-    Replace { generation: u64 },
-}
 
 /// A source of unique timestamps in real-time order. A timestamp that is requested after another was received, on any
 /// node, is greater.
@@ -209,34 +146,6 @@ impl RpcHandler for Timestamps {
 impl fmt::Debug for Timestamps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Timestamps").field("server_list", &self.router.server_list).finish_non_exhaustive()
-    }
-}
-
-/// Routes requests to the servers, one of which may be this node.
-struct ServerRouter {
-    generation: Generation,
-    server_list: ServerList,
-    server: Option<Arc<Server>>,
-    transport: Arc<dyn Transport>,
-    members: Arc<Members>,
-    servers: ServerCount,
-}
-
-impl ServerRouter {
-    /// Requests values that are also above `time`, which is in microseconds since the Unix epoch.
-    async fn call(&self, server: ServerId, request: Request, time: u64, timeout: Duration) -> Result<Reply> {
-        let request = Request { above: request.above.max(self.servers.clock_at(Timestamp(time))), ..request };
-        let node = self.server_list.node(server).ok_or_else(|| Error::internal("timestamp server does not exist"))?;
-        if let Some(server) = self.server.as_ref().filter(|_| node == self.members.me().node) {
-            return server.handle_request(request, time).await;
-        }
-        let address = self.members.address(node)?;
-        let server_list = self.server_list.clone();
-        let message = wire::encode(&match self.generation {
-            Generation::FIRST => TimestampRequest::Tick { server_list, request },
-            Generation { number, .. } => TimestampRequest::TickIn { generation: number, server_list, request },
-        })?;
-        wire::decode(&self.transport.call(&address, Service::Timestamps, message, timeout).await?)
     }
 }
 

@@ -7,7 +7,6 @@
 //!
 //! Invariant: a batch accepts no more waiters once its first request may have been sent.
 
-use super::ServerRouter;
 use atoll_model::Timestamp;
 use atoll_protocol::membership::State;
 use atoll_protocol::timestamp::{Reply, Request, ServerId, SessionId};
@@ -18,6 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{OnceCell, Semaphore};
+
+use super::router::ServerRouter;
 
 /// Maximum number of concurrent sessions. Further waiters share the next one.
 const MAX_SESSIONS: usize = 2;

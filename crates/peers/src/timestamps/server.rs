@@ -3,7 +3,7 @@
 //!
 //! Invariant: only one task writes the limit at a time, so a lower limit never replaces a higher one.
 
-use super::{Generation, ServerList};
+use super::server_list::{Generation, ServerList};
 use crate::clock::{Alarm, Driver};
 use crate::records::Records;
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
