@@ -6,6 +6,7 @@
 //! stores the logs of replica groups.
 
 pub mod columns;
+mod error;
 pub mod kv;
 pub mod log;
 pub mod rows;

@@ -8,7 +8,7 @@
 //! and the store records that of the footer, so another segment's file is rejected like a damaged one.
 
 use super::corrupt;
-use crate::kv::io_error;
+use crate::error::io_error;
 use atoll_model::{Error, Result, SqlType};
 use serde::{Deserialize, Serialize};
 use std::fs::File;

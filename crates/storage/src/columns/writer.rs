@@ -10,7 +10,7 @@ use super::encode::encode_chunk;
 use super::footer::{Block, Extent, Footer};
 use super::segment::{Segment, append_key_cell};
 use super::statistics::Statistics;
-use crate::kv::io_error;
+use crate::error::io_error;
 use crate::rows::{RowReader, TableCodec};
 use atoll_model::memory::BUDGET;
 use atoll_model::{Error, ErrorKind, Result};

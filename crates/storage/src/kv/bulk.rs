@@ -21,8 +21,10 @@
 
 use super::ingest::Ingestion;
 use super::request::Request;
-use super::store::{Shared, keyspace_name};
-use super::writes::{SiteWriteSet, WriteSet};
+use super::shared::Shared;
+use super::site_writes::SiteWriteSet;
+use super::space::keyspace_name;
+use super::writes::WriteSet;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Slice};
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -44,19 +46,14 @@ const UNDO_CHUNK: usize = 10_000;
 
 const INTENT_PREFIX: &[u8] = b"bulk:";
 
-/// Returns true if one site's write map is ingested as SSTables.
-pub(crate) fn is_large_part(shared: &Shared, part: &SiteWriteSet) -> bool {
-    part.fresh && (part.map.len() >= shared.options.bulk_keys || !part.bulk_load.is_empty())
-}
-
 /// Returns true if a transaction has a large write map or a bulk-load buffer on any site.
 pub(crate) fn is_large(shared: &Shared, writes: &WriteSet) -> bool {
-    writes.has_bulk_load() || writes.parts().iter().any(|part| is_large_part(shared, part))
+    writes.has_bulk_load() || writes.parts().iter().any(|part| part.is_large(&shared.options))
 }
 
 /// Starts to write the SSTables of a large transaction.
 fn start(shared: &Shared, writes: &WriteSet, stamp: u64) -> Ingestion {
-    let ingested = |part: &SiteWriteSet| match is_large_part(shared, part) {
+    let ingested = |part: &SiteWriteSet| match part.is_large(&shared.options) {
         true => Some(part.clone()),
         false => (!part.bulk_load.is_empty()).then(|| SiteWriteSet { map: Arc::default(), ..part.clone() }),
     };

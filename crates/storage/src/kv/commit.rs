@@ -20,20 +20,23 @@
 
 use super::bulk::{self, DeferredLoads};
 use super::error::{lsm_error, panic_text};
-use super::ingest::relieve_level_0;
+use super::ingest::wait_for_flushes;
 use super::journal::SyncState;
 use super::locks::{coordinator_changed, is_superseded};
 use super::prepared::{Prepared, PreparedSet, PreparedSummary};
 use super::reads::{History, ReadSet, serialization_failure};
 use super::record;
 use super::request::{Durability, Request, Task, shutdown};
+use super::shared::Shared;
+use super::space::{CLOCK_KEY, EPOCH_KEY, size_prefix};
 use super::stamped::finalize_key;
-use super::store::{CLOCK_KEY, EPOCH_KEY, Shared, size_prefix};
 use super::tracking::CLOCK_COPY_KEY;
-use super::undo::{Recorder, Timing};
+use super::undo::{Recorder, RecorderContext};
+use super::value::stamped;
+use super::versioning::Timing;
 use super::writes::WriteSet;
 use atoll_model::{Error, ErrorKind, Result, clock, invariant};
-use fjall::{Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
+use fjall::{OwnedWriteBatch, PersistMode, Slice};
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -45,15 +48,6 @@ const CLOCK_LEASE_MICROS: u64 = 1_000_000;
 
 /// The maximum number of transactions in one round.
 const MAX_ROUND_REQUESTS: usize = 1024;
-
-/// The number of sealed memtables per site above which commits wait for flushes. The LSM engine stalls at 4 by sleeping
-/// in 100 ms steps, and would sleep forever if its flush thread had died. Waiting here is finer-grained and detects
-/// that failure.
-const MAX_SEALED_MEMTABLES: usize = 2;
-
-/// The number of level-0 runs per site above which commits wait for compaction. The LSM engine starts stalling
-/// writes at 20 runs.
-const MAX_L0_RUNS: usize = 18;
 
 /// The interval between checks of free disk space.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -214,8 +208,12 @@ impl Committer {
         for (timestamp, request) in &round.accepted {
             invariant!(shared.published.load().timestamp < *timestamp, "fragment versions precede their snapshot");
             shared.sizes.apply(request.writes.deltas(), *timestamp);
-            shared.update_cached_rows(&request.writes, *timestamp);
-            shared.update_cached_ranges(&request.writes, *timestamp);
+            if bulk::is_large(shared, &request.writes) {
+                shared.snapshots.clear_caches(*timestamp);
+            } else {
+                shared.snapshots.row_cache.apply(&request.writes, *timestamp);
+                shared.snapshots.range_cache.apply(&request.writes, *timestamp);
+            }
         }
         self.publish(shared, &round);
         self.update_prepared_list(shared, &round);
@@ -429,7 +427,9 @@ impl Committer {
     /// Adds a round to the undo log. See [`Recorder::finish`] for the result.
     fn record_undo(&mut self, shared: &Shared, round: &Round) -> fjall::Result<(OwnedWriteBatch, Option<u64>)> {
         let (first_stamp, free_bytes) = (round.accepted[0].0, self.space_left);
-        let mut recorder = Recorder::new(shared, first_stamp, free_bytes, |mut batch: OwnedWriteBatch| {
+        let Shared { db, metadata, undo, options, .. } = shared;
+        let (context, before) = (RecorderContext { db, metadata, undo, options }, shared.published.load_full());
+        let mut recorder = Recorder::new(context, before, first_stamp, free_bytes, |mut batch: OwnedWriteBatch| {
             self.renew_lease(shared, &mut batch);
             self.journal.commit(shared, batch, false)
         });
@@ -489,7 +489,7 @@ impl Committer {
     /// Adds the writes of a round to its batch, excluding those that are ingested as SSTables.
     fn add_writes(&mut self, shared: &Shared, accepted: &[(u64, Request)], batch: &mut OwnedWriteBatch) {
         for (timestamp, request) in accepted {
-            for part in request.writes.parts().iter().filter(|part| !bulk::is_large_part(shared, part)) {
+            for part in request.writes.parts().iter().filter(|part| !part.is_large(&shared.options)) {
                 for (key, payload) in part.map.iter() {
                     match payload {
                         Some(payload) => {
@@ -559,26 +559,6 @@ pub(crate) fn disk_full_error(shared: &Shared, needed: u64) -> Error {
         format!("could not commit: less than {} MB of disk space left for {}", needed >> 20, shared.dir.display()),
     )
     .hint("Nothing was written. Free some disk space and retry. Reads are not affected.")
-}
-
-/// Waits until flushes and compactions have caught up enough for the keyspace to accept more writes.
-///
-/// # Errors
-/// Fails if a flush or a compaction has failed.
-pub(crate) fn wait_for_flushes(db: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
-    while keyspace.sealed_memtable_count() > MAX_SEALED_MEMTABLES || relieve_level_0(db, keyspace, MAX_L0_RUNS)? {
-        db.persist(PersistMode::Buffer)?;
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    Ok(())
-}
-
-/// Returns the stored form of a payload, prefixed with its commit timestamp.
-pub(crate) fn stamped(timestamp: u64, payload: &[u8], scratch: &mut Vec<u8>) -> Slice {
-    scratch.clear();
-    scratch.extend_from_slice(&timestamp.to_le_bytes());
-    scratch.extend_from_slice(payload);
-    Slice::new(scratch)
 }
 
 /// Rejects all further writes and fails the waiting requests.

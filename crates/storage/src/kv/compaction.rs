@@ -6,7 +6,6 @@
 //! worker is free, and no urgent purge is dropping files. Test: `compactions_pause_unless_they_are_awaited`.
 
 use super::priority::{ENTRIES_PER_CHECK, Priority, Yielder};
-use super::store::Store;
 use atoll_model::clock;
 use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
 use fjall::{AbstractTree as _, AnyTree, Keyspace, Slice};
@@ -43,7 +42,7 @@ pub(crate) struct Compactions {
     workers: usize,
     /// The trees of the sites and their directories, by keyspace name.
     trees: Mutex<BTreeMap<String, (AnyTree, PathBuf)>>,
-    pacer: Mutex<Option<PauseFn>>,
+    pub(super) pacer: Mutex<Option<PauseFn>>,
     /// Has a weak reference for each running compaction.
     running: Arc<()>,
     purged: Mutex<Vec<Weak<PurgedRange>>>,
@@ -101,13 +100,6 @@ impl Compactions {
             && !self.map_purged(keyspace, |range| range.priority.is_low()).contains(&false)
             && self.tree(keyspace).is_some_and(|(tree, _)| tree.l0_run_count() <= MAX_PACED_L0_RUNS);
         pause.filter(|_| may_pause)
-    }
-}
-
-impl Store {
-    /// Makes compactions pause between their steps. `pacer` gets a step's duration and returns the pause.
-    pub fn set_compaction_pacer(&self, pacer: impl FnMut(Duration) -> Duration + Send + 'static) {
-        *self.shared.compactions.pacer.lock() = Some(Box::new(pacer));
     }
 }
 
@@ -200,6 +192,7 @@ fn sync_files_written_since(directory: &Path, since: SystemTime) {
 mod tests {
     use super::*;
     use crate::kv::StoreOptions;
+    use crate::kv::store::Store;
     use fjall::{Database, KeyspaceCreateOptions};
     use std::sync::mpsc;
 

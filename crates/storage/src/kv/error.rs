@@ -7,22 +7,13 @@
 //!   [`ErrorKind::DataCorrupted`]. Test: `errors_keep_their_cause_and_path`.
 
 use atoll_model::{Error, ErrorKind};
-use std::io;
 use std::path::Path;
+
+use crate::error::io_error;
 
 /// The free space in bytes below which a volume is considered full when the LSM engine reports a failure without a
 /// cause.
 const DISK_FULL_THRESHOLD: u64 = 8 * 1024 * 1024;
-
-/// Converts an I/O error on `path`. `operation` is a description such as "reading".
-pub(crate) fn io_error(operation: &str, path: &Path, error: &io::Error) -> Error {
-    let kind = if error.kind() == io::ErrorKind::StorageFull || error.kind() == io::ErrorKind::QuotaExceeded {
-        ErrorKind::DiskFull
-    } else {
-        ErrorKind::Io
-    };
-    Error::new(kind, format!("{operation} {}: {error}", path.display()))
-}
 
 /// Converts an LSM engine error in the directory `path`. `operation` is a description such as "reading".
 pub(crate) fn lsm_error(operation: &str, path: &Path, error: &fjall::Error) -> Error {
@@ -60,6 +51,8 @@ pub(crate) fn panic_text(payload: &(dyn std::any::Any + Send)) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use super::*;
 
     #[test]

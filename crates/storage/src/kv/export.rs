@@ -8,12 +8,12 @@
 
 use super::locks::LockOwner;
 use super::piece::{Item, PieceWriter};
+use super::site_writes::{SiteWriteSet, spill_read_error};
 use super::sorted::{Cursor, SortedMap};
+use super::space::Space;
 use super::stats::Delta;
-use super::store::Space;
-use super::txn::Txn;
 use super::view::View;
-use super::writes::{SiteWriteSet, WriteSet, spill_read_error};
+use super::writes::WriteSet;
 use atoll_model::{CommitTime, Result};
 use fjall::Slice;
 use std::iter::{self, Peekable};
@@ -45,12 +45,10 @@ impl Export {
         Export { items: items.peekable(), has_load: writes.has_bulk_load() }
     }
 
-    /// Exports ranges of a transaction's snapshot, for a store in which they are empty. The copy of a fragment has no
-    /// undo records, so it cannot be read before the fragment's last change.
-    pub fn of_ranges(txn: &Txn, space: &Arc<Space>, ranges: Vec<CopiedRange>) -> Export {
-        let view = txn.view(space);
+    /// Exports ranges of a view. `last_change` returns the time of a fragment's last change.
+    pub(super) fn of_ranges(view: View, ranges: Vec<CopiedRange>, last_change: impl Fn(u32) -> CommitTime) -> Export {
         let horizon = |fragment: u32| {
-            let time = txn.last_change(space, fragment);
+            let time = last_change(fragment);
             (time > CommitTime::default()).then_some(Item::Horizon(fragment, time))
         };
         let horizons: Vec<Item<Slice>> = ranges.iter().filter_map(|range| horizon(range.rows_of?)).collect();

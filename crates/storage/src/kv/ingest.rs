@@ -4,10 +4,10 @@
 //! engine deletes those that never do when it next opens.
 //! Tests: `small_commit_overtakes_a_load_without_seeing_part_of_it`, `killed_loads_are_atomic`.
 
-use super::commit::stamped;
 use super::priority::{Priority, Yielder};
-use super::writes::SiteWriteSet;
-use fjall::{AbstractTree as _, AnyTree, Database, Keyspace, Slice};
+use super::site_writes::SiteWriteSet;
+use super::value::stamped;
+use fjall::{AbstractTree as _, AnyTree, Database, Keyspace, PersistMode, Slice};
 use parking_lot::Mutex;
 use std::io;
 use std::ops::Bound;
@@ -26,6 +26,15 @@ const MIN_RANGE_SAMPLES: usize = 32;
 /// The number of level-0 runs above which a load waits for compaction. It is below the committer's limit, so that loads
 /// do not make other commits wait.
 const MAX_L0_RUNS: usize = 10;
+
+/// The number of level-0 runs per site above which commits wait for compaction. The LSM engine starts stalling
+/// writes at 20 runs.
+const MAX_L0_RUNS_FOR_COMMITS: usize = 18;
+
+/// The number of sealed memtables per site above which commits wait for flushes. The LSM engine stalls at 4 by sleeping
+/// in 100 ms steps, and would sleep forever if its flush thread had died. Waiting here is finer-grained and detects
+/// that failure.
+const MAX_SEALED_MEMTABLES: usize = 2;
 
 /// Returns true if a tree has more than `runs` overlapping runs in level 0, so that the caller must wait and call again.
 ///
@@ -161,6 +170,20 @@ impl Drop for Ingestion {
         let buffers: Vec<_> = parts.map(|part| part.bulk_load).collect();
         drop(thread::Builder::new().name("atoll-ingest".into()).spawn(move || drop(buffers)));
     }
+}
+
+/// Waits until flushes and compactions have caught up enough for the keyspace to accept more writes.
+///
+/// # Errors
+/// Fails if a flush or a compaction has failed.
+pub(crate) fn wait_for_flushes(db: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
+    while keyspace.sealed_memtable_count() > MAX_SEALED_MEMTABLES
+        || relieve_level_0(db, keyspace, MAX_L0_RUNS_FOR_COMMITS)?
+    {
+        db.persist(PersistMode::Buffer)?;
+        thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

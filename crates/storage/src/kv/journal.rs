@@ -13,14 +13,15 @@
 //! Tests: `truncates_tail_torn_at_any_offset`, `rejects_corruption_before_complete_commits`,
 //! `truncates_at_a_gap_among_unsynced_commits`.
 
-use super::error::io_error;
-use super::store::Shared;
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::{OwnedWriteBatch, PersistMode, Slice};
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
+
+use super::shared::Shared;
+use crate::error::io_error;
 
 /// The bytes that end every batch, after a tag and an 8-byte checksum.
 const TRAILER: [u8; 4] = [b'F', b'J', b'L', 3];

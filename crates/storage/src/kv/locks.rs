@@ -25,9 +25,11 @@
 //! then no longer commit. Their locks are immediately passed to the waiters, and they cannot acquire new ones.
 //! *Prepared* transactions keep their locks.
 
+mod ids;
 mod mode;
 mod queue;
 mod ranges;
+mod rollback;
 mod savepoints;
 
 pub use mode::LockMode;
@@ -36,6 +38,7 @@ pub(crate) use ranges::LockedRange;
 use super::sorted::SortedMap;
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::Slice;
+use ids::{Holder, LockKey};
 use parking_lot::{Mutex, RwLock};
 use queue::{Queue, Waiter};
 use ranges::{OWNER_SPACE, Ranges};
@@ -62,25 +65,12 @@ pub enum LockWait {
     Never,
 }
 
-#[derive(Clone, PartialEq, Eq, Hash)]
-struct LockKey {
-    space: u64,
-    key: Slice,
-}
-
 /// The epoch of local transactions that run under no coordinator. It never expires.
 const LOCAL_EPOCH: u64 = 0;
 
 /// Returns true if `epoch` has been superseded by `newest`.
 pub(crate) fn is_superseded(epoch: u64, newest: u64) -> bool {
     epoch != LOCAL_EPOCH && epoch < newest
-}
-
-/// The identity of a lock-holding transaction.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Holder {
-    id: u64,
-    epoch: u64,
 }
 
 /// Keys that one owner holds exclusively, without per-key entries.

@@ -13,16 +13,15 @@
 use super::compaction::KeyBounds;
 use super::error::lsm_error;
 use super::priority::{Priority, Yielder};
-use super::store::{Shared, Space, Store};
+use super::shared::Shared;
+use super::space::Space;
+use super::store::Store;
 use super::txn::{Txn, TxnOptions};
 use atoll_model::{Error, Result};
 use fjall::{AbstractTree as _, AnyTree, Keyspace, Readable as _, Slice};
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::RwLock;
 
 /// The number of keys that a purge deletes per commit.
 const CHUNK_KEYS: usize = 2_000;
@@ -46,21 +45,6 @@ const MAX_COMPACTED_BYTES: u64 = 1 << 30;
 /// How long an urgent purge waits for flushes and compactions before it gives up dropping SSTables.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(10);
-
-/// A lock that the purges of a fragment share, and that is held exclusively while its SSTables are dropped.
-type PurgeLock = Arc<RwLock<()>>;
-
-/// The locks of the fragments that are being purged, by key prefix.
-#[derive(Default)]
-pub(super) struct PurgeLocks(Mutex<BTreeMap<[u8; 4], PurgeLock>>);
-
-impl PurgeLocks {
-    fn of(&self, prefix: &[u8]) -> PurgeLock {
-        let mut locks = self.0.lock();
-        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-        locks.entry(prefix.first_chunk::<4>().copied().unwrap_or_default()).or_default().clone()
-    }
-}
 
 /// A purge in progress.
 struct Purge<'a> {

@@ -9,10 +9,8 @@
 //!   Test: `cached_ranges_match_each_snapshot`.
 //! - The ranges stay within the capacity. Test: `full_cache_stays_bounded_and_admits_new_ranges`.
 
-use super::bulk;
-use super::commit::stamped;
 use super::stamped::finalize_key;
-use super::store::Shared;
+use super::value::stamped;
 use super::writes::WriteSet;
 use fjall::Slice;
 use parking_lot::RwLock;
@@ -263,6 +261,28 @@ impl RangeCache {
     pub(super) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed) as u64
     }
+
+    /// Applies a commit to the range cache. Call it before the commit is published.
+    pub(super) fn apply(&self, writes: &WriteSet, timestamp: u64) {
+        for part in writes.parts() {
+            // A shard without ranges gets none before the commit is published, so its further keys need no lock.
+            let mut uncached_prefix = None;
+            for (key, payload) in part.map.iter() {
+                let key = finalize_key(key, timestamp);
+                let prefix = key.first_chunk::<SHARD_KEY_BYTES>().copied();
+                if prefix != uncached_prefix
+                    && let Some(shard) = self.shard(part.space.index, &key)
+                {
+                    let mut shard = shard.write();
+                    shard.changed_at = shard.changed_at.max(timestamp);
+                    match shard.spaces.get_mut(&part.space.index) {
+                        Some(ranges) => self.update(ranges, &key, payload, timestamp),
+                        None => uncached_prefix = prefix,
+                    }
+                }
+            }
+        }
+    }
 }
 
 /// The entries that a scan has read so far from a published snapshot.
@@ -306,35 +326,6 @@ impl Recording {
             entries.reverse();
         }
         cache.fill_gaps(space, keys, &entries, snapshot);
-    }
-}
-
-impl Shared {
-    /// Applies a commit to the range cache. Call it before the commit is published.
-    pub(super) fn update_cached_ranges(&self, writes: &WriteSet, timestamp: u64) {
-        let cache = &self.snapshots.range_cache;
-        if bulk::is_large(self, writes) {
-            cache.clear(timestamp);
-            return;
-        }
-        for part in writes.parts() {
-            // A shard without ranges gets none before the commit is published, so its further keys need no lock.
-            let mut uncached_prefix = None;
-            for (key, payload) in part.map.iter() {
-                let key = finalize_key(key, timestamp);
-                let prefix = key.first_chunk::<SHARD_KEY_BYTES>().copied();
-                if prefix != uncached_prefix
-                    && let Some(shard) = cache.shard(part.space.index, &key)
-                {
-                    let mut shard = shard.write();
-                    shard.changed_at = shard.changed_at.max(timestamp);
-                    match shard.spaces.get_mut(&part.space.index) {
-                        Some(ranges) => cache.update(ranges, &key, payload, timestamp),
-                        None => uncached_prefix = prefix,
-                    }
-                }
-            }
-        }
     }
 }
 

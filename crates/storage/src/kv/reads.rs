@@ -34,8 +34,9 @@
 //!
 //! Tests: `serializable_histories_are_serial`, `prevents_write_skew_between_prepared_transactions`.
 
-use super::store::Space;
-use super::writes::{SiteWriteSet, WriteSet};
+use super::site_writes::SiteWriteSet;
+use super::space::Space;
+use super::writes::WriteSet;
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::Slice;
 use std::collections::{HashMap, HashSet, VecDeque};

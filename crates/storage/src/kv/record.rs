@@ -10,14 +10,15 @@
 //!
 //! Tests: `large_prepared_transaction_survives_restart`, `prepared_transactions_survive_kill`.
 
-use super::commit::wait_for_flushes;
 use super::error::lsm_error;
+use super::ingest::wait_for_flushes;
 use super::locks::{LockMode, LockOwner};
 use super::prepared::{Prepared, PreparedSet};
 use super::reads::{Range, ReadSet};
+use super::shared::Shared;
 use super::sorted::SortedMap;
+use super::space::Space;
 use super::stats::Delta;
-use super::store::{Shared, Space};
 use super::writes::{KeyState, WriteSet};
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::{OwnedWriteBatch, PersistMode, Slice};
@@ -365,7 +366,14 @@ supports format {FORMAT}",
             },
             (tag::PUT | tag::DELETE, Some(site)) => {
                 let state = if number == 1 { KeyState::Uncommitted } else { KeyState::Unknown };
-                self.writes.set(self.shared, site, key, (tag == tag::PUT).then_some(payload), state, usize::MAX)?
+                self.writes.set(
+                    &self.shared.write_limits,
+                    site,
+                    key,
+                    (tag == tag::PUT).then_some(payload),
+                    state,
+                    usize::MAX,
+                )?
             }
             (tag::SIZE, Some(site)) => match (u32::try_from(number), parse_delta(payload)) {
                 (Ok(fragment), Some(delta)) => self.writes.record_size_change(site, fragment, delta.rows, delta.bytes),

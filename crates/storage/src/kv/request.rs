@@ -11,7 +11,6 @@
 use super::locks::LockOwner;
 use super::prepared::Staged;
 use super::reads::ReadSet;
-use super::store::Shared;
 use super::writes::WriteSet;
 use atoll_model::{CommitTime, Error, ErrorKind, Result};
 use std::collections::VecDeque;
@@ -91,73 +90,6 @@ pub(crate) struct Queue {
     pub(crate) closing: bool,
     /// The number of requests so far, without periodic ones.
     pub(crate) submitted: u64,
-}
-
-impl Shared {
-    /// Submits a request to the committer and returns the timestamp at which it was executed. Dropping the future does
-    /// not cancel the request.
-    ///
-    /// # Errors
-    /// Any error from the committer, or `StatementCompletionUnknown` (indeterminate) if it stopped before replying.
-    pub(crate) async fn execute(&self, request: impl FnOnce(oneshot::Sender<Result<u64>>) -> Request) -> Result<u64> {
-        let (reply, receiver) = oneshot::channel();
-        self.submit(request(reply));
-        let stopped = || {
-            Error::new(ErrorKind::StatementCompletionUnknown, "commit outcome is unknown because the committer stopped")
-                .indeterminate()
-        };
-        receiver.await.unwrap_or_else(|_| Err(stopped()))
-    }
-
-    /// Like [`Shared::execute`], for a task that does not end an open transaction.
-    ///
-    /// # Errors
-    /// As [`Shared::execute`].
-    pub(crate) async fn execute_standalone(&self, task: Task, epoch: u64) -> Result<u64> {
-        self.execute(|reply| Request::empty(task, self.locks.owner(epoch), reply)).await
-    }
-
-    /// See [`Store::sync`](super::Store::sync).
-    pub(crate) async fn sync(&self) -> Result<()> {
-        self.execute(|reply| Request { durability: Durability::Immediate, ..self.no_op(reply) }).await.map(drop)
-    }
-
-    /// See [`Store::await_round`](super::Store::await_round).
-    pub(crate) fn await_round(&self) -> Result<u64> {
-        let (reply, receiver) = oneshot::channel();
-        self.submit(self.no_op(reply));
-        receiver.blocking_recv().unwrap_or_else(|_| Err(shutdown()))
-    }
-
-    /// Causes a commit round without waiting for it.
-    pub(crate) fn request_round(&self) {
-        self.submit(self.no_op(oneshot::channel().0));
-    }
-
-    fn no_op(&self, reply: oneshot::Sender<Result<u64>>) -> Request {
-        // Beginning the local epoch has no effect.
-        Request::empty(Task::BeginEpoch, self.locks.owner(0), reply)
-    }
-
-    fn submit(&self, request: Request) {
-        let mut queue = self.queue.lock();
-        let rejection = match self.write_error.get() {
-            Some(error) => Some(error.clone()),
-            None if queue.closing => Some(shutdown()),
-            None => None,
-        };
-        if let Some(error) = rejection {
-            drop(queue);
-            return request.respond(Err(error));
-        }
-        queue.submitted += u64::from(!request.writes.is_periodic);
-        queue.waiting.push_back(request);
-        let first = queue.waiting.len() == 1;
-        drop(queue);
-        if first {
-            self.wake.notify_one();
-        }
-    }
 }
 
 pub(crate) fn shutdown() -> Error {

@@ -6,9 +6,7 @@
 //!   publishes a change, and an older snapshot cannot restore it. Test: `each_snapshot_reads_its_own_version`.
 //! - The entries stay within the capacity. Test: `full_cache_stays_bounded_and_admits_new_keys`.
 
-use super::bulk;
-use super::commit::stamped;
-use super::store::Shared;
+use super::value::stamped;
 use super::writes::WriteSet;
 use atoll_model::Result;
 use fjall::Slice;
@@ -146,20 +144,13 @@ impl RowCache {
     pub(super) fn bytes(&self) -> u64 {
         self.shards.iter().map(|shard| shard.lock().bytes as u64).sum()
     }
-}
 
-impl Shared {
     /// Applies a commit to the keys in the row cache. Call it before the commit is published.
-    pub(super) fn update_cached_rows(&self, writes: &WriteSet, timestamp: u64) {
-        let cache = &self.snapshots.row_cache;
-        if bulk::is_large(self, writes) {
-            cache.clear(timestamp);
-            return;
-        }
+    pub(super) fn apply(&self, writes: &WriteSet, timestamp: u64) {
         let mut scratch = Vec::new();
         for part in writes.parts() {
             for (key, payload) in part.map.iter() {
-                let (hash, shard) = cache.locate(part.space.index, key);
+                let (hash, shard) = self.locate(part.space.index, key);
                 let mut shard = shard.lock();
                 shard.changed_at = shard.changed_at.max(timestamp);
                 let Some(old) = shard.entries.remove(&hash) else { continue };
@@ -167,7 +158,7 @@ impl Shared {
                 if let Some(payload) = payload.filter(|_| old.space == part.space.index && old.key[..] == *key) {
                     let value = stamped(timestamp, payload, &mut scratch);
                     let bytes = entry_bytes(key, &value);
-                    if bytes <= MAX_ENTRY_BYTES && shard.bytes + bytes <= cache.shard_bytes {
+                    if bytes <= MAX_ENTRY_BYTES && shard.bytes + bytes <= self.shard_bytes {
                         shard.bytes += bytes;
                         shard.entries.insert(hash, Entry { value, valid_from: timestamp, ..old });
                     }

@@ -4,13 +4,14 @@
 //! owns its sources, so it can outlive the transaction and move to another thread. Test: `model::behaves_as_a_map`.
 
 use super::error::lsm_error;
+use super::keys::is_empty;
 use super::load::Merge;
 use super::range_cache::{self, CachedEntries, Recording};
-use super::store::{Published, Space};
-use super::undo::Overlay;
+use super::site_writes::{SiteWriteSet, spill_read_error};
+use super::snapshots::Published;
+use super::space::Space;
+use super::undo::{Overlay, Past};
 use super::value::StoredValue;
-use super::view::View;
-use super::writes::{MAX_KEY, spill_read_error};
 use atoll_model::Result;
 use fjall::{Readable, Slice};
 use std::cmp::Ordering;
@@ -40,46 +41,23 @@ enum Base {
     Ended,
 }
 
-/// Returns true if the bounds show that the range is empty.
-pub(super) fn is_empty(range: &(Bound<&Slice>, Bound<&Slice>)) -> bool {
-    match range {
-        (Bound::Included(l), Bound::Included(u)) => l > u,
-        (Bound::Included(l) | Bound::Excluded(l), Bound::Included(u) | Bound::Excluded(u)) => l >= u,
-        _ => false,
-    }
-}
-
 fn bytes(bound: &Bound<Slice>) -> Bound<&[u8]> {
     bound.as_ref().map(|key| key.as_ref())
 }
 
-/// Converts a lower bound to one that the LSM engine accepts, because it panics on keys longer than the maximum.
-/// Truncating the bound selects the same keys, since no stored key can sort between the truncated and the full bound.
-pub(crate) fn lower_bound(bound: Bound<&[u8]>) -> Bound<Slice> {
-    match bound {
-        Bound::Included(key) | Bound::Excluded(key) if key.len() > MAX_KEY => {
-            Bound::Excluded(Slice::new(&key[..MAX_KEY]))
-        }
-        bound => bound.map(Slice::new),
-    }
-}
-
-/// Like [`lower_bound`], for an upper bound.
-pub(crate) fn upper_bound(bound: Bound<&[u8]>) -> Bound<Slice> {
-    match bound {
-        Bound::Included(key) | Bound::Excluded(key) if key.len() > MAX_KEY => {
-            Bound::Included(Slice::new(&key[..MAX_KEY]))
-        }
-        bound => bound.map(Slice::new),
-    }
-}
-
 impl Scan {
-    pub(crate) fn new(view: &View, lower: Bound<Slice>, upper: Bound<Slice>, reverse: bool, uses_cache: bool) -> Scan {
-        let View { space, snapshot, past, own_writes, .. } = view;
-        let overlay = past.as_ref().map(|past| Box::new(Overlay::new(past, &(lower.clone(), upper.clone()), reverse)));
+    pub(crate) fn new(
+        space: &Arc<Space>,
+        snapshot: &Arc<Published>,
+        past: Option<&Arc<Past>>,
+        own_writes: Option<&SiteWriteSet>,
+        (lower, upper): (Bound<Slice>, Bound<Slice>),
+        reverse: bool,
+        uses_cache: bool,
+    ) -> Scan {
+        let overlay = past.map(|past| Box::new(Overlay::new(past, &(lower.clone(), upper.clone()), reverse)));
         let empty = is_empty(&(lower.as_ref(), upper.as_ref()));
-        let own_writes = own_writes.as_ref().map(|own_writes| {
+        let own_writes = own_writes.map(|own_writes| {
             own_writes.bulk_load.range(own_writes.map.clone(), bytes(&lower), bytes(&upper), reverse).peekable()
         });
         let base = match (lower, upper) {

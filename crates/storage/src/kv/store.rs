@@ -17,37 +17,42 @@
 use super::bulk;
 use super::commit::Committer;
 use super::compaction::Compactions;
-use super::error::{io_error, lsm_error, panic_text};
+use super::error::{lsm_error, panic_text};
 use super::free_space::FreeSpace;
 use super::journal;
 use super::locks::{LockTable, coordinator_changed, is_superseded};
-use super::memtables::{self, Snapshots};
+use super::memtables;
 use super::options::StoreOptions;
 use super::prepared::PreparedSummary;
-use super::purge::PurgeLocks;
-use super::range_cache::{self, RangeCache};
+use super::purge_locks::PurgeLocks;
+use super::range_cache;
 use super::record;
-use super::request::{Queue, Task};
-use super::row_cache::{self, RowCache};
+use super::request::Task;
+use super::row_cache;
+use super::shared::Shared;
+use super::snapshots::Snapshots;
+use super::space::{CLOCK_KEY, EPOCH_KEY, Space};
 use super::stats::{FragmentSize, Sizes};
 use super::tracking::{self, Tracker};
 use super::tree_options;
 use super::txn::{Txn, TxnOptions};
 use super::undo::{self, UndoLog};
-use super::writes::MAX_KEY;
+use super::view::View;
+use super::writes::WriteLimits;
+use crate::error::io_error;
 use crate::log::{self, LogOptions, NodeLog};
 use arc_swap::ArcSwap;
 use atoll_model::{CommitTime, Error, ErrorKind, Result};
-use fjall::{Database, Keyspace, Readable, Slice, Snapshot};
+use fjall::{Database, Keyspace};
 use parking_lot::{Condvar, Mutex, RwLock};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -58,116 +63,6 @@ const NODE_LOG_FORMAT: &str = "atoll-storage 2\n";
 /// The number of retries, and the delay between them, when the data directory is locked.
 const LOCK_RETRIES: usize = 10;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(30);
-/// The metadata key of the clock lease, an upper bound on the timestamps that have been issued.
-pub(crate) const CLOCK_KEY: &[u8] = b"clock";
-/// The metadata key of the latest epoch. A new epoch begins when the cluster's coordinator changes.
-pub(crate) const EPOCH_KEY: &[u8] = b"epoch";
-
-/// One embedded site's key space.
-pub struct Space {
-    pub(crate) index: u32,
-    pub(crate) name: String,
-    pub(crate) keyspace: Keyspace,
-}
-
-impl Space {
-    /// Returns the space's name.
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-}
-
-impl std::fmt::Debug for Space {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Space({})", self.name)
-    }
-}
-
-/// The state visible to readers: all commits up to a timestamp.
-pub(crate) struct Published {
-    pub(crate) timestamp: u64,
-    pub(crate) snapshot: Snapshot,
-    pub(super) row_cache: Arc<RowCache>,
-    pub(super) range_cache: Arc<RangeCache>,
-}
-
-/// The state shared by transactions, the committer and the store's handle.
-pub(crate) struct Shared {
-    // Declared first, so that the LSM engine does not wait for paced compactions when it closes.
-    pub(crate) compactions: Arc<Compactions>,
-    pub(crate) db: Database,
-    pub(crate) metadata: Keyspace,
-    /// Records of prepared transactions.
-    pub(crate) records: Keyspace,
-    pub(crate) undo: UndoLog,
-    pub(crate) dir: PathBuf,
-    pub(crate) options: StoreOptions,
-    pub(crate) published: ArcSwap<Published>,
-    pub(crate) snapshots: Snapshots,
-    pub(crate) locks: Arc<LockTable>,
-    pub(crate) sizes: Sizes,
-    pub(crate) tracker: Arc<Tracker>,
-    pub(crate) queue: Mutex<Queue>,
-    pub(crate) wake: Condvar,
-    /// The threads of the loads that [`bulk::start_early`] has started.
-    pub(crate) early_loads: Mutex<Vec<Weak<()>>>,
-    /// The error with which writes are rejected, once the store has stopped accepting them.
-    pub(crate) write_error: OnceLock<Error>,
-    /// The number of open serializable transactions.
-    pub(crate) serializable: AtomicUsize,
-    /// See [`Store::advance_clock`].
-    pub(crate) min_clock: AtomicU64,
-    pub(crate) spaces: RwLock<Vec<Arc<Space>>>,
-    /// The prepared transactions by name. A finished one stays listed until its commit is visible.
-    pub(crate) prepared: Mutex<BTreeMap<Arc<str>, PreparedSummary>>,
-    // Declared last, so that the lock is released after the LSM engine has closed.
-    _lock: File,
-}
-
-impl Shared {
-    /// See [`Store::space`].
-    pub(crate) fn space(&self, name: &str) -> Result<Arc<Space>> {
-        if name.is_empty() || name.len() > 200 {
-            return Err(Error::new(ErrorKind::InvalidParameterValue, "site name must be 1 to 200 bytes long"));
-        }
-        let mut spaces = self.spaces.write();
-        if let Some(space) = spaces.iter().find(|s| s.name == name) {
-            return Ok(space.clone());
-        }
-        let options = &self.options;
-        let keyspace = self
-            .db
-            .keyspace(&keyspace_name(name), || tree_options::for_new_tree(options.memtable_bytes))
-            .map_err(|e| lsm_error("opening site in", &self.dir, &e))?;
-        self.compactions.register(&keyspace);
-        let space = Arc::new(Space { index: spaces.len() as u32, name: name.to_string(), keyspace });
-        self.load_sizes(&space)?;
-        spaces.push(space.clone());
-        Ok(space)
-    }
-
-    fn load_sizes(&self, space: &Space) -> Result<()> {
-        let prefix = size_prefix(&space.name);
-        let opened_at = self.published.load().timestamp;
-        for entry in self.metadata.prefix(&prefix) {
-            let (key, value) = entry.into_inner().map_err(|e| lsm_error("reading", &self.dir, &e))?;
-            let (Some(fragment), Some((rows, bytes))) = (
-                key.get(prefix.len()..).and_then(|b| b.try_into().ok()).map(u32::from_be_bytes),
-                value.split_at_checked(8).and_then(|(r, b)| Some((r.try_into().ok()?, b.try_into().ok()?))),
-            ) else {
-                // Sizes are only estimates, so skip a malformed record instead of failing.
-                continue;
-            };
-            let size = FragmentSize {
-                rows: u64::from_le_bytes(rows),
-                bytes: u64::from_le_bytes(bytes),
-                last_commit: opened_at,
-            };
-            self.sizes.load(space.index, fragment, size);
-        }
-        Ok(())
-    }
-}
 
 /// An open store. Dropping it is equivalent to [`Store::close`], except that errors are only logged.
 pub struct Store {
@@ -216,6 +111,7 @@ impl Store {
             records,
             undo: UndoLog::new(versions),
             tracker: Arc::new(Tracker::new(options.segments.log_bytes)),
+            write_limits: WriteLimits::new(dir.clone(), &options),
             dir,
             options,
             locks: LockTable::new(epoch),
@@ -230,8 +126,16 @@ impl Store {
             prepared: Mutex::default(),
             _lock: lock,
         });
-        tracking::restore(&shared)?;
-        undo::restore(&shared, clock)?;
+        let open_space = |name: &str| shared.space(name);
+        tracking::restore(
+            &shared.tracker,
+            &shared.db,
+            &shared.metadata,
+            &shared.dir,
+            shared.published.load().timestamp,
+            open_space,
+        )?;
+        undo::restore(&shared.undo, &shared.metadata, &shared.dir, clock, open_space)?;
         let prepared = record::load(&shared)?;
         let summaries =
             prepared.iter().map(|(name, txn)| (name.clone(), PreparedSummary::of(txn, CommitTime::default())));
@@ -427,7 +331,10 @@ impl Store {
         if let Some(shrink_cache) = self.shrink_cache.get() {
             shrink_cache(excess);
         }
-        undo::drop_obsolete_files(&self.shared)?;
+        if self.shared.undo.drop_obsolete_files()? {
+            // Publish a snapshot without the files.
+            self.shared.await_round()?;
+        }
         memtables::trim(&self.shared)
     }
 
@@ -469,6 +376,44 @@ impl Store {
             _ => self.log.write_error().map_or(Ok(()), Err),
         }
     }
+
+    /// Returns a view of the commits that are visible now, without the cost of a transaction.
+    pub fn view(&self, space: Arc<Space>) -> View {
+        View { space, snapshot: self.shared.published.load_full(), past: None, own_writes: None, reads: None }
+    }
+
+    /// Makes compactions pause between their steps. `pacer` gets a step's duration and returns the pause.
+    pub fn set_compaction_pacer(&self, pacer: impl FnMut(Duration) -> Duration + Send + 'static) {
+        *self.shared.compactions.pacer.lock() = Some(Box::new(pacer));
+    }
+
+    /// Allows the store to discard the versions that only reads before `horizon` need, and the oldest ones beyond
+    /// `disk_limit` bytes. A later call may lower the horizon.
+    pub fn retain(&self, horizon: CommitTime, disk_limit: Option<u64>) {
+        if self.shared.undo.retain(horizon, disk_limit, &self.shared.options) {
+            self.shared.request_round();
+        }
+    }
+
+    /// Returns the size of the undo log as it counts toward its limit.
+    pub fn undo_bytes(&self) -> u64 {
+        self.shared.undo.bytes()
+    }
+
+    /// Decides whether the store's own timestamps are the times of its commits, as on a standalone server. Call it
+    /// before the first commit of rows. A change empties the undo log, because the two clocks may disagree.
+    pub fn use_local_clock(&self, is_local: bool) {
+        self.shared.undo.use_local_clock(is_local, self.timestamp());
+    }
+
+    /// Returns a time of the local clock that includes all acknowledged commits and no future ones. It is not before
+    /// the wall clock.
+    ///
+    /// # Errors
+    /// The error with which the store rejects writes.
+    pub async fn now(&self) -> Result<CommitTime> {
+        self.shared.execute_standalone(Task::BeginEpoch, 0).await.map(CommitTime::at)
+    }
 }
 
 impl Drop for Store {
@@ -477,16 +422,6 @@ impl Drop for Store {
             tracing::error!(%error, "store closed after a failure");
         }
     }
-}
-
-/// Returns the name of a site's LSM keyspace.
-pub(crate) fn keyspace_name(space: &str) -> String {
-    format!("site:{space}")
-}
-
-/// Returns the key prefix of a site's fragment size records.
-pub(crate) fn size_prefix(name: &str) -> Vec<u8> {
-    [b"size:", name.as_bytes(), b"\0"].concat()
 }
 
 fn lock(dir: &Path) -> Result<File> {
@@ -606,17 +541,4 @@ fn open_lsm(lsm: &Path, options: &StoreOptions, compactions: &Arc<Compactions>) 
     let undo = db.keyspace("undo", || tree_options::for_new_tree(options.memtable_bytes / 2)).map_err(open_error)?;
     compactions.register(&undo);
     Ok((db, [metadata, records, undo]))
-}
-
-impl Published {
-    /// Reads the stored value of a key, including its timestamp prefix. An oversized key is reported as absent, because
-    /// the LSM engine would panic on it.
-    pub(crate) fn read(&self, space: &Space, key: &[u8]) -> Result<Option<Slice>> {
-        if key.len() > MAX_KEY {
-            return Ok(None);
-        }
-        self.row_cache.get_or_read(space.index, key, self.timestamp, || {
-            self.snapshot.get(&space.keyspace, key).map_err(|e| lsm_error("reading", space.keyspace.path(), &e))
-        })
-    }
 }

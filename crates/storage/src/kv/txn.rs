@@ -20,7 +20,9 @@ use super::prepared::{Staged, check_name};
 use super::reads::ReadSet;
 use super::request::{Durability, Request, Task};
 use super::scan::Scan;
-use super::store::{Published, Shared, Space};
+use super::shared::Shared;
+use super::snapshots::Published;
+use super::space::Space;
 use super::value::StoredValue;
 use super::view::View;
 use super::writes::{KeyState, MIN_SHARE_BYTES, WriteSet};
@@ -257,7 +259,7 @@ impl Txn {
         let (bytes, limit) = (self.locks.bytes(), self.shared.options.transaction_bytes);
         if bytes > limit.min(MIN_SHARE_BYTES) / 4 {
             let mut state = self.state.lock();
-            if state.writes.has_bulk_load() && bytes > state.writes.share(&self.shared) / 4 {
+            if state.writes.has_bulk_load() && bytes > state.writes.share(&self.shared.write_limits) / 4 {
                 drop(state);
                 self.locks.escalate();
             } else {
@@ -496,7 +498,7 @@ impl Writer<'_> {
     /// # Errors
     /// As [`Txn::put`].
     pub fn put(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
-        self.state.writes.set(self.shared, self.space, key, Some(payload), KeyState::Unknown, self.limit)
+        self.state.writes.set(&self.shared.write_limits, self.space, key, Some(payload), KeyState::Unknown, self.limit)
     }
 
     /// See [`Txn::put_new`].
@@ -504,7 +506,14 @@ impl Writer<'_> {
     /// # Errors
     /// As [`Txn::put`].
     pub fn put_new(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
-        self.state.writes.set(self.shared, self.space, key, Some(payload), KeyState::Uncommitted, self.limit)
+        self.state.writes.set(
+            &self.shared.write_limits,
+            self.space,
+            key,
+            Some(payload),
+            KeyState::Uncommitted,
+            self.limit,
+        )
     }
 
     /// Like [`Writer::put_new`], for keys that arrive in no particular order and that the transaction rarely reads. If
@@ -513,7 +522,7 @@ impl Writer<'_> {
     /// # Errors
     /// As [`Txn::put`].
     pub fn append(&mut self, key: &[u8], payload: &[u8]) -> Result<()> {
-        self.state.writes.set(self.shared, self.space, key, Some(payload), KeyState::Absent, self.limit)
+        self.state.writes.set(&self.shared.write_limits, self.space, key, Some(payload), KeyState::Absent, self.limit)
     }
 
     /// See [`Txn::delete`].
@@ -521,7 +530,7 @@ impl Writer<'_> {
     /// # Errors
     /// As [`Txn::put`].
     pub fn delete(&mut self, key: &[u8]) -> Result<()> {
-        self.state.writes.set(self.shared, self.space, key, None, KeyState::Unknown, self.limit)
+        self.state.writes.set(&self.shared.write_limits, self.space, key, None, KeyState::Unknown, self.limit)
     }
 }
 

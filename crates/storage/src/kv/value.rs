@@ -3,9 +3,10 @@
 //! Invariant: a committed value starts with its timestamp. A transaction's own write has none.
 //! Test: `only_a_committed_value_has_a_timestamp`.
 
-use super::store::Space;
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::Slice;
+
+use super::space::Space;
 
 /// A value read from the store.
 #[derive(Clone, Debug)]
@@ -47,6 +48,14 @@ impl StoredValue {
         let head = self.bytes.get(..self.start)?;
         head.try_into().ok().map(u64::from_le_bytes)
     }
+}
+
+/// Returns the stored form of a payload, prefixed with its commit timestamp.
+pub(crate) fn stamped(timestamp: u64, payload: &[u8], scratch: &mut Vec<u8>) -> Slice {
+    scratch.clear();
+    scratch.extend_from_slice(&timestamp.to_le_bytes());
+    scratch.extend_from_slice(payload);
+    Slice::new(scratch)
 }
 
 #[cfg(test)]

@@ -4,13 +4,14 @@
 //! - The contents of a view never change. Test: `heavy_writes_and_purges_drop_segments_under_a_running_scan`.
 //! - Its reads count toward the read set of a serializable transaction. Test: `serializable_prevents_phantoms`.
 
+use super::keys::{KeySpan, MAX_KEY, lower_bound, upper_bound};
 use super::reads::ReadSet;
-use super::scan::{Scan, lower_bound, upper_bound};
-use super::store::{Published, Space, Store};
-use super::tracking::KeySpan;
+use super::scan::Scan;
+use super::site_writes::SiteWriteSet;
+use super::snapshots::Published;
+use super::space::Space;
 use super::undo::Past;
 use super::value::StoredValue;
-use super::writes::{MAX_KEY, SiteWriteSet};
 use atoll_model::Result;
 use fjall::Slice;
 use fjall::util::prefix_to_range;
@@ -28,13 +29,6 @@ pub struct View {
     pub(super) past: Option<Arc<Past>>,
     pub(super) own_writes: Option<SiteWriteSet>,
     pub(super) reads: Option<Arc<Mutex<ReadSet>>>,
-}
-
-impl Store {
-    /// Returns a view of the commits that are visible now, without the cost of a transaction.
-    pub fn view(&self, space: Arc<Space>) -> View {
-        View { space, snapshot: self.shared.published.load_full(), past: None, own_writes: None, reads: None }
-    }
 }
 
 impl View {
@@ -100,15 +94,13 @@ impl View {
     /// Scans a range in key order.
     pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
         let (lower, upper) = (lower_bound(lower), upper_bound(upper));
-        self.record_range_read(lower.clone(), upper.clone());
-        Scan::new(self, lower, upper, reverse, false)
+        self.start_scan(lower, upper, reverse, false)
     }
 
     /// Like [`View::scan`], through the range cache. Use it for scans that are usually short.
     pub(crate) fn scan_cached(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
         let (lower, upper) = (lower_bound(lower), upper_bound(upper));
-        self.record_range_read(lower.clone(), upper.clone());
-        Scan::new(self, lower, upper, reverse, true)
+        self.start_scan(lower, upper, reverse, true)
     }
 
     /// Scans the keys with a prefix, through the range cache.
@@ -118,7 +110,12 @@ impl View {
             return self.scan(Bound::Included(prefix), Bound::Excluded(prefix), reverse);
         }
         let (lower, upper) = prefix_to_range(prefix);
+        self.start_scan(lower, upper, reverse, true)
+    }
+
+    fn start_scan(&self, lower: Bound<Slice>, upper: Bound<Slice>, reverse: bool, uses_cache: bool) -> Scan {
         self.record_range_read(lower.clone(), upper.clone());
-        Scan::new(self, lower, upper, reverse, true)
+        let View { space, snapshot, past, own_writes, .. } = self;
+        Scan::new(space, snapshot, past.as_ref(), own_writes.as_ref(), (lower, upper), reverse, uses_cache)
     }
 }

@@ -7,26 +7,26 @@
 //! memory, its new keys go to a bulk-load buffer ([`BulkLoadBuffer`]). A thread spills the buffers to disk whenever they
 //! reach a quarter of the share. Changes to committed keys stay in memory because they must be committed in one batch.
 
-use super::error::io_error;
 use super::ingest::Ingestion;
+use super::keys::MAX_KEY;
 use super::load::BulkLoadBuffer;
+use super::options::StoreOptions;
 use super::priority::Priority;
-use super::sorted::{MAX_PAYLOAD, SortedMap};
+use super::site_writes::SiteWriteSet;
+use super::sorted::MAX_PAYLOAD;
+use super::space::Space;
 use super::stamped::is_stamped;
 use super::stats::Deltas;
-use super::store::{Shared, Space};
-use super::tracking::KeySpan;
-use super::undo::Versioning;
+use super::versioning::Versioning;
+use crate::error::io_error;
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};
 use atoll_model::{Error, ErrorKind, Result, invariant};
 use fjall::Slice;
 use std::io;
 use std::panic::resume_unwind;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
-
-/// The LSM engine's maximum key length.
-pub(crate) const MAX_KEY: usize = u16::MAX as usize;
 
 /// The smallest share of a transaction. With less, a load would write too many spill files.
 pub(crate) const MIN_SHARE_BYTES: usize = 16 << 20;
@@ -34,6 +34,21 @@ pub(crate) const MIN_SHARE_BYTES: usize = 16 << 20;
 /// The number of keys in [`Versioning::inserted`], and the length of each.
 const MAX_LISTED_KEYS: usize = 256;
 const MAX_LISTED_KEY_BYTES: usize = 128;
+
+/// The limits on a store's write sets, copied from its options, and the directory to which they spill.
+pub(crate) struct WriteLimits {
+    dir: PathBuf,
+    transaction_bytes: usize,
+    bulk_keys: usize,
+    disk_reserve: u64,
+}
+
+impl WriteLimits {
+    pub(super) fn new(dir: PathBuf, options: &StoreOptions) -> Self {
+        let StoreOptions { transaction_bytes, bulk_keys, disk_reserve, .. } = *options;
+        WriteLimits { dir, transaction_bytes, bulk_keys, disk_reserve }
+    }
+}
 
 /// What the caller knows about a key that it writes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,51 +79,6 @@ struct Savepoint {
     /// The memory footprint of the write set at the savepoint, excluding bulk-load buffers.
     bytes: usize,
     deltas: Deltas,
-}
-
-/// The writes to one site.
-#[derive(Clone)]
-pub(crate) struct SiteWriteSet {
-    pub(crate) space: Arc<Space>,
-    /// Maps each key to its new payload, or to `None` for a delete.
-    pub(crate) map: Arc<SortedMap>,
-    /// True if no key in `map` has a committed version, so that deleting the keys undoes the writes.
-    pub(crate) fresh: bool,
-    /// The bulk-load buffer, which holds additional new keys. An entry in `map` takes precedence.
-    pub(crate) bulk_load: BulkLoadBuffer,
-    /// The number of new keys that `map` has received since the last savepoint.
-    pub(crate) new_keys: usize,
-}
-
-impl SiteWriteSet {
-    fn is_empty(&self) -> bool {
-        self.map.is_empty() && self.bulk_load.is_empty()
-    }
-
-    /// Returns the written keys of a span in order, or `None` if there are more than `limit` or they cannot be read.
-    pub(crate) fn keys_in(&self, span: &KeySpan, limit: usize) -> Option<Vec<Slice>> {
-        let (lower, upper) = span.bounds();
-        let writes = self.bulk_load.range(self.map.clone(), lower, upper, false).take(limit + 1);
-        writes.map(|write| Some(write.ok()?.0)).collect::<Option<Vec<_>>>().filter(|keys| keys.len() <= limit)
-    }
-
-    /// Iterates over the keys that have not been spilled, in no particular order.
-    pub(crate) fn buffered_keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.map.iter().map(|(key, _)| key).chain(self.bulk_load.buffered_keys())
-    }
-
-    /// Returns the transaction's write of a key: `None` if there is none, and `Some(None)` for a delete.
-    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Option<Slice>>> {
-        match self.map.get(key) {
-            Some(payload) => Ok(Some(payload.map(Slice::new))),
-            None => Ok(self.bulk_load.get(key).map_err(|error| spill_read_error(&self.space, &error))?.map(Some)),
-        }
-    }
-}
-
-/// Builds the error for a spill file that cannot be read.
-pub(crate) fn spill_read_error(space: &Space, error: &io::Error) -> Error {
-    io_error("reading a temporary file for", space.keyspace.path(), error)
 }
 
 /// The write set of a transaction.
@@ -143,8 +113,8 @@ impl WriteSet {
     }
 
     /// Returns the memory by which a load sizes its buffers. It shrinks as other work takes more of the node's memory.
-    pub(crate) fn share(&self, shared: &Shared) -> usize {
-        ((BUDGET.available() + self.memory.bytes()) / 8).max(MIN_SHARE_BYTES).min(shared.options.transaction_bytes)
+    pub(crate) fn share(&self, limits: &WriteLimits) -> usize {
+        ((BUDGET.available() + self.memory.bytes()) / 8).max(MIN_SHARE_BYTES).min(limits.transaction_bytes)
     }
 
     /// Reserves the node's memory for the writes and `additional` bytes.
@@ -207,7 +177,7 @@ impl WriteSet {
     /// `DiskFull` or `Io`.
     pub(crate) fn set(
         &mut self,
-        shared: &Shared,
+        limits: &WriteLimits,
         space: &Arc<Space>,
         key: &[u8],
         payload: Option<&[u8]>,
@@ -215,7 +185,7 @@ impl WriteSet {
         limit: usize,
     ) -> Result<()> {
         check_lengths(key, payload)?;
-        let (memory, transaction_bytes) = (self.share(shared), shared.options.transaction_bytes);
+        let (memory, transaction_bytes) = (self.share(limits), limits.transaction_bytes);
         let (fresh, size) = (state != KeyState::Unknown, key.len() + payload.map_or(0, <[u8]>::len));
         invariant!(!(fresh && is_stamped(key)), "a stamped key is never bulk-loaded");
         if fresh {
@@ -225,7 +195,7 @@ impl WriteSet {
         if let Some(thread) = &self.spilling
             && (thread.is_finished() || self.buffered() > memory / 8 * 3 || self.bytes() + size > limit)
         {
-            self.finish_spill().map_err(|error| spill_write_error(shared, &error))?;
+            self.finish_spill().map_err(|error| spill_write_error(limits, &error))?;
         }
         if self.bytes() + size > limit {
             return Err(Error::new(
@@ -251,7 +221,7 @@ impl WriteSet {
         };
         // Count only what was written since the last savepoint. Otherwise each savepoint would start another small
         // layer in the bulk-load buffer.
-        let is_large = self.parts[part_index].new_keys >= shared.options.bulk_keys
+        let is_large = self.parts[part_index].new_keys >= limits.bulk_keys
             || self.bytes_without_bulk_loads()
                 > self.savepoints.last().map_or(0, |savepoint| savepoint.bytes) + memory / 8;
         let part = &mut self.parts[part_index];
@@ -263,7 +233,7 @@ impl WriteSet {
             let write = if is_absent { BulkLoadBuffer::append } else { BulkLoadBuffer::put };
             write(&mut part.bulk_load, key, payload);
             if self.spilling.is_none() && self.buffered() > memory / 4 {
-                self.start_spill(shared).map_err(|error| spill_write_error(shared, &error))?;
+                self.start_spill(limits).map_err(|error| spill_write_error(limits, &error))?;
             }
             return Ok(());
         }
@@ -288,13 +258,13 @@ impl WriteSet {
         self.sum(|part| part.bulk_load.buffered())
     }
 
-    fn start_spill(&mut self, shared: &Shared) -> io::Result<()> {
+    fn start_spill(&mut self, limits: &WriteLimits) -> io::Result<()> {
         // Leave the disk reserve free for the journal.
-        let needed = shared.options.disk_reserve.saturating_add(self.bytes() as u64);
-        if fs4::available_space(&shared.dir).is_ok_and(|free| free < needed) {
+        let needed = limits.disk_reserve.saturating_add(self.bytes() as u64);
+        if fs4::available_space(&limits.dir).is_ok_and(|free| free < needed) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let (dir, mut buffers) = (shared.dir.clone(), Vec::new());
+        let (dir, mut buffers) = (limits.dir.clone(), Vec::new());
         for part in &mut self.parts {
             part.bulk_load.freeze();
             buffers.push(part.bulk_load.clone());
@@ -358,8 +328,8 @@ impl WriteSet {
     }
 }
 
-fn spill_write_error(shared: &Shared, error: &io::Error) -> Error {
-    io_error("writing a temporary file in", &shared.dir, error)
+fn spill_write_error(limits: &WriteLimits, error: &io::Error) -> Error {
+    io_error("writing a temporary file in", &limits.dir, error)
 }
 
 fn check_lengths(key: &[u8], payload: Option<&[u8]>) -> Result<()> {

@@ -5,7 +5,7 @@
 
 use super::format::{Frame, MAGIC};
 use super::index::Location;
-use crate::kv::io_error;
+use crate::error::io_error;
 use atoll_model::{Error, ErrorKind, Result};
 use bytes::Bytes;
 use std::fs::{self, File};

@@ -9,7 +9,8 @@
 //!
 //! Invariant: no input makes a decoder panic. Test: `arbitrary_payloads_are_read_or_rejected`.
 
-use super::{LogId, StoredLog};
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -17,6 +18,26 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 pub(super) const MAGIC: [u8; 8] = *b"atollog1";
 pub(super) const FILE_HEADER_BYTES: usize = 16;
 pub(super) const FRAME_HEADER_BYTES: usize = 32;
+
+/// Identifies the log of one member of one group.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct LogId {
+    /// The group's site ID.
+    pub group: u32,
+    /// The member's site ID.
+    pub member: u32,
+}
+
+/// The state of a member's log.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct StoredLog {
+    /// The last trimmed batch. The log has the batches after it.
+    pub trimmed: u64,
+    /// The last batch, or `trimmed` if the log is empty.
+    pub last: u64,
+    /// The caller's data, such as the promised epoch.
+    pub metadata: Arc<[u8]>,
+}
 
 /// A stored change. The order of the variants is part of the format.
 #[derive(Debug, Serialize, Deserialize)]

@@ -3,8 +3,7 @@
 //! Invariant: the writer and recovery both change the logs only through [`LogIndex::apply`], so a reopened log equals
 //! the one that was closed. Test: `random_changes_match_a_model`.
 
-use super::format::{FRAME_HEADER_BYTES, Frame, Record};
-use super::{LogId, StoredLog};
+use super::format::{FRAME_HEADER_BYTES, Frame, LogId, Record, StoredLog};
 use std::collections::BTreeMap;
 
 /// An upper bound on the size of a batch's record, without the batch.

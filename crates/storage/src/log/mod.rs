@@ -16,12 +16,13 @@ mod recovery;
 mod tests;
 mod writer;
 
-use self::index::LogIndex;
-use self::writer::{Request, Writer};
+pub use self::format::{LogId, StoredLog};
+pub use self::writer::LogChange;
+pub(crate) use self::writer::LogOptions;
+use self::writer::{Request, Shared, Writer};
 use atoll_model::{Error, ErrorKind, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, SyncSender, TrySendError};
@@ -34,61 +35,6 @@ pub const DIRECTORY: &str = "wal";
 
 /// The maximum number of waiting writes. Each member has only a few, unless the disk hangs.
 const MAX_WAITING_WRITES: usize = 4096;
-
-/// Identifies the log of one member of one group.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub struct LogId {
-    /// The group's site ID.
-    pub group: u32,
-    /// The member's site ID.
-    pub member: u32,
-}
-
-/// The state of a member's log.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct StoredLog {
-    /// The last trimmed batch. The log has the batches after it.
-    pub trimmed: u64,
-    /// The last batch, or `trimmed` if the log is empty.
-    pub last: u64,
-    /// The caller's data, such as the promised epoch.
-    pub metadata: Arc<[u8]>,
-}
-
-/// A change to a member's log.
-#[derive(Clone, Debug)]
-pub enum LogChange {
-    /// Adds batches at the end of an existing log. Without batches, nothing is written.
-    Append(Vec<Bytes>),
-    /// Creates the log or replaces its state. The new range of batches must be empty or within the old one.
-    Set(StoredLog),
-    /// Removes the log.
-    Remove,
-}
-
-/// The sizes of a node log.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LogOptions {
-    /// The size in bytes at which the next file is started.
-    pub(crate) file_bytes: u64,
-    /// The free disk space in bytes that appends must leave. Other changes may use it, because trimming frees space.
-    pub(crate) disk_reserve: u64,
-}
-
-impl LogOptions {
-    pub(crate) fn new(disk_reserve: u64) -> LogOptions {
-        LogOptions { file_bytes: 16 << 20, disk_reserve }
-    }
-}
-
-/// The state that readers share with the writer.
-struct Shared {
-    dir: PathBuf,
-    options: LogOptions,
-    /// It is never locked during I/O.
-    index: Mutex<LogIndex>,
-    write_error: OnceLock<Error>,
-}
 
 /// The thread starts with the first write, so a store without members has neither a thread nor a directory.
 enum WriterThread {
@@ -205,17 +151,6 @@ impl NodeLog {
 impl Drop for NodeLog {
     fn drop(&mut self) {
         self.close();
-    }
-}
-
-impl Shared {
-    /// Rejects all further writes, because the state of the files is unknown.
-    fn reject_writes(&self, cause: &Error) {
-        tracing::error!(error = %cause, "node log no longer accepts writes");
-        self.write_error.get_or_init(|| {
-            Error::new(cause.kind(), format!("writes are disabled after an earlier write failure: {}", cause.message()))
-                .hint("Fix the cause and restart Atoll. Reads are not affected.")
-        });
     }
 }
 

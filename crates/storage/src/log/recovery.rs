@@ -9,7 +9,7 @@
 use super::file::{self, ActiveFile, Position, corruption_error, damage_error, file_path};
 use super::format::{FILE_HEADER_BYTES, FRAME_HEADER_BYTES, read_frame_number, read_payload, read_salt};
 use super::index::LogIndex;
-use crate::kv::io_error;
+use crate::error::io_error;
 use atoll_model::Result;
 use std::fs;
 use std::path::Path;

@@ -3,6 +3,7 @@
 use super::file::{NEW_FILE, file_path};
 use super::format::{FRAME_HEADER_BYTES, Frame};
 use super::*;
+use crate::log::index::LogIndex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use std::collections::BTreeMap;

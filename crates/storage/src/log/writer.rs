@@ -7,14 +7,16 @@
 //! Test: `untrimmed_log_does_not_pin_the_garbage_of_others`.
 
 use super::file::{self, ActiveFile, WriteFailure};
-use super::format::{FILE_HEADER_BYTES, Frame};
-use super::{LogChange, LogId, Shared, StoredLog};
+use super::format::{FILE_HEADER_BYTES, Frame, LogId, StoredLog};
+use super::index::LogIndex;
 use atoll_model::{Error, ErrorKind, Result, invariant};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -30,6 +32,52 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Each appended byte is written to the log, and later to the store's journal and to an SSTable.
 const WRITE_AMPLIFICATION: u64 = 3;
+
+/// A change to a member's log.
+#[derive(Clone, Debug)]
+pub enum LogChange {
+    /// Adds batches at the end of an existing log. Without batches, nothing is written.
+    Append(Vec<Bytes>),
+    /// Creates the log or replaces its state. The new range of batches must be empty or within the old one.
+    Set(StoredLog),
+    /// Removes the log.
+    Remove,
+}
+
+/// The sizes of a node log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogOptions {
+    /// The size in bytes at which the next file is started.
+    pub(crate) file_bytes: u64,
+    /// The free disk space in bytes that appends must leave. Other changes may use it, because trimming frees space.
+    pub(crate) disk_reserve: u64,
+}
+
+impl LogOptions {
+    pub(crate) fn new(disk_reserve: u64) -> LogOptions {
+        LogOptions { file_bytes: 16 << 20, disk_reserve }
+    }
+}
+
+/// The state that readers share with the writer.
+pub(super) struct Shared {
+    pub(super) dir: PathBuf,
+    pub(super) options: LogOptions,
+    /// It is never locked during I/O.
+    pub(super) index: Mutex<LogIndex>,
+    pub(super) write_error: OnceLock<Error>,
+}
+
+impl Shared {
+    /// Rejects all further writes, because the state of the files is unknown.
+    pub(super) fn reject_writes(&self, cause: &Error) {
+        tracing::error!(error = %cause, "node log no longer accepts writes");
+        self.write_error.get_or_init(|| {
+            Error::new(cause.kind(), format!("writes are disabled after an earlier write failure: {}", cause.message()))
+                .hint("Fix the cause and restart Atoll. Reads are not affected.")
+        });
+    }
+}
 
 type Decide = Box<dyn FnOnce(Option<&StoredLog>) -> Result<LogChange> + Send>;
 type Reply = oneshot::Sender<Result<Option<StoredLog>>>;

@@ -8,9 +8,9 @@
 //! transactions.
 
 use super::codec::{IndexCodec, IndexEntry, TableCodec};
+use super::context::WriteContext;
 use super::key::describe;
 use super::row::RowReader;
-use super::write::WriteContext;
 use crate::kv::Scan;
 use atoll_model::{Error, ErrorKind, Result, Value};
 use std::collections::HashSet;

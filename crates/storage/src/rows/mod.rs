@@ -8,6 +8,7 @@
 mod batch;
 mod codec;
 mod column;
+mod context;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod index_build;
@@ -21,10 +22,11 @@ mod write;
 pub(crate) use batch::BatchBuilder;
 pub use codec::TableCodec;
 pub(crate) use column::ColumnBuilder;
+pub use context::WriteContext;
 pub(crate) use key::rescale_exact;
 pub use key::{encode_value, key_prefix};
 pub use leaderless::{LeaderlessReplica, Transfer};
 pub use read::{DecodedRows, RowBatches, ScanPlan};
 pub(crate) use row::decode_cell;
 pub use row::{Cell, RowEncoder, RowReader, encode_row};
-pub use write::{Change, RowLockResult, WriteContext};
+pub use write::{Change, RowLockResult};

@@ -9,31 +9,18 @@
 //! [`TableCodec::apply`] upgrades the caller's lock if necessary.
 
 use super::codec::{IndexCodec, IndexEntry, TableCodec};
+use super::context::WriteContext;
 use super::index_build::IndexBuild;
 use super::row::{RowEncoder, corrupt};
-use crate::kv::{Isolation, LockMode, LockWait, Space, Txn, Writer};
+use crate::kv::{Isolation, LockMode, Writer};
 use atoll_model::{Error, ErrorKind, Result, Row, Value};
 use std::ops::Bound;
-use std::sync::Arc;
 
 /// Length of the fragment and index prefix of a storage key. Locks are taken on the rest of the key.
 pub(super) const KEY_PREFIX_LEN: usize = 6;
 
 /// Minimum number of new keys in one call that triggers bulk locking and a uniqueness check with a single scan.
 const BULK_KEY_THRESHOLD: usize = 32;
-
-/// The transaction, replica and lock wait policy for a write.
-#[derive(Clone, Copy)]
-pub struct WriteContext<'a> {
-    /// The transaction.
-    pub txn: &'a Txn,
-    /// The site's key space.
-    pub space: &'a Arc<Space>,
-    /// The fragment.
-    pub fragment: u32,
-    /// How long to wait for locks.
-    pub wait: LockWait,
-}
 
 /// A change to one row.
 #[derive(Clone, Debug, PartialEq)]
@@ -136,7 +123,7 @@ impl TableCodec {
         }
     }
 
-    /// Locks a storage key of `index`. With [`LockWait::Never`], fails if another transaction holds the lock.
+    /// Locks a storage key of `index`. With `LockWait::Never`, fails if another transaction holds the lock.
     async fn lock_key(&self, context: WriteContext<'_>, index: u16, key: &[u8], mode: LockMode) -> Result<()> {
         if context.txn.lock(self.lock_namespace(index), &key[KEY_PREFIX_LEN..], mode, context.wait).await? {
             return Ok(());

@@ -2,7 +2,7 @@
 
 use super::{TestResult, open, options, parse, write_context};
 use atoll_model::{CommitTime, ErrorKind, Result};
-use atoll_storage::kv::{CopiedRange, Export, Timing};
+use atoll_storage::kv::{CopiedRange, Timing};
 use atoll_storage::{Isolation, Space, Store, StoreOptions, Txn, View};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -339,7 +339,7 @@ async fn copied_or_purged_fragment_rejects_earlier_times() -> TestResult {
     let (source, copy) = (Fixture::open(dirs[0].path())?, Fixture::open(dirs[1].path())?);
     source.commit([0], 10).await?;
     let range = CopiedRange { keys: key(0)..key(2), rows_of: Some(FRAGMENT) };
-    let export = Export::of_ranges(&source.begin(Isolation::ReadCommitted), &source.space, vec![range]);
+    let export = source.begin(Isolation::ReadCommitted).export_ranges(&source.space, vec![range]);
     let txn = copy.begin(Isolation::ReadCommitted);
     txn.import(&copy.space, &export.split_piece(usize::MAX)?.0)?;
     txn.commit().await?;

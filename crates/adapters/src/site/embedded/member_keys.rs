@@ -103,7 +103,7 @@ impl MemberKeys {
         for (FragmentId(fragment), _) in self.definitions(txn)? {
             ranges.extend([range(fragment, 0, 1, Some(fragment)), range(fragment, 1, u16::MAX, None)]);
         }
-        Ok(Export::of_ranges(txn, &self.space, ranges))
+        Ok(txn.export_ranges(&self.space, ranges))
     }
 
     /// Deletes the applied position, then the definitions and the markers. It does not sync the store.

@@ -4,7 +4,8 @@
 //! see. A request therefore passes the waiters that it does not conflict with.
 //! Tests: `conflict_table_holds_before_and_after_recovery`, `request_passes_only_compatible_waiters`.
 
-use super::{Holder, LockMode};
+use super::LockMode;
+use super::ids::Holder;
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
 

@@ -7,7 +7,8 @@
 //! ([`OWNER_SPACE`]), so timeouts and deadlock detection work as for any other wait.
 //! Test: `escalated_locks_block_others_and_respect_existing_locks`.
 
-use super::{Holder, LockMode};
+use super::LockMode;
+use super::ids::Holder;
 use fjall::Slice;
 
 /// The lock space in which the owner of a range holds a lock on its own ID until its transaction ends.

@@ -13,12 +13,20 @@
 mod range;
 mod saved;
 
-pub(crate) use range::{KeySpan, TrackedRange};
-pub(super) use saved::{CLOCK_COPY_KEY, restore};
+pub(crate) use range::TrackedRange;
+pub(super) use saved::CLOCK_COPY_KEY;
 
-use super::writes::{SiteWriteSet, WriteSet};
-use fjall::{Keyspace, OwnedWriteBatch, Slice};
+use super::error::lsm_error;
+use super::keys::KeySpan;
+use super::site_writes::SiteWriteSet;
+use super::space::{CLOCK_KEY, Space};
+use super::writes::WriteSet;
+use atoll_model::Result;
+use fjall::{Database, Keyspace, OwnedWriteBatch, PersistMode, Slice};
 use parking_lot::Mutex;
+use range::Entry;
+use saved::RECORD_PREFIX;
+use std::path::Path;
 use std::sync::Arc;
 
 /// The largest write set whose keys are looked up one by one. A larger one is searched once for each range.
@@ -26,19 +34,6 @@ const FEW_KEYS: usize = 256;
 
 /// The maximum number of keys that are logged from one write set. It bounds the delay of a large commit.
 const MAX_COMMIT_KEYS: usize = 200_000;
-
-/// A registered range.
-struct Entry {
-    range: Arc<TrackedRange>,
-    /// The index of the range's space.
-    space: u32,
-    span: KeySpan,
-    max_keys: usize,
-    /// The owner's description of the derived data.
-    payload: Vec<u8>,
-    /// True if the range has a record in the store's metadata.
-    is_saved: bool,
-}
 
 /// Changes to the records of ranges: a key, and its new value or `None` to remove it.
 #[derive(Default)]
@@ -252,4 +247,31 @@ impl Tracker {
     pub(crate) fn installed(&self) -> Vec<(Arc<TrackedRange>, Vec<u8>)> {
         self.registry.lock().installed.iter().map(|entry| (entry.range.clone(), entry.payload.clone())).collect()
     }
+}
+
+/// Resumes tracking the saved ranges. Call it before the committer starts.
+pub(crate) fn restore(
+    tracker: &Tracker,
+    db: &Database,
+    metadata: &Keyspace,
+    dir: &Path,
+    opened_at: u64,
+    open_space: impl Fn(&str) -> Result<Arc<Space>>,
+) -> Result<()> {
+    let failed = |error| lsm_error("reading the list of column segments in", dir, &error);
+    let is_current = metadata.get(CLOCK_KEY).map_err(failed)? == metadata.get(CLOCK_COPY_KEY).map_err(failed)?;
+    let mut outdated = OwnedWriteBatch::with_capacity(db.clone(), 0).durability(Some(PersistMode::SyncAll));
+    let mut registry = tracker.registry.lock();
+    for record in metadata.prefix(RECORD_PREFIX) {
+        let (key, value) = record.into_inner().map_err(failed)?;
+        match is_current
+            .then(|| saved::decode(&value, opened_at, &open_space, &mut registry.ledger.free_bytes))
+            .flatten()
+        {
+            Some(entry) => registry.installed.push(entry),
+            None => outdated.remove(metadata, key),
+        }
+    }
+    registry.installed.sort_by_key(|entry| (entry.space, entry.span.lower.clone()));
+    outdated.commit().map_err(failed)
 }

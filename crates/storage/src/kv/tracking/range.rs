@@ -3,35 +3,28 @@
 //! Invariant: a log answers only for snapshots whose writes it has all seen. It may list additional keys.
 //! Tests: `segment_scans_match_row_scans`, `heavy_writes_and_purges_drop_segments_under_a_running_scan`.
 
-use crate::kv::store::Space;
 use fjall::Slice;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
+
+use crate::kv::keys::KeySpan;
+use crate::kv::space::Space;
 
 /// The approximate memory of a log entry apart from its key, in bytes.
 const ENTRY_BYTES: usize = 40;
 
-/// The keys from `lower`, inclusive, to `upper`, exclusive.
-#[derive(Clone, Debug)]
-pub(crate) struct KeySpan {
-    pub(crate) lower: Slice,
-    pub(crate) upper: Slice,
-}
-
-impl KeySpan {
-    pub(crate) fn new(lower: &Slice, upper: &Slice) -> KeySpan {
-        KeySpan { lower: lower.clone(), upper: upper.clone() }
-    }
-
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        *self.lower <= *key && *key < *self.upper
-    }
-
-    pub(crate) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
-        (Bound::Included(&*self.lower), Bound::Excluded(&*self.upper))
-    }
+/// A registered range.
+pub(super) struct Entry {
+    pub(super) range: Arc<TrackedRange>,
+    /// The index of the range's space.
+    pub(super) space: u32,
+    pub(super) span: KeySpan,
+    pub(super) max_keys: usize,
+    /// The owner's description of the derived data.
+    pub(super) payload: Vec<u8>,
+    /// True if the range has a record in the store's metadata.
+    pub(super) is_saved: bool,
 }
 
 #[derive(Default)]

@@ -6,17 +6,20 @@
 //! Invariant: a record is restored only if the lease equals its copy. All other records are durably removed before the
 //! first commit. Test: `a_write_by_an_older_release_discards_all_segments`.
 
-use super::{Entry, KeySpan, TrackedRange};
-use crate::kv::error::lsm_error;
-use crate::kv::store::{CLOCK_KEY, Shared};
+use std::sync::Arc;
+
+use super::TrackedRange;
+use super::range::Entry;
+use crate::kv::keys::KeySpan;
+use crate::kv::space::Space;
 use atoll_model::Result;
-use fjall::{OwnedWriteBatch, PersistMode, Slice};
+use fjall::Slice;
 use serde::{Deserialize, Serialize};
 
 /// The metadata key of the copy of the clock lease.
 pub(crate) const CLOCK_COPY_KEY: &[u8] = b"clock-tracked";
 
-const RECORD_PREFIX: &[u8] = b"range:";
+pub(super) const RECORD_PREFIX: &[u8] = b"range:";
 
 #[derive(Serialize, Deserialize)]
 struct Record<'a> {
@@ -48,32 +51,18 @@ pub(super) fn encode(entry: &Entry) -> Option<Vec<u8>> {
     postcard::to_extend(&record, Vec::new()).ok()
 }
 
-fn decode(shared: &Shared, bytes: &[u8], free_bytes: &mut usize) -> Option<Entry> {
+pub(super) fn decode(
+    bytes: &[u8],
+    opened_at: u64,
+    open_space: impl Fn(&str) -> Result<Arc<Space>>,
+    free_bytes: &mut usize,
+) -> Option<Entry> {
     let Record { id, space, lower, upper, max_keys, payload, keys } = postcard::from_bytes(bytes).ok()?;
-    let range = TrackedRange::new(id, shared.space(space).ok()?);
-    let opened_at = shared.published.load().timestamp;
+    let range = TrackedRange::new(id, open_space(space).ok()?);
     if !keys.iter().all(|key| range.log(key, opened_at, max_keys, free_bytes)) {
         *free_bytes += range.close(0);
         return None;
     }
     let span = KeySpan { lower: Slice::new(lower), upper: Slice::new(upper) };
     Some(Entry { space: range.space.index, range, span, max_keys, payload: payload.to_vec(), is_saved: true })
-}
-
-/// Resumes tracking the saved ranges. Call it before the committer starts.
-pub(crate) fn restore(shared: &Shared) -> Result<()> {
-    let failed = |error| lsm_error("reading the list of column segments in", &shared.dir, &error);
-    let metadata = &shared.metadata;
-    let is_current = metadata.get(CLOCK_KEY).map_err(failed)? == metadata.get(CLOCK_COPY_KEY).map_err(failed)?;
-    let mut outdated = OwnedWriteBatch::with_capacity(shared.db.clone(), 0).durability(Some(PersistMode::SyncAll));
-    let mut registry = shared.tracker.registry.lock();
-    for record in metadata.prefix(RECORD_PREFIX) {
-        let (key, value) = record.into_inner().map_err(failed)?;
-        match is_current.then(|| decode(shared, &value, &mut registry.ledger.free_bytes)).flatten() {
-            Some(entry) => registry.installed.push(entry),
-            None => outdated.remove(metadata, key),
-        }
-    }
-    registry.installed.sort_by_key(|entry| (entry.space, entry.span.lower.clone()));
-    outdated.commit().map_err(failed)
 }

@@ -7,14 +7,14 @@
 
 use super::Txn;
 use crate::kv::bulk;
-use crate::kv::export::Export;
+use crate::kv::export::{CopiedRange, Export};
 use crate::kv::locks::finished_error;
 use crate::kv::piece::{self, Item};
 use crate::kv::prepared::Staged;
 use crate::kv::request::Task;
 use crate::kv::sorted::SortedMap;
-use crate::kv::store::Space;
-use crate::kv::undo::ImportedWrite;
+use crate::kv::space::Space;
+use crate::kv::versioning::ImportedWrite;
 use crate::kv::writes::{KeyState, WriteSet};
 use atoll_model::{CommitTime, Result};
 use fjall::Slice;
@@ -93,8 +93,8 @@ impl Txn {
         }
         state.max_bytes = usize::MAX;
         // A load spills, so only large changes to committed keys must wait until the node has the memory.
-        let is_essential =
-            state.uses_reserve || state.writes.bytes_without_bulk_loads() <= state.writes.share(&self.shared);
+        let is_essential = state.uses_reserve
+            || state.writes.bytes_without_bulk_loads() <= state.writes.share(&self.shared.write_limits);
         let writes = &mut state.writes;
         writes.is_essential = is_essential;
         if let Some(time) = time {
@@ -117,7 +117,7 @@ impl Txn {
                 }
                 Item::Lock(..) | Item::RunLock(..) | Item::RangeEnd(..) => return Ok(()),
             };
-            writes.set(&self.shared, space, key, payload, known, usize::MAX)
+            writes.set(&self.shared.write_limits, space, key, payload, known, usize::MAX)
         })
     }
 
@@ -144,6 +144,12 @@ impl Txn {
         })?;
         runs.into_iter().for_each(|(space, keys)| self.locks.restore_run(space, keys));
         Ok(())
+    }
+
+    /// Exports ranges of a transaction's snapshot, for a store in which they are empty. The copy of a fragment has no
+    /// undo records, so it cannot be read before the fragment's last change.
+    pub fn export_ranges(&self, space: &Arc<Space>, ranges: Vec<CopiedRange>) -> Export {
+        Export::of_ranges(self.view(space), ranges, |fragment| self.last_change(space, fragment))
     }
 }
 

@@ -4,9 +4,13 @@
 //! the store has applied it. Test: `conflicts_depend_on_times_and_not_on_arrival`.
 
 use super::{Isolation, State, Txn};
-use crate::kv::store::{Published, Shared, Space};
-use crate::kv::undo::{self, Past, PastView, Timing};
+use crate::kv::past_view::PastView;
+use crate::kv::shared::Shared;
+use crate::kv::snapshots::Published;
+use crate::kv::space::Space;
+use crate::kv::undo::{self, Past};
 use crate::kv::value::StoredValue;
+use crate::kv::versioning::Timing;
 use crate::kv::view::View;
 use atoll_model::{CommitTime, Error, ErrorKind, Result};
 use std::sync::Arc;
@@ -20,7 +24,9 @@ impl State {
     /// Validates the reads at a past time. Returns the stamp after which the committer must validate all reads.
     pub(super) fn validate_past_reads(&self, shared: &Shared) -> Result<u64> {
         match (self.read_time, &self.reads) {
-            (Some(at), Some(reads)) => undo::validate_reads(shared, &reads.lock(), at),
+            (Some(at), Some(reads)) => {
+                undo::validate_reads(&shared.undo, &shared.published.load_full(), &shared.spaces, &reads.lock(), at)
+            }
             _ => Ok(self.snapshot_stamp),
         }
     }
@@ -88,7 +94,7 @@ impl Txn {
         let (read_time, newest) = (self.state.lock().read_time, self.shared.published.load_full());
         let current = latest.as_ref().map(StoredValue::bytes);
         let changed = if let Some((at, fragment)) = read_time.zip(fragment) {
-            let past = Past::find(&self.shared, &newest, space, fragment, at)?;
+            let past = Past::find(&self.shared.undo, &newest, space, fragment, at)?;
             past.map_or(Ok(false), |past| past.has_changed(key, current))?
         } else {
             let snapshot = self.state.lock().snapshot(&self.shared);

@@ -1,18 +1,17 @@
 //! Gives commits their times, and makes reads wait for the commits that they must see. A replica group does both
 //! itself, and passes the time to its members.
 //!
-//! Invariant: after [`Shared::await_commits`] for time T, no commit that gets its time here, or was prepared here,
+//! Invariant: after [`Clock::await_commits`] for time T, no commit that gets its time here, or was prepared here,
 //! appears in the fragment at or before T. Test: `read_waits_only_for_commits_that_it_may_contain`.
 
-use super::generations::Generations;
-use crate::kv::prepared::PreparedSummary;
-use crate::kv::request::Task;
-use crate::kv::store::{Shared, Store};
 use atoll_model::{CommitTime, Error, ErrorKind, Result};
 use parking_lot::Mutex;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
+
+use crate::kv::versioning::Timing;
 
 /// How long a read waits for a commit in progress, which may be large here or at another participant.
 const COMMIT_WAIT: Duration = Duration::from_secs(600);
@@ -20,19 +19,10 @@ const COMMIT_WAIT: Duration = Duration::from_secs(600);
 /// Interval at which a waiting read checks that the store can still commit.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How a commit gets its time.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Timing {
-    /// The caller has chosen the time, and keeps reads at or after it waiting.
-    At(CommitTime),
-    /// The time follows this one, and all earlier reads and commits in the store.
-    After(CommitTime),
-}
-
 #[derive(Default)]
 pub(crate) struct Clock {
-    /// See [`Store::use_local_clock`].
-    is_local: AtomicBool,
+    /// See `Store::use_local_clock`.
+    pub(super) is_local: AtomicBool,
     state: Mutex<State>,
     round_ended: Notify,
 }
@@ -83,20 +73,22 @@ impl Clock {
         state.now = state.now.max(at);
         state.unpublished.is_some_and(|time| time <= at)
     }
-}
 
-impl Shared {
     /// Raises the clock to `at`, and waits for the commits in progress that may change a fragment up to then.
-    pub(super) async fn await_commits(&self, fragment: u32, at: CommitTime) -> Result<()> {
-        let clock = &self.undo.clock;
-        let may_precede = |prepared: &PreparedSummary| prepared.clock < at && prepared.fragments.contains(&fragment);
-        let must_wait = || clock.raise(at) || (!clock.is_local() && self.prepared.lock().values().any(may_precede));
+    /// `has_prepared` returns true while a prepared transaction may do so.
+    pub(crate) async fn await_commits(
+        &self,
+        at: CommitTime,
+        has_prepared: impl Fn() -> bool,
+        write_error: &OnceLock<Error>,
+    ) -> Result<()> {
+        let must_wait = || self.raise(at) || (!self.is_local() && has_prepared());
         if !must_wait() {
             return Ok(());
         }
         let finished = async {
-            while self.write_error.get().is_none() {
-                let round_ended = clock.round_ended.notified();
+            while write_error.get().is_none() {
+                let round_ended = self.round_ended.notified();
                 if !must_wait() {
                     return Some(());
                 }
@@ -109,28 +101,5 @@ impl Shared {
                 .detail("A transaction that has written to the table is in doubt.")
                 .hint("Retry the transaction.")
         })
-    }
-}
-
-impl Store {
-    /// Decides whether the store's own timestamps are the times of its commits, as on a standalone server. Call it
-    /// before the first commit of rows. A change empties the undo log, because the two clocks may disagree.
-    pub fn use_local_clock(&self, is_local: bool) {
-        self.shared.undo.clock.is_local.store(is_local, Ordering::Relaxed);
-        let mut generations = self.shared.undo.generations.write();
-        if generations.has_local_times != is_local {
-            *generations = Generations::default();
-            generations.has_local_times = is_local;
-            generations.start = self.timestamp();
-        }
-    }
-
-    /// Returns a time of the local clock that includes all acknowledged commits and no future ones. It is not before
-    /// the wall clock.
-    ///
-    /// # Errors
-    /// The error with which the store rejects writes.
-    pub async fn now(&self) -> Result<CommitTime> {
-        self.shared.execute_standalone(Task::BeginEpoch, 0).await.map(CommitTime::at)
     }
 }

@@ -11,9 +11,10 @@
 //! Invariant: the records of a generation and space sort by key and then by time, even if one key is a prefix of
 //! another. Test: `reads_at_past_times_match_the_model`.
 
-use crate::kv::store::Space;
 use atoll_model::CommitTime;
 use fjall::Slice;
+
+use crate::kv::space::Space;
 
 const EVENT: u8 = 0;
 const RECORD: u8 = 1;

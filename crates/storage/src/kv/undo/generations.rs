@@ -6,7 +6,6 @@
 //!   changes in that snapshot. Test: `reads_at_a_time_are_stable_during_commits`.
 //! - The horizon is at least the time of everything discarded. Test: `retention_discards_only_unneeded_versions`.
 
-use super::ReplicaId;
 use crate::kv::options::StoreOptions;
 use atoll_model::{CommitTime, Error, ErrorKind, Result};
 use fjall::Slice;
@@ -25,6 +24,9 @@ const MIN_GENERATIONS: u64 = 8;
 
 /// The size that the log may have however full the disk is.
 const MIN_ROOM_BYTES: u64 = 16 << 20;
+
+/// The index of a space, and a fragment in it.
+pub(super) type ReplicaId = (u32, u32);
 
 /// A change to a replica that has no undo records.
 #[derive(Clone, Copy, Serialize, Deserialize)]

@@ -23,25 +23,22 @@ mod overlay;
 mod past;
 mod recorder;
 mod saved;
+mod validate;
 
-pub use clock::Timing;
+pub(super) use self::validate::validate_reads;
 pub(super) use overlay::Overlay;
-pub use past::PastView;
-pub(super) use past::{Past, validate_reads};
-pub(super) use recorder::{ImportedWrite, Recorder, Versioning};
+pub(super) use past::Past;
+pub(super) use recorder::{Recorder, RecorderContext};
 pub(super) use saved::restore;
 
 use self::clock::Clock;
-use self::generations::Generations;
+use self::generations::{Generations, ReplicaId};
 use super::error::lsm_error;
-use super::store::{Shared, Store};
+use super::options::StoreOptions;
 use atoll_model::{CommitTime, Result};
 use fjall::{AbstractTree as _, AnyTree, Keyspace, Slice};
 use parking_lot::RwLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-/// The index of a space, and a fragment in it.
-type ReplicaId = (u32, u32);
 
 /// Returns the fragment to which a key belongs.
 pub(super) fn fragment_of(key: &[u8]) -> Option<u32> {
@@ -77,40 +74,45 @@ impl UndoLog {
     pub(super) fn release_before(&self, generation: u64) {
         self.obsolete_before.fetch_max(generation, Ordering::Relaxed);
     }
-}
 
-/// Drops the files that hold only discarded generations. Blocks the calling thread.
-pub(super) fn drop_obsolete_files(shared: &Shared) -> Result<()> {
-    let UndoLog { keyspace, obsolete_before, .. } = &shared.undo;
-    // The engine would wait for a compaction itself, but block its workers meanwhile.
-    if obsolete_before.load(Ordering::Relaxed) == 0
-        || matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting())
-    {
-        return Ok(());
+    /// Drops the files that hold only discarded generations. Returns false if it skips the work.
+    /// Blocks the calling thread.
+    pub(super) fn drop_obsolete_files(&self) -> Result<bool> {
+        let UndoLog { keyspace, obsolete_before, .. } = self;
+        // The engine would wait for a compaction itself, but block its workers meanwhile.
+        if obsolete_before.load(Ordering::Relaxed) == 0
+            || matches!(&keyspace.tree, AnyTree::Standard(tree) if tree.is_compacting())
+        {
+            return Ok(false);
+        }
+        let end = format::generation_start(obsolete_before.swap(0, Ordering::Relaxed));
+        let dropped = keyspace.tree.drop_range::<Slice, _>(..end);
+        dropped.map_err(|error| lsm_error("trimming", keyspace.path(), &fjall::Error::from(error)))?;
+        Ok(true)
     }
-    let end = format::generation_start(obsolete_before.swap(0, Ordering::Relaxed));
-    let dropped = keyspace.tree.drop_range::<Slice, _>(..end);
-    dropped.map_err(|error| lsm_error("trimming", keyspace.path(), &fjall::Error::from(error)))?;
-    // Publish a snapshot without the files.
-    shared.await_round().map(drop)
-}
 
-impl Store {
-    /// Allows the store to discard the versions that only reads before `horizon` need, and the oldest ones beyond
-    /// `disk_limit` bytes. A later call may lower the horizon.
-    pub fn retain(&self, horizon: CommitTime, disk_limit: Option<u64>) {
-        let mut generations = self.shared.undo.generations.write();
+    /// Sets the limits of the log. Returns true if the next round can discard a generation.
+    pub(super) fn retain(&self, horizon: CommitTime, disk_limit: Option<u64>, options: &StoreOptions) -> bool {
+        let mut generations = self.generations.write();
         (generations.unneeded_through, generations.disk_limit) = (horizon, disk_limit);
-        let (bytes, can_discard) = (generations.bytes, generations.can_discard(&self.shared.options, u64::MAX));
+        let (bytes, can_discard) = (generations.bytes, generations.can_discard(options, u64::MAX));
         drop(generations);
         metrics::gauge!("atoll_storage_undo_bytes").set(bytes as f64);
-        if can_discard {
-            self.shared.request_round();
-        }
+        can_discard
     }
 
-    /// Returns the size of the undo log as it counts toward its limit.
-    pub fn undo_bytes(&self) -> u64 {
-        self.shared.undo.generations.read().bytes
+    pub(super) fn bytes(&self) -> u64 {
+        self.generations.read().bytes
+    }
+
+    /// Chooses the clock. After a change, the log is empty and starts at `stamp`.
+    pub(super) fn use_local_clock(&self, is_local: bool, stamp: u64) {
+        self.clock.is_local.store(is_local, Ordering::Relaxed);
+        let mut generations = self.generations.write();
+        if generations.has_local_times != is_local {
+            *generations = Generations::default();
+            generations.has_local_times = is_local;
+            generations.start = stamp;
+        }
     }
 }

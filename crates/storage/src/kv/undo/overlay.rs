@@ -7,8 +7,8 @@
 
 use super::format;
 use super::past::Past;
+use crate::kv::keys::{is_empty, lower_bound, upper_bound};
 use crate::kv::reads::{Range, contains};
-use crate::kv::scan::{is_empty, lower_bound, upper_bound};
 use atoll_model::{CommitTime, Result};
 use fjall::{Readable as _, Slice};
 use std::cmp::Ordering;

@@ -4,40 +4,14 @@
 //! affect an open view. Test: `disk_limit_discards_the_oldest_versions`.
 
 use super::generations::Changes;
-use super::{format, fragment_of, overlay};
+use super::{UndoLog, format};
 use crate::kv::error::lsm_error;
-use crate::kv::reads::{Range, ReadSet, serialization_failure};
-use crate::kv::store::{Published, Shared, Space};
-use crate::kv::view::View;
-use crate::kv::writes::MAX_KEY;
+use crate::kv::keys::MAX_KEY;
+use crate::kv::snapshots::Published;
+use crate::kv::space::Space;
 use atoll_model::{CommitTime, Error, Result};
 use fjall::{Keyspace, Readable as _, Slice};
-use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
-
-/// A transaction's writes so far, and the fragment that it is about to read at a past time.
-pub struct PastView {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) view: View,
-    pub(crate) fragment: u32,
-    pub(crate) at: CommitTime,
-}
-
-impl PastView {
-    /// Waits for the store's commits in progress that the time may include, and returns a view of the fragment.
-    ///
-    /// # Errors
-    /// `SnapshotTooOld` below the horizon, `SerializationFailure` if the replica was replaced after the time, or
-    /// `SiteUnavailable` if a commit stays in doubt.
-    pub async fn open(self) -> Result<View> {
-        let PastView { shared, view, fragment, at } = self;
-        shared.await_commits(fragment, at).await?;
-        let snapshot = shared.published.load_full();
-        let past = Past::find(&shared, &snapshot, &view.space, fragment, at)?.map(Arc::new);
-        Ok(View { snapshot, past, ..view })
-    }
-}
 
 /// The difference between a fragment in a snapshot and at an earlier time.
 pub(crate) struct Past {
@@ -55,15 +29,15 @@ fn stamp_of(stored: &[u8]) -> Option<u64> {
 impl Past {
     /// Returns `None` if the fragment has not changed after `at`.
     pub(crate) fn find(
-        shared: &Shared,
+        undo: &UndoLog,
         snapshot: &Arc<Published>,
         space: &Arc<Space>,
         fragment: u32,
         at: CommitTime,
     ) -> Result<Option<Past>> {
-        let generations = shared.undo.generations.read();
+        let generations = undo.generations.read();
         Ok(generations.changes_after((space.index, fragment), at)?.map(|changes| Past {
-            records: shared.undo.keyspace.clone(),
+            records: undo.keyspace.clone(),
             snapshot: snapshot.clone(),
             space: space.clone(),
             at,
@@ -101,7 +75,7 @@ impl Past {
     }
 
     /// Returns true if the keys with records are known, and this is not one of them.
-    fn is_unlisted(&self, key: &[u8]) -> bool {
+    pub(super) fn is_unlisted(&self, key: &[u8]) -> bool {
         self.changes.keys.as_ref().is_some_and(|keys| keys.binary_search_by(|listed| listed[..].cmp(key)).is_err())
     }
 
@@ -123,62 +97,4 @@ impl Past {
     pub(super) fn read_error(&self, error: &fjall::Error) -> Error {
         lsm_error("reading", self.records.path(), error)
     }
-
-    /// Returns true if any of the keys or ranges has changed. A load counts as a change of every range.
-    fn affects(self: &Arc<Self>, reads: &FragmentReads<'_>) -> Result<bool> {
-        let has_loads = !self.changes.loads.is_empty();
-        for key in reads.keys.iter().filter(|key| has_loads || !self.is_unlisted(key)) {
-            if self.has_changed(key, self.snapshot.read(&self.space, key)?.as_deref())? {
-                return Ok(true);
-            }
-        }
-        for entry in reads.ranges.iter().flat_map(|range| overlay::records(self, range, false)) {
-            if entry?.1.is_some() {
-                return Ok(true);
-            }
-        }
-        Ok(has_loads && !reads.ranges.is_empty())
-    }
-}
-
-#[derive(Default)]
-struct FragmentReads<'a> {
-    keys: Vec<&'a Slice>,
-    ranges: Vec<&'a Range>,
-}
-
-/// Checks that no published commit after `at` has changed what a transaction has read. Returns the stamp after which
-/// the committer must continue the check.
-///
-/// # Errors
-/// `SerializationFailure`, or as [`PastView::open`].
-pub(crate) fn validate_reads(shared: &Shared, reads: &ReadSet, at: CommitTime) -> Result<u64> {
-    let snapshot = shared.published.load_full();
-    for (index, keys, ranges) in reads.sites() {
-        if !shared.undo.generations.read().may_have_changed(index, at) {
-            continue;
-        }
-        let mut by_fragment = BTreeMap::<u32, FragmentReads<'_>>::new();
-        for (fragment, key) in keys.filter_map(|key| Some((fragment_of(key)?, key))) {
-            by_fragment.entry(fragment).or_default().keys.push(key);
-        }
-        for range in ranges {
-            // Only a read set that has outgrown its memory has a range without a lower bound.
-            let (Bound::Included(lower) | Bound::Excluded(lower)) = &range.0 else {
-                return Err(serialization_failure());
-            };
-            if let Some(fragment) = fragment_of(lower) {
-                by_fragment.entry(fragment).or_default().ranges.push(range);
-            }
-        }
-        let space = shared.spaces.read()[index as usize].clone();
-        for (fragment, reads) in by_fragment {
-            if let Some(past) = Past::find(shared, &snapshot, &space, fragment, at)?
-                && Arc::new(past).affects(&reads)?
-            {
-                return Err(serialization_failure());
-            }
-        }
-    }
-    Ok(snapshot.timestamp)
 }

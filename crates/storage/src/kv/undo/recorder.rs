@@ -6,18 +6,21 @@
 //! Invariant: a previous value that cannot be kept fails earlier reads of its replica, but never the commit.
 //! Test: `oversized_change_fails_only_earlier_reads_of_its_fragment`.
 
-use super::clock::Timing;
-use super::generations::{Additions, Event, Extent, RECENT_KEYS, RecentKey};
+use super::UndoLog;
+use super::generations::{Additions, Event, Extent, RECENT_KEYS, RecentKey, ReplicaId};
 use super::saved::{self, SavedEvent};
-use super::{ReplicaId, format, fragment_of};
-use crate::kv::bulk;
-use crate::kv::commit::{stamped, wait_for_flushes};
-use crate::kv::ingest::Ingestion;
-use crate::kv::store::{Published, Shared, Space};
-use crate::kv::writes::{MAX_KEY, SiteWriteSet, WriteSet};
+use super::{format, fragment_of};
+use crate::kv::ingest::{Ingestion, wait_for_flushes};
+use crate::kv::keys::MAX_KEY;
+use crate::kv::options::StoreOptions;
+use crate::kv::site_writes::SiteWriteSet;
+use crate::kv::snapshots::Published;
+use crate::kv::space::Space;
+use crate::kv::value::stamped;
+use crate::kv::versioning::{ImportedWrite, Versioning};
+use crate::kv::writes::WriteSet;
 use atoll_model::CommitTime;
-use fjall::{OwnedWriteBatch, Readable as _, Slice};
-use std::collections::BTreeSet;
+use fjall::{Database, Keyspace, OwnedWriteBatch, Readable as _, Slice};
 use std::sync::Arc;
 
 /// The size of the records that are written ahead at a time.
@@ -36,27 +39,6 @@ const SCAN_ENTRIES: usize = 4 * SCAN_KEYS;
 /// The length of the longest key that is listed in memory.
 const MAX_RECENT_KEY_BYTES: usize = 1024;
 
-/// What the undo log needs to know about a transaction, apart from its writes.
-#[derive(Default)]
-pub(crate) struct Versioning {
-    pub(crate) timing: Option<Timing>,
-    /// The writes with times of their own, in order. If there are any, the other writes have no time.
-    pub(crate) imported: Vec<ImportedWrite>,
-    /// The fragments that can no longer be read before a time.
-    pub(crate) replaced: Vec<(Arc<Space>, u32, CommitTime)>,
-    /// Some of the written keys that have no committed version, with their spaces. Their records need no read.
-    pub(crate) inserted: BTreeSet<(u32, Slice)>,
-}
-
-/// A write of one of several commits that a transaction repeats.
-pub(crate) struct ImportedWrite {
-    pub(crate) space: Arc<Space>,
-    pub(crate) key: Slice,
-    pub(crate) time: CommitTime,
-    /// The previous payload or its absence, or `None` if it is the committed one.
-    pub(crate) previous: Option<Option<Slice>>,
-}
-
 /// The origin of some writes.
 #[derive(Clone, Copy)]
 struct Source<'a> {
@@ -72,9 +54,18 @@ impl Source<'_> {
     }
 }
 
+/// The parts of the store that a [`Recorder`] uses.
+#[derive(Clone, Copy)]
+pub(crate) struct RecorderContext<'a> {
+    pub(crate) db: &'a Database,
+    pub(crate) metadata: &'a Keyspace,
+    pub(crate) undo: &'a UndoLog,
+    pub(crate) options: &'a StoreOptions,
+}
+
 /// Records one round. `write_ahead` commits a batch without syncing it.
 pub(crate) struct Recorder<'a, W> {
-    shared: &'a Shared,
+    context: RecorderContext<'a>,
     write_ahead: W,
     /// The state before the round.
     before: Arc<Published>,
@@ -92,19 +83,25 @@ pub(crate) struct Recorder<'a, W> {
 
 impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
     /// Starts the round whose first stamp is `stamp`, and discards the generations that are due.
-    pub(crate) fn new(shared: &'a Shared, stamp: u64, free_bytes: u64, write_ahead: W) -> Self {
-        let (mut generations, mut batch) = (shared.undo.generations.write(), new_batch(shared));
-        let has_discarded = generations.discard(&shared.options, free_bytes);
+    pub(crate) fn new(
+        context: RecorderContext<'a>,
+        before: Arc<Published>,
+        stamp: u64,
+        free_bytes: u64,
+        write_ahead: W,
+    ) -> Self {
+        let (mut generations, mut batch) = (context.undo.generations.write(), new_batch(context.db));
+        let has_discarded = generations.discard(context.options, free_bytes);
         if has_discarded {
             // This key outlives the dropped files. The engine keeps its journals until a tree has a newer file.
-            batch.insert(&shared.undo.keyspace, format::generation_start(stamp), Slice::new(&[]));
+            batch.insert(&context.undo.keyspace, format::generation_start(stamp), Slice::new(&[]));
         }
-        let limit = generations.limit(&shared.options, free_bytes);
+        let limit = generations.limit(context.options, free_bytes);
         Recorder {
-            shared,
+            context,
             write_ahead,
-            before: shared.published.load_full(),
-            generation: generations.writable(&shared.options, limit).unwrap_or(stamp),
+            before,
+            generation: generations.writable(context.options, limit).unwrap_or(stamp),
             first_kept: has_discarded.then(|| generations.list.front().map_or(stamp, |oldest| oldest.number)),
             room: limit / 2,
             batch,
@@ -127,7 +124,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
             let known = previous.as_ref().map(|payload| payload.as_ref().map(stored));
             self.add_record(Source { space, fragment, time: *time, stamp }, key, known)?;
         }
-        let Some(time) = self.shared.undo.clock.assign(*timing, stamp).filter(|_| imported.is_empty()) else {
+        let Some(time) = self.context.undo.clock.assign(*timing, stamp).filter(|_| imported.is_empty()) else {
             return Ok(());
         };
         writes.parts().iter().try_for_each(|part| self.record_part(writes, part, time, stamp))
@@ -141,7 +138,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         stamp: u64,
     ) -> fjall::Result<()> {
         let space = &*part.space;
-        let is_ingested = bulk::is_large_part(self.shared, part) || !part.bulk_load.is_empty();
+        let is_ingested = part.is_large(self.context.options) || !part.bulk_load.is_empty();
         if is_ingested || (part.fresh && part.map.len() >= MIN_LOAD_KEYS * writes.deltas().len()) {
             let load = writes.ingestion.get().filter(|_| is_ingested).map_or(stamp, Ingestion::stamp);
             for (_, fragment) in writes.deltas().keys().filter(|(index, _)| *index == space.index) {
@@ -201,7 +198,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         }
         self.room -= bytes;
         // The value is copied, because it would keep its whole block in memory.
-        self.batch.insert(&self.shared.undo.keyspace, record_key, Slice::new(previous));
+        self.batch.insert(&self.context.undo.keyspace, record_key, Slice::new(previous));
         let additions = &mut self.additions;
         if additions.records.last().is_none_or(|(last, extent)| (*last, extent.latest) != (replica, time)) {
             additions.records.push((replica, Extent { latest: time, first_stamp: stamp }));
@@ -224,7 +221,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
         self.event_count += 1;
         let key = format::event_key(self.generation, stamp, self.event_count);
         let value = saved::encode(&SavedEvent { space: &space.name, fragment, time, event })?;
-        self.batch.insert(&self.shared.undo.keyspace, key, value);
+        self.batch.insert(&self.context.undo.keyspace, key, value);
         self.additions.events.push((source.replica(), time, event));
         self.count(time, EVENT_BYTES)
     }
@@ -237,12 +234,12 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
             return Ok(());
         }
         self.complete_batch(true)?;
-        (self.write_ahead)(std::mem::replace(&mut self.batch, new_batch(self.shared)))
+        (self.write_ahead)(std::mem::replace(&mut self.batch, new_batch(self.context.db)))
     }
 
     /// Tells readers about the batch, and adds the list of generations to it if necessary.
     fn complete_batch(&mut self, must_save: bool) -> fjall::Result<()> {
-        let Shared { db, undo, metadata, .. } = self.shared;
+        let RecorderContext { db, undo, metadata, .. } = self.context;
         wait_for_flushes(db, &undo.keyspace)?;
         let mut generations = undo.generations.write();
         if self.additions.bytes > 0 {
@@ -255,7 +252,7 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
     }
 
     /// Returns the start of the round's batch. If a generation comes with it, the caller must sync the batch and then
-    /// [release](super::UndoLog::release_before) the earlier ones.
+    /// [release](UndoLog::release_before) the earlier ones.
     pub(crate) fn finish(mut self) -> fjall::Result<(OwnedWriteBatch, Option<u64>)> {
         if !self.batch.is_empty() {
             self.complete_batch(self.first_kept.is_some())?;
@@ -264,6 +261,6 @@ impl<'a, W: FnMut(OwnedWriteBatch) -> fjall::Result<()>> Recorder<'a, W> {
     }
 }
 
-fn new_batch(shared: &Shared) -> OwnedWriteBatch {
-    OwnedWriteBatch::with_capacity(shared.db.clone(), 16)
+fn new_batch(db: &Database) -> OwnedWriteBatch {
+    OwnedWriteBatch::with_capacity(db.clone(), 16)
 }

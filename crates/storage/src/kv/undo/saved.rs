@@ -6,11 +6,13 @@
 use super::generations::{Event, Generation, Generations};
 use super::{UndoLog, format};
 use crate::kv::error::lsm_error;
-use crate::kv::store::Shared;
+use crate::kv::space::Space;
 use atoll_model::{CommitTime, Error, ErrorKind, Result};
 use fjall::{Keyspace, OwnedWriteBatch};
 use serde::{Deserialize, Serialize};
 use std::io;
+use std::path::Path;
+use std::sync::Arc;
 
 /// The metadata key of the [`SavedList`].
 const LIST_KEY: &[u8] = b"undo";
@@ -68,25 +70,31 @@ impl UndoLog {
 }
 
 /// Restores the generations, given the stored clock lease. Call it before the committer starts.
-pub(crate) fn restore(shared: &Shared, lease: u64) -> Result<()> {
-    let failed = |error: fjall::Error| lsm_error("reading the undo log in", &shared.dir, &error);
+pub(crate) fn restore(
+    undo: &UndoLog,
+    metadata: &Keyspace,
+    dir: &Path,
+    lease: u64,
+    open_space: impl Fn(&str) -> Result<Arc<Space>>,
+) -> Result<()> {
+    let failed = |error: fjall::Error| lsm_error("reading the undo log in", dir, &error);
     let damaged = |_: postcard::Error| {
-        Error::new(ErrorKind::DataCorrupted, format!("the undo log in {} is damaged", shared.dir.display()))
+        Error::new(ErrorKind::DataCorrupted, format!("the undo log in {} is damaged", dir.display()))
     };
-    let restored = &mut *shared.undo.generations.write();
-    let start = shared.metadata.get(START_KEY).map_err(failed)?;
+    let restored = &mut *undo.generations.write();
+    let start = metadata.get(START_KEY).map_err(failed)?;
     let start = start.and_then(|bytes| <[u8; 8]>::try_from(bytes.strip_prefix(&lease.to_le_bytes())?).ok());
     restored.start = start.map_or(lease, u64::from_le_bytes);
-    let Some(list) = shared.metadata.get(LIST_KEY).map_err(failed)? else { return Ok(()) };
+    let Some(list) = metadata.get(LIST_KEY).map_err(failed)? else { return Ok(()) };
     let SavedList { has_local_times, horizon, generations } = postcard::from_bytes(&list).map_err(damaged)?;
     restored.has_local_times = has_local_times;
     (restored.horizon, restored.latest) = (horizon, horizon);
     for (number, latest, bytes) in generations {
         let mut generation = Generation::restored(number, latest, bytes);
-        for entry in shared.undo.keyspace.prefix(format::event_prefix(number)) {
+        for entry in undo.keyspace.prefix(format::event_prefix(number)) {
             let (_, value) = entry.into_inner().map_err(failed)?;
             let SavedEvent { space, fragment, time, event } = postcard::from_bytes(&value).map_err(damaged)?;
-            generation.events.entry((shared.space(space)?.index, fragment)).or_default().push((time, event));
+            generation.events.entry((open_space(space)?.index, fragment)).or_default().push((time, event));
         }
         restored.bytes += bytes;
         restored.latest = restored.latest.max(latest);

@@ -5,6 +5,7 @@
 //! that marks a replica invalid ([`ReplicaRole::Invalid`]) must be durable.
 
 use super::merge::MERGE_LOCK_TIMEOUT;
+use super::requests::REQUEST_RETENTION_MICROS;
 use super::{BASE_CHECKED, EncodedVersion, LOG, LeaderlessReplica, ROWS, TOMBSTONES, TRUST, VERSIONS};
 use super::{decode, parse_log_key, requests, scan_prefix};
 use crate::kv::{LockMode, LockWait, Space, Store, Txn, TxnOptions};
@@ -17,8 +18,6 @@ use std::sync::Arc;
 /// Maximum number of keys deleted per commit.
 const DELETE_BATCH_SIZE: usize = 2000;
 
-/// Minimum retention of request records and maximum retention of lost-update records, in microseconds.
-pub(super) const REQUEST_RETENTION_MICROS: u64 = 3600 * 1_000_000;
 const LOST_UPDATE_RETENTION_MICROS: u64 = 30 * 24 * 3600 * 1_000_000;
 
 /// Maximum number of lost-update records per table. The oldest are deleted first.

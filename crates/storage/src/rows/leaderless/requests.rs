@@ -8,7 +8,6 @@
 //! Invariant: a record is written, and its increments are undone, under the lock on its request ID. The increments are
 //! undone in the same commit that removes them from the record.
 
-use super::gc::REQUEST_RETENTION_MICROS;
 use super::{LeaderlessReplica, PriorRowState, decode, encode, scan_prefix, wall_clock};
 use crate::kv::{LockMode, LockWait, Txn, TxnOptions};
 use crate::rows::key::after_prefix;
@@ -29,6 +28,9 @@ const REQUEST_LOCK_INDEX: u16 = 0xFFFF;
 
 /// Length of the part of a record key that follows the request ID.
 const KEY_SUFFIX_LEN: usize = 8;
+
+/// Minimum retention of request records and maximum retention of lost-update records, in microseconds.
+pub(super) const REQUEST_RETENTION_MICROS: u64 = 3600 * 1_000_000;
 
 /// Counter increments, each with the key of its row.
 pub(super) type Increments = Vec<(Vec<u8>, Increment)>;

@@ -1,0 +1,59 @@
+//! The limit on the length of keys, and the bounds of key ranges.
+
+use std::ops::Bound;
+
+use fjall::Slice;
+
+/// The LSM engine's maximum key length.
+pub(crate) const MAX_KEY: usize = u16::MAX as usize;
+
+/// The keys from `lower`, inclusive, to `upper`, exclusive.
+#[derive(Clone, Debug)]
+pub(crate) struct KeySpan {
+    pub(crate) lower: Slice,
+    pub(crate) upper: Slice,
+}
+
+impl KeySpan {
+    pub(crate) fn new(lower: &Slice, upper: &Slice) -> KeySpan {
+        KeySpan { lower: lower.clone(), upper: upper.clone() }
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        *self.lower <= *key && *key < *self.upper
+    }
+
+    pub(crate) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
+        (Bound::Included(&*self.lower), Bound::Excluded(&*self.upper))
+    }
+}
+
+/// Returns true if the bounds show that the range is empty.
+pub(super) fn is_empty(range: &(Bound<&Slice>, Bound<&Slice>)) -> bool {
+    match range {
+        (Bound::Included(l), Bound::Included(u)) => l > u,
+        (Bound::Included(l) | Bound::Excluded(l), Bound::Included(u) | Bound::Excluded(u)) => l >= u,
+        _ => false,
+    }
+}
+
+/// Converts a lower bound to one that the LSM engine accepts, because it panics on keys longer than the maximum.
+/// Truncating the bound selects the same keys, since no stored key can sort between the truncated and the full bound.
+pub(crate) fn lower_bound(bound: Bound<&[u8]>) -> Bound<Slice> {
+    match bound {
+        Bound::Included(key) | Bound::Excluded(key) if key.len() > MAX_KEY => {
+            Bound::Excluded(Slice::new(&key[..MAX_KEY]))
+        }
+        bound => bound.map(Slice::new),
+    }
+}
+
+/// Like [`lower_bound`], for an upper bound.
+pub(crate) fn upper_bound(bound: Bound<&[u8]>) -> Bound<Slice> {
+    match bound {
+        Bound::Included(key) | Bound::Excluded(key) if key.len() > MAX_KEY => {
+            Bound::Included(Slice::new(&key[..MAX_KEY]))
+        }
+        bound => bound.map(Slice::new),
+    }
+}
