@@ -147,6 +147,7 @@ impl Txn {
     pub(super) fn writer(&self) -> Writer<'_> {
         Writer {
             node: &self.node,
+            is_read_only: self.is_read_only(),
             options: &self.options,
             parent_cache: &self.parent_cache,
             outgoing: &self.outgoing,
@@ -189,6 +190,7 @@ impl Txn {
     pub(super) fn schema(&self) -> SchemaChange<'_> {
         SchemaChange {
             node: &self.node,
+            is_read_only: self.is_read_only(),
             options: &self.options,
             catalog_state: &self.catalog_state,
             parent_cache: &self.parent_cache,

@@ -80,6 +80,8 @@ pub(crate) struct Txn {
     node: Arc<NodeContext>,
     id: u64,
     options: BranchOptions,
+    /// True while writes are rejected, although the branches may have written earlier.
+    is_read_only: AtomicBool,
     started_at: Instant,
     catalog_state: Mutex<CatalogState>,
     private_objects: OnceLock<Arc<PrivateObjects>>,
@@ -126,6 +128,10 @@ impl Txn {
         txn
     }
 
+    fn is_read_only(&self) -> bool {
+        self.is_read_only.load(Ordering::Relaxed)
+    }
+
     /// Begins a transaction with the latest committed catalog.
     pub(crate) fn begin(node: &Arc<NodeContext>, options: BranchOptions) -> Arc<Txn> {
         node.active.begin(|id| {
@@ -134,6 +140,7 @@ impl Txn {
                 node: node.clone(),
                 id,
                 options,
+                is_read_only: AtomicBool::new(options.read_only),
                 started_at: Instant::now(),
                 catalog_state: Mutex::new(CatalogState { definitions: node.catalog.current.load_full(), ddl: None }),
                 private_objects: OnceLock::new(),

@@ -46,7 +46,7 @@ impl Transaction for Txn {
     }
 
     fn options(&self) -> BranchOptions {
-        BranchOptions { lock_timeout: self.lock_set.timeout.get(), ..self.options }
+        BranchOptions { lock_timeout: self.lock_set.timeout.get(), read_only: self.is_read_only(), ..self.options }
     }
 
     fn catalog(&self) -> Arc<Catalog> {
@@ -385,6 +385,10 @@ impl Transaction for Txn {
         if self.lock_set.timeout.set(timeout) {
             self.branch_set.all().iter().for_each(|(_, branch)| branch.set_lock_timeout(timeout));
         }
+    }
+
+    fn set_read_only(&self, is_read_only: bool) {
+        self.is_read_only.store(is_read_only || self.options.read_only, Ordering::Relaxed);
     }
 
     fn savepoint(&self) -> u64 {

@@ -433,6 +433,9 @@ pub trait Transaction: Send + Sync {
 
     /// Changes the timeout of later lock waits. A rollback to a savepoint does not undo this.
     fn set_lock_timeout(&self, timeout: std::time::Duration);
+    /// Makes a transaction that began as read-write reject further writes, or accept them again. A rollback to a
+    /// savepoint does not undo this.
+    fn set_read_only(&self, is_read_only: bool);
     /// Creates a savepoint.
     fn savepoint(&self) -> u64;
 

@@ -146,7 +146,9 @@ impl TransactionBlock {
     pub(super) fn options(&self) -> BranchOptions {
         let defaults = self.settings.transaction_options();
         let BranchOptions { lock_timeout, synchronous_commit, .. } = defaults;
-        BranchOptions { lock_timeout, synchronous_commit, ..self.options.unwrap_or(defaults) }
+        let modes = self.options.unwrap_or(defaults);
+        let read_only = modes.read_only || self.current.has_become_read_only();
+        BranchOptions { lock_timeout, synchronous_commit, read_only, ..modes }
     }
 
     /// Runs SET or RESET. A transaction gets its `synchronous_commit` when it begins, so one that has done nothing yet
@@ -170,7 +172,7 @@ impl TransactionBlock {
         Ok(())
     }
 
-    /// Changes the options of a block that has not run a statement yet.
+    /// Changes the options of a block that has not run a statement yet. READ ONLY can be set at any time.
     pub(super) fn set_options(&mut self, options: BranchOptions) -> Result<()> {
         let before = self.options();
         let setting = if options.read_consistency != before.read_consistency {
@@ -178,7 +180,11 @@ impl TransactionBlock {
         } else if options.isolation != before.isolation {
             "TRANSACTION ISOLATION LEVEL"
         } else if options.read_only != before.read_only {
-            if options.read_only { "TRANSACTION READ ONLY" } else { "TRANSACTION READ WRITE" }
+            if options.read_only && (self.current.is_used() || self.current.savepoints() > 0) {
+                self.current.make_read_only();
+                return Ok(());
+            }
+            "TRANSACTION READ WRITE"
         } else {
             return Ok(());
         };
@@ -284,6 +290,8 @@ impl TransactionBlock {
             self.current.rollback();
             return uninterruptible(Box::pin(self.shared().external.send(outgoing?))).await.map(|()| true);
         }
+        // The commit completes the writes that preceded SET TRANSACTION READ ONLY, as for ON COMMIT DROP.
+        txn.set_read_only(false);
         let (has_events, reports_write) = (txn.has_events(), self.settings.reports_writes() && txn.has_writes());
         if self.state.temporary.get().is_some() && !self.current.is_failed() {
             let cx = self.context(txn.clone(), vec![]);

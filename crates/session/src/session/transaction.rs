@@ -22,6 +22,8 @@ struct OpenTransaction {
     /// True once a statement has used the snapshot, after which the isolation level cannot change.
     used: bool,
     savepoints: Vec<Savepoint>,
+    /// The number of savepoints at the time when the running transaction became read-only.
+    read_only_depth: Option<usize>,
 }
 
 impl OpenTransaction {
@@ -33,6 +35,14 @@ impl OpenTransaction {
             failed: false,
             used: false,
             savepoints: vec![],
+            read_only_depth: None,
+        }
+    }
+
+    /// Undoes a READ ONLY that was set after the savepoint with this index. In PostgreSQL, even RELEASE does that.
+    fn restore_access_mode(&mut self, savepoint: usize) {
+        if self.read_only_depth.take_if(|depth| *depth > savepoint).is_some() {
+            self.txn.set_read_only(false);
         }
     }
 }
@@ -90,6 +100,19 @@ impl CurrentTransaction {
     /// Returns the number of savepoints.
     pub(super) fn savepoints(&self) -> usize {
         self.0.as_ref().map_or(0, |o| o.savepoints.len())
+    }
+
+    /// Rejects writes until the end of the current subtransaction.
+    pub(super) fn make_read_only(&mut self) {
+        if let Some(open) = &mut self.0 {
+            open.read_only_depth = open.read_only_depth.or(Some(open.savepoints.len()));
+            open.txn.set_read_only(true);
+        }
+    }
+
+    /// Returns true while [`CurrentTransaction::make_read_only`] is in effect.
+    pub(super) fn has_become_read_only(&self) -> bool {
+        self.0.as_ref().is_some_and(|open| open.read_only_depth.is_some())
     }
 
     /// Opens a transaction block, or converts an implicit transaction into one.
@@ -154,6 +177,7 @@ impl CurrentTransaction {
         let index = find(&open.savepoints, name)?;
         trackers.rollback_to(&*open.txn, open.savepoints[index].id);
         open.savepoints.truncate(index + 1);
+        open.restore_access_mode(index);
         open.failed = false;
         Ok((index, open.savepoints[index].settings.clone()))
     }
@@ -169,6 +193,7 @@ impl CurrentTransaction {
         }
         let index = find(&open.savepoints, name)?;
         open.savepoints.truncate(index);
+        open.restore_access_mode(index);
         Ok(())
     }
 

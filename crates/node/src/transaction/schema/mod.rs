@@ -39,6 +39,7 @@ use storage::StorageChange;
 /// Applies catalog commands.
 pub(super) struct SchemaChange<'a> {
     pub(super) node: &'a Arc<NodeContext>,
+    pub(super) is_read_only: bool,
     pub(super) options: &'a BranchOptions,
     pub(super) catalog_state: &'a Mutex<CatalogState>,
     pub(super) parent_cache: &'a Mutex<LockedParents>,
@@ -146,7 +147,7 @@ impl SchemaChange<'_> {
 
     /// Applies a command, and gives its new objects to `owner`.
     pub(super) async fn change_catalog_as(&self, command: CatalogCommand, owner: Option<&str>) -> Result<()> {
-        if self.options.read_only {
+        if self.is_read_only {
             return Err(Error::new(
                 ErrorKind::ReadOnlyTransaction,
                 "cannot change the catalog in a read-only transaction",

@@ -58,6 +58,7 @@ pub(super) struct PlacedChange {
 /// Inserts, updates and deletes rows.
 pub(super) struct Writer<'a> {
     pub(super) node: &'a NodeContext,
+    pub(super) is_read_only: bool,
     pub(super) options: &'a BranchOptions,
     pub(super) parent_cache: &'a Mutex<LockedParents>,
     pub(super) outgoing: &'a Mutex<BrokerEventBuffer>,
@@ -218,7 +219,7 @@ impl<'w> Writer<'w> {
     }
 
     fn check_writes(&self, table: &Table) -> Result<()> {
-        if !self.options.read_only || self.catalog.definitions().is_temporary(table.name.schema()) {
+        if !self.is_read_only || self.catalog.definitions().is_temporary(table.name.schema()) {
             return self.leaderless.check_supports_request_id(table);
         }
         Err(Error::new(
