@@ -103,7 +103,7 @@ impl TableLoader {
     async fn localize(&self, rows: &mut [Row]) -> Result<()> {
         let table = &self.input.table;
         if let Some(conversion) = &self.conversion {
-            conversion.convert(rows)?;
+            conversion.convert(table, rows)?;
         }
         if let (true, [position]) = (table.has_hidden_key(), table.key_positions().as_slice()) {
             let first = self.target.cluster.sequences().row_ids(rows.len() as u32);

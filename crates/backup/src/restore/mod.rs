@@ -120,10 +120,9 @@ impl Restore<'_> {
 
     /// Returns a table of the plan as its rows are read, before any conversion.
     fn with_source_columns(&self, table: &Arc<Table>) -> Arc<Table> {
-        match self.name_conversion() {
-            Some(conversion) => Arc::new(Table { columns: conversion.table.columns.clone(), ..Table::clone(table) }),
-            None => table.clone(),
-        }
+        let Some(conversion) = self.name_conversion() else { return table.clone() };
+        let columns = conversion.table.columns.iter().filter(|own| table.position(own.id).is_some()).cloned().collect();
+        Arc::new(Table { columns, ..Table::clone(table) })
     }
 
     fn plan(&self) -> Result<Arc<RestorePlan>> {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: no object ID of one cluster is stored in another. Names are kept, because their objects may not exist yet.
 
-use atoll_model::{Column, Error, Fragmentation, Index, Result, Row, Table, Value};
+use atoll_model::{Column, Error, FragmentBounds, Fragmentation, Index, Result, Row, Table, Value};
 use std::sync::Arc;
 
 /// Converts a stored value of a table's column from object IDs to names.
@@ -19,25 +19,51 @@ impl NameConversion {
         self.table.columns.iter().enumerate().filter(|(_, column)| column.holds_object_ids())
     }
 
+    /// Returns true if the hidden columns of an index may have been computed from object IDs.
+    fn is_outdated(&self, index: &Index) -> bool {
+        let is_word = |c: char| c.is_alphanumeric() || c == '_';
+        self.columns().any(|(_, column)| {
+            let name = column.name.replace('"', "\"\"");
+            let is_named = |text: &String| {
+                text.match_indices(name.as_str())
+                    .any(|(at, _)| !text[..at].ends_with(is_word) && !text[at + name.len()..].starts_with(is_word))
+            };
+            let is_key = index.declared().keys.iter().any(|key| key.column() == Some(&column.id));
+            !index.hidden.is_empty()
+                && ((is_key && !index.columns.contains(&column.id)) || index.expressions().any(is_named))
+        })
+    }
+
+    /// Replaces the object IDs in the bounds of partitions whose key is `column`.
+    fn convert_bounds(&self, table: &mut Table, column: &Column) -> Result<()> {
+        if matches!(table.fragmentation, Fragmentation::Range(_)) || !table.partition_members.is_empty() {
+            return Err(Error::unsupported(format!(
+                "cannot restore \"{}\" by itself into another cluster",
+                table.name
+            ))
+            .detail(format!("Its partitions depend on the object IDs in column \"{}\".", column.name))
+            .hint("Restore the whole backup into a new cluster, and copy the table from there."));
+        }
+        for fragment in &mut table.fragments {
+            let FragmentBounds::List(values) = &mut fragment.bounds else { continue };
+            for value in values {
+                *value = (self.namer)(&self.table, column, value.clone())?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the definition to restore.
     pub(super) fn definition(&self) -> Result<Table> {
         let mut table = Table::clone(&self.table);
+        // The plan omits invalid indexes.
+        for index in &mut table.indexes {
+            index.invalid = index.invalid || self.is_outdated(index);
+        }
         let has_bounds = matches!(table.fragmentation, Fragmentation::List(_) | Fragmentation::Range(_));
         for (position, column) in self.columns() {
-            let is_computed_from = |index: &Index| {
-                let is_encoded = index.declared().keys.iter().any(|key| key.column() == Some(&column.id))
-                    && !index.columns.contains(&column.id);
-                is_encoded || index.expressions().any(|text| text.contains(column.name.as_str()))
-            };
-            if table.indexes.iter().any(is_computed_from)
-                || (has_bounds && table.fragmentation_positions().contains(&position))
-            {
-                return Err(Error::unsupported(format!(
-                    "cannot restore \"{}\" by itself into another cluster",
-                    table.name
-                ))
-                .detail(format!("An index or partition depends on the object IDs in column \"{}\".", column.name))
-                .hint("Restore the whole backup into a new cluster, and copy the table from there."));
+            if has_bounds && table.fragmentation_positions().contains(&position) {
+                self.convert_bounds(&mut table, column)?;
             }
             let missing = (self.namer)(&self.table, column, column.missing.clone())?;
             table.columns[position] = Column { ty: column.type_of_names(), declared: None, missing, ..column.clone() };
@@ -45,9 +71,10 @@ impl NameConversion {
         Ok(table)
     }
 
-    pub(super) fn convert(&self, rows: &mut [Row]) -> Result<()> {
+    /// Converts rows that have the columns of `table`.
+    pub(super) fn convert(&self, table: &Table, rows: &mut [Row]) -> Result<()> {
         for row in rows {
-            for (position, column) in self.columns() {
+            for (position, column) in table.columns.iter().enumerate().filter(|(_, own)| own.holds_object_ids()) {
                 row[position] = (self.namer)(&self.table, column, row[position].clone())?;
             }
         }
@@ -56,8 +83,10 @@ impl NameConversion {
 
     pub(super) fn warnings(&self) -> Vec<String> {
         let names = self.columns().map(|(_, column)| &column.name);
+        let outdated = self.table.indexes.iter().filter(|index| self.is_outdated(index));
         names
             .map(|name| format!("column \"{name}\" is restored as text, because it names objects of another cluster"))
+            .chain(outdated.map(|index| format!("index \"{}\" uses object IDs, and must be created again", index.name)))
             .collect()
     }
 }

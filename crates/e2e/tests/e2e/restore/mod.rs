@@ -231,7 +231,7 @@ fn regclass_columns_keep_naming_their_objects() {
         client,
         "CREATE TABLE parted (k int) PARTITION BY LIST (k); CREATE TABLE part PARTITION OF parted FOR VALUES IN (1);
          CREATE TABLE tracked (rel regclass PRIMARY KEY, types regtype[]); INSERT INTO tracked VALUES ('part', '{int4}');
-         TRUNCATE parted; ALTER TABLE parted ADD n serial",
+         TRUNCATE parted; ALTER TABLE parted ADD n serial; CREATE INDEX ON tracked (cardinality(types))",
     );
     assert_eq!(rows(client, "SELECT relname FROM tracked JOIN pg_class c ON c.oid = rel"), ["part"]);
     run(client, &format!("BACKUP TO {}", vault.url));
@@ -240,5 +240,6 @@ fn regclass_columns_keep_naming_their_objects() {
         let client = &mut connect(&target);
         run(client, &format!("RESTORE {scope} FROM {}", vault.url));
         assert_eq!(rows(client, "SELECT *, pg_typeof(rel) FROM tracked"), [expected]);
+        assert_eq!(rows(client, "SELECT rel FROM tracked WHERE cardinality(types) = 1"), ["part"]);
     }
 }
