@@ -53,6 +53,15 @@ fn check_versions(server: &dyn Server, other: &dyn Server) {
     let inserted = rows(owner, "INSERT INTO parent VALUES (7) RETURNING xmin");
     run(owner, "COMMIT");
     assert_eq!(rows(owner, "SELECT xmin FROM parent WHERE id = 7"), inserted);
+    assert_eq!(rows(owner, "SELECT xmin FROM parent WHERE id = 7 GROUP BY xmin"), inserted);
+
+    // A role that may only read a table does not block its writers.
+    run(owner, "CREATE TABLE prices (id int); SET lock_timeout = '5s'");
+    assert_eq!(expect_sql_error(app, "SELECT xmin FROM prices").0, "42501");
+    run(owner, "GRANT SELECT ON prices TO ann");
+    run(app, "BEGIN; INSERT INTO t VALUES (9); SELECT xmin FROM prices");
+    run(owner, "INSERT INTO prices VALUES (1)");
+    run(app, "COMMIT");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Adds the hidden column that stores `xmin` when a statement first reads it. The role need not own the table.
+//! Adds the hidden column that stores `xmin` when a statement first reads it. The role need not own the table,
+//! but only a role that may write to it can keep it locked.
 //!
 //! Invariant: once a statement has read a row's `xmin`, every change that its snapshot lacks stores another value. The
 //! column is therefore added under the table's exclusive lock, before the snapshot. Each addition gives the existing
@@ -6,7 +7,7 @@
 
 use super::locks;
 use crate::statement::{SessionView, StatementContext};
-use atoll_model::{CatalogCommand, Error, ErrorKind, RelationId, Result, Table, TableChange};
+use atoll_model::{CatalogCommand, Error, ErrorKind, Privileges, RelationId, Result, Securable, Table, TableChange};
 use atoll_ports::site::{BranchOptions, Isolation};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,21 +18,24 @@ const SEPARATE_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Adds the column for a client's statement in an open transaction, whose catalog then has it. A separate transaction
 /// is preferred, because it blocks writers only briefly, and no rollback undoes it.
 pub(crate) async fn add_in_block(cx: &StatementContext, table: &Arc<Table>) -> Result<()> {
-    let (txn, options) = (&cx.txn, cx.txn.options());
-    if txn.has_writes() || cx.catalog().is_temporary(table.name.schema()) {
+    let (txn, may_lock) = (&cx.txn, may_keep_lock(cx, table));
+    if (may_lock && txn.has_writes()) || cx.catalog().is_temporary(table.name.schema()) {
         return add(cx, table.id).await;
     }
     if txn.has_fixed_snapshot() {
-        if !options.read_only && txn.check_sees_all_rows(table).await.is_ok() {
+        if may_lock && txn.check_sees_all_rows(table).await.is_ok() {
             return add(cx, table.id).await;
         }
         add_separately(cx, table.id, SEPARATE_LOCK_TIMEOUT).await?;
         return Err(older_snapshot(table));
     }
     match add_separately(cx, table.id, SEPARATE_LOCK_TIMEOUT).await {
-        Err(error) if error.kind() == ErrorKind::LockTimeout && !options.read_only => add(cx, table.id).await,
-        Ok(()) if options.isolation != Isolation::ReadCommitted => {
-            txn.fix_snapshot().await?;
+        Err(error) if error.kind() == ErrorKind::LockTimeout && may_lock => add(cx, table.id).await,
+        Ok(()) => {
+            txn.begin_statement().await?;
+            if txn.options().isolation != Isolation::ReadCommitted {
+                txn.fix_snapshot().await?;
+            }
             without_versions(cx, table.id).map_or(Ok(()), |table| Err(older_snapshot(&table)))
         }
         result => result,
@@ -41,12 +45,19 @@ pub(crate) async fn add_in_block(cx: &StatementContext, table: &Arc<Table>) -> R
 /// Adds the column for a statement of a routine. Only a volatile routine can continue with a newer snapshot.
 pub(crate) async fn add_in_routine(cx: &StatementContext, table: &Table, is_volatile: bool) -> Result<()> {
     cx.txn.require_own_node()?;
-    if is_volatile && !cx.txn.options().read_only {
+    if is_volatile && may_keep_lock(cx, table) {
         return add(cx, table.id).await;
     }
     add_separately(cx, table.id, SEPARATE_LOCK_TIMEOUT).await?;
     let error = older_snapshot(table);
     Err(if cx.txn.has_writes() { error } else { error.before_any_effect() })
+}
+
+/// Returns true if the statement's transaction may block the table's writers until it ends.
+fn may_keep_lock(cx: &StatementContext, table: &Table) -> bool {
+    let held = cx.catalog().privileges_of(&cx.identity().current_user, Securable::Relation(table.id));
+    let writes = [Privileges::INSERT, Privileges::UPDATE, Privileges::DELETE];
+    !cx.txn.options().read_only && writes.into_iter().any(|privilege| held.contains(privilege))
 }
 
 /// Adds the column in a transaction of its own.
