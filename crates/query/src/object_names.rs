@@ -5,12 +5,14 @@
 use crate::access::Identity;
 use crate::names::SearchPath;
 use crate::schema::Definitions;
+use crate::system::members::TableEntry;
 use crate::system::{Reader, lookup};
 use crate::{datums, user_types};
-use atoll_model::{Column, Result, SqlType, Table, Value, Zone};
+use atoll_model::{Catalog, Column, RelationName, Result, SqlType, Table, Value, Zone};
 use atoll_ports::session::{ResultColumn, TypeCodec};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, NO_MODIFIER, Type};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -66,6 +68,26 @@ pub fn to_names(definitions: &Arc<Definitions>, table: &Table, column: &Column, 
         Datum::Null => Ok(Value::Null),
         id => id.try_to_text(&datums::STORED_FORM).map(Value::Text),
     }
+}
+
+/// Maps each OID of a table, partition or index that only `before` has to the OID that has its name in `after`.
+pub fn replaced_oids(before: &Catalog, after: &Catalog) -> BTreeMap<u32, u32> {
+    let new = changed_relations(after, before);
+    let remaining: BTreeSet<u32> = new.values().copied().collect();
+    let removed = changed_relations(before, after).into_iter().filter(|(_, oid)| !remaining.contains(oid));
+    removed.filter_map(|(name, oid)| Some((oid, *new.get(&name)?))).collect()
+}
+
+/// Returns the OIDs of the tables that differ in `other`, and those of their partitions and indexes.
+fn changed_relations(catalog: &Catalog, other: &Catalog) -> BTreeMap<RelationName, u32> {
+    let mut oids = BTreeMap::new();
+    for (_, table) in catalog.tables.updated_since(&other.tables) {
+        for entry in TableEntry::of(catalog, table).with_partitions() {
+            oids.insert(entry.name(), entry.oid());
+            oids.extend(entry.indexes().iter().map(|index| (table.name.sibling(&index.name), index.oid)));
+        }
+    }
+    oids
 }
 
 /// Describes a column to a listener that decodes its stored values, as for COPY FROM.

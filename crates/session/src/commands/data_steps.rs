@@ -14,7 +14,12 @@ use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan, RunContext};
 use atoll_sql::syntax::tree::Dml;
 use std::sync::Arc;
 
-fn bind(cx: &StatementContext, statement: &Dml, identity: &Identity, built_ins_only: bool) -> Result<Arc<RowPlan>> {
+pub(super) fn bind(
+    cx: &StatementContext,
+    statement: &Dml,
+    identity: &Identity,
+    built_ins_only: bool,
+) -> Result<Arc<RowPlan>> {
     let options = BindOptions { is_internal: true, built_ins_only, ..BindOptions::default() };
     RowPlan::bind(statement, &cx.definitions(), identity, options).map(Arc::new).map_err(Error::without_position)
 }

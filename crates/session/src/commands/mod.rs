@@ -17,6 +17,7 @@ mod lock_table;
 mod locks;
 pub(crate) mod materialized;
 mod namespaces;
+mod object_ids;
 mod ownership;
 pub(crate) mod row_versions;
 mod steps;

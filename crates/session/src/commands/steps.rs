@@ -3,7 +3,7 @@
 //! Invariant: privileges are checked before any lock is taken, and again before the first step. The generated queries
 //! and changes are not checked separately, because the role need not be able to read a table that it owns.
 
-use super::{computed, data_steps, deferred, large_objects, locks, ownership, unreplicated};
+use super::{computed, data_steps, deferred, large_objects, locks, object_ids, ownership, unreplicated};
 use crate::ddl::{Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
@@ -93,6 +93,9 @@ pub(super) async fn execute(cx: &StatementContext, bound: BoundDdl) -> Result<()
                 data_steps::restart_sequence(cx, &initial_catalog, sequence, *value).await?
             }
         }
+    }
+    if steps.iter().any(|step| matches!(step, DdlStep::Copy { .. })) {
+        Box::pin(object_ids::update_stored(cx, &initial_catalog)).await?;
     }
     for message in cx.catalog().newly_disabled_endpoints(&initial_catalog) {
         cx.notice(Notice::new("WARNING", "01000", message));

@@ -164,11 +164,11 @@ impl Frame {
                 self.check_unmodified(changes).await?;
             }
         }
-        let rules = Cascades { frame: self, is_partial };
+        let rules = Cascades { frame: self, is_partial: is_partial || self.summary.postpones_foreign_keys };
         changes::write(pending, plan, &self.cx, Some(&rules)).await?;
-        if !is_partial && self.has_flushed() {
+        if !is_partial && (rules.is_partial || self.has_flushed()) {
             let postponed = mem::take(&mut *self.postponed.lock());
-            self.cx.txn.complete_writes(postponed, &rules).await?;
+            self.cx.txn.complete_writes(postponed, &Cascades { frame: self, is_partial }).await?;
         }
         Ok(())
     }

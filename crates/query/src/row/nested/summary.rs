@@ -33,6 +33,8 @@ pub(in crate::row) struct Summary {
     pub may_scan_again: bool,
     /// True if the statement's writes need [`RowRules`](atoll_ports::cluster::RowRules).
     needs_row_rules: bool,
+    /// True for a statement of the server with several changes, whose foreign keys are checked after the last.
+    pub postpones_foreign_keys: bool,
 }
 
 impl Summary {
@@ -50,6 +52,7 @@ impl Summary {
             changes_scanned_rows: false,
             may_scan_again: false,
             needs_row_rules: false,
+            postpones_foreign_keys: false,
         };
         root.operators().into_iter().for_each(|operator| summary.add_operator(operator));
         summary.may_scan_again &= !summary.scanned.is_empty();
@@ -58,7 +61,7 @@ impl Summary {
     }
 
     pub fn needs_frame(&self) -> bool {
-        self.locks_ahead() || self.needs_row_rules
+        self.locks_ahead() || self.needs_row_rules || self.postpones_foreign_keys
     }
 
     /// Returns true if a change locks all its rows before it computes the first.
@@ -103,6 +106,7 @@ impl Summary {
 
     fn add_change(&mut self, modify: &Modify) {
         let (id, catalog) = (RelationId(modify.table.oid), self.rules.catalog().clone());
+        self.postpones_foreign_keys |= self.rules.is_internal && self.changes_scanned_rows;
         self.changes_scanned_rows |= modify.old_row.is_some();
         self.needs_row_rules |= self.rules.skips_foreign_keys(id);
         for (event, columns) in operations(modify) {

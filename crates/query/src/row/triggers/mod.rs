@@ -32,7 +32,7 @@ pub(super) struct RuleCache {
     definitions: Arc<Definitions>,
     identity: Identity,
     /// True for a statement of the server, which fires no triggers.
-    is_internal: bool,
+    pub is_internal: bool,
     /// The operations of the statement, each with the name by which it refers to the table. That can be a partition's.
     pub targets: Vec<(RelationId, Name, TriggerEvent)>,
     tables: Mutex<BTreeMap<RelationId, Arc<TableRules>>>,
