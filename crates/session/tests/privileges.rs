@@ -146,6 +146,9 @@ async fn fragments_and_keys_use_their_tables_privileges() -> TestResult {
     assert_eq!(ann.error_sqlstate("GRANT SELECT ON f_x TO bob").await, "0A000");
     assert_eq!(ann.error_sqlstate("GRANT SELECT (id) ON f_x TO bob").await, "0A000");
     ann.run("GRANT SELECT ON f TO bob").await?;
+    ann.run("GRANT SELECT ON f_x TO bob").await?;
+    assert_eq!(ann.error_sqlstate("GRANT SELECT, DELETE ON f_x TO bob").await, "0A000");
+    assert_eq!(ann.error_sqlstate("REVOKE SELECT ON f_x FROM bob").await, "0A000");
     assert_eq!(bob.run("SELECT id FROM f_x").await?, ["1"]);
     // Both colocation and a foreign key require REFERENCES on the parent table.
     assert_eq!(

@@ -232,7 +232,8 @@ fn resolve_targets(binder: &Binder<'_>, grant: &tree::Grant, bound: &mut BoundDd
     }
 }
 
-/// Returns true for a grant of what every role has anyway, on an object that is not in the catalog.
+/// Returns true for a grant of what every role has anyway, on an object that is not in the catalog. The same
+/// goes for what a partition has through its table.
 fn is_skipped(
     binder: &Binder<'_>,
     grant: &tree::Grant,
@@ -240,10 +241,14 @@ fn is_skipped(
     name: &ObjectName,
     bound: &mut BoundDdl,
 ) -> bool {
-    let ObjectName::Plain(QualifiedName { name, .. }) = name else { return false };
+    let ObjectName::Plain(qualified @ QualifiedName { name, .. }) = name else { return false };
     let grants = |only: &str| grant.privileges.iter().all(|privilege| privilege.name.as_deref() == Some(only));
     match kind {
         _ if grant.change.revoke || grant.change.with_option => false,
+        ObjectKind::Table if is_granted_on_table(binder, grant, qualified) => {
+            bound.notice("00000", format!("partition \"{name}\" has these privileges through its table, skipping"));
+            true
+        }
         ObjectKind::Schema => grants("usage") && is_system_schema(name),
         ObjectKind::Language => grants("usage") && matches!(name.as_str(), "sql" | "plpgsql"),
         ObjectKind::Database if grants("connect") && binder.catalog.database(name).is_none() => {
@@ -252,6 +257,20 @@ fn is_skipped(
         }
         _ => false,
     }
+}
+
+/// Returns true if the name is that of a partition, and the grantees already have the privileges on its table. A dump
+/// repeats such grants for each partition.
+fn is_granted_on_table(binder: &Binder<'_>, grant: &tree::Grant, name: &QualifiedName) -> bool {
+    let catalog = binder.catalog;
+    let Some((table, _)) = binder.relation_name(name).ok().and_then(|name| catalog.fragment(name)) else {
+        return false;
+    };
+    let (table, change) = (Securable::Relation(table.id), &grant.change);
+    let requested = parse_privileges(&grant.privileges, catalog.applicable_privileges(table), "relation", change);
+    let held = |role| catalog.privileges_of(grantee(role, binder.identity).as_deref().unwrap_or("public"), table);
+    super::object::owns(binder, table)
+        && requested.is_ok_and(|requested| change.grantees.iter().map(held).all(|own| own.contains(requested)))
 }
 
 fn all_of_class(binder: &Binder<'_>, class: ObjectClass, schemas: &[SchemaId]) -> Vec<Securable> {

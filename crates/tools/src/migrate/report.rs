@@ -17,7 +17,7 @@ const DATABASE_STATEMENTS: [&str; 5] = ["ALTER DATABASE ", "ALTER ROLE ", "COMME
 
 /// A query for the clauses with which a dump's GRANT and REVOKE name partitions.
 const PARTITION_CLAUSES: &str = "SELECT format(' ON TABLE %I.%I ', nspname, relname) FROM pg_class c \
-    JOIN pg_namespace n ON n.oid = c.relnamespace WHERE relispartition AND relkind = 'r'";
+    JOIN pg_namespace n ON n.oid = c.relnamespace WHERE relispartition AND relkind IN ('r', 'p')";
 
 /// Prints the report. Unless it fails or `is_trial` is true, the migration has begun afterwards.
 pub(super) async fn check_and_restore(source: &mut Connection, address: &Target, is_trial: bool) -> Result<()> {
