@@ -9,6 +9,7 @@ use atoll_model::{
     BLOBS_TABLE, CatalogCommand, Error, ErrorKind, NewIndex, ObjectCommand, ObjectId, Result, Table, TableChange,
     choose_name,
 };
+use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Constraint, ConstraintAttributes, ConstraintKind};
 
 /// Looks up a constraint.
@@ -87,11 +88,14 @@ pub(super) fn add_resolved(
             return rebuild::set_primary_key(binder, table, Some((name, columns)), bound);
         }
         (TableConstraint::PrimaryKey { name, columns }, Some(fragment)) => {
-            if columns.iter().any(|name| column::find(table, name).is_ok_and(|column| !column.not_null)) {
-                return Err(Error::unsupported("the primary key columns of a fragment must be NOT NULL in its table"));
+            for own in column::visible(table).filter(|own| !own.not_null && columns.contains(&own.name)) {
+                let (binder, table) = preview.table_after(bound, &table.name)?;
+                let check = TableConstraint::Check { name: None, expr: &build::is_not_null(build::column(&own.name)) };
+                add_resolved(&binder, table, Some(fragment), check, validator, bound)?;
             }
+            let (binder, table) = preview.table_after(bound, &table.name)?;
             let index = NewIndex { name, unique: true, constraint: true, ..NewIndex::new(columns) };
-            return partition_member::add_index(binder, table, fragment, index, bound);
+            return partition_member::add_index(&binder, table, fragment, index, bound);
         }
         (TableConstraint::Unique(index), None) => return index::add(binder, table, index, bound),
         (TableConstraint::Unique(index), Some(fragment)) => {
