@@ -5,9 +5,11 @@
 
 use super::backend::{RowEvent, RowId, StoredRow};
 use super::cursor::Cursor;
-use super::expression::{allows, compute, evaluate, evaluate_all, is_true};
+use super::expression::{allows, compute, evaluate, is_true};
 use super::machine::Machine;
-use crate::algebra::{Action, Assignments, CheckedRow, ConflictUpdate, ExistingRow, Modify, OnConflict, Relation};
+use crate::algebra::{
+    Action, Assignments, CheckedRow, ConflictUpdate, ExistingRow, Expr, ExprKind, Modify, OnConflict, Relation,
+};
 use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result};
 
@@ -44,7 +46,7 @@ pub(super) async fn apply<'a>(m: &mut Machine<'a>, modify: &'a Modify) -> Result
         return match action {
             Action::Nothing => Ok(false),
             Action::Insert(values, on_conflict) => {
-                let row = evaluate_all(m, values).await?;
+                let row = new_row(m, values).await?;
                 let has_changed = insert(m, modify, row, on_conflict.as_deref()).await?;
                 if m.backend.needs_flush() {
                     m.backend.flush().await?;
@@ -63,6 +65,25 @@ pub(super) async fn apply<'a>(m: &mut Machine<'a>, modify: &'a Modify) -> Result
         };
     }
     Ok(false)
+}
+
+/// Computes the values of an inserted row. Calls on constants come first, because PostgreSQL evaluates them while it
+/// plans. A literal that does not fit its column therefore takes no value from a sequence.
+async fn new_row<'a>(m: &mut Machine<'a>, values: &'a [Expr]) -> Result<Vec<Datum>> {
+    let mut row = vec![Datum::Null; values.len()];
+    for is_early in [true, false] {
+        for (index, value) in values.iter().enumerate() {
+            if is_call_on_constants(value) == is_early {
+                row[index] = evaluate(m, value).await?;
+            }
+        }
+    }
+    Ok(row)
+}
+
+fn is_call_on_constants(expr: &Expr) -> bool {
+    matches!(&expr.kind, ExprKind::Call(call) if call.arguments.iter().all(|own| own.as_constant().is_some()))
+        && expr.is_constant()
 }
 
 /// Returns the row to update or delete, unless the statement has already changed it.
