@@ -25,6 +25,7 @@ pub(super) const REPORTED_SETTINGS: [&str; 13] = [
 
 /// The names and defaults of all built-in settings, including those that have no effect.
 pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
+    ("allow_system_table_mods", "off"),
     ("application_name", ""),
     ("atoll.cache_ttl", "tables"),
     ("atoll.check_ctid_ranges", "on"),
@@ -112,6 +113,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
     ("max_parallel_workers", "8"),
     ("max_parallel_workers_per_gather", "2"),
     ("max_prepared_transactions", "1000"),
+    ("max_stack_depth", "2MB"),
     ("min_parallel_index_scan_size", "512kB"),
     ("min_parallel_table_scan_size", "8MB"),
     ("parallel_leader_participation", "on"),
@@ -150,6 +152,7 @@ pub(super) const BUILTIN_SETTINGS: &[(&str, &str)] = &[
 /// Read-only settings that describe the server or the session.
 pub(super) const READ_ONLY_SETTINGS: &[&str] = &[
     LAST_WRITE,
+    "allow_system_table_mods",
     "block_size",
     "in_hot_standby",
     "integer_datetimes",
