@@ -4,7 +4,8 @@
 
 use crate::user_types;
 use atoll_model::{
-    CastUse, Catalog, DatabaseId, Error, Result, RoutineBody, RoutineVolatility, SupportFunction, TypeRef,
+    AggregateDefinition, CastUse, Catalog, DatabaseId, Error, Result, RoutineBody, RoutineVolatility, SupportFunction,
+    TypeRef,
 };
 use atoll_sql::algebra::{AggregateSupport, Callee, Routine, RoutineParameter};
 use atoll_sql::bind::{UserCast, UserOperator, UserOperators};
@@ -26,15 +27,8 @@ pub(crate) fn translate(
             default: parameter.default.as_deref().map(parse_expression).transpose()?,
         })
     };
-    let callee = |function| callee(catalog, function, type_of);
     let aggregate = match &routine.body {
-        RoutineBody::Aggregate(definition) => Some(AggregateSupport {
-            transition: callee(definition.transition)?,
-            finish: definition.finish.map(callee).transpose()?,
-            finish_extra: definition.finish_extra,
-            state: type_of(definition.state)?,
-            initial: definition.initial.clone(),
-        }),
+        RoutineBody::Aggregate(definition) => Some(aggregate_support(catalog, definition, type_of)?),
         _ => None,
     };
     let declared = match routine.volatility {
@@ -42,7 +36,8 @@ pub(crate) fn translate(
         RoutineVolatility::Stable => Volatility::Stable,
         RoutineVolatility::Volatile => Volatility::Volatile,
     };
-    let support = aggregate.iter().flat_map(|support| support.finish.iter().chain([&support.transition]));
+    let modes = aggregate.iter().flat_map(|plain| std::iter::once(plain).chain(plain.moving.as_deref()));
+    let support = modes.flat_map(|own| own.finish.iter().chain(&own.inverse).chain([&own.transition]));
     let signature = Routine {
         oid: routine.id.0,
         name: routine.name.as_str().into(),
@@ -56,6 +51,24 @@ pub(crate) fn translate(
         aggregate,
     };
     Ok(Arc::new(signature.with_output_row()))
+}
+
+fn aggregate_support(
+    catalog: &Catalog,
+    definition: &AggregateDefinition,
+    type_of: &dyn Fn(TypeRef) -> Result<Type>,
+) -> Result<AggregateSupport> {
+    let callee = |function| callee(catalog, function, type_of);
+    let moving = definition.moving.as_deref().map(|moving| aggregate_support(catalog, moving, type_of));
+    Ok(AggregateSupport {
+        transition: callee(definition.transition)?,
+        finish: definition.finish.map(callee).transpose()?,
+        finish_extra: definition.finish_extra,
+        state: type_of(definition.state)?,
+        initial: definition.initial.clone(),
+        inverse: definition.inverse.map(callee).transpose()?,
+        moving: moving.transpose()?.map(Box::new),
+    })
 }
 
 fn callee(catalog: &Catalog, function: SupportFunction, type_of: &dyn Fn(TypeRef) -> Result<Type>) -> Result<Callee> {

@@ -155,6 +155,12 @@ pub struct AggregateDefinition {
     pub state: TypeRef,
     /// The first state, in text format.
     pub initial: Option<String>,
+    /// Removes a row from the state. Only a `moving` definition has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inverse: Option<SupportFunction>,
+    /// The definition for window frames whose start moves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moving: Option<Box<AggregateDefinition>>,
 }
 
 /// A function that an aggregate, an operator or a cast calls.
@@ -226,8 +232,13 @@ impl Routine {
 
     /// Returns the types of the parameters, the result and an aggregate's state.
     pub fn types(&self) -> impl Iterator<Item = &TypeRef> {
-        let state = self.aggregate().map(|definition| &definition.state);
+        let state = self.aggregate_modes().map(|definition| &definition.state);
         self.parameters.iter().map(|parameter| &parameter.ty).chain([&self.result]).chain(state)
+    }
+
+    /// Returns the plain definition of an aggregate, and then the moving one.
+    pub fn aggregate_modes(&self) -> impl Iterator<Item = &AggregateDefinition> {
+        self.aggregate().into_iter().flat_map(|plain| std::iter::once(plain).chain(plain.moving.as_deref()))
     }
 
     /// Returns the function of an operator or a cast.
@@ -240,7 +251,7 @@ impl Routine {
 
     /// Returns the user-defined functions of an aggregate, an operator or a cast.
     pub fn support_functions(&self) -> impl Iterator<Item = RelationId> {
-        let all = self.aggregate().into_iter().flat_map(|definition| [Some(definition.transition), definition.finish]);
+        let all = self.aggregate_modes().flat_map(|own| [Some(own.transition), own.finish, own.inverse]);
         all.chain([self.implementation()])
             .filter_map(|function| if let Some(SupportFunction::Defined(id)) = function { Some(id) } else { None })
     }

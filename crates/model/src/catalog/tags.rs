@@ -72,6 +72,7 @@ pub(super) fn of(catalog: &Catalog, id: RelationId) -> BTreeSet<Tag> {
         tags.insert(Tag::Format(catalog.table_format(table)));
     }
     if let Some(routine) = catalog.routines.get(&id) {
+        tags.extend(routine.aggregate_modes().any(|own| own.inverse.is_some()).then_some(Tag::Format(11)));
         tags.extend(routine.types().filter_map(TypeRef::object).map(Tag::UsesType));
     }
     if let Some(ty) = catalog.types.get(&id) {

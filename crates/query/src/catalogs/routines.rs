@@ -79,11 +79,15 @@ fn aggregates() -> Declaration {
         aggtransfn: regproc = regproc(cx, support_oid(own.transition)),
         aggfinalfn: regproc = regproc(cx, own.finish.map_or(0, support_oid)),
         aggcombinefn: regproc = "-", aggserialfn: regproc = "-", aggdeserialfn: regproc = "-",
-        aggmtransfn: regproc = "-", aggminvtransfn: regproc = "-", aggmfinalfn: regproc = "-",
-        aggfinalextra: bool = own.finish_extra, aggmfinalextra: bool = false, aggfinalmodify: char = 'r',
+        aggmtransfn: regproc = regproc(cx, own.moving.as_ref().map_or(0, |own| support_oid(own.transition))),
+        aggminvtransfn: regproc = regproc(cx, own.moving.as_ref().and_then(|own| own.inverse).map_or(0, support_oid)),
+        aggmfinalfn: regproc = regproc(cx, own.moving.as_ref().and_then(|own| own.finish).map_or(0, support_oid)),
+        aggfinalextra: bool = own.finish_extra,
+        aggmfinalextra: bool = own.moving.as_ref().is_some_and(|own| own.finish_extra), aggfinalmodify: char = 'r',
         aggmfinalmodify: char = 'r', aggsortop: oid = 0, aggtranstype: oid = type_oid(own.state),
-        aggtransspace: int4 = 0, aggmtranstype: oid = 0, aggmtransspace: int4 = 0,
-        agginitval: text = own.initial.as_ref(), aggminitval: text,
+        aggtransspace: int4 = 0, aggmtranstype: oid = own.moving.as_ref().map_or(0, |own| type_oid(own.state)),
+        aggmtransspace: int4 = 0, agginitval: text = own.initial.as_ref(),
+        aggminitval: text = own.moving.as_ref().and_then(|own| own.initial.as_ref()),
     }
 }
 

@@ -71,6 +71,10 @@ pub struct AggregateSupport {
     pub state: Type,
     /// The first state, in text format.
     pub initial: Option<String>,
+    /// Removes a row from the state.
+    pub inverse: Option<Callee>,
+    /// The functions for window frames whose start moves.
+    pub moving: Option<Box<AggregateSupport>>,
 }
 
 /// What one call knows about its routine.
@@ -91,6 +95,8 @@ pub struct AggregateSteps {
     pub initial: Datum,
     /// The next state.
     pub transition: Expr,
+    /// The state without its oldest row, or NULL if that cannot be computed.
+    pub inverse: Option<Expr>,
     /// True if rows with a NULL are skipped, and the first argument replaces a missing first state.
     pub strict: bool,
     /// The result.

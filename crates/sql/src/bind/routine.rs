@@ -46,6 +46,9 @@ pub(super) fn bind_call(
     for ty in types.chain(routine.aggregate.as_mut().map(|support| &mut support.state)).chain(&mut declared) {
         *ty = inference.actual(ty.clone(), position)?;
     }
+    if let Some(moving) = routine.aggregate.as_mut().and_then(|support| support.moving.as_mut()) {
+        moving.state = inference.actual(moving.state.clone(), position)?;
+    }
     let routine = routine.with_output_row();
 
     let mut by_parameter: Vec<Vec<Expr>> = routine.arguments().map(|_| Vec::new()).collect();
@@ -92,16 +95,28 @@ pub(super) fn of_built_in(
     Ok(Arc::new(RoutineCall { routine: Arc::new(routine), written: candidate.parameters.clone(), steps: None }))
 }
 
+/// Lets the call of an aggregate use its moving definition, if it has one.
+pub(super) fn use_moving_steps(b: &mut Binder<'_>, call: &mut FunctionCall) -> Result<()> {
+    let Some(RoutineCall { routine, steps, .. }) = call.routine.as_mut().map(Arc::make_mut) else { return Ok(()) };
+    let routine: &Routine = routine;
+    if let Some(moving) = routine.aggregate.as_ref().and_then(|support| support.moving.as_deref()) {
+        *steps = Some(b.in_definition(|b| aggregate_steps(b, routine, moving))?);
+    }
+    Ok(())
+}
+
 fn aggregate_steps(b: &mut Binder<'_>, routine: &Routine, support: &AggregateSupport) -> Result<AggregateSteps> {
     let parameter = |index, ty: &Type| Expr::new(ExprKind::Parameter(index), ty.clone(), Position::default());
     let state = parameter(0, &support.state);
     let arguments = routine.arguments().zip(1..).map(|(argument, index)| parameter(index, &argument.ty));
+    let arguments: Vec<Expr> = [state.clone()].into_iter().chain(arguments).collect();
     let extra = routine.arguments().filter(|_| support.finish_extra);
     let extra = extra.map(|argument| Expr::constant(Datum::Null, argument.ty.clone()));
     let initial = support.initial.as_ref().map(|text| Datum::parse(text, &support.state, b.settings));
     Ok(AggregateSteps {
         initial: initial.transpose()?.unwrap_or_default(),
-        transition: apply(b, &support.transition, [state.clone()].into_iter().chain(arguments).collect())?,
+        inverse: support.inverse.as_ref().map(|inverse| apply(b, inverse, arguments.clone())).transpose()?,
+        transition: apply(b, &support.transition, arguments)?,
         strict: support.transition.function().strict,
         finish: match &support.finish {
             Some(finish) => apply(b, finish, [state].into_iter().chain(extra).collect())?,

@@ -4,7 +4,7 @@
 
 use super::binder::{Binder, Role, error_at};
 use super::clause::{self, Clause};
-use super::{coerce, ordering};
+use super::{coerce, ordering, routine};
 use crate::algebra::{
     Expr, Frame, FrameBound, FrameExclusion, FrameOffset, FrameUnit, FunctionCall, Relation, SortKey, Window,
     WindowCall,
@@ -154,7 +154,12 @@ fn range_offset(b: &mut Binder<'_>, syntax: &tree::Expr, key: TypeId) -> Result<
 }
 
 /// Binds the window of a resolved call, and returns a reference to its result.
-pub(super) fn bind_call(b: &mut Binder<'_>, syntax: &tree::FunctionCall, call: FunctionCall, ty: Type) -> Result<Expr> {
+pub(super) fn bind_call(
+    b: &mut Binder<'_>,
+    syntax: &tree::FunctionCall,
+    mut call: FunctionCall,
+    ty: Type,
+) -> Result<Expr> {
     let (position, level) = (syntax.name.position, b.scopes.level());
     check_call(b, syntax, &call)?;
     let filter = clause::condition(b, Clause::Filter, syntax.filter.as_ref())?;
@@ -169,6 +174,9 @@ pub(super) fn bind_call(b: &mut Binder<'_>, syntax: &tree::FunctionCall, call: F
         end: FrameBound::CurrentRow,
         exclusion: FrameExclusion::NoOthers,
     });
+    if frame.start != FrameBound::UnboundedPreceding && !call.arguments.iter().chain(&filter).any(Expr::is_volatile) {
+        routine::use_moving_steps(b, &mut call)?;
+    }
     let used = &mut b.scopes.current().windows.used;
     let index = used.iter().position(|window| window.partition_by == partition_by && window.order_by == order_by);
     let index = index.unwrap_or_else(|| {

@@ -1,7 +1,8 @@
 //! Aggregates over the frames of a window.
 //!
 //! An aggregate continues from the previous frame if that has only grown at its end. Otherwise, one whose states can be
-//! merged keeps two stacks of states for each part of the frame. Any other reads the whole frame again.
+//! merged keeps two stacks of states for each part of the frame. One with an inverse transition function removes the rows
+//! that have left the frame. Any other reads the whole frame again.
 //!
 //! Invariant: states are merged in the order of their rows, so a result is that of adding the frame's rows one by one.
 
@@ -33,6 +34,22 @@ struct Input<'i> {
 }
 
 impl Input<'_> {
+    /// Removes the oldest rows from a state. Returns false if the aggregate must start again instead.
+    async fn remove(&mut self, m: &mut Machine<'_>, state: &mut Running, rows: Range<usize>) -> Result<bool> {
+        let steps = self.call.call.routine.as_ref().and_then(|call| call.steps.as_ref());
+        let (Running::Defined(state), Some(steps)) = (state, steps) else { return Ok(false) };
+        for index in rows {
+            m.step().await?;
+            let row = self.rows.read(index).await?;
+            if self.arguments.marker.is_none_or(|marker| !row[marker].is_null())
+                && !Box::pin(state.remove(m, steps, &row[self.arguments.positions.clone()])).await?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     async fn add(&mut self, m: &mut Machine<'_>, state: &mut Running, rows: Range<usize>) -> Result<()> {
         for index in rows {
             m.step().await?;
@@ -77,16 +94,18 @@ impl<'a> FrameAggregate<'a> {
         if let Some(result) = self.result.as_ref().filter(|_| frame == previous) {
             return Ok(result.clone());
         }
-        let has_only_grown = frame[0].start == previous[0].start
-            && frame[0].end >= previous[0].end
-            && previous[1..].iter().all(Range::is_empty);
-        let (mut input, mut missing) = (Input { call, arguments, rows }, frame);
-        if has_only_grown {
+        let mut continues = frame[0].end >= previous[0].end && previous[1..].iter().all(Range::is_empty);
+        let (mut input, start, mut missing) = (Input { call, arguments, rows }, frame[0].start, frame);
+        if continues && start != previous[0].start {
+            continues =
+                previous[0].contains(&start) && input.remove(m, &mut self.state, previous[0].start..start).await?;
+        }
+        if continues {
             missing[0].start = previous[0].end;
         } else {
             self.state = Running::new(&call.call)?;
         }
-        let merges = !has_only_grown && self.state.can_merge();
+        let merges = !continues && self.state.can_merge();
         for (part, rows) in missing.into_iter().enumerate() {
             if merges && rows.len() > MAX_REREAD_ROWS {
                 self.parts[part].move_to(m, &mut input, rows).await?;

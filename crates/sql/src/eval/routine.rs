@@ -7,7 +7,7 @@ use super::machine::Machine;
 use crate::algebra::{AggregateSteps, Expr, FunctionCall, RoutineCall};
 use crate::catalog::Volatility;
 use crate::types::Datum;
-use atoll_model::Result;
+use atoll_model::{Error, ErrorKind, Result};
 
 /// Calls a function, and returns one value for each row of its result.
 pub(super) async fn call<'a>(m: &mut Machine<'a>, call: &RoutineCall, written: &'a FunctionCall) -> Result<Vec<Datum>> {
@@ -41,6 +41,8 @@ pub(super) async fn scalar<'a>(
 pub(super) struct DefinedAggregate {
     /// `None` before the first transition.
     state: Option<Datum>,
+    /// The number of rows in the state.
+    rows: u64,
 }
 
 impl DefinedAggregate {
@@ -49,14 +51,44 @@ impl DefinedAggregate {
         if steps.strict && arguments.iter().any(Datum::is_null) {
             return Ok(());
         }
+        self.rows += 1;
         if steps.strict && self.state.is_none() && steps.initial.is_null() {
             self.state = arguments.first().cloned();
             return Ok(());
         }
+        if !self.advance(m, steps, &steps.transition, arguments).await? && steps.inverse.is_some() {
+            let message = "moving-aggregate transition function must not return null";
+            return Err(Error::new(ErrorKind::NullValueNotAllowed, message));
+        }
+        Ok(())
+    }
+
+    /// Removes the oldest row. Returns false if the aggregate cannot, after which the state is invalid.
+    pub async fn remove(&mut self, m: &mut Machine<'_>, steps: &AggregateSteps, arguments: &[Datum]) -> Result<bool> {
+        let Some(inverse) = &steps.inverse else { return Ok(false) };
+        if steps.strict && arguments.iter().any(Datum::is_null) {
+            return Ok(true);
+        }
+        self.rows -= 1;
+        if self.rows == 0 {
+            self.state = None;
+            return Ok(true);
+        }
+        self.advance(m, steps, inverse, arguments).await
+    }
+
+    /// Applies a step to the state. Returns false if the result is NULL.
+    async fn advance(
+        &mut self,
+        m: &mut Machine<'_>,
+        steps: &AggregateSteps,
+        step: &Expr,
+        arguments: &[Datum],
+    ) -> Result<bool> {
         let mut row = vec![self.state.take().unwrap_or_else(|| steps.initial.clone())];
         row.extend_from_slice(arguments);
-        self.state = Some(apply(m, &steps.transition, &row).await?);
-        Ok(())
+        let next = apply(m, step, &row).await?;
+        Ok(!self.state.insert(next).is_null())
     }
 
     /// Returns the result for the rows so far.

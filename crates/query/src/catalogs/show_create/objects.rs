@@ -60,17 +60,20 @@ pub(super) fn routine(cx: &Context<'_>, routine: &Routine) -> String {
     if !routine.kind.is_callable() {
         return crate::catalogs::operators::definition(cx, routine);
     }
-    let RoutineBody::Aggregate(aggregate) = &routine.body else {
+    if !matches!(routine.body, RoutineBody::Aggregate(_)) {
         return signatures::definition(cx.reader, routine).trim_end().to_owned();
-    };
+    }
     let function = |function| lookup::function_name(cx.reader, support_oid(function));
-    format!(
-        "CREATE AGGREGATE {} (stype = {}{}{}{}{})",
-        signature(cx, routine),
-        cx.reader.plain_type(aggregate.state),
-        clause(", sfunc = ", function(aggregate.transition), ""),
-        clause(", finalfunc = ", aggregate.finish.and_then(function), ""),
-        when(aggregate.finish_extra, ", finalfunc_extra"),
-        clause(", initcond = ", aggregate.initial.as_deref().map(build::string), ""),
-    )
+    let modes = routine.aggregate_modes().zip(["", "m"]).map(|(own, prefix)| {
+        format!(
+            "{prefix}stype = {}{}{}{}{}{}",
+            cx.reader.plain_type(own.state),
+            clause(&format!(", {prefix}sfunc = "), function(own.transition), ""),
+            clause(", minvfunc = ", own.inverse.and_then(function), ""),
+            clause(&format!(", {prefix}finalfunc = "), own.finish.and_then(function), ""),
+            when(own.finish_extra, &format!(", {prefix}finalfunc_extra")),
+            clause(&format!(", {prefix}initcond = "), own.initial.as_deref().map(build::string), ""),
+        )
+    });
+    format!("CREATE AGGREGATE {} ({})", signature(cx, routine), commas(modes))
 }

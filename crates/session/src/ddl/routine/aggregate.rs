@@ -5,7 +5,7 @@
 use super::{invalid, options, signature, with_context};
 use crate::ddl::Binder;
 use atoll_model::{
-    AggregateDefinition, Error, ErrorKind, Result, Routine, RoutineBody, RoutineKind, RoutineVolatility,
+    AggregateDefinition, Error, ErrorKind, Result, Routine, RoutineBody, RoutineKind, RoutineVolatility, TypeRef,
 };
 use atoll_query::schema::DEFINITION_SETTINGS;
 use atoll_sql::algebra::Callee;
@@ -14,13 +14,16 @@ use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{CreateAggregate, FunctionParameter, OptionValue, ParameterType, TypeName};
 use atoll_sql::types::{Datum, Type};
 
-const OPTIONS: [&str; 7] = ["sfunc", "stype", "initcond", "finalfunc", "finalfunc_extra", "basetype", "parallel"];
+#[rustfmt::skip]
+const OPTIONS: [&str; 13] = [
+    "sfunc", "stype", "initcond", "finalfunc", "finalfunc_extra", "basetype", "parallel", "msfunc", "minvfunc",
+    "mstype", "mfinalfunc", "mfinalfunc_extra", "minitcond",
+];
 
 /// The options that only offer faster ways to the same result. They are ignored.
 #[rustfmt::skip]
-const OPTIMIZATIONS: [&str; 14] = [
-    "sspace", "sortop", "finalfunc_modify", "combinefunc", "serialfunc", "deserialfunc", "msfunc", "minvfunc", "mstype",
-    "msspace", "mfinalfunc", "mfinalfunc_extra", "mfinalfunc_modify", "minitcond",
+const OPTIMIZATIONS: [&str; 8] = [
+    "sspace", "sortop", "finalfunc_modify", "combinefunc", "serialfunc", "deserialfunc", "msspace", "mfinalfunc_modify",
 ];
 
 /// Returns the value of an option that names a type or a function.
@@ -33,18 +36,28 @@ pub(super) fn as_name(value: &OptionValue) -> TypeName {
     }
 }
 
+/// Returns the options. `sfunc1`, `stype1` and `initcond1` are older spellings.
+fn given(create: &CreateAggregate) -> impl DoubleEndedIterator<Item = (&str, Option<&OptionValue>)> {
+    create.options.iter().map(|option| (option.name.trim_end_matches('1'), option.value.as_ref()))
+}
+
+fn get<'c>(create: &'c CreateAggregate, name: &str) -> Option<&'c OptionValue> {
+    given(create).rfind(|(own, _)| *own == name).and_then(|(_, value)| value)
+}
+
+fn required<'c>(create: &'c CreateAggregate, name: &str) -> Result<&'c OptionValue> {
+    get(create, name).ok_or_else(|| invalid(format!("aggregate {name} must be specified")))
+}
+
 pub(super) fn create(binder: &Binder<'_>, create: &CreateAggregate) -> Result<Routine> {
-    // `sfunc1`, `stype1` and `initcond1` are older spellings.
-    let given = || create.options.iter().map(|option| (option.name.trim_end_matches('1'), option.value.as_ref()));
-    if let Some((name, _)) = given().find(|(name, _)| !OPTIONS.contains(name) && !OPTIMIZATIONS.contains(name)) {
+    if let Some((name, _)) = given(create).find(|(name, _)| !OPTIONS.contains(name) && !OPTIMIZATIONS.contains(name)) {
         return Err(Error::unsupported(format!("aggregate attribute \"{name}\" is not supported")));
     }
-    let get = |name: &str| given().rfind(|(own, _)| *own == name).and_then(|(_, value)| value);
-    let required = |name: &str| get(name).ok_or_else(|| invalid(format!("aggregate {name} must be specified")));
     let parameters = match &create.signature.parameters {
         Some(parameters) => parameters.clone(),
         None => {
-            let ty = Some(as_name(required("basetype")?)).filter(|ty| !ty.name.name.eq_ignore_ascii_case("any"));
+            let ty =
+                Some(as_name(required(create, "basetype")?)).filter(|ty| !ty.name.name.eq_ignore_ascii_case("any"));
             Vec::from_iter(ty.map(|ty| FunctionParameter {
                 mode: None,
                 name: None,
@@ -53,6 +66,40 @@ pub(super) fn create(binder: &Binder<'_>, create: &CreateAggregate) -> Result<Ro
             }))
         }
     };
+    let (mut definition, result) = define_mode(binder, create, &parameters, "")?;
+    // Moving aggregation is only faster, so an aggregate can do without it.
+    if get(create, "mstype").is_some() && !binder.has_older_nodes {
+        match define_mode(binder, create, &parameters, "m") {
+            Ok((moving, own)) if own == result => definition.moving = Some(Box::new(moving)),
+            Ok(_) => return Err(invalid("moving-aggregate implementation must return the type of the plain one")),
+            Err(error) if error.kind() == ErrorKind::NotSupported => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let (name, state) = (binder.new_name(&create.signature.name)?, definition.state);
+    let body = RoutineBody::Aggregate(definition);
+    let mut routine = Routine::new(name, RoutineKind::Aggregate, result, body);
+    routine.volatility = RoutineVolatility::Immutable;
+    if let Some(mode) = get(create, "parallel") {
+        routine.parallel = options::parallel_safety(&options::text(mode))?;
+    }
+    signature::add_parameters(binder, &mut routine, &parameters)?;
+    if routine.parameters.iter().any(|parameter| parameter.mode.is_output()) {
+        return Err(Error::unsupported("aggregates cannot have output arguments"));
+    }
+    signature::check_inferable(&routine, state, "transition")?;
+    signature::check_inferable(&routine, result, "result").map(|()| routine)
+}
+
+/// Binds the options of the plain mode, or those of the moving mode if `prefix` is `m`. Also returns the result type.
+fn define_mode(
+    binder: &Binder<'_>,
+    create: &CreateAggregate,
+    parameters: &[FunctionParameter],
+    prefix: &str,
+) -> Result<(AggregateDefinition, TypeRef)> {
+    let get = |name: &str| get(create, &format!("{prefix}{name}"));
+    let required = |name: &str| required(create, &format!("{prefix}{name}"));
     let state = signature::resolve_type(binder, &ParameterType::Type(as_name(required("stype")?)))?;
     let inputs = parameters.iter().map(|parameter| signature::resolve_type(binder, &parameter.ty));
     let types = [Ok(state.clone())].into_iter().chain(inputs).collect::<Result<Vec<_>>>()?;
@@ -60,11 +107,15 @@ pub(super) fn create(binder: &Binder<'_>, create: &CreateAggregate) -> Result<Ro
         with_context(binder, |context| procedural::support_function(context, &as_name(name).name, types))
     };
 
-    let (transition, next_state) = support(required("sfunc")?, &types)?;
-    if !next_state.is_same(&state) {
-        let name = options::text(required("sfunc")?);
-        let message = format!("return type of transition function {name} is not {}", state.name());
-        return Err(Error::new(ErrorKind::DatatypeMismatch, message));
+    let step = |name: &OptionValue| -> Result<Callee> {
+        let (function, next_state) = support(name, &types)?;
+        let message = || format!("return type of transition function {} is not {}", options::text(name), state.name());
+        if next_state.is_same(&state) { Ok(function) } else { Err(Error::new(ErrorKind::DatatypeMismatch, message())) }
+    };
+    let transition = step(required("sfunc")?)?;
+    let inverse = if prefix.is_empty() { None } else { Some(step(required("invfunc")?)?) };
+    if inverse.as_ref().is_some_and(|inverse| inverse.function().strict != transition.function().strict) {
+        return Err(invalid("strictness of aggregate's forward and inverse transition functions must match"));
     }
     let initial = get("initcond").map(options::text);
     match &initial {
@@ -78,23 +129,14 @@ pub(super) fn create(binder: &Binder<'_>, create: &CreateAggregate) -> Result<Ro
         _ => {}
     }
     let is_on = |value: &OptionValue| matches!(options::text(value).as_str(), "true" | "on" | "1");
-    let finish_extra = given().any(|(name, value)| name == "finalfunc_extra" && value.is_none_or(is_on));
+    let finish_extra = given(create)
+        .any(|(name, value)| name.strip_prefix(prefix) == Some("finalfunc_extra") && value.is_none_or(is_on));
     let finish = get("finalfunc").map(|name| support(name, &types[..if finish_extra { types.len() } else { 1 }]));
     let (finish, result) = finish.transpose()?.unzip();
 
     let (transition, finish, state) =
         (transition.reference(), finish.as_ref().map(Callee::reference), state.reference());
-    let body = RoutineBody::Aggregate(AggregateDefinition { transition, finish, finish_extra, state, initial });
-    let (name, result) = (binder.new_name(&create.signature.name)?, result.map_or(state, |ty| ty.reference()));
-    let mut routine = Routine::new(name, RoutineKind::Aggregate, result, body);
-    routine.volatility = RoutineVolatility::Immutable;
-    if let Some(mode) = get("parallel") {
-        routine.parallel = options::parallel_safety(&options::text(mode))?;
-    }
-    signature::add_parameters(binder, &mut routine, &parameters)?;
-    if routine.parameters.iter().any(|parameter| parameter.mode.is_output()) {
-        return Err(Error::unsupported("aggregates cannot have output arguments"));
-    }
-    signature::check_inferable(&routine, state, "transition")?;
-    signature::check_inferable(&routine, result, "result").map(|()| routine)
+    let inverse = inverse.as_ref().map(Callee::reference);
+    let definition = AggregateDefinition { transition, finish, finish_extra, state, initial, inverse, moving: None };
+    Ok((definition, result.map_or(state, |ty| ty.reference())))
 }

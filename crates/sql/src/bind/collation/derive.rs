@@ -214,7 +214,7 @@ impl<'b, 'a> Deriver<'b, 'a> {
         }
         let Some(steps) = &mut routine.steps else { return Ok(()) };
         self.step_parameters = Some(Derived::implicit(collation));
-        for step in [&mut steps.transition, &mut steps.finish] {
+        for step in [&mut steps.transition, &mut steps.finish].into_iter().chain(&mut steps.inverse) {
             self.expr(step)?;
             step.mark_waiting();
         }
