@@ -23,8 +23,8 @@ pub(crate) trait ActiveTransaction: Send + Sync {
     /// Returns the cluster-wide locks that the transaction holds, and the one that it waits for.
     fn cluster_locks(&self) -> (Vec<term::ClusterLock>, Option<term::ClusterLock>);
 
-    /// Returns true if the transaction reads a relation, or is queued ahead of the gate with this ticket.
-    fn reads_before(&self, relation: RelationId, ticket: Ticket) -> bool;
+    /// Returns true if the transaction has an access, or is queued for it ahead of the gate with this ticket.
+    fn precedes(&self, access: term::wire::Access, ticket: Ticket) -> bool;
 
     /// Returns true if deadlock detection ignores the transaction's table locks and its catalog lock.
     fn is_yielding(&self) -> bool;

@@ -1,4 +1,4 @@
-//! The gates with which `LOCK ... IN ACCESS EXCLUSIVE MODE` stops a table's new readers on this node.
+//! The gates with which `LOCK` stops a table's new readers on this node. In SHARE mode, it stops writers in the same way.
 //!
 //! A reader only records the table in its own transaction, and checks one flag. The locker does the rest: it closes a
 //! gate on every node, and polls for the earlier readers (`transaction/read_locks.rs`).
@@ -8,9 +8,8 @@
 //!   a lost or late message cannot leave a gate closed.
 //! - A reader waits only for the gates that were closed when it arrived, so lockers cannot starve it.
 
-use crate::term::wire::Gate;
+use crate::term::wire::{Access, Gate};
 use crate::term::{NodeRequest, Term};
-use atoll_model::RelationId;
 use atoll_ports::cluster::Release;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -28,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Numbers a node's gates in the order in which they were closed, from 1.
 pub(crate) type Ticket = u64;
 
-/// The closed gates: one for each ACCESS EXCLUSIVE lock in the cluster.
+/// The closed gates: one for each ACCESS EXCLUSIVE or SHARE lock in the cluster.
 #[derive(Default)]
 pub(crate) struct ReaderGates {
     closed: Mutex<BTreeMap<Gate, Ticket>>,
@@ -81,13 +80,17 @@ impl ReaderGates {
         self.closed.lock().keys().copied().collect()
     }
 
-    /// Returns the closed gates of a relation.
-    pub(crate) fn of(&self, relation: RelationId) -> Vec<(Gate, Ticket)> {
+    pub(crate) fn with_tickets(&self) -> BTreeMap<Gate, Ticket> {
+        self.closed.lock().clone()
+    }
+
+    /// Returns the closed gates of an access.
+    pub(crate) fn of(&self, access: Access) -> Vec<(Gate, Ticket)> {
         if !self.has_closed.load(Ordering::SeqCst) {
             return vec![];
         }
         let closed = self.closed.lock();
-        closed.iter().filter(|(gate, _)| gate.relation == relation).map(|(gate, ticket)| (*gate, *ticket)).collect()
+        closed.iter().filter(|(gate, _)| gate.access == access).map(|(gate, ticket)| (*gate, *ticket)).collect()
     }
 
     /// Waits until a gate has opened.

@@ -43,6 +43,11 @@ pub(crate) fn access_lock_id(relation: RelationId) -> RelationId {
     ddl_lock_id(&DdlLock::Name(relation.0, String::new()))
 }
 
+/// Returns the ID of the lock through which SHARE UPDATE EXCLUSIVE conflicts with itself.
+pub(crate) fn share_update_lock_id(table: RelationId) -> RelationId {
+    ddl_lock_id(&DdlLock::Name(table.0, "\0".to_owned()))
+}
+
 /// Returns the ID of the lock on the identifier of a prepared transaction.
 pub(crate) fn prepared_lock_id(gid: &str) -> RelationId {
     ddl_lock_id(&DdlLock::Name(u32::MAX, gid.to_owned()))

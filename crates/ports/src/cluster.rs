@@ -10,7 +10,7 @@ pub use private::PrivateObjects;
 pub use rules::{DeferredTrigger, ParentChange, ParentChanges, RowRules};
 pub use services::{AdvisoryLocks, Cluster, ClusterViews, Maintenance, SequenceAllocator, SiteInfo};
 pub use snapshot::{SnapshotAt, SnapshotId};
-pub use transaction::{FragmentRef, FragmentVersion, TableLock, Transaction};
+pub use transaction::{FragmentRef, FragmentVersion, SharedLock, TableLock, Transaction};
 
 use crate::branch_options::Isolation;
 use crate::site::PreparedBranch;

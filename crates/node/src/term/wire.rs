@@ -219,7 +219,7 @@ pub(crate) enum NodeRequest {
     /// Requests a transaction's exported snapshot, for a node that has the catalog `known`. Response:
     /// `Option<SnapshotMessage>`.
     ExportedSnapshot { transaction: u64, number: u32, known: CatalogVersion },
-    /// Stops a relation's new readers. Response: `bool`, true if the node has earlier ones.
+    /// Stops a relation's new readers or writers. Response: `bool`, true if the node has earlier ones.
     CloseReaderGate(Gate),
     /// Waits briefly for a gate of one of the node's transactions. Response: `bool`, true if it is open.
     AwaitReaderGate(Gate),
@@ -227,10 +227,24 @@ pub(crate) enum NodeRequest {
     ReaderGates,
 }
 
-/// A relation, and the transaction that excludes its readers.
+/// A use of a relation that a gate can stop.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) enum Access {
+    Read(RelationId),
+    Write(RelationId),
+}
+
+impl Access {
+    pub(crate) fn relation(self) -> RelationId {
+        let (Access::Read(relation) | Access::Write(relation)) = self;
+        relation
+    }
+}
+
+/// An access, and the transaction that excludes others from it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Gate {
-    pub(crate) relation: RelationId,
+    pub(crate) access: Access,
     pub(crate) node: Incarnation,
     pub(crate) transaction: u64,
     /// Distinguishes the attempts of a transaction, so that a gate never closes again on its own node.

@@ -6,10 +6,11 @@
 use super::branches::Branches;
 use super::catalog::CatalogState;
 use super::ddl_locks::DdlLockState;
-use super::read_locks::ReadLocks;
+use super::read_locks::{self, AccessLocks};
 use crate::context::NodeContext;
 use crate::prepared_registry::{self, PreparedRecord};
 use crate::table_locks::{TableLockGuard, TableLockManager, TableLockRequest, is_ddl_lock};
+use crate::term::wire::Access;
 use crate::term::{self, Resource};
 use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
 use atoll_ports::cluster::TableLock;
@@ -35,7 +36,7 @@ pub(super) struct LockSet {
     /// The locks whose entries are removed when the transaction ends, because it may be their last user.
     transient: Mutex<Vec<RelationId>>,
     pub(super) ddl: Mutex<DdlLockState>,
-    pub(super) reads: Mutex<ReadLocks>,
+    pub(super) accesses: Mutex<AccessLocks>,
     /// The exclusively locked tables to which no prepared transaction has written.
     without_prepared: Mutex<BTreeSet<RelationId>>,
     /// The cluster-wide lock that the transaction is waiting for.
@@ -67,6 +68,7 @@ impl LockSet {
     }
 
     pub(super) fn unlock(&self, id: RelationId) {
+        self.accesses.lock().held.remove(&Access::Write(id));
         self.table_locks.lock().retain(|held| held.table != id);
         self.cluster_locks.lock().retain(|held| held.lock().0 != Resource::Table(id));
     }
@@ -82,7 +84,7 @@ impl LockSet {
     }
 
     pub(super) fn release(&self, manager: &TableLockManager) {
-        *self.reads.lock() = ReadLocks::default();
+        *self.accesses.lock() = AccessLocks::default();
         self.table_locks.lock().clear();
         self.cluster_locks.lock().clear();
         manager.remove_unused(self.transient.lock().drain(..));
@@ -120,6 +122,9 @@ impl Locker<'_> {
     pub(super) async fn acquire_table_lock(&self, table: RelationId, lock: TableLock) -> Result<()> {
         if let Some(guest) = self.branches.branch_set.guest() {
             return guest.use_lock(table, lock);
+        }
+        if lock == TableLock::Write && !read_locks::try_lock(self.node, self.lock_set, Access::Write(table)) {
+            Box::pin(self.pass_gates(Access::Write(table))).await?;
         }
         if !self.lock_set.holds(table, lock) {
             let has_locked = |id: RelationId| self.lock_set.table_locks.lock().iter().any(|h| h.table == id);

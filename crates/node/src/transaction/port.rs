@@ -10,7 +10,7 @@ use super::{Savepoint, Txn, read_locks, timestamp, views};
 use crate::active_transactions::ActiveTransaction;
 use crate::reader_gates::Ticket;
 use crate::snapshot_registry::ExportedSnapshot;
-use crate::table_locks::access_lock_id;
+use crate::term::wire::Access;
 use crate::term::{self, Resource};
 use atoll_macros::dyn_async;
 use atoll_model::{
@@ -19,8 +19,8 @@ use atoll_model::{
 };
 use atoll_ports::calls::{CallOutcome, CallStatement};
 use atoll_ports::cluster::{
-    DeferredTrigger, FragmentRef, FragmentVersion, ParentChanges, ReplicaAccess, RowRules, SnapshotAt, SnapshotId,
-    TableLock, Transaction, TransactionInfo, TransactionState,
+    DeferredTrigger, FragmentRef, FragmentVersion, ParentChanges, ReplicaAccess, RowRules, SharedLock, SnapshotAt,
+    SnapshotId, TableLock, Transaction, TransactionInfo, TransactionState,
 };
 use atoll_ports::exchange::SharedViews;
 use atoll_ports::interrupt::uninterruptible;
@@ -167,8 +167,14 @@ impl Transaction for Txn {
         self.catalog_view().check_current(table).map_err(Error::before_any_effect)
     }
 
+    async fn lock_table_shared(&self, table: &Arc<Table>, lock: SharedLock, no_wait: bool) -> Result<()> {
+        self.require_own_node()?;
+        self.locker().lock_shared(table.id, lock, no_wait).await?;
+        self.catalog_view().check_current(table).map_err(Error::before_any_effect)
+    }
+
     fn try_lock_for_reading(&self, relation: atoll_model::RelationId) -> bool {
-        read_locks::try_lock(&self.node, &self.lock_set, relation)
+        read_locks::try_lock(&self.node, &self.lock_set, Access::Read(relation))
     }
 
     async fn lock_for_reading(&self, relation: atoll_model::RelationId) -> Result<()> {
@@ -176,7 +182,7 @@ impl Transaction for Txn {
             return Ok(());
         }
         self.require_own_node()?;
-        self.locker().lock_for_reading(relation).await
+        self.locker().pass_gates(Access::Read(relation)).await
     }
 
     async fn exclude_readers(&self, relation: atoll_model::RelationId, no_wait: bool) -> Result<()> {
@@ -529,16 +535,12 @@ impl ActiveTransaction for Txn {
         if self.catalog_view().holds_catalog_lock() {
             held.push((Resource::Catalog, Mode::Exclusive));
         }
-        for gate in self.node.reader_gates.all() {
-            if self.lock_set.reads.lock().held.contains(&gate.relation) {
-                held.push((Resource::Table(access_lock_id(gate.relation)), Mode::Shared));
-            }
-        }
+        held.extend(self.locker().gate_locks());
         (held, awaited)
     }
 
-    fn reads_before(&self, relation: atoll_model::RelationId, ticket: Ticket) -> bool {
-        self.lock_set.reads.lock().precedes(relation, ticket)
+    fn precedes(&self, access: Access, ticket: Ticket) -> bool {
+        self.lock_set.accesses.lock().precedes(access, ticket)
     }
 
     fn is_yielding(&self) -> bool {

@@ -64,7 +64,7 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     holder.locker().acquire(log_switch_lock_id(), TableLock::Write).await?;
     check_vacant(node, gid).await?;
     let logged = txn.capture().write_all().await?;
-    let read = txn.lock_set.reads.lock().held.iter().copied().collect();
+    let read = txn.lock_set.accesses.lock().relations().into_iter().collect();
     let (gid, owner, me) = (gid.to_owned(), owner.to_owned(), node.coordinator.me());
     let record = PreparedRecord {
         info: PreparedTransaction { gid, transaction: txn.id, prepared_at: clock::now(), owner, database },
@@ -94,7 +94,8 @@ fn voters(txn: &Txn) -> BranchList {
 /// Describes what a transaction has done that would not survive a crash.
 fn obstacle(txn: &Txn) -> Option<&'static str> {
     let (node, catalog, locked) = (&txn.node, txn.catalog(), txn.lock_set.locked_tables());
-    let read = txn.lock_set.reads.lock().held.clone();
+    let read = txn.lock_set.accesses.lock().relations();
+    let has_gates = !txn.lock_set.accesses.lock().gates.is_empty();
     let is_temporary =
         |id: &RelationId| catalog.relation_name(*id).is_some_and(|name| catalog.is_temporary(name.schema()));
     let is_leaderless = |id: &RelationId| catalog.tables.get(id).is_some_and(|table| table.leaderless().is_some());
@@ -107,7 +108,7 @@ fn obstacle(txn: &Txn) -> Option<&'static str> {
         (has_channel_commands, "has executed LISTEN, UNLISTEN, or NOTIFY"),
         (has_exports, "has exported snapshots"),
         (has_ddl, "has executed DDL"),
-        (locked.iter().any(is_strong), "has locked a view, or has locked a table against writers"),
+        (has_gates || locked.iter().any(is_strong), "has locked a view, or holds a lock stronger than ROW EXCLUSIVE"),
         (txn.options.isolation == Isolation::Serializable, "is serializable"),
         (txn.has_events() || txn.take_broker_rows().is_some(), "has written to a topic"),
         (locked.iter().any(is_leaderless), "has written to a leaderless table"),

@@ -1,42 +1,49 @@
-//! The locks of plain readers, which conflict only with `LOCK ... IN ACCESS EXCLUSIVE MODE`.
+//! The locks with which `LOCK` excludes a table's readers (ACCESS EXCLUSIVE) or its writers (SHARE).
 //!
-//! Invariant: a reader checks the [gates](crate::reader_gates) while it holds the mutex of its [`ReadLocks`]. A locker
-//! closes its gate before it inspects them, so at least one of the two sees the other.
+//! Invariant: a reader or writer checks the [gates](crate::reader_gates) while it holds the mutex of its
+//! [`AccessLocks`]. A locker closes its gate before it inspects them, so at least one of the two sees the other.
 
 use super::locks::{LockSet, Locker, POLL_INTERVAL};
 use crate::context::NodeContext;
 use crate::reader_gates::{GateGuard, Ticket};
-use crate::table_locks::{TableLockRequest, access_lock_id};
-use crate::term::wire::Gate;
-use crate::term::{NodeRequest, Resource, term_ended};
-use atoll_model::{Error, ErrorKind, RelationId, Result};
-use atoll_ports::cluster::{Release, TableLock};
+use crate::table_locks::{TableLockRequest, access_lock_id, ddl_lock_id, share_update_lock_id};
+use crate::term::wire::{Access, Gate};
+use crate::term::{ClusterLock, NodeRequest, Resource, term_ended};
+use atoll_model::{DdlLock, Error, ErrorKind, RelationId, Result};
+use atoll_ports::cluster::{Release, SharedLock, TableLock};
 use atoll_protocol::locks::Mode;
 use futures::future::{BoxFuture, join_all};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The relations that a transaction has read, and those from which it excludes readers.
+/// The accesses of a transaction, and those from which it excludes others.
 #[derive(Default)]
-pub(super) struct ReadLocks {
-    pub(super) held: BTreeSet<RelationId>,
-    /// The relation that the transaction waits to read, and the last gate that is ahead of it.
-    awaited: Option<(RelationId, Ticket)>,
-    gates: BTreeMap<RelationId, GateGuard>,
+pub(super) struct AccessLocks {
+    pub(super) held: BTreeSet<Access>,
+    /// The accesses for which the transaction waits, each with the last gate that is ahead of it.
+    awaited: Vec<(Access, Ticket)>,
+    pub(super) gates: BTreeMap<Access, GateGuard>,
 }
 
-impl ReadLocks {
-    /// Returns true if the transaction reads a relation, or is queued ahead of the gate with this ticket.
-    pub(super) fn precedes(&self, relation: RelationId, ticket: Ticket) -> bool {
-        self.held.contains(&relation) || self.awaited.is_some_and(|own| own.0 == relation && own.1 < ticket)
+impl AccessLocks {
+    /// Returns true if the transaction has an access, or is queued for it ahead of the gate with this ticket.
+    pub(super) fn precedes(&self, access: Access, ticket: Ticket) -> bool {
+        self.held.contains(&access) || self.awaited.iter().any(|own| own.0 == access && own.1 < ticket)
+    }
+
+    pub(super) fn relations(&self) -> BTreeSet<RelationId> {
+        self.held.iter().map(|access| access.relation()).collect()
     }
 }
 
-/// Removes a reader from the queue on drop.
-struct QueueGuard<'a>(&'a LockSet);
+/// Removes a waiter from the queue on drop.
+struct QueueGuard<'a>(&'a LockSet, (Access, Ticket));
 
 impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
-        self.0.reads.lock().awaited = None;
+        let mut accesses = self.0.accesses.lock();
+        if let Some(position) = accesses.awaited.iter().position(|own| *own == self.1) {
+            accesses.awaited.swap_remove(position);
+        }
     }
 }
 
@@ -45,22 +52,25 @@ struct AttemptGuard<'a>(&'a LockSet, RelationId);
 
 impl Drop for AttemptGuard<'_> {
     fn drop(&mut self) {
-        let has_succeeded = self.0.reads.lock().gates.contains_key(&self.1);
+        let has_succeeded = self.0.accesses.lock().gates.contains_key(&Access::Read(self.1));
         if !has_succeeded {
             self.0.unlock(access_lock_id(self.1));
         }
     }
 }
 
-/// Locks a relation for reading, unless the transaction would have to wait.
-pub(super) fn try_lock(node: &NodeContext, lock_set: &LockSet, relation: RelationId) -> bool {
-    let mut reads = lock_set.reads.lock();
-    // The locker must wait for the holder of a table lock anyway.
-    let is_admitted = node.reader_gates.of(relation).is_empty()
-        || reads.held.contains(&relation)
-        || lock_set.mode(relation).is_some();
+/// Records an access, unless the transaction may have to wait.
+pub(super) fn try_lock(node: &NodeContext, lock_set: &LockSet, access: Access) -> bool {
+    let mut accesses = lock_set.accesses.lock();
+    let is_admitted = node.reader_gates.of(access).is_empty()
+        || accesses.held.contains(&access)
+        // The locker must wait for the holder of such a table lock anyway.
+        || match access {
+            Access::Read(relation) => lock_set.mode(relation).is_some(),
+            Access::Write(relation) => lock_set.mode(relation) == Some(TableLock::Exclusive),
+        };
     if is_admitted {
-        reads.held.insert(relation);
+        accesses.held.insert(access);
     }
     is_admitted
 }
@@ -68,49 +78,100 @@ pub(super) fn try_lock(node: &NodeContext, lock_set: &LockSet, relation: Relatio
 /// Responds to [`NodeRequest::CloseReaderGate`].
 pub(crate) fn close_gate(node: &NodeContext, gate: Gate) -> Result<bool> {
     let term = node.role.term.as_ref().filter(|term| term.includes(gate.node)).ok_or_else(term_ended)?;
-    Ok(!readers(node, gate.relation, node.reader_gates.follow(term, gate)).is_empty())
+    Ok(!predecessors(node, gate.access, node.reader_gates.follow(term, gate)).is_empty())
 }
 
-fn readers(node: &NodeContext, relation: RelationId, ticket: Ticket) -> Vec<u64> {
-    node.active.all().iter().filter(|txn| txn.reads_before(relation, ticket)).map(|txn| txn.number()).collect()
+fn predecessors(node: &NodeContext, access: Access, ticket: Ticket) -> Vec<u64> {
+    node.active.all().iter().filter(|txn| txn.precedes(access, ticket)).map(|txn| txn.number()).collect()
+}
+
+/// Names a wait in the wait-for graph: that of a gate's owner for its predecessors, or that of others for the gate.
+fn wait_resource(gate: Gate, is_owner: bool) -> Resource {
+    Resource::Table(ddl_lock_id(&DdlLock::Name(gate.node.number, format!("\0{} {is_owner}", gate.attempt))))
 }
 
 impl Locker<'_> {
-    /// Locks a relation for reading.
-    pub(super) async fn lock_for_reading(&self, relation: RelationId) -> Result<()> {
-        let _queued = QueueGuard(self.lock_set);
-        let gates = {
-            let mut reads = self.lock_set.reads.lock();
-            let gates = self.node.reader_gates.of(relation);
-            reads.awaited = Some((relation, gates.iter().map(|(_, ticket)| *ticket).max().unwrap_or(0)));
-            gates
+    fn owns(&self, gate: Gate) -> bool {
+        gate.transaction == self.id && gate.node == self.node.coordinator.me()
+    }
+
+    /// Returns the waits at gates that this transaction causes, as locks for the wait-for graph.
+    pub(super) fn gate_locks(&self) -> Vec<ClusterLock> {
+        let mut locks = vec![];
+        for (gate, ticket) in self.node.reader_gates.with_tickets() {
+            if self.owns(gate) || self.lock_set.accesses.lock().precedes(gate.access, ticket) {
+                locks.push((wait_resource(gate, !self.owns(gate)), Mode::Exclusive));
+            }
+        }
+        locks
+    }
+
+    /// Waits for the gates of other transactions, and records an access.
+    pub(super) async fn pass_gates(&self, access: Access) -> Result<()> {
+        let (mut gates, _queued) = {
+            let mut accesses = self.lock_set.accesses.lock();
+            let gates = self.node.reader_gates.of(access);
+            let place = (access, gates.iter().map(|(_, ticket)| *ticket).max().unwrap_or(0));
+            accesses.awaited.push(place);
+            (gates, QueueGuard(self.lock_set, place))
         };
+        gates.retain(|(gate, _)| !self.owns(*gate));
         let opened = async {
             for (gate, _) in gates {
                 let local = (gate.node == self.node.coordinator.me()).then_some(gate.transaction);
                 self.node.table_locks.set_blockers(self.id, local.into_iter().collect());
-                self.node.reader_gates.wait(gate).await;
+                self.wait_registered(wait_resource(gate, false), Mode::Shared, self.node.reader_gates.wait(gate)).await;
             }
             Ok(())
         };
-        self.wait_for_access(relation, Mode::Shared, Box::pin(opened)).await?;
-        self.lock_set.reads.lock().held.insert(relation);
+        self.wait_for_access(access, false, Box::pin(opened)).await?;
+        self.lock_set.accesses.lock().held.insert(access);
         Ok(())
+    }
+
+    /// Acquires a lock that shares the table lock.
+    pub(super) async fn lock_shared(&self, table: RelationId, lock: SharedLock, no_wait: bool) -> Result<()> {
+        let role = &self.node.role;
+        let uses_gates = role.all_nodes_run(Release::V0_4)
+            && role.minority.is_none()
+            && !self.branches.catalog.is_private(table)
+            && self.lock_set.mode(table) != Some(TableLock::Exclusive);
+        match lock {
+            SharedLock::RowShare => self.acquire(table, TableLock::Write).await,
+            _ if !uses_gates => self.acquire_table_lock(table, TableLock::Exclusive).await,
+            SharedLock::ShareUpdateExclusive => {
+                self.acquire_table_lock(table, TableLock::Write).await?;
+                self.acquire(share_update_lock_id(table), TableLock::Exclusive).await
+            }
+            SharedLock::Share => {
+                self.exclude(Access::Write(table), no_wait).await?;
+                self.acquire(table, TableLock::Write).await
+            }
+        }
     }
 
     /// Stops the new readers of a relation on all nodes, and waits for the others.
     pub(super) async fn exclude_readers(&self, relation: RelationId, no_wait: bool) -> Result<()> {
-        let is_held = self.lock_set.reads.lock().gates.contains_key(&relation);
-        if is_held || !self.node.role.all_nodes_run(Release::V0_4) {
+        if !self.node.role.all_nodes_run(Release::V0_4) {
             return Ok(());
         }
         let _attempt = AttemptGuard(self.lock_set, relation);
         self.acquire(access_lock_id(relation), TableLock::Exclusive).await?;
+        self.exclude(Access::Read(relation), no_wait).await?;
+        self.lock_set.accesses.lock().held.insert(Access::Read(relation));
+        Ok(())
+    }
+
+    /// Closes a gate on all nodes, and waits for the transactions that precede it.
+    async fn exclude(&self, access: Access, no_wait: bool) -> Result<()> {
+        if self.lock_set.accesses.lock().gates.contains_key(&access) {
+            return Ok(());
+        }
         let attempt = self.node.active.boundary();
-        let gate = Gate { relation, node: self.node.coordinator.me(), transaction: self.id, attempt };
+        let gate = Gate { access, node: self.node.coordinator.me(), transaction: self.id, attempt };
         let (ticket, guard) = self.node.reader_gates.close(gate);
         let drained = async {
-            while self.has_readers(gate, ticket).await? {
+            while self.has_predecessors(gate, ticket).await? {
                 if no_wait {
                     return Err(Error::new(ErrorKind::LockTimeout, "could not obtain lock on relation"));
                 }
@@ -118,18 +179,17 @@ impl Locker<'_> {
             }
             Ok(())
         };
-        self.wait_for_access(relation, Mode::Exclusive, Box::pin(drained)).await?;
-        let mut reads = self.lock_set.reads.lock();
-        reads.held.insert(relation);
-        reads.gates.extend(guard.map(|guard| (relation, guard)));
+        let drained = self.wait_registered(wait_resource(gate, true), Mode::Exclusive, drained);
+        self.wait_for_access(access, true, Box::pin(drained)).await?;
+        self.lock_set.accesses.lock().gates.extend(guard.map(|guard| (access, guard)));
         Ok(())
     }
 
-    /// Closes a gate on the other nodes, and returns true if any node may have a reader that precedes it.
-    async fn has_readers(&self, gate: Gate, ticket: Ticket) -> Result<bool> {
-        let mut local = readers(self.node, gate.relation, ticket);
-        local.retain(|reader| *reader != self.id);
-        let mut has_readers = !local.is_empty();
+    /// Closes a gate on the other nodes, and returns true if any transaction may precede it.
+    async fn has_predecessors(&self, gate: Gate, ticket: Ticket) -> Result<bool> {
+        let mut local = predecessors(self.node, gate.access, ticket);
+        local.retain(|other| *other != self.id);
+        let mut has_open = !local.is_empty();
         self.node.table_locks.set_blockers(self.id, local);
         if let Some(term) = &self.node.role.term {
             let (request, mut calls) = (NodeRequest::CloseReaderGate(gate), vec![]);
@@ -137,25 +197,25 @@ impl Locker<'_> {
                 calls.push(term.call::<bool>(member.node, &request));
             }
             let responses = join_all(calls).await;
-            has_readers |= responses.into_iter().any(|response| response.unwrap_or(true));
+            has_open |= responses.into_iter().any(|response| response.unwrap_or(true));
             term.confirm_lease().await?;
         }
-        Ok(has_readers || self.prepared().await?.iter().any(|record| record.read.contains(&gate.relation)))
+        if has_open {
+            return Ok(true);
+        }
+        Ok(self.prepared().await?.iter().any(|record| match gate.access {
+            Access::Read(relation) => record.read.contains(&relation),
+            Access::Write(relation) => record.written.contains(&relation),
+        }))
     }
 
-    /// Awaits `granted` with the lock timeout and deadlock detection. Other nodes see a wait for the access lock.
-    async fn wait_for_access(
-        &self,
-        relation: RelationId,
-        mode: Mode,
-        granted: BoxFuture<'_, Result<()>>,
-    ) -> Result<()> {
+    /// Awaits `granted` with the lock timeout and deadlock detection.
+    async fn wait_for_access(&self, access: Access, is_owner: bool, granted: BoxFuture<'_, Result<()>>) -> Result<()> {
         let is_deadlocked = || self.node.deadlocks().detect_local_deadlock(self.id);
         let request =
             TableLockRequest { owner: self.id, timeout: self.lock_set.timeout.get(), is_deadlocked: &is_deadlocked };
-        let granted = self.wait_registered(Resource::Table(access_lock_id(relation)), mode, granted);
-        let is_exclusive = mode == Mode::Exclusive;
-        let wait = async { self.node.table_locks.wait_for_access(relation, is_exclusive, granted, &request).await? };
+        let wait =
+            async { self.node.table_locks.wait_for_access(access.relation(), is_owner, granted, &request).await? };
         self.node.deadlocks().with_deadlock_detection(self.id, wait).await
     }
 }

@@ -27,6 +27,17 @@ pub enum TableLock {
     Exclusive,
 }
 
+/// The modes of `LOCK` that conflict with [`TableLock::Exclusive`], and otherwise differ from [`TableLock::Write`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SharedLock {
+    /// Conflicts with nothing else.
+    RowShare,
+    /// Conflicts with itself and with `Share`.
+    ShareUpdateExclusive,
+    /// Conflicts with writers, but not with itself.
+    Share,
+}
+
 /// A site-local version of a fragment's contents.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FragmentVersion {
@@ -184,6 +195,12 @@ pub trait Transaction: Send + Sync {
     /// changed since the statement began. In that case the lock is held, so the definition is stable after another
     /// `begin_statement`.
     async fn lock_table(&self, table: &Arc<Table>, lock: TableLock) -> Result<()>;
+
+    /// Like [`Transaction::lock_table`], in a mode that only `LOCK` uses. With `no_wait`, it waits for no writer.
+    ///
+    /// # Errors
+    /// As [`Transaction::lock_table`].
+    async fn lock_table_shared(&self, table: &Arc<Table>, lock: SharedLock, no_wait: bool) -> Result<()>;
 
     /// Like [`Transaction::lock_for_reading`], but returns false instead of waiting. It sends no request.
     fn try_lock_for_reading(&self, relation: atoll_model::RelationId) -> bool;

@@ -1,4 +1,4 @@
-//! LOCK, which maps PostgreSQL's eight modes to the two of [`TableLock`] and to the locks of readers.
+//! LOCK, which maps PostgreSQL's eight modes to [`TableLock`], [`SharedLock`] and the locks of readers.
 //!
 //! Invariants:
 //! - Two modes that conflict in PostgreSQL conflict here.
@@ -9,7 +9,7 @@ use crate::{ddl, privileges};
 use atoll_model::{
     DdlLock, Error, ErrorKind, Footprint, NamedObject, RelationId, RelationName, Result, SYSTEM_SCHEMA, Table,
 };
-use atoll_ports::cluster::{TableLock, Transaction};
+use atoll_ports::cluster::{SharedLock, TableLock, Transaction};
 use atoll_ports::monitor::LockTarget;
 use atoll_ports::site::Isolation;
 use atoll_query::row::BindOptions;
@@ -64,7 +64,7 @@ pub(super) async fn run(
     loop {
         let targets = resolve(cx, tables, mode)?;
         if no_wait && let Some(lock) = lock {
-            check_no_holder(cx, &targets, lock).await?;
+            check_no_holder(cx, &targets, if shared_lock(mode).is_some() { TableLock::Write } else { lock }).await?;
         }
         match lock_all(cx, &targets, mode, lock, no_wait).await {
             Ok(false) => return Ok(()),
@@ -112,7 +112,10 @@ async fn lock_one(
     }
     let Some(lock) = lock else { return Ok(false) };
     match &target.table {
-        Some(table) => cx.txn.lock_table(table, lock).await.map(|()| false),
+        Some(table) => match shared_lock(mode) {
+            Some(shared) => cx.txn.lock_table_shared(table, shared, no_wait).await.map(|()| false),
+            None => cx.txn.lock_table(table, lock).await.map(|()| false),
+        },
         None if target.is_temporary => Ok(false),
         // A view has no table lock, only the lock that DDL takes.
         None => {
@@ -120,6 +123,15 @@ async fn lock_one(
             footprint.lock(DdlLock::Object(target.id), lock == TableLock::Exclusive);
             cx.txn.lock_footprint(&footprint).await
         }
+    }
+}
+
+fn shared_lock(mode: TableLockMode) -> Option<SharedLock> {
+    match mode {
+        TableLockMode::AccessShare | TableLockMode::RowShare => Some(SharedLock::RowShare),
+        TableLockMode::ShareUpdateExclusive => Some(SharedLock::ShareUpdateExclusive),
+        TableLockMode::Share => Some(SharedLock::Share),
+        _ => None,
     }
 }
 

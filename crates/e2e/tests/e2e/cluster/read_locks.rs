@@ -1,4 +1,4 @@
-//! Tests for ACCESS EXCLUSIVE locks against plain readers.
+//! Tests for the modes of LOCK that exclude readers or writers.
 
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
@@ -40,14 +40,50 @@ fn check_locks(locking: &dyn Server, reading: &dyn Server) {
     assert_eq!(errors.iter().flatten().map(|error| error.sqlstate()).collect::<Vec<_>>(), [Some("40P01")]);
 }
 
-#[test]
-fn access_exclusive_lock_conflicts_with_readers() {
-    let server = Atoll::start();
-    check_locks(&server, &server);
+fn check_share_locks(one: &dyn Server, other: &dyn Server) {
+    let (first, second) = (&mut connect(one), &mut connect(other));
+    run(first, "CREATE TABLE s (id int)");
+    let [row_share, share_update, share, exclusive] =
+        ["ROW SHARE", "SHARE UPDATE EXCLUSIVE", "SHARE", "EXCLUSIVE"].map(|mode| format!("LOCK s IN {mode} MODE"));
+    let insert = "INSERT INTO s VALUES (1)".to_owned();
+    for (a, b, conflicts) in [
+        (&share, &row_share, false),
+        (&share, &insert, true),
+        (&share, &share_update, true),
+        (&share_update, &insert, false),
+        (&share_update, &share_update, true),
+        (&share, &exclusive, true),
+    ] {
+        for (held, requested) in [(a, b), (b, a)] {
+            run(first, &format!("BEGIN; {held}"));
+            let timeout = if conflicts { 50 } else { 20_000 };
+            let error = second.query(&format!("BEGIN; SET LOCAL lock_timeout = {timeout}; {requested}")).err();
+            assert_eq!(error.as_ref().and_then(|e| e.sqlstate()), conflicts.then_some("55P03"), "{held}, {requested}");
+            run(second, "ROLLBACK");
+            run(first, "ROLLBACK");
+        }
+    }
+
+    // Both get the lock, so only one can write.
+    run(first, &format!("BEGIN; {share}"));
+    run(second, &format!("BEGIN; {share}"));
+    let errors = std::thread::scope(|scope| {
+        let write = scope.spawn(|| first.query(&insert).err());
+        [second.query(&insert).err(), write.join().expect("the writer should not panic")]
+    });
+    assert_eq!(errors.iter().flatten().map(|error| error.sqlstate()).collect::<Vec<_>>(), [Some("40P01")]);
 }
 
 #[test]
-fn access_exclusive_lock_conflicts_with_readers_on_other_nodes() {
+fn table_locks_exclude_readers_and_writers() {
+    let server = Atoll::start();
+    check_locks(&server, &server);
+    check_share_locks(&server, &server);
+}
+
+#[test]
+fn table_locks_exclude_readers_and_writers_on_other_nodes() {
     let cluster = Cluster::start(3);
     check_locks(cluster.node(2), cluster.node(3));
+    check_share_locks(cluster.node(2), cluster.node(3));
 }
