@@ -13,6 +13,7 @@ use crate::home::Home;
 use crate::leaderless::Replicator;
 use crate::meter::Meters;
 use crate::notifications::NotificationHub;
+use crate::prepared_lookup::PreparedLookup;
 use crate::reader_gates::ReaderGates;
 use crate::role::ClusterRole;
 use crate::sequence_ranges::SequenceRanges;
@@ -50,6 +51,7 @@ pub(crate) struct NodeContext {
     pub(crate) commits: CommitOrder,
     pub(crate) meters: Meters,
     pub(crate) writer_gate: WriterGate,
+    pub(crate) prepared: PreparedLookup,
     pub(crate) reader_gates: Arc<ReaderGates>,
     pub(crate) notifications: NotificationHub,
     pub(crate) replicator: Option<Arc<Replicator>>,

@@ -48,6 +48,7 @@ mod notifications;
 mod outbox;
 mod ownership;
 mod persist;
+mod prepared_lookup;
 mod prepared_registry;
 mod private_storage;
 mod publish;

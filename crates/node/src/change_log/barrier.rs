@@ -5,7 +5,6 @@
 
 use super::records;
 use crate::context::NodeContext;
-use crate::prepared_registry;
 use crate::term::{NodeRequest, term_ended};
 use atoll_model::{Error, ErrorKind, RelationId, Result, SiteId};
 use atoll_ports::change_log::LogPosition;
@@ -62,7 +61,7 @@ pub(super) async fn drain(node: &NodeContext) -> Result<Vec<SiteId>> {
         return Err(Error::new(ErrorKind::LockTimeout, "a node entered the cluster while waiting for commits"));
     }
     // COMMIT PREPARED has no ticket if it has failed after its decision.
-    let prepared = prepared_registry::list(&*node.home.branch().await?)?;
+    let prepared = node.prepared.list(&node.home).await?;
     for record in prepared {
         record.apply(|participant| node.coordinator.site(participant)).await?;
     }

@@ -26,6 +26,7 @@ use crate::meter::Meters;
 use crate::minority::MinorityState;
 use crate::notifications::NotificationHub;
 use crate::persist;
+use crate::prepared_lookup::PreparedLookup;
 use crate::publish;
 use crate::purge;
 use crate::reader_gates::ReaderGates;
@@ -173,6 +174,7 @@ impl Node {
             fragment_versions: FragmentVersions::default(),
             meters: Meters::default(),
             writer_gate: WriterGate::default(),
+            prepared: PreparedLookup::default(),
             reader_gates,
             notifications: NotificationHub::default(),
             replicator,

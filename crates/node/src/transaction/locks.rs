@@ -8,7 +8,7 @@ use super::catalog::CatalogState;
 use super::ddl_locks::DdlLockState;
 use super::read_locks::{self, AccessLocks};
 use crate::context::NodeContext;
-use crate::prepared_registry::{self, PreparedRecord};
+use crate::prepared_registry::PreparedRecord;
 use crate::table_locks::{TableLockGuard, TableLockManager, TableLockRequest, is_ddl_lock};
 use crate::term::wire::Access;
 use crate::term::{self, Resource};
@@ -154,7 +154,7 @@ impl Locker<'_> {
         if self.node.role.minority.is_some() {
             return Ok(vec![]);
         }
-        prepared_registry::list(&*self.node.home.branch().await?)
+        self.node.prepared.list(&self.node.home).await
     }
 
     /// Waits for the prepared transactions that have written to a table, or for all. The caller must keep out new ones.

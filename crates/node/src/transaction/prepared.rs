@@ -60,6 +60,7 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
         return Err(Error::unsupported(format!("cannot PREPARE a transaction that {reason}")));
     }
     let (node, lock) = (&txn.node, prepared_lock_id(gid));
+    node.prepared.announce(&node.home).await?;
     let holder = lock_record(node, lock).await?;
     holder.locker().acquire(log_switch_lock_id(), TableLock::Write).await?;
     check_vacant(node, gid).await?;
@@ -296,7 +297,10 @@ pub(crate) async fn recover(node: Weak<NodeContext>, job: JobHandle) {
     loop {
         ticks::pause(RECOVERY_INTERVAL).await;
         let Some(node) = node.upgrade().filter(|node| !node.coordinator.has_ended()) else { return };
-        let mut result = if node.role.is_coordinator() { complete_commits(&node).await } else { Ok(()) };
+        let mut result = node.prepared.check_mark(&node.home).await.map(drop);
+        if node.role.is_coordinator() {
+            result = complete_commits(&node).await.and(result);
+        }
         let flag = &node.coordinator.has_client_branches;
         if flag.swap(false, Ordering::Relaxed) {
             for participant in node.sites.participants() {
