@@ -33,9 +33,14 @@ pub struct BootstrapState {
 /// to that node. Writes nothing.
 ///
 /// # Errors
-/// Any error from reading the metadata.
+/// `NotInPrerequisiteState` if a client's transaction is prepared, or any error from reading the metadata.
 pub async fn bootstrap_state(home: &dyn Site, node: NodeId, default: DefaultReplication) -> Result<BootstrapState> {
     let branch = home.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
+    if crate::prepared_registry::count(&*branch)? > 0 {
+        let message = "cannot create a cluster from a server that has prepared transactions";
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
+            .hint("Start it as a standalone server, and end the transactions in pg_prepared_xacts."));
+    }
     let cluster = persist::read(&*branch, "cluster ID", CLUSTER, 1)?.unwrap_or_else(|| ClusterId(rand::random()));
     let catalog = assign_sites_to_node(persist::catalog(&*branch)?.unwrap_or_else(Catalog::initial), node);
     let catalog = match default {

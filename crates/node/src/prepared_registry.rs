@@ -92,6 +92,15 @@ pub(crate) fn list(home: &dyn Branch) -> Result<Vec<PreparedRecord>> {
     persist::list(home, "prepared transaction", KEY_PREFIX.as_bytes(), FORMAT)
 }
 
+/// Returns the names of the branches that commit, if a value of the home site is a record with a decision.
+pub(crate) fn committed_branches(key: &[u8], value: &[u8]) -> Result<Vec<PreparedName>> {
+    if !key.starts_with(KEY_PREFIX.as_bytes()) {
+        return Ok(vec![]);
+    }
+    let PreparedRecord { name, decision, .. } = persist::decode("prepared transaction", FORMAT, value)?;
+    Ok(decision.map(|decision| vec![name, decision.name]).unwrap_or_default())
+}
+
 /// Lists the records without a request. The result may be stale.
 pub(crate) async fn list_local(home: &dyn Site) -> Result<Vec<PreparedRecord>> {
     list(&*home.begin(BranchOptions::default()).await?)

@@ -4,7 +4,7 @@
 
 use super::Survivor;
 use crate::groups::Roster;
-use crate::{membership, persist, sequences};
+use crate::{membership, persist, prepared_registry, sequences};
 use atoll_model::{Catalog, ClusterId, Error, ErrorKind, RelationId, Result, SiteId};
 use atoll_ports::site::PreparedName;
 use atoll_protocol::{Gid, TransactionId};
@@ -21,6 +21,8 @@ pub(super) struct Metadata {
     pub(super) sequences: BTreeMap<RelationId, (i64, bool)>,
     pub(super) rosters: BTreeMap<SiteId, Roster>,
     outcomes: BTreeMap<TransactionId, bool>,
+    /// The branches of the COMMIT PREPARED commands that were decided but not completed.
+    client_commits: BTreeSet<PreparedName>,
 }
 
 /// A history entry, or a decision, which always stands for a commit.
@@ -48,8 +50,8 @@ impl Metadata {
             }
         }
         let catalog = Arc::new(membership::catalog(|key| newest.values.get(key).cloned())?.ok_or_else(empty)?);
-        let (sequences, rosters, outcomes) = Default::default();
-        let mut metadata = Metadata { cluster, catalog, sequences, rosters, outcomes };
+        let (sequences, rosters, outcomes, client_commits) = Default::default();
+        let mut metadata = Metadata { cluster, catalog, sequences, rosters, outcomes, client_commits };
         for group in metadata.catalog.groups() {
             if let Some(stored) = newest.values.get(&persist::roster_key(group.id)) {
                 metadata.rosters.insert(group.id, Roster::decode(stored)?);
@@ -60,6 +62,7 @@ impl Metadata {
             metadata.sequences.insert(sequence.id, sequences::position_after_crash(sequence, stored)?);
         }
         for (key, value) in &newest.values {
+            metadata.client_commits.extend(prepared_registry::committed_branches(key, value)?);
             if key.starts_with(persist::DECISIONS) || key.starts_with(persist::HISTORY) {
                 let Outcome { transaction, committed } = persist::decode("transaction outcome", FORMAT, value)?;
                 metadata.outcomes.insert(transaction, committed.unwrap_or(true));
@@ -69,10 +72,11 @@ impl Metadata {
     }
 
     /// Returns whether the transaction of a prepared branch has committed, or `None` if that is unknown. A branch that
-    /// no transaction coordinator of this cluster has prepared counts as rolled back.
+    /// no client or transaction coordinator of this cluster has prepared counts as rolled back.
     pub(super) fn is_committed(&self, name: &PreparedName) -> Option<bool> {
         match name.as_str().parse::<Gid>() {
             Ok(gid) if gid.transaction.cluster == self.cluster => self.outcomes.get(&gid.transaction).copied(),
+            _ if prepared_registry::lock_of(name).is_some() => self.client_commits.contains(name).then_some(true),
             _ => Some(false),
         }
     }

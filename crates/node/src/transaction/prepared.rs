@@ -36,6 +36,9 @@ const MAX_PREPARED: usize = 1000;
 /// Interval between checks for work that a failure has left.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The age from which a prepared transaction is reported as a failure of the recovery job.
+const MAX_AGE_MINUTES: i64 = 5;
+
 /// Runs `work` to its end, so that it keeps its locks even if the session does not wait.
 async fn run_detached(work: BoxFuture<'static, Result<()>>) -> Result<()> {
     let result = uninterruptible(tokio::spawn(work)).await;
@@ -62,8 +65,10 @@ pub(super) async fn prepare(txn: &Txn, gid: &str, owner: &str, database: Databas
     let (node, lock) = (&txn.node, prepared_lock_id(gid));
     node.prepared.announce(&node.home).await?;
     let holder = lock_record(node, lock).await?;
-    holder.locker().acquire(log_switch_lock_id(), TableLock::Write).await?;
+    // A switch of the log may be waiting for the transaction that has this identifier.
     check_vacant(node, gid).await?;
+    holder.set_lock_timeout(txn.lock_set.timeout.get());
+    holder.locker().acquire(log_switch_lock_id(), TableLock::Write).await?;
     let logged = txn.capture().write_all().await?;
     let read = txn.lock_set.accesses.lock().relations().into_iter().collect();
     let (gid, owner, me) = (gid.to_owned(), owner.to_owned(), node.coordinator.me());
@@ -318,7 +323,11 @@ pub(crate) async fn recover(node: Weak<NodeContext>, job: JobHandle) {
 async fn complete_commits(node: &Arc<NodeContext>) -> Result<()> {
     let mut result = Ok(());
     for listed in registry::list_local(&*node.home.site).await? {
-        if listed.decision.is_some() {
+        // A failed attempt to commit may have left branches for which reads wait.
+        node.coordinator.has_client_branches.store(true, Ordering::Relaxed);
+        if listed.decision.is_none() {
+            result = result.and(check_age(&listed.info));
+        } else {
             let holder = lock_record(node, prepared_lock_id(&listed.info.gid)).await?;
             let record = registry::read(&*node.home.branch().await?, &listed.info.gid)?;
             if let Some(mut record) = record.filter(|record| record.decision.is_some()) {
@@ -327,6 +336,17 @@ async fn complete_commits(node: &Arc<NodeContext>) -> Result<()> {
         }
     }
     result
+}
+
+/// Only the client may end its transaction, so the growth of the groups' logs can be reported but not limited.
+fn check_age(info: &PreparedTransaction) -> Result<()> {
+    if clock::now() - info.prepared_at < MAX_AGE_MINUTES * 60_000_000 {
+        return Ok(());
+    }
+    let message = format!("transaction \"{}\" has been prepared for more than {MAX_AGE_MINUTES} minutes", info.gid);
+    Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
+        .detail("It holds locks, and keeps its replica groups from trimming their logs.")
+        .hint("End it with COMMIT PREPARED or ROLLBACK PREPARED."))
 }
 
 async fn abort_orphans(node: &Arc<NodeContext>, participant: ParticipantId) -> Result<()> {
