@@ -3,7 +3,8 @@
 use super::TestResult;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::server::{Atoll, Server};
-use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use std::time::Duration;
 
 const SUM: &str = "SELECT sum(n) FROM t";
 const PREPARED: &str = "SELECT gid FROM pg_prepared_xacts ORDER BY gid";
@@ -21,14 +22,19 @@ fn prepare(server: &dyn Server) {
         ("SELECT pg_advisory_xact_lock(1)", "0A000"),
         ("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE", "0A000"),
     ] {
-        assert_eq!(expect_sql_error(client, &format!("BEGIN; {work}; PREPARE TRANSACTION 'a'")).0, sqlstate, "{work}");
+        let gid = if sqlstate == "42710" { "a" } else { "c" };
+        assert_eq!(
+            expect_sql_error(client, &format!("BEGIN; {work}; PREPARE TRANSACTION '{gid}'")).0,
+            sqlstate,
+            "{work}"
+        );
     }
     assert_eq!(rows(client, SUM), ["0"]);
 }
 
 fn finish(server: &dyn Server) {
     let client = &mut connect(server);
-    await_query_result(client, SUM, &["0"]);
+    assert_eq!(rows(client, SUM), ["0"]);
     assert_eq!(rows(client, PREPARED), ["a", "b"]);
     run(client, "UPDATE t SET n = 1 WHERE id = 30");
     run(client, "SET lock_timeout = '100ms'");
@@ -52,15 +58,69 @@ fn prepared_transactions_survive_crash_of_standalone_server() -> TestResult {
     let mut server = Atoll::start();
     prepare(&server);
     server.kill();
+    let (_, _, report) = crate::salvage::salvage(&server.data());
+    assert!(report.contains("is left out"), "{report}");
     server.restart()?;
     finish(&server);
     Ok(())
 }
 
 #[test]
-fn prepared_transactions_survive_loss_of_their_node() {
+fn prepared_transactions_survive_loss_of_their_node() -> TestResult {
     let mut cluster = Cluster::start_spread(3);
     prepare(cluster.node(2));
     cluster.kill(2);
+    let write = "UPDATE t SET n = 0 WHERE id BETWEEN 21 AND 30";
+    cluster.eventually("the groups have leaders", |client| client.query(write).map(|_| true))?;
     finish(cluster.node(3));
+    Ok(())
+}
+
+/// Each client commits to its own rows in all groups, so that the crash finds the clients at different steps.
+#[test]
+fn commit_prepared_is_atomic_across_a_crash() -> TestResult {
+    const CLIENTS: usize = 12;
+    const TORN: &str = "SELECT id / 20 FROM t GROUP BY 1 HAVING min(n) <> max(n)";
+    let mut cluster = Cluster::start_spread(3);
+    let reader = &mut connect(cluster.node(3));
+    run(reader, "CREATE TABLE t (id int PRIMARY KEY, n int)");
+    run(reader, &format!("INSERT INTO t SELECT generate_series(0, {CLIENTS} * 20 - 1), 0"));
+
+    // Of two concurrent commands, exactly one ends the transaction.
+    run(reader, "BEGIN; UPDATE t SET n = 10; PREPARE TRANSACTION 'race'");
+    let other = &mut connect(cluster.node(2));
+    let has_committed = std::thread::scope(|scope| {
+        let rollback = scope.spawn(|| other.query("ROLLBACK PREPARED 'race'").is_ok());
+        let has_committed = reader.query("COMMIT PREPARED 'race'").is_ok();
+        assert_eq!(rollback.join().ok(), Some(!has_committed));
+        has_committed
+    });
+    assert_eq!(rows(reader, "SELECT DISTINCT n FROM t"), [if has_committed { "10" } else { "0" }]);
+
+    let mut clients: Vec<_> = (0..CLIENTS).map(|_| connect(cluster.node(2))).collect();
+    for (i, client) in clients.iter_mut().enumerate() {
+        run(client, &format!("BEGIN; UPDATE t SET n = 1 WHERE id / 20 = {i}; PREPARE TRANSACTION '{i}'"));
+    }
+    std::thread::scope(|scope| {
+        let mut commits = vec![];
+        for (i, client) in clients.iter_mut().enumerate() {
+            commits.push(scope.spawn(move || client.query(&format!("COMMIT PREPARED '{i}'")).is_ok()));
+            if commits[0].is_finished() {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(4));
+        }
+        cluster.kill(2);
+    });
+    cluster.eventually("reads no longer wait", |client| {
+        assert!(client.query(TORN)?.rows.is_empty());
+        Ok(true)
+    })?;
+    cluster.eventually("all have committed", |client| {
+        for gid in client.query(PREPARED)?.rows.into_iter().flatten().flatten() {
+            client.query(&format!("COMMIT PREPARED '{gid}'"))?;
+        }
+        Ok(client.query("SELECT count(*) FROM t WHERE n <> 1")?.scalar() == Some("0"))
+    })?;
+    Ok(())
 }

@@ -20,6 +20,34 @@ fn restored_ids(client: &mut Client, time: &str) -> Vec<String> {
     rows(client, "SELECT id FROM old ORDER BY 1")
 }
 
+fn check_prepared_transactions(client: &mut Client, vault: &Vault) {
+    run(client, "CREATE TABLE t (id int PRIMARY KEY, body text)");
+    vault.start_log(client);
+    run(client, "BEGIN; INSERT INTO t VALUES (1, repeat('x', 300000)), (2, ''), (3, ''); PREPARE TRANSACTION 'a'");
+    run(client, "BEGIN; INSERT INTO t VALUES (4); PREPARE TRANSACTION 'b'");
+    run(client, "INSERT INTO t VALUES (5)");
+    run(client, "BACKUP TO vault");
+    let before = now(client);
+    await_archive(client);
+    run(client, "COMMIT PREPARED 'a'");
+    run(client, "ROLLBACK PREPARED 'b'");
+    let after = now(client);
+    assert_eq!(restored_ids(client, &after), ["1", "2", "3", "5"]);
+    assert_eq!(restored_ids(client, &before), ["5"]);
+}
+
+#[test]
+fn logs_a_prepared_transaction_at_its_commit() {
+    let (vault, atoll) = (Vault::new(), Atoll::start());
+    check_prepared_transactions(&mut connect(&atoll), &vault);
+}
+
+#[test]
+fn logs_a_prepared_transaction_of_several_groups_at_its_commit() {
+    let (vault, cluster) = (Vault::new(), Cluster::start_spread(3));
+    check_prepared_transactions(&mut connect(&cluster), &vault);
+}
+
 #[test]
 fn discards_changes_beyond_max_log_and_recovers_with_a_backup() {
     let (atoll, vault) = (Atoll::start(), Vault::new());

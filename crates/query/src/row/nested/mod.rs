@@ -201,7 +201,7 @@ pub fn run_nested<'a>(
         nesting.begin(plan, cx, options.is_volatile).await?;
         if waited_with.is_some_and(|version| version != cx.txn.catalog().version) {
             let message = "the catalog has changed while the statement waited for a table lock";
-            return Err(Error::new(atoll_model::ErrorKind::SerializationFailure, message).before_any_effect());
+            return Err(Error::new(ErrorKind::SerializationFailure, message).before_any_effect());
         }
         let result = run(plan, cx, parameters, options.max_rows.filter(|_| !plan.writes())).await;
         if plan.writes() || plan.has_effects {
