@@ -9,13 +9,16 @@ use super::move_plan::{MovePlanner, MoveStep, MoveUnit, Trigger};
 use super::topology::{Liveness, Topology};
 use super::{Allocator, POLL_INTERVAL, change_catalog, moves, node_of, units};
 use crate::context::NodeContext;
-use crate::replicas;
+use crate::replicas::{self, ReplicaManager};
+use crate::splits::SplitManager;
 use atoll_model::{Catalog, CatalogCommand, CatalogVersion, FragmentId, NodeId, Result};
-use atoll_ports::supervisor::JobHandle;
+use atoll_ports::supervisor::{self, JobHandle};
 use atoll_ports::ticks;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep};
 
 /// Minimum interval between two searches for a fragment to move.
@@ -24,7 +27,7 @@ const MOVE_INTERVAL: Duration = Duration::from_secs(1);
 const MOVE_RETRY_DELAY: Duration = Duration::from_secs(15);
 const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(allocator: Weak<Allocator>, job: JobHandle) {
+async fn run(allocator: Weak<Allocator>, job: JobHandle) {
     let mut healer = Healer::default();
     while let Some(allocator) = allocator.upgrade() {
         let outcome = Box::pin(healer.step(&allocator)).await;
@@ -36,7 +39,7 @@ pub(super) async fn run(allocator: Weak<Allocator>, job: JobHandle) {
 }
 
 /// Measures the downtime of nodes. It runs on every node, so that a change of coordinator does not delay repairs.
-pub(super) async fn watch_outages(allocator: Weak<Allocator>) {
+async fn watch_outages(allocator: Weak<Allocator>) {
     loop {
         ticks::pause(OUTAGE_CHECK_INTERVAL).await;
         let Some(allocator) = allocator.upgrade() else { return };
@@ -178,4 +181,18 @@ fn move_to_lost_node(snapshot: &ClusterSnapshot) -> Option<CatalogCommand> {
         }
     }
     None
+}
+
+impl Allocator {
+    /// Creates the allocator. In a cluster, its background task runs whenever this node is the coordinator.
+    pub(crate) fn start(node: Arc<NodeContext>, replicas: Arc<ReplicaManager>, splits: Arc<SplitManager>) -> Arc<Self> {
+        let (outages, statements) = (Mutex::default(), RwLock::default());
+        let allocator = Arc::new(Allocator { node, replicas, splits, started_at: Instant::now(), outages, statements });
+        if allocator.node.role.term.is_some() {
+            let (watched, healed) = (Arc::downgrade(&allocator), Arc::downgrade(&allocator));
+            supervisor::spawn("outage tracking", move |_| watch_outages(watched.clone()));
+            allocator.node.role.spawn_while_coordinator("healing", move |job, _| run(healed.clone(), job));
+        }
+        allocator
+    }
 }

@@ -31,7 +31,6 @@ use crate::splits::SplitManager;
 use crate::transaction::Txn;
 use atoll_model::{Catalog, CatalogCommand, GroupOptions, NodeId, OptionChange, Result, Site, SiteId};
 use atoll_ports::cluster::{NodeInfo, Transaction as _};
-use atoll_ports::supervisor;
 use atoll_protocol::Incarnation;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -55,18 +54,6 @@ pub(crate) struct Allocator {
 }
 
 impl Allocator {
-    /// Creates the allocator. In a cluster, its background task runs whenever this node is the coordinator.
-    pub(crate) fn start(node: Arc<NodeContext>, replicas: Arc<ReplicaManager>, splits: Arc<SplitManager>) -> Arc<Self> {
-        let (outages, statements) = (Mutex::default(), RwLock::default());
-        let allocator = Arc::new(Allocator { node, replicas, splits, started_at: Instant::now(), outages, statements });
-        if allocator.node.role.term.is_some() {
-            let (watched, healed) = (Arc::downgrade(&allocator), Arc::downgrade(&allocator));
-            supervisor::spawn("outage tracking", move |_| healer::watch_outages(watched.clone()));
-            allocator.node.role.spawn_while_coordinator("healing", move |job, _| healer::run(healed.clone(), job));
-        }
-        allocator
-    }
-
     /// Observes the nodes. A node is up if its heartbeats arrive, and it is in the term and not shutting down.
     fn topology(&self, catalog: &Catalog) -> Topology {
         let (mut topology, settings) = (Topology::default(), &catalog.cluster_settings);

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a chain is kept as long as a record refers to it.
 
-use super::records::{FORMAT, key};
+use super::keys::{FORMAT, key};
 use crate::persist::{self, MIN_DELTA_ALLOWANCE_BYTES};
 use atoll_model::{CATALOG_FORMAT, Catalog, CatalogVersion, Error, RelationId, Result};
 use atoll_ports::change_log::Stamp;

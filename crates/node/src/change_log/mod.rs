@@ -15,6 +15,7 @@
 
 mod barrier;
 mod catalogs;
+mod keys;
 mod merge;
 mod plan;
 pub(crate) mod records;

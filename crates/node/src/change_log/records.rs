@@ -4,6 +4,7 @@
 //! because it describes the catalog with which the next segment begins.
 
 use super::catalogs::{self, ChainPosition};
+use super::keys::{FORMAT, PREFIX, key};
 use crate::context::NodeContext;
 use crate::persist;
 use crate::sequences::Peak;
@@ -17,9 +18,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-
-pub(super) const FORMAT: u32 = 1;
-const PREFIX: &str = "change_log/";
 
 /// Timeout for archiving the changes at a site that is being dropped.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,10 +56,6 @@ impl CatalogRecord {
     pub(super) fn has_gap(&self) -> bool {
         self.effects.changes.iter().any(|(_, change)| matches!(change.action, LoggedAction::Gap(_)))
     }
-}
-
-pub(super) fn key(log: RelationId, name: impl std::fmt::Display) -> Vec<u8> {
-    format!("{PREFIX}{log}/{name}").into_bytes()
 }
 
 fn record_key(log: RelationId, stamp: Stamp) -> Vec<u8> {

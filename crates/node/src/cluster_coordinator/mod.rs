@@ -26,7 +26,6 @@ use crate::term::{Term, term_ended};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::site::BranchOptions;
 use atoll_protocol::locks::Mode;
-use atoll_protocol::view::Input;
 use parking_lot::Mutex;
 use state::CoordinatorState;
 use std::sync::{Arc, Weak};
@@ -49,15 +48,6 @@ struct ClusterCoordinator {
 }
 
 impl ClusterCoordinator {
-    fn start(term: Arc<Term>, node: Weak<NodeContext>, epoch: u64, state: CoordinatorState) -> Arc<Self> {
-        let (state, changed) = (Mutex::new(state), watch::Sender::new(()));
-        let record_lock = tokio::sync::Mutex::default();
-        let this = Arc::new(ClusterCoordinator { term, node, epoch, state, changed, record_lock });
-        this.spawn(this.clone().run_timers());
-        this.spawn(removal::retry_database_fences(this.clone()));
-        this
-    }
-
     fn node(&self) -> Result<Arc<NodeContext>> {
         self.node.upgrade().ok_or_else(term_ended)
     }
@@ -91,23 +81,8 @@ impl ClusterCoordinator {
         }
     }
 
-    /// Feeds an input to the view manager, and starts to remove the members that are now lost.
-    fn step(self: &Arc<Self>, input: Input) {
-        for member in self.update(|state| state.step(input)) {
-            tokio::spawn(removal::remove(self.clone(), member));
-        }
-    }
-
     fn allow_locks(&self, mode: Mode) {
         self.update(|state| state.update_locks(|locks| locks.allow(mode)));
-    }
-
-    async fn run_timers(self: Arc<Self>) {
-        loop {
-            let delay = self.state.lock().time_to_next_tick();
-            sleep(delay).await;
-            self.step(Input::Tick);
-        }
     }
 
     /// Durably changes the term's record. It must not be cancelled while this coordinator is current, because its

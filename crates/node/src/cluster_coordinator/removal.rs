@@ -34,7 +34,7 @@ const FENCE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const FENCE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Removes a lost member. The task ends with the term.
-pub(super) fn remove(coordinator: Arc<ClusterCoordinator>, member: MemberRecord) -> BoxFuture<'static, ()> {
+fn remove(coordinator: Arc<ClusterCoordinator>, member: MemberRecord) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let Ok(node) = coordinator.node() else { return };
         tokio::select! {
@@ -169,4 +169,13 @@ async fn fence_remaining(coordinator: &ClusterCoordinator) -> Result<()> {
         coordinator.update_record(|record| record.unfenced.retain(|entry| !fenced.contains(entry))).await;
     }
     Ok(())
+}
+
+impl ClusterCoordinator {
+    /// Feeds an input to the view manager, and starts to remove the members that are now lost.
+    pub(super) fn step(self: &Arc<Self>, input: Input) {
+        for member in self.update(|state| state.step(input)) {
+            tokio::spawn(remove(self.clone(), member));
+        }
+    }
 }

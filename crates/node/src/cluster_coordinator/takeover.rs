@@ -22,6 +22,7 @@ use atoll_ports::transport::RpcStream;
 use atoll_protocol::locks::Mode;
 use atoll_protocol::view::{Input, Options, ViewManager};
 use atoll_protocol::{Incarnation, Time};
+use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -190,4 +191,23 @@ async fn complete_takeover(coordinator: Arc<ClusterCoordinator>, node: Arc<NodeC
     coordinator.allow_locks(Mode::Shared);
     coordinator.wait_until(|state| state.absent_members().next().is_none()).await;
     coordinator.allow_locks(Mode::Exclusive);
+}
+
+impl ClusterCoordinator {
+    fn start(term: Arc<Term>, node: Weak<NodeContext>, epoch: u64, state: CoordinatorState) -> Arc<Self> {
+        let (state, changed) = (Mutex::new(state), watch::Sender::new(()));
+        let record_lock = tokio::sync::Mutex::default();
+        let this = Arc::new(ClusterCoordinator { term, node, epoch, state, changed, record_lock });
+        this.spawn(this.clone().run_timers());
+        this.spawn(removal::retry_database_fences(this.clone()));
+        this
+    }
+
+    async fn run_timers(self: Arc<Self>) {
+        loop {
+            let delay = self.state.lock().time_to_next_tick();
+            sleep(delay).await;
+            self.step(Input::Tick);
+        }
+    }
 }

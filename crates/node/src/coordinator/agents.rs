@@ -10,7 +10,6 @@
 //! its decisions accounted for.
 
 use super::log;
-use super::votes::is_rejection;
 use crate::groups::decisions::{self, Lookup};
 use crate::groups::request_status;
 use crate::sites::Sites;
@@ -319,4 +318,9 @@ async fn run_cleanup(agents: Weak<Agents>) {
             () = agents.term.ended() => return,
         }
     }
+}
+
+/// Returns true if a vote's error proves that the group has logged nothing, and never will.
+pub(super) fn is_rejection(error: &Error) -> bool {
+    error.outcome() == Outcome::Determinate && error.kind() != ErrorKind::Internal
 }

@@ -10,8 +10,8 @@
 //! | `history` | outcomes of recent transactions |
 //! | `log` | the decision log, stored in the node's metadata at the embedded participant |
 //! | `agents` | the decisions that replica groups store |
-//! | `recover` | resolves prepared branches left by earlier incarnations or lost requests |
-//! | `reads` | opens consistent snapshots for reads that include an external database |
+//! | `recover` | starts the coordinator, and resolves prepared branches left by earlier incarnations or lost requests |
+//! | `reads`, `snapshot_driver` | open consistent snapshots for reads that include an external database |
 //! | `ledger` | when commits last spanned each pair of participants, for reads that add a participant later |
 //!
 //! Invariants:
@@ -30,6 +30,7 @@ mod log;
 mod reads;
 mod recover;
 mod running;
+mod snapshot_driver;
 mod votes;
 
 pub(crate) use drive::{CommitBranch, OutcomeHook, commit};
@@ -41,13 +42,12 @@ pub(crate) use reads::torn_read_error;
 use crate::sites::Sites;
 use crate::term::Term;
 use agents::Agents;
-use atoll_model::{Catalog, ClusterId, ParticipantId, Result};
+use atoll_model::{ClusterId, ParticipantId, Result, Timestamp};
+use atoll_ports::cluster::TransactionState;
 use atoll_ports::site::{BranchOptions, ReadConsistency, Site};
-use atoll_ports::supervisor;
-use atoll_protocol::recovery::{self, Recovery};
-use atoll_protocol::{Backoff, Decision, Incarnation, ParticipantNames, Time, TransactionId, snapshot};
+use atoll_protocol::recovery::Recovery;
+use atoll_protocol::{Backoff, Decision, Incarnation, ParticipantNames, Time, TransactionId};
 use parking_lot::Mutex;
-use running::RunningCommit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -60,6 +60,20 @@ const MAX_RECOVERY_FAILURES: u32 = 6;
 
 /// Time that a shutdown waits for replica groups to delete decisions.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// A commit in progress.
+struct RunningCommit {
+    /// The transaction's process-local number.
+    number: u64,
+    participants: Vec<ParticipantId>,
+    /// Start time of the commit, in microseconds since the Unix epoch.
+    started_at: i64,
+    state: TransactionState,
+    /// Participants that have not applied the decision yet.
+    pending: BTreeSet<ParticipantId>,
+    /// The cluster-wide commit timestamp.
+    timestamp: Option<Timestamp>,
+}
 
 /// Options for transactions that span several participants.
 #[derive(Clone, Copy, Debug)]
@@ -118,7 +132,7 @@ pub(crate) struct Coordinator {
     active: Mutex<BTreeMap<TransactionId, RunningCommit>>,
     /// The sequence numbers of the commits about which this node may still inquire of replica groups.
     voting: Mutex<BTreeSet<u64>>,
-    reads: Mutex<reads::SnapshotDriver>,
+    reads: Mutex<snapshot_driver::SnapshotDriver>,
     recovery: Mutex<Recovery>,
     /// Notified when the recovery task's next wake-up time may have changed.
     wake: Arc<Notify>,
@@ -136,78 +150,6 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
-    /// Creates the coordinator and starts recovery. Requires a Tokio runtime.
-    pub(crate) fn start(
-        options: TransactionOptions,
-        recovered: RecoveredState,
-        sites: Arc<Sites>,
-        home: Arc<dyn Site>,
-        term: Option<Arc<Term>>,
-    ) -> Arc<Coordinator> {
-        let me = recovered.me;
-        let started_at = Instant::now();
-        let others = non_home_participants(&sites, &*home);
-        let recovery_options = recovery::Options {
-            timeout: options.timeout,
-            sweep_interval: options.sweep,
-            retry: options.retry,
-            first_live_incarnation: if term.as_ref().is_none_or(|term| term.is_coordinator()) { me.number } else { 0 },
-            ..recovery::Options::new(recovered.cluster, me)
-        };
-        // A site that is no longer in the catalog holds no replicas, so commit decisions need not be applied there.
-        let dropped: BTreeSet<ParticipantId> =
-            recovered.decisions.iter().flat_map(|d| d.prepared.iter().copied()).collect();
-        let dropped = dropped.into_iter().filter(|p| !others.contains(p));
-        let now = Time::default();
-        let (mut recovery, mut effects) =
-            Recovery::begin(now, recovery_options, others.iter().copied(), recovered.decisions);
-        for p in dropped {
-            tracing::warn!(participant = %p, "the decision log refers to a participant whose site was dropped");
-            effects.extend(recovery.step(now, recovery::Input::Remove(p)));
-        }
-        let names = participant_names(sites.clone(), home.participant());
-        let snapshot_options =
-            snapshot::Options { timeout: options.timeout, names: names.clone(), ..snapshot::Options::default() };
-        let shared_term = term.clone().filter(|_| sites.minority_state().is_none());
-        let coordinator = Arc::new(Coordinator {
-            agents: shared_term.map(|term| Agents::start(recovered.cluster, sites.clone(), home.clone(), term)),
-            options,
-            participant_names: names,
-            cluster: recovered.cluster,
-            me,
-            resolves_in_doubt: recovered.resolves_in_doubt,
-            started_at,
-            log_cleaner: log::LogCleaner::start(home.clone(), recovered.history),
-            next_catalog_id: AtomicU32::new(0),
-            sequence: AtomicU64::new(1),
-            active: Mutex::default(),
-            voting: Mutex::default(),
-            reads: Mutex::new(reads::SnapshotDriver::new(snapshot_options, others.iter().copied())),
-            recovery: Mutex::new(recovery),
-            wake: Arc::default(),
-            single_participant: AtomicBool::new(others.is_empty()),
-            contended_until: AtomicU64::new(0),
-            has_timestamps: AtomicBool::new(true),
-            // Recovery does not list the home participant.
-            has_client_branches: AtomicBool::new(term.is_none()),
-            abandoned: watch::Sender::new(false),
-            sites,
-            home,
-            term,
-        });
-        if let Some(views) = coordinator.term.as_ref().map(|term| term.watch_view()) {
-            let last_number = views.borrow().last_number;
-            let weak = Arc::downgrade(&coordinator);
-            supervisor::spawn("recovery of joining nodes", move |_| {
-                recover::sweep_joining_nodes(weak.clone(), views.clone(), last_number)
-            });
-        }
-        coordinator.clone().apply_recovery_effects(effects);
-        let (weak, wake) = (Arc::downgrade(&coordinator), coordinator.wake.clone());
-        supervisor::spawn("transaction recovery", move |_| recover::run(weak.clone(), wake.clone()));
-        coordinator
-    }
-
     /// Returns this node's current incarnation.
     pub(crate) fn me(&self) -> Incarnation {
         self.me
@@ -232,42 +174,6 @@ impl Coordinator {
         self.home.participant() == participant
     }
 
-    /// Registers the participants of the current catalog.
-    pub(crate) fn apply_catalog(self: &Arc<Self>, catalog: &Catalog) {
-        self.next_catalog_id.store(catalog.next_id, Ordering::Release);
-        if let Some(agents) = &self.agents {
-            agents.apply_catalog(catalog);
-        }
-        let participants = catalog.sites.keys().filter_map(|site| self.sites.participant(*site).ok());
-        let others: BTreeSet<ParticipantId> = participants.filter(|p| !self.is_home(*p)).collect();
-        if others.is_empty() {
-            return;
-        }
-        self.single_participant.store(false, Ordering::Relaxed);
-        for p in others {
-            // Adding a participant twice has no effect. Recovery keeps scanning a dropped site until it is closed.
-            self.recover(recovery::Input::Add(p));
-        }
-    }
-
-    /// Stops recovery at the participant of a closed site.
-    pub(crate) fn remove_participant(self: &Arc<Self>, participant: ParticipantId) {
-        self.recover(recovery::Input::Remove(participant));
-    }
-
-    /// Records the failure of another coordinator, which may have left partially applied commits at any participant.
-    /// The caller must call [`Coordinator::take_over`] afterwards.
-    pub(crate) fn mark_coordinator_lost(self: &Arc<Self>, peer: Incarnation) {
-        self.suspend_reads_and_recover(recovery::Input::Lost(peer));
-    }
-
-    /// Recovers the transactions of all incarnations numbered up to `up_to`, except those in `live`. They must be
-    /// unable to record further decisions, and `log` must contain all decisions of the home site.
-    pub(crate) fn inherit_recovery(self: &Arc<Self>, up_to: u32, live: &[Incarnation], log: Vec<Decision>) {
-        let log = self.without_dropped_participants(log);
-        self.suspend_reads_and_recover(recovery::Input::Inherit { up_to, live: live.iter().copied().collect(), log });
-    }
-
     /// Removes the participants of dropped sites that are not open, which recovery never lists.
     fn without_dropped_participants(&self, mut log: Vec<Decision>) -> Vec<Decision> {
         // A higher ID may belong to a site of a catalog that this node has yet to receive.
@@ -275,17 +181,6 @@ impl Coordinator {
         let known = self.sites.participants();
         log.iter_mut().for_each(|decision| decision.prepared.retain(|p| p.0 >= next_id || known.contains(p)));
         log
-    }
-
-    /// Recovers the transactions of another node's failed incarnation. That incarnation must be unable to record
-    /// further decisions, and `log` must contain all decisions.
-    pub(crate) fn take_over(self: &Arc<Self>, failed: Incarnation, log: Vec<Decision>) {
-        let is_from_failed = |decision: &Decision| {
-            let owner = decision.transaction.coordinator;
-            owner.node == failed.node && owner.number <= failed.number
-        };
-        let log = self.without_dropped_participants(log.into_iter().filter(is_from_failed).collect());
-        self.recover(recovery::Input::Died { node: failed.node, through: failed.number, log });
     }
 
     /// Returns true if no reachable participant has unresolved branches of failed coordinators. A participant whose

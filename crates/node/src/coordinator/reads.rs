@@ -11,13 +11,13 @@
 //! Invariant: a reader is always unregistered when it ends, for whatever reason, so it cannot block a commit.
 
 use super::Coordinator;
-use super::ledger::{CommitLedger, LedgerTime};
+use super::ledger::LedgerTime;
 use crate::term::{NodeRequest, ReadInstruction, RemoteReader, RemoteWatch, term_ended};
 use atoll_model::{Error, ErrorKind, ParticipantId, Result};
-use atoll_protocol::snapshot::{Effect, Input, Options, ReaderId, SnapshotCoordinator};
+use atoll_protocol::snapshot::{Input, ReaderId};
 use atoll_protocol::{Incarnation, TransactionId};
 use futures::future::{select_all, try_join_all};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,65 +26,11 @@ use std::time::Duration;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::time::Instant;
 
-/// The snapshot state machine, and the channels of the commits and readers that wait on it.
-pub(super) struct SnapshotDriver {
-    snapshots: SnapshotCoordinator,
-    ledger: CommitLedger,
-    commits: HashMap<TransactionId, UnboundedSender<()>>,
-    readers: HashMap<ReaderId, UnboundedSender<ReadInstruction>>,
-    next_reader_id: u64,
-}
-
 /// Time for which optimistic snapshots are disabled after a conflict, in microseconds.
 const CONTENTION_BACKOFF_MICROS: u64 = 100_000;
 
 /// Delay before retrying after a node failed to respond.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-
-impl SnapshotDriver {
-    pub(super) fn new(options: Options, unresolved: impl IntoIterator<Item = ParticipantId>) -> Self {
-        SnapshotDriver {
-            snapshots: SnapshotCoordinator::new(options, unresolved),
-            ledger: CommitLedger::default(),
-            commits: HashMap::new(),
-            readers: HashMap::new(),
-            next_reader_id: 0,
-        }
-    }
-
-    /// Feeds an input to the state machine and delivers its effects. Each channel holds only a few messages per commit
-    /// or read attempt.
-    fn step(&mut self, now: atoll_protocol::Time, input: Input) {
-        match &input {
-            Input::Enter(id, participants) => self.ledger.register(*id, participants),
-            Input::Applied(id, participant) => self.ledger.record_applied(*id, *participant),
-            Input::Withdraw(id) => self.ledger.withdraw(*id),
-            _ => {}
-        }
-        for effect in self.snapshots.step(now, input) {
-            match effect {
-                Effect::Admit(id) => {
-                    self.ledger.admit(id);
-                    // The receiver is missing only if the commit task panicked. The commit's window in the ledger then
-                    // stays open.
-                    if let Some(commit) = self.commits.remove(&id) {
-                        let _ = commit.send(());
-                    }
-                }
-                Effect::Open { reader, .. } => self.notify_reader(reader, ReadInstruction::Open),
-                Effect::Use(reader) => self.notify_reader(reader, ReadInstruction::Use),
-                Effect::Fail(reader, error) => self.notify_reader(reader, ReadInstruction::Fail(error)),
-            }
-        }
-    }
-
-    fn notify_reader(&self, reader: ReaderId, instruction: ReadInstruction) {
-        // The reader may already have been unregistered.
-        if let Some(reader) = self.readers.get(&reader) {
-            let _ = reader.send(instruction);
-        }
-    }
-}
 
 impl Coordinator {
     /// Feeds an input to the snapshot state machine.

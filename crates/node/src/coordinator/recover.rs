@@ -3,22 +3,32 @@
 //! Invariant: the set of active transactions is read after a site's list arrives. A transaction that is listed but not
 //! active has therefore ended.
 
-use super::Coordinator;
+use super::agents::Agents;
+use super::{
+    Coordinator, RecoveredState, TransactionOptions, log, non_home_participants, participant_names, snapshot_driver,
+};
 use crate::groups::decisions::{Lookup, commit_time};
 use crate::groups::request_status;
 use crate::prepared_registry;
-use crate::term::View;
-use atoll_model::{CommitTime, ErrorKind, Result, Timestamp, VoteStatus};
+use crate::sites::Sites;
+use crate::term::{Term, View};
+use atoll_model::{Catalog, CommitTime, ErrorKind, ParticipantId, Result, Timestamp, VoteStatus};
 use atoll_ports::group::ResolveRequest;
 use atoll_ports::site::{FinishOutcome, PreparedName, Site};
-use atoll_protocol::recovery::{Effect, Input};
+use atoll_ports::supervisor;
+use atoll_protocol::Incarnation;
+use atoll_protocol::Time;
+use atoll_protocol::recovery::{self, Effect, Input, Recovery};
 use atoll_protocol::{Decision, Gid, TransactionId, snapshot};
-use std::sync::atomic::Ordering;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 /// Fires the recovery state machine's timers until the coordinator is dropped.
-pub(super) async fn run(coordinator: Weak<Coordinator>, wake: Arc<Notify>) {
+async fn run(coordinator: Weak<Coordinator>, wake: Arc<Notify>) {
     loop {
         let Some((started_at, wake_time)) =
             coordinator.upgrade().map(|this| (this.started_at, this.recovery.lock().wake_at()))
@@ -44,11 +54,7 @@ pub(super) async fn run(coordinator: Weak<Coordinator>, wake: Arc<Notify>) {
 
 /// Sweeps each node that joins the term with an incarnation number above `last_number`. A restored store may again have
 /// prepared branches of finished transactions, whose locks would block its rebuild until the next periodic sweep.
-pub(super) async fn sweep_joining_nodes(
-    coordinator: Weak<Coordinator>,
-    mut views: watch::Receiver<View>,
-    mut last_number: u32,
-) {
+async fn sweep_joining_nodes(coordinator: Weak<Coordinator>, mut views: watch::Receiver<View>, mut last_number: u32) {
     while views.changed().await.is_ok() {
         let view = views.borrow_and_update().clone();
         let Some(this) = coordinator.upgrade() else { return };
@@ -136,6 +142,125 @@ impl Coordinator {
             Some(site) => drop(tokio::spawn(finish(Arc::downgrade(self), site, gid, commit, at))),
             None => self.recover(Input::Failed(gid)),
         }
+    }
+
+    /// Creates the coordinator and starts recovery. Requires a Tokio runtime.
+    pub(crate) fn start(
+        options: TransactionOptions,
+        recovered: RecoveredState,
+        sites: Arc<Sites>,
+        home: Arc<dyn Site>,
+        term: Option<Arc<Term>>,
+    ) -> Arc<Coordinator> {
+        let me = recovered.me;
+        let started_at = Instant::now();
+        let others = non_home_participants(&sites, &*home);
+        let recovery_options = recovery::Options {
+            timeout: options.timeout,
+            sweep_interval: options.sweep,
+            retry: options.retry,
+            first_live_incarnation: if term.as_ref().is_none_or(|term| term.is_coordinator()) { me.number } else { 0 },
+            ..recovery::Options::new(recovered.cluster, me)
+        };
+        // A site that is no longer in the catalog holds no replicas, so commit decisions need not be applied there.
+        let dropped: BTreeSet<ParticipantId> =
+            recovered.decisions.iter().flat_map(|d| d.prepared.iter().copied()).collect();
+        let dropped = dropped.into_iter().filter(|p| !others.contains(p));
+        let now = Time::default();
+        let (mut recovery, mut effects) =
+            Recovery::begin(now, recovery_options, others.iter().copied(), recovered.decisions);
+        for p in dropped {
+            tracing::warn!(participant = %p, "the decision log refers to a participant whose site was dropped");
+            effects.extend(recovery.step(now, Input::Remove(p)));
+        }
+        let names = participant_names(sites.clone(), home.participant());
+        let snapshot_options =
+            snapshot::Options { timeout: options.timeout, names: names.clone(), ..snapshot::Options::default() };
+        let shared_term = term.clone().filter(|_| sites.minority_state().is_none());
+        let coordinator = Arc::new(Coordinator {
+            agents: shared_term.map(|term| Agents::start(recovered.cluster, sites.clone(), home.clone(), term)),
+            options,
+            participant_names: names,
+            cluster: recovered.cluster,
+            me,
+            resolves_in_doubt: recovered.resolves_in_doubt,
+            started_at,
+            log_cleaner: log::LogCleaner::start(home.clone(), recovered.history),
+            next_catalog_id: AtomicU32::new(0),
+            sequence: AtomicU64::new(1),
+            active: Mutex::default(),
+            voting: Mutex::default(),
+            reads: Mutex::new(snapshot_driver::SnapshotDriver::new(snapshot_options, others.iter().copied())),
+            recovery: Mutex::new(recovery),
+            wake: Arc::default(),
+            single_participant: AtomicBool::new(others.is_empty()),
+            contended_until: AtomicU64::new(0),
+            has_timestamps: AtomicBool::new(true),
+            // Recovery does not list the home participant.
+            has_client_branches: AtomicBool::new(term.is_none()),
+            abandoned: watch::Sender::new(false),
+            sites,
+            home,
+            term,
+        });
+        if let Some(views) = coordinator.term.as_ref().map(|term| term.watch_view()) {
+            let last_number = views.borrow().last_number;
+            let weak = Arc::downgrade(&coordinator);
+            supervisor::spawn("recovery of joining nodes", move |_| {
+                sweep_joining_nodes(weak.clone(), views.clone(), last_number)
+            });
+        }
+        coordinator.clone().apply_recovery_effects(effects);
+        let (weak, wake) = (Arc::downgrade(&coordinator), coordinator.wake.clone());
+        supervisor::spawn("transaction recovery", move |_| run(weak.clone(), wake.clone()));
+        coordinator
+    }
+
+    /// Registers the participants of the current catalog.
+    pub(crate) fn apply_catalog(self: &Arc<Self>, catalog: &Catalog) {
+        self.next_catalog_id.store(catalog.next_id, Ordering::Release);
+        if let Some(agents) = &self.agents {
+            agents.apply_catalog(catalog);
+        }
+        let participants = catalog.sites.keys().filter_map(|site| self.sites.participant(*site).ok());
+        let others: BTreeSet<ParticipantId> = participants.filter(|p| !self.is_home(*p)).collect();
+        if others.is_empty() {
+            return;
+        }
+        self.single_participant.store(false, Ordering::Relaxed);
+        for p in others {
+            // Adding a participant twice has no effect. Recovery keeps scanning a dropped site until it is closed.
+            self.recover(Input::Add(p));
+        }
+    }
+
+    /// Stops recovery at the participant of a closed site.
+    pub(crate) fn remove_participant(self: &Arc<Self>, participant: ParticipantId) {
+        self.recover(Input::Remove(participant));
+    }
+
+    /// Records the failure of another coordinator, which may have left partially applied commits at any participant.
+    /// The caller must call [`Coordinator::take_over`] afterwards.
+    pub(crate) fn mark_coordinator_lost(self: &Arc<Self>, peer: Incarnation) {
+        self.suspend_reads_and_recover(Input::Lost(peer));
+    }
+
+    /// Recovers the transactions of all incarnations numbered up to `up_to`, except those in `live`. They must be
+    /// unable to record further decisions, and `log` must contain all decisions of the home site.
+    pub(crate) fn inherit_recovery(self: &Arc<Self>, up_to: u32, live: &[Incarnation], log: Vec<Decision>) {
+        let log = self.without_dropped_participants(log);
+        self.suspend_reads_and_recover(Input::Inherit { up_to, live: live.iter().copied().collect(), log });
+    }
+
+    /// Recovers the transactions of another node's failed incarnation. That incarnation must be unable to record
+    /// further decisions, and `log` must contain all decisions.
+    pub(crate) fn take_over(self: &Arc<Self>, failed: Incarnation, log: Vec<Decision>) {
+        let is_from_failed = |decision: &Decision| {
+            let owner = decision.transaction.coordinator;
+            owner.node == failed.node && owner.number <= failed.number
+        };
+        let log = self.without_dropped_participants(log.into_iter().filter(is_from_failed).collect());
+        self.recover(Input::Died { node: failed.node, through: failed.number, log });
     }
 }
 

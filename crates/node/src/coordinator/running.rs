@@ -3,9 +3,9 @@
 //! Invariant: a branch can be resolved manually only if that contradicts neither a running commit nor a commit decision
 //! available on this node.
 
-use super::Coordinator;
 use super::history::Entry;
 use super::recover::{finish_branch, recover_in_group};
+use super::{Coordinator, RunningCommit};
 use crate::groups::decisions::Lookup;
 use atoll_model::{CommitTime, Error, ErrorKind, ParticipantId, Result, SiteEngine, Timestamp, VoteStatus, clock};
 use atoll_ports::cluster::{EndedTransaction, InDoubt, TransactionInfo, TransactionState};
@@ -15,20 +15,6 @@ use atoll_protocol::{Decision, Gid, TransactionId};
 use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// A commit in progress.
-pub(super) struct RunningCommit {
-    /// The transaction's process-local number.
-    pub(super) number: u64,
-    pub(super) participants: Vec<ParticipantId>,
-    /// Start time of the commit, in microseconds since the Unix epoch.
-    pub(super) started_at: i64,
-    pub(super) state: TransactionState,
-    /// Participants that have not applied the decision yet.
-    pub(super) pending: BTreeSet<ParticipantId>,
-    /// The cluster-wide commit timestamp.
-    pub(super) timestamp: Option<Timestamp>,
-}
 
 impl Coordinator {
     pub(super) fn next_transaction_id(&self) -> TransactionId {

@@ -5,6 +5,7 @@
 //! have failed to respond. Their reads then wait for it.
 
 use super::Coordinator;
+use super::agents::is_rejection;
 use super::recover::prepared_name;
 use crate::groups::{Inquiry, run_to_completion};
 use crate::term::{Term, term_ended};
@@ -180,9 +181,4 @@ impl Drop for GroupCommit {
             self.coordinator.active.lock().remove(&self.id);
         }
     }
-}
-
-/// Returns true if a vote's error proves that the group has logged nothing, and never will.
-pub(super) fn is_rejection(error: &Error) -> bool {
-    error.outcome() == Outcome::Determinate && error.kind() != ErrorKind::Internal
 }

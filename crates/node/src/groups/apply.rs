@@ -11,11 +11,10 @@
 
 use super::driver::{Driver, DriverState};
 use super::entry::{Batch, CommitMarker, Entry, Op};
-use super::member::Member;
+use super::member::{Member, REQUEST_TIMEOUT};
 use super::node_log::NodeLog;
 use super::probe::no_response_error;
 use super::replay::{MemberReplicas, Replay};
-use super::replicate::REQUEST_TIMEOUT;
 use super::store::AppliedPosition;
 use atoll_model::memory::is_shortage;
 use atoll_model::{Error, ErrorKind, Result, invariant};
@@ -53,9 +52,7 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
             member.probe_requested.notify_one();
         }
         // The applier has reached the outcome of a parallel commit that the leader's busy store has yet to write.
-        if error.kind() == ErrorKind::LockTimeout
-            && driver.uses_node_log
-            && driver.setup.leader_slot.is_led_by(member.id())
+        if error.kind() == ErrorKind::LockTimeout && driver.uses_node_log && driver.setup.leader.is_led_by(member.id())
         {
             sleep(RETRY_DELAY).await;
             continue;
@@ -164,7 +161,7 @@ pub(super) async fn abort_leftover_prepared(driver: &Driver, member: &Member) ->
     let (prefix, prepared) = (member.prepared_name_prefix(), member.site.in_doubt().await?);
     // Check this after listing. A serving leader has already done this cleanup, so the prepared transactions are its
     // own.
-    if driver.setup.leader_slot.is_led_by(member.id()) {
+    if driver.setup.leader.is_led_by(member.id()) {
         return Ok(());
     }
     for name in prepared.iter().filter(|name| name.as_str().starts_with(&prefix)) {

@@ -6,8 +6,8 @@
 //! - Members are compared at the same log index. Checked in `take`.
 
 use super::driver::{Driver, DriverState};
-use super::leader::MemberHandle;
 use super::member::Member;
+use super::member_handle::MemberHandle;
 use super::rebuild::open_snapshot;
 use atoll_model::{Error, ErrorKind, Result, invariant};
 use atoll_ports::digest::Digest;

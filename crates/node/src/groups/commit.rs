@@ -22,9 +22,11 @@ use super::completion::run_to_completion;
 use super::driver::DriverState;
 use super::entry::{Ballot, CommitMarker, Entry, TransactionWork};
 use super::footprint::InFlightGuard;
-use super::leader::{BranchGuard, Leader, MemberHandle, PreparedSlot};
+use super::leader::{Leader, PreparedSlot};
+use super::member_handle::{BranchGuard, MemberHandle};
 use super::record::Record;
 use super::replay::{MemberReplicas, Replay};
+use super::staged::{Origin, StagedCommit};
 use super::votes::{parallel_commit, sole_vote};
 use crate::prepared_registry::{held_branch_of, is_held};
 use atoll_model::{CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, Timestamp, clock};
@@ -52,32 +54,6 @@ pub(super) enum Resolution {
     /// It commits at this timestamp, or else at a new one if the group needs one.
     Commit(Option<CommitTime>),
     Abort,
-}
-
-/// Where a transaction was staged.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
-    /// On this leader, with a new marker.
-    Here,
-    /// On an earlier leader, which may have applied it.
-    Inherited,
-    /// Like `Inherited`, but this member has the rows. The branch only holds the locks.
-    Applied,
-}
-
-/// A transaction that has passed all checks on the leader and only needs to be logged in order to commit. Dropping it
-/// rolls the transaction back on the leader.
-pub(super) struct StagedCommit {
-    handle: MemberHandle,
-    branch: BranchGuard,
-    work: Arc<TransactionWork>,
-    marker: CommitMarker,
-    /// The name under which the transaction may be prepared on the member.
-    prepared_name: Option<PreparedName>,
-    _in_flight: InFlightGuard,
-    _serializable: Option<DropGuard>,
-    origin: Origin,
-    _pending: Option<PendingCommit>,
 }
 
 impl Leader {
@@ -431,17 +407,5 @@ impl StagedCommit {
             None => {}
         }
         now()
-    }
-}
-
-impl Drop for StagedCommit {
-    fn drop(&mut self) {
-        let (Some(name), Ok(runtime)) = (self.prepared_name.take(), tokio::runtime::Handle::try_current()) else {
-            return;
-        };
-        self.handle.set_prepared_name_in_use(&name, false);
-        let site = self.handle.member.site.clone();
-        // If this rollback fails, the periodic sweep for orphaned prepared branches retries it.
-        runtime.spawn(async move { site.finish(&name, false).await });
     }
 }

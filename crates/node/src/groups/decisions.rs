@@ -9,12 +9,11 @@
 //! the transaction's branch at the group ends. A lookup for a prepared branch takes the same lock, so its result is
 //! final. Test: `decision_outlives_its_coordinator_and_its_group`.
 
-use super::member::Member;
 use crate::term::Term;
 use crate::{persist, rows};
 use atoll_model::{
     Column, ColumnId, CommitTime, Error, ErrorKind, FragmentId, ParticipantId, RelationId, RelationName, Result, Row,
-    SiteEngine, SiteId, SqlType, Table, Timestamp, Value,
+    SiteId, SqlType, Table, Timestamp, Value,
 };
 use atoll_ports::site::{Branch, BranchOptions, LockMode, LockWait, Replica, RowChange, Site};
 use atoll_protocol::{Decision, TransactionId};
@@ -93,11 +92,6 @@ fn loss_key(group: ParticipantId) -> Vec<u8> {
 /// Returns the replica that holds a group's decisions. Its fragment ID is above those of the catalog.
 pub(crate) fn replica(group: SiteId) -> Replica {
     Replica { site: group, fragment: FragmentId((1 << 31) | group.0), table: TABLE.clone() }
-}
-
-/// Returns a member's replica of the table, or `None` for an external database.
-pub(super) fn member_replica(member: &Member) -> Option<Replica> {
-    (member.site.engine() == SiteEngine::Embedded).then(|| member.replica(&replica(member.group())))
 }
 
 /// Adds a decision to its transaction's branch. The commit of that branch is the transaction's commit point.

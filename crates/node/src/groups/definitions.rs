@@ -10,12 +10,13 @@
 
 use super::branch::GroupBranch;
 use super::commit::Resolution;
-use super::driver::unavailable;
 use super::entry::corruption_error;
-use super::leader::{Leader, MemberHandle};
+use super::errors::unavailable;
+use super::leader::Leader;
 use super::member::encode_table;
-use super::roster;
-use super::supervise::SupervisedGroup;
+use super::member_handle::MemberHandle;
+use super::roster_store;
+use super::supervised::SupervisedGroup;
 use crate::outbox::Outbox;
 use crate::persist;
 use atoll_model::{Catalog, ErrorKind, FragmentId, Result, SiteId, Table};
@@ -133,7 +134,7 @@ async fn make_consistent(group: &SupervisedGroup, leader: &Arc<Leader>) -> Resul
         }
         branch.commit().await?;
     }
-    roster::store(group, &handle.driver.setup, |roster| roster.reconcile = false).await.map(drop)
+    roster_store::store(group, &handle.driver.setup, |roster| roster.reconcile = false).await.map(drop)
 }
 
 async fn read_definitions(handle: &MemberHandle) -> Result<BTreeMap<FragmentId, String>> {

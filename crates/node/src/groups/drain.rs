@@ -7,13 +7,12 @@
 //! Invariant: a drain ends a transaction only if it is forced and its time is up.
 //! Test: `leadership_follows_the_first_member_without_failing_transactions`.
 
-use super::leader::MemberHandle;
-use super::supervise::SupervisedGroup;
+use super::member_handle::MemberHandle;
+use super::supervised::SupervisedGroup;
+use super::writer_pause::PAUSE;
 use crate::term::NodeRequest;
 use atoll_protocol::hosts::HostRequest;
 use futures::future::join_all;
-use parking_lot::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::RwLockWriteGuard;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -22,8 +21,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 const ROUND: Duration = Duration::from_millis(40);
 /// Interval between checks for whether the open branches have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Time for which one request delays a node's new writers.
-const PAUSE: Duration = Duration::from_millis(250);
 /// Time that open transactions have to finish in a forced drain on a standalone server.
 const STANDALONE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time that open transactions have to finish in a cluster, where they span nodes.
@@ -33,41 +30,6 @@ const COMMIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Keeps new branches out of a group until it is dropped.
 pub(super) type ClosedGate<'a> = RwLockWriteGuard<'a, ()>;
-
-/// Delays a node's new writing transactions.
-#[derive(Default)]
-pub(crate) struct WriterPause {
-    /// True if `until` is set. Transactions check it without a lock.
-    is_active: AtomicBool,
-    until: Mutex<Option<Instant>>,
-}
-
-impl WriterPause {
-    /// Starts or prolongs the pause, which ends by itself.
-    pub(crate) fn extend(&self) {
-        let mut until = self.until.lock();
-        *until = Some(Instant::now() + PAUSE);
-        self.is_active.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_active(&self) -> bool {
-        self.is_active.load(Ordering::Relaxed)
-    }
-
-    /// Waits for the end of the pause. The caller must not hold a lock or a branch.
-    pub(crate) async fn wait(&self) {
-        while let Some(end) = self.end() {
-            sleep_until(end).await;
-        }
-    }
-
-    fn end(&self) -> Option<Instant> {
-        let mut until = self.until.lock();
-        *until = until.filter(|end| *end > Instant::now());
-        self.is_active.store(until.is_some(), Ordering::Relaxed);
-        *until
-    }
-}
 
 /// Closes the gate when no branch is open. Returns `None` if that does not happen within `limit`, or at most
 /// [`CLUSTER_TIMEOUT`].
@@ -119,7 +81,7 @@ pub(super) async fn force(group: &SupervisedGroup) -> Option<ClosedGate<'_>> {
 }
 
 pub(super) fn serving_member(group: &SupervisedGroup) -> Option<MemberHandle> {
-    Some(group.current_setup()?.leader_slot.status().serving()?.handle.clone())
+    Some(group.leader_slot.status().serving()?.handle.clone())
 }
 
 /// Delays the new writers of all nodes from the second round on. Never returns.

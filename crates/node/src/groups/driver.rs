@@ -9,11 +9,12 @@ pub(super) use super::driver_state::{DriverState, LeaderState, MemberState};
 
 use super::entry::{self, CommitMarker, Entry, LogPin};
 use super::epochs::Epochs;
+use super::errors::{LEADER_LOST, unavailable, unknown_outcome};
 use super::member::Member;
 use super::outcome_log::OutcomeLog;
-use super::physical;
-use super::rollback::{RollbackDetector, Watermarks};
-use super::supervise::DriverSetup;
+use super::rollback::RollbackDetector;
+use super::roster::Watermarks;
+use super::setup::DriverSetup;
 use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
 use atoll_protocol::group::{self, Epoch, Index};
 use parking_lot::Mutex;
@@ -22,12 +23,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
-
-/// The beginnings of the messages that [`is_group_outage`] recognizes. They are part of the protocol between nodes.
-const GROUP_PREFIX: &str = "replica group \"";
-pub(super) const MEMBER_PREFIX: &str = "member \"";
-/// The end of the message that [`is_leader_change`] recognizes.
-const LEADER_LOST: &str = "that ran the transaction failed or is no longer the leader";
 
 /// Time that the outcome of a parallel commit waits to share the batch of another entry.
 const OUTCOME_DELAY: Duration = Duration::from_millis(10);
@@ -109,7 +104,7 @@ impl Driver {
         *self.latest_setup.lock() = setup;
     }
 
-    /// See [`MemberHandle::is_resident`](super::leader::MemberHandle::is_resident).
+    /// See [`MemberHandle::is_resident`](super::member_handle::MemberHandle::is_resident).
     pub(super) fn is_resident(&self, member: SiteId) -> bool {
         self.is_on_nodes && self.latest_setup().is_local(member)
     }
@@ -262,7 +257,7 @@ impl Driver {
             return entry::encode_into(entry, vec![]);
         }
         // Only a later leader can have resolved the transaction.
-        physical::encode(entry, |name| {
+        entry::encode_physical(entry, |name| {
             let prepared_in = self.with_state(|state| state.in_doubt.get(name).map(|(index, _)| *index));
             prepared_in.ok_or_else(|| self.leader_lost())
         })
@@ -324,31 +319,6 @@ impl Driver {
     pub(super) fn unknown_outcome(&self, reason: &str) -> Error {
         unknown_outcome(self.name(), reason)
     }
-}
-
-/// Returns the error for an unknown commit outcome (40003).
-pub(crate) fn unknown_outcome(group: &str, reason: &str) -> Error {
-    let message = format!("the outcome of a commit in replica group \"{group}\" is unknown: {reason}");
-    Error::new(ErrorKind::StatementCompletionUnknown, message)
-        .hint("Check whether the transaction took effect before retrying it.")
-        .indeterminate()
-}
-
-/// Returns true for the errors of [`unavailable`] and [`Member::annotate_error`], which a working host reports. Only the
-/// message distinguishes them from a lost connection, because the encoding of errors is fixed across releases.
-pub(crate) fn is_group_outage(error: &Error) -> bool {
-    [GROUP_PREFIX, MEMBER_PREFIX].iter().any(|prefix| error.message().starts_with(prefix))
-}
-
-/// Returns the error for an unavailable group (08006).
-pub(crate) fn unavailable(group: &str, reason: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::SiteUnavailable, format!("{GROUP_PREFIX}{group}\" is unavailable: {reason}"))
-        .hint("Run SELECT * FROM atoll.group_members to see the state of each member.")
-}
-
-/// Returns true for the error of [`Driver::leader_lost`].
-pub(crate) fn is_leader_change(error: &Error) -> bool {
-    error.kind() == ErrorKind::SerializationFailure && error.message().ends_with(LEADER_LOST)
 }
 
 /// Runs CPU-heavy work on a blocking thread.

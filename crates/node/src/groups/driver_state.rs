@@ -53,7 +53,7 @@ pub(super) struct DriverState {
     /// The name of the member that has promised a later epoch to another driver, which fences this driver.
     pub(super) fenced_by: Option<String>,
     pub(super) uses_node_log: bool,
-    /// See [`super::switch::check_not_converted`].
+    /// See [`super::seal::check_not_converted`].
     pub(super) has_converted_member: bool,
     queue: VecDeque<Proposal>,
     /// The pins of transactions that have logged parts. Dropped pins are removed with the next batch.

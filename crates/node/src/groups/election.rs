@@ -10,8 +10,9 @@
 
 use super::apply::abort_leftover_prepared;
 use super::driver::{Driver, DriverState, LeaderState, MemberState};
-use super::leader::{Leader, MemberHandle};
-use super::supervise::SupervisedGroup;
+use super::leader::{Leader, LeaderSlot};
+use super::member_handle::MemberHandle;
+use super::supervised::SupervisedGroup;
 use super::{definitions, resolver};
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId, clock, invariant};
 use atoll_ports::group::{GroupElection, LogCommand};
@@ -71,7 +72,8 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
             sleep(YIELD_DELAY).await;
             continue;
         };
-        let mut guard = LeadershipGuard(MemberHandle::new(driver.clone(), member, ended), None);
+        let mut guard =
+            LeadershipGuard(MemberHandle::new(driver.clone(), member, ended), None, group.leader_slot.clone());
         let installed = tokio::select! {
             biased;
             installed = install_leader(&guard.0) => installed,
@@ -93,7 +95,7 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
                     is_consistent = true;
                 }
                 tracing::info!(group = driver.name(), leader = guard.0.member.name, "elected a leader");
-                setup.leader_slot.install(leader.clone());
+                group.leader_slot.install(leader.clone());
                 (preferred, failed) = (Some(nominee), BTreeSet::new());
                 tokio::select! {
                     () = guard.0.ended.cancelled() => {}
@@ -111,13 +113,13 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
 }
 
 /// Ends a member's leadership on drop.
-struct LeadershipGuard(MemberHandle, Option<Arc<Leader>>);
+struct LeadershipGuard(MemberHandle, Option<Arc<Leader>>, Arc<LeaderSlot>);
 
 impl Drop for LeadershipGuard {
     fn drop(&mut self) {
         self.0.ended.cancel();
         if let Some(leader) = &self.1 {
-            self.0.driver.setup.leader_slot.vacate(&self.0);
+            self.2.vacate(&self.0);
             leader.end();
         }
     }

@@ -1,4 +1,4 @@
-//! The entries of a group's log, and their format in the log table. [`super::physical`] converts them for the node log.
+//! The entries of a group's log, and their format in the log table. [`encode_physical`] converts them for the node log.
 //!
 //! A batch consists of a format byte, a [`Header`] and entries, encoded with `postcard`. The order of enum variants is
 //! therefore part of the format.
@@ -12,11 +12,10 @@ pub(super) use atoll_ports::group::CommitMarker;
 
 use super::clock::Writes;
 use super::footprint::Footprint;
-use super::physical;
 use atoll_model::{
     CommitOutcome, CommitTime, Error, ErrorKind, FragmentId, IndexId, Result, Row, SiteId, Table, Value,
 };
-use atoll_ports::group::{BATCH_FORMAT, Blob, LogEntry, LogHeader, Vote};
+use atoll_ports::group::{BATCH_FORMAT, Blob, LogEntry, LogHeader, LoggedCommit, Pieces, Vote};
 use atoll_ports::site::{LockMode, PreparedName, RowChange};
 use atoll_protocol::group::{Epoch, Index};
 use bytes::Bytes;
@@ -311,7 +310,7 @@ impl Batch {
     pub(super) fn entries(&self) -> Result<Vec<Entry>> {
         if self.is_physical() {
             let (_, entries) = LogEntry::decode_batch(&self.body)?;
-            return entries.into_iter().filter_map(|entry| physical::decode(entry).transpose()).collect();
+            return entries.into_iter().filter_map(|entry| decode_physical(entry).transpose()).collect();
         }
         let (header, mut rest) = self.split()?;
         let mut entries = vec![];
@@ -357,6 +356,92 @@ fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8])> {
 /// Returns the error for member data that is inconsistent with the log.
 pub(super) fn corruption_error(reason: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::DataCorrupted, format!("a member's data is inconsistent with the log: {reason}"))
+}
+
+pub(super) fn pieces(ops: &[Op], last: &Blob) -> Pieces {
+    let parts = ops.iter().filter_map(|op| if let Op::Part(index, _) = op { Some(*index) } else { None });
+    Pieces { parts: parts.collect(), last: last.clone() }
+}
+
+/// Encodes an entry for the node log. `find_prepare` returns the batch in which a transaction was prepared.
+pub(super) fn encode_physical(
+    entry: &Entry,
+    find_prepare: impl FnOnce(&PreparedName) -> Result<Index>,
+) -> Result<Vec<u8>> {
+    let encoded = match entry {
+        Entry::Commit { marker, origin, ops, resolves, last_piece, at, .. } => {
+            let commit = LoggedCommit { marker: *marker, origin: *origin, timestamp: *at };
+            match (resolves, ops.as_slice()) {
+                (Some(name), _) => {
+                    LogEntry::CommitPrepared { name: name.clone(), prepared_in: find_prepare(name)?, commit }
+                }
+                (None, [Op::Purge(fragment)]) => LogEntry::Purge(*fragment),
+                (None, ops) => LogEntry::Commit(commit, pieces(ops, last_piece)),
+            }
+        }
+        Entry::Prepare(name, work) => LogEntry::Prepare {
+            name: name.clone(),
+            pieces: pieces(&work.ops, &work.last_piece),
+            context: encode_context(work)?,
+            vote: work.ballot.as_ref().map(|ballot| ballot.vote.clone()),
+        },
+        Entry::Abort(name) => LogEntry::Abort(name.clone()),
+        Entry::Outcomes(outcomes) => LogEntry::Outcomes(outcomes.clone()),
+    };
+    match entry {
+        Entry::Commit { outcome: Some(outcome), .. } => {
+            encode_into(&LogEntry::Outcomes(vec![outcome.clone()]), encoded.encode()?)
+        }
+        _ => encoded.encode(),
+    }
+}
+
+fn encode_context(work: &TransactionWork) -> Result<Blob> {
+    let context = encode(&(&work.footprint, &work.defines))?;
+    let Some(ballot) = &work.ballot else { return Ok(context.into()) };
+    Ok(encode_into(&(ballot.marker, &work.writes), context)?.into())
+}
+
+/// Returns what a prepare entry holds apart from its pieces.
+pub(super) fn decode_context(context: &Blob, vote: Option<Vote>) -> Result<TransactionWork> {
+    let Some(vote) = vote else {
+        let (footprint, defines) = decode::<(Footprint, Vec<FragmentId>)>(&context.0)?;
+        return Ok(TransactionWork { footprint, defines, ..TransactionWork::default() });
+    };
+    let (footprint, defines, marker, writes) =
+        decode::<(Footprint, Vec<FragmentId>, CommitMarker, Writes)>(&context.0)?;
+    Ok(TransactionWork {
+        footprint,
+        defines,
+        writes,
+        ballot: Some(Ballot { vote, marker }),
+        ..TransactionWork::default()
+    })
+}
+
+/// Returns what a driver needs of a logged entry. That excludes purges, and the writes of commits.
+pub(super) fn decode_physical(logged: LogEntry) -> Result<Option<Entry>> {
+    let (LoggedCommit { marker, origin, timestamp: at }, resolves) = match logged {
+        LogEntry::Commit(commit, _) => (commit, None),
+        LogEntry::CommitPrepared { name, commit, .. } => (commit, Some(name)),
+        LogEntry::Prepare { name, pieces: Pieces { parts, last }, context, vote } => {
+            let ops = Arc::new(parts.into_iter().map(|index| Op::Part(index, Extent::default())).collect());
+            let work = TransactionWork { ops, last_piece: last, ..decode_context(&context, vote)? };
+            return Ok(Some(Entry::Prepare(name, Arc::new(work))));
+        }
+        LogEntry::Abort(name) => return Ok(Some(Entry::Abort(name))),
+        LogEntry::Outcomes(outcomes) => return Ok(Some(Entry::Outcomes(outcomes))),
+        LogEntry::Purge(_) => return Ok(None),
+    };
+    Ok(Some(Entry::Commit {
+        marker,
+        origin,
+        ops: Arc::default(),
+        resolves,
+        last_piece: Blob::default(),
+        at,
+        outcome: None,
+    }))
 }
 
 #[cfg(test)]

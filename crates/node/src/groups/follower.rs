@@ -4,7 +4,7 @@
 //! a row.
 
 use super::member::Member;
-use super::supervise::DriverContext;
+use super::setup::DriverContext;
 use atoll_model::{Catalog, CommitTime, Result, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, Replica};
 use atoll_protocol::group::{Index, MemberRole};

@@ -7,7 +7,7 @@
 //! transaction writes its *commit marker*, a row that records the commit on the leader. That write fails if the
 //! connection, and therefore the locks, were lost.
 //!
-//! A [resident](super::leader::MemberHandle::is_resident) leader cannot lose locks, so its footprints list only
+//! A [resident](super::member_handle::MemberHandle::is_resident) leader cannot lose locks, so its footprints list only
 //! fragments. So does the footprint of a very large transaction. On any other leader, such a footprint conflicts with
 //! every commit to those fragments.
 //!

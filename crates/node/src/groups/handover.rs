@@ -4,9 +4,8 @@
 //! roster in progress. Test: `leadership_follows_the_first_member_without_failing_transactions`.
 
 use super::driver::{DriverState, MemberState};
-use super::site::GroupSite;
-use super::supervise::SupervisedGroup;
-use super::{drain, roster};
+use super::supervised::SupervisedGroup;
+use super::{drain, roster_store};
 use atoll_model::SiteId;
 use atoll_protocol::group::Progress;
 use std::time::Duration;
@@ -57,10 +56,6 @@ pub(crate) struct Leadership {
 pub(crate) struct Handover<'a>(pub(super) &'a SupervisedGroup);
 
 impl<'a> Handover<'a> {
-    pub(crate) fn of(site: &'a GroupSite) -> Self {
-        Handover(site.supervised())
-    }
-
     /// Returns the group's state, or `None` if it has no leader or no quorum.
     pub(crate) fn leadership(self) -> Option<Leadership> {
         let (handle, setup) = (drain::serving_member(self.0)?, self.0.current_setup()?);
@@ -131,8 +126,8 @@ impl<'a> Handover<'a> {
         // Do this before the drain, so that no transaction waits for it. If the home site is slow, the next assignment
         // would be slow too.
         let is_optional = urgency != Urgency::Forced;
-        let limit = if is_optional { OPTIONAL_WATERMARK_TIMEOUT } else { roster::FINAL_WATERMARK_TIMEOUT };
-        if !roster::persist_final_watermarks(self.0, limit).await && is_optional {
+        let limit = if is_optional { OPTIONAL_WATERMARK_TIMEOUT } else { roster_store::FINAL_WATERMARK_TIMEOUT };
+        if !roster_store::persist_final_watermarks(self.0, limit).await && is_optional {
             return Err(Postponed::Unprepared);
         }
         let gate = self.drain(urgency).await;

@@ -7,8 +7,9 @@
 //! - A table has a different ID in each group. Sites lock by table ID, so a transaction that writes to two groups with
 //!   the same leader would otherwise block itself. Test: `table_has_a_different_id_in_each_group`.
 
-use super::driver::MEMBER_PREFIX;
+use super::decisions;
 use super::entry::corruption_error;
+use super::errors::MEMBER_PREFIX;
 use super::log_store::LogStore;
 use super::node_log::NodeLog;
 use super::store::{LogOwner, MemberStore};
@@ -18,13 +19,23 @@ use atoll_model::{
 };
 use atoll_ports::group::{MEMBER_TABLE_BIT, MemberId};
 use atoll_ports::site::{Branch, BranchOptions, Capacity, Replica, Site};
+use atoll_protocol::Backoff;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Notify;
 
 /// Maximum number of cached table translations. The cache is cleared when it is full.
 const MAX_CACHED_TABLES: usize = 4096;
+
+/// Backoff between attempts to reach a failed member.
+pub(super) const RETRY_BACKOFF: Backoff =
+    Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(500) };
+
+/// Timeout for a request. It is needed because a member can respond to health probes even though the request's own
+/// connection is dead.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A member of a replica group.
 pub(super) struct Member {
@@ -155,6 +166,11 @@ impl Member {
         let annotated = Error::new(error.kind(), format!("{MEMBER_PREFIX}{}\": {}", self.name, error.message()));
         let annotated = error.detail_text().into_iter().fold(annotated, Error::detail);
         error.hint_text().into_iter().fold(annotated, Error::hint)
+    }
+
+    /// Returns this member's replica of the table of decisions, or `None` for an external database.
+    pub(super) fn decision_replica(&self) -> Option<Replica> {
+        (self.site.engine() == SiteEngine::Embedded).then(|| self.replica(&decisions::replica(self.group())))
     }
 }
 

@@ -10,18 +10,17 @@
 //!   Test: `large_transaction_is_atomic_after_crash_at_any_step`.
 
 use super::branch::GROUPS_PER_NODE;
-use super::clock::Writes;
 use super::completion::run_to_completion;
-use super::entry::{self, Ballot, CommitMarker, Entry, Extent, Op, TransactionWork};
+use super::entry::{CommitMarker, Entry, Extent, Op, TransactionWork, pieces};
 use super::footprint::Footprint;
-use super::leader::{Leader, MemberHandle};
+use super::leader::Leader;
 use super::member::encode_table;
+use super::member_handle::MemberHandle;
 use super::node_log::NodeLog;
-use super::{decisions, replicate};
+use super::{decisions, log_reader};
 use atoll_model::{FragmentId, Result};
-use atoll_ports::group::{Blob, LogEntry, LogHeader, LoggedCommit, PhysicalRequest, Pieces, Vote};
-use atoll_ports::site::{Branch, BranchOptions, LockMode, PreparedName};
-use atoll_protocol::group::Index;
+use atoll_ports::group::{Blob, LogHeader, PhysicalRequest, Pieces};
+use atoll_ports::site::{Branch, BranchOptions, LockMode};
 use futures::future::try_join;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,7 +77,7 @@ impl Leader {
     ) -> Result<()> {
         let Pieces { parts, last } = pieces(&work.ops, &work.last_piece);
         for index in parts {
-            let batches = replicate::read_batches(&self.handle.driver, index, index).await?;
+            let batches = log_reader::read_batches(&self.handle.driver, index, index).await?;
             branch.physical(log.id, PhysicalRequest::Import(LogHeader::piece(&batches[0].body)?)).await?;
         }
         branch.physical(log.id, PhysicalRequest::Import(last)).await?;
@@ -113,87 +112,4 @@ impl Leader {
         })
         .await
     }
-}
-
-fn pieces(ops: &[Op], last: &Blob) -> Pieces {
-    let parts = ops.iter().filter_map(|op| if let Op::Part(index, _) = op { Some(*index) } else { None });
-    Pieces { parts: parts.collect(), last: last.clone() }
-}
-
-/// Encodes an entry for the node log. `find_prepare` returns the batch in which a transaction was prepared.
-pub(super) fn encode(entry: &Entry, find_prepare: impl FnOnce(&PreparedName) -> Result<Index>) -> Result<Vec<u8>> {
-    let encoded = match entry {
-        Entry::Commit { marker, origin, ops, resolves, last_piece, at, .. } => {
-            let commit = LoggedCommit { marker: *marker, origin: *origin, timestamp: *at };
-            match (resolves, ops.as_slice()) {
-                (Some(name), _) => {
-                    LogEntry::CommitPrepared { name: name.clone(), prepared_in: find_prepare(name)?, commit }
-                }
-                (None, [Op::Purge(fragment)]) => LogEntry::Purge(*fragment),
-                (None, ops) => LogEntry::Commit(commit, pieces(ops, last_piece)),
-            }
-        }
-        Entry::Prepare(name, work) => LogEntry::Prepare {
-            name: name.clone(),
-            pieces: pieces(&work.ops, &work.last_piece),
-            context: encode_context(work)?,
-            vote: work.ballot.as_ref().map(|ballot| ballot.vote.clone()),
-        },
-        Entry::Abort(name) => LogEntry::Abort(name.clone()),
-        Entry::Outcomes(outcomes) => LogEntry::Outcomes(outcomes.clone()),
-    };
-    match entry {
-        Entry::Commit { outcome: Some(outcome), .. } => {
-            entry::encode_into(&LogEntry::Outcomes(vec![outcome.clone()]), encoded.encode()?)
-        }
-        _ => encoded.encode(),
-    }
-}
-
-fn encode_context(work: &TransactionWork) -> Result<Blob> {
-    let context = entry::encode(&(&work.footprint, &work.defines))?;
-    let Some(ballot) = &work.ballot else { return Ok(context.into()) };
-    Ok(entry::encode_into(&(ballot.marker, &work.writes), context)?.into())
-}
-
-/// Returns what a prepare entry holds apart from its pieces.
-pub(super) fn decode_context(context: &Blob, vote: Option<Vote>) -> Result<TransactionWork> {
-    let Some(vote) = vote else {
-        let (footprint, defines) = entry::decode::<(Footprint, Vec<FragmentId>)>(&context.0)?;
-        return Ok(TransactionWork { footprint, defines, ..TransactionWork::default() });
-    };
-    let (footprint, defines, marker, writes) =
-        entry::decode::<(Footprint, Vec<FragmentId>, CommitMarker, Writes)>(&context.0)?;
-    Ok(TransactionWork {
-        footprint,
-        defines,
-        writes,
-        ballot: Some(Ballot { vote, marker }),
-        ..TransactionWork::default()
-    })
-}
-
-/// Returns what a driver needs of a logged entry. That excludes purges, and the writes of commits.
-pub(super) fn decode(logged: LogEntry) -> Result<Option<Entry>> {
-    let (LoggedCommit { marker, origin, timestamp: at }, resolves) = match logged {
-        LogEntry::Commit(commit, _) => (commit, None),
-        LogEntry::CommitPrepared { name, commit, .. } => (commit, Some(name)),
-        LogEntry::Prepare { name, pieces: Pieces { parts, last }, context, vote } => {
-            let ops = Arc::new(parts.into_iter().map(|index| Op::Part(index, Extent::default())).collect());
-            let work = TransactionWork { ops, last_piece: last, ..decode_context(&context, vote)? };
-            return Ok(Some(Entry::Prepare(name, Arc::new(work))));
-        }
-        LogEntry::Abort(name) => return Ok(Some(Entry::Abort(name))),
-        LogEntry::Outcomes(outcomes) => return Ok(Some(Entry::Outcomes(outcomes))),
-        LogEntry::Purge(_) => return Ok(None),
-    };
-    Ok(Some(Entry::Commit {
-        marker,
-        origin,
-        ops: Arc::default(),
-        resolves,
-        last_piece: Blob::default(),
-        at,
-        outcome: None,
-    }))
 }

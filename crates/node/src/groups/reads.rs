@@ -9,11 +9,11 @@
 
 use super::clock::{Awaited, Scope};
 use super::leader::Leader;
+use super::member_handle::Batches;
 use crate::term::TimestampHold;
 use atoll_model::{CommitTime, Error, ErrorKind, FragmentId, Result};
 use atoll_ports::site::{Branch, Isolation};
 use futures::future::{BoxFuture, Shared};
-use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -24,8 +24,6 @@ use tokio::time::timeout;
 
 /// Time that a read waits for a commit of ordinary size.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-
-pub(super) type Batches<T> = BoxStream<'static, Result<T>>;
 
 /// The snapshot of the member's branch.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,6 @@
 //! - The copied rows, commit markers (rows that record which transactions the donor committed as leader) and applied
 //!   log index come from a single snapshot. Test: `member_changes_on_postgresql`.
 
-use super::decisions;
 use super::driver::{Driver, DriverState, MemberState};
 use super::member::Member;
 use super::node_log::NodeLog;
@@ -84,7 +83,7 @@ pub(super) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()
     member.log().set_role(driver.epoch, MemberRole::Blank).await?;
     super::apply::abort_leftover_prepared(driver, member).await?;
     let definitions = member.log().definitions().await?;
-    let implicit = decisions::member_replica(member).map(|replica| replica.fragment);
+    let implicit = member.decision_replica().map(|replica| replica.fragment);
     for fragment in definitions.into_iter().map(|(fragment, _)| fragment).chain(implicit).collect::<Vec<_>>() {
         // A member's promise to reject older epochs does not apply to purges, so check this node's lease instead.
         driver.setup.confirm_lease().await?;
@@ -119,7 +118,7 @@ async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, histo
         store.update_promise_and_commit(&*branch, epoch, |_| ()).await?;
         copy_rows(driver, (&*snapshot, &donor_replicas.0[fragment]), (member, replica), &mut pacer).await?;
     }
-    if let Some((from, to)) = decisions::member_replica(donor).zip(decisions::member_replica(member)) {
+    if let Some((from, to)) = donor.decision_replica().zip(member.decision_replica()) {
         copy_rows(driver, (&*snapshot, &from), (member, &to), &mut pacer).await?;
     }
     drop(snapshot);

@@ -5,8 +5,11 @@
 //! restarts the driver, as does one that cancels a pending change. Checked in `run`.
 
 use super::driver::{Driver, DriverState};
-use super::supervise::{DriverSetup, SupervisedGroup};
-use super::{replicate, roster};
+use super::handover::{Handover, Urgency};
+use super::roster::Roster;
+use super::setup::DriverSetup;
+use super::supervised::SupervisedGroup;
+use super::{rebuild, replicate, roster_store};
 use atoll_model::{Error, Result, SiteId, invariant};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,13 +64,13 @@ async fn run_member(group: Arc<SupervisedGroup>, driver: Arc<Driver>, id: SiteId
     if driver.with_state(|state| state.log.progress(id).is_some()) {
         replicate::run(driver.clone(), id).await;
     }
-    roster::retire_member(group, driver, id).await.map(|()| id)
+    retire_member(group, driver, id).await.map(|()| id)
 }
 
 /// Stores each new quorum configuration. Returns only with an error.
 async fn complete_changes(group: Arc<SupervisedGroup>, driver: Arc<Driver>) -> Result<SiteId> {
     loop {
-        roster::change_quorum_config(group.clone(), driver.clone()).await?;
+        change_quorum_config(group.clone(), driver.clone()).await?;
     }
 }
 
@@ -88,4 +91,44 @@ async fn begin_change(driver: &Driver, setup: Arc<DriverSetup>, sites: &BTreeSet
         members.into_iter().for_each(|member| driver.add_member(state, member));
         Ok(joining)
     })
+}
+
+/// Completes a pending change of the quorum configuration.
+async fn change_quorum_config(group: Arc<SupervisedGroup>, driver: Arc<Driver>) -> Result<()> {
+    let pending_config = |state: &DriverState| match state.log.config_to_store() {
+        Some(quorum_config) => Some(Some(quorum_config.clone())),
+        None => (state.log.needs_batch() && state.log.committed() > 0).then_some(None),
+    };
+    let quorum_config = loop {
+        match driver.wait_for_roster_change(pending_config).await {
+            Some(quorum_config) => break quorum_config,
+            None => driver.barrier().await?,
+        };
+    };
+    let remaining = quorum_config.members.clone();
+    let change = move |roster: &mut Roster| {
+        let members: Vec<SiteId> = quorum_config.members.iter().copied().collect();
+        roster.former_members = roster.sites_to_retire(&members);
+        roster.quorum_config = quorum_config.clone();
+    };
+    roster_store::store(&group, &driver.setup, change).await?;
+    if let Some(state) = Handover(&group).leadership().filter(|state| !remaining.contains(&state.leader))
+        && let Some((successor, _)) = state.candidates.first()
+    {
+        Handover(&group).transfer(*successor, Urgency::Forced).await;
+    }
+    driver.update_state(|state| state.log.mark_config_stored());
+    tracing::info!(group = driver.name(), "the members and quorum of a replica group now match its definition");
+    Ok(())
+}
+
+/// Removes the tables of a former member if it is reachable, and deletes it from the roster.
+async fn retire_member(group: Arc<SupervisedGroup>, driver: Arc<Driver>, id: SiteId) -> Result<()> {
+    // The former member's site may have been dropped.
+    if let Ok(member) = driver.open_member(id) {
+        rebuild::retire(&driver, &member).await;
+    }
+    roster_store::store(&group, &driver.setup, move |roster| roster.former_members.retain(|site| *site != id))
+        .await
+        .map(drop)
 }

@@ -12,7 +12,7 @@ use super::clock::{Writes, row_hash};
 use super::driver::off_runtime;
 use super::entry::{self, Extent, Image, Lock, LogPin, Op, Part, TransactionWork, WrittenFragment};
 use super::footprint::Footprint;
-use super::leader::MemberHandle;
+use super::member_handle::MemberHandle;
 use atoll_model::memory::Reservation;
 use atoll_model::{Error, FragmentId, Result, Value, invariant};
 use atoll_ports::site::{LockMode, Replica, RowChange};

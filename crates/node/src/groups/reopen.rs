@@ -7,11 +7,12 @@
 //! complete set of rows. Test: `survivor_on_postgresql`.
 
 use super::Roster;
-use super::driver::unavailable;
-use super::repair::{self, Resumption};
+use super::errors::unavailable;
+use super::repair;
 use super::rollback::RollbackDetector;
 use super::site::GroupSite;
 use super::store::Inspection;
+use super::supervised::Resumption;
 use atoll_model::{Catalog, Error, ErrorKind, Result, SiteId};
 use atoll_protocol::group::{Index, MemberRole};
 

@@ -5,37 +5,22 @@
 //! the roster (the group's stored membership state) before any member is changed. After a crash between these two
 //! steps, the group is still unavailable and the request can be repeated. Test: `restores_on_postgresql`.
 
+use super::Roster;
 use super::check::CATCH_UP_TIMEOUT;
-use super::driver::{Driver, DriverState, unavailable};
+use super::driver::DriverState;
+use super::errors::unavailable;
 use super::rollback::RollbackDetector;
+use super::setup::DriverSetup;
 use super::site::GroupSite;
 use super::store::Inspection;
-use super::supervise::{DriverSetup, SupervisedGroup};
-use super::{Roster, rebuild, switch};
+use super::supervised::{LossRecovery, Resumption, SupervisedGroup};
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_ports::site::Site as _;
-use atoll_protocol::group::{MemberRole, Progress};
+use atoll_protocol::group::Progress;
 use futures::future::join_all;
 use std::collections::BTreeSet;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
-
-/// An operator's acceptance of data loss, which the next driver applies.
-pub(super) struct LossRecovery {
-    pub(super) resumption: Resumption,
-    pub(super) result_sender: oneshot::Sender<Result<()>>,
-}
-
-/// The state from which a group continues after data loss.
-#[derive(Clone, Copy)]
-pub(super) enum Resumption {
-    /// The log is intact, and only the definitions disagree with the catalog.
-    IntactLog,
-    /// The log of one member. Commits resume when enough other members are rebuilt from it.
-    From(SiteId),
-    /// The log of one member, which commits by itself until the others are rebuilt.
-    Alone(SiteId),
-}
 
 /// Recovers a group that is unavailable because it lost data. The group continues from its most advanced member and
 /// rebuilds the others.
@@ -75,7 +60,7 @@ pub(super) async fn resume(supervised: &SupervisedGroup, setup: &DriverSetup, re
     outcome?;
     // Wait a limited time for a leader. A small group is serving again by then. A large one may still be rebuilding its
     // members.
-    setup.leader_slot.leader().await;
+    supervised.leader_slot.leader().await;
     Ok(())
 }
 
@@ -117,24 +102,6 @@ pub(super) async fn inspect_members(setup: &DriverSetup, members: &BTreeSet<Site
 async fn inspect(setup: &DriverSetup, id: SiteId) -> Result<Inspection> {
     let member = setup.open_member(id, setup.supports_node_log())?;
     if member.log().exists().await? { member.log().inspect().await } else { Ok(Inspection::default()) }
-}
-
-/// Makes the member from which the group continues after data loss a voter. Call it before the driver starts its tasks.
-pub(super) async fn promote(driver: &Driver, survivor: SiteId) -> Result<()> {
-    let member = driver.open_member(survivor)?;
-    let store = member.log();
-    let promotion = async {
-        switch::check_not_converted(driver, &member).await?;
-        if driver.uses_node_log || store.exists().await? {
-            if store.seal(driver.epoch).await?.0.role != MemberRole::Blank {
-                return store.promote(driver.epoch).await;
-            }
-            rebuild::remove_tables(driver, &member).await?;
-        }
-        // No member has complete data, so the group starts empty.
-        store.create(driver.epoch, MemberRole::Voter).await
-    };
-    promotion.await.map_err(|error| member.annotate_error(&error))
 }
 
 /// Rebuilds a member from another one, and waits until it is a voter again.

@@ -8,8 +8,8 @@
 
 use super::driver::{Driver, off_runtime};
 use super::entry::{Extent, Image, Lock, Op, Part, TransactionWork, corruption_error};
+use super::log_reader;
 use super::member::Member;
-use super::{decisions, replicate};
 use crate::rows;
 use atoll_model::{Error, ErrorKind, FragmentId, Result, Row, Value, hash_values};
 use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
@@ -42,7 +42,7 @@ impl MemberReplicas {
             by_definition.insert(table, replica.clone());
             replicas.0.insert(*fragment, replica);
         }
-        replicas.0.extend(decisions::member_replica(member).map(|replica| (replica.fragment, replica)));
+        replicas.0.extend(member.decision_replica().map(|replica| (replica.fragment, replica)));
         Ok(replicas)
     }
 
@@ -117,7 +117,7 @@ impl<'a> Replay<'a> {
 
     /// Writes the changes of a part, and returns its locks.
     async fn replay_part(&mut self, index: Index, extent: Extent) -> Result<Vec<Lock>> {
-        let batches = replicate::read_batches(self.driver, index, index).await?;
+        let batches = log_reader::read_batches(self.driver, index, index).await?;
         let Part { ops, locks } = off_runtime(move || batches[0].part(extent)).await?;
         for op in ops {
             match op {

@@ -10,27 +10,18 @@
 //! - A leader that stops following the log is deposed. Test: `member_changes_on_postgresql`.
 
 use super::driver::{Driver, DriverState};
-use super::entry::Batch;
-use super::member::Member;
+use super::log_reader::read_batches;
+use super::member::{Member, REQUEST_TIMEOUT, RETRY_BACKOFF};
 use super::store::AppliedPosition;
-use super::{apply, probe, rebuild, rollback, row_limit};
+use super::{apply, probe, rebuild, row_limit, seal};
 use atoll_model::{Error, ErrorKind, Result, SiteId, invariant};
 use atoll_ports::ticks;
-use atoll_protocol::Backoff;
 use atoll_protocol::group::{Index, MemberResponse, MemberRole, Progress, Request};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Backoff between attempts to reach a failed member.
-const RETRY_BACKOFF: Backoff =
-    Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(500) };
-/// Timeout for a request. It is needed because a member can respond to health probes even though the request's own
-/// connection is dead.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Number of attempts to find a member that has a batch.
-const SOURCE_ATTEMPTS: u32 = 50;
 /// Interval between deletions of trimmed batches.
 const GC_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a member without data is sealed again while the group cannot start, in case its disk has been
@@ -136,12 +127,7 @@ fn is_spare_follower(driver: &Driver, id: SiteId, request: &Request, response: &
     driver.is_on_nodes
         && *response == MemberResponse::Appended(last)
         && driver.with_state(is_late)
-        && driver
-            .setup
-            .leader_slot
-            .status()
-            .serving()
-            .is_some_and(|leader| leader.handle.open_branch_count() >= BUSY_BRANCHES)
+        && driver.setup.leader.open_branch_count() >= BUSY_BRANCHES
 }
 
 /// Runs `work`, unless a background task first reports that the member has failed.
@@ -190,7 +176,7 @@ async fn perform(
                 if !driver.uses_node_log && !store.exists().await? {
                     store.create(epoch, MemberRole::Blank).await?;
                 }
-                return rollback::seal(driver, member).await.map(MemberResponse::Sealed);
+                return seal::seal(driver, member).await.map(MemberResponse::Sealed);
             }
             Request::Append { first, last } => {
                 let batches = read_batches(driver, *first, *last).await?;
@@ -199,7 +185,7 @@ async fn perform(
                 return Ok(MemberResponse::Appended(first + batches.len() as Index - 1));
             }
             Request::Align { keep, history } => {
-                rollback::check_overwrite(driver, member, history).await?;
+                seal::check_overwrite(driver, member, history).await?;
                 let AppliedPosition { index, checkpoint } = store.align(epoch, *keep, history.clone()).await?;
                 // Record the position before the member can be nominated. A crash may have lowered it.
                 driver.update_state(|state| {
@@ -213,7 +199,7 @@ async fn perform(
             Request::Trim(through) => store.trim(epoch, *through).await?,
             Request::Admit => store.set_role(epoch, MemberRole::Voter).await?,
             Request::Rebuild(history) => {
-                rollback::check_overwrite(driver, member, history).await?;
+                seal::check_overwrite(driver, member, history).await?;
                 Box::pin(rebuild::run(driver, member, history)).await?;
             }
         }
@@ -221,46 +207,6 @@ async fn perform(
     };
     let limit = if matches!(request, Request::Rebuild(_)) { Duration::MAX } else { REQUEST_TIMEOUT };
     timeout(limit, operation).await.unwrap_or_else(|_| Err(probe::no_response_error(limit)))
-}
-
-/// Returns at least one batch starting at `first`, from memory or from a member that has it.
-pub(super) async fn read_batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<Batch>> {
-    let source = |state: &DriverState| {
-        let has_batch =
-            |progress: &Progress| progress.follows() && progress.trimmed < first && first <= progress.matched;
-        let is_near = |id: &SiteId| driver.is_resident(*id) && state.log.progress(*id).is_some_and(has_batch);
-        let source = state.members.keys().copied().find(is_near).or_else(|| state.log.source(first))?;
-        Some((
-            state.members[&source].member.clone(),
-            state.members[&source].session.clone(),
-            state.log.progress(source)?.matched,
-        ))
-    };
-    // Retry, because a member that has the batch may become usable as a source once its log is aligned with the
-    // driver's.
-    for _ in 0..SOURCE_ATTEMPTS {
-        if let Some(batches) = driver.with_state(|state| state.recent_batches(first, last)) {
-            return Ok(batches);
-        }
-        if let Some((source, session, matched)) = driver.with_state(source)
-            && let Some(read) = session.run_until_cancelled(source.log().batches(first, last.min(matched))).await
-        {
-            // Check the epoch of each batch, because a later driver may have rewritten the source's log.
-            let has_expected_epoch = |batch: &Batch| {
-                let epoch = driver.with_state(|state| state.log.history()?.epoch_of(batch.index));
-                batch.header().is_ok_and(|header| Some(header.epoch) == epoch)
-            };
-            match read {
-                Ok(batches) if batches.iter().all(has_expected_epoch) => return Ok(batches),
-                Ok(_) => driver.stopped.cancel(),
-                Err(error) => {
-                    tracing::debug!(group = driver.name(), source = source.name, %error, "could not read log batches")
-                }
-            }
-        }
-        sleep(RETRY_BACKOFF.initial_delay).await;
-    }
-    Err(Error::new(ErrorKind::SiteUnavailable, format!("no reachable member has log batch {first}")))
 }
 
 /// Reports a failed request to the state machine.

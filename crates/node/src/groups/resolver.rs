@@ -7,7 +7,7 @@
 use super::commit::Resolution;
 use super::inquiry::Inquiry;
 use super::leader::Leader;
-use super::supervise::SupervisedGroup;
+use super::supervised::SupervisedGroup;
 use super::votes::parallel_commit;
 use crate::term::term_ended;
 use atoll_model::{CommitId, ErrorKind, ParticipantId, Result, VoteStatus};

@@ -9,20 +9,13 @@
 //! Invariant: if a member has applied a commit that is missing from the adopted log, the member is not changed until an
 //! operator accepts the data loss. Test: `restores_on_postgresql`.
 
-use super::driver::Driver;
-use super::entry::{CommitMarker, Entry};
-use super::member::Member;
+use super::Roster;
+use super::roster::Watermarks;
 use super::store::Inspection;
-use super::votes::parallel_commit;
-use super::{Roster, switch};
-use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_model::SiteId;
 use atoll_protocol::election::nomination::Position;
-use atoll_protocol::group::{self, Epoch, History, Index, MemberLog, MemberRole};
+use atoll_protocol::group::{self, Epoch, Index, MemberLog, MemberRole};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
-
-/// The watermark of each member that has one.
-pub(super) type Watermarks = BTreeMap<SiteId, Position>;
 
 /// Decides which members are stale.
 pub(super) struct RollbackDetector {
@@ -68,7 +61,7 @@ impl RollbackDetector {
     }
 
     /// Returns true if an operator discarded this log by accepting data loss.
-    fn is_discarded(&self, member: SiteId, log: &MemberLog) -> bool {
+    pub(super) fn is_discarded(&self, member: SiteId, log: &MemberLog) -> bool {
         self.survivor != Some(member) && log.history.epoch_of(Index::MAX).unwrap_or(0) < self.loss_accepted
     }
 }
@@ -78,107 +71,10 @@ fn raise_watermark(watermarks: &mut Watermarks, member: SiteId, position: Positi
     *watermark = position.max(*watermark);
 }
 
-/// Seals a member (makes it promise to reject older epochs) and returns its log. A stale member is reported as blank.
-pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> {
-    let (store, id) = (member.log(), member.id());
-    let (log, is_marked) = match store.seal(driver.epoch).await {
-        Err(error) if error.kind() == ErrorKind::CoordinatorChanged => {
-            let promised = store.inspect().await?.epoch;
-            // While this host serves the group and has a lease, no later host exists, so the member's higher epoch must
-            // date from before a restore.
-            if driver.setup.confirm_lease().await.is_ok() {
-                driver.epochs.advance_past(id, promised);
-            }
-            return Err(error);
-        }
-        sealed => sealed?,
-    };
-    driver.epochs.record_sealed(id);
-    if log.role == MemberRole::Blank {
-        switch::check_not_converted(driver, member).await?;
-    }
-    // Save the watermarks first, because the state machine resets the member's acknowledged position when it receives
-    // this log.
-    driver.update_watermarks();
-    if log.role == MemberRole::Blank || !(is_marked || driver.rollbacks.is_stale(id, &log)) {
-        return Ok(log);
-    }
-    if !driver.with_state(|state| state.lacks_data(id)) {
-        tracing::warn!(group = driver.name(), member = member.name, "a member has stale data and must be rebuilt");
-    }
-    Ok(MemberLog::default())
-}
-
-/// Checks that aligning or rebuilding a member destroys no commit. `adopted` is the history of the driver's log.
-///
-/// # Errors
-/// `DataCorrupted` if it would. The group then stops.
-pub(super) async fn check_overwrite(driver: &Driver, member: &Member, adopted: &History) -> Result<()> {
-    let inspection = member.log().inspect().await?;
-    // If the epoch differs, the member rejects the request anyway.
-    if inspection.epoch != driver.epoch
-        || inspection.log.role == MemberRole::Blank
-        || driver.rollbacks.is_discarded(member.id(), &inspection.log)
-        || !has_divergent_commit(driver, member, &inspection, adopted).await?
-    {
-        return Ok(());
-    }
-    driver.update_state(|state| state.conflict = Some(member.id()));
-    Err(Error::new(ErrorKind::DataCorrupted, "member has committed transactions that are missing from the group's log"))
-}
-
-/// Returns true if the member has a batch that is known to be committed and is not in the adopted log.
-async fn has_divergent_commit(
-    driver: &Driver,
-    member: &Member,
-    inspection: &Inspection,
-    adopted: &History,
-) -> Result<bool> {
-    let (store, log) = (member.log(), &inspection.log);
-    let is_divergent = |index: Index| {
-        adopted
-            .epoch_of(index)
-            .zip(log.history.epoch_of(index))
-            .is_some_and(|(adopted_epoch, member_epoch)| adopted_epoch != member_epoch)
-    };
-    let watermark = driver.update_watermarks().get(&member.id()).copied();
-    let acknowledged = watermark
-        .filter(|position| position.index <= log.last && log.history.epoch_of(position.index) == Some(position.epoch));
-    // Members apply only committed batches.
-    if is_divergent(inspection.applied.index) || acknowledged.is_some_and(|position| is_divergent(position.index)) {
-        return Ok(true);
-    }
-    // A leader commits its own transactions before it applies their batches. Each such commit writes a commit marker, a
-    // row that proves that the transaction committed there.
-    let Some(mut next) = (inspection.applied.index + 1..=log.last).find(|index| is_divergent(*index)) else {
-        return Ok(false);
-    };
-    let markers = store.markers().await?;
-    while !markers.is_empty() && next <= log.last {
-        for batch in store.batches(next, log.last).await? {
-            if batch.entries()?.iter().filter_map(proving_marker).any(|marker| markers.contains(&marker)) {
-                return Ok(true);
-            }
-            next = batch.index + 1;
-        }
-    }
-    Ok(false)
-}
-
-/// Returns the marker whose existence proves that an entry was committed. A leader applies a parallel commit after the
-/// prepare is committed, but before the outcome is.
-fn proving_marker(entry: &Entry) -> Option<CommitMarker> {
-    match entry {
-        Entry::Commit { marker, resolves, .. } if resolves.as_ref().and_then(parallel_commit).is_none() => {
-            Some(*marker)
-        }
-        Entry::Prepare(_, work) => work.parallel_ballot().map(|ballot| ballot.marker),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use atoll_protocol::group::History;
+
     use super::*;
     use atoll_protocol::group::QuorumConfig;
 

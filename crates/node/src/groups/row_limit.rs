@@ -7,8 +7,8 @@
 //! limit of the others. Test: `row_must_fit_packet_limit_of_every_member`.
 
 use super::driver::Driver;
-use super::leader::MemberHandle;
 use super::member::Member;
+use super::member_handle::MemberHandle;
 use atoll_model::{Error, ErrorKind, Result, Row, SiteEngine, Table, Value, text};
 use atoll_ports::site::RowChange;
 use futures::future::join_all;

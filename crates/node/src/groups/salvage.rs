@@ -5,11 +5,10 @@
 //!
 //! Invariant: nothing is written to the member. Test: `survivor_on_postgresql`.
 
-use super::entry::{CommitMarker, Entry, Image, Op, corruption_error};
+use super::entry::{CommitMarker, Entry, Image, Op, corruption_error, decode_context};
 use super::log_store::LogStore as _;
 use super::member::Member;
 use super::node_log::NodeLog;
-use super::physical::decode_context;
 use super::replay::{Key, MemberReplicas};
 use super::store::Inspection;
 use super::votes::parallel_commit;

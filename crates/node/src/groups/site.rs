@@ -8,10 +8,15 @@
 use super::branch::GroupBranch;
 use super::clock::{Awaited, Scope, row_hash};
 use super::commit::Resolution;
-use super::driver::{DriverState, unavailable};
-use super::leader::{Leader, LeaderSlot, MemberHandle};
-use super::supervise::{self, DriverSetup, SupervisedGroup};
-use super::{DriverContext, election, roster, status};
+use super::driver::DriverState;
+use super::errors::unavailable;
+use super::handover::Handover;
+use super::leader::{Leader, LeaderSlot};
+use super::member_handle::MemberHandle;
+use super::setup::DriverSetup;
+use super::supervised::SupervisedGroup;
+use super::{DriverContext, election, status};
+use super::{roster_store, supervise};
 use atoll_macros::dyn_async;
 use atoll_model::{
     Catalog, CommitTime, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value,
@@ -45,7 +50,6 @@ const POINT_READ_TIMEOUT: Duration = Duration::from_millis(20);
 pub(crate) struct GroupSite {
     id: SiteId,
     name: String,
-    leader_slot: Arc<LeaderSlot>,
     supervised: Arc<SupervisedGroup>,
     /// The smallest capacity among the members.
     capacity: Mutex<Option<Capacity>>,
@@ -66,6 +70,7 @@ impl GroupSite {
             stopped: Default::default(),
             roster_lock: Arc::default(),
             epochs: Arc::default(),
+            leader_slot: Arc::new(LeaderSlot::new()),
             latest_catalog: Mutex::new(Arc::new(Catalog::initial())),
             recovery: Mutex::default(),
             blocked: Mutex::default(),
@@ -73,7 +78,6 @@ impl GroupSite {
         Arc::new(GroupSite {
             id: definition.id,
             name: definition.name.clone(),
-            leader_slot: Arc::new(LeaderSlot::new()),
             supervised,
             capacity: Mutex::default(),
             created_at: Instant::now(),
@@ -87,7 +91,8 @@ impl GroupSite {
     pub(crate) fn apply_catalog(&self, node: &DriverContext, generation: u32, catalog: &Arc<Catalog>) {
         *self.supervised.latest_catalog.lock() = catalog.clone();
         let has_started = self.supervised.setup.borrow().is_some();
-        let Some(setup) = DriverSetup::new(node.clone(), catalog.clone(), self.id, self.leader_slot.clone()) else {
+        let Some(setup) = DriverSetup::new(node.clone(), catalog.clone(), self.id, self.supervised.leader_slot.clone())
+        else {
             if has_started {
                 self.is_dropped.store(true, Ordering::Relaxed);
                 self.stop();
@@ -104,9 +109,9 @@ impl GroupSite {
         let runtime = node.sites.upgrade().and_then(|sites| sites.group_runtime(setup.members.iter().all(is_embedded)));
         self.supervised.setup.send_replace(Some(Arc::new(setup)));
         if !has_started {
-            self.leader_slot.expect_leader();
+            self.supervised.leader_slot.expect_leader();
             let runtime = runtime.unwrap_or_else(tokio::runtime::Handle::current);
-            runtime.spawn(supervise::run(self.supervised.clone(), self.leader_slot.clone(), generation));
+            runtime.spawn(supervise::run(self.supervised.clone(), generation));
         }
     }
 
@@ -116,13 +121,13 @@ impl GroupSite {
 
     /// Stores the members' watermarks before a clean shutdown. If this fails, the previously stored watermarks remain.
     pub(crate) async fn record_watermarks(&self) {
-        roster::persist_final_watermarks(&self.supervised, roster::FINAL_WATERMARK_TIMEOUT).await;
+        roster_store::persist_final_watermarks(&self.supervised, roster_store::FINAL_WATERMARK_TIMEOUT).await;
     }
 
     /// Stops the group's driver permanently.
     pub(crate) fn stop(&self) {
         self.supervised.stopped.cancel();
-        self.leader_slot.clear();
+        self.supervised.leader_slot.clear();
     }
 
     pub(crate) fn is_stopped(&self) -> bool {
@@ -157,7 +162,7 @@ impl GroupSite {
     fn info(&self) -> Option<GroupInfo> {
         let setup = self.supervised.setup.borrow().clone().filter(|_| !self.is_dropped.load(Ordering::Relaxed))?;
         let driver = self.supervised.driver.lock().clone();
-        let info = status::group_info(&setup, driver.as_deref(), &self.leader_slot.status())?;
+        let info = status::group_info(&setup, driver.as_deref(), &self.supervised.leader_slot.status())?;
         Some(match self.supervised.blocking_error() {
             Some(error) => GroupInfo { problem: Some(error.message().to_owned()), ..info },
             None => info,
@@ -182,7 +187,7 @@ impl GroupSite {
     }
 
     pub(super) async fn leader(&self) -> Result<Arc<Leader>> {
-        match self.leader_slot.ready_leader() {
+        match self.supervised.leader_slot.ready_leader() {
             Some(leader) if !self.supervised.stopped.is_cancelled() => Ok(leader),
             // Boxing keeps the future of every request small.
             _ => Box::pin(self.wait_for_leader()).await,
@@ -190,9 +195,10 @@ impl GroupSite {
     }
 
     async fn wait_for_leader(&self) -> Result<Arc<Leader>> {
-        let is_blocked = self.leader_slot.is_vacant() && self.supervised.blocking_error().is_some();
+        let is_blocked = self.supervised.leader_slot.is_vacant() && self.supervised.blocking_error().is_some();
         if !is_blocked
-            && let Some(Some(leader)) = self.supervised.stopped.run_until_cancelled(self.leader_slot.leader()).await
+            && let Some(Some(leader)) =
+                self.supervised.stopped.run_until_cancelled(self.supervised.leader_slot.leader()).await
         {
             return Ok(leader);
         }
@@ -217,7 +223,7 @@ impl GroupSite {
 
     /// Returns the current or most recent leader.
     fn last_leader(&self) -> Option<Arc<Leader>> {
-        self.leader_slot.status().leader
+        self.supervised.leader_slot.status().leader
     }
 
     async fn finish_prepared(&self, name: &PreparedName, resolution: Resolution) -> Result<FinishOutcome> {
@@ -259,6 +265,10 @@ impl GroupSite {
             .ok()?;
         Some(handle)
     }
+
+    pub(crate) fn handover(&self) -> Handover<'_> {
+        Handover(&self.supervised)
+    }
 }
 
 /// Returns the error for a request to a node that is not the group's host. The request had no effect.
@@ -294,7 +304,7 @@ impl Site for GroupSite {
     }
 
     fn is_down(&self) -> bool {
-        self.leader_slot.should_fail_fast()
+        self.supervised.leader_slot.should_fail_fast()
     }
 
     fn capacity(&self) -> Option<Capacity> {
@@ -407,7 +417,7 @@ impl Site for GroupSite {
     }
 
     async fn waits(&self) -> Result<Vec<(u64, u64)>> {
-        let Some(leader) = self.leader_slot.status().serving().cloned() else { return Ok(vec![]) };
+        let Some(leader) = self.supervised.leader_slot.status().serving().cloned() else { return Ok(vec![]) };
         leader.handle.member.site.waits().await
     }
 

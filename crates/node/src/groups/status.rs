@@ -2,7 +2,7 @@
 
 use super::driver::{Driver, DriverState, MemberState};
 use super::leader::LeaderStatus;
-use super::supervise::DriverSetup;
+use super::setup::DriverSetup;
 use atoll_model::{Error, Site as Definition};
 use atoll_ports::group::{GroupInfo, MemberInfo, Role};
 use atoll_protocol::group::Progress;

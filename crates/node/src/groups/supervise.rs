@@ -7,23 +7,18 @@
 //! Invariant: no two drivers have the same epoch ([`super::epochs`]). Checked in `epochs::next`.
 //! Test: `replaced_driver_is_fenced_on_postgres`.
 
-use super::drain::{self, WriterPause};
-use super::driver::{Driver, DriverState, MemberState, unavailable};
-use super::epochs::Epochs;
-use super::leader::LeaderSlot;
-use super::member::Member;
-use super::repair::{self, LossRecovery, Resumption};
-use super::rollback::{RollbackDetector, Watermarks};
-use super::{MemberSites, Roster, election, reconfigure, roster, switch};
+use super::driver::Driver;
+use super::rollback::RollbackDetector;
+use super::roster::Watermarks;
+use super::setup::DriverSetup;
+use super::supervised::{LossRecovery, Resumption, SupervisedGroup};
+use super::{Roster, election, reconfigure, switch};
+use super::{drain, rebuild, roster_store, seal};
 use crate::term::Term;
-use atoll_model::{Catalog, ClusterId, Error, GroupOptions, Result, Site as Definition, SiteEngine, SiteId};
-use atoll_ports::cluster::Release;
-use atoll_ports::site::{Branch, BranchOptions, Site};
-use atoll_protocol::election::nomination::Policy;
-use atoll_protocol::group::{self, Epoch, QuorumConfig};
-use atoll_protocol::{Backoff, Incarnation};
-use parking_lot::Mutex;
-use std::sync::{Arc, Weak};
+use atoll_model::{Error, Result, SiteId};
+use atoll_protocol::Backoff;
+use atoll_protocol::group::{self, Epoch, MemberRole, QuorumConfig};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -34,210 +29,8 @@ use tokio_util::sync::CancellationToken;
 const RESTART_BACKOFF: Backoff =
     Backoff { initial_delay: Duration::from_millis(100), max_delay: Duration::from_secs(2) };
 
-/// The parts of the node that a driver uses.
-#[derive(Clone)]
-pub(crate) struct DriverContext {
-    pub(crate) sites: Weak<dyn MemberSites>,
-    pub(crate) home: Arc<dyn Site>,
-    pub(crate) term: Option<Arc<Term>>,
-    pub(crate) cluster: ClusterId,
-    pub(crate) me: Incarnation,
-    pub(crate) writer_pause: Arc<WriterPause>,
-}
-
-/// The immutable configuration of a driver.
-pub(super) struct DriverSetup {
-    pub(super) group: Arc<Definition>,
-    pub(super) options: GroupOptions,
-    pub(super) policy: Policy,
-    /// The members, in the order of the definition.
-    pub(super) members: Vec<SiteId>,
-    pub(super) leader_slot: Arc<LeaderSlot>,
-    catalog: Arc<Catalog>,
-    pub(super) node: DriverContext,
-}
-
-impl DriverSetup {
-    /// Builds the configuration for a group in `catalog`.
-    pub(super) fn new(
-        node: DriverContext,
-        catalog: Arc<Catalog>,
-        group: SiteId,
-        leader_slot: Arc<LeaderSlot>,
-    ) -> Option<DriverSetup> {
-        let (members, group) = (catalog.storage_sites(group), catalog.sites.get(&group)?.clone());
-        let options = group.group()?;
-        Some(DriverSetup {
-            policy: options.election.parse().ok()?,
-            group,
-            options,
-            members,
-            leader_slot,
-            catalog,
-            node,
-        })
-    }
-
-    /// Returns true if a driver would behave the same with either configuration.
-    pub(super) fn is_equivalent(&self, other: &DriverSetup) -> bool {
-        self.group == other.group
-            && self.members.iter().all(|id| self.catalog.sites.get(id) == other.catalog.sites.get(id))
-    }
-
-    /// Returns true if a running driver can change to `next`, because at most the members and the quorum differ.
-    pub(super) fn can_change_to(&self, next: &DriverSetup) -> bool {
-        let fixed = |setup: &DriverSetup| GroupOptions {
-            members: vec![],
-            default_for: None,
-            quorum: next.options.quorum,
-            ..setup.options.clone()
-        };
-        let mut kept = self.members.iter().filter(|id| next.members.contains(id));
-        self.group.name == next.group.name
-            && fixed(self) == fixed(next)
-            && kept.all(|id| self.catalog.sites.get(id) == next.catalog.sites.get(id))
-    }
-
-    /// Opens dedicated connections to a member.
-    pub(super) fn open_member(&self, member: SiteId, uses_node_log: bool) -> Result<Arc<Member>> {
-        let missing_site = || unavailable(&self.group.name, format!("its member {member} is no longer a site"));
-        let (definition, sites) = (
-            self.catalog.sites.get(&member).ok_or_else(missing_site)?,
-            self.node.sites.upgrade().ok_or_else(missing_site)?,
-        );
-        Member::open(self.node.cluster, &self.group, definition, uses_node_log, |definition| {
-            sites.open_member(definition)
-        })
-    }
-
-    /// Returns true if all nodes accept requests to their node logs.
-    pub(super) fn supports_node_log(&self) -> bool {
-        self.node.term.as_ref().is_none_or(|term| term.all_nodes_run(Release::V0_4))
-            && self.node.sites.upgrade().is_some_and(|sites| sites.has_node_log())
-    }
-
-    /// Returns true if a member is in this process and therefore stops together with the driver.
-    pub(super) fn is_local(&self, member: SiteId) -> bool {
-        let is_on_this_node = |site: &Arc<Definition>| site.node().is_none_or(|node| node == self.node.me.node);
-        self.catalog.sites.get(&member).is_some_and(|site| site.engine == SiteEngine::Embedded && is_on_this_node(site))
-    }
-
-    pub(super) fn is_in_cluster(&self) -> bool {
-        self.node.term.is_some()
-    }
-
-    /// Checks that this node has a lease, so that the group has not failed over. Waits briefly for a renewal.
-    pub(super) async fn confirm_lease(&self) -> Result<()> {
-        match &self.node.term {
-            Some(term) if term.check_lease().is_err() => Box::pin(term.confirm_lease()).await,
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns the driver's members in the order of the definition, followed by those that are leaving.
-    pub(super) fn ordered_members<'a>(&self, state: &'a DriverState) -> Vec<&'a MemberState> {
-        let mut members: Vec<&MemberState> = state.members_where(|_| true).collect();
-        members.sort_by_key(|member_state| {
-            self.members.iter().position(|member| *member == member_state.member.id()).unwrap_or(usize::MAX)
-        });
-        members
-    }
-
-    pub(super) fn quorum_config(&self) -> QuorumConfig {
-        QuorumConfig {
-            members: self.members.iter().copied().collect(),
-            failures: self.options.quorum.size(self.members.len()) - 1,
-        }
-    }
-
-    pub(super) async fn begin_home_branch(&self) -> Result<Arc<dyn Branch>> {
-        if let Some(term) = &self.node.term {
-            term.links().wait_until_caught_up().await?;
-        }
-        self.node.home.begin(BranchOptions::default()).await
-    }
-}
-
-/// State shared by a group's site and its supervisor.
-pub(super) struct SupervisedGroup {
-    /// The current configuration.
-    pub(super) setup: watch::Sender<Option<Arc<DriverSetup>>>,
-    /// The driver, or the reason why there is none.
-    pub(super) driver: Mutex<Result<Arc<Driver>>>,
-    /// The member requested as the next leader.
-    pub(super) requested_leader: Mutex<Option<SiteId>>,
-    /// Shared while a branch begins, and held exclusively by a [`drain`].
-    pub(super) gate: tokio::sync::RwLock<()>,
-    pub(super) stopped: CancellationToken,
-    /// Held while the roster is read or stored.
-    pub(super) roster_lock: Arc<tokio::sync::Mutex<()>>,
-    pub(super) epochs: Arc<Epochs>,
-    /// The latest committed catalog. A [`DriverSetup`] holds the catalog in which the group's definition last changed.
-    pub(super) latest_catalog: Mutex<Arc<Catalog>>,
-    /// An operator's acceptance of data loss, which the next driver applies.
-    pub(super) recovery: Mutex<Option<LossRecovery>>,
-    /// The reason why the group must not serve although its members are reachable.
-    pub(super) blocked: Mutex<Option<Error>>,
-}
-
-impl SupervisedGroup {
-    pub(super) fn current_setup(&self) -> Option<Arc<DriverSetup>> {
-        self.setup.borrow().clone()
-    }
-
-    pub(super) fn current_driver(&self) -> Result<Arc<Driver>> {
-        self.driver.lock().clone()
-    }
-
-    pub(super) fn catalog(&self) -> Arc<Catalog> {
-        self.latest_catalog.lock().clone()
-    }
-
-    pub(super) fn blocking_error(&self) -> Option<Error> {
-        self.blocked.lock().clone()
-    }
-
-    /// Makes statements fail with `error`, and logs it once.
-    pub(super) fn block(&self, error: Error) {
-        let before = self.blocked.lock().replace(error.clone());
-        if before.is_none_or(|before| before.message() != error.message()) {
-            tracing::error!(%error, hint = error.hint_text(), "a replica group is stopped");
-        }
-    }
-
-    pub(super) fn unblock(&self) {
-        *self.blocked.lock() = None;
-    }
-
-    /// Returns the error for a group that needs an operator's decision. The hint is `remedy`, followed by the statement
-    /// to run.
-    pub(super) fn loss_error(&self, group: &Definition, cause: &str, remedy: &str) -> Error {
-        let catalog = self.catalog();
-        let mut fragments = catalog.tables.values().flat_map(|table| &table.fragments);
-        let fragment = fragments.find(|fragment| fragment.replicas.contains(&group.id));
-        unavailable(&group.name, cause).hint(match fragment {
-            Some(fragment) => format!("{remedy} with ACCEPT DATA LOSS FOR FRAGMENT {}.", fragment.name),
-            None => format!("The catalog has no table in this group. Use DROP SITE {} to remove it.", group.name),
-        })
-    }
-
-    /// Returns the error for a group whose log is missing commits that `member` has.
-    pub(super) fn conflict_error(&self, group: &Definition, member: SiteId) -> Error {
-        let name = self.catalog().site_name(member);
-        let cause = format!(
-            "member \"{name}\" has committed transactions that the other members lost, and the group continued \
-             without them"
-        );
-        let remedy = format!(
-            "Back up the members. To keep the data of \"{name}\" instead of the newest data, empty the other members. \
-Then continue"
-        );
-        self.loss_error(group, &cause, &remedy)
-    }
-}
-
 /// Runs drivers until the group is stopped.
-pub(super) async fn run(group: Arc<SupervisedGroup>, leader_slot: Arc<LeaderSlot>, generation: u32) {
+pub(super) async fn run(group: Arc<SupervisedGroup>, generation: u32) {
     let mut setups = group.setup.subscribe();
     let drivers = async {
         let (mut watermarks, mut failures, mut last_cause) = (Watermarks::new(), 0_u32, String::new());
@@ -278,7 +71,7 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, leader_slot: Arc<LeaderSlot
     group.stopped.run_until_cancelled(drivers).await;
     *group.driver.lock() = Err(Error::new(atoll_model::ErrorKind::SiteUnavailable, "the replica group is stopped"));
     // A leader may have been installed just before the group was stopped.
-    leader_slot.clear();
+    group.leader_slot.clear();
 }
 
 /// Waits for a change that the driver which started with `initial` cannot make while it runs.
@@ -344,7 +137,7 @@ async fn start_after_loss(
             (roster.conflict, roster.loss_accepted) = (None, epoch);
         }
     };
-    roster::store(group, setup, accept).await?;
+    roster_store::store(group, setup, accept).await?;
     let from = survivor.map(|member| setup.catalog.site_name(member));
     tracing::warn!(
         group = setup.group.name,
@@ -356,10 +149,10 @@ async fn start_after_loss(
     }
     let (driver, roster) = start(group, setup, epoch, stop_token, watermarks, survivor).await?;
     if let Some(survivor) = survivor {
-        repair::promote(&driver, survivor).await?;
+        promote(&driver, survivor).await?;
         driver.update_state(|state| state.log.recover_from(survivor));
     }
-    setup.leader_slot.expect_leader();
+    group.leader_slot.expect_leader();
     Ok((driver, roster))
 }
 
@@ -372,7 +165,7 @@ async fn start(
     watermarks: Watermarks,
     survivor: Option<SiteId>,
 ) -> Result<(Arc<Driver>, Roster)> {
-    let roster = roster::load(group, setup, epoch).await?;
+    let roster = roster_store::load(group, setup, epoch).await?;
     if let Some(member) = roster.conflict {
         let error = group.conflict_error(&setup.group, member);
         group.block(error.clone());
@@ -411,7 +204,7 @@ async fn run_tasks(group: &Arc<SupervisedGroup>, driver: &Arc<Driver>, roster: R
     tasks.spawn(reconfigure::run(group.clone(), driver.clone(), former_members));
     tasks.spawn(election::run(group.clone(), driver.clone(), reconcile));
     tasks.spawn(driver.clone().log_idle_outcomes());
-    tasks.spawn(roster::persist_watermarks(group.clone(), driver.clone(), watermarks));
+    tasks.spawn(roster_store::persist_watermarks(group.clone(), driver.clone(), watermarks));
     let first_failure = async {
         while let Some(result) = tasks.join_next().await {
             result.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))?;
@@ -419,4 +212,22 @@ async fn run_tasks(group: &Arc<SupervisedGroup>, driver: &Arc<Driver>, roster: R
         Ok(())
     };
     driver.stopped.run_until_cancelled(first_failure).await.unwrap_or(Ok(()))
+}
+
+/// Makes the member from which the group continues after data loss a voter. Call it before the driver starts its tasks.
+async fn promote(driver: &Driver, survivor: SiteId) -> Result<()> {
+    let member = driver.open_member(survivor)?;
+    let store = member.log();
+    let promotion = async {
+        seal::check_not_converted(driver, &member).await?;
+        if driver.uses_node_log || store.exists().await? {
+            if store.seal(driver.epoch).await?.0.role != MemberRole::Blank {
+                return store.promote(driver.epoch).await;
+            }
+            rebuild::remove_tables(driver, &member).await?;
+        }
+        // No member has complete data, so the group starts empty.
+        store.create(driver.epoch, MemberRole::Voter).await
+    };
+    promotion.await.map_err(|error| member.annotate_error(&error))
 }

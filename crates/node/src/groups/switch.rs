@@ -11,9 +11,9 @@ use super::check::CommitPause;
 use super::driver::{Driver, DriverState};
 use super::handover::Handover;
 use super::member::Member;
-use super::supervise::SupervisedGroup;
-use super::{drain, roster};
-use atoll_model::{Result, SiteId, invariant};
+use super::supervised::SupervisedGroup;
+use super::{drain, roster_store};
+use atoll_model::{SiteId, invariant};
 use atoll_ports::group::LogRequest;
 use atoll_protocol::Backoff;
 use atoll_protocol::group::{Epoch, Index, Progress};
@@ -54,20 +54,6 @@ pub(super) async fn run(group: &SupervisedGroup, epoch: Epoch) {
             sleep(RETRY_BACKOFF.after(failures)).await;
         }
     }
-}
-
-/// Fails if a member without a usable log table has a node log. The roster was then restored from before the switch.
-pub(super) async fn check_not_converted(driver: &Driver, member: &Member) -> Result<()> {
-    if driver.uses_node_log || !driver.is_embedded || !driver.setup.supports_node_log() {
-        return Ok(());
-    }
-    let member = driver.latest_setup().open_member(member.id(), true)?;
-    let Some(log) = &member.node_log else { return Ok(()) };
-    if log.is_in_use().await? {
-        driver.update_state(|state| (state.has_converted_member, state.pauses) = (true, state.pauses + 1));
-        return Err(driver.unavailable("it is switching to the node log"));
-    }
-    Ok(())
 }
 
 /// Returns true if every member accepts requests to its node log, which early builds of release 0.4.0 do not.
@@ -112,7 +98,7 @@ async fn switch(group: &SupervisedGroup, driver: &Driver) {
     driver.update_state(|state| state.pauses += 1);
     tracing::info!(group = driver.name(), "a replica group is switching to the node log");
     let watermarks = driver.update_watermarks();
-    let stored = roster::store(group, &driver.setup, move |roster| {
+    let stored = roster_store::store(group, &driver.setup, move |roster| {
         (roster.uses_node_log, roster.watermarks) = (true, watermarks.clone());
     });
     // This fails only if the group has stopped on this node.

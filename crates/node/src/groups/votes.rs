@@ -6,7 +6,8 @@
 use super::clock::{Awaited, Scope};
 use super::completion::run_to_completion;
 use super::driver::DriverState;
-use super::leader::{BranchGuard, Leader};
+use super::leader::Leader;
+use super::member_handle::BranchGuard;
 use super::record::Record;
 use crate::term::Term;
 use atoll_model::{CommitId, CommitOutcome, CommitTime, Error, ErrorKind, ParticipantId, Result, SiteId, VoteStatus};

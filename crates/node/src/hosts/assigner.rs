@@ -3,6 +3,7 @@
 //! Invariants: only stored assignments are announced. Each change is based on the stored assignments, and a deposed
 //! coordinator cannot store one.
 
+use super::context::{HostContext, HostView};
 use super::{GroupHosts, placement};
 use crate::persist;
 use crate::term::{NodeRequest, Term, View, term_ended};
@@ -19,7 +20,7 @@ const FORMAT: u32 = 1;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Keeps every group assigned while this node is the coordinator of `epoch`.
-pub(super) async fn run(hosts: Weak<GroupHosts>, epoch: u64) {
+async fn run(hosts: Weak<GroupHosts>, epoch: u64) {
     let Some(hosts) = hosts.upgrade() else { return };
     let Some(term) = hosts.assigning_term() else { return };
     tokio::join!(assign(&hosts, term, epoch), announce(&hosts, term));
@@ -105,4 +106,14 @@ fn plan(current: &Assignments, catalog: &Catalog, view: &View, release: Option<R
         next.assign(group.id, &placement::preferred_hosts(catalog, group, &available), nodes, release);
     }
     next
+}
+
+impl GroupHosts {
+    /// Prepares hosting. Call it once, before [`GroupHosts::apply_catalog`].
+    pub(crate) fn start(self: &Arc<Self>, context: HostContext) {
+        let (role, hosts) = (&self.context.get_or_init(|| context).role, Arc::downgrade(self));
+        if self.assigning_term().is_some() {
+            role.spawn_while_coordinator("host assignment", move |_, epoch| run(hosts.clone(), epoch));
+        }
+    }
 }

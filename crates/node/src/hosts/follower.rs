@@ -7,7 +7,7 @@
 //! read, including one that fails at the member, goes to the leader.
 
 use super::branch::RoutedBranch;
-use super::router::Router;
+use super::router::{Closed, Router};
 use crate::groups::LocalMember;
 use atoll_macros::dyn_async;
 use atoll_model::{CommitTime, Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value, clock};
@@ -19,7 +19,6 @@ use atoll_ports::site::{
     Branch, BranchOptions, Isolation, LockMode, LockWait, LockedRow, Meta, PreparedName, ReadConsistency, Replica,
     RowChange, RowStream, ScanFilter, ScanRequest,
 };
-use atoll_protocol::group::Index;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::sync::Arc;
@@ -32,20 +31,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// A read that is this many microseconds old closes the present instead, which also serves the reads that follow it.
 const MIN_AGE_TO_CLOSE_AHEAD: u64 = 100_000;
-
-/// A closed timestamp, and the member that has applied its batch.
-#[derive(Clone)]
-pub(super) struct Closed {
-    member: LocalMember,
-    time: CommitTime,
-    index: Index,
-}
-
-impl Closed {
-    async fn is_applied(&self) -> bool {
-        self.member.applied().await.is_some_and(|applied| applied >= self.index)
-    }
-}
 
 /// Begins a branch at a timestamp. It reads this node's member if the options allow that.
 pub(super) async fn begin_at(

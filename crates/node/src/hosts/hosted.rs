@@ -3,11 +3,11 @@
 //! Invariants: the coordinator learns of a release only after the group has stopped here. Only a shutdown, a
 //! degraded disk or an operator's election ends open transactions.
 
-use super::{GroupHosts, placement};
-use crate::groups::{DriverContext, GroupSite, Handover, Leadership, Postponed, Urgency, cannot_lead};
+use super::context::HostView;
+use super::placement;
+use crate::groups::{DriverContext, GroupSite, Handover, Leadership, Postponed, Urgency};
 use crate::term::NodeRequest;
 use atoll_model::{Catalog, NodeId, Result, Site as Definition, SiteId};
-use atoll_ports::group::GroupElection;
 use atoll_ports::site::Site as _;
 use atoll_ports::ticks;
 use atoll_protocol::Backoff;
@@ -31,11 +31,9 @@ const DEGRADED_DRAIN_TIMEOUT: Duration = Duration::from_millis(700);
 const HANDOVER_BACKOFF: Backoff =
     Backoff { initial_delay: Duration::from_secs(1), max_delay: Duration::from_secs(300) };
 /// Delay before a request to the coordinator is repeated, or a successor is looked for again.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Time that a leaving host waits for a member on another node to catch up.
-const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Time that a handover waits for the next assignment. The release is reported for as long as necessary.
-const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A group that runs on this node.
 pub(super) struct HostedGroup {
@@ -43,14 +41,14 @@ pub(super) struct HostedGroup {
     /// The generation of the assignment, or `None` if groups do not move between nodes.
     generation: Option<u32>,
     /// See [`Assignment::overruled`].
-    overruled: Mutex<Option<SiteId>>,
+    pub(super) overruled: Mutex<Option<SiteId>>,
     /// Held exclusively during a handover, and shared by repairs, which a handover would interrupt.
     pub(super) handover_lock: tokio::sync::RwLock<()>,
 }
 
 /// A change that brings a group closer to where it should be.
 #[derive(Clone, Copy)]
-enum Move {
+pub(super) enum Move {
     /// Another member leads under the same driver.
     Leader(SiteId),
     /// Another node hosts the group. Its own member leads, if it has one.
@@ -71,36 +69,8 @@ impl HostedGroup {
         self.site.apply_catalog(node, self.generation.unwrap_or(node.me.number), catalog);
     }
 
-    /// Runs an election, and waits until the winner leads.
-    pub(super) async fn elect(&self, hosts: &Arc<GroupHosts>, policy: Option<&str>) -> Result<GroupElection> {
-        let _guard = self.handover_lock.write().await;
-        let (nominee, mut election) = self.site.nominate(policy).await?;
-        let catalog = hosts.catalog()?;
-        *self.overruled.lock() =
-            catalog.storage_sites(self.site.id()).first().copied().filter(|first| *first != nominee);
-        if election.previous_leader.as_ref() == Some(&election.leader) {
-            return Ok(election);
-        }
-        let state = Handover::of(&self.site).leadership().filter(|state| !state.is_rebuilding);
-        let host = state.zip(placement::node_of(&catalog, nominee));
-        let step = host.and_then(|(state, node)| move_to_host(hosts, &state, node)).unwrap_or(Move::Leader(nominee));
-        // After a failure, the check below finds the previous leader.
-        let _ = self.perform(hosts, step, Urgency::Forced).await;
-        let leader = match step {
-            Move::Leader(_) => Some(self.site.leader_name().await?),
-            Move::Host(_) => wait_for_leader(hosts, self.site.id()).await,
-        };
-        match leader {
-            Some(leader) if leader == election.leader || !election.policy.starts_with("member:") => {
-                election.leader = leader;
-                Ok(election)
-            }
-            _ => Err(cannot_lead(&election.leader)),
-        }
-    }
-
-    async fn next_move(&self, hosts: &GroupHosts, urgency: Urgency) -> Option<Move> {
-        let state = Handover::of(&self.site).leadership()?;
+    pub(super) async fn next_move(&self, hosts: &Arc<impl HostView>, urgency: Urgency) -> Option<Move> {
+        let state = self.site.handover().leadership()?;
         if state.is_rebuilding && urgency != Urgency::Forced {
             return None;
         }
@@ -114,7 +84,7 @@ impl HostedGroup {
     }
 
     /// Returns the embedded member that should lead, among those whose nodes accept groups.
-    async fn choose_leader(&self, hosts: &GroupHosts, state: &Leadership) -> Option<SiteId> {
+    async fn choose_leader(&self, hosts: &Arc<impl HostView>, state: &Leadership) -> Option<SiteId> {
         let (catalog, mut available) = (hosts.catalog().ok()?, available_nodes(hosts));
         let overruled = *self.overruled.lock();
         loop {
@@ -129,8 +99,8 @@ impl HostedGroup {
     }
 
     /// Replaces a leader on this node if its disk is degraded. The host follows later, because a release needs the disk.
-    async fn leave_degraded_disk(&self, hosts: &GroupHosts) {
-        let handover = Handover::of(&self.site);
+    async fn leave_degraded_disk(&self, hosts: &Arc<impl HostView>) {
+        let handover = self.site.handover();
         if let Some(term) = hosts.assigning_term().filter(|term| term.links().is_disk_degraded())
             && let (Some(state), Ok(catalog)) = (handover.leadership(), hosts.catalog())
             && placement::node_of(&catalog, state.leader) == Some(term.me().node)
@@ -140,8 +110,13 @@ impl HostedGroup {
         }
     }
 
-    async fn perform(&self, hosts: &Arc<GroupHosts>, step: Move, urgency: Urgency) -> Result<(), Postponed> {
-        let handover = Handover::of(&self.site);
+    pub(super) async fn perform(
+        &self,
+        hosts: &Arc<impl HostView>,
+        step: Move,
+        urgency: Urgency,
+    ) -> Result<(), Postponed> {
+        let handover = self.site.handover();
         let successor = match step {
             Move::Leader(id) => return handover.transfer(id, urgency).await.then_some(()).ok_or(Postponed::Busy),
             Move::Host(node) => node,
@@ -159,7 +134,7 @@ impl HostedGroup {
 }
 
 /// Asks a node whether it accepts groups. A node in the view may be starting or shutting down, or have a degraded disk.
-pub(super) async fn accepts_groups(hosts: &GroupHosts, node: NodeId) -> bool {
+pub(super) async fn accepts_groups(hosts: &Arc<impl HostView>, node: NodeId) -> bool {
     let Some(term) = hosts.assigning_term() else { return false };
     if node == term.me().node {
         return available_nodes(hosts).contains(&node) && !term.links().is_disk_degraded();
@@ -168,24 +143,24 @@ pub(super) async fn accepts_groups(hosts: &GroupHosts, node: NodeId) -> bool {
 }
 
 /// Returns the nodes in the view that are not leaving.
-fn available_nodes(hosts: &GroupHosts) -> Vec<NodeId> {
+pub(super) fn available_nodes(hosts: &Arc<impl HostView>) -> Vec<NodeId> {
     let view = hosts.assigning_term().map(|term| term.watch_view().borrow().clone());
     view.map(|view| placement::nodes(&view).available()).unwrap_or_default()
 }
 
 /// Returns the move to `node`, if that is another node and can take the group.
-fn move_to_host(hosts: &GroupHosts, state: &Leadership, node: NodeId) -> Option<Move> {
+pub(super) fn move_to_host(hosts: &Arc<impl HostView>, state: &Leadership, node: NodeId) -> Option<Move> {
     let is_other = hosts.assigning_term()?.me().node != node;
     (is_other && state.can_reopen && available_nodes(hosts).contains(&node)).then_some(Move::Host(node))
 }
 
 /// Reports a release to the coordinator until the group is reassigned.
-async fn report(hosts: Arc<GroupHosts>, release: Release) {
+async fn report(hosts: Arc<impl HostView>, release: Release) {
     let Some(term) = hosts.assigning_term() else { return };
     let request = NodeRequest::Hosts(HostRequest::Release(release));
     let is_pending = || {
         let is_assigned = hosts.assignment(release.group).is_some_and(|known| known.generation == release.generation);
-        is_assigned && !*hosts.is_closed.lock()
+        is_assigned && !hosts.is_closed()
     };
     while is_pending() {
         match term.call_coordinator::<Assignments>(&request).await {
@@ -198,21 +173,9 @@ async fn report(hosts: Arc<GroupHosts>, release: Release) {
     }
 }
 
-/// Returns the name of a group's leader on its new host.
-async fn wait_for_leader(hosts: &Arc<GroupHosts>, group: SiteId) -> Option<String> {
-    let deadline = Instant::now() + ASSIGNMENT_TIMEOUT;
-    loop {
-        let leader = hosts.info(group).await?.leader;
-        if leader.is_some() || Instant::now() >= deadline {
-            return leader;
-        }
-        sleep(RETRY_DELAY).await;
-    }
-}
-
 /// Moves the group to its preferred leader when that fails no transaction. Runs until the group stops.
-pub(super) async fn run(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>) {
-    let (handover, mut failures, mut backoff_end) = (Handover::of(&group.site), 0_u32, Instant::now());
+pub(super) async fn run(hosts: Arc<impl HostView>, group: Arc<HostedGroup>) {
+    let (handover, mut failures, mut backoff_end) = (group.site.handover(), 0_u32, Instant::now());
     while timeout_at(ticks::end_of_pause(Instant::now(), CHECK_INTERVAL), group.site.stopped()).await.is_err() {
         group.leave_degraded_disk(&hosts).await;
         if group.next_move(&hosts, Urgency::Optional(MIN_DRAIN_TIMEOUT)).await.is_none() {
@@ -242,37 +205,4 @@ pub(super) async fn run(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>) {
 async fn estimate_drain_time(handover: Handover<'_>) -> Option<Duration> {
     let started_at = Instant::now();
     handover.wait_for_open_branches(SHORT_TRANSACTION).await.then(|| MIN_DRAIN_TIMEOUT + 3 * started_at.elapsed())
-}
-
-/// Hands the group over because this node is shutting down, unless it cannot serve without this node.
-pub(super) async fn leave(hosts: Arc<GroupHosts>, group: Arc<HostedGroup>, limit: Duration) {
-    let id = group.site.id();
-    if !can_serve_elsewhere(&hosts, id) {
-        return;
-    }
-    Handover::of(&group.site).wait_for_open_branches(limit).await;
-    // Wait for another handover, but not for a long repair.
-    let _guard = timeout(SUCCESSOR_TIMEOUT, group.handover_lock.write()).await;
-    let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
-    while !group.site.is_stopped() && can_serve_elsewhere(&hosts, id) && Instant::now() < deadline {
-        if let Some(step @ Move::Host(_)) = group.next_move(&hosts, Urgency::Forced).await
-            && group.perform(&hosts, step, Urgency::Forced).await.is_ok()
-        {
-            break;
-        }
-        sleep(RETRY_DELAY).await;
-    }
-    if group.site.is_stopped() && can_serve_elsewhere(&hosts, id) {
-        // The next driver may read the log from this node's member, so wait for its first leader.
-        hosts.info(id).await;
-    }
-}
-
-/// Returns true if a group has a commit quorum without the nodes that are down or leaving.
-fn can_serve_elsewhere(hosts: &GroupHosts, group: SiteId) -> bool {
-    let (Ok(catalog), available) = (hosts.catalog(), available_nodes(hosts)) else { return false };
-    let Some(options) = catalog.sites.get(&group).and_then(|site| site.group()) else { return false };
-    let remains = |member: &SiteId| placement::node_of(&catalog, *member).is_none_or(|node| available.contains(&node));
-    let remaining = catalog.storage_sites(group).into_iter().filter(remains).count();
-    !available.is_empty() && remaining >= options.quorum.size(options.members.len())
 }

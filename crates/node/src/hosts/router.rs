@@ -2,12 +2,12 @@
 //!
 //! Invariant: an outdated route is harmless, because a node rejects requests for a group that it does not host.
 
-use super::follower::Closed;
-use super::{GroupHosts, HostSites};
-use crate::groups::{GroupSite, is_group_outage, unavailable};
+use super::context::{HostSites, HostView};
+use crate::groups::{GroupSite, LocalMember, is_group_outage, unavailable};
 use crate::term::term_ended;
-use atoll_model::{Catalog, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine, SiteId};
+use atoll_model::{Catalog, CommitTime, Error, ErrorKind, NodeId, Result, Site as Definition, SiteEngine, SiteId};
 use atoll_ports::site::Site;
+use atoll_protocol::group::Index;
 use parking_lot::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -20,6 +20,20 @@ use tokio_util::sync::CancellationToken;
 pub(super) const HOST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a request is repeated although the route has not changed.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
+
+/// A closed timestamp, and the member that has applied its batch.
+#[derive(Clone)]
+pub(super) struct Closed {
+    pub(super) member: LocalMember,
+    pub(super) time: CommitTime,
+    pub(super) index: Index,
+}
+
+impl Closed {
+    pub(super) async fn is_applied(&self) -> bool {
+        self.member.applied().await.is_some_and(|applied| applied >= self.index)
+    }
+}
 
 /// Where a group's requests go.
 #[derive(Clone)]
@@ -113,7 +127,7 @@ impl Wait {
 pub(super) struct Router {
     pub(super) id: SiteId,
     pub(super) name: String,
-    hosts: Weak<GroupHosts>,
+    hosts: Weak<dyn HostView>,
     route: watch::Sender<Route>,
     /// The members, if they are external databases.
     external_members: RwLock<Vec<SiteId>>,
@@ -122,13 +136,13 @@ pub(super) struct Router {
 }
 
 impl Router {
-    pub(super) fn new(definition: &Definition, hosts: Weak<GroupHosts>) -> Router {
+    pub(super) fn new(definition: &Definition, hosts: Weak<dyn HostView>) -> Router {
         let (route, external_members) = (watch::Sender::new(Route::Undefined), RwLock::default());
         let closed = RwLock::default();
         Router { id: definition.id, name: definition.name.clone(), hosts, route, external_members, closed }
     }
 
-    pub(super) fn hosts(&self) -> Result<Arc<GroupHosts>> {
+    pub(super) fn hosts(&self) -> Result<Arc<dyn HostView>> {
         self.hosts.upgrade().ok_or_else(term_ended)
     }
 

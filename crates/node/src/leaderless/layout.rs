@@ -4,17 +4,45 @@
 //!
 //! Invariant: the state objects of replicas and nodes are carried over from one layout to the next.
 
-use super::links::PeerLink;
-use super::{LeaderlessReplicaId, unavailable};
 use atoll_model::leaderless::ReplicaProgress;
-use atoll_model::{Catalog, Fragment, FragmentId, LeaderlessOptions, NodeId, Result, SiteEngine, SiteId, Table, Tag};
+use atoll_model::{
+    Catalog, Error, ErrorKind, Fragment, FragmentId, LeaderlessOptions, NodeId, Result, SiteEngine, SiteId, Table, Tag,
+};
 use atoll_ports::site::Replica;
 use atoll_protocol::leaderless::{AllocationStatus, GcTracker};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use tokio::sync::watch;
 use tokio::time::Instant;
+
+/// The observed state of another node.
+#[derive(Default)]
+pub(super) struct PeerLink(pub(super) watch::Sender<LinkState>);
+
+impl PeerLink {
+    pub(super) fn is_up(&self) -> bool {
+        self.0.borrow().is_up != Some(false)
+    }
+
+    /// Resolves the next time that the node is found to be down.
+    pub(super) async fn wait_for_failure(&self) {
+        let mut state = self.0.subscribe();
+        while state.changed().await.is_ok() && self.is_up() {}
+    }
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct LinkState {
+    /// `None` before the first request has completed.
+    pub(super) is_up: Option<bool>,
+    /// Microseconds by which the node's clock is ahead of this node's.
+    pub(super) clock_offset: Option<i64>,
+}
+
+/// Identifies a replica or a stand-in by fragment and site.
+pub(crate) type LeaderlessReplicaId = (FragmentId, SiteId);
 
 #[derive(Default)]
 pub(super) struct Layout {
@@ -169,4 +197,8 @@ impl LocalReplica {
             (Arc::default(), Mutex::default(), AtomicBool::new(false));
         Arc::new(LocalReplica { site, maintenance, cached_progress, is_base_registered, received_rows, received_bytes })
     }
+}
+
+pub(super) fn unavailable(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::SiteUnavailable, message.into())
 }

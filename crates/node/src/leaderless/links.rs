@@ -4,9 +4,9 @@
 //! Invariant: the full state is resent every second, so correctness depends neither on any single message arriving nor
 //! on the other node retaining earlier reports.
 
-use super::layout::Layout;
+use super::Replicator;
+use super::layout::{Layout, LeaderlessReplicaId, LinkState, PeerLink};
 use super::wire::LeaderlessRequest;
-use super::{LeaderlessReplicaId, Replicator};
 use atoll_model::leaderless::{ReplicaProgress, ReplicaRole};
 use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId, clock};
 use atoll_protocol::leaderless::AllocationStatus;
@@ -30,30 +30,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum time by which a node's clock may be ahead of the others, in microseconds.
 const MAX_CLOCK_SKEW_MICROS: i64 = 24 * 3600 * 1_000_000;
-
-/// The observed state of another node.
-#[derive(Default)]
-pub(super) struct PeerLink(watch::Sender<LinkState>);
-
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct LinkState {
-    /// `None` before the first request has completed.
-    is_up: Option<bool>,
-    /// Microseconds by which the node's clock is ahead of this node's.
-    clock_offset: Option<i64>,
-}
-
-impl PeerLink {
-    pub(super) fn is_up(&self) -> bool {
-        self.0.borrow().is_up != Some(false)
-    }
-
-    /// Resolves the next time that the node is found to be down.
-    pub(super) async fn wait_for_failure(&self) {
-        let mut state = self.0.subscribe();
-        while state.changed().await.is_ok() && self.is_up() {}
-    }
-}
 
 /// Sends progress reports to a node until the catalog lists no more sites on that node.
 pub(super) async fn run(

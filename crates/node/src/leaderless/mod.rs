@@ -2,6 +2,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
+//! | `reconfigure` | applies a new catalog, and starts the tasks |
 //! | `links` | reports the progress of local replicas to other nodes |
 //! | `maintenance` | runs the maintenance of each local replica |
 //! | `transfer` | transfers changes between replicas |
@@ -21,6 +22,7 @@ mod layout;
 mod links;
 mod maintenance;
 mod quorum;
+mod reconfigure;
 mod recovery;
 mod report;
 mod requests;
@@ -30,20 +32,17 @@ mod wire;
 
 use arc_swap::ArcSwap;
 use atoll_model::leaderless::{ReplicaProgress, ReplicaRole};
-use atoll_model::{Catalog, Error, ErrorKind, FragmentId, NodeId, Result, SiteId, Tag};
+use atoll_model::{NodeId, Result, SiteId};
 use atoll_ports::leaderless::LeaderlessStore;
-use atoll_ports::supervisor::supervise;
 use atoll_ports::transport::Transport;
 use atoll_protocol::leaderless::{AllocationStatus, PeerReplica};
+pub(crate) use layout::LeaderlessReplicaId;
 use layout::{Layout, LeaderlessFragment, LocalReplica};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-
-/// Identifies a replica or a stand-in by fragment and site.
-pub(crate) type LeaderlessReplicaId = (FragmentId, SiteId);
 
 /// The connection to the other nodes of a cluster.
 pub struct Peers {
@@ -93,49 +92,6 @@ impl Replicator {
     /// Stops the background tasks.
     pub fn stop(&self) {
         self.stop.cancel();
-    }
-
-    /// Switches to `catalog` if it is newer than the current one.
-    pub fn apply_catalog(&self, catalog: &Arc<Catalog>) {
-        let _guard = self.layout_lock.lock();
-        let previous = self.layout.load_full();
-        let is_needed = previous.catalog.is_some() || catalog.has_tagged(Tag::Leaderless);
-        if !is_needed || previous.catalog.as_ref().is_some_and(|current| current.version >= catalog.version) {
-            return;
-        }
-        let layout = Arc::new(previous.for_catalog(catalog, self.peers.as_ref().map(|peers| peers.me)));
-        self.layout.store(layout.clone());
-        self.remote_progress
-            .write()
-            .retain(|(fragment, site), _| layout.fragments.contains_key(fragment) && layout.has_site(*site));
-        if previous.catalog.is_none() {
-            let (this, local, remote) = (self.this.clone(), self.changed.subscribe(), self.remote_changed.subscribe());
-            self.spawn(supervise("leaderless maintenance".into(), move |_| {
-                maintenance::run(this.clone(), local.clone(), remote.clone())
-            }));
-            let this = self.this.clone();
-            self.spawn(supervise("leaderless expiry".into(), move |job| maintenance::expire(this.clone(), job)));
-        }
-        for (node, link) in layout.links.iter().filter(|(node, _)| !previous.links.contains_key(node)) {
-            let (this, node, link, changed) = (self.this.clone(), *node, link.clone(), self.changed.subscribe());
-            self.spawn(supervise("leaderless reports".into(), move |_| {
-                links::run(this.clone(), node, link.clone(), changed.clone())
-            }));
-        }
-        for (id, local) in previous.local_replicas.iter().filter(|(id, _)| !layout.local_replicas.contains_key(id)) {
-            // Discard stand-ins explicitly. Replicas are purged with their fragment, but the catalog does not list
-            // stand-ins.
-            if let Some(fragment_info) = previous
-                .fragments
-                .get(&id.0)
-                .filter(|fragment_info| fragment_info.allocation_status(id.1) == AllocationStatus::Unallocated)
-                && self.local_progress(fragment_info, local).is_ok_and(|progress| progress.role == ReplicaRole::StandIn)
-            {
-                let (store, replica) = (self.store.clone(), fragment_info.replica(id.1));
-                self.spawn(async move { maintenance::log_failure(&replica, store.discard(&replica).await) });
-            }
-        }
-        self.changed.send_replace(());
     }
 
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
@@ -199,8 +155,4 @@ impl Drop for Replicator {
     fn drop(&mut self) {
         self.stop();
     }
-}
-
-fn unavailable(message: impl Into<String>) -> Error {
-    Error::new(ErrorKind::SiteUnavailable, message.into())
 }

@@ -6,10 +6,10 @@
 //! Invariant: only serving replicas count towards a quorum. If the table allows a sloppy quorum, *stand-ins* also
 //! count: sites that store writes for an unavailable replica (hinted handoff).
 
-use super::layout::{Layout, LeaderlessFragment};
+use super::Replicator;
+use super::layout::{Layout, LeaderlessFragment, LeaderlessReplicaId, unavailable};
 use super::transfer::incomplete_replica_error;
 use super::wire::{CatchUp, LeaderlessRequest};
-use super::{LeaderlessReplicaId, Replicator, unavailable};
 use atoll_model::leaderless::{Clock, ReplicaProgress, ReplicaRole, TransferRequest};
 use atoll_model::{Error, ErrorKind, Fragment, FragmentId, Result, SiteId};
 use atoll_ports::leaderless::AckCount;

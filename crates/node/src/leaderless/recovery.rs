@@ -4,9 +4,9 @@
 //! Invariant: a stale replica serves again only once it has everything that the valid replicas had when its rebuild
 //! began. It may have acknowledged any of those writes, so read quorums rely on it to have them.
 
-use super::layout::{Layout, LeaderlessFragment, LocalReplica};
+use super::Replicator;
+use super::layout::{Layout, LeaderlessFragment, LeaderlessReplicaId, LocalReplica, unavailable};
 use super::wire::{CatchUp, LeaderlessRequest};
-use super::{LeaderlessReplicaId, Replicator, unavailable};
 use atoll_model::leaderless::{Clock, ReplicaProgress, ReplicaRole, TransferRequest};
 use atoll_model::{FragmentId, Result, SiteId};
 use atoll_protocol::leaderless::AllocationStatus;

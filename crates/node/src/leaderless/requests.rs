@@ -7,8 +7,9 @@
 //! Invariant: when a target fragment serves, each of its replicas rejects as a duplicate every ID that a source
 //! fragment would have rejected.
 
+use super::Replicator;
+use super::layout::LeaderlessReplicaId;
 use super::wire::LeaderlessRequest;
-use super::{LeaderlessReplicaId, Replicator};
 use atoll_model::leaderless::RequestRecord;
 use atoll_model::{Fragment, FragmentId, Result, SiteId, Table};
 use std::time::Duration;

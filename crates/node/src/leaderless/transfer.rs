@@ -6,9 +6,9 @@
 //! Invariant: a replica sends nothing if it has lost commits that the receiver has seen, because its later writes would
 //! hide the loss.
 
-use super::layout::{Layout, LeaderlessFragment, LocalReplica};
+use super::Replicator;
+use super::layout::{Layout, LeaderlessFragment, LeaderlessReplicaId, LocalReplica, unavailable};
 use super::wire::{FirstResponse, TransferOpenRequest, decode, encode};
-use super::{LeaderlessReplicaId, Replicator, unavailable};
 use atoll_model::leaderless::{ReplicaRole, TransferChunk, TransferHeader, TransferItemKind, TransferRequest};
 use atoll_model::{Error, Result, SiteId};
 use atoll_ports::leaderless::TransferChunks;
@@ -198,7 +198,7 @@ async fn send_message(message: Bytes, outgoing: &Outgoing) -> Result<()> {
 /// The receiving end of a transfer.
 struct TransferStream<'a> {
     incoming: Incoming,
-    link: Option<&'a super::links::PeerLink>,
+    link: Option<&'a super::layout::PeerLink>,
     /// Keeps the stream open in both directions.
     _outgoing: Outgoing,
 }

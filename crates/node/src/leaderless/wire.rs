@@ -1,7 +1,8 @@
 //! Messages between nodes about leaderless tables, encoded with `postcard`. Released messages must not change, and new
 //! variants must be appended.
 
-use super::{LeaderlessReplicaId, Replicator, unavailable};
+use super::Replicator;
+use super::layout::{LeaderlessReplicaId, unavailable};
 use atoll_model::leaderless::{Clock, ReplicaProgress, RequestRecord, TransferChunk, TransferHeader, TransferRequest};
 use atoll_model::{Error, ErrorKind, FragmentId, NodeId, RelationId, Result, SiteId};
 use atoll_ports::transport::{RpcStream, Service};

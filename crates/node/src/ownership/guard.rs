@@ -4,7 +4,7 @@
 //! Invariants: one check runs at a time, and a check can be cancelled at any point. Once a guard has detected another
 //! running owner, it rejects all further use of the site.
 
-use super::GuardContext;
+use super::context::GuardContext;
 use super::marker::{Comparison, MarkerRecord, OwnershipMarker};
 use atoll_model::{Error, ErrorKind, Result, Site as Definition};
 use atoll_ports::site::{PreparedName, Site, StoredOwnershipMarker};

@@ -8,6 +8,7 @@
 //! Invariant: a server does not use a site whose marker is renewed by another running server. A site whose marker has
 //! reverted to an older value is not used until the catalog records the data loss.
 
+mod context;
 mod guard;
 mod marker;
 mod site;
@@ -17,19 +18,17 @@ use crate::term::Links;
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, ClusterId, ErrorKind, Result, Site as Definition, SiteEngine, SiteId, Tag, clock};
 use atoll_ports::cluster::DataDirectory;
-use atoll_ports::site::{Branch, BranchOptions, ParticipantId, Site};
+use atoll_ports::site::{BranchOptions, ParticipantId, Site};
 use atoll_ports::supervisor;
+use context::{FORMAT, GuardContext};
 use futures::future::join_all;
 use guard::{CheckPurpose, GuardStatus, OwnershipGuard, RENEWAL_INTERVAL, RETRY_INTERVAL, TAKEOVER_DELAY};
-use marker::MarkerRecord;
 use parking_lot::RwLock;
 use site::GuardedSite;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-
-const FORMAT: u32 = 1;
 
 /// The key of a standalone server's [`DataDirectory`].
 const DIRECTORY_KEY: &[u8] = b"directory";
@@ -48,62 +47,6 @@ pub(crate) trait DataLossHandler: Send + Sync {
 
     /// Rebuilds the embedded replicas that are older than those at `site`.
     async fn handle_newer_site(&self, site: SiteId) -> Result<()>;
-}
-
-/// State shared by all guards of one incarnation.
-struct GuardContext {
-    cluster: ClusterId,
-    /// A random number that identifies this incarnation.
-    holder: u64,
-    /// The identity of the data directory.
-    directory: u64,
-    /// True in a cluster of several nodes.
-    is_replicated: bool,
-    home: Arc<dyn Site>,
-    links: Option<Arc<dyn Links>>,
-}
-
-impl GuardContext {
-    /// Returns the name of a site's marker, which is unique because several sites and Atoll databases can share a
-    /// schema.
-    fn marker_name(&self, site: SiteId) -> String {
-        format!("{}/{site}", self.cluster)
-    }
-
-    /// Returns this node's epoch as the coordinator if it writes the markers, or 0 on a standalone server.
-    fn writer_epoch(&self) -> Option<u64> {
-        let Some(links) = &self.links else { return Some(0) };
-        let coordinator = links.coordinator();
-        (coordinator.node == links.me() && !links.is_fenced()).then_some(coordinator.epoch)
-    }
-
-    /// Begins a branch, which fails if the coordinator of `writer_epoch` has been replaced.
-    async fn branch(&self, writer_epoch: Option<u64>) -> Result<Arc<dyn Branch>> {
-        let mut home = self.home.clone();
-        if let Some(links) = &self.links {
-            links.wait_until_caught_up().await?;
-            home = writer_epoch.map_or(home, |epoch| links.coordinator_home(epoch));
-        }
-        home.begin(BranchOptions::default()).await
-    }
-
-    async fn load(&self, writer_epoch: Option<u64>, site: SiteId) -> Result<MarkerRecord> {
-        let branch = self.branch(writer_epoch).await?;
-        let record = persist::read::<MarkerRecord>(&*branch, "ownership marker", &record_key(site), FORMAT)?;
-        branch.rollback();
-        Ok(record.unwrap_or_default())
-    }
-
-    async fn store(&self, writer_epoch: Option<u64>, site: SiteId, record: &MarkerRecord) -> Result<()> {
-        let branch = self.branch(writer_epoch).await?;
-        persist::write(&*branch, &record_key(site), FORMAT, record)?;
-        persist::require_durable(&*branch)?;
-        branch.commit().await.map(|_| ())
-    }
-}
-
-fn record_key(site: SiteId) -> Vec<u8> {
-    format!("site-mark/{site}").into_bytes()
 }
 
 /// The guards of a node's open external database sites.

@@ -5,6 +5,7 @@
 
 use super::checkpoint::{self, BackfillCheckpoint, BatchSizer, Pass};
 use super::chunk::{self, BackfillTarget, ChunkOutcome};
+use super::recreate::is_transient;
 use super::{BackfillStatus, ReplicaKey, ReplicaManager, recreate};
 use crate::context::NodeContext;
 use crate::indexed_catalog::IndexedCatalog;
@@ -12,9 +13,7 @@ use crate::persist;
 use crate::serving::maintenance_options;
 use crate::term::term_ended;
 use crate::transaction::Txn;
-use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, PendingReplica, Result, Table, Tag, clock,
-};
+use atoll_model::{Catalog, CatalogCommand, Error, Fragmentation, PendingReplica, Result, Table, Tag, clock};
 use atoll_ports::cluster::{MoveInfo, Transaction as _};
 use atoll_ports::pacing::Pacer;
 use atoll_ports::site::BranchOptions;
@@ -96,16 +95,6 @@ pub(super) async fn run(manager: Weak<ReplicaManager>, replica: ReplicaKey, job:
             let _ = tokio::time::timeout(delay, state_changed.notified()).await;
         }
     }
-}
-
-/// Returns true if a task that copies rows should try again after the error.
-pub(crate) fn is_transient(error: &Error) -> bool {
-    use ErrorKind::*;
-    let kind = error.kind();
-    kind.is_conflict()
-        || matches!(kind, SiteUnavailable | AdminShutdown | CannotConnectNow | CoordinatorChanged)
-        || matches!(kind, TooManyConnections | DiskFull | OutOfMemory)
-        || matches!(kind, StatementCompletionUnknown | UniqueViolation)
 }
 
 enum StepOutcome {

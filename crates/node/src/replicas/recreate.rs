@@ -119,3 +119,13 @@ async fn create(site: &dyn Site, replica: &Replica) -> Result<()> {
     tracing::info!(table = %replica.table.name, fragment = %replica.fragment, site = %replica.site, "recreated a table");
     Ok(())
 }
+
+/// Returns true if a task that copies rows should try again after the error.
+pub(crate) fn is_transient(error: &Error) -> bool {
+    use ErrorKind::*;
+    let kind = error.kind();
+    kind.is_conflict()
+        || matches!(kind, SiteUnavailable | AdminShutdown | CannotConnectNow | CoordinatorChanged)
+        || matches!(kind, TooManyConnections | DiskFull | OutOfMemory)
+        || matches!(kind, StatementCompletionUnknown | UniqueViolation)
+}

@@ -2,7 +2,7 @@
 //!
 //! Invariant: all values come from the survivor with the newest Raft log.
 
-use super::Survivor;
+use super::survivor::Survivor;
 use crate::groups::Roster;
 use crate::{membership, persist, prepared_registry, sequences};
 use atoll_model::{Catalog, ClusterId, Error, ErrorKind, RelationId, Result, SiteId};

@@ -8,41 +8,18 @@
 
 mod metadata;
 mod sources;
+mod survivor;
 
-use crate::groups::FragmentImage;
-use atoll_model::{
-    Catalog, Error, Fragment, FragmentId, Generated, NodeId, RelationId, Result, Row, Site as Definition, Table,
-};
+use atoll_model::{Catalog, Error, Fragment, FragmentId, Generated, RelationId, Result, Row, Table};
 use atoll_ports::backup::{BackupMoment, has_backed_up_rows};
-use atoll_ports::leaderless::LeaderlessStore;
-use atoll_ports::site::{BranchOptions, Isolation, Site};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use metadata::Metadata;
-use sources::Sources;
+use sources::{Source, Sources, describe};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The time that a scan waits for the locks of a prepared transaction at an external database.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Opens an embedded site in one store, or an external database.
-pub type SiteOpener = Box<dyn Fn(&Definition) -> Result<Arc<dyn Site>> + Send + Sync>;
-
-/// A copy of the store of a surviving node.
-pub struct Survivor {
-    /// `None` for a standalone server.
-    pub node: Option<NodeId>,
-    /// The term and index of the last entry in the node's Raft log.
-    pub position: (u64, u64),
-    /// The values of the home site after that entry.
-    pub values: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// Opens the sites.
-    pub open_site: SiteOpener,
-    /// The store's replicas of leaderless tables.
-    pub leaderless: Arc<dyn LeaderlessStore>,
-}
+pub use survivor::{SiteOpener, Survivor};
 
 /// The readable part of a database.
 pub struct Salvage {
@@ -53,14 +30,6 @@ pub struct Salvage {
     /// The number of fragments that are missing, damaged or outdated.
     pub incomplete_fragments: usize,
     chosen: BTreeMap<FragmentId, (Source, Survey)>,
-}
-
-/// A replica from which a fragment can be read.
-struct Source {
-    site: Arc<dyn Site>,
-    image: FragmentImage,
-    /// True if the replica is known to lack committed rows.
-    is_outdated: bool,
 }
 
 /// The result of reading a replica in advance.
@@ -167,20 +136,6 @@ impl Salvage {
     }
 }
 
-impl Source {
-    async fn scan(&self, table: &Arc<Table>) -> Result<crate::rows::Chunks> {
-        let (isolation, lock_timeout) = (Isolation::RepeatableRead, LOCK_TIMEOUT);
-        let options = BranchOptions { isolation, lock_timeout, read_only: true, ..BranchOptions::default() };
-        let branch = self.site.begin(options).await?;
-        let chunks = self.image.scan(&*branch, table)?;
-        // The stream owns the branch, which would otherwise roll back.
-        let next = |(mut chunks, branch): (crate::rows::Chunks, _)| async move {
-            Some((chunks.next().await?, (chunks, branch)))
-        };
-        Ok(stream::unfold((chunks, branch), next).boxed())
-    }
-}
-
 impl Survey {
     async fn read(&mut self, source: &Source, table: &Arc<Table>) -> Result<()> {
         let mut chunks = source.scan(table).await?;
@@ -199,8 +154,4 @@ impl Survey {
         }
         Ok(())
     }
-}
-
-fn describe(catalog: &Catalog, table: &Table, fragment: &Fragment) -> String {
-    format!("Fragment \"{}\" of table \"{}\"", fragment.name, catalog.display_name(&table.name))
 }

@@ -3,15 +3,45 @@
 //! Invariant: the changes of a prepared branch are read only if its transaction is known to have committed. A branch
 //! that is left out, although it has or may have committed, is reported.
 
-use super::{Metadata, Source, Survivor, describe};
+use super::Metadata;
+use super::survivor::Survivor;
 use crate::groups::{FragmentImage, LoggedVotes, MemberImage, decisions};
 use atoll_model::leaderless::{ReplicaRole, TransferRequest};
-use atoll_model::{CommitId, Error, ErrorKind, Fragment, Result, Site as Definition, SiteEngine, SiteId, Table};
-use atoll_ports::site::{PreparedName, Replica, Site};
+use atoll_model::{
+    Catalog, CommitId, Error, ErrorKind, Fragment, Result, Site as Definition, SiteEngine, SiteId, Table,
+};
+use atoll_ports::site::{BranchOptions, Isolation, PreparedName, Replica, Site};
 use atoll_protocol::{Gid, TransactionId};
+use futures::{StreamExt as _, stream};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The time that a scan waits for the locks of a prepared transaction at an external database.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A replica from which a fragment can be read.
+pub(super) struct Source {
+    pub(super) site: Arc<dyn Site>,
+    image: FragmentImage,
+    /// True if the replica is known to lack committed rows.
+    pub(super) is_outdated: bool,
+}
+
+impl Source {
+    pub(super) async fn scan(&self, table: &Arc<Table>) -> Result<crate::rows::Chunks> {
+        let (isolation, lock_timeout) = (Isolation::RepeatableRead, LOCK_TIMEOUT);
+        let options = BranchOptions { isolation, lock_timeout, read_only: true, ..BranchOptions::default() };
+        let branch = self.site.begin(options).await?;
+        let chunks = self.image.scan(&*branch, table)?;
+        // The stream owns the branch, which would otherwise roll back.
+        let next = |(mut chunks, branch): (crate::rows::Chunks, _)| async move {
+            Some((chunks.next().await?, (chunks, branch)))
+        };
+        Ok(stream::unfold((chunks, branch), next).boxed())
+    }
+}
 
 pub(super) struct Sources<'a> {
     metadata: &'a Metadata,
@@ -204,6 +234,10 @@ fn committed_by_votes(groups: &BTreeMap<SiteId, LoggedVotes>) -> BTreeSet<Commit
         }
     }
     committed
+}
+
+pub(super) fn describe(catalog: &Catalog, table: &Table, fragment: &Fragment) -> String {
+    format!("Fragment \"{}\" of table \"{}\"", fragment.name, catalog.display_name(&table.name))
 }
 
 #[cfg(test)]

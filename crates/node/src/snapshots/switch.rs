@@ -3,6 +3,7 @@
 //! Invariant: no commit begins between the first and the last node's switch. The switching node holds the commit lock
 //! and the catalog lock. If it fails, all nodes reload the stored metadata before those locks are released.
 
+use super::{are_available, retention};
 use crate::context::NodeContext;
 use crate::groups::Roster;
 use crate::persist;
@@ -10,7 +11,7 @@ use crate::term::{Links, NodeRequest, term_ended};
 use atoll_model::{Catalog, CommitTime, Error, ErrorKind, Result};
 use atoll_ports::cluster::Release;
 use atoll_ports::site::{Branch, BranchOptions, Site};
-use atoll_ports::supervisor::JobHandle;
+use atoll_ports::supervisor::{self, JobHandle};
 use futures::future::{try_join, try_join_all};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -141,4 +142,14 @@ async fn check_nothing_prepared(node: &NodeContext) -> Result<()> {
 
 fn commits_in_progress() -> Error {
     Error::new(ErrorKind::LockTimeout, "timed out waiting for commits in progress")
+}
+
+/// Starts the background jobs.
+pub(crate) fn start(node: &Arc<NodeContext>) {
+    let weak = Arc::downgrade(node);
+    supervisor::spawn("snapshot retention", move |_| retention::run(weak.clone()));
+    if !are_available(node) {
+        let weak = Arc::downgrade(node);
+        node.role.spawn_while_coordinator("switch to timestamps", move |job, _| run(weak.clone(), job));
+    }
 }

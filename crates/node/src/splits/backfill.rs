@@ -7,7 +7,8 @@
 //! Invariants: a transaction that holds row locks never waits for another row. Transient errors are retried, and any
 //! other error aborts the repartition.
 
-use super::drain::Drain;
+use super::drain::{self, Drain};
+use super::execute::SWITCH_LOCK_TIMEOUT;
 use super::{RepartitionId, SplitManager, execute, layout, spread};
 use crate::context::NodeContext;
 use crate::replicas::BatchSizer;
@@ -25,9 +26,6 @@ use std::ops::Bound;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// Time that the switch waits for existing writers, while blocking new ones, before it backs off.
-pub(super) const SWITCH_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time for which a site that only the targets use may be down before the repartition is aborted.
 const MAX_SITE_DOWNTIME: Duration = Duration::from_secs(3);
@@ -347,7 +345,7 @@ impl RepartitionTask {
             }
             self.drain = drain;
         }
-        tokio::time::sleep(spread::CHECK_INTERVAL).await;
+        tokio::time::sleep(drain::CHECK_INTERVAL).await;
         Ok(())
     }
 

@@ -4,7 +4,7 @@
 //! Invariants: the next step follows from the catalog alone, so the task resumes after a crash. Surplus replicas are
 //! dropped only after the remaining ones have responded.
 
-use super::backfill::SWITCH_LOCK_TIMEOUT;
+use super::execute::SWITCH_LOCK_TIMEOUT;
 use super::{RepartitionId, SplitManager, ended_error, is_transient, layout};
 use crate::context::NodeContext;
 use crate::replicas;

@@ -5,7 +5,6 @@
 //!
 //! Invariant: new writers wait for at most [`MAX_HOLD`] before the locks are requested.
 
-use super::spread::CHECK_INTERVAL;
 use crate::context::NodeContext;
 use crate::deadlocks::ClusterTxnId;
 use crate::term::NodeRequest;
@@ -29,6 +28,9 @@ const PAUSE_FACTOR: u32 = 4;
 
 /// Interval between checks for writers while the gates are closed.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Interval between checks of the tables' sizes, and of the transactions that delay a switch.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The attempts to drain one set of tables.
 #[derive(Clone, Default)]

@@ -29,6 +29,9 @@ const AUTO_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of row keys sampled to find the median.
 const MAX_SAMPLED_KEYS: usize = 4096;
 
+/// Time that the switch waits for existing writers, while blocking new ones, before it backs off.
+pub(super) const SWITCH_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A repartition that has been started.
 pub(super) struct StartedRepartition {
     /// The root table, as the first catalog of the repartition defines it.
@@ -176,5 +179,18 @@ async fn fetch_abort_error(manager: &SplitManager, repartition_id: RepartitionId
     match manager.node.role.follower_term() {
         None => Ok(manager.abort_error(repartition_id)),
         Some(term) => term.call_coordinator(&NodeRequest::BackfillError(repartition_id, SiteId(0))).await,
+    }
+}
+
+impl SplitManager {
+    /// Records the outcome of a change that `catalog` no longer has.
+    pub(super) fn end_task(&self, started: &Table, id: RepartitionId, catalog: &Catalog) {
+        if let Some(table) = catalog.tables.get(&started.id).filter(|table| has_succeeded(started, table)) {
+            tracing::info!(table = %table.name, layout = catalog.describe_layout(table), "new layout is now serving");
+            self.record_outcome(id, "done", None);
+        } else if self.abort_error(id).is_none() {
+            self.record_outcome(id, "cancelled", None);
+        }
+        self.in_progress.lock().remove(&id);
     }
 }

@@ -2,8 +2,7 @@
 //!
 //! Invariant: such targets stay empty until one transaction fills them and switches to them under the table locks.
 
-use super::backfill::SWITCH_LOCK_TIMEOUT;
-use super::execute::{self, LOCK_TIMEOUT};
+use super::execute::{self, LOCK_TIMEOUT, SWITCH_LOCK_TIMEOUT};
 use super::{RepartitionId, SplitManager, ended_error};
 use crate::context::NodeContext;
 use crate::term::NodeRequest;

@@ -4,7 +4,7 @@
 //! Invariant: spreading yields to clients. It requests a table's lock only while the table has no writers. DDL on the
 //! table aborts it, and the job tries again later.
 
-use super::drain::Drain;
+use super::drain::{CHECK_INTERVAL, Drain};
 use super::saturation::{self, Saturation};
 use super::{SplitManager, execute, layout, load};
 use crate::context::NodeContext;
@@ -19,9 +19,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// Interval between checks of the tables' sizes, and of the transactions that delay a switch.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest pause after an aborted attempt. The pause doubles with each attempt.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);

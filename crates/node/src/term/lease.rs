@@ -2,7 +2,7 @@
 //!
 //! Invariant: a valid lease proves that the node has been a member without interruption, even if it had expired before.
 
-use super::{Links, RETRY_DELAY};
+use super::Links;
 use atoll_ports::ticks;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,6 +17,9 @@ const MAX_FAILED_CHECKS: u32 = 8;
 
 /// Time for the first lease to arrive.
 const FIRST_LEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Delay before retrying a request to an unresponsive node.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 pub(super) struct Lease {
     links: Arc<dyn Links>,

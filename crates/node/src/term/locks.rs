@@ -2,26 +2,16 @@
 //!
 //! Invariant: messages to the lock manager are sent in the order in which the cache was changed.
 
-use super::wire::{MemberMessage, Resource};
-use super::{Term, term_ended};
+use super::Term;
+use super::wire::{MemberMessage, Resource, term_ended};
 use atoll_model::{Error, ErrorKind, Result};
-use atoll_protocol::locks::{AcquireResult, LockCache, LockDowngrade, LockNotification, LockReport, Mode};
-use parking_lot::Mutex;
+use atoll_protocol::locks::{AcquireResult, Mode};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::sync::mpsc::UnboundedSender;
 
 /// The number of new locks after which a node gives up those that it does not use.
 const MAX_CACHE_GROWTH: usize = 16_384;
-
-pub(super) struct ClusterLocks {
-    cache: Mutex<LockCache<Resource>>,
-    /// Messages to the lock manager: a few for each lock.
-    sender: Mutex<UnboundedSender<MemberMessage>>,
-    granted: Notify,
-}
 
 /// A cluster-wide lock that a transaction holds or requests.
 pub(crate) type ClusterLock = (Resource, Mode);
@@ -31,44 +21,6 @@ pub(crate) struct ClusterLockGuard {
     term: Arc<Term>,
     resource: Resource,
     mode: Mode,
-}
-
-impl ClusterLocks {
-    pub(super) fn new(sender: UnboundedSender<MemberMessage>) -> ClusterLocks {
-        ClusterLocks { cache: Mutex::default(), sender: Mutex::new(sender), granted: Notify::new() }
-    }
-
-    /// Sends a message to the coordinator. It is lost if there is no connection, and the next report replaces it.
-    pub(super) fn send(&self, message: MemberMessage) {
-        let _ = self.sender.lock().send(message);
-    }
-
-    fn send_release(&self, resource: Resource, downgrade: Option<LockDowngrade>) {
-        if let Some((remaining_mode, value)) = downgrade {
-            self.send(MemberMessage::ReleaseLock(resource, remaining_mode, value));
-        }
-    }
-
-    pub(super) fn held_mode(&self, resource: Resource) -> Option<Mode> {
-        self.cache.lock().held_mode(resource)
-    }
-
-    /// Switches to a new connection, and returns the locks to report on it. Waiters then repeat their requests.
-    pub(super) fn reconnect(&self, sender: UnboundedSender<MemberMessage>) -> LockReport<Resource> {
-        let mut cache = self.cache.lock();
-        *self.sender.lock() = sender;
-        self.granted.notify_waiters();
-        cache.reconnect()
-    }
-
-    pub(super) fn handle_notice(&self, notification: LockNotification<Resource>) {
-        let mut cache = self.cache.lock();
-        if let Some((resource, downgrade)) = cache.handle_notification(notification) {
-            self.send_release(resource, Some(downgrade));
-        }
-        drop(cache);
-        self.granted.notify_waiters();
-    }
 }
 
 impl Term {

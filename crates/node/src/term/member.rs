@@ -5,9 +5,10 @@
 //!
 //! Invariant: once a member has reported its locks on a new stream, it accepts no message from an earlier one.
 
-use super::locks::ClusterLocks;
-use super::wire::{self, CoordinatorMessage, MemberMessage, Resumption, StreamRequest};
-use super::{ElectedCoordinator, Links, RETRY_DELAY, Term, term_ended};
+use super::lease::RETRY_DELAY;
+use super::lock_cache::ClusterLocks;
+use super::wire::{self, CoordinatorMessage, MemberMessage, Resumption, StreamRequest, term_ended};
+use super::{ElectedCoordinator, Links, Term};
 use atoll_model::Result;
 use atoll_ports::ticks;
 use atoll_ports::transport::{Incoming, Outgoing, RpcHandler, RpcStream};

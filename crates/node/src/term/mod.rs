@@ -26,6 +26,7 @@
 mod coordinator_role;
 mod lease;
 mod links;
+mod lock_cache;
 mod locks;
 pub(crate) mod member;
 mod reads;
@@ -40,23 +41,23 @@ pub(crate) use locks::{ClusterLock, ClusterLockGuard};
 pub(crate) use reads::{RemoteReader, RemoteWatch};
 pub(crate) use timestamps::TimestampHold;
 pub(crate) use view::View;
-pub(crate) use wire::{NodeRequest, ReadInstruction, Resource};
+pub(crate) use wire::{NodeRequest, ReadInstruction, Resource, term_ended};
 
 use crate::persist::Purge;
-use atoll_model::{Error, ErrorKind, NodeId, ParticipantId, Result};
+use atoll_model::{CommitTime, NodeId, ParticipantId, Result};
 use atoll_ports::cluster::Release;
 use atoll_ports::transport::RpcHandler;
 use atoll_protocol::Incarnation;
 use atoll_protocol::locks::Mode;
 use coordinator_role::CoordinatorRole;
 use futures::future::join_all;
-use lease::Lease;
-use locks::ClusterLocks;
+use lease::{Lease, RETRY_DELAY};
+use lock_cache::ClusterLocks;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -66,17 +67,23 @@ use wire::MemberMessage;
 /// Timeout for a request that only reads in-memory state.
 const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Default timeout for a request to the coordinator.
-const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// Maximum time that a leaving node waits for the other members to acknowledge its departure.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time within which the other members normally remove a node that has dropped out of the term.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Delay before retrying a request to an unresponsive node.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+#[derive(Default)]
+struct TimestampState {
+    /// The time from which commits have timestamps.
+    since: OnceLock<CommitTime>,
+    /// The highest value that the service has given to this node.
+    highest: AtomicU64,
+    /// The time at which this node first saw each member, by incarnation number.
+    join_times: Mutex<BTreeMap<u32, u64>>,
+    /// The timestamps of the [`TimestampHold`]s. The service issues each only once.
+    held: Mutex<BTreeSet<CommitTime>>,
+}
 
 /// A node's membership in a term.
 pub(crate) struct Term {
@@ -90,7 +97,7 @@ pub(crate) struct Term {
     local_handler: OnceLock<Weak<dyn RpcHandler>>,
     locks: ClusterLocks,
     unapplied: Mutex<UnappliedCommitTracker>,
-    timestamps: timestamps::TimestampState,
+    timestamps: TimestampState,
     term_ended: watch::Sender<bool>,
 }
 
@@ -270,24 +277,6 @@ impl Term {
         wire::decode(epoch, &response)
     }
 
-    /// Sends a request to the active coordinator, which may be this node, and returns its response.
-    ///
-    /// # Errors
-    /// As for [`Term::call`]. `CoordinatorChanged` if the term has ended, or if the coordinator failed during a
-    /// request that cannot be repeated.
-    pub(crate) async fn call_coordinator<T: DeserializeOwned>(&self, request: &NodeRequest) -> Result<T> {
-        self.call_coordinator_with_timeout(request, COORDINATOR_TIMEOUT).await
-    }
-
-    /// Like [`Term::call_coordinator`], with the given timeout.
-    pub(crate) async fn call_coordinator_with_timeout<T: DeserializeOwned>(
-        &self,
-        request: &NodeRequest,
-        timeout: Duration,
-    ) -> Result<T> {
-        wire::decode(self.links.epoch(), &routing::call_coordinator(self, request, timeout).await?)
-    }
-
     /// Sends a request to all other members, and waits until each has acknowledged it or left the term.
     pub(crate) async fn broadcast(&self, request: &NodeRequest) {
         let notify = async |member: Incarnation| {
@@ -343,10 +332,4 @@ impl fmt::Debug for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Term").field("epoch", &self.links.epoch()).field("me", &self.me).finish_non_exhaustive()
     }
-}
-
-/// Returns the error for a node that is no longer a member of its term, and may neither read nor write.
-pub(crate) fn term_ended() -> Error {
-    Error::new(ErrorKind::CoordinatorChanged, "this node has lost contact with the cluster coordinator")
-        .hint("Retry the transaction.")
 }

@@ -1,8 +1,9 @@
 //! The protocol by which a read across several participants checks other nodes for partially applied commits: commits
 //! that are visible at some of those participants but not yet at the others.
 
-use super::wire::{self, ReadInstruction, StreamRequest};
-use super::{NodeRequest, RETRY_DELAY, RPC_TIMEOUT, Term, term_ended};
+use super::lease::RETRY_DELAY;
+use super::wire::{self, ReadInstruction, StreamRequest, term_ended};
+use super::{NodeRequest, RPC_TIMEOUT, Term};
 use atoll_model::{ErrorKind, ParticipantId, Result};
 use atoll_ports::transport::{Incoming, Outgoing, RpcStream};
 use atoll_protocol::Incarnation;

@@ -2,24 +2,25 @@
 //!
 //! Invariant: a request that a coordinator may have executed is sent again only if it is repeatable.
 
-use super::wire::{self, NodeRequest};
-use super::{ElectedCoordinator, RETRY_DELAY, RPC_TIMEOUT, Term, term_ended};
+use super::lease::RETRY_DELAY;
+use super::wire::{self, NodeRequest, term_ended};
+use super::{ElectedCoordinator, RPC_TIMEOUT, Term};
 use atoll_model::ErrorKind::{AdminShutdown, CannotConnectNow, CoordinatorChanged, SiteUnavailable};
 use atoll_model::{Error, NodeId, Result};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+
+/// Default timeout for a request to the coordinator.
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The response to [`NodeRequest::ForCoordinator`]. It is `None` if the request was not executed.
 type Response = Option<Result<Vec<u8>>>;
 
 /// Sends a request to the coordinator, and returns the encoded response.
-pub(super) fn call_coordinator<'a>(
-    term: &'a Term,
-    request: &'a NodeRequest,
-    limit: Duration,
-) -> BoxFuture<'a, Result<Bytes>> {
+fn call_coordinator<'a>(term: &'a Term, request: &'a NodeRequest, limit: Duration) -> BoxFuture<'a, Result<Bytes>> {
     Box::pin(async move {
         if !request.is_repeatable() {
             // Wait for a failover that is in progress, since a failed attempt is final.
@@ -83,4 +84,24 @@ pub(crate) async fn respond(term: &Term, from: NodeId, request: Vec<u8>) -> Resu
         response = Some(term.local_handler()?.handle_call(from, request.into()).await.map(|bytes| bytes.to_vec()));
     }
     wire::encode(term.links.epoch(), &response)
+}
+
+impl Term {
+    /// Sends a request to the active coordinator, which may be this node, and returns its response.
+    ///
+    /// # Errors
+    /// As for [`Term::call`]. `CoordinatorChanged` if the term has ended, or if the coordinator failed during a
+    /// request that cannot be repeated.
+    pub(crate) async fn call_coordinator<T: DeserializeOwned>(&self, request: &NodeRequest) -> Result<T> {
+        self.call_coordinator_with_timeout(request, COORDINATOR_TIMEOUT).await
+    }
+
+    /// Like [`Term::call_coordinator`], with the given timeout.
+    pub(crate) async fn call_coordinator_with_timeout<T: DeserializeOwned>(
+        &self,
+        request: &NodeRequest,
+        timeout: Duration,
+    ) -> Result<T> {
+        wire::decode(self.links.epoch(), &call_coordinator(self, request, timeout).await?)
+    }
 }

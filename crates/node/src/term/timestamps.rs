@@ -5,22 +5,8 @@
 use super::Term;
 use atoll_model::{CommitTime, NodeId, Result};
 use atoll_protocol::Incarnation;
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-
-#[derive(Default)]
-pub(super) struct TimestampState {
-    /// The time from which commits have timestamps.
-    since: OnceLock<CommitTime>,
-    /// The highest value that the service has given to this node.
-    highest: AtomicU64,
-    /// The time at which this node first saw each member, by incarnation number.
-    join_times: Mutex<BTreeMap<u32, u64>>,
-    /// The timestamps of the [`TimestampHold`]s. The service issues each only once.
-    held: Mutex<BTreeSet<CommitTime>>,
-}
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Keeps the row versions of a snapshot that no transaction knows, until it is dropped.
 pub(crate) struct TimestampHold {

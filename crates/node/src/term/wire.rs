@@ -342,7 +342,7 @@ pub(crate) fn decode<T: DeserializeOwned>(epoch: u64, message: &[u8]) -> Result<
         Some((FIRST_VERSION..=VERSION, rest)) => {
             let (message_epoch, rest) = postcard::take_from_bytes::<u64>(rest).map_err(malformed)?;
             if message_epoch != epoch {
-                return Err(super::term_ended());
+                return Err(term_ended());
             }
             postcard::from_bytes(rest).map_err(malformed)
         }
@@ -351,6 +351,12 @@ pub(crate) fn decode<T: DeserializeOwned>(epoch: u64, message: &[u8]) -> Result<
                 .hint("Upgrade this node."))
         }
     }
+}
+
+/// Returns the error for a node that is no longer a member of its term, and may neither read nor write.
+pub(crate) fn term_ended() -> Error {
+    Error::new(ErrorKind::CoordinatorChanged, "this node has lost contact with the cluster coordinator")
+        .hint("Retry the transaction.")
 }
 
 #[cfg(test)]

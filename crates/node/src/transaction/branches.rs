@@ -2,10 +2,10 @@
 //!
 //! Invariant: every savepoint covers every open branch, and no branch is opened after the transaction has ended.
 
-use super::calls::Guest;
 use super::catalog::CatalogView;
-use super::locks::LockSet;
-use super::snapshots::SnapshotState;
+use super::guest::Guest;
+use super::lock_set::LockSet;
+use super::snapshot_state::SnapshotState;
 use crate::admission::AdmissionPermit;
 use crate::context::NodeContext;
 use crate::snapshot_registry::Origin;

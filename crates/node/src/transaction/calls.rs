@@ -6,6 +6,7 @@
 //! - Only the caller is an open transaction, for deadlock detection, the views and the purge.
 
 use super::Txn;
+use super::guest::Guest;
 use crate::context::NodeContext;
 use atoll_model::{Error, RelationId, Result, SiteId};
 use atoll_ports::calls::{CallEffects, CallOutcome, CallScope, CallStatement, ShippedCall};
@@ -13,36 +14,12 @@ use atoll_ports::cluster::{Release, TableLock, Transaction};
 use atoll_ports::session::Database;
 use atoll_ports::site::{Branch, ParticipantId, ReadConsistency};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The longest wait for the table locks of a call, which it may not even need.
 const MAX_LOCK_WAIT: Duration = Duration::from_millis(200);
-
-/// What distinguishes a guest from other transactions.
-pub(super) struct Guest {
-    pub(super) scope: CallScope,
-    used_locks: Mutex<BTreeSet<RelationId>>,
-    is_declined: AtomicBool,
-}
-
-impl Guest {
-    /// Returns an error that ends the statement. It is indeterminate, so that no routine catches it.
-    pub(super) fn decline(&self) -> Error {
-        self.is_declined.store(true, Ordering::Relaxed);
-        Error::internal("the statement must run on the node of its session").indeterminate()
-    }
-
-    pub(super) fn use_lock(&self, relation: RelationId, lock: TableLock) -> Result<()> {
-        if lock != TableLock::Write || !self.scope.locked.contains(&relation) {
-            return Err(self.decline());
-        }
-        self.used_locks.lock().insert(relation);
-        Ok(())
-    }
-}
 
 /// Implements [`Transaction::ship_call`].
 pub(super) async fn ship(

@@ -2,9 +2,9 @@
 //!
 //! Invariant: a transaction reads a replica or an index only if it was serving when the snapshot was taken.
 
-use super::locks::LockSet;
+use super::lock_set::LockSet;
 use super::pending_catalog::CatalogOverlay;
-use super::snapshots::SnapshotState;
+use super::snapshot_state::SnapshotState;
 use crate::context::NodeContext;
 use crate::indexed_catalog::{Dependents, IndexedCatalog};
 use crate::private_storage;

@@ -17,23 +17,9 @@ use crate::term::Resource;
 use atoll_model::{Catalog, DdlScope, Footprint, Result, SiteId};
 use atoll_ports::cluster::{Release, TableLock};
 use atoll_ports::site::Isolation;
-use atoll_protocol::Incarnation;
 use atoll_protocol::locks::Mode;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-/// What a transaction has locked for its DDL.
-#[derive(Default)]
-pub(super) struct DdlLockState {
-    /// True if the transaction's statements declare their footprints.
-    declares_footprints: bool,
-    held: Footprint,
-    /// The committed catalog at the time when the transaction gave up the shared DDL lock.
-    unguarded_since: Option<Arc<Catalog>>,
-    /// The other nodes at the time when the transaction first shared the DDL lock.
-    members: Option<Vec<Incarnation>>,
-}
 
 impl Locker<'_> {
     /// Excludes all other DDL until the transaction ends.

@@ -14,7 +14,7 @@ use super::leaderless::LeaderlessAccess;
 use super::locks::Locker;
 use super::placement::Placement;
 use super::reader::Reader;
-use super::row_locks::RowLocker;
+use super::row_locks::{RowLockSource, RowLocker};
 use super::schema::SchemaChange;
 use super::schema::adopt::Adoption;
 use super::schema::groups::GroupChange;
@@ -121,7 +121,7 @@ impl Txn {
 
     pub(super) fn deferred(&self) -> DeferredChecks<'_> {
         DeferredChecks {
-            txn: self,
+            row_locks: self,
             deferred_state: &self.deferred_state,
             postpones_violations: false,
             catalog: self.catalog_view(),
@@ -243,5 +243,11 @@ impl Txn {
             catalog: self.catalog_view(),
             usage: self.usage(),
         }
+    }
+}
+
+impl RowLockSource for Txn {
+    fn row_locker(&self) -> RowLocker<'_> {
+        self.row_locks()
     }
 }

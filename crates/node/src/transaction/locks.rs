@@ -5,91 +5,23 @@
 
 use super::branches::Branches;
 use super::catalog::CatalogState;
-use super::ddl_locks::DdlLockState;
-use super::read_locks::{self, AccessLocks};
+use super::lock_set::{self, LockSet};
 use crate::context::NodeContext;
 use crate::prepared_registry::PreparedRecord;
-use crate::table_locks::{TableLockGuard, TableLockManager, TableLockRequest, is_ddl_lock};
+use crate::table_locks::{TableLockRequest, is_ddl_lock};
+use crate::term::Resource;
 use crate::term::wire::Access;
-use crate::term::{self, Resource};
-use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Result, SiteId};
+use atoll_model::{Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::TableLock;
-use atoll_ports::site::{BranchOptions, LockTimeout};
+use atoll_ports::site::BranchOptions;
 use atoll_protocol::locks::Mode;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Interval between checks for whether a table's readers or writers have ended.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The locks that a transaction holds or waits for.
-#[derive(Default)]
-pub(super) struct LockSet {
-    pub(super) timeout: LockTimeout,
-    /// Table locks on this node.
-    table_locks: Mutex<Vec<TableLockGuard>>,
-    /// The cluster-wide locks that correspond to the table locks.
-    cluster_locks: Mutex<Vec<term::ClusterLockGuard>>,
-    /// The locks whose entries are removed when the transaction ends, because it may be their last user.
-    transient: Mutex<Vec<RelationId>>,
-    pub(super) ddl: Mutex<DdlLockState>,
-    pub(super) accesses: Mutex<AccessLocks>,
-    /// The exclusively locked tables to which no prepared transaction has written.
-    without_prepared: Mutex<BTreeSet<RelationId>>,
-    /// The cluster-wide lock that the transaction is waiting for.
-    awaited: Mutex<Option<term::ClusterLock>>,
-    /// For replicas of exclusively locked tables, true if the snapshot has their latest rows.
-    pub(super) current_replicas: Mutex<BTreeMap<(SiteId, FragmentId), bool>>,
-}
-
-impl LockSet {
-    pub(super) fn new(timeout: Duration) -> Self {
-        LockSet { timeout: LockTimeout::new(timeout), ..LockSet::default() }
-    }
-
-    /// Returns true if no table is locked.
-    pub(super) fn is_empty(&self) -> bool {
-        self.table_locks.lock().iter().all(|held| is_ddl_lock(held.table))
-    }
-
-    pub(super) fn locked_tables(&self) -> Vec<RelationId> {
-        self.table_locks.lock().iter().map(|held| held.table).collect()
-    }
-
-    pub(super) fn mode(&self, id: RelationId) -> Option<TableLock> {
-        self.table_locks.lock().iter().find(|held| held.table == id).map(|held| held.lock)
-    }
-
-    fn holds(&self, id: RelationId, lock: TableLock) -> bool {
-        self.mode(id).is_some_and(|held| held == TableLock::Exclusive || held == lock)
-    }
-
-    pub(super) fn unlock(&self, id: RelationId) {
-        self.accesses.lock().held.remove(&Access::Write(id));
-        self.table_locks.lock().retain(|held| held.table != id);
-        self.cluster_locks.lock().retain(|held| held.lock().0 != Resource::Table(id));
-    }
-
-    /// Returns the cluster-wide table locks that are held, and the lock that is awaited.
-    pub(super) fn cluster_locks(&self) -> (Vec<term::ClusterLock>, Option<term::ClusterLock>) {
-        let held = self.cluster_locks.lock().iter().map(term::ClusterLockGuard::lock).collect();
-        (held, *self.awaited.lock())
-    }
-
-    pub(super) fn awaits_cluster_lock(&self) -> bool {
-        self.awaited.lock().is_some()
-    }
-
-    pub(super) fn release(&self, manager: &TableLockManager) {
-        *self.accesses.lock() = AccessLocks::default();
-        self.table_locks.lock().clear();
-        self.cluster_locks.lock().clear();
-        manager.remove_unused(self.transient.lock().drain(..));
-    }
-}
 
 /// Acquires table locks and the locks of DDL, with deadlock detection.
 pub(super) struct Locker<'a> {
@@ -123,7 +55,7 @@ impl Locker<'_> {
         if let Some(guest) = self.branches.branch_set.guest() {
             return guest.use_lock(table, lock);
         }
-        if lock == TableLock::Write && !read_locks::try_lock(self.node, self.lock_set, Access::Write(table)) {
+        if lock == TableLock::Write && !lock_set::try_lock(self.node, self.lock_set, Access::Write(table)) {
             Box::pin(self.pass_gates(Access::Write(table))).await?;
         }
         if !self.lock_set.holds(table, lock) {

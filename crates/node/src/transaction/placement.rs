@@ -7,14 +7,14 @@
 
 use super::branches::Branches;
 use super::catalog::CatalogView;
-use super::constraints::missing_parent_error;
+use super::foreign_keys::missing_parent_error;
 use crate::references;
 use crate::route;
 use crate::rows::Describe;
 use atoll_model::{
     ColumnId, Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, RowPlacement, Table, Value, hash_values,
 };
-use atoll_ports::site::LockMode;
+use atoll_ports::site::{LockMode, RowChange};
 use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -25,6 +25,15 @@ const MAX_CACHED_PARENTS: usize = 100_000;
 
 /// Maximum number of concurrent lookups at other participants.
 pub(super) const MAX_CONCURRENT_LOOKUPS: usize = 256;
+
+/// A row change and the fragments that it affects.
+pub(super) struct PlacedChange {
+    pub(super) change: RowChange,
+    /// The fragment of the old row.
+    pub(super) from: Option<usize>,
+    /// The fragment of the new row.
+    pub(super) to: Option<usize>,
+}
 
 /// A table, a unique index and a hash of the values.
 type ParentKey = (RelationId, Option<IndexId>, u64);

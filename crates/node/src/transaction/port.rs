@@ -3,10 +3,11 @@
 //! Invariant: writes, row locks and constraint checks run under the deadlock detector.
 
 use super::branches::{BranchList, transaction_ended_error};
+use super::lock_set;
 use super::pending_catalog::CatalogOverlay;
 use super::private::PrivateCommit;
-use super::schema::spread;
-use super::{Savepoint, Txn, read_locks, timestamp, views};
+use super::schema::{self, spread};
+use super::{Savepoint, Txn, timestamp, views};
 use crate::active_transactions::ActiveTransaction;
 use crate::reader_gates::Ticket;
 use crate::snapshot_registry::ExportedSnapshot;
@@ -121,9 +122,9 @@ impl Transaction for Txn {
     }
 
     async fn apply_as(&self, command: CatalogCommand, owner: Option<String>) -> Result<()> {
-        let spreads_parent = spread::unspread_parent(&self.catalog(), &command).is_some();
+        let spreads_parent = schema::unspread_parent(&self.catalog(), &command).is_some();
         // Pending checks refer to their constraints by name and to fragments, and hold values of the current types.
-        if spreads_parent || super::schema::invalidates_deferred_checks(&command) {
+        if spreads_parent || schema::invalidates_deferred_checks(&command) {
             self.deferred().check_all_deferred().await?;
         }
         if spreads_parent {
@@ -151,7 +152,7 @@ impl Transaction for Txn {
     }
 
     async fn check_sees_all_rows(&self, table: &Arc<Table>) -> Result<()> {
-        super::schema::visibility::check_sees_all_rows(&self.branches(), table).await
+        schema::visibility::check_sees_all_rows(&self.branches(), table).await
     }
 
     async fn wait_for_writers(&self, table: atoll_model::RelationId) -> Result<()> {
@@ -174,7 +175,7 @@ impl Transaction for Txn {
     }
 
     fn try_lock_for_reading(&self, relation: atoll_model::RelationId) -> bool {
-        read_locks::try_lock(&self.node, &self.lock_set, Access::Read(relation))
+        lock_set::try_lock(&self.node, &self.lock_set, Access::Read(relation))
     }
 
     async fn lock_for_reading(&self, relation: atoll_model::RelationId) -> Result<()> {

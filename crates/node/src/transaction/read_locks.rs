@@ -1,11 +1,12 @@
 //! The locks with which `LOCK` excludes a table's readers (ACCESS EXCLUSIVE) or its writers (SHARE).
 //!
 //! Invariant: a reader or writer checks the [gates](crate::reader_gates) while it holds the mutex of its
-//! [`AccessLocks`]. A locker closes its gate before it inspects them, so at least one of the two sees the other.
+//! `AccessLocks`. A locker closes its gate before it inspects them, so at least one of the two sees the other.
 
-use super::locks::{LockSet, Locker, POLL_INTERVAL};
+use super::lock_set::LockSet;
+use super::locks::{Locker, POLL_INTERVAL};
 use crate::context::NodeContext;
-use crate::reader_gates::{GateGuard, Ticket};
+use crate::reader_gates::Ticket;
 use crate::table_locks::{TableLockRequest, access_lock_id, ddl_lock_id, share_update_lock_id};
 use crate::term::wire::{Access, Gate};
 use crate::term::{ClusterLock, NodeRequest, Resource, term_ended};
@@ -13,27 +14,6 @@ use atoll_model::{DdlLock, Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::{Release, SharedLock, TableLock};
 use atoll_protocol::locks::Mode;
 use futures::future::{BoxFuture, join_all};
-use std::collections::{BTreeMap, BTreeSet};
-
-/// The accesses of a transaction, and those from which it excludes others.
-#[derive(Default)]
-pub(super) struct AccessLocks {
-    pub(super) held: BTreeSet<Access>,
-    /// The accesses for which the transaction waits, each with the last gate that is ahead of it.
-    awaited: Vec<(Access, Ticket)>,
-    pub(super) gates: BTreeMap<Access, GateGuard>,
-}
-
-impl AccessLocks {
-    /// Returns true if the transaction has an access, or is queued for it ahead of the gate with this ticket.
-    pub(super) fn precedes(&self, access: Access, ticket: Ticket) -> bool {
-        self.held.contains(&access) || self.awaited.iter().any(|own| own.0 == access && own.1 < ticket)
-    }
-
-    pub(super) fn relations(&self) -> BTreeSet<RelationId> {
-        self.held.iter().map(|access| access.relation()).collect()
-    }
-}
 
 /// Removes a waiter from the queue on drop.
 struct QueueGuard<'a>(&'a LockSet, (Access, Ticket));
@@ -57,22 +37,6 @@ impl Drop for AttemptGuard<'_> {
             self.0.unlock(access_lock_id(self.1));
         }
     }
-}
-
-/// Records an access, unless the transaction may have to wait.
-pub(super) fn try_lock(node: &NodeContext, lock_set: &LockSet, access: Access) -> bool {
-    let mut accesses = lock_set.accesses.lock();
-    let is_admitted = node.reader_gates.of(access).is_empty()
-        || accesses.held.contains(&access)
-        // The locker must wait for the holder of such a table lock anyway.
-        || match access {
-            Access::Read(relation) => lock_set.mode(relation).is_some(),
-            Access::Write(relation) => lock_set.mode(relation) == Some(TableLock::Exclusive),
-        };
-    if is_admitted {
-        accesses.held.insert(access);
-    }
-    is_admitted
 }
 
 /// Responds to [`NodeRequest::CloseReaderGate`].

@@ -7,11 +7,12 @@ use super::branches::{Branches, transaction_ended_error};
 use super::catalog::{CatalogView, UsedIndexes};
 use super::leaderless::{LeaderlessAccess, LeaderlessState};
 use super::snapshots::Snapshots;
+use super::statement::ReplicaChoices;
 use super::usage::Usage;
 use crate::context::NodeContext;
 use crate::route::{self, Route, missing_fragment_error};
 use crate::sites::OpenSite;
-use atoll_model::{Error, FragmentId, Result, Row, SiteEngine, SiteId, Table, Value};
+use atoll_model::{Error, Result, Row, SiteEngine, SiteId, Table, Value};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
@@ -22,9 +23,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-
-/// The replica that the current statement reads, for each replicated fragment.
-pub(super) type ReplicaChoices = Mutex<Vec<(FragmentId, SiteId)>>;
 
 /// The batches or rows of a scan.
 type Chunks<T> = BoxStream<'static, Result<T>>;

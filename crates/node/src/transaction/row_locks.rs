@@ -14,6 +14,11 @@ use atoll_ports::site::{LockMode, LockWait, LockedRow, Replica};
 use futures::future::try_join_all;
 use std::sync::Arc;
 
+/// Provides a [`RowLocker`] on demand, for handlers that rarely need one.
+pub(super) trait RowLockSource: Sync {
+    fn row_locker(&self) -> RowLocker<'_>;
+}
+
 /// Locks rows by key or by a unique value.
 pub(super) struct RowLocker<'a> {
     pub(super) node: &'a NodeContext,

@@ -14,73 +14,13 @@
 
 use super::branches::{BranchSet, Branches};
 use super::leaderless::LeaderlessAccess;
-use super::timestamp::ReadTimestamp;
+use super::snapshot_state::SnapshotState;
 use crate::context::NodeContext;
-use crate::coordinator::{LedgerTime, torn_read_error};
-use crate::snapshot_registry::Snapshot;
+use crate::coordinator::torn_read_error;
 use atoll_model::{Result, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId};
 use futures::future::try_join_all;
-use parking_lot::Mutex;
 use std::sync::Arc;
-
-/// The state of the current snapshots, which are per statement or per transaction.
-#[derive(Default)]
-pub(super) struct SnapshotSet {
-    /// Participants from which the statement will read.
-    planned_participants: Vec<ParticipantId>,
-    /// Whether the statement announces all its reads before the first, once it has declared that.
-    are_reads_announced: Option<bool>,
-    /// Participants whose snapshots are taken and mutually consistent.
-    open_participants: Vec<ParticipantId>,
-    /// A logical time that precedes all of the snapshots. It comes from the transaction coordinator's ledger, its
-    /// record of the commits that span participants.
-    since: Option<LedgerTime>,
-}
-
-/// The snapshots that a transaction has opened or is opening.
-#[derive(Default)]
-pub(super) struct SnapshotState {
-    pub(super) snapshot_set: Mutex<SnapshotSet>,
-    pub(super) timestamp: Mutex<ReadTimestamp>,
-    /// Held while snapshots are opened, so that concurrent scans open them only once.
-    opening: tokio::sync::Mutex<()>,
-}
-
-impl SnapshotState {
-    /// Resets the state for a statement that takes its own snapshots.
-    pub(super) fn renew(&self, now: LedgerTime) {
-        let (mut set, mut timestamp) = (self.snapshot_set.lock(), self.timestamp.lock());
-        set.planned_participants.clear();
-        set.open_participants.clear();
-        (set.are_reads_announced, set.since) = (None, Some(now));
-        (timestamp.current, timestamp.is_enabled) = (None, None);
-    }
-
-    /// Returns the snapshot of embedded data, if one has been taken.
-    pub(super) fn current(&self) -> Option<Arc<Snapshot>> {
-        self.timestamp.lock().current.clone()
-    }
-
-    /// Discards a timestamp at which nothing has been read.
-    pub(super) fn discard_timestamp(&self) {
-        self.timestamp.lock().current = None;
-    }
-}
-
-impl SnapshotSet {
-    /// Returns true if the statement was planned to read from exactly one participant.
-    pub(super) fn has_single_participant(&self) -> bool {
-        self.planned_participants.len() == 1
-    }
-
-    /// Records the start time before the first snapshot is taken.
-    pub(super) fn begin(&mut self, now: impl FnOnce() -> LedgerTime) {
-        if self.since.is_none() {
-            self.since = Some(now());
-        }
-    }
-}
 
 /// Opens mutually consistent snapshots at the participants that a statement reads.
 pub(crate) struct Snapshots<'a> {

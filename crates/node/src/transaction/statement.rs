@@ -5,13 +5,15 @@
 use super::branches::{BranchSet, Branches};
 use super::catalog::CatalogState;
 use super::leaderless::LeaderlessState;
-use super::reader::ReplicaChoices;
-use super::snapshots::SnapshotState;
+use super::snapshot_state::SnapshotState;
 use super::usage::Usage;
 use crate::context::NodeContext;
-use atoll_model::Result;
+use atoll_model::{FragmentId, Result, SiteId};
 use atoll_ports::site::{BranchOptions, Isolation};
 use parking_lot::Mutex;
+
+/// The replica that the current statement reads, for each replicated fragment.
+pub(super) type ReplicaChoices = Mutex<Vec<(FragmentId, SiteId)>>;
 
 /// Resets the per-statement state of a transaction.
 pub(super) struct Statements<'a> {

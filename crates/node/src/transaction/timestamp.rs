@@ -23,33 +23,6 @@ const MAX_ATTEMPTS: u32 = 3;
 /// The age at which a transaction on a standalone server starts to read from the undo log.
 const MAX_STORE_SNAPSHOT_AGE: Duration = Duration::from_secs(5);
 
-/// A transaction's snapshots of embedded data.
-#[derive(Default)]
-pub(super) struct ReadTimestamp {
-    pub(super) current: Option<Arc<Snapshot>>,
-    /// Whether the current snapshots use a timestamp. Their first use decides, because the cluster can switch.
-    pub(super) is_enabled: Option<bool>,
-    /// The first timestamp. A cursor can read at it after its statement has ended.
-    pub(super) oldest: Option<CommitTime>,
-    pub(super) exports: Vec<ExportedSnapshot>,
-    /// The oldest catalog whose replicas the snapshot reads, if it has earlier layouts.
-    pub(super) layout_version: Option<CatalogVersion>,
-}
-
-impl ReadTimestamp {
-    /// Sets the current snapshot, unless a concurrent task has, and returns it.
-    fn install(&mut self, snapshot: Snapshot) -> Arc<Snapshot> {
-        let current = self.current.get_or_insert_with(|| Arc::new(snapshot)).clone();
-        self.oldest.get_or_insert(current.at);
-        current
-    }
-
-    /// Returns true if the snapshot cannot be replaced, even if no branch has used it.
-    pub(super) fn is_final(&self) -> bool {
-        self.current.as_ref().is_some_and(|current| current.is_adopted() || !self.exports.is_empty())
-    }
-}
-
 impl Branches<'_> {
     pub(super) fn uses_timestamp(&self) -> bool {
         let decide = || self.node.role.uses_timestamps() && self.node.coordinator.needs_consistent_reads(self.options);

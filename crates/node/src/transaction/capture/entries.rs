@@ -4,7 +4,7 @@
 //! and reuse it, so its deletes come first, and an update of a key becomes a delete and an insert.
 
 use crate::outbox;
-use crate::transaction::write::PlacedChange;
+use crate::transaction::placement::PlacedChange;
 use atoll_model::{ColumnId, RelationId, Result, Row, Table};
 use atoll_ports::site::RowChange;
 use serde::Serialize;

@@ -8,7 +8,7 @@ mod entries;
 mod schema;
 
 use super::branches::{BranchList, Branches};
-use super::write::PlacedChange;
+use super::placement::PlacedChange;
 use crate::change_log::CommitTicket;
 use crate::change_log::records::{self, SchemaEffects};
 use crate::context::NodeContext;

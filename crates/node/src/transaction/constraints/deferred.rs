@@ -7,13 +7,13 @@
 //! Invariant: a transaction commits only if each recorded value has a locked parent row or no longer has a child row. A
 //! violation stays recorded even after it is fixed, because a rollback to a savepoint may undo the fix.
 
-use super::ParentIndex;
 use super::exclusion::{ConflictSearch, NewRow};
 use crate::route;
-use crate::transaction::Txn;
 use crate::transaction::branches::Branches;
 use crate::transaction::catalog::CatalogView;
+use crate::transaction::foreign_keys::{ParentIndex, matching_keys};
 use crate::transaction::placement::Placement;
+use crate::transaction::row_locks::RowLockSource;
 use crate::transaction::statement::Statements;
 use atoll_model::{
     Catalog, ColumnId, Deferral, Error, ErrorKind, Exclusion, ForeignKey, Index, IndexId, RelationId, RelationName,
@@ -106,7 +106,7 @@ impl ConstraintModes {
 /// Records and rechecks the violations of deferred foreign keys.
 pub(crate) struct DeferredChecks<'a> {
     /// Only for its row locks, which few checks need.
-    pub(in crate::transaction) txn: &'a Txn,
+    pub(in crate::transaction) row_locks: &'a dyn RowLockSource,
     pub(in crate::transaction) deferred_state: &'a Mutex<DeferredState>,
     /// True while a statement writes a part of its rows.
     pub(in crate::transaction) postpones_violations: bool,
@@ -155,7 +155,7 @@ impl DeferredChecks<'_> {
     ) -> Result<()> {
         let index = exclusion.index;
         if !(may_defer && self.delays(table, index)) {
-            return ConflictSearch { row_locks: self.txn.row_locks(), table, exclusion }.check(rows).await;
+            return ConflictSearch { row_locks: self.row_locks.row_locker(), table, exclusion }.check(rows).await;
         }
         let unchecked = &mut self.deferred_state.lock().unchecked;
         if unchecked.len() + rows.len() > MAX_DEFERRED_CHECKS {
@@ -291,7 +291,7 @@ impl DeferredChecks<'_> {
         for fragment_index in fragments {
             let replica = route::first_replica(table, fragment_index)?;
             let branch = self.branches.branch_at(replica.site).await?;
-            if !super::matching_keys(&*branch, &replica, &positions, columns, values).await?.is_empty() {
+            if !matching_keys(&*branch, &replica, &positions, columns, values).await?.is_empty() {
                 return Ok(true);
             }
         }

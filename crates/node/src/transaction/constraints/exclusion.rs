@@ -6,9 +6,10 @@
 //! Invariant: the lock is held until the transaction ends. Of two transactions with conflicting rows, the second one
 //! therefore sees the row of the first.
 
-use super::{MAX_CONCURRENT_LOOKUPS, SCAN_BATCH_ROWS};
+use super::MAX_CONCURRENT_LOOKUPS;
 use crate::route;
 use crate::rows::{self, Describe, Key};
+use crate::transaction::foreign_keys::SCAN_BATCH_ROWS;
 use crate::transaction::row_locks::RowLocker;
 use atoll_model::{
     Catalog, ColumnId, Error, ErrorKind, Exclusion, FragmentId, Fragmentation, Result, Row, SqlType, Table, Value,

@@ -8,18 +8,16 @@ pub(super) mod deferred;
 pub(super) mod exclusion;
 
 use super::branches::Branches;
+use super::foreign_keys::{ParentIndex, missing_parent_detail, missing_parent_error};
 use super::placement::{MAX_CONCURRENT_LOOKUPS, Placement};
 use crate::context::NodeContext;
 use crate::indexed_catalog::IndexedCatalog;
-use crate::references;
 use crate::route;
-use crate::rows::{self, Describe};
-use atoll_model::{ColumnId, DetailValues, Error, ErrorKind, Exclusion, IndexId, Result, Row, SqlType, Table, Value};
-use atoll_ports::index_usage;
-use atoll_ports::site::{Branch, KeyRange, LockMode, Replica, ScanRequest};
+use crate::rows::Describe;
+use atoll_model::{ColumnId, DetailValues, Error, ErrorKind, Exclusion, IndexId, Result, Row, Table, Value};
+use atoll_ports::site::{Branch, LockMode, Replica};
 use deferred::DeferredChecks;
 use exclusion::NewRow;
-use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
 use std::sync::Arc;
 
@@ -322,109 +320,4 @@ fn changed_values(old: Option<&Row>, new: &Row, positions: &[usize]) -> Option<V
         return None;
     }
     Some(positions.iter().map(|p| new[*p].clone()).collect())
-}
-
-/// The unique index in which the parent row of a foreign key is looked up.
-pub(super) struct ParentIndex {
-    pub(super) index: Option<IndexId>,
-    /// For each index column, its position among the foreign key's columns.
-    pub(super) permutation: Vec<usize>,
-}
-
-impl ParentIndex {
-    pub(super) fn for_columns(parent: &Table, columns: &[ColumnId]) -> Result<Self> {
-        let permuted = |index_columns: &[ColumnId]| -> Option<Vec<usize>> {
-            if index_columns.len() != columns.len() {
-                return None;
-            }
-            index_columns.iter().map(|c| columns.iter().position(|x| x == c)).collect()
-        };
-        if !parent.has_hidden_key()
-            && let Some(permutation) = permuted(&parent.key)
-        {
-            return Ok(ParentIndex { index: None, permutation });
-        }
-        parent
-            .valid_indexes()
-            .filter(|i| i.unique)
-            .find_map(|i| permuted(&i.columns).map(|permutation| ParentIndex { index: Some(i.id), permutation }))
-            .ok_or_else(|| {
-                Error::internal(format!(
-                    "table \"{}\" has no unique index for the referenced columns of a foreign key",
-                    parent.name
-                ))
-            })
-    }
-}
-
-/// Returns the error for a child row without a parent (23503).
-pub(super) fn missing_parent_error(
-    child: &Table,
-    name: &str,
-    columns: &[ColumnId],
-    values: &[Value],
-    parent: &Table,
-) -> Error {
-    Error::new(
-        ErrorKind::ForeignKeyViolation,
-        format!("insert or update on table \"{}\" violates foreign key constraint \"{name}\"", child.name),
-    )
-    .detail(format!("Key {} is not present in table \"{}\".", child.describe(columns, values), parent.name))
-    .showing(DetailValues::Key { table: child.id, columns: columns.to_vec(), redacted: missing_parent_detail(parent) })
-    .constraint(name)
-    .table(&child.name)
-}
-
-fn missing_parent_detail(parent: &Table) -> String {
-    format!("Key is not present in table \"{}\".", parent.name)
-}
-
-const SCAN_BATCH_ROWS: usize = 1024;
-
-/// Returns the primary keys of a replica's rows that have the given values. Uses the primary key or an index if one
-/// starts with those columns. The values may come from the other side of a foreign key.
-pub(super) async fn matching_keys(
-    branch: &dyn Branch,
-    replica: &Replica,
-    positions: &[usize],
-    columns: &[ColumnId],
-    values: &[Value],
-) -> Result<Vec<Vec<Value>>> {
-    let table = &replica.table;
-    let Some(stored) = references::convert_all(values, table, columns) else { return Ok(vec![]) };
-    let is_searchable = values.iter().zip(positions).all(|(v, p)| references::is_searchable(v, &table.columns[*p].ty));
-    let prefix = |index_columns: &[ColumnId]| -> Option<Vec<Value>> {
-        let first = index_columns.get(..columns.len()).filter(|_| is_searchable)?;
-        first.iter().map(|c| columns.iter().position(|x| x == c).map(|i| stored[i].clone())).collect()
-    };
-    let (index, range) = match prefix(&table.key) {
-        Some(values) => (None, KeyRange::prefix(values)),
-        None => table
-            .valid_indexes()
-            .find_map(|i| prefix(&i.columns).map(|values| (Some(i.id), KeyRange::prefix(values))))
-            .unwrap_or((None, KeyRange::ALL)),
-    };
-    index_usage::record_scan(table.id, index);
-    let key = table.key_positions();
-    let scan_positions: Vec<usize> = key.iter().chain(positions).copied().collect();
-    let types: Vec<&SqlType> = scan_positions.iter().map(|p| &table.columns[*p].ty).collect();
-    let request = ScanRequest {
-        columns: scan_positions.clone(),
-        index,
-        range,
-        reverse: false,
-        limit: None,
-        batch_size: SCAN_BATCH_ROWS,
-    };
-    let mut batches = branch.scan(replica, request)?;
-    let mut keys = vec![];
-    while let Some(batch) = batches.try_next().await? {
-        for mut row in rows::from_batch(&batch, &types)? {
-            let rest = row.split_off(key.len());
-            if rest.iter().zip(values).all(|(a, b)| references::are_equal(a, b)) {
-                keys.push(row);
-            }
-        }
-    }
-    Ok(keys)
 }

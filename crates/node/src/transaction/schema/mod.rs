@@ -24,8 +24,8 @@ use crate::private_storage;
 use crate::snapshots::layouts;
 use adopt::Adoption;
 use atoll_model::{
-    Catalog, CatalogCommand, DdlScope, Error, ErrorKind, Footprint, LayoutStep, NewForeignKey, ObjectCommand, ObjectId,
-    RelationId, RepartitionStep, Result, TableChange,
+    Catalog, CatalogCommand, DdlScope, Error, ErrorKind, Footprint, LayoutStep, NewForeignKey, NewFragmentation,
+    ObjectCommand, ObjectId, RelationId, RepartitionStep, Result, Table, TableChange,
 };
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::BranchOptions;
@@ -71,7 +71,7 @@ impl SchemaChange<'_> {
             return Ok(None);
         }
         for (position, command) in commands.iter().enumerate() {
-            if spread::unspread_parent(&catalog, command).is_some() {
+            if unspread_parent(&catalog, command).is_some() {
                 return Ok(None);
             }
             catalog = match self.evaluate(&catalog, command, None, catalog.next_id) {
@@ -267,4 +267,16 @@ fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCo
     let parents = new.iter().filter_map(|key| previous.table(&key.parent));
     changed.extend(parents.map(|parent| parent.id));
     changed
+}
+
+/// Returns the table that must spread before a command.
+pub(super) fn unspread_parent(catalog: &Catalog, command: &CatalogCommand) -> Option<Arc<Table>> {
+    let (CatalogCommand::CreateTable(table)
+    | CatalogCommand::CreateTopic { table, .. }
+    | CatalogCommand::CreateMaterialized { table, .. }) = command
+    else {
+        return None;
+    };
+    let NewFragmentation::Derived { parent, .. } = &table.fragmentation else { return None };
+    Some(catalog.root_of(catalog.table(parent)?)).filter(|root| catalog.can_spread(root)).cloned()
 }

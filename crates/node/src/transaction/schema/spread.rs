@@ -2,24 +2,9 @@
 //!
 //! Invariant: the rows are copied under the table's exclusive lock, from a snapshot that has all of them.
 
-use super::{SchemaChange, visibility};
+use super::{SchemaChange, unspread_parent, visibility};
 use crate::transaction::target_backfill::TargetFiller;
-use atoll_model::{
-    Catalog, CatalogCommand, LayoutRequest, LayoutStep, NewFragmentation, RepartitionStep, Result, SpreadCause, Table,
-};
-use std::sync::Arc;
-
-/// Returns the table that must spread before a command.
-pub(in crate::transaction) fn unspread_parent(catalog: &Catalog, command: &CatalogCommand) -> Option<Arc<Table>> {
-    let (CatalogCommand::CreateTable(table)
-    | CatalogCommand::CreateTopic { table, .. }
-    | CatalogCommand::CreateMaterialized { table, .. }) = command
-    else {
-        return None;
-    };
-    let NewFragmentation::Derived { parent, .. } = &table.fragmentation else { return None };
-    Some(catalog.root_of(catalog.table(parent)?)).filter(|root| catalog.can_spread(root)).cloned()
-}
+use atoll_model::{CatalogCommand, LayoutRequest, LayoutStep, RepartitionStep, Result, SpreadCause, Table};
 
 /// Locks the catalog, and spreads the [`unspread_parent`] of a command if it still has one.
 pub(in crate::transaction) async fn spread_parent(

@@ -11,11 +11,12 @@
 //! The order of the checks and actions decides whether a statement succeeds, so it is PostgreSQL's: the keys apply in
 //! the order of their creation, and the actions that follow from an action come after all earlier ones.
 
-use super::{ParentChange, PlacedChange, Writer};
+use super::{ParentChange, Writer};
 use crate::references;
 use crate::route::{self, Route};
 use crate::rows::{self, Describe};
-use crate::transaction::constraints::{self, ParentIndex};
+use crate::transaction::foreign_keys::{self, ParentIndex};
+use crate::transaction::placement::PlacedChange;
 use atoll_model::{
     ColumnId, DetailValues, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row, Table, Value,
 };
@@ -406,10 +407,10 @@ impl<'a> ChildSearch<'a> {
         for fragment_index in fragments {
             let replica = route::first_replica(child, fragment_index)?;
             let txn_branch = self.writer.branches.branch_at(replica.site).await?;
-            let mut keys = constraints::matching_keys(&*txn_branch, &replica, &positions, columns, values).await?;
+            let mut keys = foreign_keys::matching_keys(&*txn_branch, &replica, &positions, columns, values).await?;
             // Release this branch before waiting for any lock, because it uses its own connection.
             let latest_branch = self.open_latest(&lock_participants, &replica).await?;
-            for key in constraints::matching_keys(&*latest_branch, &replica, &positions, columns, values).await? {
+            for key in foreign_keys::matching_keys(&*latest_branch, &replica, &positions, columns, values).await? {
                 if !keys.contains(&key) && !keys.iter().any(|known| rows::same_values(known, &key)) {
                     keys.push(key);
                 }

@@ -18,7 +18,7 @@ use super::constraints::{ConstraintChecker, PendingChecks};
 use super::formats;
 use super::leaderless::{LeaderlessAccess, check_keys_unchanged};
 use super::locks::Locker;
-use super::placement::{LockedParents, Placement};
+use super::placement::{LockedParents, PlacedChange, Placement};
 use super::row_locks::RowLocker;
 use super::usage::Usage;
 use crate::context::NodeContext;
@@ -45,15 +45,6 @@ const MAX_CASCADE_DEPTH: usize = 200;
 /// Minimum number of rows for which all fragments are written concurrently. At this size, throughput matters more than
 /// avoiding deadlocks through ordering.
 const PARALLEL_WRITE_ROWS: usize = 1000;
-
-/// A row change and the fragments that it affects.
-pub(super) struct PlacedChange {
-    pub(super) change: RowChange,
-    /// The fragment of the old row.
-    pub(super) from: Option<usize>,
-    /// The fragment of the new row.
-    pub(super) to: Option<usize>,
-}
 
 /// Inserts, updates and deletes rows.
 pub(super) struct Writer<'a> {

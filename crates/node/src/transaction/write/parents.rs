@@ -3,9 +3,9 @@
 //! Invariant: the locks are those that the foreign key checks would take next. Those checks still run, and find the
 //! parents in the transaction's cache.
 
-use super::{PlacedChange, Writer};
+use super::Writer;
 use crate::transaction::constraints::PendingChecks;
-use crate::transaction::placement::{MAX_CONCURRENT_LOOKUPS, unique_columns};
+use crate::transaction::placement::{MAX_CONCURRENT_LOOKUPS, PlacedChange, unique_columns};
 use crate::{references, route};
 use atoll_model::{Result, SiteId, Table, Value};
 use atoll_ports::site::ParentLookup;

@@ -4,12 +4,12 @@
 //! fragment's first replica. Targets start empty and miss no write. A target's rows are therefore never out of date,
 //! and a target can lack only rows that have not been written since it was created.
 
-use super::PlacedChange;
 use super::backfill::BackfillWriter;
 use crate::context::NodeContext;
 use crate::route;
 use crate::rows::{self, AfterImage};
 use crate::transaction::branches::Branches;
+use crate::transaction::placement::PlacedChange;
 use atoll_model::{Error, ErrorKind, Fragment, ParticipantId, Result, SiteId, Table, Value};
 use atoll_ports::site::{Replica, RowChange};
 use futures::future::join_all;

@@ -1,0 +1,25 @@
+//! What salvage can read from a surviving data directory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use atoll_model::{NodeId, Result, Site as Definition};
+use atoll_ports::leaderless::LeaderlessStore;
+use atoll_ports::site::Site;
+
+/// Opens an embedded site in one store, or an external database.
+pub type SiteOpener = Box<dyn Fn(&Definition) -> Result<Arc<dyn Site>> + Send + Sync>;
+
+/// A copy of the store of a surviving node.
+pub struct Survivor {
+    /// `None` for a standalone server.
+    pub node: Option<NodeId>,
+    /// The term and index of the last entry in the node's Raft log.
+    pub position: (u64, u64),
+    /// The values of the home site after that entry.
+    pub values: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// Opens the sites.
+    pub open_site: SiteOpener,
+    /// The store's replicas of leaderless tables.
+    pub leaderless: Arc<dyn LeaderlessStore>,
+}

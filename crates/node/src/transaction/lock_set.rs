@@ -1,0 +1,131 @@
+//! The table locks and cluster locks that a transaction holds. The handlers in `locks` and `ddl_locks` acquire them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use atoll_model::{Catalog, Footprint, FragmentId, RelationId, SiteId};
+use atoll_ports::cluster::TableLock;
+use atoll_ports::site::LockTimeout;
+use atoll_protocol::Incarnation;
+use parking_lot::Mutex;
+
+use crate::context::NodeContext;
+use crate::reader_gates::{GateGuard, Ticket};
+use crate::table_locks::{TableLockGuard, TableLockManager, is_ddl_lock};
+use crate::term::wire::Access;
+use crate::term::{self, Resource};
+
+/// The accesses of a transaction, and those from which it excludes others.
+#[derive(Default)]
+pub(super) struct AccessLocks {
+    pub(super) held: BTreeSet<Access>,
+    /// The accesses for which the transaction waits, each with the last gate that is ahead of it.
+    pub(super) awaited: Vec<(Access, Ticket)>,
+    pub(super) gates: BTreeMap<Access, GateGuard>,
+}
+
+impl AccessLocks {
+    /// Returns true if the transaction has an access, or is queued for it ahead of the gate with this ticket.
+    pub(super) fn precedes(&self, access: Access, ticket: Ticket) -> bool {
+        self.held.contains(&access) || self.awaited.iter().any(|own| own.0 == access && own.1 < ticket)
+    }
+
+    pub(super) fn relations(&self) -> BTreeSet<RelationId> {
+        self.held.iter().map(|access| access.relation()).collect()
+    }
+}
+
+/// What a transaction has locked for its DDL.
+#[derive(Default)]
+pub(super) struct DdlLockState {
+    /// True if the transaction's statements declare their footprints.
+    pub(super) declares_footprints: bool,
+    pub(super) held: Footprint,
+    /// The committed catalog at the time when the transaction gave up the shared DDL lock.
+    pub(super) unguarded_since: Option<Arc<Catalog>>,
+    /// The other nodes at the time when the transaction first shared the DDL lock.
+    pub(super) members: Option<Vec<Incarnation>>,
+}
+
+/// The locks that a transaction holds or waits for.
+#[derive(Default)]
+pub(super) struct LockSet {
+    pub(super) timeout: LockTimeout,
+    /// Table locks on this node.
+    pub(super) table_locks: Mutex<Vec<TableLockGuard>>,
+    /// The cluster-wide locks that correspond to the table locks.
+    pub(super) cluster_locks: Mutex<Vec<term::ClusterLockGuard>>,
+    /// The locks whose entries are removed when the transaction ends, because it may be their last user.
+    pub(super) transient: Mutex<Vec<RelationId>>,
+    pub(super) ddl: Mutex<DdlLockState>,
+    pub(super) accesses: Mutex<AccessLocks>,
+    /// The exclusively locked tables to which no prepared transaction has written.
+    pub(super) without_prepared: Mutex<BTreeSet<RelationId>>,
+    /// The cluster-wide lock that the transaction is waiting for.
+    pub(super) awaited: Mutex<Option<term::ClusterLock>>,
+    /// For replicas of exclusively locked tables, true if the snapshot has their latest rows.
+    pub(super) current_replicas: Mutex<BTreeMap<(SiteId, FragmentId), bool>>,
+}
+
+impl LockSet {
+    pub(super) fn new(timeout: Duration) -> Self {
+        LockSet { timeout: LockTimeout::new(timeout), ..LockSet::default() }
+    }
+
+    /// Returns true if no table is locked.
+    pub(super) fn is_empty(&self) -> bool {
+        self.table_locks.lock().iter().all(|held| is_ddl_lock(held.table))
+    }
+
+    pub(super) fn locked_tables(&self) -> Vec<RelationId> {
+        self.table_locks.lock().iter().map(|held| held.table).collect()
+    }
+
+    pub(super) fn mode(&self, id: RelationId) -> Option<TableLock> {
+        self.table_locks.lock().iter().find(|held| held.table == id).map(|held| held.lock)
+    }
+
+    pub(super) fn holds(&self, id: RelationId, lock: TableLock) -> bool {
+        self.mode(id).is_some_and(|held| held == TableLock::Exclusive || held == lock)
+    }
+
+    pub(super) fn unlock(&self, id: RelationId) {
+        self.accesses.lock().held.remove(&Access::Write(id));
+        self.table_locks.lock().retain(|held| held.table != id);
+        self.cluster_locks.lock().retain(|held| held.lock().0 != Resource::Table(id));
+    }
+
+    /// Returns the cluster-wide table locks that are held, and the lock that is awaited.
+    pub(super) fn cluster_locks(&self) -> (Vec<term::ClusterLock>, Option<term::ClusterLock>) {
+        let held = self.cluster_locks.lock().iter().map(term::ClusterLockGuard::lock).collect();
+        (held, *self.awaited.lock())
+    }
+
+    pub(super) fn awaits_cluster_lock(&self) -> bool {
+        self.awaited.lock().is_some()
+    }
+
+    pub(super) fn release(&self, manager: &TableLockManager) {
+        *self.accesses.lock() = AccessLocks::default();
+        self.table_locks.lock().clear();
+        self.cluster_locks.lock().clear();
+        manager.remove_unused(self.transient.lock().drain(..));
+    }
+}
+
+/// Records an access, unless the transaction may have to wait.
+pub(super) fn try_lock(node: &NodeContext, lock_set: &LockSet, access: Access) -> bool {
+    let mut accesses = lock_set.accesses.lock();
+    let is_admitted = node.reader_gates.of(access).is_empty()
+        || accesses.held.contains(&access)
+        // The locker must wait for the holder of such a table lock anyway.
+        || match access {
+            Access::Read(relation) => lock_set.mode(relation).is_some(),
+            Access::Write(relation) => lock_set.mode(relation) == Some(TableLock::Exclusive),
+        };
+    if is_admitted {
+        accesses.held.insert(access);
+    }
+    is_admitted
+}

@@ -1,0 +1,95 @@
+//! A transaction's snapshots and its read timestamp. The handlers in `snapshots` and `timestamp` choose them.
+
+use std::sync::Arc;
+
+use atoll_model::{CatalogVersion, CommitTime};
+use atoll_ports::site::ParticipantId;
+use parking_lot::Mutex;
+
+use crate::coordinator::LedgerTime;
+use crate::snapshot_registry::{ExportedSnapshot, Snapshot};
+
+/// A transaction's snapshots of embedded data.
+#[derive(Default)]
+pub(super) struct ReadTimestamp {
+    pub(super) current: Option<Arc<Snapshot>>,
+    /// Whether the current snapshots use a timestamp. Their first use decides, because the cluster can switch.
+    pub(super) is_enabled: Option<bool>,
+    /// The first timestamp. A cursor can read at it after its statement has ended.
+    pub(super) oldest: Option<CommitTime>,
+    pub(super) exports: Vec<ExportedSnapshot>,
+    /// The oldest catalog whose replicas the snapshot reads, if it has earlier layouts.
+    pub(super) layout_version: Option<CatalogVersion>,
+}
+
+impl ReadTimestamp {
+    /// Sets the current snapshot, unless a concurrent task has, and returns it.
+    pub(super) fn install(&mut self, snapshot: Snapshot) -> Arc<Snapshot> {
+        let current = self.current.get_or_insert_with(|| Arc::new(snapshot)).clone();
+        self.oldest.get_or_insert(current.at);
+        current
+    }
+
+    /// Returns true if the snapshot cannot be replaced, even if no branch has used it.
+    pub(super) fn is_final(&self) -> bool {
+        self.current.as_ref().is_some_and(|current| current.is_adopted() || !self.exports.is_empty())
+    }
+}
+
+/// The state of the current snapshots, which are per statement or per transaction.
+#[derive(Default)]
+pub(super) struct SnapshotSet {
+    /// Participants from which the statement will read.
+    pub(super) planned_participants: Vec<ParticipantId>,
+    /// Whether the statement announces all its reads before the first, once it has declared that.
+    pub(super) are_reads_announced: Option<bool>,
+    /// Participants whose snapshots are taken and mutually consistent.
+    pub(super) open_participants: Vec<ParticipantId>,
+    /// A logical time that precedes all of the snapshots. It comes from the transaction coordinator's ledger, its
+    /// record of the commits that span participants.
+    pub(super) since: Option<LedgerTime>,
+}
+
+impl SnapshotSet {
+    /// Returns true if the statement was planned to read from exactly one participant.
+    pub(super) fn has_single_participant(&self) -> bool {
+        self.planned_participants.len() == 1
+    }
+
+    /// Records the start time before the first snapshot is taken.
+    pub(super) fn begin(&mut self, now: impl FnOnce() -> LedgerTime) {
+        if self.since.is_none() {
+            self.since = Some(now());
+        }
+    }
+}
+
+/// The snapshots that a transaction has opened or is opening.
+#[derive(Default)]
+pub(super) struct SnapshotState {
+    pub(super) snapshot_set: Mutex<SnapshotSet>,
+    pub(super) timestamp: Mutex<ReadTimestamp>,
+    /// Held while snapshots are opened, so that concurrent scans open them only once.
+    pub(super) opening: tokio::sync::Mutex<()>,
+}
+
+impl SnapshotState {
+    /// Resets the state for a statement that takes its own snapshots.
+    pub(super) fn renew(&self, now: LedgerTime) {
+        let (mut set, mut timestamp) = (self.snapshot_set.lock(), self.timestamp.lock());
+        set.planned_participants.clear();
+        set.open_participants.clear();
+        (set.are_reads_announced, set.since) = (None, Some(now));
+        (timestamp.current, timestamp.is_enabled) = (None, None);
+    }
+
+    /// Returns the snapshot of embedded data, if one has been taken.
+    pub(super) fn current(&self) -> Option<Arc<Snapshot>> {
+        self.timestamp.lock().current.clone()
+    }
+
+    /// Discards a timestamp at which nothing has been read.
+    pub(super) fn discard_timestamp(&self) {
+        self.timestamp.lock().current = None;
+    }
+}
