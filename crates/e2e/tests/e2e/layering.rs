@@ -1,15 +1,16 @@
 //! Uses `cargo metadata` to check the dependency directions between crates, and that certain dependencies appear in
-//! only one version.
+//! only one version. Also checks that the modules of each folder have no import cycles.
 //!
 //! The tables below are authoritative, and `ARCHITECTURE.md` gives the reasons. The tests fail for an unlisted
 //! dependency and also for an unused entry, so the tables cannot become stale. Dev-dependencies are not restricted.
+
+mod imports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use regex::Regex;
 use serde_json::Value;
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
@@ -153,8 +154,33 @@ const CONFINED: &[(&str, &[&str])] = &[
 /// The crates that assemble a server. They may depend on any of the heavy dependencies.
 const TOP_LAYER: &[&str] = &["atoll-server", "atoll-tools", "atoll"];
 
-/// The crates whose top-level modules must not import each other in a cycle.
-const ACYCLIC: &[&str] = &["node", "sql", "query", "session"];
+/// The permitted cycles: a folder, the modules that may take part (`*` for all), and the reason. Only recursion over
+/// one tree qualifies.
+const RECURSIVE: &[(&str, &str, &str)] = &[
+    ("node/transaction/write", "cascade self", "a write cascades to the child rows, whose writes cascade in turn"),
+    ("sql/bind", "*", "the binder descends the syntax tree"),
+    ("sql/eval", "*", "the evaluator descends the algebra, in which expressions contain subqueries"),
+    ("sql/syntax/parser", "*", "the parser descends the grammar"),
+    ("sql/syntax/tree", "*", "statements, queries and expressions contain each other"),
+];
+
+/// The crates that still have other cycles. After a trailing slash, the top-level modules have none. Add no entries.
+const UNRESOLVED: &[&str] = &[
+    "adapters/",
+    "backup",
+    "bench",
+    "cli/",
+    "e2e",
+    "front",
+    "model",
+    "protocol/",
+    "query/",
+    "server",
+    "session/",
+    "sql/",
+    "sqltest/",
+    "tools/",
+];
 
 /// Crate families that must appear in only one version, because their types cross crate boundaries.
 const ONE_VERSION: &[&str] = &["arrow", "datafusion", "tokio", "postgres-protocol", "rustls"];
@@ -328,9 +354,6 @@ fn shared_dependencies_have_one_version() -> TestResult {
     report(&violations)
 }
 
-/// Maps each top-level module to the top-level modules that it imports.
-type Imports = BTreeMap<String, BTreeSet<String>>;
-
 /// Returns the code of a source file, or of all files in a directory, without comments and unit tests.
 fn read_code(path: &Path) -> std::io::Result<String> {
     if path.file_stem().is_some_and(|name| name == "tests") {
@@ -348,52 +371,28 @@ fn read_code(path: &Path) -> std::io::Result<String> {
     Ok(text.lines().filter(|line| !line.trim_start().starts_with("//")).flat_map(|line| [line, "\n"]).collect())
 }
 
-/// Reads the imports between the top-level modules in the directory `source`.
-fn imports(source: &Path) -> Result<Imports, Box<dyn std::error::Error>> {
-    let word = Regex::new(r"\w+")?;
-    let library = read_code(&source.join("lib.rs"))?;
-    // `crate::Name` refers to the module from which `lib.rs` re-exports the name.
-    let mut module_of = BTreeMap::new();
-    for export in Regex::new(r"use (\w+)::([^;]+);")?.captures_iter(&library) {
-        module_of.extend(word.find_iter(&export[2]).map(|name| (name.as_str().to_owned(), export[1].to_owned())));
-    }
-    let (path, first_segment) = (Regex::new(r"crate::(\w+|\{[^;]+)")?, Regex::new(r"(\w+)(?:::\w+)*(?:::\{[^}]*\})?")?);
-    let mut imports = Imports::new();
-    for entry in fs::read_dir(source)? {
-        let entry = entry?.path();
-        let module = entry.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        for import in path.captures_iter(&read_code(&entry)?) {
-            for segment in first_segment.captures_iter(&import[1]) {
-                let target = module_of.get(&segment[1]).map_or(&segment[1], String::as_str);
-                if target != module {
-                    imports.entry(module.clone()).or_default().insert(target.to_owned());
-                }
+#[test]
+fn sibling_modules_have_no_import_cycles() -> TestResult {
+    let (mut violations, mut used_entries) = (vec![], BTreeSet::new());
+    for (name, _) in ALLOWED {
+        let name = name.trim_start_matches("atoll-");
+        for cycle in imports::cycles(&atoll_e2e::repository().join("crates").join(name).join("src"))? {
+            let folder = [vec![name.to_owned()], cycle.folder].concat().join("/");
+            let covers = |list: &str| {
+                list == "*" || cycle.modules.iter().all(|module| list.split(' ').any(|listed| listed == module))
+            };
+            let recursive = RECURSIVE.iter().find(|(listed, modules, _)| *listed == folder && covers(modules));
+            let unresolved = UNRESOLVED.iter().find(|prefix| folder.starts_with(**prefix));
+            match recursive.map(|entry| entry.0).or(unresolved.copied()) {
+                Some(entry) => used_entries.extend([entry]),
+                None => violations.push(format!("these modules of {folder} import each other: {:?}", cycle.modules)),
             }
         }
     }
-    Ok(imports)
-}
-
-/// Returns the modules that are part of an import cycle, or lie on a path between two cycles.
-fn cycles(mut imports: Imports) -> Imports {
-    loop {
-        let before = imports.clone();
-        imports.values_mut().for_each(|targets| targets.retain(|target| before.contains_key(target)));
-        imports.retain(|module, targets| !targets.is_empty() && before.values().any(|other| other.contains(module)));
-        if imports == before {
-            return imports;
-        }
-    }
-}
-
-#[test]
-fn top_level_modules_have_no_import_cycles() -> TestResult {
-    for name in ACYCLIC {
-        let imports = imports(&atoll_e2e::repository().join("crates").join(name).join("src"))?;
-        assert!(imports.len() > 5, "found too few modules in {name}: {imports:?}");
-        assert_eq!(cycles(imports), Imports::new(), "the modules of {name} import each other");
-    }
-    Ok(())
+    let entries = RECURSIVE.iter().map(|entry| entry.0).chain(UNRESOLVED.iter().copied());
+    let stale = entries.filter(|entry| !used_entries.contains(entry));
+    violations.extend(stale.map(|entry| format!("{entry} no longer has the listed cycle: remove its entry")));
+    report(&violations)
 }
 
 #[test]
@@ -418,18 +417,20 @@ fn wall_clock_has_one_reader() -> TestResult {
 }
 
 #[test]
-fn finds_import_cycle_through_groups_and_reexports() -> TestResult {
+fn finds_import_cycles_in_every_folder() -> TestResult {
     let source = tempfile::tempdir()?;
     fs::create_dir(source.path().join("b"))?;
     for (file, text) in [
-        ("lib.rs", "pub use a::A;"),
-        ("a.rs", "use crate::{b::{B, d}, c};"),
-        ("b/inner.rs", "fn f(_: crate::A) {}"),
-        ("c.rs", "// use crate::a;"),
-        ("d.rs", "use crate::a;"),
+        ("lib.rs", "mod a; mod b; mod c; pub use a::*;"),
+        ("a.rs", "use crate::{b::{B as Renamed}, c}; pub struct A(c::C);"),
+        ("b/mod.rs", "mod inner; mod leaf; pub use leaf::Leaf; pub struct B(inner::Inner);"),
+        ("b/inner.rs", "pub struct Inner(&'static super::B, crate::A);"),
+        ("b/leaf.rs", "pub struct Leaf(super::B);"),
+        ("c.rs", "// crate::A\n#[cfg(test)] mod tests { use crate::A; } pub struct C; const S: &str = \"crate::A\";"),
     ] {
         fs::write(source.path().join(file), text)?;
     }
-    assert_eq!(cycles(imports(source.path())?).into_keys().collect::<Vec<_>>(), ["a", "b"]);
+    let describe = |cycle: &imports::Cycle| format!("{}: {}", cycle.folder.join("/"), cycle.modules.join(" "));
+    assert_eq!(imports::cycles(source.path())?.iter().map(describe).collect::<Vec<_>>(), [": a b", "b: inner self"]);
     Ok(())
 }
