@@ -155,17 +155,17 @@ pub async fn run(workload: Workload, args: &BenchArgs) -> Result<Vec<Table>, Ben
         variants.push(measure_atoll("Atoll after a restart", &atoll, &queries, 1, args).await?);
     }
     if let Some(update) = workload.update.filter(|_| includes(Part::Updates)) {
+        let earlier_rows = update_in_advance(&atoll, &update, args.seconds).await?;
         let (mut rows, started) = (0, Instant::now());
-        let reader = async {
-            tokio::time::sleep(Duration::from_secs(args.seconds.into())).await;
-            measure_atoll("Atoll with updates", &atoll, &queries, args.rounds, args).await
-        };
+        let reader = measure_atoll("Atoll with updates", &atoll, &queries, args.rounds, args);
         variants.push(tokio::select! {
             series = reader => series?,
             failure = keep_updating(&atoll, &update, &mut rows) => match failure? {},
         });
         let rate = rows as f64 / started.elapsed().as_secs_f64();
-        notes.push(format!("The updates began {} s earlier, and changed {rate:.0} rows a second.", args.seconds));
+        notes.push(format!(
+            "The updates changed {earlier_rows} rows before the queries, and {rate:.0} rows a second during them."
+        ));
     }
     peak_memory = peak_memory.max(atoll.peak_resident_bytes());
     if let Some(bytes) = peak_memory {
@@ -222,6 +222,18 @@ async fn measure_atoll(
     let mut engine = Engine::connect(atoll).await?;
     engine.name = name;
     Ok(series::measure(&mut [engine], queries, rounds, Duration::ZERO, args.analytics.query_timeout).await?.remove(0))
+}
+
+/// Makes the changes that [`keep_updating`] would make in `seconds`, without its pauses. Returns the number of rows.
+async fn update_in_advance(atoll: &Server, update: &Update, seconds: u32) -> Result<u64, BenchError> {
+    let mut client = atoll.target.connect().await?;
+    let mut rows = 0;
+    for _ in 0..seconds.saturating_mul(UPDATED_ROWS_PER_SECOND) / ROWS_PER_UPDATE {
+        rows += client.query(&update(ROWS_PER_UPDATE)).await?.affected();
+    }
+    // At the normal rate, flushes and compactions would have kept up.
+    cluster::wait_until_idle(std::slice::from_ref(atoll)).await;
+    Ok(rows)
 }
 
 async fn keep_updating(
