@@ -8,13 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{fs, io};
 
-use regex::Regex;
-
-/// Matches a comment, a literal, an attribute that marks test code, a word or a symbol.
-const TOKEN: &str = concat!(
-    r####"(?s)//[^\n]*|/\*.*?\*/|b?r##".*?"##|b?r#".*?"#|b?r"[^"]*"|"(?:\\.|[^"\\])*"|'(?:\\.[^']*|[^'\\])'"####,
-    r"|#\[cfg\((?:any\(|all\()?test[,)][^\]]*\]|[A-Za-z0-9_]+|::|\S",
-);
+/// The beginnings of the attributes that mark test code. Each such attribute is one token.
+const TEST_ATTRIBUTES: [&str; 3] = ["#[cfg(test)", "#[cfg(any(test,", "#[cfg(all(test,"];
 
 /// The segments of a path.
 type Segments = Vec<String>;
@@ -47,13 +42,12 @@ enum Target {
 }
 
 struct Crate {
-    token: Regex,
     modules: BTreeMap<Segments, Module>,
 }
 
 /// Returns the cycles of the crate whose sources are in the directory `source`.
-pub fn cycles(source: &Path) -> Result<BTreeSet<Cycle>, Box<dyn std::error::Error>> {
-    let mut tree = Crate { token: Regex::new(TOKEN)?, modules: BTreeMap::new() };
+pub fn cycles(source: &Path) -> io::Result<BTreeSet<Cycle>> {
+    let mut tree = Crate { modules: BTreeMap::new() };
     let root = if source.join("lib.rs").exists() { "lib.rs" } else { "main.rs" };
     tree.read(&[], &source.join(root), source)?;
     let mut cycles = BTreeSet::new();
@@ -78,10 +72,7 @@ fn reachable<'a>(graph: &Graph<'a>, start: &'a str) -> BTreeSet<&'a str> {
 impl Crate {
     /// Reads the module `at` from `file`, and its children from `directory`.
     fn read(&mut self, at: &[String], file: &Path, directory: &Path) -> io::Result<()> {
-        let text = fs::read_to_string(file)?;
-        let tokens = self.token.find_iter(&text).map(|token| token.as_str());
-        let tokens: Vec<&str> = tokens.filter(|token| !token.starts_with("//") && !token.starts_with("/*")).collect();
-        self.parse(at, at, &tokens, directory)
+        self.parse(at, at, &tokenize(&fs::read_to_string(file)?), directory)
     }
 
     fn parse(&mut self, at: &[String], file: &[String], tokens: &[&str], directory: &Path) -> io::Result<()> {
@@ -198,8 +189,46 @@ impl Module {
     }
 }
 
+/// Splits code into words, literals and symbols, and drops the comments.
+fn tokenize(mut text: &str) -> Vec<&str> {
+    let mut tokens = vec![];
+    loop {
+        text = text.trim_ascii_start();
+        let through = |start: usize, end: &str| text[start..].find(end).map_or(text.len(), |at| start + at + end.len());
+        let bytes = text.as_bytes();
+        let length = match bytes {
+            [] => return tokens,
+            [b'/', kind @ (b'/' | b'*'), ..] => {
+                text = &text[through(2, if *kind == b'/' { "\n" } else { "*/" })..];
+                continue;
+            }
+            [b'r', rest @ ..] | [b'b', b'r', rest @ ..] if matches!(rest, [b'"', ..] | [b'#', b'"' | b'#', ..]) => {
+                let hashes = rest.iter().take_while(|byte| **byte == b'#').count();
+                through(through(0, "\""), &format!("\"{}", "#".repeat(hashes)))
+            }
+            [quote @ b'"', ..] | [quote @ b'\'', b'\\' | 0x80.., ..] | [quote @ b'\'', _, b'\'', ..] => {
+                let mut end = 1;
+                while bytes[end] != *quote {
+                    end += if bytes[end] == b'\\' { 2 } else { 1 };
+                }
+                end + 1
+            }
+            [b'#', ..] if TEST_ATTRIBUTES.iter().any(|attribute| text.starts_with(attribute)) => through(0, "]"),
+            [b':', b':', ..] => 2,
+            _ => bytes
+                .iter()
+                .position(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_')
+                .unwrap_or(text.len())
+                .max(1),
+        };
+        let (token, rest) = text.split_at(length);
+        tokens.push(token);
+        text = rest;
+    }
+}
+
 fn is_word(token: &str) -> bool {
-    token.starts_with(|first: char| first.is_alphabetic() || first == '_')
+    matches!(token.as_bytes(), [b'a'..=b'z' | b'A'..=b'Z' | b'_', ..])
 }
 
 fn join(path: &[String], name: &str) -> Segments {
