@@ -10,7 +10,7 @@ mod nested;
 pub use fragments::Fragments;
 pub use nested::NestedBounds;
 
-use crate::{ColumnId, FragmentId, RelationId, Table, Value};
+use crate::{Column, ColumnId, FragmentId, RelationId, Table, Value};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -128,7 +128,19 @@ pub enum Domain {
     Range(Bound<Value>, Bound<Value>),
 }
 
+impl Column {
+    /// Returns the expression of a partition key, if this is the hidden column that holds its values.
+    pub fn key_expression(&self) -> Option<&str> {
+        self.expression.as_deref().filter(|_| self.hidden)
+    }
+}
+
 impl Table {
+    /// Returns true if a column has a [key expression](Column::key_expression).
+    pub fn has_key_expressions(&self) -> bool {
+        self.columns.iter().any(|column| column.key_expression().is_some())
+    }
+
     /// Determines the fragment of a row.
     pub fn place(&self, row: &[Value]) -> RowPlacement {
         match &self.fragmentation {

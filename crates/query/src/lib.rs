@@ -15,6 +15,7 @@ mod metrics;
 pub mod names;
 mod node_address;
 pub mod object_names;
+mod partition_keys;
 pub mod read;
 pub mod references;
 pub mod routines;

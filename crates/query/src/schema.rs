@@ -21,6 +21,7 @@ use crate::access::Identity;
 use crate::catalogs::{self, SystemTable};
 use crate::extensions::DataFusionFunctions;
 use crate::names::{self, SearchPath};
+use crate::partition_keys::PartitionKeys;
 use crate::system::{self, functions};
 use crate::user_types;
 use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, RelationId, RelationName, Result, Table, Tag, View};
@@ -421,8 +422,7 @@ impl Schema for CatalogSchema<'_> {
             Ok(Source::Table(stored) | Source::Fragment(stored, _))
                 if system::definitions::has_declared_fragments(self.catalog(), &stored) =>
             {
-                let key = stored.fragmentation_positions().into_iter();
-                TableOid::PartitionKey(key.filter_map(|at| table.column_index(&stored.columns[at].name)).collect())
+                TableOid::PartitionKey(PartitionKeys::new(&stored, table).inputs().collect())
             }
             _ => TableOid::Fixed(table.oid),
         }

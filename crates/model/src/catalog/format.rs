@@ -47,7 +47,7 @@ impl Catalog {
         let (allocation, repartitioning) = (self.allocations.get(&table.id), &table.repartitioning);
         newest(&[
             (11, table.columns.iter().any(|column| column.not_null_name.is_some() || column.holds_object_ids())),
-            (11, table.has_subpartitions()),
+            (11, table.has_subpartitions() || table.has_key_expressions()),
             (11, allocation.is_some_and(|allocation| allocation.may_spread)),
             (11, table.row_version_position().is_some()),
             (CLUSTER_SETTINGS_FORMAT, allocation.is_some_and(|allocation| allocation.on_default_groups)),

@@ -146,6 +146,8 @@ impl Table {
         let subtree = self.fragments.subtree(position);
         let removed = self.fragments.drain(subtree).collect();
         self.normalize_nesting();
+        let key = self.fragmentation.columns();
+        self.columns.retain(|column| column.key_expression().is_none() || key.contains(&column.id));
         removed
     }
 

@@ -26,13 +26,27 @@ pub(super) fn tables() -> Vec<Declaration> {
         partdefid: oid = default_partition(entry).map_or(0, Fragment::oid),
         partattrs: int2vector = key_numbers(entry),
         partclass: oidvector = vec![0; key_numbers(entry).len()],
-        partcollation: oidvector = vec![0; key_numbers(entry).len()], partexprs: pg_node_tree,
+        partcollation: oidvector = vec![0; key_numbers(entry).len()],
+        partexprs: pg_node_tree = key_expressions(entry),
     };
     vec![class_table(), inherits, partitioned]
 }
 
 fn key_numbers(entry: TableEntry<'_>) -> Vec<i16> {
-    list(entry.table.partition_key(entry.position()).columns().iter().filter_map(|id| def::attnum(entry.table, *id)))
+    list(
+        entry
+            .table
+            .partition_key(entry.position())
+            .columns()
+            .iter()
+            .map(|id| def::attnum(entry.table, *id).unwrap_or(0)),
+    )
+}
+
+fn key_expressions(entry: TableEntry<'_>) -> Option<String> {
+    let positions = entry.table.key_positions_of(entry.table.partition_key(entry.position()));
+    let texts = list(positions.into_iter().filter_map(|position| entry.table.columns[position].key_expression()));
+    (!texts.is_empty()).then(|| texts.join(", "))
 }
 
 fn default_partition(entry: TableEntry<'_>) -> Option<&Fragment> {

@@ -7,6 +7,7 @@ use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::{RunContext, terms};
 use crate::datums;
+use crate::partition_keys::PartitionKeys;
 use crate::schema::DEFINITION_SETTINGS;
 use atoll_model::{
     Error, ErrorKind, HiddenValue, Index, KeyEncoding, KeySource, Result, Row, Table, Value, packed, text,
@@ -28,6 +29,7 @@ pub(super) async fn write(
     mut changes: Vec<RowChange>,
     rules: Option<&dyn RowRules>,
 ) -> Result<()> {
+    fill_keys(plan, cx, table, changes.iter_mut().filter_map(versions).map(|(_, row)| row))?;
     if table.indexes.iter().all(|index| index.hidden.is_empty()) {
         return cx.txn.write_with(table, changes, rules).await;
     }
@@ -50,6 +52,20 @@ fn versions(change: &mut RowChange) -> Option<Versions<'_>> {
     }
 }
 
+/// Computes the hidden columns of partition keys.
+fn fill_keys<'r>(
+    plan: &RowPlan,
+    cx: &RunContext,
+    table: &Table,
+    mut rows: impl Iterator<Item = &'r mut Row>,
+) -> Result<()> {
+    if !table.has_key_expressions() {
+        return Ok(());
+    }
+    let keys = PartitionKeys::new(table, &Computer::new(plan, cx, table)?.bound);
+    rows.try_for_each(|row| cx.interrupt.check().and_then(|()| keys.fill(table, row)))
+}
+
 /// Computes the visible generated columns.
 pub(super) async fn fill_generated(plan: &RowPlan, cx: &RunContext, table: &Table, rows: &mut [Row]) -> Result<()> {
     if !table.has_computed_columns() {
@@ -58,11 +74,12 @@ pub(super) async fn fill_generated(plan: &RowPlan, cx: &RunContext, table: &Tabl
     Computer::new(plan, cx, table)?.run(Task::Generated(rows)).await
 }
 
-/// Computes the hidden columns of all indexes.
+/// Computes the hidden columns of all indexes and partition keys.
 pub(super) async fn fill_hidden(plan: &RowPlan, cx: &RunContext, table: &Table, rows: &mut [Row]) -> Result<()> {
     if !table.has_computed_columns() {
         return Ok(());
     }
+    fill_keys(plan, cx, table, rows.iter_mut())?;
     Computer::new(plan, cx, table)?.fill(&table.indexes, rows).await
 }
 

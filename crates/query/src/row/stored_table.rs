@@ -5,6 +5,7 @@
 
 use crate::datums;
 use crate::object_names::{self, ObjectNames};
+use crate::partition_keys::PartitionKeys;
 use atoll_model::{Column, ColumnId, Domain, Fragmentation, IndexId, Result, Row, RowPlacement, Table, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_sql::algebra;
@@ -23,6 +24,8 @@ pub(super) struct StoredTable {
     pub(super) key: Vec<usize>,
     /// The offsets in the key of the values that place a row, if the key has them all.
     placement: Option<Vec<usize>>,
+    /// Present if the statement names a fragment of a table whose partition keys have expressions.
+    partition_keys: Option<PartitionKeys>,
     /// The fragments that the statement can see.
     fragments: Range<usize>,
     /// Set if a column holds object IDs.
@@ -42,7 +45,10 @@ pub(super) struct EqualityPath {
 
 impl StoredTable {
     pub(super) fn new(bound: &algebra::Table, table: &Arc<Table>, fragment: Option<usize>) -> Self {
-        StoredTable::with_types(bound.columns.iter().map(|column| column.ty.clone()).collect(), table, fragment)
+        let types = bound.columns.iter().map(|column| column.ty.clone()).collect();
+        let has_expressions = fragment.is_some() && !bound.computed.partition_keys.is_empty();
+        let partition_keys = has_expressions.then(|| PartitionKeys::new(table, bound));
+        StoredTable { partition_keys, ..StoredTable::with_types(types, table, fragment) }
     }
 
     /// Returns the table with its [earlier layout](Transaction::earlier_layout), if a transaction needs that.
@@ -81,6 +87,7 @@ impl StoredTable {
             types,
             key,
             placement,
+            partition_keys: None,
             fragments,
             names: None,
             equality_path: OnceLock::new(),
@@ -143,8 +150,12 @@ impl StoredTable {
 
     /// Checks that a row that is written to a fragment by its name belongs there.
     pub(super) fn check_bounds(&self, row: &Row) -> Result<()> {
-        let is_inside = || matches!(self.table.place(row), RowPlacement::Fragment(at) if self.fragments.contains(&at));
-        if self.fragments.len() == self.table.fragments.len() || is_inside() {
+        if self.fragments.len() == self.table.fragments.len() {
+            return Ok(());
+        }
+        let completed = self.partition_keys.as_ref().map(|keys| keys.completed(&self.table, row)).transpose()?;
+        let placement = self.table.place(completed.as_ref().unwrap_or(row));
+        if matches!(placement, RowPlacement::Fragment(at) if self.fragments.contains(&at)) {
             return Ok(());
         }
         let name = &self.table.fragments[self.fragments.start].name;

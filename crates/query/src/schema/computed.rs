@@ -35,8 +35,19 @@ impl ComputedBinder<'_> {
                 generated.push((index, self.expression(syntax, RowUsage::Generated(index))?));
             }
         }
+        let mut partition_keys = Vec::new();
+        for (position, column) in self.table.columns.iter().enumerate() {
+            if let Some(text) = column.key_expression() {
+                partition_keys.push((position, self.expression(&parse_expression(text)?, RowUsage::IndexKey)?));
+            }
+        }
         let indexes = self.table.indexes.iter().filter(|index| !index.hidden.is_empty());
-        Ok(Computed { generated, indexes: indexes.map(|index| self.index(index)).collect::<Result<_>>()?, error: None })
+        Ok(Computed {
+            generated,
+            partition_keys,
+            indexes: indexes.map(|index| self.index(index)).collect::<Result<_>>()?,
+            error: None,
+        })
     }
 
     fn expression(&self, syntax: &Expr, usage: RowUsage) -> Result<algebra::Expr> {

@@ -62,10 +62,15 @@ pub fn column_number(catalog: &Catalog, relation: RelationId, id: ColumnId) -> O
 
 /// Implements `pg_get_partkeydef` for a fragment, or else for the table.
 pub fn partition_key(table: &Table, fragment: Option<usize>) -> Option<String> {
-    Some(match table.partition_key(fragment) {
-        Fragmentation::List(c) => format!("LIST ({})", column_list(table, &[*c])),
-        Fragmentation::Range(cs) => format!("RANGE ({})", column_list(table, cs)),
-        Fragmentation::Hash(cs) => format!("HASH ({})", column_list(table, cs)),
+    let key = table.partition_key(fragment);
+    let parts = table.key_positions_of(key).into_iter().map(|position| &table.columns[position]).map(|column| {
+        column.key_expression().map_or_else(|| quote_identifier(&column.name).into_owned(), |text| format!("({text})"))
+    });
+    let list = parts.collect::<Vec<_>>().join(", ");
+    Some(match key {
+        Fragmentation::List(_) => format!("LIST ({list})"),
+        Fragmentation::Range(_) => format!("RANGE ({list})"),
+        Fragmentation::Hash(_) => format!("HASH ({list})"),
         Fragmentation::None | Fragmentation::Derived { .. } | Fragmentation::Nested { .. } => return None,
     })
 }

@@ -87,6 +87,8 @@ impl<'a> StoredText<'a> {
                 let row = row()?;
                 self.rows = ["old", "new"].map(|name| Arc::new(Table { name: name.into(), ..(*row).clone() })).into();
             }
+            // A hidden column has an expression of a partition key.
+            (ObjectId::Column(_, column), _) if catalog.column_name(id, *column).is_none() => self.rows.push(row()?),
             (ObjectId::Default(_, column) | ObjectId::Column(_, column), _) => {
                 let (row, number) = (row()?, super::definitions::column_number(catalog, id, *column)?);
                 self.target = Some(row.columns.get(usize::try_from(number - 1).ok()?)?.ty.clone());

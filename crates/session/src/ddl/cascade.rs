@@ -60,7 +60,22 @@ impl Closure {
         lines.chain((rest > 0).then(|| format!("and {rest} other objects"))).collect::<Vec<_>>().join("\n")
     }
 
+    /// Rejects dropping what an expression in a partition key refers to. That expression is a hidden column.
+    fn check_keeps_partition_keys(&self, catalog: &Catalog) -> Result<()> {
+        for object in &self.objects {
+            if let ObjectId::Column(id, column) = object
+                && let Some(table) = catalog.tables.get(id)
+                && table.columns.iter().any(|own| own.id == *column && own.key_expression().is_some())
+            {
+                let message = format!("cannot drop a part of the partition key of relation \"{}\"", table.name);
+                return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
+            }
+        }
+        Ok(())
+    }
+
     fn append_steps(mut self, binder: &Binder<'_>, bound: &mut BoundDdl) -> Result<()> {
+        self.check_keeps_partition_keys(binder.catalog)?;
         // Newer objects come first, so a derived table precedes its parent.
         self.objects.sort_by_cached_key(|object| (phase(binder.catalog, object), Reverse(object.clone())));
         let mut preview = CatalogPreview::new(binder, bound);
@@ -87,6 +102,7 @@ pub(crate) fn drop_with_dependents(
     bound: &mut BoundDdl,
 ) -> Result<()> {
     let closure = Closure::of(binder, objects);
+    closure.check_keeps_partition_keys(binder.catalog)?;
     let cascades = || closure.list(|object, _| format!("drop cascades to {}", describe(binder, object)));
     match closure.cascaded.len() {
         0 => {}

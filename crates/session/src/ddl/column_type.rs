@@ -219,7 +219,10 @@ fn check_dependent(binder: &Binder<'_>, column: &Column, dependent: &ObjectId) -
         ObjectId::Index(..) | ObjectId::Constraint(..) => return Ok(()),
         ObjectId::Relation(id) if catalog.sequences.contains_key(id) => return Ok(()),
         ObjectId::Column(id, generated) => {
-            let generated = catalog.column_name(*id, *generated).unwrap_or_default();
+            let Some(generated) = catalog.column_name(*id, *generated) else {
+                let message = format!("cannot alter column \"{name}\" because it is part of a partition key");
+                return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
+            };
             return Err(Error::unsupported("cannot alter type of a column used by a generated column")
                 .detail(format!("Column \"{name}\" is used by generated column \"{generated}\".")));
         }

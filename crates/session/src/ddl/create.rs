@@ -7,7 +7,7 @@ use super::options::{self, TableOptions};
 use super::steps::CatalogPreview;
 use super::{
     Binder, BoundDdl, alter_constraint, column, constraint, fragment, index, index_constraint, like, not_null,
-    own_name, placement, topic, types, validation, view,
+    own_name, partition_key, placement, topic, types, validation, view,
 };
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, EVENT_AT, EVENT_ID, Error, ErrorKind, NewColumn, NewFragmentation, NewTable,
@@ -53,8 +53,8 @@ fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColu
     let options = options::parse_table_options(&options::pairs(&create.options), create.tablespace.as_deref())?;
     let adopted = options::adopted_table(&create.site_options)?;
     if let Some(partition) = &create.partition_of {
-        let key = create.partition_by.as_ref().map(placement::partitioning).transpose()?;
-        let bound = fragment::create_fragment(binder, &name, partition, key, options, adopted)?;
+        let bound =
+            fragment::create_fragment(binder, &name, partition, create.partition_by.as_ref(), options, adopted)?;
         let (table, _) = fragment::find(binder.catalog, &binder.relation_name(&partition.table)?)?;
         return constrain_fragment(binder, &name, &table.name, &create.elements, bound);
     }
@@ -74,7 +74,9 @@ fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColu
     if let Some(broker) = broker {
         return Ok(topic::create_broker_topic(table, broker, retention));
     }
-    placement::apply_placement(&mut table, create.partition_by.as_ref(), options, binder.catalog)?;
+    let key =
+        create.partition_by.as_ref().map(|key| partition_key::resolve_new(binder, &mut table, key)).transpose()?;
+    placement::apply_placement(&mut table, key.as_ref(), options, binder.catalog)?;
     table.may_start_unspread &= create.kind != ObjectKind::Topic;
     if let Some(adopted) = adopted {
         return adopt(binder, table, adopted, create.query.is_some());

@@ -4,14 +4,14 @@
 //! sees all of the table's fragments, checks that their bounds do not overlap.
 
 use super::options::{TableOptions, invalid};
-use super::placement::{are_groups, check_sites_exist};
-use super::{Binder, BoundDdl, undefined_table, validation};
+use super::placement::{are_groups, check_sites_exist, partitioning};
+use super::{Binder, BoundDdl, partition_key, undefined_table, validation};
 use atoll_model::{
     Allocation, Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, Fragmentation, NewFragment,
-    NewFragmentation, RangeBound, RelationName, Replication, Result, Table, Value,
+    RangeBound, RelationName, Replication, Result, Table, TableChange, Value,
 };
 use atoll_query::user_types::ColumnType;
-use atoll_sql::syntax::tree::{self, Expr, Partition, PartitionBound};
+use atoll_sql::syntax::tree::{self, Expr, Partition, PartitionBound, PartitionBy};
 
 /// Looks up a table, or a fragment with its table.
 pub(super) fn find<'c>(catalog: &'c Catalog, name: &RelationName) -> Result<(&'c Table, Option<usize>)> {
@@ -25,7 +25,7 @@ pub(super) fn create_fragment(
     binder: &Binder<'_>,
     name: &RelationName,
     partition: &Partition,
-    key: Option<NewFragmentation>,
+    key: Option<&PartitionBy>,
     options: TableOptions,
     adopted: Option<String>,
 ) -> Result<BoundDdl> {
@@ -47,6 +47,9 @@ pub(super) fn create_fragment(
     }
     check_sites_exist(&options.sites, binder.catalog)?;
     check_replication(table, &options, binder.catalog)?;
+    let (mut bound, mut added) = (BoundDdl::empty("CREATE TABLE"), vec![]);
+    let key = key.map(|key| partitioning(&partition_key::resolve(binder, table, key, &mut added)?)).transpose()?;
+    added.into_iter().for_each(|column| bound.alter(table, TableChange::AddColumn(column)));
     let is_adopted = adopted.is_some();
     let fragment = NewFragment {
         name: name.to_string(),
@@ -56,8 +59,7 @@ pub(super) fn create_fragment(
         parent: position.map(|_| parent.to_string()),
         key,
     };
-    let mut bound =
-        BoundDdl::single("CREATE TABLE", CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
+    bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
     if options.retention.or(options.refresh).is_some()
         || options.topic.is_some()
         || options.ignores_unknown_fields.is_some()

@@ -42,6 +42,7 @@ mod object;
 mod options;
 mod owner;
 mod partition;
+mod partition_key;
 mod partition_member;
 mod placement;
 mod rebuild;

@@ -6,8 +6,8 @@ use super::constraint::TableConstraint;
 use super::names::{column_names, wrong_kind};
 use super::steps::CatalogPreview;
 use super::{
-    Binder, BoundDdl, DdlStep, alter_constraint, cascade, column, fragment, like, object, partition_member, rebuild,
-    table_name, validation,
+    Binder, BoundDdl, DdlStep, alter_constraint, cascade, column, fragment, like, object, partition_key,
+    partition_member, rebuild, table_name, validation,
 };
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, ForeignKey, Fragment, Fragmentation, NewForeignKey, NewFragment,
@@ -46,16 +46,22 @@ pub(super) fn attach(
     let (mut preview, staging) = (CatalogPreview::new(binder, bound), rebuild::staging_name(binder, &name));
     let sites = catalog.allocations.get(&child.id).into_iter().flat_map(|allocation| &allocation.sites);
     let sites = sites.map(|site| catalog.site_name(*site)).collect();
+    // The keys of the child must name the hidden columns of the table.
+    let (mut layout, mut added) = (Table::clone(child), vec![]);
+    for own in layout.columns.iter_mut().filter(|own| own.key_expression().is_some()) {
+        own.name = partition_key::find_or_add(table, partition_key::copy(own), &mut added);
+    }
+    added.into_iter().for_each(|own| bound.alter(table, TableChange::AddColumn(own)));
     let is_partitioned = child.fragments.is_empty() || has_declared_fragments(catalog, child);
     let fragment = NewFragment {
         parent: parent.map(|position| table.fragments[position].name.clone()),
-        key: declared_key(child, None).filter(|_| is_partitioned),
+        key: declared_key(&layout, None).filter(|_| is_partitioned),
         ..NewFragment::new(&staging, bounds, sites)
     };
     bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
     let staged = |fragment: &Fragment| staging_fragment(binder, child, fragment);
     if is_partitioned {
-        for mut fragment in subpartitions(catalog, child, None, staged) {
+        for mut fragment in subpartitions(catalog, &layout, None, staged) {
             fragment.parent.get_or_insert_with(|| staging.to_string());
             bound.apply(CatalogCommand::CreateFragment { table: table.name.clone(), fragment });
         }
@@ -297,6 +303,10 @@ pub(super) fn detach(
         &table.name,
         &[(LikeOption::Defaults, true), (LikeOption::Generated, true)],
     )?;
+    let keys: Vec<_> =
+        table.fragments.subtree(position).flat_map(|at| table.partition_key(Some(at)).columns()).collect();
+    new.columns
+        .extend(table.columns.iter().filter(|own| own.hidden && keys.contains(&&own.id)).map(partition_key::copy));
     let key = atoll_model::choose_name(&name, "", "pkey", |key| catalog.names.contains_key(&name.sibling(key)));
     new.primary_key = table.primary_key.as_ref().map(|_| (Some(key), column_names(table, &table.key)));
     cascade::drop_members(binder, object, bound).map_err(|error| with_dependents("detach", &name, error))?;

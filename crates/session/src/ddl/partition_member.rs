@@ -193,7 +193,8 @@ fn own_guards(catalog: &Catalog, table: &Table, position: usize) -> Result<Vec<E
     let keys: Vec<_> = table.key_positions_of(key).into_iter().map(|at| &table.columns[at]).collect();
     match (table.fragments[position].bounds.own(), keys.as_slice()) {
         (FragmentBounds::List(values), [key]) => {
-            let column = || build::column(&key.name);
+            let operand = key_value(key)?;
+            let column = || operand.clone();
             let listed = values.iter().filter(|value| !value.is_null());
             let list: Vec<_> = listed.map(|value| literal(catalog, key, value)).collect::<Result<_>>()?;
             let is_listed =
@@ -211,7 +212,9 @@ fn own_guards(catalog: &Catalog, table: &Table, position: usize) -> Result<Vec<E
             let mut all =
                 vec![range_guard(catalog, &keys, from, [">=", ">"])?, range_guard(catalog, &keys, to, ["<", "<="])?];
             // No range holds a key with a NULL, but a comparison of rows stops at the first difference.
-            all.extend(later.iter().map(|key| build::is_not_null(build::column(&key.name))));
+            for key in later {
+                all.push(build::is_not_null(key_value(key)?));
+            }
             Ok(all)
         }
         _ => {
@@ -228,11 +231,11 @@ fn range_guard(catalog: &Catalog, keys: &[&Column], bound: &[RangeBound], operat
     let (mut columns, mut values) = (vec![], vec![]);
     for (key, part) in keys.iter().zip(bound) {
         let RangeBound::Value(value) = part else { break };
-        columns.push(build::column(&key.name));
+        columns.push(key_value(key)?);
         values.push(literal(catalog, key, value)?);
     }
     if values.is_empty() {
-        return Ok(build::is_not_null(build::column(&keys[0].name)));
+        return Ok(build::is_not_null(key_value(keys[0])?));
     }
     let operator = operators[usize::from(matches!(bound.get(values.len()), Some(RangeBound::Max)))];
     let operand = |mut fields: Vec<Expr>| match fields.len() {
@@ -240,6 +243,10 @@ fn range_guard(catalog: &Catalog, keys: &[&Column], bound: &[RangeBound], operat
         _ => Expr::from(ExprKind::Row { fields, explicit: true }),
     };
     Ok(build::binary(operand(columns), operator, operand(values)))
+}
+
+fn key_value(key: &Column) -> Result<Expr> {
+    key.key_expression().map_or_else(|| Ok(build::column(&key.name)), parse_expression)
 }
 
 fn literal(catalog: &Catalog, key: &Column, value: &Value) -> Result<Expr> {

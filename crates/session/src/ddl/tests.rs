@@ -120,7 +120,6 @@ fn rejects_unsupported_clauses_by_name() -> Result<()> {
     let mut wrong = vec![];
     for (sql, clause) in [
         ("CREATE TABLE x (a int) INHERITS (t)", "inheritance"),
-        ("CREATE TABLE x (a int) PARTITION BY HASH ((a + 1))", "expressions"),
         ("CREATE TABLE x (a text COMPRESSION lz4)", "COMPRESSION"),
         ("CREATE TABLE x (a int, b int DEFAULT a)", "column reference"),
         ("CREATE VIEW v AS WITH d AS (DELETE FROM t) SELECT 1", "data-modifying"),

@@ -11,6 +11,8 @@ use atoll_model::Error;
 pub struct Computed {
     /// The generated columns, by index.
     pub generated: Vec<(usize, Expr)>,
+    /// The expressions in partition keys, by numbers that the backend chooses.
+    pub partition_keys: Vec<(usize, Expr)>,
     /// The indexes that are more than a list of columns.
     pub indexes: Vec<ComputedIndex>,
     /// The reason why the expressions could not be bound. The table can then be read, but not written.

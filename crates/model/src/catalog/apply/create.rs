@@ -115,7 +115,7 @@ impl Catalog {
             expression: new.expression.clone(),
             missing: new.missing.clone(),
             generated,
-            hidden: false,
+            hidden: new.hidden,
         });
         new.merge.map_or(Ok(()), |merge| leaderless::set_merge_function(table, id, merge))
     }

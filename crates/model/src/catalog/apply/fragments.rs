@@ -48,7 +48,7 @@ impl Catalog {
                 self.hash_fragments(table, new.fragments, &sites, allocation.replicas)
             }
             NewFragmentation::Hash(columns) => {
-                table.fragmentation = Fragmentation::Hash(table.bind(columns, partition_column)?);
+                table.fragmentation = Fragmentation::Hash(key_columns(table, columns)?);
                 check_partition_key(table)?;
                 if new.fragments.is_some() {
                     self.hash_fragments(table, new.fragments, &sites, allocation.replicas)
@@ -76,12 +76,12 @@ impl Catalog {
                 Ok(())
             }
             NewFragmentation::List(column) => {
-                let columns = table.bind(std::slice::from_ref(column), partition_column)?;
+                let columns = key_columns(table, std::slice::from_ref(column))?;
                 table.fragmentation = Fragmentation::List(columns[0]);
                 check_partition_key(table)
             }
             NewFragmentation::Range(columns) => {
-                table.fragmentation = Fragmentation::Range(table.bind(columns, partition_column)?);
+                table.fragmentation = Fragmentation::Range(key_columns(table, columns)?);
                 check_partition_key(table)
             }
             NewFragmentation::Derived { parent, column } => self.derive(table, new, parent, column),
@@ -329,8 +329,13 @@ impl Catalog {
     }
 }
 
-fn partition_column(name: &str) -> Error {
-    Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" named in partition key does not exist"))
+/// Looks up the columns of a partition key, which include the hidden columns of its expressions.
+fn key_columns(table: &Table, names: &[String]) -> Result<Vec<ColumnId>> {
+    let mut table = table.clone();
+    table.columns.iter_mut().filter(|own| own.key_expression().is_some()).for_each(|own| own.hidden = false);
+    table.bind(names, |name| {
+        Error::new(ErrorKind::UndefinedColumn, format!("column \"{name}\" named in partition key does not exist"))
+    })
 }
 
 /// Binds the key of a partitioned fragment, and checks that its table can have one.
@@ -345,11 +350,9 @@ fn subpartition_key(catalog: &Catalog, table: &Table, key: &NewFragmentation) ->
         return Err(Error::unsupported(format!("table \"{}\" cannot have subpartitions", table.name)).detail(reason));
     }
     let key = match key {
-        NewFragmentation::List(name) => {
-            Fragmentation::List(table.bind(std::slice::from_ref(name), partition_column)?[0])
-        }
-        NewFragmentation::Range(names) => Fragmentation::Range(table.bind(names, partition_column)?),
-        NewFragmentation::Hash(names) => Fragmentation::Hash(table.bind(names, partition_column)?),
+        NewFragmentation::List(name) => Fragmentation::List(key_columns(table, std::slice::from_ref(name))?[0]),
+        NewFragmentation::Range(names) => Fragmentation::Range(key_columns(table, names)?),
+        NewFragmentation::Hash(names) => Fragmentation::Hash(key_columns(table, names)?),
         _ => return Err(table_definition_error("a partition can be partitioned only by list, range or hash")),
     };
     key.columns().iter().try_for_each(|column| check_indexable(table, *column))?;

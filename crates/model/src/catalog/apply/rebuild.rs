@@ -43,7 +43,7 @@ impl Catalog {
         }
         // The copy has the table's ID and name until it is complete, so new indexes and sequences belong to the table.
         let mut new = Table { primary_key: None, indexes: vec![], ..(*old).clone() };
-        new.columns.retain(|column| !column.hidden);
+        new.columns.retain(|column| !column.hidden || column.key_expression().is_some());
         let mut changed = vec![];
         for column in &layout.columns {
             match new.position_of(&column.name) {

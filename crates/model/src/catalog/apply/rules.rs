@@ -52,7 +52,8 @@ fn duplicate_trigger(name: &str, relation: &str) -> Error {
 
 /// Checks that the partitions with triggers exist, and that none has or inherits two triggers of one name.
 fn check_partition_triggers(table: &Table, triggers: &[Arc<Trigger>]) -> Result<()> {
-    let is_generated = |position: usize| table.columns[position].expression.is_some();
+    let is_generated =
+        |position: usize| table.columns[position].expression.is_some() && !table.columns[position].hidden;
     let has_plain_key = !table.fragments.are_salted() && !table.fragmentation_positions().into_iter().any(is_generated);
     let by_name: BTreeMap<_, _> = triggers.iter().map(|own| ((own.declared_name(), own.fragment()), own)).collect();
     for trigger in triggers {

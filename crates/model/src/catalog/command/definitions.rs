@@ -109,6 +109,9 @@ pub struct NewColumn {
     /// How concurrent values are merged, in a leaderless table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merge: Option<crate::Merge>,
+    /// True for the column that holds an expression of a partition key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hidden: bool,
 }
 
 impl NewColumn {
@@ -125,6 +128,7 @@ impl NewColumn {
             collation: None,
             identity: None,
             merge: None,
+            hidden: false,
         }
     }
 

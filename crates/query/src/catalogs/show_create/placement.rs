@@ -46,7 +46,7 @@ pub(super) fn placement(catalog: &Catalog, table: &Table, mut options: Vec<Strin
     });
     options.extend(table.repartitioning.auto.then(|| "auto_split = true".to_owned()));
     options.extend(interval_option("cache_ttl", catalog.cache_ttls.get(&table.id).copied()));
-    let by_hidden_key = table.fragmentation_positions().iter().any(|position| table.columns[*position].hidden);
+    let by_hidden_key = table.has_hidden_key() && table.fragmentation.columns() == table.key;
     clauses(def::partition_key(table, None).filter(|_| !by_hidden_key && !catalog.is_unspread(table)), &options)
 }
 

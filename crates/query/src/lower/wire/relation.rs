@@ -183,7 +183,7 @@ structs! {
     Table { columns, unique_keys, indexes, computed; oid, schema, name, checks, view }
     Column { ty, not_null; name, default, collation }
     UniqueKey { columns, primary; name }
-    Computed { indexes; generated, error }
+    Computed { indexes; generated, partition_keys, error }
     ComputedIndex { keys, predicate, member, is_exclusion, is_deferred; name }
     ComputedKey { expr, collation_key, search }
     Scan { table, columns, row_id, sample, read, identifies_rows; alias }

@@ -88,7 +88,7 @@ fn needs_hidden_values(modify: &Modify) -> bool {
     let is_read = |column: &usize| computed.indexes.iter().any(|index| read_columns(index).contains(column));
     modify.actions.iter().any(|(_, action)| match action {
         Action::Delete | Action::Nothing => false,
-        _ if computed.error.is_some() => true,
+        _ if computed.error.is_some() || !computed.partition_keys.is_empty() => true,
         Action::Update(assignments) => assignments.values.iter().any(|(column, _)| is_read(column)),
         Action::Insert(..) => !computed.indexes.is_empty(),
     })

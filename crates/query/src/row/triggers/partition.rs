@@ -2,7 +2,7 @@
 //!
 //! Invariant: as in PostgreSQL, a row that an update moves is deleted from one partition and inserted into the other.
 
-use crate::datums;
+use crate::partition_keys::PartitionKeys;
 use atoll_model::{Error, ErrorKind, Fragment, Result, Table, Trigger};
 use atoll_sql::algebra;
 use atoll_sql::eval::RowEvent;
@@ -12,15 +12,12 @@ use std::sync::Arc;
 /// Finds the partitions of a table's rows.
 pub(super) struct Router {
     table: Arc<Table>,
-    /// The index and the position of each column that places a row.
-    key: Vec<(usize, usize)>,
+    keys: PartitionKeys,
 }
 
 impl Router {
     pub fn new(table: &Arc<Table>, bound: &algebra::Table) -> Router {
-        let key = table.fragmentation_positions().into_iter();
-        let key = key.filter_map(|at| Some((bound.column_index(&table.columns[at].name)?, at))).collect();
-        Router { table: table.clone(), key }
+        Router { table: table.clone(), keys: PartitionKeys::new(table, bound) }
     }
 
     /// Returns the position of the fragment for the old row of a change, or else for the new one.
@@ -29,9 +26,7 @@ impl Router {
     }
 
     fn place(&self, row: &[Datum]) -> Result<Option<usize>> {
-        let key = self.key.iter().map(|(index, at)| datums::to_stored(&row[*index], &self.table.columns[*at].ty));
-        let key = key.collect::<Result<Vec<_>>>()?;
-        Ok(self.table.place_key(&key.iter().collect::<Vec<_>>()))
+        self.keys.partition(&self.table, self.keys.inputs().map(|index| &row[index]))
     }
 
     /// Returns true for an update that moves its row to another partition.

@@ -4,6 +4,7 @@
 
 use super::objects::{self, reader};
 use super::{Call, CallContext, Code};
+use crate::partition_keys::PartitionKeys;
 use crate::system::addresses::{self, Address, class};
 use crate::system::members::{ConstraintEntry, IndexEntry, TableEntry, TriggerEntry};
 use crate::system::{Reader, definitions, descriptions, print, signatures};
@@ -127,7 +128,7 @@ fn partition_key(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     Ok(entry.and_then(|entry| definitions::partition_key(entry.table, entry.position())).into())
 }
 
-/// Returns the `tableoid` for the values of a partition key.
+/// Returns the `tableoid` for the values on which the partition keys depend.
 fn partition_oid(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
     let Some(table) = call.argument::<Option<u32>>(0)?.and_then(|oid| partitioned_table(cx.catalog, oid)) else {
         return Ok(Datum::Null);
@@ -139,15 +140,8 @@ fn partition_oid(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
             format!("permission denied for table {}", table.name),
         ));
     }
-    let positions = table.fragmentation_positions();
-    let values = positions
-        .iter()
-        .zip(1..)
-        .map(|(at, index)| crate::datums::to_stored(call.argument(index)?, &table.columns[*at].ty));
-    let key = values.collect::<Result<Vec<_>>>()?;
-    let key: Vec<_> = key.iter().collect();
-    let position =
-        if table.has_subpartitions() { table.place_key(&key) } else { table.fragments.containing_fragment(&key) };
+    let Some(bound) = cx.relations.table(&table.name) else { return Ok(Datum::Null) };
+    let position = PartitionKeys::new(table, &bound).partition(table, call.arguments.iter().skip(1))?;
     Ok(position.map(|position| Datum::Oid(table.fragments[position].oid())).into())
 }
 
