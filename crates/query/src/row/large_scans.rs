@@ -8,7 +8,7 @@ use super::full_scan;
 use super::plan::RowPlan;
 use crate::schema::Source;
 use atoll_ports::cluster::Cluster;
-use atoll_sql::algebra::{self, Expr, Relation, Scan};
+use atoll_sql::algebra::{self, ColumnId, Expr, Relation, Scan, SubqueryKind};
 use atoll_sql::types::Datum;
 
 /// Returns the scans of large tables below an operator that reads all its input.
@@ -32,22 +32,54 @@ pub(super) fn table_rows(plan: &RowPlan, cluster: &dyn Cluster, scan: &Scan) -> 
     sizes.fold(0, u64::saturating_add)
 }
 
-/// Returns the scans that an aggregate or a window reads to their end, with their conditions. A scan below a sort is
-/// left out, because an index may provide the order.
-fn consumed_scans(root: &Relation) -> Vec<(&Scan, Vec<&Expr>)> {
-    let (mut found, mut pending) = (Vec::new(), vec![(root, false)]);
-    while let Some((relation, is_consumed)) = pending.pop() {
-        relation.for_each_subquery(&mut |subquery| pending.push((&*subquery.relation, false)));
-        if let Some(scan) = algebra::filtered_scan(relation) {
-            found.extend(is_consumed.then_some(scan));
-            continue;
+/// How an operator reads its input.
+#[derive(Clone, Copy)]
+enum Demand<'a> {
+    /// It may stop early.
+    Partial,
+    /// It needs all rows, in any order.
+    All,
+    /// It sorts by this expression first, unless an index provides that order.
+    Sorted(&'a Expr),
+}
+
+impl<'a> Demand<'a> {
+    /// Returns the demand on the inputs of a relation that is read in this way.
+    fn below(self, relation: &'a Relation) -> Demand<'a> {
+        match (relation, self) {
+            (Relation::Aggregate(..) | Relation::Window(..), _) => Demand::All,
+            (Relation::Limit(..), _) => Demand::Partial,
+            (Relation::Sort(_, keys), _) => keys.first().map_or(self, |key| Demand::Sorted(&key.expr)),
+            (Relation::Map(_, columns), Demand::Sorted(key)) => {
+                let resolve = |key: &'a Expr, (column, expr): &'a (ColumnId, Expr)| {
+                    if key.as_column() == Some(*column) { expr } else { key }
+                };
+                Demand::Sorted(columns.iter().rev().fold(key, resolve))
+            }
+            _ => self,
         }
-        let is_consumed = match relation {
-            Relation::Aggregate(..) | Relation::Window(..) => true,
-            Relation::Limit(..) | Relation::Sort(..) => false,
-            _ => is_consumed,
-        };
-        relation.for_each_input(&mut |input| pending.push((input, is_consumed)));
+    }
+
+    fn consumes(self, scan: &Scan) -> bool {
+        let Demand::Sorted(key) = self else { return matches!(self, Demand::All) };
+        let mut leading = scan.table.indexes.iter().filter_map(|index| index.first());
+        !leading.any(|at| Some(scan.columns[*at]) == key.as_column())
+            && algebra::indexed_value(scan, &[], key, &[]).is_none()
+    }
+}
+
+/// Returns the scans that are read to their end in any order, with their conditions.
+fn consumed_scans(root: &Relation) -> Vec<(&Scan, Vec<&Expr>)> {
+    let (mut found, mut pending) = (Vec::new(), vec![(root, Demand::All)]);
+    while let Some((relation, demand)) = pending.pop() {
+        relation.for_each_subquery(&mut |subquery| {
+            let stops_early = matches!(subquery.kind, SubqueryKind::Exists);
+            pending.push((&*subquery.relation, if stops_early { Demand::Partial } else { Demand::All }));
+        });
+        match algebra::filtered_scan(relation) {
+            Some(scan) => found.extend(demand.consumes(scan.0).then_some(scan)),
+            None => relation.for_each_input(&mut |input| pending.push((input, demand.below(relation)))),
+        }
     }
     found
 }
