@@ -76,6 +76,7 @@ impl Script {
                 FragmentBounds::Hash { modulus, remainder } => format!("{remainder}/{modulus}"),
                 FragmentBounds::List(values) => format!("list of {}", values.len()),
                 FragmentBounds::Range { .. } => "range".into(),
+                FragmentBounds::Nested(nested) => format!("level {}", nested.depth),
                 FragmentBounds::Bucket { buckets, bucket, .. } => format!("bucket {bucket}/{buckets}"),
                 FragmentBounds::Derived(parent_id) => {
                     let parents = self.catalog.tables.values().flat_map(|t| &t.fragments);
