@@ -7,11 +7,14 @@
 //! - A gate stays closed until its holder has released the lock or left the term. Each node asks the holder's node, so
 //!   a lost or late message cannot leave a gate closed.
 //! - A reader waits only for the gates that were closed when it arrived, so lockers cannot starve it.
+//! - A node that joins a term admits no reader or writer until it has the gates of all granted locks.
 
 use crate::term::wire::{Access, Gate};
 use crate::term::{NodeRequest, Term};
 use atoll_ports::cluster::Release;
-use futures::future::join_all;
+use atoll_protocol::Incarnation;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,6 +35,7 @@ pub(crate) type Ticket = u64;
 pub(crate) struct ReaderGates {
     closed: Mutex<BTreeMap<Gate, Ticket>>,
     has_closed: AtomicBool,
+    is_joining: AtomicBool,
     last_ticket: AtomicU64,
     opened: Notify,
 }
@@ -61,23 +65,50 @@ impl ReaderGates {
         ticket
     }
 
-    /// Closes the gates of the locks that were taken before this node joined the term.
-    pub(crate) async fn follow_all(self: &Arc<Self>, term: &Arc<Term>) {
-        if !term.all_nodes_run(Release::V0_4) {
-            return;
-        }
-        let (request, mut calls) = (NodeRequest::ReaderGates, vec![]);
-        for member in term.other_members() {
-            calls.push(term.call::<Vec<Gate>>(member.node, &request));
-        }
-        // Every node has all gates, so one response is enough.
-        for gate in join_all(calls).await.into_iter().flatten().flatten() {
-            self.follow(term, gate);
+    /// Starts to close the gates of the locks that were taken before this node joined the term.
+    pub(crate) fn follow_all(self: &Arc<Self>, term: &Arc<Term>) {
+        if term.all_nodes_run(Release::V0_4) {
+            self.is_joining.store(true, Ordering::SeqCst);
+            tokio::spawn(self.clone().fetch_all(term.clone()));
         }
     }
 
-    pub(crate) fn all(&self) -> Vec<Gate> {
-        self.closed.lock().keys().copied().collect()
+    /// Asks the other members until one has sent a complete list, or each has sent its own gates or left.
+    async fn fetch_all(self: Arc<Self>, term: Arc<Term>) {
+        let mut calls = FuturesUnordered::new();
+        for member in term.other_members() {
+            calls.push(fetch_list(term.clone(), member));
+        }
+        while let Some((is_complete, gates)) = calls.next().await {
+            for gate in gates.into_iter().filter(|gate| gate.node != term.me()) {
+                self.follow(&term, gate);
+            }
+            if is_complete {
+                break;
+            }
+        }
+        self.is_joining.store(false, Ordering::SeqCst);
+        self.opened.notify_waiters();
+    }
+
+    /// Returns true if no gate of a granted lock is missing. Call it before reading the gates.
+    pub(crate) fn is_complete(&self) -> bool {
+        !self.is_joining.load(Ordering::SeqCst)
+    }
+
+    pub(crate) async fn wait_until_complete(&self) {
+        loop {
+            let opened = self.opened.notified();
+            if self.is_complete() {
+                return;
+            }
+            opened.await;
+        }
+    }
+
+    /// Responds to [`NodeRequest::ReaderGates`].
+    pub(crate) fn all(&self) -> (bool, Vec<Gate>) {
+        (self.is_complete(), self.closed.lock().keys().copied().collect())
     }
 
     pub(crate) fn with_tickets(&self) -> BTreeMap<Gate, Ticket> {
@@ -108,6 +139,17 @@ impl ReaderGates {
     pub(crate) async fn poll(&self, gate: Gate) -> bool {
         timeout(LONG_POLL, self.wait(gate)).await.is_ok()
     }
+}
+
+/// Repeats [`NodeRequest::ReaderGates`] until a member responds or leaves the term.
+async fn fetch_list(term: Arc<Term>, member: Incarnation) -> (bool, Vec<Gate>) {
+    while term.includes(member) && !term.has_ended() {
+        match term.call(member.node, &NodeRequest::ReaderGates).await {
+            Ok(list) => return list,
+            Err(_) => sleep(RETRY_DELAY).await,
+        }
+    }
+    (false, vec![])
 }
 
 async fn hold_until_opened(term: Arc<Term>, guard: GateGuard) {

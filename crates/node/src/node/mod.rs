@@ -152,7 +152,7 @@ impl Node {
         }
         let reader_gates = Arc::new(ReaderGates::default());
         if let Some(term) = term.as_ref().filter(|_| own_stream.is_none()) {
-            reader_gates.follow_all(term).await;
+            reader_gates.follow_all(term);
         }
         let coordinator = Coordinator::start(options, recovered, sites.clone(), home.clone(), term.clone());
         let role = Arc::new(ClusterRole { term: term.clone(), minority: state });

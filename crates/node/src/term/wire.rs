@@ -223,7 +223,7 @@ pub(crate) enum NodeRequest {
     CloseReaderGate(Gate),
     /// Waits briefly for a gate of one of the node's transactions. Response: `bool`, true if it is open.
     AwaitReaderGate(Gate),
-    /// Lists the closed gates. Response: `Vec<Gate>`.
+    /// Lists the closed gates. Response: `(bool, Vec<Gate>)`, with false if gates of other nodes may be missing.
     ReaderGates,
 }
 

@@ -117,7 +117,7 @@ impl LockSet {
 /// Records an access, unless the transaction may have to wait.
 pub(super) fn try_lock(node: &NodeContext, lock_set: &LockSet, access: Access) -> bool {
     let mut accesses = lock_set.accesses.lock();
-    let is_admitted = node.reader_gates.of(access).is_empty()
+    let is_admitted = (node.reader_gates.is_complete() && node.reader_gates.of(access).is_empty())
         || accesses.held.contains(&access)
         // The locker must wait for the holder of such a table lock anyway.
         || match access {

@@ -72,6 +72,13 @@ impl Locker<'_> {
 
     /// Waits for the gates of other transactions, and records an access.
     pub(super) async fn pass_gates(&self, access: Access) -> Result<()> {
+        if !self.node.reader_gates.is_complete() {
+            let completed = async {
+                self.node.reader_gates.wait_until_complete().await;
+                Ok(())
+            };
+            self.wait_for_access(access, false, Box::pin(completed)).await?;
+        }
         let (mut gates, _queued) = {
             let mut accesses = self.lock_set.accesses.lock();
             let gates = self.node.reader_gates.of(access);
@@ -157,11 +164,14 @@ impl Locker<'_> {
         self.node.table_locks.set_blockers(self.id, local);
         if let Some(term) = &self.node.role.term {
             let (request, mut calls) = (NodeRequest::CloseReaderGate(gate), vec![]);
-            for member in term.other_members() {
+            let members = term.other_members();
+            for member in &members {
                 calls.push(term.call::<bool>(member.node, &request));
             }
             let responses = join_all(calls).await;
             has_open |= responses.into_iter().any(|response| response.unwrap_or(true));
+            // A node that has joined meanwhile may have copied a peer's gates before this one arrived there.
+            has_open |= term.other_members().iter().any(|member| !members.contains(member));
             term.confirm_lease().await?;
         }
         if has_open {
