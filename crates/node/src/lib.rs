@@ -25,6 +25,7 @@ mod allocator;
 mod backup;
 mod catalog;
 mod change_log;
+mod chunking;
 mod cluster_coordinator;
 mod commit_order;
 mod context;

@@ -4,8 +4,9 @@
 //! abandoned only by a statement that found the node down at its start.
 
 use super::{POLL_INTERVAL, embedded_sites_of};
+use crate::chunking::is_transient;
 use crate::context::NodeContext;
-use crate::replicas::{ReplicaManager, apply_replica_change, backfill_error, is_transient};
+use crate::replicas::{ReplicaManager, apply_replica_change, backfill_error};
 use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Fragment, NodeId, Result, Site, Table};
 use atoll_ports::cluster::NodeInfo;
 use std::sync::Arc;

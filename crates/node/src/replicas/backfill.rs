@@ -3,10 +3,10 @@
 //!
 //! Invariant: transient errors are retried with backoff. Any other error stops the backfill and is reported.
 
-use super::checkpoint::{self, BackfillCheckpoint, BatchSizer, Pass};
+use super::checkpoint::{self, BackfillCheckpoint, Pass};
 use super::chunk::{self, BackfillTarget, ChunkOutcome};
-use super::recreate::is_transient;
 use super::{BackfillStatus, ReplicaKey, ReplicaManager, recreate};
+use crate::chunking::{BatchSizer, is_transient};
 use crate::context::NodeContext;
 use crate::indexed_catalog::IndexedCatalog;
 use crate::persist;

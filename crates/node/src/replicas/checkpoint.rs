@@ -1,5 +1,4 @@
-//! Backfill progress: a checkpoint that is persisted so that a backfill resumes after a crash, and the adaptive chunk
-//! size.
+//! Backfill progress: a checkpoint that is persisted so that a backfill resumes after a crash.
 //!
 //! Invariants:
 //!
@@ -11,23 +10,9 @@
 use crate::rows::Key;
 use atoll_model::CatalogVersion;
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
 
 /// Version of the stored checkpoint format.
 pub(crate) const FORMAT: u32 = 1;
-
-/// Number of rows in the first chunk.
-pub(crate) const INITIAL_CHUNK_ROWS: usize = 500;
-
-/// Maximum number of rows in a chunk.
-const MAX_CHUNK_ROWS: usize = 16 << 10;
-
-/// Chunks grow if they take less time than this, and shrink if they take four times as long. A chunk's duration is the
-/// time for which it can block writers.
-const TARGET_CHUNK_DURATION: Duration = Duration::from_millis(40);
-
-/// Upper bound on the measured fixed cost of a chunk. A single-row chunk that takes longer has waited for a lock.
-const MAX_OVERHEAD: Duration = Duration::from_secs(1);
 
 /// The phase of a backfill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,55 +73,5 @@ impl BackfillCheckpoint {
                 self.rows = 0;
             }
         }
-    }
-}
-
-/// Adapts the number of rows per chunk, so that chunks and other transactions do not block each other for long.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BatchSizer {
-    rows: usize,
-    /// Duration of the last single-row chunk, which approximates the fixed cost of the round trips and the commit.
-    overhead: Duration,
-}
-
-impl Default for BatchSizer {
-    fn default() -> Self {
-        BatchSizer { rows: INITIAL_CHUNK_ROWS, overhead: Duration::ZERO }
-    }
-}
-
-impl BatchSizer {
-    pub(crate) fn rows(self) -> usize {
-        self.rows
-    }
-
-    /// Returns true if the next chunk may wait for a row lock. Only a single-row chunk may, because it holds no other
-    /// row lock at that site and so cannot deadlock there.
-    pub(crate) fn may_wait_for_lock(self) -> bool {
-        self.rows == 1
-    }
-
-    /// Adjusts the size after a chunk that completed in `elapsed`.
-    pub(crate) fn record_duration(&mut self, elapsed: Duration) {
-        if self.rows == 1 {
-            self.overhead = elapsed.min(MAX_OVERHEAD);
-        }
-        // Allow for the fixed overhead. Otherwise the size would never grow on a slow link or disk.
-        let target = TARGET_CHUNK_DURATION.max(self.overhead * 2);
-        if elapsed < target {
-            self.rows = (self.rows * 2).min(MAX_CHUNK_ROWS);
-        } else if elapsed > target * 4 {
-            self.rows = (self.rows / 2).max(1);
-        }
-    }
-
-    /// Shrinks the next chunk to one row, because another transaction has locked its first row.
-    pub(crate) fn shrink_to_one(&mut self) {
-        self.rows = 1;
-    }
-
-    /// Shrinks the next chunk after a transient error.
-    pub(crate) fn shrink(&mut self) {
-        self.rows = (self.rows / 4).max(1);
     }
 }

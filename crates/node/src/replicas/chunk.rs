@@ -5,8 +5,9 @@
 //! that have been applied on only one of the two replicas. While this transaction holds row locks, it never waits for a
 //! locked row on the serving replica. The chunk ends before that row instead.
 
-use super::checkpoint::{BackfillCheckpoint, BatchSizer, ChunkProgress, Pass};
+use super::checkpoint::{BackfillCheckpoint, ChunkProgress, Pass};
 use super::compare::{ChunkDiff, compare};
+use crate::chunking::BatchSizer;
 use crate::context::NodeContext;
 use crate::route;
 use crate::rows::{Describe, Key, read_run, row_change};

@@ -26,10 +26,8 @@ mod tasks;
 
 pub(crate) use stale::{apply_replica_change, commit_replica_change, mark_replicas_stale};
 
-pub(crate) use checkpoint::BatchSizer;
 pub(crate) use moves::{backfill_error, cancel_move, is_blocked, list_moves, move_fragment};
 
-pub(crate) use recreate::is_transient;
 pub(crate) use repair::{repair, report_lost_site};
 pub(crate) use tasks::run;
 

@@ -5,6 +5,7 @@
 //! modified.
 
 use super::chunk::BackfillTarget;
+use crate::chunking::is_transient;
 use crate::context::NodeContext;
 use crate::indexed_catalog::IndexedCatalog;
 use crate::outbox::Outbox;
@@ -53,12 +54,12 @@ pub(crate) async fn create_missing_tables(definitions: &IndexedCatalog, site: &d
                 Some(error) if is_missing_table(&error) => match create(site, &replica).await {
                     // Only log the error. Statements on this table keep failing, but the other replicas at the site can
                     // still be rebuilt.
-                    Err(error) if !super::is_transient(&error) => {
+                    Err(error) if !is_transient(&error) => {
                         tracing::error!(table = %table.name, site = %id, %error, "could not recreate a table");
                     }
                     created => created?,
                 },
-                Some(error) if super::is_transient(&error) => return Err(error),
+                Some(error) if is_transient(&error) => return Err(error),
                 // A table with an older definition is replaced when its replica is rebuilt.
                 _ => {}
             }
@@ -118,14 +119,4 @@ async fn create(site: &dyn Site, replica: &Replica) -> Result<()> {
     branch.commit().await?;
     tracing::info!(table = %replica.table.name, fragment = %replica.fragment, site = %replica.site, "recreated a table");
     Ok(())
-}
-
-/// Returns true if a task that copies rows should try again after the error.
-pub(crate) fn is_transient(error: &Error) -> bool {
-    use ErrorKind::*;
-    let kind = error.kind();
-    kind.is_conflict()
-        || matches!(kind, SiteUnavailable | AdminShutdown | CannotConnectNow | CoordinatorChanged)
-        || matches!(kind, TooManyConnections | DiskFull | OutOfMemory)
-        || matches!(kind, StatementCompletionUnknown | UniqueViolation)
 }

@@ -10,8 +10,8 @@
 use super::drain::{self, Drain};
 use super::execute::SWITCH_LOCK_TIMEOUT;
 use super::{RepartitionId, SplitManager, execute, layout, spread};
+use crate::chunking::{BatchSizer, is_transient};
 use crate::context::NodeContext;
-use crate::replicas::BatchSizer;
 use crate::route;
 use crate::rows::{self, Key};
 use crate::serving::maintenance_options;
@@ -176,7 +176,7 @@ impl RepartitionTask {
             // Another attempt would block the writers again, and fail in the same way.
             (Some(TaskStep::FillAndSwitch), ErrorKind::DiskFull | ErrorKind::OutOfMemory) => true,
             (_, ErrorKind::SiteUnavailable) => self.is_target_down_too_long(&manager.node).await,
-            _ => !super::is_transient(&error),
+            _ => !is_transient(&error),
         };
         if gives_up {
             self.steps = [TaskStep::Abort(error)].into();

@@ -5,7 +5,8 @@
 //! dropped only after the remaining ones have responded.
 
 use super::execute::SWITCH_LOCK_TIMEOUT;
-use super::{RepartitionId, SplitManager, ended_error, is_transient, layout};
+use super::{RepartitionId, SplitManager, ended_error, layout};
+use crate::chunking::is_transient;
 use crate::context::NodeContext;
 use crate::replicas;
 use crate::transaction::Txn;

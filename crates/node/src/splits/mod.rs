@@ -39,7 +39,7 @@ mod spread;
 pub(crate) use load::cpu_counters;
 
 use crate::context::NodeContext;
-use crate::replicas::{ReplicaManager, is_transient};
+use crate::replicas::ReplicaManager;
 use atoll_model::{Error, ErrorKind, FragmentId, RelationId, Table};
 use atoll_ports::cluster::{MoveInfo, SiteInfo as _};
 use parking_lot::Mutex;

@@ -1,11 +1,10 @@
 //! Table-driven tests of run comparison. A run is written as `key=value` pairs, followed by `…` if it is truncated.
 
 use super::*;
-use crate::replicas::checkpoint::{BackfillCheckpoint, BatchSizer, ChunkProgress, INITIAL_CHUNK_ROWS, Pass};
+use crate::replicas::checkpoint::{BackfillCheckpoint, ChunkProgress, Pass};
 use crate::rows::{AfterImage, after_images, row_change};
 use atoll_model::{CatalogVersion, Column, ColumnId, RelationId, SqlType, Value};
 use atoll_ports::site::RowChange;
-use std::time::Duration;
 
 fn table() -> Table {
     let column = |id: u16, name: &str, ty| Column { not_null: id == 1, ..Column::new(ColumnId(id), name, ty) };
@@ -116,38 +115,4 @@ fn checkpoint_advances_from_copy_to_verify() {
     assert_eq!((checkpoint.pass, checkpoint.rows), (Pass::Verify, 15));
     checkpoint.advance(chunk(None, 0, 0));
     assert_eq!(checkpoint.pass, Pass::Done);
-}
-
-#[test]
-fn chunks_shrink_under_contention_and_grow_again() {
-    let mut sizer = BatchSizer::default();
-    sizer.shrink();
-    assert_eq!((sizer.rows(), sizer.may_wait_for_lock()), (INITIAL_CHUNK_ROWS / 4, false));
-    sizer.shrink_to_one();
-    assert!(sizer.may_wait_for_lock());
-    sizer.shrink();
-    assert!(sizer.may_wait_for_lock());
-    for _ in 0..20 {
-        sizer.record_duration(Duration::from_millis(1));
-    }
-    let max_rows = sizer.rows();
-    assert!(max_rows > INITIAL_CHUNK_ROWS);
-    sizer.record_duration(Duration::from_millis(100));
-    assert_eq!(sizer.rows(), max_rows);
-    sizer.record_duration(Duration::from_secs(1));
-    assert_eq!(sizer.rows(), max_rows / 2);
-}
-
-#[test]
-fn chunks_grow_again_on_a_slow_link() {
-    for overhead in [100, 300, 1500].map(Duration::from_millis) {
-        let mut sizer = BatchSizer::default();
-        sizer.shrink_to_one();
-        for _ in 0..20 {
-            sizer.record_duration(
-                overhead + Duration::from_micros(100) * u32::try_from(sizer.rows()).expect("a chunk is small"),
-            );
-        }
-        assert!(sizer.rows() > INITIAL_CHUNK_ROWS, "{} rows with an overhead of {overhead:?}", sizer.rows());
-    }
 }

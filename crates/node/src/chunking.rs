@@ -1,0 +1,118 @@
+//! The size of chunks and the errors to retry, for the backfills of both replicas and repartitions.
+//!
+//! Invariant: a chunk has at least one row, so a backfill can always advance.
+
+use atoll_model::{Error, ErrorKind};
+use std::time::Duration;
+
+/// Number of rows in the first chunk.
+const INITIAL_CHUNK_ROWS: usize = 500;
+
+/// Maximum number of rows in a chunk.
+const MAX_CHUNK_ROWS: usize = 16 << 10;
+
+/// Chunks grow if they take less time than this, and shrink if they take four times as long. A chunk's duration is the
+/// time for which it can block writers.
+const TARGET_CHUNK_DURATION: Duration = Duration::from_millis(40);
+
+/// Upper bound on the measured fixed cost of a chunk. A single-row chunk that takes longer has waited for a lock.
+const MAX_OVERHEAD: Duration = Duration::from_secs(1);
+
+/// Returns true if a task that copies rows should try again after the error.
+pub(crate) fn is_transient(error: &Error) -> bool {
+    use ErrorKind::*;
+    let kind = error.kind();
+    kind.is_conflict()
+        || matches!(kind, SiteUnavailable | AdminShutdown | CannotConnectNow | CoordinatorChanged)
+        || matches!(kind, TooManyConnections | DiskFull | OutOfMemory)
+        || matches!(kind, StatementCompletionUnknown | UniqueViolation)
+}
+
+/// Adapts the number of rows per chunk, so that chunks and other transactions do not block each other for long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BatchSizer {
+    rows: usize,
+    /// Duration of the last single-row chunk, which approximates the fixed cost of the round trips and the commit.
+    overhead: Duration,
+}
+
+impl Default for BatchSizer {
+    fn default() -> Self {
+        BatchSizer { rows: INITIAL_CHUNK_ROWS, overhead: Duration::ZERO }
+    }
+}
+
+impl BatchSizer {
+    pub(crate) fn rows(self) -> usize {
+        self.rows
+    }
+
+    /// Returns true if the next chunk may wait for a row lock. Only a single-row chunk may, because it holds no other
+    /// row lock at that site and so cannot deadlock there.
+    pub(crate) fn may_wait_for_lock(self) -> bool {
+        self.rows == 1
+    }
+
+    /// Adjusts the size after a chunk that completed in `elapsed`.
+    pub(crate) fn record_duration(&mut self, elapsed: Duration) {
+        if self.rows == 1 {
+            self.overhead = elapsed.min(MAX_OVERHEAD);
+        }
+        // Allow for the fixed overhead. Otherwise the size would never grow on a slow link or disk.
+        let target = TARGET_CHUNK_DURATION.max(self.overhead * 2);
+        if elapsed < target {
+            self.rows = (self.rows * 2).min(MAX_CHUNK_ROWS);
+        } else if elapsed > target * 4 {
+            self.rows = (self.rows / 2).max(1);
+        }
+    }
+
+    /// Shrinks the next chunk to one row, because another transaction has locked its first row.
+    pub(crate) fn shrink_to_one(&mut self) {
+        self.rows = 1;
+    }
+
+    /// Shrinks the next chunk after a transient error.
+    pub(crate) fn shrink(&mut self) {
+        self.rows = (self.rows / 4).max(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunks_shrink_under_contention_and_grow_again() {
+        let mut sizer = BatchSizer::default();
+        sizer.shrink();
+        assert_eq!((sizer.rows(), sizer.may_wait_for_lock()), (INITIAL_CHUNK_ROWS / 4, false));
+        sizer.shrink_to_one();
+        assert!(sizer.may_wait_for_lock());
+        sizer.shrink();
+        assert!(sizer.may_wait_for_lock());
+        for _ in 0..20 {
+            sizer.record_duration(Duration::from_millis(1));
+        }
+        let max_rows = sizer.rows();
+        assert!(max_rows > INITIAL_CHUNK_ROWS);
+        sizer.record_duration(Duration::from_millis(100));
+        assert_eq!(sizer.rows(), max_rows);
+        sizer.record_duration(Duration::from_secs(1));
+        assert_eq!(sizer.rows(), max_rows / 2);
+    }
+
+    #[test]
+    fn chunks_grow_again_on_a_slow_link() {
+        for overhead in [100, 300, 1500].map(Duration::from_millis) {
+            let mut sizer = BatchSizer::default();
+            sizer.shrink_to_one();
+            for _ in 0..20 {
+                sizer.record_duration(
+                    overhead + Duration::from_micros(100) * u32::try_from(sizer.rows()).expect("a chunk is small"),
+                );
+            }
+            assert!(sizer.rows() > INITIAL_CHUNK_ROWS, "{} rows with an overhead of {overhead:?}", sizer.rows());
+        }
+    }
+}
