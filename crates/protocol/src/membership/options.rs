@@ -55,14 +55,7 @@ impl Options {
             return Err(InvalidOptions::Timeout { interval, timeout });
         }
         let versions = Versions { newest: 1, oldest: 1 };
-        Ok(Options { interval, timeout, deviations: deviations(DEFAULT_PHI_THRESHOLD), indirect_probes: 3, versions })
-    }
-
-    /// Sets the φ threshold of the phi-accrual failure detector, which defaults to 8. With a lower threshold, nodes are
-    /// probed and suspected sooner.
-    #[must_use]
-    pub fn with_threshold(self, phi: f64) -> Options {
-        Options { deviations: deviations(phi), ..self }
+        Ok(Options { interval, timeout, deviations: deviations(PHI_THRESHOLD), indirect_probes: 3, versions })
     }
 
     /// Returns the interval between heartbeats.
@@ -102,8 +95,8 @@ impl Options {
     }
 }
 
-/// The default φ threshold. A heartbeat is overdue when the probability of the gap falls to 10⁻⁸.
-const DEFAULT_PHI_THRESHOLD: f64 = 8.0;
+/// The φ threshold. A heartbeat is overdue when the probability of the gap falls to 10⁻⁸.
+const PHI_THRESHOLD: f64 = 8.0;
 
 impl Default for Options {
     /// Uses an interval of 5 s and a timeout of 15 s. A killed process is detected sooner, because its host refuses
