@@ -2,7 +2,7 @@
 //!
 //! Invariant: no object ID of one cluster is stored in another. Names are kept, because their objects may not exist yet.
 
-use atoll_model::{Column, Error, FragmentBounds, Fragmentation, Index, Result, Row, Table, Value};
+use atoll_model::{Column, Index, Result, Row, Table, Value};
 use std::sync::Arc;
 
 /// Converts a stored value of a table's column from object IDs to names.
@@ -34,25 +34,6 @@ impl NameConversion {
         })
     }
 
-    /// Replaces the object IDs in the bounds of partitions whose key is `column`.
-    fn convert_bounds(&self, table: &mut Table, column: &Column) -> Result<()> {
-        if matches!(table.fragmentation, Fragmentation::Range(_)) || !table.partition_members.is_empty() {
-            return Err(Error::unsupported(format!(
-                "cannot restore \"{}\" by itself into another cluster",
-                table.name
-            ))
-            .detail(format!("Its partitions depend on the object IDs in column \"{}\".", column.name))
-            .hint("Restore the whole backup into a new cluster, and copy the table from there."));
-        }
-        for fragment in &mut table.fragments {
-            let FragmentBounds::List(values) = &mut fragment.bounds else { continue };
-            for value in values {
-                *value = (self.namer)(&self.table, column, value.clone())?;
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the definition to restore.
     pub(super) fn definition(&self) -> Result<Table> {
         let mut table = Table::clone(&self.table);
@@ -60,11 +41,7 @@ impl NameConversion {
         for index in &mut table.indexes {
             index.invalid = index.invalid || self.is_outdated(index);
         }
-        let has_bounds = matches!(table.fragmentation, Fragmentation::List(_) | Fragmentation::Range(_));
         for (position, column) in self.columns() {
-            if has_bounds && table.fragmentation_positions().contains(&position) {
-                self.convert_bounds(&mut table, column)?;
-            }
             let missing = (self.namer)(&self.table, column, column.missing.clone())?;
             table.columns[position] = Column { ty: column.type_of_names(), declared: None, missing, ..column.clone() };
         }

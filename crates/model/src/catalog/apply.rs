@@ -82,6 +82,7 @@ impl Catalog {
         }
         layout::reconcile(&mut next, self, command)?;
         partition_oids::preserve(&mut next, self);
+        partition_oids::check(&next, self)?;
         next.check_lost_unchanged(self, command)?;
         next.check_replicas_up_to_date(self)?;
         next.check_broker_topics(self)?;

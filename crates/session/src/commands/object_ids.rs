@@ -5,7 +5,7 @@
 use super::data_steps;
 use crate::ddl;
 use crate::statement::StatementContext;
-use atoll_model::{Catalog, Column, Error, Fragmentation, Result, Table};
+use atoll_model::{Catalog, Column, Error, Result, Table};
 use atoll_query::access::Identity;
 use atoll_query::{names, object_names};
 use atoll_sql::catalog::TypeId;
@@ -66,20 +66,15 @@ async fn update_tables(cx: &StatementContext, owner: &str, tables: &[&Table], oi
 fn can_update(catalog: &Catalog, owner: &Identity, table: &Table) -> bool {
     let (schema, path) = (table.name.schema(), names::SearchPath::new(catalog, owner));
     path.schema(catalog, catalog.schema_name(schema)).is_ok_and(|found| found == Some(schema))
-        && table.leaderless().is_none()
-        && !catalog.topics.contains_key(&table.id)
         && catalog.materialized.get(&table.id).is_none_or(|view| view.as_of.is_some())
 }
 
 /// Returns the columns of type `regclass` or `regclass[]` that can take any value.
 fn regclass_columns(table: &Table) -> Vec<&Column> {
-    let has_bounds = matches!(table.fragmentation, Fragmentation::List(_) | Fragmentation::Range(_));
-    let columns = table.columns.iter().enumerate().filter(|(position, column)| {
-        column.declared.is_some_and(|declared| declared.ty.oid == TypeId::REGCLASS.oid())
-            && column.expression.is_none()
-            && !(has_bounds && table.fragmentation_positions().contains(position))
+    let columns = table.columns.iter().filter(|column| {
+        column.declared.is_some_and(|declared| declared.ty.oid == TypeId::REGCLASS.oid()) && column.expression.is_none()
     });
-    columns.map(|(_, column)| column).collect()
+    columns.collect()
 }
 
 fn oid_array<'a>(oids: impl Iterator<Item = &'a u32>) -> String {

@@ -6,7 +6,8 @@
 use super::column_type::{self, TypeChange};
 use super::steps::CatalogPreview;
 use super::{
-    Binder, BoundDdl, CopyRole, alter_constraint, cascade, column, expression, generated, rebuild, sequence, validation,
+    Binder, BoundDdl, CopyRole, alter_constraint, cascade, column, expression, generated, rebuild, sequence, types,
+    validation,
 };
 use atoll_model::{
     Column, Error, ErrorKind, Generated, NewColumn, NewLayout, ObjectId, Result, Table, TableChange, Value,
@@ -25,6 +26,11 @@ pub(super) fn add_column(
     let mut column = column::define(binder, &table.name, definition)?;
     if table.position_of(name).is_some() {
         return Err(Error::new(ErrorKind::DuplicateColumn, describe(table, name, "already exists")));
+    }
+    if !table.can_hold_object_ids(catalog, name)
+        && let Some(message) = types::store_names(binder, &mut column)?
+    {
+        bound.warning("01000", message);
     }
     generated::bind(binder, table, &mut column)?;
     let mut preview = CatalogPreview::new(binder, bound);

@@ -42,8 +42,11 @@ impl TypeChange {
         using: Option<&Expr>,
     ) -> Result<Self> {
         let old = column::find(table, name)?.clone();
-        let ty = types::column_type(binder, type_name)?;
-        let new = NewColumn { collation: collation::resolve(binder, collate, ty.ty.id)?, ..ty.column(name) };
+        let mut ty = types::column_type(binder, type_name)?;
+        let mut new = NewColumn { collation: collation::resolve(binder, collate, ty.ty.id)?, ..ty.column(name) };
+        if !table.can_hold_object_ids(binder.catalog, name) && types::store_names(binder, &mut new)?.is_some() {
+            ty = ColumnType::plain(&new.ty)?;
+        }
         let value = using.cloned().unwrap_or_else(|| build::column(name));
         let operand = match &value.kind {
             ExprKind::Cast { operand, target } if **target == *type_name => operand,

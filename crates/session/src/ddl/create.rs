@@ -11,9 +11,11 @@ use super::{
 };
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, EVENT_AT, EVENT_ID, Error, ErrorKind, NewColumn, NewFragmentation, NewTable,
-    ObjectCommand, RelationName, Result, SiteEngine, SqlType, TableChange,
+    ObjectCommand, RelationName, Replication, Result, SiteEngine, SqlType, TableChange,
 };
-use atoll_sql::syntax::tree::{Constraint, ConstraintKind, CreateTable, LikeOption, ObjectKind, TableElement};
+use atoll_sql::syntax::tree::{
+    Constraint, ConstraintKind, CreateTable, LikeOption, ObjectKind, PartitionStrategy, TableElement,
+};
 
 /// Binds the statement. If it has a query, `columns` holds the query's result columns.
 pub(crate) fn create_table(
@@ -22,7 +24,12 @@ pub(crate) fn create_table(
     columns: Option<Vec<NewColumn>>,
 ) -> Result<BoundDdl> {
     reject_unsupported_clauses(create)?;
-    let mut bound = define(binder, create, columns)?;
+    let mut warnings = vec![];
+    let mut bound = define(binder, create, columns, &mut warnings)?;
+    // The caller warns of the columns of a query.
+    for message in warnings.into_iter().filter(|_| create.query.is_none()) {
+        bound.warning("01000", message);
+    }
     if let Some(method) = create.access_method.as_deref().filter(|method| *method != "heap") {
         bound.warning("01000", format!("table access method \"{method}\" has no effect"));
     }
@@ -36,7 +43,12 @@ pub(crate) fn create_table(
     Ok(bound)
 }
 
-fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColumn>>) -> Result<BoundDdl> {
+fn define(
+    binder: &Binder<'_>,
+    create: &CreateTable,
+    columns: Option<Vec<NewColumn>>,
+    warnings: &mut Vec<String>,
+) -> Result<BoundDdl> {
     let name = if create.kind == ObjectKind::Topic {
         own_name(binder, &create.name)?
     } else {
@@ -66,6 +78,7 @@ fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColu
     let binder = &Binder { exact_types: binder.exact_types && !is_mysql_table, ..*binder };
     let mut table = NewTable::new(&name, columns.unwrap_or_default());
     add_columns(binder, &mut table, create)?;
+    warnings.extend(store_object_names(binder, &mut table, create, &options)?);
     add_constraints(binder, &mut table, &create.elements)?;
     types::narrow_key(binder.catalog, &mut table);
     constraint::add_supporting_indexes(binder, &mut table);
@@ -216,6 +229,21 @@ fn add_columns(binder: &Binder<'_>, table: &mut NewTable, create: &CreateTable) 
         }
     }
     if create.kind == ObjectKind::Topic { add_event_columns(table) } else { Ok(()) }
+}
+
+/// Gives the type `text` to the columns that cannot hold object IDs, and returns a warning for each.
+fn store_object_names(
+    binder: &Binder<'_>,
+    table: &mut NewTable,
+    create: &CreateTable,
+    options: &TableOptions,
+) -> Result<Vec<String>> {
+    let affects_all =
+        create.kind == ObjectKind::Topic || matches!(options.replication, Some(Replication::Leaderless(_)));
+    let with_bounds = create.partition_by.as_ref().filter(|by| by.strategy != PartitionStrategy::Hash);
+    let key = with_bounds.map(placement::partition_columns).transpose()?.unwrap_or_default();
+    let columns = table.columns.iter_mut().filter(|column| affects_all || key.contains(&column.name));
+    columns.filter_map(|column| types::store_names(binder, column).transpose()).collect()
 }
 
 /// Adds the columns that every topic has. They come last, so that an INSERT without a column list can omit them.

@@ -134,6 +134,7 @@ fn replication(
     }
     let target = Table { replication: Replication::Leaderless(Box::new(settings)), ..table.clone() };
     check_mergeable(binder.definitions, &target)?;
+    target.check_object_ids(binder.catalog)?;
     Ok(Some(target.replication))
 }
 
@@ -168,6 +169,7 @@ fn partitioning(
         }
     };
     let target = Table { fragmentation, ..table.clone() };
+    target.check_object_ids(binder.catalog)?;
     let declare = |PartitionDefinition { name, bound, options, tablespace }: &PartitionDefinition| {
         binder.check_create(table.name.schema())?;
         let options = options::pairs(options);

@@ -5,8 +5,8 @@
 
 use super::Binder;
 use atoll_model::{
-    Catalog, DeclaredType, Error, ErrorKind, ExactType, NewTable, Privileges, Result, Securable, SiteEngine, SqlType,
-    StoredComparison,
+    Catalog, DeclaredType, Error, ErrorKind, ExactType, NewColumn, NewTable, Privileges, Result, Securable, SiteEngine,
+    SqlType, StoredComparison,
 };
 use atoll_ports::session::ParameterType;
 use atoll_query::datums;
@@ -129,6 +129,15 @@ fn object_ids(binder: &Binder<'_>, ty: &Type) -> Option<ColumnType> {
     let stored = if declared.ty.array { array_of(&SqlType::Int8) } else { SqlType::Int8 };
     let is_supported = declared.ty.holds_object_ids() && !binder.has_older_nodes;
     is_supported.then(|| ColumnType { ty: ty.clone(), stored, declared: Some(declared) })
+}
+
+/// Makes a column of object IDs store the names of the objects instead. Returns a warning if it has changed the column.
+pub(super) fn store_names(binder: &Binder<'_>, column: &mut NewColumn) -> Result<Option<String>> {
+    let Some(declared) = column.declared.take_if(|declared| declared.ty.holds_object_ids()) else { return Ok(None) };
+    let names = if declared.ty.array { array_of(&SqlType::Text) } else { SqlType::Text };
+    column.ty = for_new_column(&names, binder.exact_types)?;
+    let ty = user_types::resolve(binder.catalog, declared.ty)?;
+    Ok(Some(format!("column \"{}\" of type {ty} is stored as text", column.name)))
 }
 
 /// Decides how a column of type `ty` is stored. Returns `None` if it cannot be.

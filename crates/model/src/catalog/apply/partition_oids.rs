@@ -3,12 +3,44 @@
 //! Invariant: while a column stores object IDs, a partition keeps its OID. Release 0.3.0 cannot read such a catalog, so
 //! it never discards an [original ID](crate::Fragment::original_id) that is needed.
 
-use crate::FragmentId;
 use crate::catalog::{Catalog, Column};
+use crate::{Error, FragmentId, Fragmentation, Result, Table};
 use std::sync::Arc;
 
 pub(super) fn are_needed(catalog: &Catalog) -> bool {
     catalog.tables.values().flat_map(|table| &table.columns).any(Column::holds_object_ids)
+}
+
+impl Table {
+    /// Returns true if stored object IDs in the named column could be replaced when their objects get new ones.
+    pub fn can_hold_object_ids(&self, catalog: &Catalog, column: &str) -> bool {
+        let has_bounds = |key: &Fragmentation| {
+            matches!(key, Fragmentation::List(_) | Fragmentation::Range(_))
+                && self.key_positions_of(key).iter().any(|position| self.columns[*position].name == column)
+        };
+        self.leaderless().is_none() && !catalog.topics.contains_key(&self.id) && !self.partition_keys().any(has_bounds)
+    }
+
+    /// Checks that every column of object IDs [can hold them](Table::can_hold_object_ids).
+    ///
+    /// # Errors
+    /// 0A000 for the first column that cannot.
+    pub fn check_object_ids(&self, catalog: &Catalog) -> Result<()> {
+        let mut columns = self.columns.iter().filter(|column| column.holds_object_ids() && !column.hidden);
+        let Some(column) = columns.find(|column| !self.can_hold_object_ids(catalog, &column.name)) else {
+            return Ok(());
+        };
+        Err(Error::unsupported(format!("column \"{}\" cannot store object IDs in this layout", column.name))
+            .detail("Topics, leaderless tables and the keys of list or range partitions can store only names.")
+            .hint("Change the type of the column to text first."))
+    }
+}
+
+pub(super) fn check(next: &Catalog, previous: &Catalog) -> Result<()> {
+    for (_, table) in next.tables.updated_since(&previous.tables) {
+        table.check_object_ids(next)?;
+    }
+    Ok(())
 }
 
 /// Gives each new fragment the OID of the partition that it replaces.
