@@ -82,9 +82,10 @@ pub fn stored_type(ty: &Type) -> Option<SqlType> {
     })
 }
 
-/// Returns the element type of an array. `int2vector` and `oidvector` are no arrays to a client.
+/// Returns the element type of an array. `int2vector` and `oidvector` are no arrays to a client. Nor is `box[]`,
+/// whose delimiter only its own text format has.
 fn array_element(ty: TypeId) -> Option<TypeId> {
-    ty.element().filter(|element| element.array() == Some(ty))
+    ty.element().filter(|element| element.array() == Some(ty) && *element != TypeId::BOX)
 }
 
 /// Returns true for `oid` and `oid[]`, whose values are carried as `bigint`.

@@ -11,6 +11,8 @@ use std::sync::Arc;
 const PREVIOUS_CATALOG_FORMAT: u32 = CLUSTER_SETTINGS_FORMAT;
 
 const TID_OID: u32 = 27;
+/// `lseg`, `path`, `box`, `polygon`, `line` and `circle`.
+const SHAPE_OIDS: [u32; 6] = [601, 602, 603, 604, 628, 718];
 
 /// Returns the successor of `base` in a form that all nodes preserve. A format that `base` has is always allowed,
 /// because another node may have learned of the upgrade first.
@@ -27,6 +29,9 @@ pub(super) fn restrict_catalog(role: &ClusterRole, base: &Catalog, mut next: Cat
     }
     for column in next.tables.values().flat_map(|table| &table.columns) {
         check_value(&next, column, &column.missing)?;
+    }
+    if has_shapes(&next) && !has_shapes(base) {
+        return Err(incomplete_upgrade().detail("Release 0.3.0 cannot read geometric types other than point."));
     }
     // Without ranks, foreign keys apply in the order of their tables, like those that release 0.3.0 creates.
     let has_ranks = |table: &Table| table.foreign_keys.iter().any(|key| key.options.rank > 0);
@@ -53,17 +58,22 @@ pub(super) fn check_row(catalog: &Catalog, table: &Table, row: &[Value]) -> Resu
 
 fn check_value(catalog: &Catalog, column: &Column, value: &Value) -> Result<()> {
     let Value::Text(text) = value else { return Ok(()) };
-    if column.declared.is_some_and(|declared| contains_tid(catalog, declared.ty)) && has_fraction(text) {
+    if column.declared.is_some_and(|declared| contains_type(catalog, declared.ty, &[TID_OID])) && has_fraction(text) {
         let detail = format!("Release 0.3.0 cannot read the tid with a fraction in column \"{}\".", column.name);
         return Err(incomplete_upgrade().detail(detail));
     }
     Ok(())
 }
 
-fn contains_tid(catalog: &Catalog, ty: TypeRef) -> bool {
+fn has_shapes(catalog: &Catalog) -> bool {
+    let columns = catalog.tables.values().flat_map(|table| &table.columns);
+    columns.filter_map(|column| column.declared).any(|declared| contains_type(catalog, declared.ty, &SHAPE_OIDS))
+}
+
+fn contains_type(catalog: &Catalog, ty: TypeRef, oids: &[u32]) -> bool {
     match ty.object() {
-        Some(id) => catalog.type_components(id).into_iter().any(|part| contains_tid(catalog, part)),
-        None => ty.oid == TID_OID,
+        Some(id) => catalog.type_components(id).into_iter().any(|part| contains_type(catalog, part, oids)),
+        None => oids.contains(&ty.oid),
     }
 }
 

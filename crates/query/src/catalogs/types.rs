@@ -47,7 +47,8 @@ fn types() -> Declaration {
         typowner: oid = type_ref(ty.oid).object().map_or(def::OWNER, |id| cx.owner(id)),
         typlen: int2 = ty.info.length, typbyval: bool = is_passed_by_value(ty.info), typtype: char = ty.kind,
         typcategory: char = ty.category, typispreferred: bool = ty.info.preferred && ty.domain.is_none(),
-        typisdefined: bool = true, typdelim: char = ',', typrelid: oid = if ty.kind == 'c' { ty.oid } else { 0 },
+        typisdefined: bool = true, typdelim: char = ty.info.id.delimiter(),
+        typrelid: oid = if ty.kind == 'c' { ty.oid } else { 0 },
         typsubscript: regproc = if ty.element == 0 { "-" } else { "array_subscript_handler" },
         typelem: oid = ty.element, typarray: oid = ty.array,
         typinput: regproc = ty.function("in"), typoutput: regproc = ty.function("out"),
@@ -192,7 +193,8 @@ fn function_prefix(info: &TypeInfo) -> String {
     ];
     match info.name {
         name if name.starts_with('_') => "array_".to_owned(),
-        name if WITH_UNDERSCORE.contains(&name) => format!("{name}_"),
+        "polygon" => "poly_".to_owned(),
+        name if WITH_UNDERSCORE.contains(&name) || info.category.0 == b'G' => format!("{name}_"),
         name => name.to_owned(),
     }
 }
@@ -208,6 +210,7 @@ pub(super) fn alignment(info: &TypeInfo) -> &'static str {
         (TypeId::NAME | TypeId::UUID, _) | (_, 1 | -2) => "c",
         (_, 2) => "s",
         (TypeId::INTERVAL | TypeId::TIMETZ | TypeId::RECORD, _) | (_, 8) => "d",
+        _ if info.category.0 == b'G' => "d",
         _ if info.element.is_some_and(|element| alignment(element.info()) == "d") => "d",
         _ => "i",
     }

@@ -105,8 +105,9 @@ pub(super) fn subscripts(
     position: Position,
 ) -> Result<(Subscripts, Type)> {
     let base = base.base();
-    if let (TypeId::POINT, [PathStep::Index(index)]) = (base.id, steps) {
-        return Ok((Subscripts::Element(vec![array_index(b, index)?]), TypeId::FLOAT8.into()));
+    if let (TypeId::POINT | TypeId::LINE | TypeId::LSEG | TypeId::BOX, [PathStep::Index(index)]) = (base.id, steps) {
+        let element = if matches!(base.id, TypeId::LSEG | TypeId::BOX) { TypeId::POINT } else { TypeId::FLOAT8 };
+        return Ok((Subscripts::Element(vec![array_index(b, index)?]), element.into()));
     }
     if base.id == TypeId::HSTORE {
         let [PathStep::Index(key)] = steps else {

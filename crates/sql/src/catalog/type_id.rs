@@ -59,6 +59,8 @@ type_ids! {
     ENUM = 1 "enum", RANGE = 3 "range", MULTIRANGE = 5 "multirange", POINT = 600 "point", MACADDR8 = 774 "macaddr8",
     TID = 27 "tid", MONEY = 790 "money", MACADDR = 829 "macaddr", XML = 142 "xml", PG_LSN = 3220 "pg_lsn",
     VECTOR = 16_000 "vector",
+    LSEG = 601 "lseg", PATH = 602 "path", BOX = 603 "box", POLYGON = 604 "polygon", LINE = 628 "line",
+    CIRCLE = 718 "circle",
 }
 
 /// The category of a type, which guides implicit conversions. The values are those of `pg_type.typcategory`.
@@ -137,6 +139,11 @@ impl TypeId {
     /// Returns true for `int2vector` and `oidvector`, which have elements but are not the array type of those.
     pub fn is_vector(self) -> bool {
         matches!(self, TypeId::INT2VECTOR | TypeId::OIDVECTOR)
+    }
+
+    /// Returns the character between the elements in the text of this array type, or of an array of this type.
+    pub fn delimiter(self) -> char {
+        if self.element().unwrap_or(self) == TypeId::BOX { ';' } else { ',' }
     }
 
     /// Returns true if values of this type can be sorted and grouped. For `record`, that also depends on the fields.

@@ -18,6 +18,9 @@ pub(super) fn fetch(base: &Datum, subscripts: &Subscripts, values: &[Datum]) -> 
         (Datum::Extended(Extended::Point(point)), _) => {
             values[0].get::<Option<i32>>()?.and_then(|index| point.coordinate(index)).into()
         }
+        (Datum::Extended(Extended::Geometry(shape)), _) => {
+            values[0].get::<Option<i32>>()?.map_or(Datum::Null, |index| shape.element(index))
+        }
         _ => Datum::Null,
     })
 }
@@ -34,6 +37,9 @@ pub(super) fn assign(ty: TypeId, old: &Datum, subscripts: &Subscripts, values: &
             let index = values[0].get::<Option<i32>>()?.ok_or_else(null_subscript)?;
             let Datum::Extended(Extended::Point(point)) = old else { return Ok(Datum::Null) };
             Ok(point.assign(index, new.get()?)?.into())
+        }
+        _ if matches!(ty, TypeId::LSEG | TypeId::BOX | TypeId::LINE) => {
+            Err(Error::unsupported(format!("assignment to a subscript of type {ty} is not supported")))
         }
         _ if ty == TypeId::HSTORE => Ok(Hstore::assign(old.get()?, values[0].get()?, new.get()?)?.into()),
         (None, Subscripts::Element(_)) => Ok(Jsonb::assign(old.get()?, values, new.get()?)?.into()),

@@ -109,6 +109,7 @@ fn extended_type(value: &Extended) -> TypeId {
         Extended::MacAddress(address) if address.0.len() == 6 => TypeId::MACADDR,
         Extended::MacAddress(_) => TypeId::MACADDR8,
         Extended::Money(_) => TypeId::MONEY,
+        Extended::Geometry(shape) => shape.ty(),
         Extended::Point(_) => TypeId::POINT,
         Extended::Tid(_) => TypeId::TID,
         Extended::Lsn(_) => TypeId::PG_LSN,

@@ -51,7 +51,7 @@ impl ArrayValue {
             SqlType::Char(length) if length < u32::MAX => length as usize,
             _ => 0,
         };
-        let literal = ArrayLiteral::parse(text, padding.max(size_of::<u64>()))?;
+        let literal = ArrayLiteral::parse(text, ',', padding.max(size_of::<u64>()))?;
         ArrayValue::new(literal.dimensions, parse_elements(item, &literal.elements, zone)?)
     }
 

@@ -25,8 +25,9 @@ impl<'a> ArrayLiteral<'a> {
     ///
     /// # Errors
     /// 22P02 for invalid syntax, 2202E for invalid bounds, and 54000 if the array exceeds a limit.
-    pub fn parse(text: &'a str, element_size: usize) -> Result<Self> {
-        let mut parser = Parser { literal: text, rest: text, elements: Vec::new(), element_size, keeps_lists: false };
+    pub fn parse(text: &'a str, delimiter: char, element_size: usize) -> Result<Self> {
+        let mut parser =
+            Parser { literal: text, rest: text, elements: Vec::new(), element_size, keeps_lists: false, delimiter };
         let bounds = parser.bounds()?;
         let lengths = parser.contents()?;
         let declared = bounds.iter().map(|&(lower, upper)| upper.abs_diff(lower) as usize + 1);
@@ -43,7 +44,7 @@ impl<'a> ArrayLiteral<'a> {
 pub(super) fn items(text: &str, keeps_lists: bool) -> Result<Vec<Option<Cow<'_, str>>>> {
     let bounds = text.trim_ascii_start().strip_prefix('[').and_then(|rest| rest.split_once('='));
     let rest = bounds.map_or(text, |(_, contents)| contents);
-    let mut parser = Parser { literal: text, rest, elements: Vec::new(), element_size: 1, keeps_lists };
+    let mut parser = Parser { literal: text, rest, elements: Vec::new(), element_size: 1, keeps_lists, delimiter: ',' };
     parser.bounds()?;
     if parser.contents()?.len() > 1 { Err(malformed(text, "Unexpected \"{\" character.")) } else { Ok(parser.elements) }
 }
@@ -73,6 +74,7 @@ struct Parser<'a> {
     element_size: usize,
     /// True if an inner list is one element instead of a dimension.
     keeps_lists: bool,
+    delimiter: char,
 }
 
 impl<'a> Parser<'a> {
@@ -151,7 +153,7 @@ impl<'a> Parser<'a> {
             }
             lengths[0] += 1;
             match self.peek() {
-                Some(',') => self.accept(','),
+                Some(c) if c == self.delimiter => self.accept(c),
                 Some('}') => break,
                 _ => return Err(self.unexpected()),
             };
@@ -182,7 +184,8 @@ impl<'a> Parser<'a> {
                 self.elements.truncate(count);
                 Some(Cow::Borrowed(&start[..start.len() - self.rest.len()]))
             }
-            None | Some('{' | '}' | ',') => return Err(self.unexpected()),
+            Some(c) if c == self.delimiter => return Err(self.unexpected()),
+            None | Some('{' | '}') => return Err(self.unexpected()),
             Some('"') => Some(self.quoted_element()?),
             Some(_) => self.unquoted_element()?,
         };
@@ -198,7 +201,8 @@ impl<'a> Parser<'a> {
     }
 
     fn unquoted_element(&mut self) -> Result<Option<Cow<'a, str>>> {
-        let text = self.take_until(|c| matches!(c, '"' | '{' | '}' | ','))?;
+        let delimiter = self.delimiter;
+        let text = self.take_until(|c| matches!(c, '"' | '{' | '}') || c == delimiter)?;
         let trimmed = text.trim_end_matches(is_space);
         // After an odd number of backslashes, the first trailing space is escaped and stays.
         let escaped_space = trimmed.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2;
@@ -207,7 +211,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Consumes the text before the first unescaped character that satisfies `is_end`.
-    fn take_until(&mut self, is_end: fn(char) -> bool) -> Result<&'a str> {
+    fn take_until(&mut self, is_end: impl Fn(char) -> bool) -> Result<&'a str> {
         let mut escaped = false;
         for (index, c) in self.rest.char_indices() {
             if !escaped && is_end(c) {

@@ -5,13 +5,13 @@
 mod aggregate;
 mod float;
 mod format;
+mod geometry;
 mod integer;
 mod lsn;
 mod moments;
 mod money;
 mod numeric;
 mod percentile;
-mod point;
 mod range;
 mod size;
 mod transition;
@@ -29,7 +29,7 @@ pub(super) fn register(registry: &mut Registry) {
     lsn::register(registry);
     money::register(registry);
     numeric::register(registry);
-    point::register(registry);
+    geometry::register(registry);
     percentile::register(registry);
     range::register(registry);
     size::register(registry);

@@ -1,7 +1,8 @@
-//! The less common types: those of full-text search and of extensions, `money`, `point`, `pg_lsn` and MAC addresses.
+//! The less common types: those of full-text search and of extensions, `money`, geometry, `pg_lsn` and MAC addresses.
 //!
 //! Invariant: the text of a value is canonical and reads back as the same value, so a column can store that text.
 
+pub(crate) mod geometry;
 mod hstore;
 pub(crate) mod language;
 mod lsn;
@@ -17,6 +18,7 @@ pub(crate) mod tsquery;
 pub(crate) mod tsvector;
 mod vector;
 
+pub use geometry::Geometry;
 pub use hstore::Hstore;
 pub use language::Language;
 pub use lsn::Lsn;
@@ -70,6 +72,8 @@ pub enum Extended {
     Lsn(Arc<Lsn>),
     /// `vector`
     Vector(Arc<Vector>),
+    /// `lseg`, `line`, `box`, `path`, `polygon` and `circle`
+    Geometry(Arc<Geometry>),
 }
 
 /// Implements the conversions from and to [`Datum`] for each type that has the name of its variant.
@@ -89,7 +93,7 @@ macro_rules! conversions {
     )*};
 }
 
-conversions!(Hstore, Tid, Ltree, Lquery, Ltxtquery, TsVector, TsQuery, MacAddress, Money, Point, Lsn, Vector);
+conversions!(Hstore, Tid, Ltree, Lquery, Ltxtquery, TsVector, TsQuery, MacAddress, Money, Point, Lsn, Vector, Geometry);
 
 impl Extended {
     /// Returns true if this module reads the values of the type. These include `regconfig` and `regdictionary`.
@@ -98,6 +102,7 @@ impl Extended {
             || matches!(ty, TypeId::TSVECTOR | TypeId::TSQUERY | TypeId::REGCONFIG | TypeId::REGDICTIONARY)
             || matches!(ty, TypeId::MACADDR | TypeId::MACADDR8 | TypeId::MONEY | TypeId::POINT | TypeId::TID)
             || matches!(ty, TypeId::PG_LSN | TypeId::VECTOR)
+            || Geometry::reads(ty)
     }
 
     pub(crate) fn parse(text: &str, ty: TypeId) -> Result<Datum> {
@@ -113,6 +118,7 @@ impl Extended {
             TypeId::MACADDR | TypeId::MACADDR8 => MacAddress::parse(text, ty)?.into(),
             TypeId::MONEY => Money::parse(text)?.into(),
             TypeId::POINT => Point::parse(text)?.into(),
+            _ if Geometry::reads(ty) => Geometry::parse(text, ty)?.into(),
             TypeId::TID => Tid::parse(text)?.into(),
             TypeId::PG_LSN => Lsn::parse(text)?.into(),
             TypeId::VECTOR => Vector::parse(text)?.into(),
@@ -132,6 +138,7 @@ impl Extended {
             (TypeId::VECTOR, _) => Vector::decode(bytes).map(Datum::from),
             (TypeId::TID, _) => Tid::decode(bytes).map(Datum::from),
             (TypeId::POINT, _) => Point::decode(bytes).map(Datum::from),
+            _ if Geometry::reads(ty) => Geometry::decode(bytes, ty).map(Datum::from),
             (TypeId::HSTORE, _) => Hstore::decode(bytes).map(Datum::from),
             (TypeId::TSVECTOR, _) => TsVector::decode(bytes).map(Datum::from),
             (TypeId::TSQUERY, _) => TsQuery::decode(bytes).map(Datum::from),
@@ -158,6 +165,7 @@ impl Extended {
             Extended::MacAddress(value) => value.write(out),
             Extended::Money(value) => value.write(out),
             Extended::Point(value) => value.write(out),
+            Extended::Geometry(value) => value.write(out),
             Extended::Tid(value) => value.write(out),
             Extended::Lsn(value) => value.write(out),
             Extended::Vector(value) => value.write(out),
@@ -174,6 +182,7 @@ impl Extended {
         match self {
             Extended::Citext(text) => out.extend(text.as_bytes()),
             Extended::Hstore(value) => value.encode(out),
+            Extended::Geometry(value) => value.encode(out),
             Extended::Tid(value) => value.encode(out),
             Extended::Vector(value) => value.encode(out),
             Extended::TsVector(value) => value.encode(out),
@@ -194,6 +203,7 @@ impl Extended {
         match self {
             Extended::Citext(text) => text.len(),
             Extended::Hstore(value) => value.size(),
+            Extended::Geometry(value) => value.size(),
             Extended::Tid(value) => value.size(),
             Extended::Vector(value) => size_of_val(value.elements()),
             Extended::MacAddress(_) | Extended::Money(_) | Extended::Point(_) | Extended::Lsn(_) => size_of::<Point>(),
@@ -237,6 +247,7 @@ impl Extended {
             | Extended::Lquery(_)
             | Extended::Ltxtquery(_)
             | Extended::MacAddress(_)
+            | Extended::Geometry(_)
             | Extended::Point(_) => {}
         }
         append_bytes_key(self.text().as_bytes(), out);

@@ -6,11 +6,17 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 
 /// Values as PostgreSQL prints them.
-const SAMPLES: [(TypeId, &str); 14] = [
+const SAMPLES: [(TypeId, &str); 20] = [
     (TypeId::TID, "(4294967295,7)"),
     (TypeId::MACADDR, "08:00:2b:01:02:03"),
     (TypeId::MACADDR8, "08:00:2b:01:02:03:04:05"),
     (TypeId::MONEY, "-$92,233,720,368,547,758.08"),
+    (TypeId::LSEG, "[(1,2),(3,4)]"),
+    (TypeId::LINE, "{1,2,3}"),
+    (TypeId::BOX, "(3,4),(1,2)"),
+    (TypeId::PATH, "[(1,2),(3,4)]"),
+    (TypeId::POLYGON, "((1,2),(3,4))"),
+    (TypeId::CIRCLE, "<(1,2),3>"),
     (TypeId::POINT, "(1.5,-2e-30)"),
     (TypeId::HSTORE, r#""b"=>NULL, "a\""=>"é\\""#),
     (TypeId::LTREE, "Top.é_1.x"),

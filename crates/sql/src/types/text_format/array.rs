@@ -1,12 +1,13 @@
 //! Converts between arrays and their text, whose syntax [`ArrayLiteral`] defines.
 
 use super::quote_from;
+use crate::catalog::TypeId;
 use crate::types::{Array, Datum, Dimension, Settings, Type};
 use atoll_model::text::{ArrayLiteral, element_needs_quotes, write_array, write_bounds};
 use atoll_model::{Result, check_value_size};
 
 pub(super) fn parse(text: &str, element_type: &Type, settings: &Settings) -> Result<Array> {
-    let literal = ArrayLiteral::parse(text, size_of::<Datum>())?;
+    let literal = ArrayLiteral::parse(text, element_type.id.delimiter(), size_of::<Datum>())?;
     let dimensions: Vec<_> =
         literal.dimensions.into_iter().map(|(lower, length)| Dimension { lower, length }).collect();
     Array::element_count(&dimensions)?;
@@ -18,7 +19,16 @@ pub(super) fn parse(text: &str, element_type: &Type, settings: &Settings) -> Res
 }
 
 pub(super) fn write(array: &Array, settings: &Settings, out: &mut String) -> Result<()> {
-    write_array(bounds(array), array.elements(), out, |element, out| write_element(element, settings, out))
+    let start = out.len();
+    write_array(bounds(array), array.elements(), out, |element, out| write_element(element, settings, out))?;
+    if array.element_type() == TypeId::BOX {
+        // Semicolons separate boxes, which then need no quotes. Every other part is outside the quotes.
+        let quoted = out.split_off(start);
+        for (part, comma) in quoted.split('"').zip([";", ","].into_iter().cycle()) {
+            out.push_str(&part.replace(',', comma));
+        }
+    }
+    Ok(())
 }
 
 fn bounds(array: &Array) -> impl Iterator<Item = (i32, i32)> + Clone {
@@ -46,7 +56,6 @@ fn write_element(element: &Datum, settings: &Settings, out: &mut String) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::TypeId;
 
     /// Returns the normalized literal, or the detail or SQLSTATE of the error.
     fn outcome(text: &str) -> String {

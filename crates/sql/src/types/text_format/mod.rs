@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn types_without_input_are_rejected() {
-        for name in ["line", "_circle", "gtsvector", "regclass", "record", "anyarray"] {
+        for name in ["_gtsvector", "gtsvector", "regclass", "record", "anyarray"] {
             let result = Datum::parse("{}", &type_named(name).expect("known type").into(), &Settings::default());
             assert_eq!(result.map_err(|error| error.kind().sqlstate()), Err("0A000"), "{name}");
         }
