@@ -20,6 +20,11 @@ pub struct KnownDifference {
 /// The differences that do not count as failures.
 pub static KNOWN_DIFFERENCES: &[KnownDifference] = &[
     KnownDifference {
+        subjects: &["input of ", "cast ", "date_in", "interval_in", "timestamp"],
+        contains: "0A000 this infinite value",
+        reason: "Later versions of PostgreSQL accept these values.",
+    },
+    KnownDifference {
         subjects: &["hash_record"],
         contains: "ROW(ROW(",
         reason: "PostgreSQL cannot hash a field that is an anonymous row.",

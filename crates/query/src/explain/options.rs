@@ -20,6 +20,8 @@ pub struct ExplainOptions {
     pub(crate) summary: Option<bool>,
     /// Use JSON output.
     pub json: bool,
+    /// Plan without the values of parameters.
+    pub generic_plan: bool,
 }
 
 impl ExplainOptions {
@@ -64,9 +66,10 @@ impl ExplainOptions {
                 "costs" => out.costs = on,
                 "timing" => out.timing = on,
                 "summary" => out.summary = Some(on),
+                "generic_plan" => out.generic_plan = on,
                 "internal" => out.internal = on,
                 // Accepted and ignored, because PostgreSQL tools send these options.
-                "buffers" | "wal" | "settings" | "generic_plan" => {}
+                "buffers" | "wal" | "settings" => {}
                 other => return Err(Error::new(ErrorKind::Syntax, format!("unrecognized EXPLAIN option \"{other}\""))),
             }
         }

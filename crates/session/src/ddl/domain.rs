@@ -130,6 +130,10 @@ pub(super) fn alter(binder: &Binder<'_>, ty: &UserType, action: &DomainAction) -
             Err(error) if *if_exists => {
                 return Ok(BoundDdl::skipped(ALTER, "00000", format!("{}, skipping", error.message())));
             }
+            // As in PostgreSQL 15, the name of a NOT NULL constraint is not recorded.
+            Err(error) if domain.not_null => {
+                return Err(error.hint("To remove NOT NULL, use ALTER DOMAIN ... DROP NOT NULL."));
+            }
             index => drop(domain.checks.remove(index?)),
         },
         DomainAction::ValidateConstraint(name) => {

@@ -147,6 +147,13 @@ pub(super) fn part(catalog: &Catalog, kind: ObjectKind, parent: RelationId, name
     if catalog.has_object(&object) {
         return Ok(object);
     }
+    let is_not_null = catalog
+        .tables
+        .get(&parent)
+        .is_some_and(|table| table.columns.iter().any(|column| column.not_null_name.as_deref() == Some(name)));
+    if kind == ObjectKind::Constraint && is_not_null {
+        return Err(Error::unsupported(format!("this statement is not supported for NOT NULL constraint \"{name}\"")));
+    }
     let parent_kind = if catalog.types.contains_key(&parent) { "domain" } else { "table" };
     let message =
         format!("{} \"{name}\" for {parent_kind} \"{}\" does not exist", noun(kind), name_of(catalog, parent));

@@ -198,6 +198,13 @@ impl<'a> Preparer<'a> {
             })?,
             _ => return Ok(None),
         };
+        if let Statement::Explain { options, .. } = &syntax.statement
+            && !plan.parameter_types.is_empty()
+            && ExplainOptions::parse(options, false).is_ok_and(|options| options.generic_plan)
+        {
+            return Err(Error::unsupported("EXPLAIN option GENERIC_PLAN is not supported with parameters")
+                .hint("Use PREPARE and EXPLAIN EXECUTE."));
+        }
         Ok(Some(Arc::new(plan)))
     }
 

@@ -152,7 +152,10 @@ fn resolve(
     if is_built_in && let Some(call) = extension::bind(b, syntax, &mut arguments, is_in_from)? {
         return Ok(call);
     }
-    if is_undefined && is_built_in && UNSUPPORTED_FUNCTIONS.contains(&syntax.name.name.as_str()) {
+    // PostgreSQL 18 named the parameters of the regular expression functions.
+    let has_newer_names =
+        syntax.name.name.starts_with("regexp_") && syntax.arguments.iter().any(|argument| argument.name.is_some());
+    if is_undefined && is_built_in && (has_newer_names || UNSUPPORTED_FUNCTIONS.contains(&syntax.name.name.as_str())) {
         let message = format!("function {} is not supported", describe(syntax, &actual));
         return Err(error_at(syntax.name.position, ErrorKind::NotSupported, message));
     }

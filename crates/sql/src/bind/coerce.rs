@@ -301,7 +301,13 @@ pub(super) fn map_fields(
 }
 
 fn cannot_cast(source: &Type, target: &Type, position: Position) -> Error {
-    error_at(position, ErrorKind::CannotCoerce, format!("cannot cast type {} to {}", source.name(), target.name()))
+    // PostgreSQL 18 has casts between integers and `bytea`.
+    let kind = match (source.id, target.id) {
+        (TypeId::BYTEA, TypeId::INT2 | TypeId::INT4 | TypeId::INT8)
+        | (TypeId::INT2 | TypeId::INT4 | TypeId::INT8, TypeId::BYTEA) => ErrorKind::NotSupported,
+        _ => ErrorKind::CannotCoerce,
+    };
+    error_at(position, kind, format!("cannot cast type {} to {}", source.name(), target.name()))
 }
 
 /// Applies an explicit cast.

@@ -61,8 +61,16 @@ pub(super) fn find_table(schema: &dyn Schema, name: &QualifiedName) -> Result<Op
     }
 }
 
+/// System views of PostgreSQL 16 to 18.
+const UNSUPPORTED_VIEWS: [&str; 4] = ["pg_aios", "pg_stat_checkpointer", "pg_stat_io", "pg_wait_events"];
+
 pub(super) fn table(schema: &dyn Schema, name: &QualifiedName) -> Result<Arc<Table>> {
     find_table(schema, name)?.ok_or_else(|| {
+        if UNSUPPORTED_VIEWS.contains(&name.name.as_str())
+            && name.qualifiers.last().is_none_or(|qualifier| qualifier.as_str() == SYSTEM_SCHEMA)
+        {
+            return error_at(name.position, ErrorKind::NotSupported, format!("view {} is not supported", name.name));
+        }
         let message = format!("relation \"{}\" does not exist", dotted(&name.qualifiers, &name.name));
         error_at(name.position, ErrorKind::UndefinedTable, message)
     })
