@@ -132,6 +132,9 @@ impl Migration {
         source::unpublish(&mut self.source, &self.state).await?;
         drop_marker(&mut self.target, &self.state).await?;
         drop(bar);
+        if self.has_large_objects().await? {
+            warn("large objects were created in the source during or after the cutover, and the target lacks them");
+        }
         term::eprint_line("The migration is complete.");
         Ok(())
     }
