@@ -6,7 +6,7 @@
 use super::next_round;
 use crate::backups::{BackupFlags, Job, back_up, forget_dropped_repositories, repository_statuses};
 use crate::shared::EngineShared;
-use atoll_model::{Error, ErrorKind, Repository, Result, Table, clock};
+use atoll_model::{Error, ErrorKind, Repository, Result, Table, clock, large_object_table};
 use atoll_ports::backup::has_backed_up_rows;
 use atoll_ports::supervisor::JobHandle;
 use atoll_ports::ticks;
@@ -50,7 +50,9 @@ async fn take_due_backups(engine: &Arc<EngineShared>) -> Result<()> {
 async fn awaits_restore(engine: &EngineShared, repository: &Repository) -> bool {
     let catalog = engine.cluster.catalog();
     let is_user_table = |table: &Arc<Table>| table.name.system_name().is_none() && has_backed_up_rows(&catalog, table);
-    if catalog.tables.values().any(is_user_table) {
+    let has_large_objects =
+        catalog.databases.keys().any(|id| catalog.table(large_object_table(*id, "pages")).is_some());
+    if has_large_objects || catalog.tables.values().any(is_user_table) {
         return false;
     }
     let newest = async { engine.repository(repository).await?.find(None).await }.await;
