@@ -90,10 +90,13 @@ async fn create(store: LargeObjectStore<'_>, requested: u32) -> Result<LargeObje
 }
 
 async fn get(store: LargeObjectStore<'_>, id: u32, start: i64, length: i64) -> Result<Datum> {
+    // Otherwise any role could have the pages read, and learn the size from an error.
+    store.find(id).await?.check_privileges(store.cx, Privileges::SELECT)?;
     if length < 0 {
         return Err(invalid("requested length cannot be negative".to_owned()));
     }
     let (object, bytes) = store.read(id, checked_target("seek", start)?, length).await?;
+    // The object may have been replaced in the meantime.
     object.check_privileges(store.cx, Privileges::SELECT).map(|()| bytes.into())
 }
 
