@@ -42,7 +42,7 @@ fn collects_rows(call: &AggregateCall) -> bool {
 /// Returns true for aggregates such as `string_agg` and `json_object_agg`, whose results show the order of their rows.
 pub(super) fn builds_list(call: &AggregateCall) -> bool {
     let name = call.call.function.name;
-    matches!(name, "array_agg" | "string_agg") || name.starts_with("json")
+    matches!(name, "array_agg" | "string_agg" | "xmlagg") || name.starts_with("json")
 }
 
 /// Returns true if no program can depend on the order in which a call receives its rows.

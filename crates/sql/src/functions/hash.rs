@@ -19,7 +19,8 @@ const FUNCTIONS: &[&str] = &[
     "hashtextextended", "interval_hash", "interval_hash_extended", "jsonb_hash", "jsonb_hash_extended", "pg_lsn_hash",
     "pg_lsn_hash_extended", "time_hash", "time_hash_extended", "timestamp_hash", "timestamp_hash_extended",
     "timetz_hash", "timetz_hash_extended", "uuid_hash", "uuid_hash_extended", "hash_range", "hash_range_extended",
-    "hash_multirange", "hash_multirange_extended",
+    "hash_multirange", "hash_multirange_extended", "hashtid", "hashtidextended", "hashoidvector",
+    "hashoidvectorextended",
 ];
 
 /// The bits that the start of a `jsonb` array or object flips in each half of the hash.
@@ -33,7 +34,13 @@ pub(super) fn register(registry: &mut Registry) {
 /// A function with a seed returns 64 bits, and one without returns 32.
 fn hash_argument(call: &Call<'_>) -> Result<Datum> {
     let seed = call.argument::<Option<i64>>(1)?;
-    let result = hash_value(call.argument(0)?, seed.unwrap_or(0))?;
+    let result = match call.argument::<&Datum>(0)? {
+        Datum::Array(oids) if call.name.starts_with("hashoidvector") => {
+            let bytes: Vec<u8> = oids.elements().iter().flat_map(|oid| binary_format(oid).into_iter().rev()).collect();
+            hash(&bytes, seed.unwrap_or(0))
+        }
+        value => hash_value(value, seed.unwrap_or(0))?,
+    };
     Ok(if seed.is_some() { Datum::Int8(result) } else { Datum::Int4(result as i32) })
 }
 
@@ -62,6 +69,11 @@ fn hash_value(value: &Datum, seed: i64) -> Result<i64> {
             float if float.is_nan() => hash(&f64::NAN.to_le_bytes(), seed),
             float => hash(&float.to_le_bytes(), seed),
         },
+        Datum::Extended(Extended::Tid(_)) => {
+            let mut bytes = binary_format(value);
+            bytes.chunks_exact_mut(2).for_each(<[u8]>::reverse);
+            hash(&bytes, seed)
+        }
         Datum::Numeric(number) => hash_numeric(number, seed),
         Datum::Inet(_) | Datum::Cidr(_) => {
             // The family and the length of the prefix, and then the address.

@@ -27,6 +27,7 @@ mod string;
 pub mod terms;
 mod text_search;
 mod type_io;
+mod xml;
 
 pub use call::{Call, Environment};
 pub use datetime::{Resolution, list_abbreviations, list_zones};
@@ -57,6 +58,7 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
     string::register(&mut registry);
     text_search::register(&mut registry);
     type_io::register(&mut registry);
+    xml::register(&mut registry);
     registry
 });
 

@@ -14,7 +14,7 @@ const INPUT: &[&str] = &[
     "inet_in", "int2in", "int4in", "int8in", "interval_in", "json_in", "jsonb_in", "jsonpath_in", "macaddr8_in",
     "macaddr_in", "namein", "numeric_in", "oidin", "pg_lsn_in", "point_in", "textin", "tidin", "time_in",
     "timestamp_in", "timestamptz_in", "timetz_in", "tsqueryin", "tsvectorin", "uuid_in", "varbit_in", "varcharin",
-    "xidin", "xid8in", "xml_in", "cstring_in", "int2vectorin", "oidvectorin",
+    "xidin", "xid8in", "xml_in", "cstring_in", "int2vectorin", "oidvectorin", "void_in",
     "box_in", "circle_in", "line_in", "lseg_in", "path_in", "poly_in",
 ];
 
@@ -41,7 +41,7 @@ const SEND: &[&str] = &[
     "timestamptz_send", "timetz_send", "tsquerysend", "tsvectorsend", "uuid_send", "varbit_send", "varcharsend",
     "vector_send", "xidsend", "xid8send", "xml_send", "cstring_send", "pg_node_tree_send", "regclasssend",
     "regcollationsend", "regconfigsend", "regdictionarysend", "regnamespacesend", "regoperatorsend", "regopersend",
-    "regproceduresend", "regprocsend", "regrolesend", "regtypesend", "void_send",
+    "regproceduresend", "regprocsend", "regrolesend", "regtypesend", "void_send", "record_send",
     "box_send", "circle_send", "line_send", "lseg_send", "path_send", "poly_send",
 ];
 
@@ -74,6 +74,9 @@ fn modifier(call: &Call<'_>) -> Result<Datum> {
         let null = || Error::with_sqlstate("22004", "typmod array must not contain nulls");
         let text = text.get::<Option<&str>>()?.ok_or_else(null)?;
         arguments.push(Datum::parse(text, &TypeId::INT4.into(), call.settings())?.get()?);
+    }
+    if call.argument::<&Array>(0)?.dimensions().len() != 1 {
+        return Err(Error::with_sqlstate("2202E", "typmod array must be one-dimensional"));
     }
     Ok(Type::from_arguments(ty, &arguments)?.modifier.into())
 }

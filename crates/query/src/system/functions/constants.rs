@@ -36,6 +36,10 @@ pub(super) fn lookup(name: &str) -> Option<Code> {
         "pg_last_wal_receive_lsn" | "pg_last_wal_replay_lsn" | "pg_last_xact_replay_timestamp" => {
             |_, _| Ok(Datum::Null)
         }
+        // As in PostgreSQL with its default, `track_functions = none`.
+        _ if name.starts_with("pg_stat_get_") && name.contains("_function_") => |_, _| Ok(Datum::Null),
+        // The statistics have never been reset.
+        "pg_stat_get_db_stat_reset_time" => |_, _| Ok(Datum::Null),
         "pg_ls_waldir" | "pg_stat_get_progress_info" => |_, call| Ok(call.records(Vec::new())),
         // A transaction does not cache statistics.
         "pg_stat_clear_snapshot" | "pg_stat_force_next_flush" => |_, _| Ok(Datum::Void),

@@ -132,6 +132,8 @@ SELECT subid, relid, pid, received_lsn, last_msg_send_time, last_msg_receipt_tim
 FROM pg_stat_subscription WHERE $1 IS NULL OR subid = $1
 --: pg_stat_get_snapshot_timestamp
 SELECT NULL::timestamptz -- A transaction does not cache statistics.
+--: pg_safe_snapshot_blocking_pids
+SELECT '{}'::int[] -- A DEFERRABLE transaction never waits.
 --: pg_isolation_test_session_is_blocked
 SELECT pg_blocking_pids($1) && $2
 
@@ -165,13 +167,53 @@ BEGIN
     END IF;
     RETURN ('<!--' || $1 || '-->')::xml;
 END
---: xml_is_well_formed
+--: query_to_xml (caller's path)
+DECLARE
+    result pg_catalog.xml;
 BEGIN
-    IF lower(current_setting('xmloption')) <> 'content' THEN
-        RAISE 'xml_is_well_formed is supported only if xmloption is "content"' USING ERRCODE = '0A000';
-    END IF;
-    RETURN pg_input_is_valid($1, 'xml');
+    EXECUTE pg_catalog.format(E'SELECT atoll.xml_table(pg_catalog.array_agg(q.*), NULL, $1, $2, $3) FROM (%s\n) q',
+                              pg_catalog.rtrim($1, E'; \t\r\n')) INTO result USING $2, $3, $4;
+    RETURN result;
 END
+--: table_to_xml (caller's path)
+DECLARE
+    result pg_catalog.xml;
+BEGIN
+    EXECUTE pg_catalog.format('SELECT atoll.xml_table(pg_catalog.array_agg(q.*), $1, $2, $3, $4) FROM %s q', $1)
+    INTO result
+    USING (SELECT relname FROM pg_catalog.pg_class WHERE oid OPERATOR(pg_catalog.=) $1), $2, $3, $4;
+    RETURN result;
+END
+--: schema_to_xml (caller's path)
+DECLARE
+    namespace pg_catalog.oid := pg_catalog.quote_ident($1)::pg_catalog.regnamespace;
+    content pg_catalog.text := E'\n'; part pg_catalog.xml; relation record;
+BEGIN
+    IF NOT pg_catalog.has_schema_privilege(namespace, 'USAGE') THEN
+        RAISE 'permission denied for schema %', $1 USING ERRCODE = '42501';
+    END IF;
+    FOR relation IN
+        SELECT relname FROM pg_catalog.pg_class
+        WHERE relnamespace OPERATOR(pg_catalog.=) namespace AND relkind OPERATOR(pg_catalog.=) ANY ('{r,m,v}')
+            AND pg_catalog.has_table_privilege(oid, 'SELECT') ORDER BY relname
+    LOOP
+        EXECUTE pg_catalog.format('SELECT atoll.xml_table(pg_catalog.array_agg(q.*), $1, $2, $3, NULL) FROM %I.%I q',
+                                  $1, relation.relname) INTO part USING relation.relname, $2, $3;
+        content := pg_catalog.concat(content, part, E'\n');
+    END LOOP;
+    RETURN atoll.xml_element($1, content, $4);
+END
+--: database_to_xml (caller's path)
+SELECT atoll.xml_element(pg_catalog.current_database(), pg_catalog.concat(E'\n', pg_catalog.string_agg(
+    -- Only the outermost element declares namespaces.
+    pg_catalog.regexp_replace(pg_catalog.concat(pg_catalog.schema_to_xml(nspname, $1, $2, ''), E'\n'), ' [^>]*', ''),
+    '' ORDER BY nspname)), $3)
+FROM pg_catalog.pg_namespace
+WHERE nspname OPERATOR(pg_catalog.!~) '^(pg_|information_schema$|atoll$)'
+    AND pg_catalog.has_schema_privilege(oid, 'USAGE')
+--: xml_is_well_formed
+SELECT CASE lower(current_setting('xmloption')) WHEN 'content' THEN pg_input_is_valid($1, 'xml')
+       ELSE xml_is_well_formed_document($1) END
 --: xml_is_well_formed_content
 SELECT pg_input_is_valid($1, 'xml')
 
@@ -225,3 +267,37 @@ SELECT textout(replace(format_type('interval'::regtype, $1), 'interval', ''))
 SELECT textout(replace(format_type('timestamp'::regtype, $1), 'timestamp', ''))
 --: timetztypmodout timestamptztypmodout
 SELECT textout(replace(format_type('timestamptz'::regtype, $1), 'timestamp', ''))
+
+--: array_send anyarray_send anycompatiblearray_send
+SELECT substr(record_send(ROW($1)), 13) -- Only a record knows the OID of a user-defined element type.
+--: int2vectorsend
+SELECT '\x000000010000000000000015'::bytea || int4send(count(*)::int) || int4send(0)
+       || coalesce(string_agg(int4send(2) || int2send(v), '' ORDER BY n), '')
+FROM unnest($1::int2[]) WITH ORDINALITY a (v, n)
+--: oidvectorsend
+SELECT '\x00000001000000000000001a'::bytea || int4send(count(*)::int) || int4send(0)
+       || coalesce(string_agg(int4send(4) || oidsend(v), '' ORDER BY n), '')
+FROM unnest($1::oid[]) WITH ORDINALITY a (v, n)
+--: cash_words
+DECLARE
+    small text[] := '{one,two,three,four,five,six,seven,eight,nine,ten,eleven,twelve,thirteen,fourteen,fifteen,
+                      sixteen,seventeen,eighteen,nineteen}';
+    tens text[] := '{NULL,twenty,thirty,forty,fifty,sixty,seventy,eighty,ninety}';
+    scales text[] := '{thousand,million,billion,trillion,quadrillion}';
+    dollars int8 := trunc(abs($1::numeric)); cents int := abs($1::numeric) % 1 * 100;
+    result text := CASE WHEN $1::numeric < 0 THEN 'minus ' END; n int; words text;
+BEGIN
+    -- The groups of three digits, and then the cents.
+    FOR place IN REVERSE 5 .. -1 LOOP
+        n := CASE WHEN place < 0 THEN cents ELSE div(dollars, 1000::numeric ^ place) % 1000 END;
+        words := concat_ws(' ', small[n / 100] || ' hundred',
+            CASE WHEN n > 100 AND n % 100 BETWEEN 1 AND 19 THEN 'and' END,
+            tens[n % 100 / 10], coalesce(small[n % 100], small[n % 10]));
+        result := concat(result, words, CASE
+            WHEN place = 0 THEN CASE dollars WHEN 0 THEN 'zero dollars' WHEN 1 THEN ' dollar' ELSE ' dollars' END
+                || ' and '
+            WHEN place < 0 THEN CASE cents WHEN 0 THEN 'zero cents' WHEN 1 THEN ' cent' ELSE ' cents' END
+            WHEN n > 0 THEN ' ' || scales[place] || ' ' END);
+    END LOOP;
+    RETURN upper(left(result, 1)) || substr(result, 2);
+END

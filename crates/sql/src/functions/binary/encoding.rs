@@ -50,7 +50,7 @@ fn encode_escapes(bytes: &[u8], out: &mut String) -> Result<()> {
     Ok(())
 }
 
-fn encode_base64(bytes: &[u8], out: &mut String) -> Result<()> {
+pub(crate) fn encode_base64(bytes: &[u8], out: &mut String) -> Result<()> {
     check_value_size(bytes.len().div_ceil(3) * 4 + bytes.len() / BASE64_LINE_BYTES)?;
     for line in bytes.chunks(BASE64_LINE_BYTES) {
         STANDARD.encode_string(line, out);

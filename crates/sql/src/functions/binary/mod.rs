@@ -8,6 +8,8 @@ mod character_set;
 mod encoding;
 mod position;
 
+pub(super) use encoding::encode_base64;
+
 use super::Environment;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::{Datum, Interval, TimestampTz, Uuid};

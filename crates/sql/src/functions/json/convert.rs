@@ -51,7 +51,7 @@ fn is_number(value: &Datum) -> bool {
 }
 
 /// Returns the text of a scalar as it appears in JSON, without quotes.
-pub(super) fn scalar_text(value: &Datum, settings: &Settings) -> String {
+pub(crate) fn scalar_text(value: &Datum, settings: &Settings) -> String {
     let mut out = String::new();
     match value {
         Datum::Bool(value) => out.push_str(if *value { "true" } else { "false" }),

@@ -12,6 +12,7 @@ mod populate;
 mod validate;
 pub(crate) mod value;
 
+pub(super) use convert::scalar_text;
 pub use convert::to_jsonb;
 
 use crate::functions::registry::Registry;

@@ -9,7 +9,7 @@ mod primitive;
 mod range;
 mod record;
 mod vector;
-mod xml;
+pub(super) mod xml;
 
 use super::{
     Bits, Date, Datum, EnumValue, Extended, Inet, Interval, JsonPath, Jsonb, Numeric, Settings, Time, TimeTz,

@@ -6,11 +6,17 @@ use atoll_model::{Error, Result};
 use std::collections::HashSet;
 
 pub(super) fn validate(text: &str) -> Result<&str> {
+    scan(text).map(|_| text).ok_or_else(|| Error::with_sqlstate("2200N", "invalid XML content"))
+}
+
+/// Returns true if the text is well-formed, and has one root element with no character data around it.
+pub(crate) fn is_xml_document(text: &str) -> bool {
+    scan(text) == Some(true)
+}
+
+fn scan(text: &str) -> Option<bool> {
     let has_controls = text.contains(|c: char| c < ' ' && !c.is_ascii_whitespace());
-    match (Scanner { rest: text, has_doctype: false }).content() {
-        Some(()) if !has_controls => Ok(text),
-        _ => Err(Error::with_sqlstate("2200N", "invalid XML content")),
-    }
+    Scanner { rest: text, has_doctype: false }.content().filter(|_| !has_controls)
 }
 
 /// Each method returns `None` if the text is malformed.
@@ -45,28 +51,37 @@ impl<'a> Scanner<'a> {
         name.starts_with(|c: char| !c.is_ascii_digit() && !".-".contains(c)).then_some(name)
     }
 
-    fn content(&mut self) -> Option<()> {
-        let mut open = Vec::new();
+    /// Returns true if the content is also a document.
+    fn content(&mut self) -> Option<bool> {
+        let (mut open, mut roots, mut is_document) = (Vec::new(), 0, true);
+        let length = self.rest.len();
         while let Some(text) = self.until("<") {
             self.references(text)?;
+            is_document &= !text.contains("]]>") && (!open.is_empty() || text.trim_ascii().is_empty());
             if self.eat("!--") {
                 self.until("--").filter(|_| self.eat(">"))?;
             } else if self.eat("![CDATA[") {
+                is_document &= !open.is_empty();
                 self.until("]]>")?;
             } else if self.eat("?") {
-                self.name().and(self.until("?>"))?;
+                let is_first = self.rest.len() + "<?".len() == length;
+                is_document &= !self.name()?.eq_ignore_ascii_case("xml") || is_first;
+                self.until("?>")?;
             } else if open.is_empty() && !self.has_doctype && self.eat("!DOCTYPE") {
                 self.has_doctype = true;
+                is_document &= roots == 0;
                 let has_subset = self.rest[self.rest.find(['[', '>'])?..].starts_with('[');
                 self.until(if has_subset { "]" } else { "" }).and(self.until(">"))?;
             } else if self.eat("/") {
                 self.name().filter(|name| open.pop() == Some(*name) && self.eat_after_space(">"))?;
             } else {
                 let name = self.name()?;
+                roots += usize::from(open.is_empty());
                 open.extend(self.attributes()?.then_some(name));
             }
         }
-        self.references(self.rest).filter(|()| open.is_empty())
+        self.references(self.rest)?;
+        open.is_empty().then_some(is_document && roots == 1 && self.rest.trim_ascii().is_empty())
     }
 
     /// Reads the rest of a tag. Returns true if the element needs an end tag.
