@@ -169,7 +169,9 @@ fn differences_prevent_the_cutover_and_abandoning_needs_no_target() {
 
     run(&mut connect_to_shop(&atoll, "atoll"), "UPDATE t SET v = '' WHERE id = 1");
     assert_outcome(migrate(&source, &atoll, &[]), 1, &["public.t: 2 rows in the source, 2 in the target"]);
-    run(&mut old, "CREATE TABLE later (a int); INSERT INTO later VALUES (1)");
+    run(&mut old, "SELECT lo_create(7)");
+    assert_outcome(migrate(&source, &atoll, &["--no-compare"]), 1, &["now has large objects"]);
+    run(&mut old, "SELECT lo_unlink(7); CREATE TABLE later (a int); INSERT INTO later VALUES (1)");
     assert_outcome(migrate(&source, &atoll, &["--no-compare"]), 1, &["schema has changed", "public.later"]);
     run(&mut old, "INSERT INTO t VALUES (3)");
 
