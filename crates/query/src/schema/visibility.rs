@@ -51,8 +51,12 @@ pub fn sees_database(catalog: &Catalog, identity: &Identity, database: DatabaseI
 /// Returns a catalog in which the given databases are empty.
 fn without_contents(catalog: &Catalog, databases: &BTreeSet<DatabaseId>) -> Catalog {
     let keeps_schema = |schema: SchemaId| !databases.contains(&catalog.database_of(schema));
-    // The tables of the schema `atoll` belong to every database.
-    let keeps = |name: &RelationName| name.system_name().is_some() || keeps_schema(name.schema());
+    // The tables of the schema `atoll` belong to every database, except those of large objects.
+    let large_objects: BTreeSet<_> =
+        databases.iter().copied().flat_map(atoll_model::large_object_tables).map(|table| table.name).collect();
+    let keeps = |name: &RelationName| {
+        !large_objects.contains(name) && (name.system_name().is_some() || keeps_schema(name.schema()))
+    };
     let (mut part, mut removed) = (catalog.clone(), BTreeSet::new());
     part.schemas.retain(|id, _| keeps_schema(*id));
     part.names.retain(|name, _| keeps(name));
