@@ -2,6 +2,10 @@
 //!
 //! Invariant: names and values are escaped, except for values of type `xml`.
 
+mod syntax;
+mod tree;
+mod xpath;
+
 use super::binary::encode_base64;
 use super::json::scalar_text;
 use super::registry::{Registry, scalar_functions};
@@ -22,6 +26,7 @@ pub(super) fn register(registry: &mut Registry) {
         "xmlconcat2" () => concatenate(call)?;
         "xml_element" (name: &str, content: &str, namespace: &str) =>
             element(&escape_name(name)?, content, Some(namespace))?;
+        "xpath" | "xpath(text,xml)" | "xpath_exists" | "xpath_exists(text,xml)" | "xmlexists" () => xpath::run(call)?;
         "xml_table" () => table(call)?;
     }
     registry.aggregate(&["xmlagg(xml)"], || Box::new(Concatenation::default()));

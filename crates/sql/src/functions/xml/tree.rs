@@ -1,0 +1,277 @@
+//! The nodes of an XML document, and their text as PostgreSQL prints it.
+//!
+//! Invariant: nodes are numbered in document order. An element is followed by its attributes, then its descendants.
+
+use crate::functions::Environment;
+use crate::functions::string::build::append;
+use crate::stack::grow;
+use crate::types::is_xml_document;
+use atoll_model::{Error, ErrorKind, Result};
+use std::iter::successors;
+use std::rc::Rc;
+
+pub(super) const XML_NAMESPACE: &str = "http://www.w3.org/XML/1998/namespace";
+const MAX_NODES: usize = 1 << 21;
+const MAX_DEPTH: usize = 257;
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Kind {
+    #[default]
+    Root,
+    Element,
+    Attribute,
+    Text,
+    Cdata,
+    Comment,
+    Instruction,
+}
+
+#[derive(Default)]
+pub(super) struct Node<'a> {
+    pub kind: Kind,
+    pub name: &'a str,
+    pub value: String,
+    pub parent: Option<usize>,
+    /// The number that follows those of the node's attributes and descendants.
+    pub end: usize,
+    /// The node that declares the namespace of this one, and its URI.
+    namespace: Option<(usize, Rc<str>)>,
+    /// The prefixes and URIs that the node declares.
+    declarations: Vec<(&'a str, Rc<str>)>,
+}
+
+impl<'a> Node<'a> {
+    /// Returns the prefix and the local name.
+    pub fn split_name(&self) -> (&'a str, &'a str) {
+        self.name.split_once(':').unwrap_or(("", self.name))
+    }
+
+    pub fn uri(&self) -> &str {
+        self.namespace.as_ref().map_or("", |(_, uri)| &**uri)
+    }
+}
+
+pub(super) struct Tree<'a> {
+    pub nodes: Vec<Node<'a>>,
+}
+
+fn malformed() -> Error {
+    Error::with_sqlstate("2200M", "could not parse XML document")
+}
+
+/// Removes and returns the text before `end`, and skips `end`.
+fn until<'a>(rest: &mut &'a str, end: &str) -> Result<&'a str> {
+    let (before, after) = rest.split_once(end).ok_or_else(malformed)?;
+    *rest = after;
+    Ok(before)
+}
+
+impl<'a> Tree<'a> {
+    /// Parses a document whose lines end with line feeds.
+    pub fn parse(mut rest: &'a str, environment: &dyn Environment) -> Result<Self> {
+        if !is_xml_document(rest) {
+            return Err(malformed());
+        }
+        let root = Node { declarations: vec![("xml", XML_NAMESPACE.into())], ..Node::default() };
+        let (mut tree, mut open) = (Tree { nodes: vec![root] }, 0);
+        while rest.contains('<') {
+            let text = until(&mut rest, "<")?;
+            if open != 0 && !text.is_empty() {
+                tree.push(open, Kind::Text, "", unescape(text)?)?;
+            }
+            if rest.starts_with('/') {
+                until(&mut rest, ">")?;
+                tree.nodes[open].end = tree.nodes.len();
+                open = tree.nodes[open].parent.ok_or_else(malformed)?;
+            } else if rest.starts_with(['!', '?']) {
+                tree.read_leaf(open, &mut rest)?;
+            } else {
+                let element = tree.read_tag(open, &mut rest)?;
+                if until(&mut rest, ">")?.is_empty() {
+                    open = element;
+                }
+            }
+        }
+        tree.nodes[0].end = tree.nodes.len();
+        for id in 0..tree.nodes.len() {
+            environment.check_interrupt()?;
+            tree.nodes[id].namespace = tree.find_namespace(id)?;
+        }
+        Ok(tree)
+    }
+
+    fn push(&mut self, parent: usize, kind: Kind, name: &'a str, value: String) -> Result<usize> {
+        let id = self.nodes.len();
+        if id >= MAX_NODES || self.lineage(parent).count() > MAX_DEPTH {
+            return Err(Error::new(ErrorKind::ProgramLimit, "XML document has too many nodes or levels"));
+        }
+        self.nodes.push(Node { kind, name, value, parent: Some(parent), end: id + 1, ..Node::default() });
+        Ok(id)
+    }
+
+    fn read_leaf(&mut self, parent: usize, rest: &mut &'a str) -> Result<()> {
+        if let Some(after) = rest.strip_prefix("!--") {
+            *rest = after;
+            self.push(parent, Kind::Comment, "", until(rest, "-->")?.to_owned())?;
+        } else if let Some(after) = rest.strip_prefix("![CDATA[") {
+            *rest = after;
+            let (text, last) = (until(rest, "]]>")?, self.nodes.len() - 1);
+            if self.nodes[last].kind == Kind::Cdata && self.nodes[last].parent == Some(parent) {
+                self.nodes[last].value.push_str(text);
+            } else {
+                self.push(parent, Kind::Cdata, "", text.to_owned())?;
+            }
+        } else if let Some(after) = rest.strip_prefix('?') {
+            *rest = after;
+            let text = until(rest, "?>")?;
+            let (name, data) = text.split_once([' ', '\t', '\n']).unwrap_or((text, ""));
+            if name != "xml" {
+                self.push(parent, Kind::Instruction, name, data.trim_ascii_start().to_owned())?;
+            }
+        } else {
+            return Err(Error::unsupported("XPath is not supported for a document with a DOCTYPE"));
+        }
+        Ok(())
+    }
+
+    /// Reads a start tag up to its `>` or `/>`.
+    fn read_tag(&mut self, parent: usize, rest: &mut &'a str) -> Result<usize> {
+        let (name, after) = rest.split_at(rest.find([' ', '\t', '\n', '/', '>']).ok_or_else(malformed)?);
+        let element = self.push(parent, Kind::Element, name, String::new())?;
+        *rest = after.trim_ascii_start();
+        while !rest.starts_with(['/', '>']) {
+            let name = until(rest, "=")?.trim_ascii();
+            let (quote, mut after) = rest.trim_ascii_start().split_at_checked(1).ok_or_else(malformed)?;
+            let value = unescape(&until(&mut after, quote)?.replace(['\t', '\n'], " "))?;
+            *rest = after.trim_ascii_start();
+            if let ("xmlns", prefix) = name.split_once(':').unwrap_or((name, "")) {
+                self.nodes[element].declarations.push((prefix, value.into()));
+            } else {
+                self.push(element, Kind::Attribute, name, value)?;
+            }
+        }
+        self.nodes[element].end = self.nodes.len();
+        Ok(element)
+    }
+
+    fn find_namespace(&self, id: usize) -> Result<Option<(usize, Rc<str>)>> {
+        let (prefix, _) = self.nodes[id].split_name();
+        if prefix.is_empty() && self.nodes[id].kind != Kind::Element {
+            return Ok(None);
+        }
+        let found = self.lineage(id).find_map(|holder| {
+            let (_, uri) = self.nodes[holder].declarations.iter().find(|(own, _)| *own == prefix)?;
+            Some((holder, uri.clone()))
+        });
+        match found.filter(|(_, uri)| !uri.is_empty()) {
+            None if !prefix.is_empty() => Err(malformed().detail(format!("Namespace prefix {prefix} is not defined."))),
+            found => Ok(found),
+        }
+    }
+
+    /// Returns a node and its ancestors, nearest first.
+    pub fn lineage(&self, id: usize) -> impl Iterator<Item = usize> {
+        successors(Some(id), move |own| self.nodes[*own].parent)
+    }
+
+    pub fn attributes(&self, id: usize) -> impl Iterator<Item = usize> {
+        (id + 1..self.nodes[id].end).take_while(move |own| self.nodes[*own].kind == Kind::Attribute)
+    }
+
+    pub fn children(&self, id: usize) -> impl Iterator<Item = usize> {
+        let first = id + 1 + self.attributes(id).count();
+        let all = successors(Some(first), move |own| self.nodes.get(*own).map(|node| node.end));
+        all.take_while(move |own| *own < self.nodes[id].end)
+    }
+
+    /// Returns the string value that XPath defines.
+    pub fn text(&self, id: usize) -> String {
+        let node = &self.nodes[id];
+        let inner = self.nodes[id + 1..node.end].iter().filter(|own| matches!(own.kind, Kind::Text | Kind::Cdata));
+        inner.chain([node]).map(|own| own.value.as_str()).collect()
+    }
+
+    /// Appends a node as part of the markup of the node `top`.
+    pub fn write(&self, id: usize, top: usize, out: &mut String) -> Result<()> {
+        let Node { kind, name, value, .. } = &self.nodes[id];
+        match kind {
+            Kind::Root => {
+                append(out, "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n")?;
+                for child in self.children(id) {
+                    self.write(child, top, out)?;
+                    append(out, "\n")?;
+                }
+                Ok(())
+            }
+            Kind::Element => grow(|| self.write_element(id, top, out)),
+            Kind::Attribute | Kind::Text if id == top => append(out, &super::escape(value)?),
+            Kind::Attribute => write_attribute(name, value, top != 0, out),
+            Kind::Text => append(out, &super::escape(value)?.replace("&#x0d;", "&#13;")),
+            Kind::Cdata => append(out, &format!("<![CDATA[{}]]>", value.replace("]]>", "]]]]><![CDATA[>"))),
+            Kind::Comment => append(out, &format!("<!--{value}-->")),
+            Kind::Instruction if value.is_empty() => append(out, &format!("<?{name}?>")),
+            Kind::Instruction => append(out, &format!("<?{name} {value}?>")),
+        }
+    }
+
+    fn write_element(&self, id: usize, top: usize, out: &mut String) -> Result<()> {
+        let node = &self.nodes[id];
+        let mut declarations: Vec<(&str, &str)> = node.declarations.iter().map(|(own, uri)| (*own, &**uri)).collect();
+        if id == top {
+            // The element leaves its ancestors, so it repeats those of their declarations that it needs.
+            let mut repeated = std::collections::HashSet::new();
+            for inner in &self.nodes[id..node.end] {
+                let is_inherited = inner.namespace.as_ref().is_some_and(|(holder, _)| (1..id).contains(holder));
+                if is_inherited && repeated.insert(inner.split_name().0) {
+                    declarations.push((inner.split_name().0, inner.uri()));
+                }
+            }
+        }
+        append(out, &format!("<{}", node.name))?;
+        for (prefix, uri) in declarations {
+            write_attribute(format!("xmlns:{prefix}").trim_end_matches(':'), uri, false, out)?;
+        }
+        self.attributes(id).try_for_each(|own| self.write(own, top, out))?;
+        if self.children(id).next().is_none() {
+            return append(out, "/>");
+        }
+        append(out, ">")?;
+        self.children(id).try_for_each(|own| self.write(own, top, out))?;
+        append(out, &format!("</{}>", node.name))
+    }
+}
+
+fn write_attribute(name: &str, value: &str, only_ascii: bool, out: &mut String) -> Result<()> {
+    append(out, &format!(" {name}=\""))?;
+    for character in value.chars() {
+        let escaped = match character {
+            '"' => "&quot;".to_owned(),
+            '\t' | '\n' | '\r' => format!("&#{};", u32::from(character)),
+            _ if only_ascii && !character.is_ascii() => format!("&#x{:X};", u32::from(character)),
+            _ => super::escape(character.encode_utf8(&mut [0; 4]))?,
+        };
+        append(out, &escaped)?;
+    }
+    append(out, "\"")
+}
+
+fn unescape(mut rest: &str) -> Result<String> {
+    let mut out = String::new();
+    while rest.contains('&') {
+        out.push_str(until(&mut rest, "&")?);
+        out.push(match until(&mut rest, ";")? {
+            "lt" => '<',
+            "gt" => '>',
+            "amp" => '&',
+            "apos" => '\'',
+            "quot" => '"',
+            number => {
+                let radix = if number.starts_with("#x") { 16 } else { 10 };
+                let code = u32::from_str_radix(number.trim_start_matches(['#', 'x']), radix);
+                code.ok().and_then(char::from_u32).ok_or_else(malformed)?
+            }
+        });
+    }
+    out.push_str(rest);
+    Ok(out)
+}
