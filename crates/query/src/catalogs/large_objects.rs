@@ -37,17 +37,24 @@ async fn page_rows(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
 }
 
 async fn metadata_rows(cx: Context<'_>) -> Result<Vec<Vec<Datum>>> {
-    let mut rows = read(cx, "SELECT id::pg_catalog.oid, access, NULL FROM @objects LIMIT $1", MAX_ROWS).await?;
-    for row in &mut rows {
-        let access: LargeObjectAccess =
-            serde_json::from_str(row[1].get()?).map_err(|error| Error::internal(error.to_string()))?;
-        row[1] = Datum::Oid(cx.role(&access.owner));
-        if let Some(list) = access.list {
-            let items = list.iter().map(|entry| Datum::from(acl::format_entry(entry)));
-            row[2] = Array::from_elements(TypeId::ACLITEM, items.collect()).into();
-        }
+    let mut rows = Vec::new();
+    for (oid, access) in access_lists(cx).await? {
+        let items = access.list.map(|list| list.iter().map(acl::format_entry).map(Datum::from).collect::<Vec<_>>());
+        let list = items.map(|items| Array::from_elements(TypeId::ACLITEM, items));
+        rows.push(vec![Datum::Oid(oid), Datum::Oid(cx.role(&access.owner)), list.into()]);
     }
     Ok(rows)
+}
+
+/// Returns the OID, the owner and the privileges of each object.
+pub(super) async fn access_lists(cx: Context<'_>) -> Result<Vec<(u32, LargeObjectAccess)>> {
+    let mut objects = Vec::new();
+    for row in read(cx, "SELECT id::pg_catalog.oid, access FROM @objects LIMIT $1", MAX_ROWS).await? {
+        let access: LargeObjectAccess =
+            serde_json::from_str(row[1].get()?).map_err(|error| Error::internal(error.to_string()))?;
+        objects.push((row[0].get::<u32>()?, access));
+    }
+    Ok(objects)
 }
 
 /// Returns the rows that large objects have in `pg_description`.

@@ -29,6 +29,7 @@ mod nodes;
 mod operators;
 mod relations;
 mod resources;
+mod role_dependencies;
 mod roles;
 mod routines;
 mod rules;
@@ -109,6 +110,8 @@ static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
         (PG_CATALOG, unsupported::tables(unsupported::PUBLICATIONS)),
         (PG_CATALOG, vec![subscriptions::definitions()]),
         (PG_CATALOG, unsupported::tables(unsupported::DEFINITIONS)),
+        (PG_CATALOG, vec![role_dependencies::table()]),
+        (PG_CATALOG, unsupported::tables(unsupported::INITIAL_PRIVILEGES)),
         (PG_CATALOG, vec![large_objects::pages()]),
         (PG_CATALOG, unsupported::tables(unsupported::STATISTICS_AND_WRAPPERS)),
         (PG_CATALOG, vec![transactions::prepared()]),

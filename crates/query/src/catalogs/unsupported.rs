@@ -37,9 +37,11 @@ pub(super) const DEFINITIONS: &[(&str, &str)] = &[
         "pg_foreign_data_wrapper",
         "oid:oid fdwname:name fdwowner:oid fdwhandler:oid fdwvalidator:oid fdwacl:aclitem[] fdwoptions:text[]",
     ),
-    ("pg_shdepend", "dbid:oid classid:oid objid:oid objsubid:int4 refclassid:oid refobjid:oid deptype:char"),
-    ("pg_init_privs", "objoid:oid classoid:oid objsubid:int4 privtype:char initprivs:aclitem[]"),
 ];
+
+/// The table that is numbered after `pg_shdepend`.
+pub(super) const INITIAL_PRIVILEGES: &[(&str, &str)] =
+    &[("pg_init_privs", "objoid:oid classoid:oid objsubid:int4 privtype:char initprivs:aclitem[]")];
 
 /// The tables that are numbered after `pg_largeobject`.
 pub(super) const STATISTICS_AND_WRAPPERS: &[(&str, &str)] = &[
