@@ -14,6 +14,7 @@ use super::{Accumulator, Call};
 use crate::catalog::TypeId;
 use crate::types::{Array, Datum, is_xml_document};
 use atoll_model::{Error, Result};
+use tree::escape;
 
 const INSTANCE_NAMESPACE: &str = " xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\"";
 /// The number of bytes in a line of Base64.
@@ -147,21 +148,6 @@ fn map_value(call: &Call<'_>, value: &Datum, ty: TypeId) -> Result<String> {
         }
         _ if ty == TypeId::XML => return value.try_to_text(call.settings()),
         _ => return escape(&value.try_to_text(call.settings())?),
-    }
-    Ok(out)
-}
-
-fn escape(text: &str) -> Result<String> {
-    let (mut out, mut buffer) = (String::new(), [0; 4]);
-    for character in text.chars() {
-        let escaped: &str = match character {
-            '&' => "&amp;",
-            '<' => "&lt;",
-            '>' => "&gt;",
-            '\r' => "&#x0d;",
-            other => other.encode_utf8(&mut buffer),
-        };
-        append(&mut out, escaped)?;
     }
     Ok(out)
 }

@@ -204,9 +204,9 @@ impl<'a> Tree<'a> {
                 Ok(())
             }
             Kind::Element => grow(|| self.write_element(id, top, out)),
-            Kind::Attribute | Kind::Text if id == top => append(out, &super::escape(value)?),
+            Kind::Attribute | Kind::Text if id == top => append(out, &escape(value)?),
             Kind::Attribute => write_attribute(name, value, top != 0, out),
-            Kind::Text => append(out, &super::escape(value)?.replace("&#x0d;", "&#13;")),
+            Kind::Text => append(out, &escape(value)?.replace("&#x0d;", "&#13;")),
             Kind::Cdata => append(out, &format!("<![CDATA[{}]]>", value.replace("]]>", "]]]]><![CDATA[>"))),
             Kind::Comment => append(out, &format!("<!--{value}-->")),
             Kind::Instruction if value.is_empty() => append(out, &format!("<?{name}?>")),
@@ -248,11 +248,26 @@ fn write_attribute(name: &str, value: &str, only_ascii: bool, out: &mut String) 
             '"' => "&quot;".to_owned(),
             '\t' | '\n' | '\r' => format!("&#{};", u32::from(character)),
             _ if only_ascii && !character.is_ascii() => format!("&#x{:X};", u32::from(character)),
-            _ => super::escape(character.encode_utf8(&mut [0; 4]))?,
+            _ => escape(character.encode_utf8(&mut [0; 4]))?,
         };
         append(out, &escaped)?;
     }
     append(out, "\"")
+}
+
+pub(super) fn escape(text: &str) -> Result<String> {
+    let (mut out, mut buffer) = (String::new(), [0; 4]);
+    for character in text.chars() {
+        let escaped: &str = match character {
+            '&' => "&amp;",
+            '<' => "&lt;",
+            '>' => "&gt;",
+            '\r' => "&#x0d;",
+            other => other.encode_utf8(&mut buffer),
+        };
+        append(&mut out, escaped)?;
+    }
+    Ok(out)
 }
 
 fn unescape(mut rest: &str) -> Result<String> {

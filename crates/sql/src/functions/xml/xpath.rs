@@ -3,7 +3,7 @@
 //! Invariant: a set of nodes is in document order and has no duplicates.
 
 use super::syntax::{self, Expr, Step, invalid};
-use super::tree::{Kind, Tree, XML_NAMESPACE};
+use super::tree::{Kind, Tree, XML_NAMESPACE, escape};
 use crate::catalog::TypeId;
 use crate::functions::string::build::{append, collect};
 use crate::functions::{Call, Environment};
@@ -63,7 +63,7 @@ pub(super) fn run(call: &Call<'_>) -> Result<Datum> {
             }
         }
         Value::Number(number) => items.push(Datum::Float8(number).try_to_text(call.settings())?.into()),
-        other => items.push(super::escape(&evaluator.text(&other))?.into()),
+        other => items.push(escape(&evaluator.text(&other))?.into()),
     }
     Ok(Array::from_elements(TypeId::XML, items).into())
 }
