@@ -36,12 +36,10 @@ use parking_lot::Mutex;
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
-use tables::{empty_table, plain_column, stored_table};
+use tables::{INPUT_OID, empty_table, plain_column, stored_table};
 
 /// Maximum nesting depth of views.
 const MAX_VIEW_DEPTH: usize = 32;
-/// The `oid` of every [`input_table`].
-const INPUT_OID: u32 = 0;
 
 /// The literals of stored definitions are read in UTC and with the default date order.
 pub static DEFINITION_SETTINGS: LazyLock<Settings> = LazyLock::new(Settings::default);

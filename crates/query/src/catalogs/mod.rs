@@ -32,6 +32,7 @@ mod resources;
 mod role_dependencies;
 mod roles;
 mod routines;
+mod rows;
 mod rules;
 mod segments;
 mod sequences;

@@ -3,11 +3,10 @@
 //! Invariant: the built-in entries come from the data with which the binder resolves names.
 
 use super::declare::{declare, list};
-use super::routines::support_oid;
 use super::table::{Context, Declaration};
 use crate::system::reader::type_oid;
 use crate::system::{definitions as def, lookup};
-use atoll_model::{CastUse, RelationId, Routine, RoutineBody, RoutineKind};
+use atoll_model::{CastUse, RelationId, Routine, RoutineBody, RoutineKind, SupportFunction};
 use atoll_sql::catalog::{self, CastContext, CastMethod, TypeId};
 use atoll_sql::syntax::quote_identifier;
 
@@ -121,4 +120,9 @@ pub(super) fn definition(cx: &Context<'_>, own: &Routine) -> String {
         CastUse::Explicit => "",
     };
     format!("CREATE CAST {} WITH {method}{usage}", kind_and_name(cx, own).1)
+}
+
+pub(super) fn support_oid(function: SupportFunction) -> u32 {
+    let (SupportFunction::BuiltIn(oid) | SupportFunction::Defined(RelationId(oid))) = function;
+    oid
 }

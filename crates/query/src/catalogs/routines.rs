@@ -3,12 +3,13 @@
 //! Invariant: the built-in entries come from the data with which the binder resolves names.
 
 use super::declare::{assignments, declare, list, nonempty};
+use super::operators::support_oid;
 use super::table::{Context, Declaration};
 use crate::system::reader::type_oid;
 use crate::system::{definitions as def, lookup, print, signatures};
 use atoll_model::{
     AggregateDefinition, ParallelSafety, ParameterMode, RelationId, Routine, RoutineBody, RoutineKind,
-    RoutineVolatility, SchemaId, Securable, SupportFunction,
+    RoutineVolatility, SchemaId, Securable,
 };
 use atoll_sql::catalog::{self, FunctionKind, TypeId};
 use atoll_sql::types::Datum;
@@ -139,9 +140,4 @@ fn defaults(cx: &Context<'_>, routine: &Routine) -> Option<String> {
 
 fn aggregate(routine: &Routine) -> Option<(RelationId, &AggregateDefinition)> {
     if let RoutineBody::Aggregate(definition) = &routine.body { Some((routine.id, definition)) } else { None }
-}
-
-pub(super) fn support_oid(function: SupportFunction) -> u32 {
-    let (SupportFunction::BuiltIn(oid) | SupportFunction::Defined(RelationId(oid))) = function;
-    oid
 }

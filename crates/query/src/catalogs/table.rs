@@ -5,7 +5,7 @@
 //!
 //! Invariant: [`SystemTable::rows`] returns values of the declared types.
 
-use super::declare::Rows;
+use super::rows::Rows;
 use crate::access::SessionAccess;
 use crate::datums;
 use crate::system::lookup::{self, regproc};

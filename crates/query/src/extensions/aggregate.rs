@@ -67,7 +67,7 @@ impl Accumulator for Group {
             return Ok(if call.name == "approx_distinct" { Datum::Int8(0) } else { Datum::Null });
         };
         values::result(
-            &accumulator.evaluate().and_then(|value| value.to_array()).map_err(super::function_error)?,
+            &accumulator.evaluate().and_then(|value| value.to_array()).map_err(values::function_error)?,
             call.result_type,
         )
     }
@@ -94,9 +94,9 @@ impl State {
         let (arrays, fields) = values::arguments(udf.as_ref(), columns, call.argument_types)?;
         let mut accumulator = match self.accumulator.take() {
             Some(accumulator) if !keeps_rows(call) => accumulator,
-            _ => new_accumulator(udf, &arrays, &fields).map_err(super::function_error)?,
+            _ => new_accumulator(udf, &arrays, &fields).map_err(values::function_error)?,
         };
-        accumulator.update_batch(&arrays).map_err(super::function_error)?;
+        accumulator.update_batch(&arrays).map_err(values::function_error)?;
         if !keeps_rows(call) {
             (self.columns, self.bytes) = (Vec::new(), 0);
         }

@@ -10,15 +10,12 @@ mod scalar;
 mod sizes;
 mod values;
 
-use crate::read::map_error;
-use atoll_model::{Error, ErrorKind};
 use atoll_sql::algebra::Expr;
 use atoll_sql::bind::{ExtensionCall, Extensions};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::functions::Implementation;
 use atoll_sql::types::Datum;
 use datafusion::arrow::datatypes::{DataType, FieldRef};
-use datafusion::common::DataFusionError;
 use datafusion::logical_expr::type_coercion::functions::{UDFCoercionExt, fields_with_udf};
 use registry::{AGGREGATES, SCALARS};
 
@@ -67,13 +64,4 @@ fn signature(udf: &impl UDFCoercionExt, arguments: &[Expr]) -> Option<(Vec<TypeI
     let parameters: Vec<TypeId> = arguments.iter().zip(&wanted).map(parameter).collect::<Option<_>>()?;
     let fields = coerce(parameters.iter().copied().map(values::arrow_type).collect())?;
     Some((parameters, fields))
-}
-
-/// Converts the error of a function. One without a specific SQLSTATE is attributed to the arguments.
-fn function_error(error: DataFusionError) -> Error {
-    let error = map_error(error);
-    match error.kind() {
-        ErrorKind::Internal => Error::new(ErrorKind::InvalidParameterValue, error.message().to_owned()),
-        _ => error,
-    }
 }

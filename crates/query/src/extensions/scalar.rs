@@ -35,7 +35,7 @@ pub(super) fn call(call: &Call<'_>) -> Result<Datum> {
     } else {
         invoke(udf, &arrays, fields)
     };
-    values::result(&result.map_err(super::function_error)?, call.result_type)
+    values::result(&result.map_err(values::function_error)?, call.result_type)
 }
 
 fn invoke(udf: &ScalarUDF, arrays: &[ArrayRef], arg_fields: Vec<FieldRef>) -> Result<ArrayRef, DataFusionError> {

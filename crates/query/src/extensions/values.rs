@@ -3,6 +3,7 @@
 //! Invariant: no conversion rounds. The `numeric` values of one argument get the greatest scale among them.
 
 use crate::datums::{self, MAX_PRECISION};
+use crate::read::map_error;
 use crate::rows;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, text};
 use atoll_sql::algebra::Expr;
@@ -11,7 +12,7 @@ use atoll_sql::types::{Datum, Type};
 use datafusion::arrow::array::{Array, ArrayRef};
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::ScalarValue;
+use datafusion::common::{DataFusionError, ScalarValue};
 use datafusion::logical_expr::type_coercion::functions::{UDFCoercionExt, fields_with_udf};
 use std::sync::Arc;
 
@@ -52,10 +53,10 @@ pub(super) fn arguments<'a>(
 ) -> Result<(Vec<ArrayRef>, Vec<FieldRef>)> {
     let arrays = columns.zip(types).map(|(values, ty)| to_array(values, *ty)).collect::<Result<Vec<_>>>()?;
     let given = fields(arrays.iter().map(|array| array.data_type().clone()));
-    let wanted = fields_with_udf(&given, udf).map_err(super::function_error)?;
+    let wanted = fields_with_udf(&given, udf).map_err(function_error)?;
     let options = CastOptions { safe: false, ..CastOptions::default() };
     let cast = |(array, field): (&ArrayRef, &FieldRef)| {
-        cast_with_options(array, field.data_type(), &options).map_err(|error| super::function_error(error.into()))
+        cast_with_options(array, field.data_type(), &options).map_err(|error| function_error(error.into()))
     };
     Ok((arrays.iter().zip(&wanted).map(cast).collect::<Result<_>>()?, wanted))
 }
@@ -105,4 +106,13 @@ pub(super) fn result(array: &ArrayRef, ty: &Type) -> Result<Datum> {
     let own = SqlType::of_arrow(array.data_type()).filter(|own| own.pg_oid() == ty.id.oid());
     let stored = own.map_or_else(|| stored_type(ty), Ok)?;
     datums::from_stored(rows::value_at(array, 0, &stored)?, &stored)
+}
+
+/// Converts the error of a function. One without a specific SQLSTATE is attributed to the arguments.
+pub(super) fn function_error(error: DataFusionError) -> Error {
+    let error = map_error(error);
+    match error.kind() {
+        ErrorKind::Internal => Error::new(ErrorKind::InvalidParameterValue, error.message().to_owned()),
+        _ => error,
+    }
 }

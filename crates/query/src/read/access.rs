@@ -3,9 +3,10 @@
 //! Invariant: the ranges cover every row that satisfies the column domains. They are ascending and disjoint, so
 //! scanning them in sequence returns each row once, in index order.
 
-use super::predicate::Domains;
+use super::predicate::{self, Domains};
 use atoll_model::{ColumnId, Domain, HiddenValue, IndexId, Table, Value};
 use atoll_ports::site::KeyRange;
+use datafusion::logical_expr::TableScan;
 use std::cmp::Ordering;
 use std::ops::Bound;
 
@@ -13,6 +14,9 @@ use std::ops::Bound;
 const MAX_RANGES: usize = 512;
 /// Minimum row count at which a secondary index is worth the extra row lookups.
 const MIN_ROWS_FOR_INDEX: u64 = 64;
+
+/// Assumed number of distinct values in an indexed column. Indexed columns are usually selective.
+const ASSUMED_DISTINCT_VALUES: u64 = 1000;
 
 /// The access path of a fragment scan.
 #[derive(Clone, Debug)]
@@ -151,5 +155,19 @@ impl AccessPath {
             }
         };
         Some(AccessPath { index, ranges, equality_columns, unique: false })
+    }
+}
+
+/// Estimates the rows that a scan reads from a table with `rows` rows.
+pub(super) fn estimate_filtered_rows(table: &Table, scan: &TableScan, rows: u64) -> u64 {
+    estimate_access_rows(&AccessPath::choose(table, &predicate::domains(table, &scan.filters), rows), rows)
+}
+
+/// Estimates the rows that an access path selects out of `rows`.
+pub(super) fn estimate_access_rows(access: &AccessPath, rows: u64) -> u64 {
+    match access.equality_columns {
+        0 => rows,
+        _ if access.unique => access.ranges.len() as u64,
+        _ => rows.min(access.ranges.len() as u64 * (rows / ASSUMED_DISTINCT_VALUES).max(1)),
     }
 }

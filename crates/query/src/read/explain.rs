@@ -4,7 +4,8 @@
 
 use super::engine::PhysicalPlan;
 use super::exchange::runtime::{QueryTasks, StageProfile};
-use super::profile::{self, OperatorProfile, StageTree};
+use super::operator_profile::OperatorProfile;
+use super::profile;
 use super::scan::FragmentScanExec;
 use super::sites::SiteQueryExec;
 use crate::explain::{ExplainOptions, Reads, SiteReads};
@@ -219,4 +220,50 @@ pub(super) fn collect_site_reads(plan: &Arc<dyn ExecutionPlan>, sites: &mut BTre
 
 fn millis(time: Duration) -> f64 {
     (time.as_secs_f64() * 1e6).round() / 1e3
+}
+
+fn have_same_shape(first: &[OperatorProfile], second: &[OperatorProfile]) -> bool {
+    first.iter().map(OperatorProfile::shape).eq(second.iter().map(OperatorProfile::shape))
+}
+
+/// Builds one tree from the operators of all stages. Each stage appears below the first exchange that reads it.
+struct StageTree<'a> {
+    stages: Vec<StageProfile>,
+    /// True if tasks with the same operators are shown once, with the sums of their statistics.
+    combines_tasks: bool,
+    output: &'a mut Vec<OperatorProfile>,
+}
+
+impl StageTree<'_> {
+    fn append(&mut self, operators: Vec<OperatorProfile>, indent: usize) {
+        for operator in operators {
+            let depth = operator.depth + indent;
+            let Some(stage) = operator.input_stage.filter(|stage| *stage < self.stages.len()) else {
+                self.output.push(OperatorProfile { depth, ..operator });
+                continue;
+            };
+            let detail = format!("Exchange: {} from stage {}", self.stages[stage].method, stage + 1);
+            self.output.push(OperatorProfile { depth, detail, ..operator });
+            self.append_stage(stage, depth + 1);
+        }
+    }
+
+    fn append_stage(&mut self, stage: usize, depth: usize) {
+        let mut groups: Vec<(Vec<String>, Vec<OperatorProfile>)> = Vec::new();
+        for (task, _) in std::mem::take(&mut self.stages[stage].tasks) {
+            match groups.iter_mut().find(|(_, own)| self.combines_tasks && have_same_shape(own, &task.operators)) {
+                Some((nodes, operators)) => {
+                    nodes.push(task.node.to_string());
+                    operators.iter_mut().zip(&task.operators).for_each(|(sum, operator)| sum.add(operator));
+                }
+                None => groups.push((vec![task.node.to_string()], task.operators)),
+            }
+        }
+        for (nodes, operators) in groups {
+            let noun = if nodes.len() == 1 { "node" } else { "nodes" };
+            let detail = format!("Stage {} on {noun} {}", stage + 1, nodes.join(", "));
+            self.output.push(OperatorProfile { depth, name: "Stage".to_owned(), detail, ..OperatorProfile::default() });
+            self.append(operators, depth + 1);
+        }
+    }
 }

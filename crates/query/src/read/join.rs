@@ -7,8 +7,7 @@
 //! each fragment `f` of `c` name one fragment of `p`, and the rows of `f` can match only rows in that fragment. If
 //! reduction prunes that fragment of `p`, the join finds no match for any row of `f`, so `f` is pruned too.
 
-use super::localize::table_of;
-use super::table::AtollTable;
+use super::table::{AtollTable, table_of};
 use atoll_model::{ColumnId, FragmentBounds, Fragmentation, Table};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{Column, NullEquality, TableReference};

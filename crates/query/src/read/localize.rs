@@ -5,14 +5,14 @@
 //! fragmentation is complete and disjoint. A fragment is pruned only if none of its rows can satisfy the scan's
 //! predicates (see [`super::predicate`]). Those predicates are evaluated again above the scan.
 
-use super::table::{AtollTable, Binding};
+use super::table::{Binding, table_of};
 use super::{join, partition_wise, sites};
 use crate::explain::TableFragments;
 use atoll_model::Table;
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
-use datafusion::datasource::{DefaultTableSource, provider_as_source};
+use datafusion::datasource::provider_as_source;
 use datafusion::logical_expr::{EmptyRelation, LogicalPlan, TableScan};
 use std::sync::Arc;
 
@@ -61,11 +61,6 @@ impl LocalizedPlan {
     pub(super) fn without_pushdown(&self) -> &LogicalPlan {
         self.fallback.as_ref().unwrap_or(&self.plan)
     }
-}
-
-/// Returns the Atoll table that a scan reads, if any.
-pub(crate) fn table_of(scan: &TableScan) -> Option<&AtollTable> {
-    scan.source.downcast_ref::<DefaultTableSource>()?.table_provider.downcast_ref::<AtollTable>()
 }
 
 /// Localizes a plan whose parameters are already bound.

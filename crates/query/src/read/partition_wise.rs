@@ -8,8 +8,7 @@
 //! unmatched twice. This also holds for outer and semi joins.
 
 use super::join::{key_column, matching_fragment_pairs, origin};
-use super::localize::table_of;
-use super::table::AtollTable;
+use super::table::{AtollTable, table_of};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{NullEquality, Result};
 use datafusion::datasource::provider_as_source;

@@ -4,8 +4,9 @@
 //! Invariant: only row-by-row operators appear between the aggregate and its table, so each partial result depends only
 //! on its fragment.
 
+use super::AtollTable;
 use super::sites::{final_phase, has_volatile_call, partial_phase};
-use super::{AtollTable, table_of};
+use super::table::table_of;
 use datafusion::arrow::array::RecordBatch;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};

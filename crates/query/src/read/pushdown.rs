@@ -14,9 +14,9 @@
 //! qualifiers, has already pushed down the query's predicates. This module only pushes the dynamic filters that joins
 //! and top-k build at run time.
 
+use super::large_read::LargeReadMarker;
 use super::properties::HideInputProperties;
 use datafusion::common::Result;
-use datafusion::common::config::{ConfigEntry, ConfigExtension, ExtensionOptions};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::config::ConfigOptions;
 use datafusion::physical_expr::projection::ProjectionExprs;
@@ -53,33 +53,6 @@ pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     rules.insert(insert_position, Arc::new(HideInputProperties));
     rules.insert(insert_position, Arc::new(super::scan::ScanPushdown));
     rules
-}
-
-/// Marks plans that read many rows. Projection pushdown runs only for these, because for small plans it costs more than
-/// it saves.
-#[derive(Clone, Debug, Default)]
-pub(super) struct LargeReadMarker;
-
-impl ExtensionOptions for LargeReadMarker {
-    fn as_any(&self) -> &dyn std::any::Any {
-        self
-    }
-    fn as_any_mut(&mut self) -> &mut dyn std::any::Any {
-        self
-    }
-    fn cloned(&self) -> Box<dyn ExtensionOptions> {
-        Box::new(self.clone())
-    }
-    fn set(&mut self, key: &str, _: &str) -> Result<()> {
-        datafusion::common::config_err!("{key} is not an option")
-    }
-    fn entries(&self) -> Vec<ConfigEntry> {
-        vec![]
-    }
-}
-
-impl ConfigExtension for LargeReadMarker {
-    const PREFIX: &'static str = "atoll_large_read";
 }
 
 #[derive(Debug)]

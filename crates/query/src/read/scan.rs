@@ -9,6 +9,7 @@ mod conditions;
 mod execute;
 mod rule;
 
+pub(super) use conditions::with_canonical_nan;
 pub(super) use rule::ScanPushdown;
 
 use super::access::AccessPath;
@@ -17,24 +18,16 @@ use atoll_model::{SiteId, SqlType, Table};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_ports::exchange::ReplicaView;
 use atoll_ports::site::{Branch, Condition, FragmentStatistics, KeyRange, Replica, ScanAdvisor};
-use datafusion::arrow::array::{ArrayRef, AsArray, RecordBatch};
+use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::compute::SortOptions;
-use datafusion::arrow::datatypes::{Float32Type, Float64Type, SchemaRef};
-use datafusion::common::config::ConfigOptions;
+use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::common::stats::Precision;
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::common::{ColumnStatistics, Result, Statistics};
-use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::common::{ColumnStatistics, Statistics};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{EquivalenceProperties, LexOrdering, PhysicalExpr, PhysicalSortExpr};
 use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
-use datafusion::physical_plan::filter_pushdown::{
-    ChildPushdownResult, FilterPushdownPhase, FilterPushdownPropagation, PushedDown,
-};
-use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricsSet};
-use datafusion::physical_plan::{
-    DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties, StatisticsArgs,
-};
+use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, Partitioning, PlanProperties};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::OnceCell;
@@ -310,102 +303,11 @@ impl DisplayAs for FragmentScanExec {
             write!(f, ", limit={limit}")?;
         }
         if !self.filters.is_empty() {
-            write!(f, ", semijoin=[{}]", super::sites::format_filters(&self.filters))?;
+            write!(f, ", semijoin=[{}]", super::filter_display::format_filters(&self.filters))?;
         }
         if let Some(path) = self.lookup_path.get().and_then(|access| self.path_of(access)) {
             write!(f, ", looked up by {path}")?;
         }
         Ok(())
     }
-}
-
-impl ExecutionPlan for FragmentScanExec {
-    fn name(&self) -> &'static str {
-        "FragmentScan"
-    }
-
-    fn properties(&self) -> &Arc<PlanProperties> {
-        &self.properties
-    }
-
-    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
-        vec![]
-    }
-
-    fn with_new_children(self: Arc<Self>, _: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(self)
-    }
-
-    fn apply_expressions(
-        &self,
-        f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
-    ) -> Result<TreeNodeRecursion> {
-        datafusion::physical_plan::execution_plan::apply_expression_roots(&self.filters, f)
-    }
-
-    fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        execute::start(self, partition)
-    }
-
-    fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
-        Ok(Arc::new(self.unexecuted()))
-    }
-
-    fn metrics(&self) -> Option<MetricsSet> {
-        Some(self.metrics.clone_inner())
-    }
-
-    fn statistics_from_inputs(&self, _: &[Arc<Statistics>], args: &StatisticsArgs) -> Result<Arc<Statistics>> {
-        Ok(Arc::new(self.statistics(args.partition())))
-    }
-
-    fn supports_limit_pushdown(&self) -> bool {
-        false
-    }
-
-    fn with_fetch(&self, limit: Option<usize>) -> Option<Arc<dyn ExecutionPlan>> {
-        // A filter could discard rows that already counted toward the limit.
-        if !self.filters.is_empty() || !self.conditions.is_empty() {
-            return None;
-        }
-        Some(Arc::new(FragmentScanExec { limit, ..self.unexecuted() }))
-    }
-
-    fn fetch(&self) -> Option<usize> {
-        self.limit
-    }
-
-    fn handle_child_pushdown_result(
-        &self,
-        phase: FilterPushdownPhase,
-        pushed: ChildPushdownResult,
-        _: &ConfigOptions,
-    ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
-        let count = pushed.parent_filters.len();
-        // Accept only dynamic filters; `ScanPushdown` handles predicates. A scan with a limit rejects them, because they
-        // would change which rows count toward the limit.
-        if !matches!(phase, FilterPushdownPhase::Post) || self.limit.is_some() {
-            return Ok(FilterPushdownPropagation::with_parent_pushdown_result(vec![PushedDown::No; count]));
-        }
-        let mut filters = self.filters.clone();
-        filters.extend(pushed.parent_filters.into_iter().map(|f| f.filter));
-        let node = FragmentScanExec { filters, ..self.unexecuted() };
-        Ok(FilterPushdownPropagation::with_parent_pushdown_result(vec![PushedDown::Yes; count])
-            .with_updated_node(Arc::new(node)))
-    }
-}
-
-/// Gives every NaN of a column the same bits. Arrow compares them by their bits, and sorts a negative one first.
-pub(super) fn with_canonical_nan(column: &ArrayRef) -> ArrayRef {
-    if let Some(floats) = column.as_primitive_opt::<Float64Type>()
-        && floats.values().iter().any(|value| value.is_nan())
-    {
-        return Arc::new(floats.unary::<_, Float64Type>(|value| if value.is_nan() { f64::NAN } else { value }));
-    }
-    if let Some(floats) = column.as_primitive_opt::<Float32Type>()
-        && floats.values().iter().any(|value| value.is_nan())
-    {
-        return Arc::new(floats.unary::<_, Float32Type>(|value| if value.is_nan() { f32::NAN } else { value }));
-    }
-    column.clone()
 }

@@ -2,19 +2,15 @@
 //!
 //! Invariant: a wrong estimate affects only performance.
 
-use super::access::AccessPath;
-use super::exchange::runtime::StageInput;
-use super::localize::table_of;
-use super::predicate;
+use super::access::estimate_filtered_rows;
 use super::sites::site_query_rows;
-use atoll_model::Table;
+use super::table::table_of;
+use super::transport::input::StageInput;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{LogicalPlan, TableScan};
 
 /// Row count up to which one task is as fast as several, given the cost of starting tasks and exchanging data.
 const MAX_SINGLE_TASK_ROWS: u64 = 1 << 16;
-/// Assumed number of distinct values in an indexed column. Indexed columns are usually selective.
-const ASSUMED_DISTINCT_VALUES: u64 = 1000;
 
 /// Returns true if a localized plan reads few rows.
 pub(super) fn reads_few_rows(plan: &LogicalPlan) -> bool {
@@ -48,18 +44,4 @@ fn estimate_scan_rows(scan: &TableScan) -> Option<u64> {
         bound.cluster.sites().statistics(&table.table, table.table.fragments[*fragment_index].id).rows
     };
     Some(estimate_filtered_rows(&table.table, scan, bound.fragments.iter().map(fragment_rows).sum()))
-}
-
-/// Estimates the rows that a scan reads from a table with `rows` rows.
-pub(super) fn estimate_filtered_rows(table: &Table, scan: &TableScan, rows: u64) -> u64 {
-    estimate_access_rows(&AccessPath::choose(table, &predicate::domains(table, &scan.filters), rows), rows)
-}
-
-/// Estimates the rows that an access path selects out of `rows`.
-pub(super) fn estimate_access_rows(access: &AccessPath, rows: u64) -> u64 {
-    match access.equality_columns {
-        0 => rows,
-        _ if access.unique => access.ranges.len() as u64,
-        _ => rows.min(access.ranges.len() as u64 * (rows / ASSUMED_DISTINCT_VALUES).max(1)),
-    }
 }

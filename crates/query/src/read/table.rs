@@ -15,7 +15,8 @@ use atoll_ports::site::Replica;
 use datafusion::arrow::datatypes::{Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::Result;
-use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
+use datafusion::datasource::DefaultTableSource;
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableScan, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
 use std::fmt;
@@ -151,4 +152,9 @@ impl TableProvider for AtollTable {
         );
         Ok(Arc::new(scan.with_domains(domains)))
     }
+}
+
+/// Returns the Atoll table that a scan reads, if any.
+pub(crate) fn table_of(scan: &TableScan) -> Option<&AtollTable> {
+    scan.source.downcast_ref::<DefaultTableSource>()?.table_provider.downcast_ref::<AtollTable>()
 }

@@ -4,15 +4,12 @@
 //! [`super::operators`] and most of the row evaluator's spill to disk, and the others fail with SQLSTATE 53200.
 
 use super::error::map_error;
-use super::exchange::runtime::{ExchangeHandler, TaskRegistry};
-use super::function_codec::FunctionCodec;
+use super::large_read::LargeReadMarker;
 use super::operators::{self, QueryPool};
-use super::pushdown::LargeReadMarker;
 use super::size::reads_few_rows;
+use super::transport::registry::TaskRegistry;
 use atoll_model::Result;
-use atoll_ports::exchange::ExchangeLinks;
 use atoll_ports::session::BatchStream;
-use atoll_ports::transport::RpcHandler;
 use atoll_sql::eval::MemoryPool;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
@@ -73,7 +70,7 @@ pub struct Workspace {
     /// The rules and the configuration for a plan that runs as one task.
     pub(super) state: Arc<SessionState>,
     /// The rules and the configuration for a plan that reads many rows.
-    parallel_state: Arc<SessionState>,
+    pub(super) parallel_state: Arc<SessionState>,
     /// The tasks of distributed queries, or `None` on a standalone server.
     pub(super) tasks: Option<Arc<TaskRegistry>>,
 }
@@ -140,17 +137,6 @@ impl Workspace {
             parallel_state: Arc::new(parallel_state),
             tasks: None,
         })
-    }
-
-    /// Lets queries run on several nodes. Also returns the handler of `Service::Exchange`.
-    pub fn with_exchange(
-        self,
-        links: ExchangeLinks,
-        functions: &'static dyn FunctionCodec,
-    ) -> (Self, Arc<dyn RpcHandler>) {
-        let tasks = Arc::new(TaskRegistry::new(links, functions));
-        let handler = ExchangeHandler::new(self.clone(), tasks.clone());
-        (Workspace { tasks: Some(tasks), ..self }, Arc::new(handler))
     }
 
     /// Returns a share of the pool for the operators of the row evaluator.

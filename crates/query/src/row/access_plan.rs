@@ -5,7 +5,7 @@
 use super::row_source::ScanContext;
 use super::stored_table::{EqualityPath, StoredTable};
 use super::terms::Cover;
-use super::{computed, mixed_order};
+use super::{index_keys, mixed_order};
 use crate::read::{AccessPath, narrow_domain};
 use crate::{datums, schema};
 use atoll_model::{Column, ColumnId, Domain, HiddenValue, Index, IndexId, SqlType, Table, Value};
@@ -23,7 +23,7 @@ pub(super) fn domains(table: &StoredTable, restrictions: &[(usize, Restriction)]
     for (number, restriction) in restrictions.iter().filter(|(number, _)| *number != ROW_ADDRESS) {
         let column = table.restricted_column(*number);
         let stored = |value| match column.ty {
-            SqlType::Bytea if column.hidden => computed::sort_key(value).ok(),
+            SqlType::Bytea if column.hidden => index_keys::sort_key(value).ok(),
             _ => datums::equal_stored(value, &column.ty),
         };
         let bound = |value, inclusive: bool| {

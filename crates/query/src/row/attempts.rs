@@ -3,11 +3,12 @@
 //! Invariant: no write of an abandoned attempt remains. Statement triggers and AFTER triggers fire only once.
 
 use super::backend::TransactionBackend;
-use super::batch::{self, Parts};
+use super::batch::{self, Parts, better_error};
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::nested::Frame;
 use super::plan::{RowPlan, WriteTiming};
-use super::{RunContext, Usage, better_error};
+use super::usage::Usage;
 use atoll_model::{Error, ErrorKind, Result, TriggerTiming};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::site::Isolation;

@@ -6,16 +6,17 @@ use super::batch::Parts;
 use super::block_range;
 use super::changes::{self, Change, TableChanges};
 use super::conflicts::Conflicts;
+use super::context::RunContext;
 use super::identities::Identities;
-use super::locking_cursor::LockFilter;
+use super::lock_filter::LockFilter;
 use super::lookup::KeyLookup;
 use super::nested::{Frame, LockedRows};
 use super::plan::{RowPlan, WriteTiming};
 use super::recheck::MatchedRows;
 use super::scan::{self, TableScan};
 use super::shipping::{self, Shipped, ShippedRows, Shipper};
+use super::usage::Usage;
 use super::virtual_tables::{self, SystemTables};
-use super::{RunContext, Usage};
 use crate::schema::Source;
 use crate::system::functions::{self, CallContext};
 use crate::{datums, row_id};
@@ -494,7 +495,7 @@ impl Backend for TransactionBackend<'_> {
     }
 
     async fn next_identity(&mut self, sequence: u32) -> Result<i64> {
-        self.identities.next(sequence, &self.plan.catalog, self.cx).await
+        self.identities.next(sequence, &self.plan.catalog, &*self.cx.session).await
     }
 
     async fn call_session_function(

@@ -4,9 +4,11 @@
 //! - All parts are planned before any of them reads, so the transaction knows their sites when it takes its snapshots.
 //! - A part has no effects, so a statement can still run without parts after [`Parts::prepare`] has failed.
 
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
+use super::observer::PartSummary;
 use super::plan::RowPlan;
-use super::{RunContext, large_scans, output, recursions, repeated_scans};
+use super::{large_scans, output, recursions, repeated_scans};
 use crate::lower::{self, ComputedTables, PartColumn};
 use crate::node_address::address;
 use crate::read::{self, PhysicalPlan, PlannedPart, Refresh, SampleUse};
@@ -43,13 +45,6 @@ struct Part {
     is_speculative: bool,
     /// The rows, if the part has run ahead. The mutex only makes the stream `Sync`.
     computed: Option<Mutex<BatchStream>>,
-}
-
-/// What EXPLAIN needs of a part, also after it has run.
-pub(super) struct PartSummary {
-    pub(super) plan: PlannedPart,
-    /// The position of each column among those of the plan.
-    pub(super) columns: Vec<(ColumnId, usize)>,
 }
 
 impl Parts {
@@ -276,4 +271,10 @@ impl TableRows for PartRows {
         }
         Ok(rows)
     }
+}
+
+/// Chooses the error to report after a statement has failed in DataFusion and then in the row evaluator. An error at a
+/// site may have aborted the transaction there, and DataFusion needs less memory.
+pub(super) fn better_error(first: Error, second: Error) -> Error {
+    if second.kind().sqlstate().starts_with("25") || second.kind() == ErrorKind::OutOfMemory { first } else { second }
 }

@@ -7,8 +7,9 @@
 //! Invariant: if a client has computed the end of a range, instead of reading it from a row, no row lies beyond it.
 //! The exception is the form of DuckDB and Airbyte, which always leave their last range open.
 
+use super::RowPlan;
+use super::context::RunContext;
 use super::stored_table::StoredTable;
-use super::{RowPlan, RunContext};
 use crate::row_address::{self, PAGE_BYTES, SLOTS_PER_BLOCK, ZERO_SLOT};
 use crate::{datums, row_id, rows};
 use atoll_macros::dyn_async;

@@ -5,11 +5,13 @@
 
 use super::backend::TransactionBackend;
 use super::constraints::Constraints;
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::identities::Identities;
 use super::plan::{BindOptions, RowPlan};
+use super::rules::insert_statement;
 use super::stored_table::StoredTable;
-use super::{RunContext, changes, computed};
+use super::{changes, computed};
 use crate::access::Identity;
 use crate::schema::Definitions;
 use crate::{datums, rows};
@@ -90,16 +92,7 @@ impl BulkInsert {
 
     /// Returns an INSERT that binds only if rows with these columns can be inserted into the table.
     pub fn statement(table: tree::QualifiedName, columns: &[tree::Name]) -> tree::Dml {
-        tree::Dml::from(tree::Insert {
-            with: None,
-            target: build::target_table(table),
-            columns: columns.iter().map(|name| build::target_column(name)).collect(),
-            overriding: None,
-            source: None,
-            on_conflict: None,
-            row_aliases: tree::RowAliases::default(),
-            returning: Vec::new(),
-        })
+        insert_statement(table, columns)
     }
 
     /// Returns the number of rows that have been written.
@@ -231,7 +224,7 @@ impl BulkInsert {
         let (ty, mut identities) = (&self.table.table.columns[position].ty, Identities::default());
         identities.reserve(sequence, rows.len() as u32);
         for row in rows {
-            let value = Datum::Int8(identities.next(sequence, &self.plan.catalog, &self.cx).await?);
+            let value = Datum::Int8(identities.next(sequence, &self.plan.catalog, &*self.cx.session).await?);
             row[position] = datums::equal_stored(&value, ty)
                 .ok_or_else(|| Error::new(ErrorKind::NumericOutOfRange, format!("{ty} out of range")))?;
         }

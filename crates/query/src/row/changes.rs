@@ -3,8 +3,9 @@
 //! Invariant: nothing is written until every row to update or delete is locked and known to be unchanged.
 
 use super::admission::wait_for_memory;
+use super::computed;
+use super::context::RunContext;
 use super::plan::RowPlan;
-use super::{RunContext, computed};
 use crate::{datums, row_id};
 use atoll_model::leaderless::Rules;
 use atoll_model::memory::{BUDGET, Reservation, SMALL_BYTES};

@@ -3,9 +3,11 @@
 //! Invariant: the keys of a partial index are evaluated only for the rows that satisfy its predicate.
 
 use super::backend::TransactionBackend;
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
+use super::index_keys::{columns_of, read_columns, sort_key};
 use super::plan::RowPlan;
-use super::{RunContext, terms};
+use super::terms;
 use crate::datums;
 use crate::partition_keys::PartitionKeys;
 use crate::schema::DEFINITION_SETTINGS;
@@ -14,7 +16,7 @@ use atoll_model::{
 };
 use atoll_ports::cluster::RowRules;
 use atoll_ports::site::RowChange;
-use atoll_sql::algebra::{self, ColumnId, ComputedIndex, Expr};
+use atoll_sql::algebra::{self, ColumnId, ComputedIndex};
 use atoll_sql::eval::Evaluator;
 use atoll_sql::types::{Datum, interval_bounds};
 use futures::future::BoxFuture;
@@ -251,23 +253,6 @@ fn hidden_value(index: &Index, content: HiddenValue, keys: &[Datum]) -> Result<V
         }
         HiddenValue::End(nth) => interval_bounds(&keys[nth])?.pop().map_or(Value::Null, Value::Bytea),
     })
-}
-
-/// Returns the content of [`HiddenValue::SortKey`].
-pub(super) fn sort_key(value: &Datum) -> Result<Value> {
-    let mut bytes = Vec::new();
-    value.append_key(&mut bytes).map(|()| Value::Bytea(bytes))
-}
-
-/// Returns the indexes of the columns that an index is computed from.
-pub(super) fn read_columns(index: &ComputedIndex) -> BTreeSet<usize> {
-    columns_of(index.keys.iter().map(|key| &key.expr).chain(&index.predicate))
-}
-
-fn columns_of<'e>(exprs: impl IntoIterator<Item = &'e Expr>) -> BTreeSet<usize> {
-    let mut read = BTreeSet::new();
-    exprs.into_iter().for_each(|expr| expr.for_each_column(&mut |column| read.extend([column.index()])));
-    read
 }
 
 fn unbound(table: &Table) -> Error {

@@ -5,8 +5,8 @@
 //! - A lookup locks its values, so no other transaction can create a conflict before the write.
 //! - Above READ COMMITTED, a conflict with a row that is newer than the snapshot fails with 40001.
 
-use super::RunContext;
 use super::computed::{self, Computer};
+use super::context::RunContext;
 use super::plan::RowPlan;
 use super::stored_table::StoredTable;
 use crate::{datums, row_id};

@@ -1,6 +1,6 @@
 //! The clock, the random numbers and the interrupts of a running statement.
 
-use super::RunContext;
+use super::context::RunContext;
 use super::plan::RowPlan;
 use crate::access::SessionAccess;
 use crate::read::{Interrupt, check_time_slice};

@@ -2,9 +2,10 @@
 //! operator that does more than compute or select columns.
 
 use super::batch::Parts;
+use super::context::RunContext;
 use super::plan::RowPlan;
+use super::query;
 use super::recursions;
-use super::{RunContext, query};
 use crate::read::{ExplainOptions, Report, Step};
 use atoll_model::Result;
 use atoll_sql::algebra::{self, Action, Reach, Relation, Scan};

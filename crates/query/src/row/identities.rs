@@ -2,9 +2,10 @@
 //!
 //! Invariant: a block has only as many values as the statement has reserved, or one if it has reserved none.
 
-use super::RunContext;
 use atoll_model::{Catalog, RelationId, Result};
 use std::collections::BTreeMap;
+
+use crate::access::SessionAccess;
 
 /// The current block of each sequence.
 #[derive(Default)]
@@ -24,17 +25,17 @@ impl Identities {
         self.0.entry(sequence).or_default().reserved += count;
     }
 
-    pub(super) async fn next(&mut self, sequence: u32, catalog: &Catalog, cx: &RunContext) -> Result<i64> {
+    pub(super) async fn next(&mut self, sequence: u32, catalog: &Catalog, session: &dyn SessionAccess) -> Result<i64> {
         let (id, block) = (RelationId(sequence), self.0.entry(sequence).or_default());
         if block.remaining == 0 {
             let remaining = block.reserved.max(1);
-            let next = cx.session.draw_values(id, remaining).await?;
+            let next = session.draw_values(id, remaining).await?;
             let increment = catalog.sequences.get(&id).map_or(1, |sequence| sequence.increment);
             *block = Block { next, increment, remaining, reserved: 0 };
         }
         let value = block.next;
         (block.next, block.remaining) = (value.saturating_add(block.increment), block.remaining - 1);
-        cx.session.record_sequence_value(id, value);
+        session.record_sequence_value(id, value);
         Ok(value)
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Invariant: only the latest version of a row is written, under the table's exclusive lock or under the row's lock.
 
-use super::RunContext;
 use super::computed::Computer;
+use super::context::RunContext;
 use super::plan::{BindOptions, RowPlan};
 use crate::access::Identity;
 use crate::rows;

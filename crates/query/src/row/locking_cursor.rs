@@ -4,10 +4,13 @@
 //! declaration. That is decided at the fetch, because a rollback to a savepoint can bring a row back.
 
 use super::backend::TransactionBackend;
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
+use super::lock_filter::LockFilter;
 use super::output::{self, Chunk, ChunkSink, Chunks};
-use super::{RowPlan, RowTracker, RunContext, Usage};
-use atoll_model::{RelationId, Result, Row, Value};
+use super::usage::Usage;
+use super::{RowPlan, RowTracker};
+use atoll_model::{Result, Row, Value};
 use atoll_ports::session::BatchStream;
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
@@ -31,23 +34,6 @@ struct State {
     /// The row IDs of the last row that was fetched.
     last_ids: Row,
     usage: Usage,
-}
-
-/// Decides which rows the query's backend locks.
-pub(super) struct LockFilter {
-    tracker: Arc<RowTracker>,
-    /// Present until the first lock.
-    sink: Option<ChunkSink>,
-}
-
-impl LockFilter {
-    /// Returns true if a row is omitted. The first call pauses the query, so that starting it locks nothing.
-    pub(super) async fn skips(&mut self, table: RelationId, id: &[u8]) -> Result<bool> {
-        if let Some(sink) = self.sink.take() {
-            sink.send(Chunk::default()).await;
-        }
-        self.tracker.is_changed(table, id)
-    }
 }
 
 impl LockingCursor {

@@ -2,25 +2,31 @@
 //!
 //! Invariant: a statement can start again, also on the other executor. The record has only its last attempt.
 
-use super::RunContext;
-use super::batch::PartSummary;
 use super::plan::RowPlan;
 use crate::explain::{Actual, SiteReads};
 use crate::node_address::address;
+use crate::read::PlannedPart;
 use atoll_model::{Row, SiteId, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::site::RowChunk;
-use atoll_sql::algebra::Relation;
+use atoll_sql::algebra::{ColumnId, Relation};
 use atoll_sql::eval::Meter;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// What EXPLAIN needs of a part, also after it has run.
+pub(super) struct PartSummary {
+    pub(super) plan: PlannedPart,
+    /// The position of each column among those of the plan.
+    pub(super) columns: Vec<(ColumnId, usize)>,
+}
+
 /// Watches the execution of one plan.
 pub struct Observer {
     /// The address of the plan's root. Triggers and constraints run other plans in the same context.
-    root: usize,
+    pub(super) root: usize,
     record: Mutex<Record>,
 }
 
@@ -39,16 +45,13 @@ pub(super) struct Record {
     pub(super) sites: BTreeMap<SiteId, SiteReads>,
 }
 
-impl RunContext {
-    /// Returns the observer, if it watches this plan.
-    pub(super) fn observer_of(&self, plan: &RowPlan) -> Option<&Arc<Observer>> {
-        self.observer.as_ref().filter(|observer| observer.root == address(&plan.algebra.root))
-    }
-}
-
 impl Observer {
     pub(super) fn new(plan: &RowPlan) -> Self {
         Observer { root: address(&plan.algebra.root), record: Mutex::default() }
+    }
+
+    pub(super) fn watches(&self, plan: &RowPlan) -> bool {
+        self.root == address(&plan.algebra.root)
     }
 
     pub(super) fn take_record(&self) -> Record {

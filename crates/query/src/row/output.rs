@@ -8,6 +8,7 @@ use crate::datums;
 use crate::rows;
 use atoll_model::{Result, Row, SqlType, Value};
 use atoll_ports::session::{BatchStream, ResultColumn};
+use atoll_sql::algebra::Command;
 use atoll_sql::types::{Datum, Settings};
 use datafusion::arrow::array::RecordBatch;
 use futures::future::BoxFuture;
@@ -120,5 +121,16 @@ fn holds_text(ty: &SqlType) -> bool {
     match ty {
         SqlType::Array(element) => holds_text(element),
         other => *other == SqlType::Text,
+    }
+}
+
+/// Returns the command tag that a client receives.
+pub fn tag(command: Command) -> &'static str {
+    match command {
+        Command::Select => "SELECT",
+        Command::Insert => "INSERT 0",
+        Command::Update => "UPDATE",
+        Command::Delete => "DELETE",
+        Command::Merge => "MERGE",
     }
 }

@@ -3,20 +3,21 @@
 //! Invariant: a plan is valid for one catalog, one role and one time zone.
 
 use super::history::History;
-use super::nested::Summary;
-use super::point::{self, Point};
-use super::shipping::Shipment;
+use super::point_plan::{self, Point};
+use super::reach::{MAX_LOOKUPS, reach, stored_scans};
+use super::rounding;
+use super::rules::RuleCache;
+use super::shipment::Shipment;
 use super::sources::Sources;
 use super::stored_table::StoredTable;
-use super::triggers::RuleCache;
-use super::{rounding, suitability, system_time};
+use super::summary::Summary;
 use crate::access::{FilterColumns, Identity, TransitionTable};
 use crate::schema::{Caller, CatalogSchema, Definitions, Source};
 use crate::{catalogs, datums};
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value};
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::session::{ColumnOrigin, ParameterType, ResultColumn};
-use atoll_sql::algebra::{self, Action, Command, Conversion, Expr, ExprKind, Relation, TableAccess};
+use atoll_sql::algebra::{self, Action, Command, Conversion, Expr, ExprKind, Reach, Relation, TableAccess};
 use atoll_sql::bind::{Context, Variables};
 use atoll_sql::catalog::{TypeId, Volatility};
 use atoll_sql::syntax::tree;
@@ -153,7 +154,7 @@ impl RowPlan {
         rounding::round_assignments(&mut algebra.root, definitions.catalog(), options.text)?;
         let row_ids = algebra.return_row_ids(options.row_ids);
         algebra.optimize();
-        system_time::check_tables(&algebra, definitions)?;
+        check_system_time_tables(&algebra, definitions)?;
         let (mut sources, mut targets) = (Sources::default(), Vec::<Arc<Table>>::new());
         let (mut locks_rows, mut updates_on_conflict, mut changes) = (false, None, 0);
         for operator in algebra.root.operators() {
@@ -206,7 +207,7 @@ impl RowPlan {
             history: History::default(),
             has_hidden_range: OnceLock::new(),
             shipment: OnceLock::new(),
-            is_always_short: point.is_some() || (is_plain && point::is_short_insert(&algebra.root)),
+            is_always_short: point.is_some() || (is_plain && point_plan::is_short_insert(&algebra.root)),
             summary,
             point,
             algebra,
@@ -223,9 +224,9 @@ impl RowPlan {
             _ => call.code.is_none() && call.function.volatility == Volatility::Volatile,
         });
         plan.has_effects |= plan.summary.calls_volatile_routines;
-        plan.may_be_large = plan.point.is_none() && suitability::may_be_large(&plan);
+        plan.may_be_large = plan.point.is_none() && may_be_large(&plan);
         let repeats_upserts = options.allows_repeated_upserts && updates_on_conflict == Some(true);
-        if suitability::can_write_early(&plan, repeats_upserts) {
+        if can_write_early(&plan, repeats_upserts) {
             plan.write_timing = if repeats_upserts { WriteTiming::AfterEachRow } else { WriteTiming::WhenBufferIsFull };
         }
         Ok(plan)
@@ -468,4 +469,55 @@ fn varies(expr: &Expr) -> bool {
         ExprKind::Convert(Conversion::ViaText, _) => expr.ty.any(&|part| is_time(part.id)),
         _ => false,
     }
+}
+
+/// Rejects the clauses of a plan whose tables keep no history, as far as their definitions show that.
+pub(super) fn check_system_time_tables(plan: &algebra::Plan, definitions: &Definitions) -> Result<()> {
+    let catalog = definitions.catalog();
+    for table in plan.system_times.iter().flat_map(|clause| &clause.tables) {
+        let kind = match definitions.source(table)? {
+            Source::Table(own) | Source::Fragment(own, _) if catalog.is_temporary(own.name.schema()) => {
+                "temporary table"
+            }
+            Source::Broker(_) => "broker topic",
+            _ => continue,
+        };
+        return Err(Error::unsupported(format!("AS OF SYSTEM TIME cannot be applied to {kind} \"{}\"", table.name)));
+    }
+    Ok(())
+}
+
+/// Returns true for an INSERT whose outcome stays the same if it writes some rows before it has computed the others.
+fn can_write_early(plan: &RowPlan, allows_repeated_upserts: bool) -> bool {
+    let ([target], Command::Insert) = (plan.targets.as_slice(), plan.algebra.command) else { return false };
+    let is_independent = |operator: &Relation| match operator {
+        Relation::Scan(scan) if plan.algebra.system_time_of(&scan.table).is_some() => true,
+        // A write to a topic also changes the queues of its consumers.
+        Relation::Scan(scan) => plan.table(&scan.table).ok().is_none_or(|read| {
+            let is_queue =
+                plan.catalog.topics.get(&target.id).is_some_and(|topic| topic.queue_tables.contains(&read.table.id));
+            read.table.id != target.id && !is_queue
+        }),
+        Relation::Modify(_, modify) => {
+            let updates =
+                matches!(modify.actions.as_slice(), [(_, Action::Insert(_, Some(on)))] if on.update.is_some());
+            let refers_to_itself = target.foreign_keys.iter().any(|key| key.parent == target.id);
+            allows_repeated_upserts || !(updates || refers_to_itself)
+        }
+        _ => true,
+    };
+    !plan.locks_rows && !plan.writes_in_with && plan.algebra.root.operators().into_iter().all(is_independent)
+}
+
+/// Returns true if a statement can read more than a few rows, and may read them in batches.
+fn may_be_large(plan: &RowPlan) -> bool {
+    // A statement with effects cannot start again, so it is judged by its form alone.
+    let is_small = if plan.has_effects || plan.writes() {
+        reach(&plan.algebra.root, &plan.sources, MAX_LOOKUPS) <= Reach::Prefix
+    } else {
+        stored_scans(&plan.algebra.root, &plan.sources).len() <= 1
+            && reach(&plan.algebra.root, &plan.sources, 1) == Reach::Key
+    };
+    // The two executors give a row different IDs, so two changes would not recognize it.
+    !plan.locks_rows && !is_small && !plan.writes_in_with && plan.allows_batches()
 }

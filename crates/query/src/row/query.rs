@@ -8,10 +8,12 @@
 
 use super::backend::TransactionBackend;
 use super::batch::{self, Parts};
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::output::{self, Chunk, ChunkSink};
 use super::plan::RowPlan;
-use super::{RunContext, Usage, suitability};
+use super::suitability;
+use super::usage::{MAX_BUFFERED_BYTES, Usage};
 use atoll_model::{Error, ErrorKind, Result, Row, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::session::BatchStream;
@@ -71,7 +73,7 @@ pub(super) async fn run_small(
     let environment = StatementEnvironment::new(plan, cx).with_budget(budget.checks);
     let mut backend = TransactionBackend::new(plan, cx, false);
     backend.remaining_scans = Some(budget.scans);
-    let result = super::collect(plan, parameters, &mut backend, &environment, Usage::up_to(SMALL_RESULT_BYTES)).await;
+    let result = collect(plan, parameters, &mut backend, &environment, Usage::up_to(SMALL_RESULT_BYTES)).await;
     let is_over_budget = environment.is_over_budget() || backend.remaining_scans.is_none();
     let is_large = result.as_ref().is_err_and(|error| is_over_budget || error.kind() == ErrorKind::OutOfMemory);
     crate::metrics::record_small_plan(!is_large);
@@ -120,7 +122,7 @@ async fn all_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], parts: 
     backend.set_parts(parts);
     let mut execution = eval::Execution::new(&plan.algebra, parameters, &mut backend, &environment)?;
     // The rows fill a table, so they may exceed the size of an ordinary result.
-    let limit = cx.engine.memory_limit().saturating_mul(2).max(super::MAX_BUFFERED_BYTES);
+    let limit = cx.engine.memory_limit().saturating_mul(2).max(MAX_BUFFERED_BYTES);
     let (mut rows, mut usage) = (Vec::new(), Usage::up_to(limit));
     while let Some(row) = execution.next_row().await? {
         usage.add_bytes(row.iter().map(Datum::memory_size).sum())?;
@@ -144,7 +146,7 @@ async fn with_parts<'a, T>(
     };
     match result {
         Err(error) if has_parts && batch::may_be_own_limit(plan, &error) => {
-            run(Parts::default()).await.map_err(|second| super::better_error(error, second))
+            run(Parts::default()).await.map_err(|second| batch::better_error(error, second))
         }
         result => result,
     }
@@ -197,4 +199,21 @@ pub(super) fn chunks(plan: Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>,
         }
         .boxed()
     })
+}
+
+async fn collect(
+    plan: &RowPlan,
+    parameters: &[Datum],
+    backend: &mut TransactionBackend<'_>,
+    environment: &StatementEnvironment,
+    mut usage: Usage,
+) -> Result<Vec<Row>> {
+    let mut execution = eval::Execution::new(&plan.algebra, parameters, backend, environment)?;
+    let mut rows = Vec::new();
+    while execution.advance().await? {
+        let row = output::row(plan, execution.values(), &environment.settings)?;
+        usage.add(&row)?;
+        rows.push(row);
+    }
+    Ok(rows)
 }

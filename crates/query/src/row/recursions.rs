@@ -3,9 +3,11 @@
 //! Invariant: computing a table has no effect. If it proves large or fails on a value, the query runs without it.
 
 use super::backend::TransactionBackend;
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
-use super::{RunContext, Usage, batch, full_scan, large_scans};
+use super::usage::Usage;
+use super::{batch, full_scan, large_scans};
 use crate::lower::{self, ComputedTables};
 use atoll_model::Result;
 use atoll_sql::algebra::{CommonTable, Relation};

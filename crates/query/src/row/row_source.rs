@@ -2,7 +2,7 @@
 //!
 //! Invariant: all return the same rows for the same request.
 
-use super::{Observer, RunContext};
+use super::Observer;
 use atoll_model::{IndexId, Result, Row, Table, Value};
 use atoll_ports::cluster::{FragmentRef, Transaction};
 use atoll_ports::shipping::{ReadAccess, ShippedRead};
@@ -65,35 +65,6 @@ impl RowSource {
                 reader.branch.scan_rows(&reader.replica(fragment), request)
             }
         }
-    }
-}
-
-impl ScanContext for RunContext {
-    fn source(&self) -> RowSource {
-        match &self.observer {
-            Some(observer) => RowSource::Observed(self.txn.clone(), observer.clone()),
-            None => RowSource::Transaction(self.txn.clone()),
-        }
-    }
-
-    fn statistics(&self, table: &Table, position: usize) -> FragmentStatistics {
-        self.cluster.sites().statistics(table, table.fragments[position].id)
-    }
-
-    fn is_external(&self, table: &Table) -> bool {
-        !crate::schema::is_embedded(&self.txn.catalog(), table)
-    }
-
-    fn can_use_index(&self, table: &Table, index: IndexId) -> bool {
-        self.txn.can_use_index(table.id, index)
-    }
-
-    fn announce(&self, fragment: &FragmentRef) {
-        self.txn.site_for_read(fragment);
-    }
-
-    fn is_remote(&self, fragment: &FragmentRef) -> bool {
-        self.cluster.sites().supports_query_pushdown(self.txn.site_for_read(fragment))
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: such a query reads no table and calls no routine, so it needs neither a snapshot nor operators.
 
-use super::RunContext;
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use atoll_model::Result;

@@ -2,13 +2,13 @@
 //!
 //! Invariant: a scan returns every row that satisfies the request's restrictions, and no row twice.
 
-use super::Usage;
 pub(super) use super::access_plan::domains;
 use super::access_plan::{AccessPlan, Domains, choose_prefix, index_columns};
 use super::mixed_order::{self, Run, Runs, SortKey};
 use super::row_source::{RowSource, ScanContext};
 use super::stored_table::StoredTable;
 use super::terms::Cover;
+use super::usage::Usage;
 use crate::read::AccessPath;
 use crate::row_id;
 use crate::rows;

@@ -2,11 +2,10 @@
 //!
 //! Invariant: a scan under a clause reads through that clause's transaction, or fails.
 
-use super::RunContext;
 use super::backend::TransactionBackend;
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
-use crate::schema::{Definitions, Source};
 use atoll_model::{Error, ErrorKind, Result, clock};
 use atoll_ports::cluster::SnapshotAt;
 use atoll_ports::site::{BranchOptions, Isolation};
@@ -45,22 +44,6 @@ impl RunContext {
         let first = readers.next().unwrap_or(Some(self))?;
         readers.all(|other| other.is_some_and(|other| Arc::ptr_eq(&other.txn, &first.txn))).then_some(first)
     }
-}
-
-/// Rejects the clauses of a plan whose tables keep no history, as far as their definitions show that.
-pub(super) fn check_tables(plan: &algebra::Plan, definitions: &Definitions) -> Result<()> {
-    let catalog = definitions.catalog();
-    for table in plan.system_times.iter().flat_map(|clause| &clause.tables) {
-        let kind = match definitions.source(table)? {
-            Source::Table(own) | Source::Fragment(own, _) if catalog.is_temporary(own.name.schema()) => {
-                "temporary table"
-            }
-            Source::Broker(_) => "broker topic",
-            _ => continue,
-        };
-        return Err(Error::unsupported(format!("AS OF SYSTEM TIME cannot be applied to {kind} \"{}\"", table.name)));
-    }
-    Ok(())
 }
 
 async fn open(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<RunContext> {

@@ -3,7 +3,7 @@
 //! Invariant: a system table is generated once for each set of columns that a statement reads, however often it is
 //! scanned.
 
-use super::RunContext;
+use super::context::RunContext;
 use super::plan::RowPlan;
 use crate::catalogs::{self, SystemRows, SystemTable};
 use crate::{broker, datums};

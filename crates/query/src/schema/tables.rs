@@ -2,7 +2,6 @@
 //!
 //! Invariant: the binder sees no hidden column, except for `xmin` in a statement that reads it.
 
-use super::INPUT_OID;
 use crate::names::{self, PUBLIC};
 use crate::{collations, datums, user_types};
 use atoll_model::{Catalog, ColumnId, Error, ExactType, Generated, Result, SqlType, Table};
@@ -12,6 +11,9 @@ use atoll_sql::syntax::tree::{Expr, Name};
 use atoll_sql::syntax::{build, parse_expression};
 use atoll_sql::types::Type;
 use std::sync::Arc;
+
+/// The `oid` of every [`input_table`].
+pub(super) const INPUT_OID: u32 = 0;
 
 /// Defines a table in `public` whose rows the caller of a statement supplies.
 pub fn input_table(name: &str, columns: impl IntoIterator<Item = (Name, Type)>) -> Arc<algebra::Table> {

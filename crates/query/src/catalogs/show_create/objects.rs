@@ -1,6 +1,6 @@
 //! The statements that create types, collations and routines.
 
-use crate::catalogs::routines::support_oid;
+use crate::catalogs::operators::support_oid;
 use crate::catalogs::table::Context;
 use crate::catalogs::types::domain_default;
 use crate::system::addresses::domain_checks;

@@ -82,7 +82,7 @@ pub(super) fn as_scan(plan: &LogicalPlan) -> Option<&TableScan> {
 }
 
 /// Gives the nodes of a task the estimates of its logical plan.
-pub(super) fn estimate<'p>(tree: &mut Tree, plan: &'p LogicalPlan, tables: Tables<'p>) {
+pub(in crate::read) fn estimate<'p>(tree: &mut Tree, plan: &'p LogicalPlan, tables: Tables<'p>) {
     let (anchors, mut sizes) = (anchors(plan), Sizes::new(tables));
     for position in 0..tree.nodes.len() {
         let node = &tree.nodes[position];

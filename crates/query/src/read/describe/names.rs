@@ -3,7 +3,7 @@
 //! Invariant: the text has no generated names or positions, and no values that a running query has read.
 
 use crate::explain::{abbreviated, column_name, conjunction, literal, sort_key};
-use crate::read::exchange::runtime::StageInput;
+use crate::read::transport::input::StageInput;
 use crate::read::{FunctionCodec, kernels, numeric, sites};
 use crate::rows;
 use atoll_model::{SqlType, text};
@@ -120,7 +120,7 @@ impl Names<'_> {
     }
 
     /// Returns the names of the columns of a logical plan.
-    pub(super) fn columns(self, plan: &LogicalPlan) -> Vec<String> {
+    pub(in crate::read) fn columns(self, plan: &LogicalPlan) -> Vec<String> {
         let inputs = plan.inputs();
         let of_input = |input: &LogicalPlan| stack::grow(|| self.columns(input));
         let exprs: Vec<&Expr> = match plan {
@@ -168,7 +168,7 @@ impl Names<'_> {
     }
 
     /// Writes the filters of a scan.
-    pub(super) fn filters(self, scan: &TableScan) -> Vec<String> {
+    pub(in crate::read) fn filters(self, scan: &TableScan) -> Vec<String> {
         let schema = DFSchema::try_from_qualified_schema(scan.table_name.clone(), &scan.source.schema());
         let Ok(schema) = schema else { return Vec::new() };
         let columns = self.stored_columns(&schema);

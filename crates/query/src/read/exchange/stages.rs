@@ -5,11 +5,13 @@
 
 use super::codec;
 use super::planner::Placed;
-use super::runtime::{StageInput, StageSpec, TaskPlan, TaskSpec};
+use super::runtime::{StageSpec, TaskPlan, TaskSpec};
 use crate::read::FunctionCodec;
 use crate::read::error::map_error;
-use crate::read::localize::{self, table_of};
+use crate::read::localize;
 use crate::read::sites::scan_of_fragments;
+use crate::read::table::table_of;
+use crate::read::transport::input::StageInput;
 use atoll_model::{NodeId, RelationId, Result, SiteId};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::exchange::ViewLocation;

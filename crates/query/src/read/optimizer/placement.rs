@@ -3,7 +3,7 @@
 //! Invariant: a prediction chooses no replica, because that would add its site to the transaction.
 
 use crate::read::join::{key_column, matching_fragment_pairs, origin};
-use crate::read::localize::table_of;
+use crate::read::table::table_of;
 use atoll_model::{Catalog, SiteId};
 use atoll_ports::cluster::Cluster;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};

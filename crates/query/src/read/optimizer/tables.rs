@@ -5,9 +5,8 @@
 use super::estimate::{Estimate, Values};
 use super::selectivity::{self, Sample};
 use crate::read::access::AccessPath;
-use crate::read::exchange::runtime::StageInput;
-use crate::read::localize::table_of;
-use crate::read::table::AtollTable;
+use crate::read::table::{AtollTable, table_of};
+use crate::read::transport::input::StageInput;
 use crate::read::{predicate, sites};
 use atoll_model::{ColumnId, Fragmentation, Table};
 use atoll_ports::cluster::Cluster;

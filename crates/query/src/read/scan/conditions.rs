@@ -3,14 +3,13 @@
 //! Invariants: no value makes a condition fail, so conditions may run in any order, also on rows that a policy hides.
 //! The condition of a predicate is exact. That of a dynamic filter may pass extra rows, which its operator discards.
 
-use super::with_canonical_nan;
 use crate::read::error::map_error;
 use crate::read::{kernels, predicate};
 use atoll_model::{Domain, SqlType, Table, Value};
 use atoll_ports::site::{Condition, RowTest};
-use datafusion::arrow::array::{ArrayRef, BooleanArray, RecordBatch};
+use datafusion::arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use datafusion::arrow::buffer::BooleanBuffer;
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::arrow::datatypes::{Float32Type, Float64Type, Schema, SchemaRef};
 use datafusion::common::cast::as_boolean_array;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
 use datafusion::common::{Result, ScalarValue};
@@ -192,4 +191,19 @@ fn optional(test: RowTest) -> RowTest {
         }
         Ok(BooleanArray::new(BooleanBuffer::new_set(rows), None))
     })
+}
+
+/// Gives every NaN of a column the same bits. Arrow compares them by their bits, and sorts a negative one first.
+pub(in crate::read) fn with_canonical_nan(column: &ArrayRef) -> ArrayRef {
+    if let Some(floats) = column.as_primitive_opt::<Float64Type>()
+        && floats.values().iter().any(|value| value.is_nan())
+    {
+        return Arc::new(floats.unary::<_, Float64Type>(|value| if value.is_nan() { f64::NAN } else { value }));
+    }
+    if let Some(floats) = column.as_primitive_opt::<Float32Type>()
+        && floats.values().iter().any(|value| value.is_nan())
+    {
+        return Arc::new(floats.unary::<_, Float32Type>(|value| if value.is_nan() { f32::NAN } else { value }));
+    }
+    column.clone()
 }

@@ -3,8 +3,8 @@
 //! Invariant: the partitions of a fragment agree on whether its rows are looked up. If they are, the first partition
 //! returns all of them.
 
-use super::conditions::ConditionBuilder;
-use super::{FragmentScanExec, Partition, ScanReader, with_canonical_nan};
+use super::conditions::{ConditionBuilder, with_canonical_nan};
+use super::{FragmentScanExec, Partition, ScanReader};
 use crate::read::error::{external, map_error};
 use crate::read::lookup;
 use atoll_model::IndexId;
@@ -14,14 +14,21 @@ use atoll_ports::site::{KeyRange, ScanFilter, ScanRequest};
 use datafusion::arrow::array::{RecordBatch, RecordBatchOptions};
 use datafusion::arrow::compute::concat_batches;
 use datafusion::arrow::datatypes::SchemaRef;
-use datafusion::common::Result;
-use datafusion::execution::SendableRecordBatchStream;
-use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::metrics::{Count, MetricBuilder, Time};
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result, Statistics};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_plan::filter_pushdown::{
+    ChildPushdownResult, FilterPushdownPhase, FilterPushdownPropagation, PushedDown,
+};
+use datafusion::physical_plan::metrics::{Count, MetricBuilder, MetricsSet, Time};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{ExecutionPlan, PlanProperties, StatisticsArgs};
 use futures::future::{poll_fn, ready};
 use futures::stream::{BoxStream, Fuse};
 use futures::{StreamExt, TryStreamExt, stream};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Filtered batches are combined until they reach one of these sizes, because each batch has a cost in every operator.
@@ -33,7 +40,7 @@ const YIELD_INTERVAL: Duration = Duration::from_millis(20);
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 
-pub(super) fn start(scan: &FragmentScanExec, partition: usize) -> Result<SendableRecordBatchStream> {
+fn start(scan: &FragmentScanExec, partition: usize) -> Result<SendableRecordBatchStream> {
     let input = if scan.filters.is_empty() {
         scan_ranges(scan, &scan.partitions[partition], &ScanFilter(scan.conditions.clone()))?
     } else {
@@ -177,5 +184,81 @@ impl Output {
         self.rows.add(batch.num_rows());
         self.bytes.add(bytes);
         Ok(Some((batch, self)))
+    }
+}
+
+impl ExecutionPlan for FragmentScanExec {
+    fn name(&self) -> &'static str {
+        "FragmentScan"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        vec![]
+    }
+
+    fn with_new_children(self: Arc<Self>, _: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(self)
+    }
+
+    fn apply_expressions(
+        &self,
+        f: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        datafusion::physical_plan::execution_plan::apply_expression_roots(&self.filters, f)
+    }
+
+    fn execute(&self, partition: usize, _: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        start(self, partition)
+    }
+
+    fn reset_state(self: Arc<Self>) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Arc::new(self.unexecuted()))
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.metrics.clone_inner())
+    }
+
+    fn statistics_from_inputs(&self, _: &[Arc<Statistics>], args: &StatisticsArgs) -> Result<Arc<Statistics>> {
+        Ok(Arc::new(self.statistics(args.partition())))
+    }
+
+    fn supports_limit_pushdown(&self) -> bool {
+        false
+    }
+
+    fn with_fetch(&self, limit: Option<usize>) -> Option<Arc<dyn ExecutionPlan>> {
+        // A filter could discard rows that already counted toward the limit.
+        if !self.filters.is_empty() || !self.conditions.is_empty() {
+            return None;
+        }
+        Some(Arc::new(FragmentScanExec { limit, ..self.unexecuted() }))
+    }
+
+    fn fetch(&self) -> Option<usize> {
+        self.limit
+    }
+
+    fn handle_child_pushdown_result(
+        &self,
+        phase: FilterPushdownPhase,
+        pushed: ChildPushdownResult,
+        _: &ConfigOptions,
+    ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
+        let count = pushed.parent_filters.len();
+        // Accept only dynamic filters; `ScanPushdown` handles predicates. A scan with a limit rejects them, because they
+        // would change which rows count toward the limit.
+        if !matches!(phase, FilterPushdownPhase::Post) || self.limit.is_some() {
+            return Ok(FilterPushdownPropagation::with_parent_pushdown_result(vec![PushedDown::No; count]));
+        }
+        let mut filters = self.filters.clone();
+        filters.extend(pushed.parent_filters.into_iter().map(|f| f.filter));
+        let node = FragmentScanExec { filters, ..self.unexecuted() };
+        Ok(FilterPushdownPropagation::with_parent_pushdown_result(vec![PushedDown::Yes; count])
+            .with_updated_node(Arc::new(node)))
     }
 }

@@ -8,7 +8,7 @@
 use super::conditions::{self, ConditionBuilder};
 use super::{FragmentScanExec, Partition};
 use crate::read::access::AccessPath;
-use crate::read::pushdown::LargeReadMarker;
+use crate::read::large_read::LargeReadMarker;
 use atoll_ports::site::KeyRange;
 use datafusion::common::Result;
 use datafusion::config::ConfigOptions;

@@ -3,8 +3,8 @@
 //! Invariant: the query returns the plan's rows, with one column for each column of the plan, in the same order.
 
 use super::expr::{Reason, Scope, compare, is_key};
-use crate::read::localize::table_of;
 use crate::read::numeric;
+use crate::read::table::table_of;
 use atoll_model::{SiteId, SqlType};
 use atoll_ports::query::{Comparison, Output, SiteExpr, SiteQuery, SortKey, Source, SourceJoin, WindowFunction};
 use atoll_ports::site::Replica;

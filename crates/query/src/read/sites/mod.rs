@@ -2,31 +2,29 @@
 //!
 //! After localization, each scan at a site that accepts queries becomes its own branch in a union with the scans of the
 //! other fragments. The operators above are pushed into the union's branches ([`union_pushdown`]). Each maximal subtree
-//! over one site then becomes a [`SiteQuery`] ([`block`]), if the site accepts it. External databases run it in their
-//! SQL dialect. Embedded sites on other nodes run it in that node's engine ([`execute`]). This node's embedded sites
+//! over one site then becomes a `SiteQuery` ([`block`]), if the site accepts it. External databases run it in their
+//! SQL dialect. Embedded sites on other nodes run it in that node's engine ([`super::site_query`]). This node's embedded sites
 //! need no pushdown, because their rows are local.
 //!
 //! Invariant: the plan returns the same rows. An operation that a site might evaluate differently stays in the engine,
 //! and EXPLAIN shows the reason.
 
 mod block;
-mod execute;
 mod expr;
+mod replica;
 mod scan;
 mod semijoin;
 mod union_pushdown;
 
-pub(super) use execute::ReplicaProvider;
 pub(super) use expr::aggregate_by_name;
+pub(super) use replica::ReplicaProvider;
 pub(crate) use scan::SiteQueryExec;
-pub(super) use scan::format_filters;
 pub(super) use semijoin::{MAX_SEMIJOIN_BYTES, MAX_SEMIJOIN_VALUES};
 pub(super) use union_pushdown::{combine_partials, final_phase, has_volatile_call, limit_row_count, partial_phase};
 
 use super::access::AccessPath;
-use super::localize::table_of;
 use super::predicate;
-use super::table::AtollTable;
+use super::table::{AtollTable, table_of};
 use atoll_model::{Site, SiteEngine, SiteId, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use block::QueryBlock;

@@ -6,6 +6,7 @@ use super::block::QueryBlock;
 use super::expr::Reason;
 use super::semijoin::{accepts_semijoin, with_semijoin_conditions};
 use crate::read::error::external;
+use crate::read::filter_display::format_filters;
 use crate::read::scan::with_canonical_nan;
 use async_trait::async_trait;
 use atoll_model::SiteId;
@@ -41,9 +42,6 @@ use std::time::Instant;
 
 /// The factor by which a filter, join or grouping is assumed to reduce the row count.
 const ASSUMED_REDUCTION_FACTOR: u64 = 5;
-
-/// Maximum number of characters of a filter that EXPLAIN shows.
-const MAX_FILTER_DISPLAY_CHARS: usize = 200;
 
 /// A DataFusion table provider for a site query.
 #[derive(Clone)]
@@ -357,18 +355,6 @@ impl ExecutionPlan for SiteQueryExec {
             column_statistics: vec![ColumnStatistics::new_unknown(); columns],
         }))
     }
-}
-
-/// Formats filters for EXPLAIN, truncating long ones.
-pub(in crate::read) fn format_filters(filters: &[Arc<dyn PhysicalExpr>]) -> String {
-    let text = |filter: &Arc<dyn PhysicalExpr>| {
-        let text = filter.to_string();
-        match text.char_indices().nth(MAX_FILTER_DISPLAY_CHARS) {
-            Some((end, _)) => format!("{}…", &text[..end]),
-            None => text,
-        }
-    };
-    filters.iter().map(text).collect::<Vec<_>>().join(", ")
 }
 
 /// Casts a batch to the types that the plan expects.

@@ -10,12 +10,13 @@ mod scans;
 mod selectivity;
 
 use super::batch::{self, Parts};
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::observer::{Observer, Record};
 use super::plan::RowPlan;
 use super::query::Budget;
 use super::shipping::{self, Shipper};
-use super::{RunContext, full_scan, recursions};
+use super::{full_scan, recursions};
 use crate::LoweredFunctions;
 use crate::explain::{Actual, CostModel, ExplainOptions, Explanation, Reads, Tree};
 use crate::node_address::address;

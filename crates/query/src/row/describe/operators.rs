@@ -11,8 +11,8 @@ use crate::explain::{
     sort_key, without_alias,
 };
 use crate::node_address::address;
-use crate::row::batch::PartSummary;
 use crate::row::environment::StatementEnvironment;
+use crate::row::observer::PartSummary;
 use crate::row::plan::RowPlan;
 use atoll_sql::algebra::{
     Action, Aggregate, ColumnId, CommonTable, CommonTableId, Expr, ExprKind, FunctionCall, Join, JoinKind, Limit,

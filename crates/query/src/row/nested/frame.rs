@@ -3,10 +3,10 @@
 //! Invariant: a row is never written from an image that a nested statement has made outdated.
 
 use super::scans::{OpenScans, OriginalRows};
-use super::summary::Summary;
-use crate::row::RunContext;
 use crate::row::changes::{self, TableChanges};
+use crate::row::context::RunContext;
 use crate::row::plan::RowPlan;
+use crate::row::summary::Summary;
 use crate::row::triggers::{Cascades, EventQueue};
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table};
 use atoll_ports::cluster::ParentChanges;

@@ -8,18 +8,17 @@
 mod frame;
 mod locks;
 mod scans;
-mod summary;
 
 pub(super) use frame::{Frame, is_same_row, modified_by_trigger};
 pub(super) use locks::LockedRows;
-pub(super) use summary::Summary;
 
 use super::attempts::{self, Outcome};
 use super::backend::TransactionBackend;
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
 use super::point::{PointContext, run_point};
-use super::{RowTrackers, RunContext, query};
+use super::{RowTrackers, query};
 use atoll_model::{Catalog, Error, ErrorKind, Result, Table};
 use atoll_ports::session::Execution;
 use atoll_ports::site::RowChange;

@@ -3,10 +3,10 @@
 //! Invariant: an open scan is read into memory before such a write. A later scan replaces the written rows with their
 //! original versions.
 
-use crate::row::Usage;
 use crate::row::access_plan;
 use crate::row::scan::TableScan;
 use crate::row::stored_table::StoredTable;
+use crate::row::usage::Usage;
 use crate::row_id;
 use atoll_macros::dyn_async;
 use atoll_model::{ColumnId, Domain, Error, ErrorKind, Result, Row, Table, Value};

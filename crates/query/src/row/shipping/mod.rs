@@ -11,12 +11,13 @@ mod host;
 mod plan;
 
 pub use host::ShippedPlans;
-pub(super) use plan::Shipment;
 
 use super::backend::TransactionBackend;
+use super::context::RunContext;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
-use super::{RunContext, full_scan, output, query};
+use super::shipment::Shipment;
+use super::{full_scan, output, query};
 use crate::lower::wire::{read_value, write_item, write_value};
 use crate::metrics;
 use crate::read::DistributionMode;

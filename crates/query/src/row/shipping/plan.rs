@@ -10,34 +10,18 @@ use crate::read::plan_format;
 use crate::row::environment::StatementEnvironment;
 use crate::row::history::History;
 use crate::row::plan::RowPlan;
+use crate::row::shipment::Shipment;
 use crate::row::stored_table::StoredTable;
 use crate::schema::Source;
 use atoll_model::SiteId;
 use atoll_ports::group::Blob;
-use atoll_ports::shipping::{PlanId, ShippedTable};
+use atoll_ports::shipping::ShippedTable;
 use atoll_ports::site::{LockMode, LockWait, Replica};
-use atoll_sql::algebra::{self, Action, ColumnId, Expr, Modify, Relation, RowLock};
+use atoll_sql::algebra::{self, Action, ColumnId, Modify, Relation, RowLock};
 use atoll_sql::types::Settings;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-
-/// The shipped part of a plan, on the session's node.
-pub(in crate::row) struct Shipment {
-    pub(super) id: PlanId,
-    /// The plan format, a [`Header`] and the relation.
-    pub(super) encoded: Blob,
-    pub(super) tables: Vec<ShippedTable>,
-    pub(super) columns: Vec<ColumnId>,
-    /// See [`References::session_calls`].
-    pub(super) session_calls: Vec<Expr>,
-    pub(super) lock_wait: Option<LockWait>,
-    /// True if a lateral join or a recursion reads tables.
-    pub(super) repeats_lookups: bool,
-    pub(super) is_sent: AtomicBool,
-    /// A declined run counts as a large one.
-    pub(super) history: History,
-}
 
 #[derive(Serialize, Deserialize)]
 struct Header {

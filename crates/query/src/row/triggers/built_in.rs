@@ -2,10 +2,10 @@
 //!
 //! Invariant: they run only as BEFORE ROW triggers, and read no table.
 
-use super::table::{BoundTrigger, TableRules};
-use crate::row::RunContext;
+use crate::row::context::RunContext;
 use crate::row::nested::{NestedOptions, run_nested};
 use crate::row::plan::RowPlan;
+use crate::row::rules::{BoundTrigger, TableRules};
 use atoll_model::{Error, ErrorKind, Result, SqlType, TriggerTiming, Value};
 use atoll_sql::algebra::Table;
 use atoll_sql::catalog::TypeId;

@@ -3,14 +3,14 @@
 //! Invariant: these rows join the event queue and the transition tables of the statement that caused the action.
 //! Policies do not apply to them. As in PostgreSQL, the functions before the write run as the table's owner.
 
-use super::RuleCache;
-use super::table::TableRules;
 use crate::datums;
 use crate::row::backend::TransactionBackend;
+use crate::row::computed;
+use crate::row::context::RunContext;
 use crate::row::environment::StatementEnvironment;
 use crate::row::nested::{Frame, is_same_row, modified_by_trigger};
 use crate::row::plan::RowPlan;
-use crate::row::{RunContext, computed};
+use crate::row::rules::{RuleCache, TableRules};
 use atoll_macros::dyn_async;
 use atoll_model::{ColumnId, Error, Result, Table, TriggerEvent, TriggerTiming, Value};
 use atoll_ports::cluster::{FragmentRef, ParentChanges, RowRules};

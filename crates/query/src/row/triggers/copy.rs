@@ -5,8 +5,10 @@
 
 use crate::access::TransitionTable;
 use crate::object_names::{self, ObjectNames};
+use crate::row::attempts;
+use crate::row::context::RunContext;
 use crate::row::plan::{BindOptions, RowPlan};
-use crate::row::{RunContext, Usage, attempts};
+use crate::row::usage::Usage;
 use crate::{rows, schema};
 use atoll_macros::dyn_async;
 use atoll_model::{Column, Error, Result, SqlType, Table, TriggerEvent, TriggerTiming, Value};

@@ -2,8 +2,10 @@
 //!
 //! Invariant: a statement trigger fires once for each table and operation, after the last row trigger for them.
 
-use super::table::{Scope, TableRules, Transitions, event_of};
-use crate::row::{RunContext, Usage};
+use super::table::{Transitions, event_of};
+use crate::row::context::RunContext;
+use crate::row::rules::{Scope, TableRules};
+use crate::row::usage::Usage;
 use atoll_model::{Error, ErrorKind, RelationId, Result, TriggerEvent, TriggerTiming};
 use atoll_ports::cluster::DeferredTrigger;
 use atoll_sql::eval::RowEvent;

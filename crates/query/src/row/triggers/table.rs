@@ -1,53 +1,23 @@
-//! The bound triggers of one table or view: which of them fire, and the call of each.
+//! Fires the triggers of one table or view.
 //!
 //! Invariant: triggers with the same timing fire in the order of their names.
 
-use super::partition::{Router, left_partition};
-use super::{RuleCache, built_in};
-use crate::access::{Identity, TransitionTable, TriggerCall};
+use super::built_in;
+use crate::access::{TransitionTable, TriggerCall};
 use crate::row::backend::TransactionBackend;
+use crate::row::context::RunContext;
 use crate::row::environment::StatementEnvironment;
-use crate::row::plan::{BindOptions, RowPlan};
-use crate::row::{BulkInsert, RunContext};
-use crate::schema::{self, CatalogSchema, DEFINITION_SETTINGS, Definitions};
-use atoll_model::{ColumnId, Error, RelationId, Result, Trigger, TriggerEvent, TriggerFunction, TriggerTiming};
-use atoll_sql::algebra::{self, Relation};
-use atoll_sql::bind::Context;
+use crate::row::partition_router::left_partition;
+use crate::row::plan::RowPlan;
+use crate::row::rules::{BoundTrigger, Scope, TableRules};
+use crate::schema;
+use atoll_model::{Error, Result, TriggerEvent, TriggerFunction, TriggerTiming};
+use atoll_sql::algebra::Relation;
 use atoll_sql::eval::{Evaluator, RowEvent};
-use atoll_sql::syntax::{build, parse_expression};
 use atoll_sql::types::Datum;
 use futures::future::BoxFuture;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
-
-pub(in crate::row) struct TableRules {
-    pub table: Arc<algebra::Table>,
-    /// The enabled triggers.
-    pub(super) triggers: Vec<BoundTrigger>,
-    /// Present if a partition has triggers of its own.
-    router: Option<Router>,
-    definitions: Arc<Definitions>,
-    identity: Identity,
-    insert_plan: OnceLock<Result<Arc<RowPlan>>>,
-}
-
-pub(super) struct BoundTrigger {
-    pub definition: Arc<Trigger>,
-    events: Vec<TriggerEvent>,
-    /// The indexes of the columns whose update fires the trigger. Empty if every update does.
-    columns: Vec<usize>,
-    condition: Option<RowPlan>,
-    /// The plan that a built-in function evaluates.
-    pub built_in_plan: OnceLock<Result<RowPlan>>,
-}
-
-/// Selects row triggers by the relation to which they belong.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Scope {
-    All,
-    Table,
-    Partitions,
-}
 
 /// The rows that one operation of a statement has changed in a table.
 #[derive(Default)]
@@ -66,103 +36,6 @@ pub(super) fn event_of(row: RowEvent<'_>) -> TriggerEvent {
 }
 
 impl TableRules {
-    pub(super) fn new(cache: &RuleCache, relation: RelationId) -> Result<TableRules> {
-        let RuleCache { definitions, identity, .. } = cache;
-        let missing = || Error::internal("the target of a change is not in the catalog");
-        let name = cache.catalog().relation_name(relation).ok_or_else(missing)?;
-        let mut rules = TableRules {
-            table: definitions.relation(name)?.ok_or_else(missing)?,
-            triggers: Vec::new(),
-            router: None,
-            definitions: definitions.clone(),
-            identity: identity.clone(),
-            insert_plan: OnceLock::new(),
-        };
-        for trigger in cache.triggers(relation) {
-            rules.triggers.push(BoundTrigger {
-                definition: trigger.clone(),
-                events: cache.events(relation, trigger),
-                columns: rules.firing_columns(trigger),
-                condition: trigger.condition.as_ref().map(|text| rules.bind_condition(text)).transpose()?,
-                built_in_plan: OnceLock::new(),
-            });
-        }
-        if cache.triggers(relation).any(|trigger| trigger.partition.is_some()) {
-            rules.router = cache.catalog().tables.get(&relation).map(|table| Router::new(table, &rules.table));
-        }
-        Ok(rules)
-    }
-
-    pub(super) fn id(&self) -> RelationId {
-        RelationId(self.table.oid)
-    }
-
-    pub(super) fn indexes(&self, columns: &[ColumnId]) -> Vec<usize> {
-        let index = |id: &ColumnId| match self.definitions.catalog().tables.get(&self.id()) {
-            Some(table) => table.columns.iter().filter(|column| !column.hidden).position(|column| column.id == *id),
-            None => usize::from(id.0).checked_sub(1),
-        };
-        columns.iter().filter_map(index).collect()
-    }
-
-    /// Returns the columns after UPDATE OF, and the inputs of the generated ones. A BEFORE trigger can change any
-    /// input, so PostgreSQL then counts all generated columns as updated.
-    fn firing_columns(&self, trigger: &Trigger) -> Vec<usize> {
-        let has_before_trigger = self.definitions.catalog().triggers_of(self.id()).iter().any(|other| {
-            other.for_each_row && other.timing == TriggerTiming::Before && other.events.contains(&TriggerEvent::Update)
-        });
-        let mut columns = self.indexes(&trigger.columns);
-        for (index, expr) in &self.table.computed.generated {
-            if columns.contains(index) {
-                if has_before_trigger {
-                    return Vec::new();
-                }
-                expr.for_each_column(&mut |input| columns.push(input.index()));
-            }
-        }
-        columns
-    }
-
-    fn bind_condition(&self, text: &str) -> Result<RowPlan> {
-        let condition = parse_expression(text)?;
-        self.bind(&|context| context.trigger_condition(&self.table, &condition))
-    }
-
-    /// Binds a plan as a stored definition, which does not depend on the session's path or privileges.
-    pub(super) fn bind(&self, bind: &dyn Fn(Context<'_>) -> Result<algebra::Plan>) -> Result<RowPlan> {
-        let schema = CatalogSchema::stored(&self.definitions, self.identity.database);
-        let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: "" };
-        let options = BindOptions { is_internal: true, ..BindOptions::default() };
-        RowPlan::new(&self.definitions, &self.identity, options, &|_, _| bind(context)).map_err(Error::without_position)
-    }
-
-    /// Returns the plan of `INSERT … DEFAULT VALUES`, which has the table's defaults and constraints.
-    pub fn insert_plan(&self) -> Result<Arc<RowPlan>> {
-        let bind = || {
-            let insert = BulkInsert::statement(build::qualified_name(&self.table.schema, &self.table.name), &[]);
-            self.bind(&|context| context.statement(&insert, &[])).map(Arc::new)
-        };
-        self.insert_plan.get_or_init(bind).clone()
-    }
-
-    /// Returns the partition of a change's row, if triggers depend on it.
-    pub(super) fn position(&self, row: RowEvent<'_>) -> Result<Option<usize>> {
-        self.router.as_ref().map_or(Ok(None), |router| router.position(row))
-    }
-
-    /// Returns true if the triggers of partitions see an update as a delete and an insert.
-    pub(super) fn moves(&self, row: RowEvent<'_>) -> Result<bool> {
-        self.router.as_ref().map_or(Ok(false), |router| router.moves(row))
-    }
-
-    /// Returns true for a row trigger within `scope` that applies to the partition at `position`.
-    pub(super) fn covers(&self, trigger: &Trigger, scope: Scope, position: Option<usize>) -> bool {
-        let own = if trigger.partition.is_some() { Scope::Partitions } else { Scope::Table };
-        trigger.for_each_row
-            && (scope == Scope::All || scope == own)
-            && self.router.as_ref().is_none_or(|router| router.covers(trigger, position))
-    }
-
     /// Fires the BEFORE or INSTEAD OF triggers for a row. Returns the row to continue with, or `None` to skip it.
     pub async fn fire_before_row(&self, cx: &RunContext, row: RowEvent<'_>) -> Result<Option<Vec<Datum>>> {
         let Some(current) = self.fire_early(cx, row, Scope::All).await? else { return Ok(None) };
@@ -262,7 +135,7 @@ impl BoundTrigger {
     }
 }
 
-/// Evaluates a plan of [`Context::trigger_condition`].
+/// Evaluates a plan of `Context::trigger_condition`.
 fn is_true<'a>(plan: &'a RowPlan, cx: &'a RunContext, row: RowEvent<'a>) -> BoxFuture<'a, Result<bool>> {
     Box::pin(async move {
         let [_, Relation::Map(_, conditions), Relation::Values { columns, .. }] = plan.algebra.root.operators()[..]

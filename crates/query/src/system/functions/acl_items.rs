@@ -2,7 +2,7 @@
 //!
 //! Invariant: an `aclitem` is its text, `grantee=privileges/grantor`, and an empty grantee stands for PUBLIC.
 
-use super::{Call, CallContext, Code};
+use super::context::{Call, CallContext, Code};
 use crate::system::{acl, definitions};
 use atoll_model::text::invalid_text;
 use atoll_model::{Error, ErrorKind, Result, check_value_size};

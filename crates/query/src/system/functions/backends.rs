@@ -2,7 +2,7 @@
 //!
 //! Invariant: a signal reaches at most one session.
 
-use super::{Call, CallContext};
+use super::context::{Call, CallContext};
 use crate::access::send_signal;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::monitor::{SessionInfo, Signal};

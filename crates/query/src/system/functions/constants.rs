@@ -1,6 +1,6 @@
 //! The functions whose result is fixed. Most describe a feature that Atoll lacks, but that clients ask about.
 
-use super::Code;
+use super::context::Code;
 use crate::system::VERSION;
 use atoll_model::Error;
 use atoll_sql::types::Datum;

@@ -2,8 +2,8 @@
 //!
 //! Invariant: as in PostgreSQL, an unknown OID is not an error.
 
+use super::context::{Call, CallContext, Code};
 use super::objects::{self, reader};
-use super::{Call, CallContext, Code};
 use crate::partition_keys::PartitionKeys;
 use crate::system::addresses::{self, Address, class};
 use crate::system::members::{ConstraintEntry, IndexEntry, TableEntry, TriggerEntry};

@@ -2,7 +2,8 @@
 //!
 //! Invariant: as in PostgreSQL, the result is NULL for an unknown object, column or property.
 
-use super::{Call, CallContext, Code, objects};
+use super::context::{Call, CallContext, Code};
+use super::objects;
 use crate::system::definitions::attnum;
 use crate::system::members::{IndexEntry, TableEntry};
 use crate::system::operator_classes::METHODS;

@@ -6,6 +6,7 @@
 mod acl_items;
 mod backends;
 mod constants;
+mod context;
 mod describe;
 mod indexes;
 mod objects;
@@ -17,57 +18,11 @@ mod standard;
 mod updatable;
 mod waiting;
 
-use super::Relations;
-use crate::access::{Identity, SessionAccess};
-use atoll_model::{Catalog, Error, Result};
-use atoll_sql::catalog::{Function, TypeId};
-use atoll_sql::types::{Array, Datum, Field, FromDatum, Record, RowType, Settings};
-use std::sync::Arc;
-
-/// What the functions can access.
-#[derive(Clone, Copy)]
-pub struct CallContext<'a> {
-    /// The statement's catalog.
-    pub catalog: &'a Arc<Catalog>,
-    /// The session's user and role.
-    pub identity: &'a Identity,
-    /// The settings with which values are printed.
-    pub settings: &'a Settings,
-    /// The session.
-    pub session: &'a dyn SessionAccess,
-    /// The system tables.
-    pub relations: &'a dyn Relations,
-}
-
-/// A function with its arguments.
-struct Call<'a> {
-    function: &'a Function,
-    arguments: &'a [Datum],
-}
-
-impl<'a> Call<'a> {
-    /// Returns an argument as a Rust type. An argument beyond the last one is NULL.
-    fn argument<T: FromDatum<'a>>(&self, index: usize) -> Result<T> {
-        static NULL: Datum = Datum::Null;
-        self.arguments.get(index).unwrap_or(&NULL).get()
-    }
-
-    /// Returns true if an optional argument is present and true.
-    fn flag(&self, index: usize) -> bool {
-        self.arguments.get(index) == Some(&Datum::Bool(true))
-    }
-
-    /// Returns the result of a set-returning function with several output parameters.
-    fn records(&self, rows: Vec<Vec<Datum>>) -> Datum {
-        let fields = self.function.outputs.iter().map(|&(name, ty)| Field { name: name.into(), ty: ty.into() });
-        let row_type = Arc::new(RowType::new(fields.collect()));
-        let records = rows.into_iter().map(|row| Datum::Record(Record::new(row_type.clone(), row)));
-        Array::from_elements(TypeId::RECORD, records.collect()).into()
-    }
-}
-
-/// The code of a function that never waits.
-type Code = fn(&CallContext<'_>, &Call<'_>) -> Result<Datum>;
+use atoll_model::{Error, Result};
+use atoll_sql::catalog::Function;
+use atoll_sql::types::Datum;
+pub use context::CallContext;
+use context::{Call, Code};
 
 fn lookup(name: &str) -> Option<Code> {
     objects::lookup(name)

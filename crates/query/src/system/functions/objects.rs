@@ -2,7 +2,7 @@
 //!
 //! Invariant: as in PostgreSQL, every OID is accepted and prints as a number if it has no object. A name must exist.
 
-use super::{Call, CallContext, Code};
+use super::context::{Call, CallContext, Code};
 use crate::names::SearchPath;
 use crate::system::reader::type_ref;
 use crate::system::{Reader, lookup as names};

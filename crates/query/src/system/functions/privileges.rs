@@ -2,7 +2,8 @@
 //!
 //! Invariant: the results agree with the privilege checks on actual statements.
 
-use super::{Call, CallContext, Code, objects};
+use super::context::{Call, CallContext, Code};
+use super::objects;
 use crate::system::{acl, definitions};
 use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, Privileges, RelationId, Result, Securable};
 use atoll_sql::catalog::TypeId;

@@ -1,6 +1,7 @@
 //! The functions that read or change the state of the session without waiting.
 
-use super::{Call, CallContext, Code, objects};
+use super::context::{Call, CallContext, Code};
+use super::objects;
 use crate::names::{PG_TEMP, SearchPath};
 use crate::system::settings;
 use crate::uuids;

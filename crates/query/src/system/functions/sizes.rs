@@ -3,7 +3,7 @@
 //! Invariant: a fragment counts once, however many replicas it has. Indexes are stored with their table's rows, so a
 //! table's size includes them and their own size is 0.
 
-use super::{Call, CallContext, Code};
+use super::context::{Call, CallContext, Code};
 use crate::row_address::PAGE_BYTES;
 use atoll_model::{DatabaseId, Error, ErrorKind, Fragment, Privileges, Result, Securable, Table};
 use atoll_sql::types::Datum;

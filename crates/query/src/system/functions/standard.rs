@@ -2,7 +2,7 @@
 //!
 //! Invariant: they describe a type as the views of that schema do.
 
-use super::{Call, Code};
+use super::context::{Call, Code};
 use crate::system::measures::Measures;
 use crate::system::reader::type_ref;
 use atoll_model::{Error, ErrorKind, Result, TypeRef};

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the result for a view comes from the analysis that the binder applies to changes.
 
-use super::{CallContext, Code};
+use super::context::{CallContext, Code};
 use crate::names::SearchPath;
 use crate::system::with_context;
 use atoll_model::{RelationId, TriggerEvent, TriggerTiming};

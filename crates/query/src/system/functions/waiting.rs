@@ -2,7 +2,8 @@
 //!
 //! Invariant: they wait asynchronously, so cancel requests and timeouts can interrupt them.
 
-use super::{Call, CallContext, backends, objects};
+use super::context::{Call, CallContext};
+use super::{backends, objects};
 use crate::access::AdvisoryCall;
 use atoll_model::{Error, ErrorKind, Result, clock};
 use atoll_ports::advisory::AdvisoryKey;

@@ -5,8 +5,8 @@
 use super::builtins::{AGGREGATES, FRAME_UNITS, JOIN_TYPES, KERNELS, OPERATORS, WINDOW_FUNCTIONS};
 use super::constants::Constants;
 use super::message::{Bound, Directions, FieldIndex, MAX_DEPTH, MAX_OPERATORS, Message, Operator, Qualifier, Term};
-use crate::read::exchange::runtime::StageInput;
 use crate::read::sites::ReplicaProvider;
+use crate::read::transport::input::StageInput;
 use crate::read::{FunctionCodec, Interrupt};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::exchange::{ReplicaView, ViewRegistry};

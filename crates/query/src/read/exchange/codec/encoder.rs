@@ -7,8 +7,8 @@ use super::constants::ConstantWriter;
 use super::message::{
     Bound, Builtin, Directions, FieldIndex, MAX_DEPTH, MAX_OPERATORS, Message, Metadata, Operator, Qualifier, Term,
 };
-use crate::read::exchange::runtime::StageInput;
-use crate::read::localize::table_of;
+use crate::read::table::table_of;
+use crate::read::transport::input::StageInput;
 use crate::read::{FunctionCodec, map_error};
 use atoll_model::{Error, Result};
 use atoll_ports::cluster::FragmentRef;

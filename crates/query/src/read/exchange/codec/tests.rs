@@ -2,7 +2,7 @@
 
 use super::message::MAX_DEPTH;
 use super::{can_encode, decode, encode};
-use crate::read::exchange::runtime::StageInput;
+use crate::read::transport::input::StageInput;
 use crate::read::{FunctionCodec, Interrupt, MIN, SUM, checked_arithmetic, numeric};
 use atoll_model::{Error, Result, SqlType};
 use atoll_ports::exchange::{ReplicaView, ViewRegistry, ViewToken};

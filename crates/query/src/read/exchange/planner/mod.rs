@@ -15,9 +15,9 @@ pub use policy::DistributionMode;
 pub(in crate::read) use policy::Policy;
 
 use super::codec::can_encode;
-use crate::read::localize::table_of;
 use crate::read::optimizer::{Size, Sizes};
 use crate::read::sites::{has_volatile_call, limit_row_count};
+use crate::read::table::table_of;
 use atoll_model::{NodeId, RelationId};
 use datafusion::common::Result;
 use datafusion::logical_expr::{Join, Limit, LogicalPlan, TableScan, lit};

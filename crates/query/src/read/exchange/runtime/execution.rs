@@ -2,11 +2,11 @@
 //!
 //! Invariant: every task is registered before the first one starts, so a consumer never waits for a plan to arrive.
 
-use super::input::Inputs;
-use super::registry::TaskRegistry;
 use super::task::{LocalTasks, TaskPlan};
-use super::wire::{self, Request, Route, TaskProfile};
 use crate::read::describe::Naming;
+use crate::read::transport::input::Inputs;
+use crate::read::transport::registry::TaskRegistry;
+use crate::read::transport::wire::{self, Request, Route, TaskProfile};
 use crate::read::{Interrupt, Workspace};
 use atoll_model::{Error, NodeId, Result, SiteId};
 use atoll_ports::session::BatchStream;

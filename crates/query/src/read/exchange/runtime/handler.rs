@@ -2,14 +2,16 @@
 //!
 //! Invariant: plans and rows are processed on the runtime for statements, and only until the peer closes its stream.
 
-use super::registry::TaskRegistry;
 use super::task::{LocalTasks, TaskPlan, join_error};
-use super::wire::{self, Request};
 use crate::read::describe::Naming;
 use crate::read::exchange::codec;
+use crate::read::function_codec::FunctionCodec;
+use crate::read::transport::registry::TaskRegistry;
+use crate::read::transport::wire::{self, Request};
 use crate::read::{Interrupt, Workspace};
 use atoll_macros::dyn_async;
 use atoll_model::{NodeId, Result};
+use atoll_ports::exchange::ExchangeLinks;
 use atoll_ports::session::{BatchStream, Canceller};
 use atoll_ports::transport::{Outgoing, RpcHandler, RpcStream};
 use bytes::Bytes;
@@ -18,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Clone)]
-pub(in crate::read) struct ExchangeHandler {
+struct ExchangeHandler {
     workspace: Workspace,
     registry: Arc<TaskRegistry>,
 }
@@ -81,5 +83,19 @@ impl RpcHandler for ExchangeHandler {
         };
         canceller.cancel();
         outcome.map_err(join_error)?
+    }
+}
+
+impl Workspace {
+    /// Lets queries run on several nodes. Also returns the handler of `Service::Exchange`.
+    pub fn with_exchange(
+        mut self,
+        links: ExchangeLinks,
+        functions: &'static dyn FunctionCodec,
+    ) -> (Self, Arc<dyn RpcHandler>) {
+        let tasks = Arc::new(TaskRegistry::new(links, functions));
+        let handler = ExchangeHandler::new(self.clone(), tasks.clone());
+        self.tasks = Some(tasks);
+        (self, Arc::new(handler))
     }
 }

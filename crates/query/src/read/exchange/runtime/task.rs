@@ -2,13 +2,13 @@
 //!
 //! Invariant: an outbox ends without an error only if every partition of the plan has returned all its rows.
 
-use super::input::{Inputs, StageInput};
-use super::outbox::Outbox;
-use super::registry::{Registration, TaskRegistry};
-use super::wire::{self, Route, TaskId, TaskProfile};
 use crate::read::describe::{self, Names, Naming};
 use crate::read::exchange::codec;
 use crate::read::optimizer::OperatorEstimates;
+use crate::read::transport::input::{Inputs, StageInput};
+use crate::read::transport::outbox::Outbox;
+use crate::read::transport::registry::{Registration, TaskRegistry};
+use crate::read::transport::wire::{self, Route, TaskId, TaskProfile};
 use crate::read::{Interrupt, Workspace, map_error, profile};
 use atoll_model::{Error, ErrorKind, Result};
 use datafusion::execution::TaskContext;

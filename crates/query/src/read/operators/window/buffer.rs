@@ -2,7 +2,6 @@
 //!
 //! Invariant: a batch ends with one Boolean column for each [`Level`], which marks the rows that start a group.
 
-use super::Window;
 use crate::read::operators::batches;
 use crate::read::operators::exec::Task;
 use crate::read::operators::pool::Budget;
@@ -10,6 +9,7 @@ use crate::read::operators::spill::{self, Page, SpillFile};
 use datafusion::arrow::array::{ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, RecordBatch};
 use datafusion::arrow::compute::partition;
 use datafusion::common::Result;
+use datafusion::physical_expr::PhysicalExprRef;
 use futures::{StreamExt, TryStreamExt};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -47,7 +47,11 @@ struct Groups {
 }
 
 pub(super) struct Buffer<'w> {
-    window: &'w Window,
+    /// The expressions that define the groups of each [`Level`].
+    keys: &'w [Vec<PhysicalExprRef>; 2],
+    columns: &'w [PhysicalExprRef],
+    /// How many rows the calls read ahead at each level.
+    lookahead: [usize; 2],
     task: &'w Task,
     input: batches::Stream,
     budget: Budget,
@@ -60,10 +64,15 @@ pub(super) struct Buffer<'w> {
 }
 
 impl<'w> Buffer<'w> {
-    pub fn new(window: &'w Window, task: &'w Task) -> Result<Self> {
+    pub fn new(
+        keys: &'w [Vec<PhysicalExprRef>; 2],
+        columns: &'w [PhysicalExprRef],
+        lookahead: [usize; 2],
+        task: &'w Task,
+    ) -> Result<Self> {
         let (input, budget) = (task.start(0, task.partition)?.fuse().boxed(), task.budget("a window"));
         let (file, chunks, groups) = Default::default();
-        Ok(Buffer { window, task, input, budget, file, chunks, groups, end: 0 })
+        Ok(Buffer { keys, columns, lookahead, task, input, budget, file, chunks, groups, end: 0 })
     }
 
     /// Reads another batch. Returns false at the end of the input.
@@ -89,10 +98,10 @@ impl<'w> Buffer<'w> {
 
     /// Adds the arguments and the starts of the groups to a batch of the input.
     fn with_starts(&mut self, batch: &RecordBatch) -> Result<RecordBatch> {
-        let (mut columns, rows) = (batches::evaluate(&self.window.columns, batch)?, batch.num_rows());
+        let (mut columns, rows) = (batches::evaluate(self.columns, batch)?, batch.num_rows());
         let mut starts = BooleanBufferBuilder::new(rows);
         starts.append_n(rows, false);
-        for (keys, groups) in self.window.keys.iter().zip(&mut self.groups) {
+        for (keys, groups) in self.keys.iter().zip(&mut self.groups) {
             let keys = batches::keys(keys, batch)?;
             let key_at = |row: usize| -> Vec<ArrayRef> { keys.iter().map(|key| key.slice(row, 1)).collect() };
             if groups.last_key.replace(key_at(rows - 1)) != Some(key_at(0)) {
@@ -108,7 +117,7 @@ impl<'w> Buffer<'w> {
 
     fn push(&mut self, batch: &RecordBatch, stored: Stored) {
         let first = self.end;
-        for (groups, starts) in self.groups.iter_mut().zip(&batch.columns()[self.window.columns.len()..]) {
+        for (groups, starts) in self.groups.iter_mut().zip(&batch.columns()[self.columns.len()..]) {
             groups.first_starts.extend(starts.as_boolean().values().set_indices().next().map(|row| first + row));
         }
         self.end += batch.num_rows();
@@ -131,13 +140,13 @@ impl<'w> Buffer<'w> {
 
     /// Returns the group of each row of the next chunk. The last group may be cut off beyond the calls' lookahead.
     pub async fn extents(&mut self, chunk: &Chunk, level: Level) -> Result<Vec<Range<usize>>> {
-        let (limit, level) = (chunk.rows.end.saturating_add(self.window.lookahead(level)), level as usize);
+        let (limit, level) = (chunk.rows.end.saturating_add(self.lookahead[level as usize]), level as usize);
         if self.groups[level].first_starts.front().is_some_and(|start| *start < chunk.rows.end) {
             self.groups[level].first_starts.pop_front();
         }
         while self.groups[level].first_starts.is_empty() && self.end < limit && self.read().await? {}
         let (groups, mut extents) = (&mut self.groups[level], Vec::with_capacity(chunk.rows.len()));
-        for row in chunk.columns[self.window.columns.len() + level].as_boolean().values().set_indices() {
+        for row in chunk.columns[self.columns.len() + level].as_boolean().values().set_indices() {
             extents.resize(row, groups.current..chunk.rows.start + row);
             groups.current = chunk.rows.start + row;
         }

@@ -49,7 +49,9 @@ impl Window {
 #[dyn_async]
 impl Operator for Window {
     async fn run(&self, task: &Task, output: &mut Output) -> Result<()> {
-        let (mut buffer, width) = (Buffer::new(self, task)?, task.inputs[0].schema().fields().len());
+        let lookahead = [Level::Partition, Level::Peers].map(|level| self.lookahead(level));
+        let mut buffer = Buffer::new(&self.keys, &self.columns, lookahead, task)?;
+        let width = task.inputs[0].schema().fields().len();
         let (mut states, mut next) = (Vec::new(), 0);
         states.resize_with(self.calls.len(), State::default);
         while next < buffer.end || buffer.read().await? {

@@ -92,7 +92,7 @@ impl TableProvider for StageInput {
 }
 
 /// The connections of one task to its producers. Its operators find them in their context.
-pub(super) struct Inputs {
+pub(in crate::read) struct Inputs {
     registry: Arc<TaskRegistry>,
     query: u128,
     routes: Arc<[Route]>,

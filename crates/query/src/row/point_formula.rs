@@ -3,7 +3,7 @@
 //! Invariant: every part of a formula has the type of its target column, so no site needs to convert a value, and an
 //! overflow raises 22003 everywhere.
 
-use crate::row::stored_table::StoredTable;
+use super::stored_table::StoredTable;
 use atoll_model::{Result, SqlType, Value};
 use atoll_ports::query::{Arithmetic, SiteExpr};
 use atoll_sql::algebra::{ColumnId, Expr, ExprKind};

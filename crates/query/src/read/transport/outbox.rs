@@ -6,8 +6,8 @@
 //! Invariant: no consumer waits for another that has stopped reading, so tasks cannot deadlock, in whatever order they
 //! read their inputs.
 
-use crate::read::operators::batches;
-use crate::read::operators::spill::{self, Page, SpillFile};
+use crate::read::operators::spill::{Page, SpillFile};
+use crate::read::operators::{batches, spill};
 use crate::read::{external, map_error};
 use atoll_model::{Error, NodeId};
 use atoll_ports::session::BatchStream;
@@ -42,7 +42,7 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 /// Differs from the seeds of partitions and buckets, which divide a consumer's rows again.
 const HASH_SEED: u64 = 0x6578_6368_616e_6765;
 
-pub(super) struct Outbox {
+pub(in crate::read) struct Outbox {
     consumers: Vec<NodeId>,
     /// The columns whose hash selects a consumer, or `None` if each consumer gets all rows.
     keys: Option<Vec<PhysicalExprRef>>,

@@ -30,7 +30,7 @@ pub(in crate::read) struct TaskRegistry {
 }
 
 /// Fails the readers of a task when it is dropped.
-pub(super) struct Registration {
+pub(in crate::read) struct Registration {
     pub id: TaskId,
     pub outbox: Arc<Outbox>,
     pub registry: Arc<TaskRegistry>,
@@ -43,7 +43,7 @@ impl TaskRegistry {
         TaskRegistry { links, functions, outboxes: Mutex::default(), total, current }
     }
 
-    pub(super) fn register(self: &Arc<Self>, id: TaskId, outbox: Arc<Outbox>) -> Result<Registration> {
+    pub(in crate::read) fn register(self: &Arc<Self>, id: TaskId, outbox: Arc<Outbox>) -> Result<Registration> {
         let mut outboxes = self.outboxes.lock();
         if outboxes.len() >= MAX_TASKS {
             let message = format!("node {} has reached its limit of {MAX_TASKS} query tasks", self.links.node);
@@ -58,7 +58,7 @@ impl TaskRegistry {
         Ok(Registration { id, outbox, registry: self.clone() })
     }
 
-    pub(super) fn outbox(&self, id: TaskId) -> Result<Arc<Outbox>> {
+    pub(in crate::read) fn outbox(&self, id: TaskId) -> Result<Arc<Outbox>> {
         self.outboxes.lock().get(&id).cloned().ok_or_else(|| task_lost(self.links.node))
     }
 
@@ -66,12 +66,12 @@ impl TaskRegistry {
         (self.links.address)(node).ok_or_else(|| task_lost(node))
     }
 
-    pub(super) async fn connect(&self, node: NodeId, request: &Request) -> Result<RpcStream> {
+    pub(in crate::read) async fn connect(&self, node: NodeId, request: &Request) -> Result<RpcStream> {
         Ok(self.links.transport.open_stream(&self.address(node)?, Service::Exchange, wire::encode(request)?).await?)
     }
 
     /// Returns this node's share of the rows of a task on `node`.
-    pub(super) async fn read(self: Arc<Self>, node: NodeId, id: TaskId) -> Result<BatchStream> {
+    pub(in crate::read) async fn read(self: Arc<Self>, node: NodeId, id: TaskId) -> Result<BatchStream> {
         if node == self.links.node {
             return self.outbox(id)?.open(node);
         }
@@ -84,7 +84,7 @@ impl TaskRegistry {
     }
 
     /// Tells a task on `node` that this node will not read its rows.
-    pub(super) async fn close(&self, node: NodeId, id: TaskId) -> Result<()> {
+    pub(in crate::read) async fn close(&self, node: NodeId, id: TaskId) -> Result<()> {
         if node == self.links.node {
             self.outbox(id)?.close(node);
         } else {

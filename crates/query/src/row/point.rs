@@ -4,16 +4,12 @@
 //! Invariant: the key alone decides whether a row matches. In READ COMMITTED, a change can therefore apply to the
 //! latest version of the row that it locks, and never has to start again.
 
-mod formula;
-mod recognize;
-
-pub(super) use recognize::is_short_insert;
-
 use super::attempts::Restarts;
 use super::changes;
-use super::constraints::{Constraints, ReadColumns};
+use super::constraints::Constraints;
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
+use super::point_plan::{Operation, Point, Update};
 use super::stored_table::StoredTable;
 use crate::{datums, metrics};
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
@@ -23,36 +19,7 @@ use atoll_ports::site::{LockMode, LockWait, RowChange};
 use atoll_sql::algebra::{Expr, ExprKind};
 use atoll_sql::eval::{self, Detached, Evaluator};
 use atoll_sql::types::Datum;
-use formula::Formula;
 use std::ops::Range;
-use std::sync::Arc;
-
-/// A point plan.
-pub(super) struct Point {
-    table: Arc<StoredTable>,
-    /// The value of each key column. Empty for an insert.
-    key: Vec<Expr>,
-    operation: Operation,
-}
-
-enum Operation {
-    /// Returns the columns at these distinct positions.
-    Select(Vec<usize>),
-    /// Inserts rows that have a value for each visible column.
-    Insert(Vec<Vec<Expr>>, Constraints),
-    Update(Update),
-    Delete,
-}
-
-struct Update {
-    /// The new values by position.
-    values: Vec<(usize, Expr)>,
-    /// The same values in the form that a site can evaluate, if all have one.
-    formulas: Option<Vec<(usize, Formula)>>,
-    /// The columns of the old row that the values read.
-    read: ReadColumns,
-    constraints: Constraints,
-}
 
 /// What a point plan runs in.
 #[derive(Clone, Copy)]
@@ -72,7 +39,7 @@ pub struct PointContext<'a> {
 pub async fn run_point(plan: &RowPlan, cx: PointContext<'_>, parameters: &[Datum]) -> Result<Execution> {
     let point = plan.point.as_ref().filter(|_| parameters.len() == plan.algebra.parameters.len());
     let point = point.ok_or_else(|| Error::internal("the statement has no point plan for these parameters"))?;
-    let (run, tag) = (Run { plan, point, cx, parameters }, super::tag(plan.algebra.command));
+    let (run, tag) = (Run { plan, point, cx, parameters }, super::output::tag(plan.algebra.command));
     // The futures of changes are boxed, so that the future of a read stays small.
     let count = match &point.operation {
         Operation::Select(positions) => {

@@ -3,13 +3,12 @@
 //! Invariant: a point plan has only expressions that finish quickly, because it cannot be interrupted while it
 //! computes, and shares its thread with other connections.
 
-use super::formula::Formula;
-use super::{Operation, Point, Update};
+use super::constraints::{Constraints, ReadColumns};
+use super::index_keys::read_columns;
+use super::point_formula::Formula;
+use super::sources::Sources;
+use super::stored_table::StoredTable;
 use crate::datums;
-use crate::row::computed::read_columns;
-use crate::row::constraints::{Constraints, ReadColumns};
-use crate::row::sources::Sources;
-use crate::row::stored_table::StoredTable;
 use crate::schema::Source;
 use atoll_model::SqlType;
 use atoll_sql::algebra::{
@@ -23,9 +22,36 @@ const MAX_ROWS: usize = 4;
 /// The operators whose cost is small compared with that of reading their operands, apart from comparisons.
 const CHEAP_OPERATORS: [&str; 7] = ["+", "-", "*", "/", "%", "||", "<>"];
 
+/// A point plan.
+pub(super) struct Point {
+    pub(super) table: Arc<StoredTable>,
+    /// The value of each key column. Empty for an insert.
+    pub(super) key: Vec<Expr>,
+    pub(super) operation: Operation,
+}
+
+pub(super) enum Operation {
+    /// Returns the columns at these distinct positions.
+    Select(Vec<usize>),
+    /// Inserts rows that have a value for each visible column.
+    Insert(Vec<Vec<Expr>>, Constraints),
+    Update(Update),
+    Delete,
+}
+
+pub(super) struct Update {
+    /// The new values by position.
+    pub(super) values: Vec<(usize, Expr)>,
+    /// The same values in the form that a site can evaluate, if all have one.
+    pub(super) formulas: Option<Vec<(usize, Formula)>>,
+    /// The columns of the old row that the values read.
+    pub(super) read: ReadColumns,
+    pub(super) constraints: Constraints,
+}
+
 impl Point {
     /// Returns the point plan of a statement, if it has one.
-    pub(in crate::row) fn of(root: &Relation, sources: &Sources) -> Option<Point> {
+    pub(super) fn of(root: &Relation, sources: &Sources) -> Option<Point> {
         let Relation::Project(input, output) = root else { return None };
         let point = match &**input {
             Relation::Modify(input, modify) if output.is_empty() => change(input, modify, sources),
@@ -36,7 +62,7 @@ impl Point {
 }
 
 /// Returns true for an INSERT that would have a point plan if it needed no identity values.
-pub(in crate::row) fn is_short_insert(root: &Relation) -> bool {
+pub(super) fn is_short_insert(root: &Relation) -> bool {
     let Relation::Project(input, _) = root else { return false };
     matches!(&**input, Relation::Modify(input, modify) if inserted_rows(input, modify).is_some() && !needs_hidden_values(modify))
         && all_exprs(root, is_cheap)

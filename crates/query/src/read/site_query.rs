@@ -1,40 +1,29 @@
 //! Executes a site query from another node against this node's replicas.
 //!
-//! Invariant: the rebuilt plan is equivalent to the plan from which [`super::block`] created the query. All nodes use
+//! Invariant: the rebuilt plan is equivalent to the plan from which [`super::sites`] created the query. All nodes use
 //! the same rules and functions, so the result is the same as the requesting node would have computed.
 
-use crate::read::access::AccessPath;
-use crate::read::error::{external, map_error};
-use crate::read::kernels::{MAX, MIN, SUM, checked_arithmetic, numeric};
-use crate::read::optimizer::{Tables, order_joins};
-use crate::read::predicate;
-use crate::read::scan::{FragmentScanExec, ScanPart, ScanReader};
-use crate::read::size::estimate_filtered_rows;
-use crate::read::workspace::Workspace;
+use super::error::{external, map_error};
+use super::kernels::{MAX, MIN, SUM, checked_arithmetic, numeric};
+use super::optimizer::{Tables, order_joins};
+use super::sites::ReplicaProvider;
+use super::workspace::Workspace;
 use crate::rows;
-use async_trait::async_trait;
-use atoll_model::{Error, Table};
-use atoll_ports::cluster::FragmentRef;
-use atoll_ports::exchange::ReplicaView;
+use atoll_model::Error;
 use atoll_ports::query::{
     Aggregate, Arithmetic, Comparison, SiteExpr, SiteQuery, SortKey, Source, SourceJoin, WindowFunction,
 };
 use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, Replica, Site};
-use datafusion::arrow::datatypes::{Schema, SchemaRef};
-use datafusion::catalog::{Session, TableProvider};
+use atoll_ports::site::{Branch, Site};
 use datafusion::common::{Column, JoinType, Result, TableReference};
 use datafusion::datasource::provider_as_source;
 use datafusion::functions_aggregate::{bool_and_or, count};
 use datafusion::functions_window::expr_fn::{dense_rank, rank, row_number};
 use datafusion::logical_expr::expr::{AggregateFunction, Sort as SortExpr, WindowFunction as WindowCall};
 use datafusion::logical_expr::{
-    AggregateUDF, Case, Expr, ExprFunctionExt, Like, LogicalPlan, LogicalPlanBuilder, Operator, Sort,
-    TableProviderFilterPushDown, TableScan, TableType, WindowFrame, WindowFunctionDefinition, binary_expr, cast, lit,
+    AggregateUDF, Case, Expr, ExprFunctionExt, Like, LogicalPlan, LogicalPlanBuilder, Operator, Sort, WindowFrame,
+    WindowFunctionDefinition, binary_expr, cast, lit,
 };
-use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::empty::EmptyExec;
-use std::fmt;
 use std::sync::Arc;
 
 impl Workspace {
@@ -279,100 +268,5 @@ fn comparison(op: Comparison) -> Operator {
         Comparison::LessOrEqual => Operator::LtEq,
         Comparison::Greater => Operator::Gt,
         Comparison::GreaterOrEqual => Operator::GtEq,
-    }
-}
-
-/// A DataFusion table provider over replicas of one table.
-pub(in crate::read) struct ReplicaProvider {
-    reader: ScanReader,
-    parts: Arc<[ScanPart]>,
-    schema: SchemaRef,
-}
-
-impl ReplicaProvider {
-    fn new(branch: &Arc<dyn Branch>, source: &Source, site: Option<&dyn Site>) -> Self {
-        let part = |replica: &Replica| ScanPart {
-            fragment: FragmentRef { table: replica.table.clone(), position: 0 },
-            site: replica.site,
-            statistics: site.map(|site| site.statistics(replica.fragment)).unwrap_or_default(),
-            advisor: site.and_then(|site| site.scan_advisor(replica)),
-        };
-        let replicas: Arc<[Replica]> =
-            source.fragments().map(|fragment| Replica { fragment, ..source.replica.clone() }).collect();
-        let parts = replicas.iter().map(part).collect();
-        Self::of_parts(ScanReader::Branch(branch.clone(), replicas), parts)
-    }
-
-    /// Reads views of the fragments of one table. Returns `None` if there are none.
-    pub(in crate::read) fn of_views(views: Vec<Arc<dyn ReplicaView>>) -> Option<Self> {
-        let part = |view: &Arc<dyn ReplicaView>| {
-            let Replica { site, fragment, table } = view.replica().clone();
-            let fragment = FragmentRef { position: table.fragment_position(fragment).unwrap_or(0), table };
-            ScanPart { fragment, site, statistics: view.statistics(), advisor: view.scan_advisor() }
-        };
-        let parts = views.iter().map(part).collect();
-        (!views.is_empty()).then(|| Self::of_parts(ScanReader::Views(views.into()), parts))
-    }
-
-    fn of_parts(reader: ScanReader, parts: Arc<[ScanPart]>) -> Self {
-        let fields = parts[0].fragment.table.columns.iter().map(|c| c.ty.field(&c.name, !c.not_null));
-        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        ReplicaProvider { reader, parts, schema }
-    }
-
-    pub(super) fn stored_rows(&self) -> u64 {
-        self.parts.iter().map(|part| part.statistics.rows).sum()
-    }
-
-    pub(super) fn table(&self) -> &Arc<Table> {
-        &self.parts[0].fragment.table
-    }
-
-    /// Returns the estimated number of rows that a scan reads.
-    pub(super) fn rows(&self, scan: &TableScan) -> u64 {
-        estimate_filtered_rows(self.table(), scan, self.stored_rows())
-    }
-}
-
-impl fmt::Debug for ReplicaProvider {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ReplicaProvider").field("table", &self.table().name).finish_non_exhaustive()
-    }
-}
-
-#[async_trait]
-impl TableProvider for ReplicaProvider {
-    fn schema(&self) -> SchemaRef {
-        self.schema.clone()
-    }
-
-    fn table_type(&self) -> TableType {
-        TableType::Base
-    }
-
-    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
-        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
-    }
-
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let table = self.table();
-        let columns = projection.cloned().unwrap_or_else(|| (0..table.columns.len()).collect());
-        let schema = Arc::new(self.schema.project(&columns)?);
-        let rows = self.parts.iter().map(|part| part.statistics.rows).max().unwrap_or(0);
-        let domains = predicate::domains(table, filters);
-        let access = AccessPath::choose(table, &domains, rows);
-        if access.ranges.is_empty() {
-            return Ok(Arc::new(EmptyExec::new(schema)));
-        }
-        let reader = self.reader.clone();
-        let batch_size = state.config_options().execution.batch_size.get();
-        let scan = FragmentScanExec::new(reader, self.parts.clone(), columns, schema, access, limit, batch_size);
-        Ok(Arc::new(scan.with_domains(domains)))
     }
 }

@@ -6,7 +6,7 @@
 
 use crate::explain::Tree;
 use crate::read::map_error;
-use crate::read::profile::OperatorProfile;
+use crate::read::operator_profile::OperatorProfile;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::transport::{Incoming, Outgoing};
 use bytes::Bytes;
@@ -25,14 +25,14 @@ const LENGTH_BYTES: usize = size_of::<u64>();
 
 /// Identifies the task of a stage on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct TaskId {
+pub(in crate::read) struct TaskId {
     pub query: u128,
     pub stage: usize,
 }
 
 /// The tasks that produce and consume the rows of a stage.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Route {
+pub(in crate::read) struct Route {
     pub producers: Vec<NodeId>,
     pub consumers: Vec<NodeId>,
     pub hash_columns: Option<Vec<usize>>,
@@ -40,7 +40,7 @@ pub(super) struct Route {
 
 /// The first message of a stream. The only unary call is a [`TaskId`] whose rows the sender will not read.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Request {
+pub(in crate::read) enum Request {
     /// Plans one task for each of the given stages, and keeps them until the stream ends. An empty message confirms
     /// it. Each further message has an optional `Naming`, and asks for the list of their [`TaskProfile`]s.
     Prepare { query: u128, routes: Vec<Route>, plans: Vec<(usize, Vec<u8>)> },
@@ -60,28 +60,28 @@ pub(in crate::read) struct TaskProfile {
     pub bytes: usize,
 }
 
-pub(super) fn encode(message: &impl Serialize) -> Result<Bytes> {
+pub(in crate::read) fn encode(message: &impl Serialize) -> Result<Bytes> {
     postcard::to_extend(message, Vec::<u8>::new()).map(Bytes::from).map_err(invalid)
 }
 
-pub(super) fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T> {
+pub(in crate::read) fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T> {
     postcard::from_bytes(message).map_err(invalid)
 }
 
-pub(super) fn invalid(cause: impl std::fmt::Display) -> Error {
+pub(in crate::read) fn invalid(cause: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::ProtocolViolation, format!("invalid message in a distributed query: {cause}"))
 }
 
-pub(super) fn task_lost(node: NodeId) -> Error {
+pub(in crate::read) fn task_lost(node: NodeId) -> Error {
     Error::new(ErrorKind::SiteUnavailable, format!("a task of the query on node {node} was lost"))
 }
 
 /// Receives a message that `node` must send.
-pub(super) async fn receive(incoming: &mut Incoming, node: NodeId) -> Result<Bytes> {
+pub(in crate::read) async fn receive(incoming: &mut Incoming, node: NodeId) -> Result<Bytes> {
     incoming.next().await.ok_or_else(|| task_lost(node))?
 }
 
-pub(super) async fn send_batch(outgoing: &Outgoing, batch: RecordBatch) -> Result<()> {
+pub(in crate::read) async fn send_batch(outgoing: &Outgoing, batch: RecordBatch) -> Result<()> {
     let mut rest = encode_batch(batch).map_err(map_error)?;
     crate::metrics::record_exchange_bytes(rest.len());
     while !rest.is_empty() {
@@ -90,7 +90,7 @@ pub(super) async fn send_batch(outgoing: &Outgoing, batch: RecordBatch) -> Resul
     Ok(())
 }
 
-pub(super) async fn send_end(outgoing: &Outgoing) -> Result<()> {
+pub(in crate::read) async fn send_end(outgoing: &Outgoing) -> Result<()> {
     outgoing.send(Bytes::from_static(&[0; LENGTH_BYTES])).await
 }
 
@@ -104,7 +104,7 @@ fn encode_batch(batch: RecordBatch) -> datafusion::common::Result<Bytes> {
 }
 
 /// Returns the next batch from `node`, or `None` if its rows are complete.
-pub(super) async fn receive_batch(incoming: &mut Incoming, node: NodeId) -> Result<Option<RecordBatch>> {
+pub(in crate::read) async fn receive_batch(incoming: &mut Incoming, node: NodeId) -> Result<Option<RecordBatch>> {
     let first = receive(incoming, node).await?;
     let (length, start) = first.split_first_chunk::<LENGTH_BYTES>().ok_or_else(|| invalid("missing length"))?;
     let length = u64::from_le_bytes(*length);

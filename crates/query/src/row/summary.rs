@@ -1,18 +1,18 @@
 //! What a plan can set off besides its own reads and writes: routines, triggers and referential actions.
 //!
-//! Invariant: a plan without any of them needs no [`Frame`](super::Frame), and can be a point plan.
+//! Invariant: a plan without any of them needs no [`Frame`](super::nested::Frame), and can be a point plan.
 
-use crate::row::triggers::RuleCache;
+use super::rules::RuleCache;
 use atoll_model::{Catalog, ReferentialAction, RelationId, TriggerEvent, TriggerTiming};
 use atoll_sql::algebra::{Action, ExprKind, FunctionCall, Modify, Relation};
 use atoll_sql::catalog::Volatility;
 use std::collections::BTreeSet;
 
 /// An operation of a statement on a relation, with the indexes of the columns that it updates.
-pub(in crate::row) type Operation = (RelationId, TriggerEvent, Vec<usize>);
+pub(super) type Operation = (RelationId, TriggerEvent, Vec<usize>);
 
 /// The properties of a plan that matter to routines and triggers.
-pub(in crate::row) struct Summary {
+pub(super) struct Summary {
     pub rules: RuleCache,
     /// The stored tables that the statement scans.
     pub scanned: BTreeSet<RelationId>,

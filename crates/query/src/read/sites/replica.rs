@@ -1,0 +1,114 @@
+//! The table provider with which a plan from another node scans this node's replicas.
+
+use crate::read::access::{AccessPath, estimate_filtered_rows};
+use crate::read::predicate;
+use crate::read::scan::{FragmentScanExec, ScanPart, ScanReader};
+use async_trait::async_trait;
+use atoll_model::Table;
+use atoll_ports::cluster::FragmentRef;
+use atoll_ports::exchange::ReplicaView;
+use atoll_ports::query::Source;
+use atoll_ports::site::{Branch, Replica, Site};
+use datafusion::arrow::datatypes::{Schema, SchemaRef};
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::Result;
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableScan, TableType};
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::empty::EmptyExec;
+use std::fmt;
+use std::sync::Arc;
+
+/// A DataFusion table provider over replicas of one table.
+pub(in crate::read) struct ReplicaProvider {
+    reader: ScanReader,
+    parts: Arc<[ScanPart]>,
+    schema: SchemaRef,
+}
+
+impl ReplicaProvider {
+    pub(in crate::read) fn new(branch: &Arc<dyn Branch>, source: &Source, site: Option<&dyn Site>) -> Self {
+        let part = |replica: &Replica| ScanPart {
+            fragment: FragmentRef { table: replica.table.clone(), position: 0 },
+            site: replica.site,
+            statistics: site.map(|site| site.statistics(replica.fragment)).unwrap_or_default(),
+            advisor: site.and_then(|site| site.scan_advisor(replica)),
+        };
+        let replicas: Arc<[Replica]> =
+            source.fragments().map(|fragment| Replica { fragment, ..source.replica.clone() }).collect();
+        let parts = replicas.iter().map(part).collect();
+        Self::of_parts(ScanReader::Branch(branch.clone(), replicas), parts)
+    }
+
+    /// Reads views of the fragments of one table. Returns `None` if there are none.
+    pub(in crate::read) fn of_views(views: Vec<Arc<dyn ReplicaView>>) -> Option<Self> {
+        let part = |view: &Arc<dyn ReplicaView>| {
+            let Replica { site, fragment, table } = view.replica().clone();
+            let fragment = FragmentRef { position: table.fragment_position(fragment).unwrap_or(0), table };
+            ScanPart { fragment, site, statistics: view.statistics(), advisor: view.scan_advisor() }
+        };
+        let parts = views.iter().map(part).collect();
+        (!views.is_empty()).then(|| Self::of_parts(ScanReader::Views(views.into()), parts))
+    }
+
+    fn of_parts(reader: ScanReader, parts: Arc<[ScanPart]>) -> Self {
+        let fields = parts[0].fragment.table.columns.iter().map(|c| c.ty.field(&c.name, !c.not_null));
+        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+        ReplicaProvider { reader, parts, schema }
+    }
+
+    pub(super) fn stored_rows(&self) -> u64 {
+        self.parts.iter().map(|part| part.statistics.rows).sum()
+    }
+
+    pub(super) fn table(&self) -> &Arc<Table> {
+        &self.parts[0].fragment.table
+    }
+
+    /// Returns the estimated number of rows that a scan reads.
+    pub(super) fn rows(&self, scan: &TableScan) -> u64 {
+        estimate_filtered_rows(self.table(), scan, self.stored_rows())
+    }
+}
+
+impl fmt::Debug for ReplicaProvider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReplicaProvider").field("table", &self.table().name).finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl TableProvider for ReplicaProvider {
+    fn schema(&self) -> SchemaRef {
+        self.schema.clone()
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
+    }
+
+    async fn scan(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let table = self.table();
+        let columns = projection.cloned().unwrap_or_else(|| (0..table.columns.len()).collect());
+        let schema = Arc::new(self.schema.project(&columns)?);
+        let rows = self.parts.iter().map(|part| part.statistics.rows).max().unwrap_or(0);
+        let domains = predicate::domains(table, filters);
+        let access = AccessPath::choose(table, &domains, rows);
+        if access.ranges.is_empty() {
+            return Ok(Arc::new(EmptyExec::new(schema)));
+        }
+        let reader = self.reader.clone();
+        let batch_size = state.config_options().execution.batch_size.get();
+        let scan = FragmentScanExec::new(reader, self.parts.clone(), columns, schema, access, limit, batch_size);
+        Ok(Arc::new(scan.with_domains(domains)))
+    }
+}

@@ -1,0 +1,103 @@
+//! The transaction, the session and the services that a statement runs with.
+
+use super::nested::Nesting;
+use super::observer::Observer;
+use super::plan::RowPlan;
+use super::row_source::{RowSource, ScanContext};
+use crate::access::{SessionAccess, TransitionTable};
+use crate::broker::ExternalServices;
+use crate::read::{DistributionMode, Engine, Interrupt, PartialAggregateCache};
+use crate::system::functions::CallContext;
+use atoll_model::{IndexId, Row, Table};
+use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
+use atoll_ports::site::FragmentStatistics;
+use atoll_sql::types::Settings;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+/// What a statement runs in.
+#[derive(Clone)]
+pub struct RunContext {
+    /// The batch executor.
+    pub engine: Arc<Engine>,
+    /// The transaction.
+    pub txn: Arc<dyn Transaction>,
+    /// The cluster.
+    pub cluster: Arc<dyn Cluster>,
+    /// The session.
+    pub session: Arc<dyn SessionAccess>,
+    /// The session for index expressions, domain constraints and casts, if they need another role than the statement.
+    pub owner_session: Option<Arc<dyn SessionAccess>>,
+    /// The connections to brokers.
+    pub external: ExternalServices,
+    /// The cancel request and the timeout.
+    pub interrupt: Interrupt,
+    /// The start of the statement, in microseconds since the Unix epoch.
+    pub started_at: i64,
+    /// False if the session has turned the batch executor off.
+    pub allows_batches: bool,
+    /// False if a query that may be large goes straight to the batch executor.
+    pub small_plans: bool,
+    /// When the batch executor runs a query on several nodes.
+    pub distribution: DistributionMode,
+    /// The rows of `BindOptions::input`, with their values in stored form.
+    pub input: Option<Arc<[Row]>>,
+    /// The rows of `BindOptions::transition_tables`.
+    pub transition_tables: Vec<TransitionTable>,
+    /// The session's statements that wait for this one.
+    pub nesting: Arc<Nesting>,
+    /// The threads to which a query moves if it has started on a connection's thread and proves large.
+    pub workers: Option<Handle>,
+    /// The cache with which `query_rows` aggregates only the fragments that have changed.
+    pub partials: Option<Arc<PartialAggregateCache>>,
+    /// One context for each AS OF SYSTEM TIME clause. Empty until the statement starts.
+    pub past: Vec<RunContext>,
+    /// Present under EXPLAIN ANALYZE.
+    pub observer: Option<Arc<Observer>>,
+}
+
+impl RunContext {
+    /// Returns the session for a call, given its [`is_implicit`](atoll_sql::algebra::FunctionCall::is_implicit).
+    pub(super) fn session_for(&self, is_implicit: bool) -> &dyn SessionAccess {
+        &**self.owner_session.as_ref().filter(|_| is_implicit).unwrap_or(&self.session)
+    }
+
+    pub(super) fn call_context<'a>(&'a self, plan: &'a RowPlan, settings: &'a Settings) -> CallContext<'a> {
+        let RowPlan { catalog, identity, definitions, .. } = plan;
+        CallContext { catalog, identity, settings, session: &*self.session, relations: &**definitions }
+    }
+
+    /// Returns the observer, if it watches this plan.
+    pub(super) fn observer_of(&self, plan: &RowPlan) -> Option<&Arc<Observer>> {
+        self.observer.as_ref().filter(|observer| observer.watches(plan))
+    }
+}
+
+impl ScanContext for RunContext {
+    fn source(&self) -> RowSource {
+        match &self.observer {
+            Some(observer) => RowSource::Observed(self.txn.clone(), observer.clone()),
+            None => RowSource::Transaction(self.txn.clone()),
+        }
+    }
+
+    fn statistics(&self, table: &Table, position: usize) -> FragmentStatistics {
+        self.cluster.sites().statistics(table, table.fragments[position].id)
+    }
+
+    fn is_external(&self, table: &Table) -> bool {
+        !crate::schema::is_embedded(&self.txn.catalog(), table)
+    }
+
+    fn can_use_index(&self, table: &Table, index: IndexId) -> bool {
+        self.txn.can_use_index(table.id, index)
+    }
+
+    fn announce(&self, fragment: &FragmentRef) {
+        self.txn.site_for_read(fragment);
+    }
+
+    fn is_remote(&self, fragment: &FragmentRef) -> bool {
+        self.cluster.sites().supports_query_pushdown(self.txn.site_for_read(fragment))
+    }
+}

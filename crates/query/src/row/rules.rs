@@ -1,0 +1,235 @@
+//! The bound triggers and constraints of the tables that a plan changes. Their expressions are plans themselves.
+
+use super::partition_router::Router;
+use super::plan::{BindOptions, RowPlan};
+use crate::access::Identity;
+use crate::schema::{CatalogSchema, DEFINITION_SETTINGS, Definitions};
+use atoll_model::{
+    Catalog, ColumnId, Error, ErrorKind, RelationId, Result, Table, Trigger, TriggerEvent, TriggerTiming,
+};
+use atoll_ports::cluster::Transaction;
+use atoll_sql::algebra;
+use atoll_sql::bind::Context;
+use atoll_sql::eval::RowEvent;
+use atoll_sql::syntax::tree::{self, Name};
+use atoll_sql::syntax::{build, parse_expression};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+pub(super) struct TableRules {
+    pub table: Arc<algebra::Table>,
+    /// The enabled triggers.
+    pub(super) triggers: Vec<BoundTrigger>,
+    /// Present if a partition has triggers of its own.
+    pub(super) router: Option<Router>,
+    definitions: Arc<Definitions>,
+    identity: Identity,
+    insert_plan: OnceLock<Result<Arc<RowPlan>>>,
+}
+
+pub(super) struct BoundTrigger {
+    pub definition: Arc<Trigger>,
+    pub(super) events: Vec<TriggerEvent>,
+    /// The indexes of the columns whose update fires the trigger. Empty if every update does.
+    pub(super) columns: Vec<usize>,
+    pub(super) condition: Option<RowPlan>,
+    /// The plan that a built-in function evaluates.
+    pub built_in_plan: OnceLock<Result<RowPlan>>,
+}
+
+/// Selects row triggers by the relation to which they belong.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    All,
+    Table,
+    Partitions,
+}
+
+/// The triggers and constraints of the tables that a plan changes, each bound when it is first needed.
+pub(super) struct RuleCache {
+    definitions: Arc<Definitions>,
+    identity: Identity,
+    /// True for a statement of the server, which fires no triggers.
+    pub is_internal: bool,
+    /// The operations of the statement, each with the name by which it refers to the table. That can be a partition's.
+    pub targets: Vec<(RelationId, Name, TriggerEvent)>,
+    tables: Mutex<BTreeMap<RelationId, Arc<TableRules>>>,
+}
+
+impl RuleCache {
+    pub fn new(definitions: &Arc<Definitions>, identity: &Identity, is_internal: bool) -> Self {
+        let (definitions, identity) = (definitions.clone(), identity.clone());
+        RuleCache { definitions, identity, is_internal, targets: Vec::new(), tables: Mutex::default() }
+    }
+
+    pub fn catalog(&self) -> &Arc<Catalog> {
+        self.definitions.catalog()
+    }
+
+    /// Returns the triggers of a relation that fire for the plan.
+    pub fn triggers(&self, relation: RelationId) -> impl Iterator<Item = &Arc<Trigger>> {
+        let triggers = self.catalog().triggers_of(relation).iter();
+        triggers.filter(|trigger| !self.is_internal && trigger.is_enabled(self.identity.is_replica))
+    }
+
+    /// Returns the events for which a trigger fires. A partition's statement trigger needs a statement that names it.
+    fn events(&self, relation: RelationId, trigger: &Trigger) -> Vec<TriggerEvent> {
+        let mut events = trigger.events.clone();
+        if let Some(fragment) = trigger.fragment().filter(|_| !trigger.for_each_row) {
+            events.retain(|event| self.targets.contains(&(relation, fragment.into(), *event)));
+        }
+        events
+    }
+
+    /// Returns true if foreign keys are off for changes to a table. PostgreSQL enforces them with triggers.
+    pub fn skips_foreign_keys(&self, table: RelationId) -> bool {
+        !self.is_internal && (self.identity.is_replica || self.catalog().unchecked_tables.contains(&table))
+    }
+
+    /// Returns true if an updated row of a table must be completed or checked by evaluating expressions.
+    pub fn has_expressions(table: &Table) -> bool {
+        table.has_computed_columns() || !table.checks.is_empty() || table.columns.iter().any(|c| c.declared.is_some())
+    }
+
+    /// Checks that the tables' rules are still those of the plan. A nested statement is bound before it gets its
+    /// catalog.
+    pub fn check_current(&self, tables: &[Arc<Table>], txn: &dyn Transaction) -> Result<()> {
+        let current = txn.catalog();
+        let changed = tables.iter().find(|table| !current.has_same_rules(self.catalog(), table.id));
+        changed.map_or(Ok(()), |table| Err(definition_changed(table).before_any_effect()))
+    }
+
+    /// Checks that rows of `table` have the columns that the plan expects.
+    pub(super) fn check_definition(&self, table: &Table) -> Result<()> {
+        let is_same = self.catalog().tables.get(&table.id).is_some_and(|own| own.columns == table.columns);
+        if is_same { Ok(()) } else { Err(definition_changed(table)) }
+    }
+
+    pub fn table(&self, relation: RelationId) -> Result<Arc<TableRules>> {
+        if let Some(rules) = self.tables.lock().get(&relation) {
+            return Ok(rules.clone());
+        }
+        let rules = Arc::new(TableRules::new(self, relation)?);
+        self.tables.lock().insert(relation, rules.clone());
+        Ok(rules)
+    }
+}
+
+fn definition_changed(table: &Table) -> Error {
+    let message = format!("the definition of table \"{}\" has changed since the statement began", table.name);
+    Error::new(ErrorKind::SerializationFailure, message).hint("Retry the transaction.")
+}
+
+impl TableRules {
+    pub(super) fn new(cache: &RuleCache, relation: RelationId) -> Result<TableRules> {
+        let RuleCache { definitions, identity, .. } = cache;
+        let missing = || Error::internal("the target of a change is not in the catalog");
+        let name = cache.catalog().relation_name(relation).ok_or_else(missing)?;
+        let mut rules = TableRules {
+            table: definitions.relation(name)?.ok_or_else(missing)?,
+            triggers: Vec::new(),
+            router: None,
+            definitions: definitions.clone(),
+            identity: identity.clone(),
+            insert_plan: OnceLock::new(),
+        };
+        for trigger in cache.triggers(relation) {
+            rules.triggers.push(BoundTrigger {
+                definition: trigger.clone(),
+                events: cache.events(relation, trigger),
+                columns: rules.firing_columns(trigger),
+                condition: trigger.condition.as_ref().map(|text| rules.bind_condition(text)).transpose()?,
+                built_in_plan: OnceLock::new(),
+            });
+        }
+        if cache.triggers(relation).any(|trigger| trigger.partition.is_some()) {
+            rules.router = cache.catalog().tables.get(&relation).map(|table| Router::new(table, &rules.table));
+        }
+        Ok(rules)
+    }
+
+    pub(super) fn id(&self) -> RelationId {
+        RelationId(self.table.oid)
+    }
+
+    pub(super) fn indexes(&self, columns: &[ColumnId]) -> Vec<usize> {
+        let index = |id: &ColumnId| match self.definitions.catalog().tables.get(&self.id()) {
+            Some(table) => table.columns.iter().filter(|column| !column.hidden).position(|column| column.id == *id),
+            None => usize::from(id.0).checked_sub(1),
+        };
+        columns.iter().filter_map(index).collect()
+    }
+
+    /// Returns the columns after UPDATE OF, and the inputs of the generated ones. A BEFORE trigger can change any
+    /// input, so PostgreSQL then counts all generated columns as updated.
+    fn firing_columns(&self, trigger: &Trigger) -> Vec<usize> {
+        let has_before_trigger = self.definitions.catalog().triggers_of(self.id()).iter().any(|other| {
+            other.for_each_row && other.timing == TriggerTiming::Before && other.events.contains(&TriggerEvent::Update)
+        });
+        let mut columns = self.indexes(&trigger.columns);
+        for (index, expr) in &self.table.computed.generated {
+            if columns.contains(index) {
+                if has_before_trigger {
+                    return Vec::new();
+                }
+                expr.for_each_column(&mut |input| columns.push(input.index()));
+            }
+        }
+        columns
+    }
+
+    fn bind_condition(&self, text: &str) -> Result<RowPlan> {
+        let condition = parse_expression(text)?;
+        self.bind(&|context| context.trigger_condition(&self.table, &condition))
+    }
+
+    /// Binds a plan as a stored definition, which does not depend on the session's path or privileges.
+    pub(super) fn bind(&self, bind: &dyn Fn(Context<'_>) -> Result<algebra::Plan>) -> Result<RowPlan> {
+        let schema = CatalogSchema::stored(&self.definitions, self.identity.database);
+        let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: "" };
+        let options = BindOptions { is_internal: true, ..BindOptions::default() };
+        RowPlan::new(&self.definitions, &self.identity, options, &|_, _| bind(context)).map_err(Error::without_position)
+    }
+
+    /// Returns the plan of `INSERT … DEFAULT VALUES`, which has the table's defaults and constraints.
+    pub fn insert_plan(&self) -> Result<Arc<RowPlan>> {
+        let bind = || {
+            let insert = insert_statement(build::qualified_name(&self.table.schema, &self.table.name), &[]);
+            self.bind(&|context| context.statement(&insert, &[])).map(Arc::new)
+        };
+        self.insert_plan.get_or_init(bind).clone()
+    }
+
+    /// Returns the partition of a change's row, if triggers depend on it.
+    pub(super) fn position(&self, row: RowEvent<'_>) -> Result<Option<usize>> {
+        self.router.as_ref().map_or(Ok(None), |router| router.position(row))
+    }
+
+    /// Returns true if the triggers of partitions see an update as a delete and an insert.
+    pub(super) fn moves(&self, row: RowEvent<'_>) -> Result<bool> {
+        self.router.as_ref().map_or(Ok(false), |router| router.moves(row))
+    }
+
+    /// Returns true for a row trigger within `scope` that applies to the partition at `position`.
+    pub(super) fn covers(&self, trigger: &Trigger, scope: Scope, position: Option<usize>) -> bool {
+        let own = if trigger.partition.is_some() { Scope::Partitions } else { Scope::Table };
+        trigger.for_each_row
+            && (scope == Scope::All || scope == own)
+            && self.router.as_ref().is_none_or(|router| router.covers(trigger, position))
+    }
+}
+
+/// Returns an INSERT without a source, whose plan has the defaults and the constraints of a table.
+pub(super) fn insert_statement(table: tree::QualifiedName, columns: &[Name]) -> tree::Dml {
+    tree::Dml::from(tree::Insert {
+        with: None,
+        target: build::target_table(table),
+        columns: columns.iter().map(|name| build::target_column(name)).collect(),
+        overriding: None,
+        source: None,
+        on_conflict: None,
+        row_aliases: tree::RowAliases::default(),
+        returning: Vec::new(),
+    })
+}
