@@ -3,13 +3,13 @@
 //! Invariant: a failure is reported only after every record passed to the library has a delivery report, unless
 //! the caller discards the producer.
 
-use super::client::is_rejection;
-use super::{Producer, record_bytes};
+use super::client::{Client, Context, is_rejection};
 use atoll_ports::broker::NewRecord;
 use futures::future::join_all;
 use rdkafka::ClientConfig;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::producer::{DeliveryFuture, FutureRecord};
+use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The maximum number of records of one call that are in flight at a time.
@@ -23,6 +23,8 @@ const GAPLESS_LINGER: Duration = Duration::from_millis(20);
 /// A size that fits in one of the library's batches, and an upper bound for the framing of each record.
 const MAX_BATCH_BYTES: usize = 900_000;
 const RECORD_OVERHEAD_BYTES: usize = 40;
+
+pub(super) type Producer = Arc<Client<FutureProducer<Context>>>;
 
 /// The way in which a producer is used.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -139,4 +141,8 @@ async fn enqueue(producer: &Producer, topic: &str, record: &NewRecord) -> Result
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+}
+
+pub(super) fn record_bytes(record: &NewRecord) -> usize {
+    record.value.iter().chain(&record.key).map(String::len).sum()
 }

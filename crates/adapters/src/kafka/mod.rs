@@ -13,12 +13,12 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Site};
 use atoll_ports::broker::{Broker, NewRecord, Reader};
 use client::{BROKER_TIMEOUT, Client, Context, blocking};
-use delivery::{DeliveryFailure, Mode, deliver};
+use delivery::{DeliveryFailure, Mode, Producer, deliver, record_bytes};
 use parking_lot::Mutex;
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
-use rdkafka::producer::{FutureProducer, Producer as _};
+use rdkafka::producer::Producer as _;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -30,8 +30,6 @@ const MAX_RECORD_BYTES: usize = 999_000;
 
 /// How long a confirmation that a topic exists remains valid.
 const TOPIC_CHECK_TTL: Duration = Duration::from_secs(1);
-
-type Producer = Arc<Client<FutureProducer<Context>>>;
 
 /// The Kafka clients of one site.
 pub(crate) struct Kafka {
@@ -138,10 +136,6 @@ impl Kafka {
         }
         Ok(())
     }
-}
-
-fn record_bytes(record: &NewRecord) -> usize {
-    record.value.iter().chain(&record.key).map(String::len).sum()
 }
 
 fn send_error(cause: Error, failure: &DeliveryFailure, records: &[NewRecord]) -> Error {

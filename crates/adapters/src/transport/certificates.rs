@@ -19,6 +19,7 @@
 //! # }
 //! ```
 
+use super::names::node_name;
 use super::tcp::PeerTls;
 use atoll_model::{Error, ErrorKind, NodeId, Result, clock};
 use rcgen::{
@@ -161,11 +162,6 @@ impl fmt::Debug for NodeCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeCertificate").field("node", &self.node).finish_non_exhaustive()
     }
-}
-
-/// Returns the subject name that identifies a node in its certificate.
-pub(super) fn node_name(node: NodeId) -> String {
-    format!("node-{node}")
 }
 
 /// Returns the parameters of an authority's certificate. They are derived from the key, so the key alone is enough to

@@ -4,6 +4,7 @@ pub mod certificates;
 pub mod detour;
 mod event_loop;
 pub mod memory;
+mod names;
 pub mod sockets;
 pub mod tcp;
 

@@ -1,6 +1,6 @@
 //! The SQL that begins transactions at a MySQL site.
 
-use super::branch::BranchInner;
+use super::branch::{BEGIN_SNAPSHOT, BranchInner};
 use super::site_connection::TransactionKind;
 use atoll_ports::site::Isolation;
 
@@ -9,10 +9,6 @@ const MAX_ROW_LOCK_TIMEOUT_SECONDS: u64 = 100_000_000;
 
 /// The largest metadata lock timeout in seconds (one year).
 pub(super) const MAX_METADATA_LOCK_TIMEOUT_SECONDS: u64 = 31_536_000;
-
-/// Begins a read-only transaction with a consistent snapshot.
-pub(super) const BEGIN_SNAPSHOT: &str =
-    "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY";
 
 impl BranchInner {
     /// Returns the lock timeout, rounded up to whole seconds as the server requires.

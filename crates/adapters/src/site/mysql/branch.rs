@@ -15,33 +15,33 @@
 //! scans. A savepoint reaches the server no later than the next statement, so a rollback to it is always possible. A
 //! scan does not see writes made after it started.
 
-use super::begin::BEGIN_SNAPSHOT;
-use super::define::{self, PendingIndexDrops};
-use super::layout::{Layout, literal};
-use super::query::Statement;
+use super::layout::Layout;
 use super::read_set::ReadSet;
-use super::site::SharedSite;
+use super::shared::{PendingIndexDrops, SharedSite};
 use super::site_connection::{SiteConnection, TransactionKind};
-use super::{adopt, digest, lock, results, scan, write};
-use crate::site::branch::{Phase, State, check_writable, commit_outcome_unknown, common_branch_methods};
+use crate::site::branch::{Phase, State, check_writable};
 use crate::site::locks::ValueLocks;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value};
-use atoll_ports::digest::Digest;
-use atoll_ports::query::SiteQuery;
-use atoll_ports::session::BatchStream;
-use atoll_ports::site::{
-    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockTimeout, LockWait, LockedRow, Meta,
-    PlacementCheck, PreparedName, Replica, RowChange, ScanRequest,
-};
-use futures::future::BoxFuture;
+use atoll_model::{Error, ErrorKind, FragmentId, Result, Table};
+use atoll_ports::site::{BranchOptions, Isolation, LockTimeout};
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 
+/// Begins a read-only transaction with a consistent snapshot.
+pub(super) const BEGIN_SNAPSHOT: &str =
+    "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY";
+
+/// A scan that must not see its branch's later writes.
+#[dyn_async]
+pub(super) trait OpenScan: Send + Sync {
+    /// Reads the rest of the scan into memory.
+    async fn buffer_remaining_rows(&self) -> Result<()>;
+}
+
 /// The MySQL-specific state of a branch's reads.
 #[derive(Default)]
-struct ReadState {
+pub(super) struct ReadState {
     /// True if the transaction has taken its snapshot.
     has_snapshot: bool,
 }
@@ -63,46 +63,19 @@ pub(super) struct BranchInner {
     pub(super) site: Arc<SharedSite>,
     pub(super) options: BranchOptions,
     pub(super) lock_timeout: LockTimeout,
-    state: Mutex<State<SiteConnection, ReadState>>,
+    pub(super) state: Mutex<State<SiteConnection, ReadState>>,
     /// Held while a server transaction is started or ended, so that the branch has only one.
-    transaction_lock: tokio::sync::Mutex<()>,
+    pub(super) transaction_lock: tokio::sync::Mutex<()>,
     /// The locks held on values of unique indexes that span fragments.
     pub(super) value_locks: ValueLocks<u64>,
     /// The rows that the current statement has read, under `ReadCommitted`.
     pub(super) read_set: Mutex<ReadSet>,
     /// Scans that must finish before the next write.
-    scans: Mutex<Vec<Weak<scan::Cursor>>>,
+    pub(super) scans: Mutex<Vec<Weak<dyn OpenScan>>>,
     /// Indexes to drop after commit or rollback.
     pub(super) pending_index_drops: Mutex<PendingIndexDrops>,
     /// The fragments whose tables the main transaction has used.
-    used_fragments: Mutex<HashSet<FragmentId>>,
-}
-
-/// The owning handle of a branch. Dropping it rolls the transaction back.
-pub(super) struct MysqlBranch(Arc<BranchInner>);
-
-impl MysqlBranch {
-    pub(super) fn new(site: Arc<SharedSite>, options: BranchOptions) -> Self {
-        let state = State::new(site.clock());
-        MysqlBranch(Arc::new(BranchInner {
-            site,
-            options,
-            lock_timeout: LockTimeout::new(options.lock_timeout),
-            state: Mutex::new(state),
-            transaction_lock: tokio::sync::Mutex::default(),
-            value_locks: ValueLocks::default(),
-            read_set: Mutex::default(),
-            scans: Mutex::default(),
-            pending_index_drops: Mutex::default(),
-            used_fragments: Mutex::default(),
-        }))
-    }
-}
-
-impl Drop for MysqlBranch {
-    fn drop(&mut self) {
-        self.0.end();
-    }
+    pub(super) used_fragments: Mutex<HashSet<FragmentId>>,
 }
 
 impl BranchInner {
@@ -135,7 +108,7 @@ impl BranchInner {
         self.main_transaction().await
     }
 
-    async fn take_snapshot(&self) -> Result<()> {
+    pub(super) async fn take_snapshot(&self) -> Result<()> {
         let guard = self.transaction_lock.lock().await;
         self.state.lock().check()?;
         let phase = self.state.lock().phase;
@@ -244,10 +217,10 @@ impl BranchInner {
     }
 
     /// Registers a scan that must not see later writes.
-    pub(super) fn register_scan(&self, scan: &Arc<scan::Cursor>) {
+    pub(super) fn register_scan(&self, scan: Weak<dyn OpenScan>) {
         let mut scans = self.scans.lock();
         scans.retain(|scan| scan.strong_count() > 0);
-        scans.push(Arc::downgrade(scan));
+        scans.push(scan);
     }
 
     /// Prepares for a write: checks that writing is allowed, finishes open scans, and marks the branch as having
@@ -263,7 +236,7 @@ impl BranchInner {
     }
 
     /// Rolls back the transaction unless it has already ended.
-    fn end(&self) {
+    pub(super) fn end(&self) {
         let conn = self.state.lock().end();
         self.read_set.lock().invalidate();
         if let Some(conn) = conn {
@@ -275,7 +248,7 @@ impl BranchInner {
 
     /// Ends the branch and returns its transaction for committing or preparing. Returns `None` if there is nothing to
     /// commit. If `even_without_writes` is true, a write transaction is returned even if it has not written.
-    async fn take_for_commit(&self, even_without_writes: bool) -> Result<Option<Arc<SiteConnection>>> {
+    pub(super) async fn take_for_commit(&self, even_without_writes: bool) -> Result<Option<Arc<SiteConnection>>> {
         let _guard = self.transaction_lock.lock().await;
         let mut state = self.state.lock();
         let outcome = state.check();
@@ -305,7 +278,11 @@ impl BranchInner {
     }
 
     /// Runs `XA END` followed by the commands that `commands` builds from the XID. Returns the XID.
-    async fn end_with(&self, conn: &Arc<SiteConnection>, commands: impl Fn(&str) -> String) -> Result<String> {
+    pub(super) async fn end_with(
+        &self,
+        conn: &Arc<SiteConnection>,
+        commands: impl Fn(&str) -> String,
+    ) -> Result<String> {
         let TransactionKind::Xa(xid) = &conn.kind else {
             return Err(Error::internal("cannot commit or prepare a transaction that is not an XA transaction"));
         };
@@ -319,104 +296,5 @@ impl BranchInner {
             }
         }
         outcome.map(|()| xid.clone())
-    }
-}
-
-#[dyn_async]
-impl Branch for MysqlBranch {
-    common_branch_methods!();
-
-    fn begin_statement(&self) {
-        if self.0.options.isolation != Isolation::ReadCommitted {
-            return;
-        }
-        let mut state = self.0.state.lock();
-        state.is_read_stale = true;
-        state.snapshot = self.0.site.clock();
-        drop(state);
-        *self.0.read_set.lock() = ReadSet::default();
-    }
-
-    async fn take_snapshot(&self) -> Result<()> {
-        let inner = self.0.clone();
-        // Run to completion even if the caller drops the future, which it may do if it no longer needs to read.
-        scan::run_to_completion(async move { inner.take_snapshot().await }).await
-    }
-
-    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
-        let statement = Statement::new(&query, |replica| self.0.site.layout(replica))?;
-        Ok(results::stream_query(self.0.clone(), statement))
-    }
-
-    fn lock_owner(&self) -> u64 {
-        self.0.state.lock().write_connection().map_or(0, |conn| conn.id.into())
-    }
-
-    fn set_lock_timeout(&self, timeout: std::time::Duration) {
-        let conn = self.0.state.lock().write_connection().cloned();
-        if self.0.lock_timeout.set(timeout)
-            && let Some(conn) = conn
-        {
-            conn.queue(&self.0.lock_timeout_command());
-        }
-    }
-
-    fn rollback_to(&self, savepoint: u64) {
-        if self.0.state.lock().rollback_to(savepoint).is_none() {
-            return;
-        }
-        self.0.read_set.lock().invalidate();
-        self.0.value_locks.clear_index_locks();
-    }
-
-    async fn commit(&self) -> Result<Timestamp> {
-        let inner = &self.0;
-        let Some(conn) = inner.take_for_commit(false).await? else { return Ok(inner.site.clock()) };
-        match inner.end_with(&conn, |xid| format!("XA COMMIT '{xid}' ONE PHASE")).await {
-            Ok(_) => {
-                conn.mark_ended();
-                let index_drops = std::mem::take(&mut *inner.pending_index_drops.lock());
-                index_drops.drop_after_commit(&inner.site).await;
-                Ok(inner.site.clock())
-            }
-            Err(error) if error.kind() == ErrorKind::SiteUnavailable => Err(commit_outcome_unknown(&inner.site.name)),
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn prepare(&self, name: &PreparedName) -> Result<()> {
-        let inner = &self.0;
-        // Prepare even if the branch has only locked or read, because its locks must be held until the distributed
-        // transaction ends.
-        let Some(conn) = inner.take_for_commit(true).await? else { return Ok(()) };
-        let TransactionKind::Xa(xid) = &conn.kind else {
-            return Err(Error::internal("cannot prepare a transaction that is not an XA transaction"));
-        };
-        // Use a short lock timeout. A second transaction with the same name is an error and should not wait.
-        let insert_sql = format!(
-            "SET SESSION innodb_lock_wait_timeout = 1; \
-             INSERT INTO {} (name, xid, session, made) VALUES ({}, {}, {}, UTC_TIMESTAMP()) \
-             ON DUPLICATE KEY UPDATE xid = VALUES(xid), session = VALUES(session), made = VALUES(made)",
-            inner.site.system.branches,
-            literal(name.as_str()),
-            literal(xid),
-            conn.id
-        );
-        inner.site.ensure_system_tables().await?;
-        if let Err(error) = conn.execute(&insert_sql).await {
-            conn.rollback();
-            std::mem::take(&mut *inner.pending_index_drops.lock()).spawn_drop_after_rollback(&inner.site, conn);
-            return Err(match error.kind() {
-                ErrorKind::LockTimeout => Error::new(
-                    ErrorKind::DuplicateObject,
-                    format!("prepared transaction {name} already exists at site \"{}\"", inner.site.name.0),
-                ),
-                _ => error,
-            });
-        }
-        let xid = inner.end_with(&conn, |xid| format!("XA PREPARE '{xid}'")).await?;
-        conn.mark_prepared();
-        inner.site.hold_prepared(name.clone(), conn, xid, std::mem::take(&mut *inner.pending_index_drops.lock()));
-        Ok(())
     }
 }

@@ -22,13 +22,13 @@ use super::begin::MAX_METADATA_LOCK_TIMEOUT_SECONDS;
 use super::branch::BranchInner;
 use super::layout::{Layout, hexadecimal, literal, quote};
 use super::numeric::{self, is_exact_numeric};
-use super::site::SharedSite;
+use super::shared::{DropCandidate, PendingIndexDrops, SharedSite};
 use super::site_connection::SiteConnection;
 use super::types;
 use super::unique_violation;
 use super::values::{column_string, encode};
 use crate::site::{ddl_checks, schema_claim};
-use atoll_model::{Error, ErrorKind, FragmentId, Index, IndexId, Result, Table, text};
+use atoll_model::{Error, ErrorKind, Index, IndexId, Result, Table, text};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,25 +39,6 @@ const DROP_LOCK_TIMEOUT_SECONDS: u32 = 2;
 /// How many times to check whether an index has been unregistered. A rollback may still be in progress.
 const MAX_DROP_ATTEMPTS: u32 = 20;
 const DROP_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Indexes to be dropped when the transaction has ended.
-#[derive(Default)]
-pub(super) struct PendingIndexDrops {
-    after_commit: Vec<DropCandidate>,
-    after_rollback: Vec<DropCandidate>,
-    /// The columns that the transaction has removed from definitions. A rollback needs them and their indexes.
-    removed_columns: Vec<(FragmentId, String)>,
-}
-
-/// An index that is dropped if it turns out not to be registered.
-#[derive(Clone)]
-struct DropCandidate {
-    fragment: FragmentId,
-    relation: String,
-    name: String,
-    /// The index's uniqueness, id and columns, if this transaction created the index. Empty otherwise.
-    signature: String,
-}
 
 impl DropCandidate {
     fn new(layout: &Layout, name: String, signature: String) -> Self {

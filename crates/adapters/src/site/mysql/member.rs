@@ -8,7 +8,7 @@
 
 use super::connection::Flavor;
 use super::layout::{Layout, literal, quote};
-use super::site::SharedSite;
+use super::shared::SharedSite;
 use super::site_connection::SiteConnection;
 use super::values::{column_string, column_u64};
 use crate::site::member::{self, UnmetRequirement};

@@ -4,7 +4,7 @@
 //! Invariant: a marker is written by a single statement, so a client that crashes leaves no lock on it.
 
 use super::layout::{literal, quote};
-use super::site::SharedSite;
+use super::shared::SharedSite;
 use super::values::{column_string, column_u64};
 use crate::site::schema_claim::{MarkerTable, Markers};
 use atoll_model::{ClusterId, ErrorKind, Result};

@@ -11,7 +11,7 @@
 //!
 //! Invariant: a scan sees one snapshot, and none of the writes that the transaction makes after the scan starts.
 
-use super::branch::{BranchInner, ScanMode};
+use super::branch::{BranchInner, OpenScan, ScanMode};
 use super::layout::Layout;
 use super::read_set::{key_hash, row_hash};
 use super::site_connection::SiteConnection;
@@ -21,6 +21,7 @@ use crate::site::locks::concurrent_update;
 use crate::site::predicate::{Condition, has_more_digits};
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
+use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{KeyRange, ScanRequest};
@@ -207,7 +208,7 @@ async fn open(inner: Arc<BranchInner>, plan: Plan) -> Result<BatchStream> {
     let cursor = Arc::new(Cursor { inner, conn, plan: Arc::new(plan), progress: tokio::sync::Mutex::new(progress) });
     match scan_mode {
         ScanMode::SingleStatement => cursor.read_in_one_statement().await?,
-        ScanMode::PagedUntilWrite => cursor.inner.register_scan(&cursor),
+        ScanMode::PagedUntilWrite => cursor.inner.register_scan(Arc::<Cursor>::downgrade(&cursor)),
         ScanMode::Paged => {}
     }
     Ok(stream::try_unfold(cursor, |cursor| async move { Ok(cursor.next().await?.map(|batch| (batch, cursor))) })
@@ -292,27 +293,6 @@ impl Cursor {
                 FetchRequest { start_after: last.as_ref(), limit: Some(page_rows), max_bytes: usize::MAX, lock_rows };
             fetch(&conn, &plan, &request, &mut |_, _| {}).await
         }
-    }
-
-    /// Buffers all remaining rows. Called before a write.
-    pub(super) async fn buffer_remaining_rows(&self) -> Result<()> {
-        let mut progress = self.progress.lock().await;
-        if progress.prefetch.is_some() {
-            let page = self.next_page(&mut progress).await?;
-            progress.add_page(page);
-        }
-        if progress.is_done {
-            return Ok(());
-        }
-        let (last, remaining) = (progress.last_sort_key.clone(), progress.remaining);
-        let lock_rows = self.inner.locks_reads();
-        let request =
-            FetchRequest { start_after: last.as_ref(), limit: remaining, max_bytes: MAX_BUFFERED_BYTES, lock_rows };
-        let rest = fetch(&self.conn, &self.plan, &request, &mut |_, _| {}).await;
-        let rest = self.inner.record_failure(rest)?;
-        progress.add_page(rest);
-        progress.is_done = true;
-        Ok(())
     }
 
     /// Reads all rows in one statement and records them in the statement's read set.
@@ -429,4 +409,28 @@ fn buffer_limit_error(plan: &Plan) -> Error {
     )
     .detail("In a transaction that writes, a scan of a MySQL site must be buffered in memory.")
     .hint("Read the rows before the first write, use ISOLATION LEVEL REPEATABLE READ, or use a separate transaction.")
+}
+
+#[dyn_async]
+impl OpenScan for Cursor {
+    /// Buffers all remaining rows. Called before a write.
+    async fn buffer_remaining_rows(&self) -> Result<()> {
+        let mut progress = self.progress.lock().await;
+        if progress.prefetch.is_some() {
+            let page = self.next_page(&mut progress).await?;
+            progress.add_page(page);
+        }
+        if progress.is_done {
+            return Ok(());
+        }
+        let (last, remaining) = (progress.last_sort_key.clone(), progress.remaining);
+        let lock_rows = self.inner.locks_reads();
+        let request =
+            FetchRequest { start_after: last.as_ref(), limit: remaining, max_bytes: MAX_BUFFERED_BYTES, lock_rows };
+        let rest = fetch(&self.conn, &self.plan, &request, &mut |_, _| {}).await;
+        let rest = self.inner.record_failure(rest)?;
+        progress.add_page(rest);
+        progress.is_done = true;
+        Ok(())
+    }
 }

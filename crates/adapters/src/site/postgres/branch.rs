@@ -15,29 +15,44 @@ use super::connection::SiteConnection;
 use super::error::with_user_names;
 use super::last_write::LastWriteCache;
 use super::layout::Layout;
-use super::query::Statement;
-use super::site::SharedSite;
+use super::shared::SharedSite;
 use super::snapshot::Snapshot;
 use super::values::Raw;
-use super::{adopt, define, digest, lock, scan, values, write};
-use crate::site::branch::{
-    Phase, SavepointRollback, State, check_writable, commit_outcome_unknown, common_branch_methods,
-};
+use super::{types, values};
+use crate::site::branch::{Phase, State, check_writable};
 use crate::site::locks::ValueLocks;
-use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
-use atoll_ports::digest::Digest;
-use atoll_ports::query::{SiteExpr, SiteQuery};
-use atoll_ports::session::BatchStream;
-use atoll_ports::site::{
-    Branch, BranchOptions, Drift, Isolation, KeyRange, LockMode, LockTimeout, LockWait, LockedRow, Meta,
-    PlacementCheck, PreparedName, Replica, RowChange, ScanRequest,
-};
-use futures::future::BoxFuture;
+use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Table, Value};
+use atoll_ports::site::{BranchOptions, Isolation, LockTimeout};
 use parking_lot::Mutex;
+use std::collections::HashSet;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio_postgres::Column;
+
+/// The maximum size of [`EndedTransactions`]. Older entries are cleared when it is exceeded.
+const MAX_ENDED_TRANSACTIONS: usize = 10_000;
+
+/// Other transactions that are known to have ended, because this one could lock rows that they wrote. Any later
+/// snapshot includes their rows. Without this, a statement could restart indefinitely because of
+/// `Visibility::Uncertain`.
+#[derive(Default)]
+pub(super) struct EndedTransactions {
+    pub(super) earlier_statements: HashSet<u64>,
+    /// The transactions that the current statement found to have ended. They may have committed after its snapshot, so
+    /// only later statements may treat their rows as visible.
+    pub(super) current_statement: HashSet<u64>,
+}
+
+impl EndedTransactions {
+    /// Starts a new statement, whose snapshot will include all transactions recorded so far.
+    pub(super) fn begin_statement(&mut self) {
+        if self.earlier_statements.len() + self.current_statement.len() > MAX_ENDED_TRANSACTIONS {
+            self.earlier_statements.clear();
+        }
+        self.earlier_statements.extend(self.current_statement.drain());
+    }
+}
 
 /// What is known about the snapshot that the current statement's reads used.
 #[derive(Clone, Default, Debug)]
@@ -53,52 +68,26 @@ pub(super) enum ReadSnapshot {
 
 /// The PostgreSQL-specific state of a branch's reads.
 #[derive(Default)]
-struct ReadState {
-    read_snapshot: ReadSnapshot,
+pub(super) struct ReadState {
+    pub(super) read_snapshot: ReadSnapshot,
     /// The number of rollbacks to a savepoint so far. Each closes the cursors that were opened after its savepoint.
-    savepoint_rollbacks: u64,
+    pub(super) savepoint_rollbacks: u64,
 }
 
 /// The state of a branch, shared with its scans.
 pub(super) struct BranchInner {
     pub(super) site: Arc<SharedSite>,
     pub(super) options: BranchOptions,
-    lock_timeout: LockTimeout,
+    pub(super) lock_timeout: LockTimeout,
     /// The last change of the lock timeout that was sent, and the number of savepoint rollbacks before it.
-    sent_lock_timeout: Mutex<Option<(Duration, u64)>>,
-    state: Mutex<State<SiteConnection, ReadState>>,
+    pub(super) sent_lock_timeout: Mutex<Option<(Duration, u64)>>,
+    pub(super) state: Mutex<State<SiteConnection, ReadState>>,
     /// Held while a server transaction is started or ended, so that the branch has only one.
-    transaction_lock: tokio::sync::Mutex<()>,
+    pub(super) transaction_lock: tokio::sync::Mutex<()>,
     /// The value locks held.
     pub(super) value_locks: ValueLocks<i64>,
-    pub(super) ended_transactions: Mutex<lock::EndedTransactions>,
+    pub(super) ended_transactions: Mutex<EndedTransactions>,
     pub(super) last_write: LastWriteCache,
-}
-
-/// The owning handle of a branch. Dropping it rolls the transaction back.
-pub(super) struct PostgresBranch(Arc<BranchInner>);
-
-impl PostgresBranch {
-    pub(super) fn new(site: Arc<SharedSite>, options: BranchOptions) -> Self {
-        let state = State::new(site.clock());
-        PostgresBranch(Arc::new(BranchInner {
-            site,
-            options,
-            lock_timeout: LockTimeout::new(options.lock_timeout),
-            sent_lock_timeout: Mutex::default(),
-            state: Mutex::new(state),
-            transaction_lock: tokio::sync::Mutex::default(),
-            value_locks: ValueLocks::default(),
-            ended_transactions: Mutex::default(),
-            last_write: LastWriteCache::default(),
-        }))
-    }
-}
-
-impl Drop for PostgresBranch {
-    fn drop(&mut self) {
-        self.0.end();
-    }
 }
 
 impl BranchInner {
@@ -282,7 +271,7 @@ impl BranchInner {
     }
 
     /// Rolls back the transaction unless it has already ended.
-    fn end(&self) {
+    pub(super) fn end(&self) {
         let mut state = self.state.lock();
         let (conn, has_locks) = (state.end(), state.has_locks());
         drop(state);
@@ -301,7 +290,7 @@ impl BranchInner {
 
     /// Ends the branch and returns its transaction for committing or preparing. Returns `None` if there is nothing to
     /// commit. If `even_without_writes` is true, a write transaction is returned even if it has written nothing.
-    async fn take_for_commit(&self, even_without_writes: bool) -> Result<Option<Arc<SiteConnection>>> {
+    pub(super) async fn take_for_commit(&self, even_without_writes: bool) -> Result<Option<Arc<SiteConnection>>> {
         let _guard = self.transaction_lock.lock().await;
         let mut state = self.state.lock();
         let outcome = state.check();
@@ -324,7 +313,7 @@ impl BranchInner {
     }
 
     /// Ends the transaction with the given command.
-    async fn end_with(&self, conn: &SiteConnection, command: &str) -> Result<()> {
+    pub(super) async fn end_with(&self, conn: &SiteConnection, command: &str) -> Result<()> {
         // Unsent savepoints no longer matter, but an unsent rollback to a savepoint must be sent. `rollback_to` has
         // already discarded any insert that was deferred before that rollback.
         let rollback_command = self.state.lock().take_rollback_command();
@@ -362,7 +351,7 @@ pub(super) fn decode_columns(
 ) -> Result<Row> {
     let columns = &layout.table.columns;
     let expected = positions.clone().map(|position| (columns[position].name.as_str(), &columns[position].ty));
-    scan::check_types(&layout.table.name, expected, &row.columns()[first..])?;
+    check_types(&layout.table.name, expected, &row.columns()[first..])?;
     let mut values = vec![Value::Null; columns.len()];
     for (n, position) in positions.enumerate() {
         match row.try_get::<_, Raw<'_>>(first + n) {
@@ -374,105 +363,27 @@ pub(super) fn decode_columns(
     Ok(values)
 }
 
-#[dyn_async]
-impl Branch for PostgresBranch {
-    common_branch_methods!();
-
-    fn begin_statement(&self) {
-        if self.0.options.isolation != Isolation::ReadCommitted {
-            return;
-        }
-        let mut state = self.0.state.lock();
-        state.is_read_stale = true;
-        state.reads.read_snapshot = ReadSnapshot::NotRead;
-        state.snapshot = self.0.site.clock();
-        self.0.ended_transactions.lock().begin_statement();
-    }
-
-    async fn take_snapshot(&self) -> Result<()> {
-        let inner = &self.0;
-        let (conn, needs_snapshot) = inner.transaction_for_read().await?;
-        let has_snapshot_per_statement =
-            inner.options.isolation == Isolation::ReadCommitted && inner.state.lock().phase == Phase::Writing;
-        // The server takes the snapshot at the first statement of any kind.
-        if needs_snapshot || !has_snapshot_per_statement { inner.record_snapshot(&conn).await } else { Ok(()) }
-    }
-
-    fn query(&self, query: SiteQuery) -> Result<BatchStream> {
-        let statement = Statement::new(&query, |replica| self.0.site.layout(replica))?;
-        Ok(scan::query(self.0.clone(), &query, statement))
-    }
-
-    async fn update_returning(
-        &self,
-        replica: &Replica,
-        key: &[Value],
-        set: &[(usize, SiteExpr)],
-    ) -> Result<Option<RowChange>> {
-        write::update_returning(&self.0, &*self.0.site.layout(replica)?, key, set).await
-    }
-
-    async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
-        write::update_row(&self.0, &*self.0.site.layout(replica)?, key, set).await
-    }
-
-    fn lock_owner(&self) -> u64 {
-        // A transaction that only reads holds table locks too, which block DDL.
-        self.0.state.lock().connection.as_ref().map_or(0, |conn| conn.backend_pid())
-    }
-
-    fn set_lock_timeout(&self, timeout: Duration) {
-        self.0.lock_timeout.set(timeout);
-    }
-
-    fn rollback_to(&self, savepoint: u64) {
-        let mut state = self.0.state.lock();
-        let Some(effect) = state.rollback_to(savepoint) else { return };
-        if effect == SavepointRollback::AtServer {
-            // Any deferred insert was issued after the savepoint, because an earlier one would have been sent before
-            // the savepoint.
-            state.connection.iter().for_each(|conn| conn.discard_deferred());
-            state.reads.savepoint_rollbacks += 1;
-            // Other transactions may be waiting for the locks, so do not wait for the next statement.
-            if state.has_locks()
-                && let Some(conn) = state.connection.clone()
-                && let Some(command) = state.take_rollback_command()
-            {
-                conn.send_savepoint_rollback(&command, &self.0.site.rollbacks);
-            }
-        }
-        self.0.value_locks.clear_index_locks();
-        self.0.last_write.clear();
-    }
-
-    async fn commit(&self) -> Result<Timestamp> {
-        let serializable = self.0.options.isolation == Isolation::Serializable;
-        let has_writes = self.has_writes();
-        let Some(conn) = self.0.take_for_commit(serializable).await? else { return Ok(self.0.site.clock()) };
-        match self.0.end_with(&conn, "COMMIT").await {
-            Ok(()) => Ok(self.0.site.clock()),
-            Err(error) if error.kind() == ErrorKind::SiteUnavailable && has_writes => {
-                Err(commit_outcome_unknown(&self.0.site.name))
-            }
-            Err(error) => Err(error),
+/// Checks that the result columns have the types in the table's definition.
+pub(super) fn check_types<'a>(
+    table: &str,
+    expected: impl Iterator<Item = (&'a str, &'a SqlType)>,
+    columns: &[Column],
+) -> Result<()> {
+    for ((name, ty), column) in expected.zip(columns) {
+        let oid = column.type_().oid();
+        let is_compatible_type = oid == ty.pg_oid()
+            || types::from_site_type(oid, -1).is_some_and(|site_type| types::is_compatible(&site_type, ty));
+        if !is_compatible_type {
+            return Err(Error::new(
+                ErrorKind::DatatypeMismatch,
+                format!(
+                    "column \"{name}\" of table \"{table}\" is of type {ty}, but of type {} at the site",
+                    column.type_().name()
+                ),
+            )
+            .hint("The table may have been altered directly at the site.")
+            .table(table));
         }
     }
-
-    async fn prepare(&self, name: &PreparedName) -> Result<()> {
-        // Prepare even if the branch has only locked or read, because its locks must be held until the end.
-        let Some(conn) = self.0.take_for_commit(true).await? else { return Ok(()) };
-        match self.0.end_with(&conn, &format!("PREPARE TRANSACTION '{name}'")).await {
-            Ok(()) => Ok(()),
-            Err(error) if error.kind() != ErrorKind::NotInPrerequisiteState => Err(error),
-            Err(error) => {
-                let site = &self.0.site.name.0;
-                Err(Error::new(error.kind(), format!("prepared transactions are disabled at site \"{site}\""))
-                    .detail(error.message().to_owned())
-                    .hint(
-                        "Set max_prepared_transactions on that server to at least its max_connections and restart it, \
-or write to only this site in a transaction.",
-                    ))
-            }
-        }
-    }
+    Ok(())
 }

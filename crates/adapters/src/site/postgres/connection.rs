@@ -12,8 +12,7 @@
 //! An insert that the server cannot reject is *deferred* to save a round trip. It is sent with the next statement or
 //! the commit, which also reports its failure. CockroachDB pipelines and buffers writes similarly.
 
-use super::pool::{Lease, Pool};
-use super::tls::Tls;
+use super::pool::{Connection, Lease, Pool};
 use super::values::{Encoded, Parameter, param_type};
 use crate::site::branch::ended;
 use crate::site::name::SiteName;
@@ -24,7 +23,6 @@ use futures::channel::oneshot;
 use futures::future::{BoxFuture, MaybeDone, OptionFuture, Shared, join, maybe_done};
 use futures::{FutureExt as _, TryStreamExt as _};
 use parking_lot::{Mutex, RwLock};
-use std::collections::HashMap;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -35,46 +33,8 @@ use tokio::task::JoinHandle;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, CopyInSink, Row, SimpleQueryStream, Statement};
 
-/// The maximum number of prepared statements cached per connection. The cache is cleared when it is full.
-const MAX_STATEMENTS: usize = 256;
-
 /// The timeout for cancelling an abandoned statement.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// An open connection and its prepared statement cache.
-pub(super) struct Connection {
-    pub(super) client: Client,
-    /// The process id of the server's backend.
-    backend_pid: u64,
-    tls: Tls,
-    statements: Mutex<HashMap<String, Statement>>,
-}
-
-impl Connection {
-    pub(super) fn new(client: Client, backend_pid: u64, tls: Tls) -> Self {
-        Connection { client, backend_pid, tls, statements: Mutex::default() }
-    }
-
-    /// Returns a cached prepared statement. The parameter types must match too, because replacing a column can change
-    /// them without changing the text.
-    fn cached_statement(&self, sql: &str, types: &[Type]) -> Option<Statement> {
-        self.statements.lock().get(sql).filter(|cached| cached.params() == types).cloned()
-    }
-
-    /// Prepares a statement, or returns it from the cache.
-    async fn prepare(&self, sql: &str, types: &[Type]) -> Result<Statement, tokio_postgres::Error> {
-        if let Some(cached) = self.cached_statement(sql, types) {
-            return Ok(cached);
-        }
-        let statement = Box::pin(self.client.prepare_typed(sql, types)).await?;
-        let mut statements = self.statements.lock();
-        if statements.len() >= MAX_STATEMENTS {
-            statements.clear();
-        }
-        statements.insert(sql.to_owned(), statement.clone());
-        Ok(statement)
-    }
-}
 
 /// An insert that is sent with the next statement.
 struct DeferredInsert {

@@ -11,29 +11,8 @@ use super::layout::Layout;
 use atoll_model::{Row, Table, Value};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The number of consecutive writes that are not read back after which writes stop returning the row.
-const MAX_UNREAD_WRITES: u32 = 16;
-
-/// Predicts whether changed rows of a replica are read back. The counter is the number of writes that will still return
-/// their row. Each read-back resets it to `MAX_UNREAD_WRITES`.
-#[derive(Default)]
-pub(super) struct ReadBackPredictor(AtomicU32);
-
-impl ReadBackPredictor {
-    /// Returns true if the next write should return the new row, and counts that write.
-    pub(super) fn is_likely(&self) -> bool {
-        let decrement = |remaining: u32| remaining.checked_sub(1);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
-    }
-
-    fn record_read_back(&self) {
-        self.0.store(MAX_UNREAD_WRITES, Ordering::Relaxed);
-    }
-}
-
-struct ChangedRow {
+pub(super) struct ChangedRow {
     table: Arc<Table>,
     key: Vec<Value>,
     /// `None` if the write did not return the row.

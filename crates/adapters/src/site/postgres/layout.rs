@@ -4,15 +4,59 @@
 //! assigns a new fragment id, does not conflict with purging the old table. Renaming a table does not rename it at the
 //! site; its COMMENT records the user's name. An adopted table keeps its name and is never dropped.
 
-use super::last_write::ReadBackPredictor;
-use super::reads::PointReaders;
 use super::types;
+use crate::per_event_loop::PerEventLoop;
+use crate::site::batcher::Batcher;
 use crate::site::columns;
 use crate::site::index_columns;
 use arrow_schema::SchemaRef;
-use atoll_model::{Error, FragmentId, IndexId, Result, SqlType, Table};
+use atoll_model::{Error, FragmentId, IndexId, Result, Row, SqlType, Table, Value};
 use atoll_ports::site::Replica;
+use parking_lot::RwLock;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
+
+/// The number of consecutive writes that are not read back after which writes stop returning the row.
+const MAX_UNREAD_WRITES: u32 = 16;
+
+/// The number of statement sizes for batches: 2, 4, 8, ... 64 keys. With a fixed number of parameters, a generic plan
+/// costs the same as a custom plan, so the server caches the generic plan. With an array parameter, the server would
+/// assume ten elements and replan the statement for every shorter array, and planning costs as much as execution.
+const BATCH_SIZE_CLASSES: usize = 6;
+
+/// The point readers of a replica, by set of columns.
+#[derive(Default)]
+pub(super) struct PointReaders {
+    pub(super) by_columns: RwLock<HashMap<Box<[usize]>, Arc<Reader>>>,
+    pub(super) all_columns: OnceLock<Arc<Reader>>,
+}
+
+/// The batchers and statements for reading one set of columns.
+pub(super) struct Reader {
+    pub(super) batcher: PerEventLoop<Batcher<Value, Result<Option<Row>>>>,
+    /// The requested columns and the key columns, in select-list order.
+    pub(super) columns: Vec<usize>,
+    pub(super) single_key_sql: OnceLock<String>,
+    pub(super) batch_sql: [OnceLock<String>; BATCH_SIZE_CLASSES],
+}
+
+/// Predicts whether changed rows of a replica are read back. The counter is the number of writes that will still return
+/// their row. Each read-back resets it to `MAX_UNREAD_WRITES`.
+#[derive(Default)]
+pub(super) struct ReadBackPredictor(AtomicU32);
+
+impl ReadBackPredictor {
+    /// Returns true if the next write should return the new row, and counts that write.
+    pub(super) fn is_likely(&self) -> bool {
+        let decrement = |remaining: u32| remaining.checked_sub(1);
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
+    }
+
+    pub(super) fn record_read_back(&self) {
+        self.0.store(MAX_UNREAD_WRITES, Ordering::Relaxed);
+    }
+}
 
 /// The table that stores a replica at the site.
 pub(super) struct Layout {

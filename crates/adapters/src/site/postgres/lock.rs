@@ -15,7 +15,7 @@ use super::values::{ArrayParam, Param, Raw, array_param_type};
 use crate::site::{index_columns, locks};
 use atoll_model::{Error, IndexId, Result, Row, Value};
 use atoll_ports::site::{Isolation, LockMode, LockWait, LockedRow};
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio_postgres::types::Type;
 
@@ -149,30 +149,6 @@ fn read_xid(row: &tokio_postgres::Row, position: usize) -> Result<u32> {
         .and_then(|bytes| bytes.try_into().ok())
         .map(u32::from_be_bytes)
         .ok_or_else(|| Error::internal("site returned a row without a transaction id"))
-}
-
-/// Other transactions that are known to have ended, because this one could lock rows that they wrote. Any later
-/// snapshot includes their rows. Without this, a statement could restart indefinitely because of
-/// [`Visibility::Uncertain`].
-#[derive(Default)]
-pub(super) struct EndedTransactions {
-    earlier_statements: HashSet<u64>,
-    /// The transactions that the current statement found to have ended. They may have committed after its snapshot, so
-    /// only later statements may treat their rows as visible.
-    current_statement: HashSet<u64>,
-}
-
-/// The maximum size of [`EndedTransactions`]. Older entries are cleared when it is exceeded.
-const MAX_ENDED_TRANSACTIONS: usize = 10_000;
-
-impl EndedTransactions {
-    /// Starts a new statement, whose snapshot will include all transactions recorded so far.
-    pub(super) fn begin_statement(&mut self) {
-        if self.earlier_statements.len() + self.current_statement.len() > MAX_ENDED_TRANSACTIONS {
-            self.earlier_statements.clear();
-        }
-        self.earlier_statements.extend(self.current_statement.drain());
-    }
 }
 
 /// Determines for each locked row whether it has changed since the statement's snapshot.

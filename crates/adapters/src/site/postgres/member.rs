@@ -5,7 +5,7 @@
 
 use super::connection::SiteConnection;
 use super::layout::{Layout, quote};
-use super::site::SharedSite;
+use super::shared::SharedSite;
 use crate::site::member::{self, UnmetRequirement};
 use atoll_model::{Error, Result};
 use tokio_postgres::Row;

@@ -5,7 +5,7 @@
 
 use super::connection::SiteConnection;
 use super::layout::quote;
-use super::site::SharedSite;
+use super::shared::SharedSite;
 use crate::site::schema_claim::{MarkerTable, Markers};
 use atoll_model::{ClusterId, Error, ErrorKind, Result};
 use tokio_postgres::types::Type;

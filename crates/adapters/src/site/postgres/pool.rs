@@ -1,14 +1,54 @@
 //! Opens pooled connections to a PostgreSQL server.
 
-use super::connection::Connection;
 use super::options::PostgresOptions;
 use super::tls::Tls;
 use crate::site::name::SiteName;
 use crate::site::pool;
 use atoll_model::Result;
 use atoll_ports::site::BranchOptions;
+use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::sync::Arc;
-use tokio_postgres::{Client, SimpleQueryMessage};
+use tokio_postgres::types::Type;
+use tokio_postgres::{Client, SimpleQueryMessage, Statement};
+
+/// The maximum number of prepared statements cached per connection. The cache is cleared when it is full.
+const MAX_STATEMENTS: usize = 256;
+
+/// An open connection and its prepared statement cache.
+pub(super) struct Connection {
+    pub(super) client: Client,
+    /// The process id of the server's backend.
+    pub(super) backend_pid: u64,
+    pub(super) tls: Tls,
+    pub(super) statements: Mutex<HashMap<String, Statement>>,
+}
+
+impl Connection {
+    pub(super) fn new(client: Client, backend_pid: u64, tls: Tls) -> Self {
+        Connection { client, backend_pid, tls, statements: Mutex::default() }
+    }
+
+    /// Returns a cached prepared statement. The parameter types must match too, because replacing a column can change
+    /// them without changing the text.
+    pub(super) fn cached_statement(&self, sql: &str, types: &[Type]) -> Option<Statement> {
+        self.statements.lock().get(sql).filter(|cached| cached.params() == types).cloned()
+    }
+
+    /// Prepares a statement, or returns it from the cache.
+    pub(super) async fn prepare(&self, sql: &str, types: &[Type]) -> Result<Statement, tokio_postgres::Error> {
+        if let Some(cached) = self.cached_statement(sql, types) {
+            return Ok(cached);
+        }
+        let statement = Box::pin(self.client.prepare_typed(sql, types)).await?;
+        let mut statements = self.statements.lock();
+        if statements.len() >= MAX_STATEMENTS {
+            statements.clear();
+        }
+        statements.insert(sql.to_owned(), statement.clone());
+        Ok(statement)
+    }
+}
 
 /// The connection pool of a site.
 pub(super) type Pool = pool::Pool<Connector>;

@@ -6,21 +6,14 @@
 
 use super::branch::decode_columns;
 use super::connection::SiteConnection;
-use super::layout::Layout;
+use super::layout::{Layout, PointReaders, Reader};
 use super::predicate::with_pg_types;
-use super::site::SharedSite;
+use super::shared::SharedSite;
 use super::values::Param;
 use crate::per_event_loop::PerEventLoop;
 use crate::site::batcher::{Batcher, ExpectedCallers};
 use atoll_model::{Result, Row, SqlType, Value};
-use parking_lot::RwLock;
-use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, OnceLock};
-
-/// The number of statement sizes for batches: 2, 4, 8, ... 64 keys. With a fixed number of parameters, a generic plan
-/// costs the same as a custom plan, so the server caches the generic plan. With an array parameter, the server would
-/// assume ten elements and replan the statement for every shorter array, and planning costs as much as execution.
-const BATCH_SIZE_CLASSES: usize = 6;
 
 /// The maximum number of column sets with their own reader. Requests for other sets fetch all columns.
 const MAX_READERS: usize = 16;
@@ -28,22 +21,6 @@ const MAX_READERS: usize = 16;
 /// Tracks, for each event loop, the callers that are expected to send another read soon. Shared by all PostgreSQL
 /// sites.
 static EXPECTED_CALLERS: LazyLock<PerEventLoop<ExpectedCallers>> = LazyLock::new(PerEventLoop::default);
-
-/// The point readers of a replica, by set of columns.
-#[derive(Default)]
-pub(super) struct PointReaders {
-    by_columns: RwLock<HashMap<Box<[usize]>, Arc<Reader>>>,
-    all_columns: OnceLock<Arc<Reader>>,
-}
-
-/// The batchers and statements for reading one set of columns.
-struct Reader {
-    batcher: PerEventLoop<Batcher<Value, Result<Option<Row>>>>,
-    /// The requested columns and the key columns, in select-list order.
-    columns: Vec<usize>,
-    single_key_sql: OnceLock<String>,
-    batch_sql: [OnceLock<String>; BATCH_SIZE_CLASSES],
-}
 
 impl PointReaders {
     /// Returns the reader for the requested columns, or the one for all columns if there are too many readers.

@@ -6,18 +6,17 @@
 //! bytes in memory.
 
 use super::adopt;
-use super::branch::{BranchInner, decode_row};
+use super::branch::{BranchInner, check_types, decode_row};
 use super::connection::SiteConnection;
 use super::layout::Layout;
 use super::predicate::{parameters, with_pg_types};
 use super::query::{CollatedStatement, Statement};
-use super::types;
 use super::values::{Param, Raw};
 use crate::site::columns::{self, Batch};
 use crate::site::predicate::Condition;
 use arrow_array::RecordBatch;
 use arrow_schema::SchemaRef;
-use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
+use atoll_model::{Error, Result, Row, SqlType, Value};
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::ScanRequest;
@@ -309,29 +308,4 @@ fn raw_value(row: &tokio_postgres::Row, position: usize) -> Result<Option<&[u8]>
         .try_get::<_, Raw<'_>>(position)
         .map_err(|e| Error::internal(format!("could not decode row from site: {e}")))?;
     Ok(value.0)
-}
-
-/// Checks that the result columns have the types in the table's definition.
-pub(super) fn check_types<'a>(
-    table: &str,
-    expected: impl Iterator<Item = (&'a str, &'a SqlType)>,
-    columns: &[Column],
-) -> Result<()> {
-    for ((name, ty), column) in expected.zip(columns) {
-        let oid = column.type_().oid();
-        let is_compatible_type = oid == ty.pg_oid()
-            || types::from_site_type(oid, -1).is_some_and(|site_type| types::is_compatible(&site_type, ty));
-        if !is_compatible_type {
-            return Err(Error::new(
-                ErrorKind::DatatypeMismatch,
-                format!(
-                    "column \"{name}\" of table \"{table}\" is of type {ty}, but of type {} at the site",
-                    column.type_().name()
-                ),
-            )
-            .hint("The table may have been altered directly at the site.")
-            .table(table));
-        }
-    }
-    Ok(())
 }

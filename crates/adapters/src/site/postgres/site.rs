@@ -2,12 +2,13 @@
 //!
 //! Invariant: opening a site does not connect, so a site that is down affects only the operations that need it.
 
-use super::branch::PostgresBranch;
 use super::connection::SiteConnection;
-use super::layout::{Layout, quote, table_name};
+use super::layout::{quote, table_name};
 use super::options::PostgresOptions;
-use super::pool::{self, Pool};
+use super::pool;
 use super::query::Statement;
+use super::requests::PostgresBranch;
+use super::shared::SharedSite;
 use super::{introspect, member, ownership_markers, reads};
 use crate::site::clock::Clock;
 use crate::site::name::SiteName;
@@ -18,7 +19,7 @@ use crate::site::schema_claim;
 use crate::site::statistics::StatisticsCache;
 use atoll_macros::dyn_async;
 use atoll_model::{
-    ClusterId, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Timestamp, Value,
+    ClusterId, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value,
 };
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
@@ -27,7 +28,6 @@ use atoll_ports::site::{
 };
 use atoll_ports::statistics::{ReplicaSample, SampleEffort};
 use parking_lot::RwLock;
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -40,9 +40,6 @@ const PURGE_LOCK_TIMEOUT_MS: u32 = 500;
 /// transactions wait for.
 const CONTROL_CONNECTIONS: usize = 2;
 
-/// The lock timeout of a statistics query in milliseconds.
-const STATISTICS_LOCK_TIMEOUT_MS: u32 = 10;
-
 /// The lock timeout for listing a site's tables in milliseconds.
 const INTROSPECT_LOCK_TIMEOUT_MS: u32 = 2000;
 
@@ -54,21 +51,6 @@ pub struct PostgresSite {
     id: SiteId,
     participant: ParticipantId,
     shared: Arc<SharedSite>,
-}
-
-/// The state that all branches of a site share.
-pub(super) struct SharedSite {
-    pub(super) name: SiteName,
-    pub(super) pool: Arc<Pool>,
-    pub(super) control: Arc<Pool>,
-    pub(super) rollbacks: PendingRollbacks,
-    options: PostgresOptions,
-    owner: Option<Owner>,
-    pub(super) cluster: OnceLock<ClusterId>,
-    clock: Clock,
-    /// The layout of each replica at the site, for the latest definition seen.
-    layouts: RwLock<HashMap<FragmentId, Arc<Layout>>>,
-    statistics: StatisticsCache,
 }
 
 impl PostgresSite {
@@ -105,57 +87,6 @@ impl fmt::Debug for PostgresSite {
             .field("name", &self.shared.name.0)
             .field("options", &self.shared.options)
             .finish()
-    }
-}
-
-impl SharedSite {
-    /// Returns a unique timestamp. The server does not provide commit timestamps.
-    pub(super) fn clock(&self) -> Timestamp {
-        self.clock.now()
-    }
-
-    /// Returns the layout of a replica.
-    pub(super) fn layout(&self, replica: &Replica) -> Result<Arc<Layout>> {
-        if let Some(layout) = self.layouts.read().get(&replica.fragment)
-            && Arc::ptr_eq(&layout.table, &replica.table)
-        {
-            return Ok(layout.clone());
-        }
-        let layout = Arc::new(Layout::new(replica, &self.options.schema)?);
-        self.layouts.write().insert(replica.fragment, layout.clone());
-        Ok(layout)
-    }
-
-    /// Returns the schema in which Atoll creates its tables.
-    pub(super) fn own_schema(&self) -> &str {
-        &self.options.schema
-    }
-
-    /// Begins a transaction on a control connection.
-    async fn control(&self, begin: &str) -> Result<SiteConnection> {
-        SiteConnection::begin(&self.control, begin).await
-    }
-
-    async fn fetch_statistics(&self, fragment: FragmentId) -> Result<()> {
-        let relation = match self.layouts.read().get(&fragment) {
-            Some(layout) => layout.relation.clone(),
-            None => format!("{}.{}", quote(&self.options.schema), quote(&table_name(fragment))),
-        };
-        // Use the larger of the ANALYZE estimate and the statistics collector's count.
-        let sql = "SELECT GREATEST(c.reltuples::bigint, COALESCE(s.n_live_tup, 0), 0), pg_relation_size(c.oid) \
-                   FROM pg_class c LEFT JOIN pg_stat_user_tables s ON s.relid = c.oid WHERE c.oid = to_regclass($1)";
-        // `pg_relation_size` waits for DDL on the table, and finishing that DDL's transaction may need this connection.
-        // Time out quickly.
-        let conn =
-            self.control(&format!("BEGIN READ ONLY; SET LOCAL lock_timeout = {STATISTICS_LOCK_TIMEOUT_MS}")).await?;
-        let rows = conn.query(sql, &[(&relation, Type::TEXT)]).await?;
-        let read = |column: usize| {
-            let number: i64 = rows.first().and_then(|row| row.try_get(column).ok()).unwrap_or_default();
-            u64::try_from(number).unwrap_or_default()
-        };
-        let (rows, bytes) = (read(0), read(1));
-        self.statistics.update(fragment, rows, bytes);
-        Ok(())
     }
 }
 

@@ -10,7 +10,7 @@
 //! no other.
 
 use super::frames::{Inbox, Outbox};
-use super::peer::Peer;
+use super::peer::{OpenStream, Peer};
 use super::wire::{
     self, BranchStatus, Command, Greeting, Notification, Request, SCAN_WINDOW, SiteRequest, StreamHeader,
 };
@@ -95,7 +95,7 @@ impl BranchStream {
         let waiters = Arc::new(WakerSet::default());
         let waker = waiters.clone().into();
         let stream = Arc::new(BranchStream { peer, state: Mutex::new(state), waiters, waker });
-        stream.peer.register_stream(&stream);
+        stream.peer.register_stream(Arc::<Self>::downgrade(&stream));
         Ok(stream)
     }
 
@@ -159,11 +159,6 @@ impl BranchStream {
             state.take_response(number).map_or(Poll::Pending, Poll::Ready)
         })
         .await
-    }
-
-    /// Returns true if a caller still expects a response.
-    pub(super) fn has_pending_requests(&self) -> bool {
-        !self.state.lock().responses.is_empty()
     }
 
     /// Stops waiting for a request, and cancels it if it has not completed.
@@ -421,5 +416,16 @@ struct PendingRequest<'a> {
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         self.stream.release_request(self.number, self.is_complete);
+    }
+}
+
+impl OpenStream for BranchStream {
+    /// Returns true if a caller still expects a response.
+    fn has_pending_requests(&self) -> bool {
+        !self.state.lock().responses.is_empty()
+    }
+
+    fn abort(&self, reason: Error) {
+        self.close(reason);
     }
 }

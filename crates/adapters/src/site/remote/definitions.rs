@@ -7,8 +7,7 @@
 //! A buffered write cannot be repeated. A stream therefore *pins* the definitions of the tables whose rows it locks or
 //! writes, and a buffered write to any other table carries its definition.
 
-use super::peer::Peer;
-use super::wire::{Definition, ReplicaRef, Request};
+use super::wire::{ReplicaRef, Request};
 use atoll_model::{Error, ErrorKind, Result, Table};
 use atoll_ports::site::Replica;
 use parking_lot::RwLock;
@@ -22,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 const MAX_DEFINITIONS: usize = 4096;
 
 /// The maximum size of a definition that a buffered write carries. A request costs less than a larger one.
-const MAX_ATTACHED_BYTES: usize = 16 << 10;
+pub(super) const MAX_ATTACHED_BYTES: usize = 16 << 10;
 
 /// Generates a random, practically unique number from the random keys of `RandomState`.
 pub(super) fn random_id() -> u64 {
@@ -36,12 +35,12 @@ pub(super) struct DefinitionNumbers(RwLock<HashMap<usize, Arc<NumberedDefinition
 /// A table definition and its number.
 pub(super) struct NumberedDefinition {
     /// The definition. Holding this `Arc` prevents another definition from being allocated at the same address.
-    table: Arc<Table>,
+    pub(super) table: Arc<Table>,
     pub(super) number: u64,
     /// The definition for buffered writes, unless it is too large.
-    json: OnceLock<Option<String>>,
+    pub(super) json: OnceLock<Option<String>>,
     /// True if the node has received the definition.
-    is_sent: AtomicBool,
+    pub(super) is_sent: AtomicBool,
 }
 
 impl DefinitionNumbers {
@@ -73,38 +72,6 @@ impl DefinitionNumbers {
 }
 
 impl NumberedDefinition {
-    /// Returns the wire reference to a replica. It includes the definition unless the node already has it.
-    pub(super) fn replica_ref(&self, replica: &Replica, node: &Peer) -> ReplicaRef {
-        self.reference(
-            replica,
-            if self.is_sent.load(Ordering::Relaxed) { Definition::None } else { self.definition(node) },
-        )
-    }
-
-    /// Returns a reference that the node can resolve whatever its cache has evicted.
-    pub(super) fn reliable_ref(&self, replica: &Replica, node: &Peer, is_pinned: bool) -> Option<ReplicaRef> {
-        if is_pinned {
-            return Some(self.reference(replica, Definition::None));
-        }
-        let json = self.json.get_or_init(|| {
-            serde_json::to_string(&self.definition(node).table()?).ok().filter(|json| json.len() <= MAX_ATTACHED_BYTES)
-        });
-        Some(self.reference(replica, Definition::Unparsed(json.clone()?)))
-    }
-
-    fn reference(&self, replica: &Replica, definition: Definition) -> ReplicaRef {
-        ReplicaRef { site: replica.site, fragment: replica.fragment, table: self.number, definition }
-    }
-
-    fn definition(&self, node: &Peer) -> Definition {
-        // Shipped queries and the external members of a replica group need the list of fragments.
-        if node.is_for_groups() {
-            Definition::Json(Box::new((*self.table).clone()))
-        } else {
-            Definition::new(&self.table, node.protocol_version())
-        }
-    }
-
     /// Records that the node may have evicted this definition.
     pub(super) fn mark_unsent(&self) {
         self.is_sent.store(false, Ordering::Relaxed);

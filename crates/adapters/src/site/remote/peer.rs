@@ -4,7 +4,6 @@
 //! a background task reaches the node again. That task also probes the node periodically, and closes the node's streams
 //! if a probe gets no response. This bounds the wait for a hung node without a timeout on each call.
 
-use super::branch_stream::BranchStream;
 use super::definitions::DefinitionNumbers;
 use super::incarnations::Incarnations;
 use super::wire::{self, SenderHeader};
@@ -29,6 +28,13 @@ const DOWN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of a probe. A partitioned node never responds, and transactions that wait for it block other
 /// transactions.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// An open stream to a peer, which ends when the peer is down.
+pub(super) trait OpenStream: Send + Sync {
+    fn has_pending_requests(&self) -> bool;
+
+    fn abort(&self, reason: Error);
+}
 
 /// The timing of requests that monitor a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -91,7 +97,7 @@ pub(super) struct Peer {
     /// Signalled to request an immediate probe.
     probe_requested: Arc<Notify>,
     /// The streams that may be open. Dropped streams are removed when the vector is full.
-    streams: Mutex<Vec<Weak<BranchStream>>>,
+    streams: Mutex<Vec<Weak<dyn OpenStream>>>,
 }
 
 impl Peer {
@@ -202,14 +208,14 @@ impl Peer {
     }
 
     /// Registers a stream to be closed if the node is found to be down.
-    pub(super) fn register_stream(&self, stream: &Arc<BranchStream>) {
+    pub(super) fn register_stream(&self, stream: Weak<dyn OpenStream>) {
         let mut streams = self.streams.lock();
         if streams.len() == streams.capacity() {
             streams.retain(|stream| stream.strong_count() > 0);
             let open = streams.len();
             streams.reserve(open + 16);
         }
-        streams.push(Arc::downgrade(stream));
+        streams.push(stream);
     }
 
     fn has_pending_requests(&self) -> bool {
@@ -279,7 +285,7 @@ impl Peer {
                     self.set_protocol_version(wire::MIN_VERSION);
                 }
                 let streams = std::mem::take(&mut *self.streams.lock());
-                streams.iter().filter_map(Weak::upgrade).for_each(|stream| stream.close(error.clone()));
+                streams.iter().filter_map(Weak::upgrade).for_each(|stream| stream.abort(error.clone()));
             }
         }
     }

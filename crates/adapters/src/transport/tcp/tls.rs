@@ -3,7 +3,6 @@
 //! Invariant: with TLS, a node can act only as the node that its certificate names. Certificates are verified on every
 //! new connection. Session resumption is disabled, because it would extend the life of an old certificate.
 
-use crate::transport::certificates::node_name;
 use atoll_model::{Error, ErrorKind, NodeId, Result, clock};
 use parking_lot::RwLock;
 use std::fmt;
@@ -18,6 +17,8 @@ use tokio_rustls::rustls::server::{NoServerSessionStorage, ParsedCertificate, Se
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{self, AlertDescription, CertificateError, RootCertStore};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
+
+use crate::transport::names::node_name;
 
 const REISSUE_HINT: &str = "Issue a new certificate for the node with `atoll cert`.";
 

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a stream moves to the workers for good before its first command that is likely to be long.
 
-use super::SharedState;
+use super::state::SharedState;
 use crate::site::clock::Clock;
 use crate::site::remote::wire::{Command, Request};
 use atoll_model::CommitTime;

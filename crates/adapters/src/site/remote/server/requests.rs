@@ -1,6 +1,6 @@
 //! Executes requests and builds their responses.
 
-use super::SharedState;
+use super::state::SharedState;
 use super::update::{small_new_row, update_row};
 use crate::site::remote::wire::{Outcome, Request, RowRequest, SenderHeader, SiteRequest};
 use atoll_model::{CommitTime, Error, ParticipantId, Result, Row, SiteEngine, Timestamp, Value};

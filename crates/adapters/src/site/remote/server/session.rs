@@ -7,10 +7,10 @@
 //! Invariant: when the stream ends for any reason, the branch and its pending calls are dropped, which rolls the branch
 //! back. A commit or prepare in progress completes first.
 
-use super::SharedState;
 use super::inline::InlinePermit;
 use super::requests::{self, ResponseBody};
 use super::scan::{self, ScanChunk, ScanTask};
+use super::state::{SharedState, closed, coordinator_changed_error};
 use crate::site::remote::definitions::PinnedDefinitions;
 use crate::site::remote::frames::{Inbox, Outbox};
 use crate::site::remote::wire::{
@@ -357,5 +357,26 @@ impl StreamSession {
             wire::write(&wire::NOTIFICATION_NUMBER, to)?;
             wire::write(notification, to)
         })
+    }
+}
+
+impl SharedState {
+    pub(super) async fn serve_stream(
+        &self,
+        sender: SenderHeader,
+        session: StreamSession,
+        opening: Bytes,
+        stream: RpcStream,
+    ) -> Result<()> {
+        let mut closed_receiver = self.closed.subscribe();
+        self.check_open()?;
+        self.admit(sender.epoch).await?;
+        tokio::select! {
+            biased;
+            // This cannot fail, because `self` owns the sender.
+            _ = closed_receiver.wait_for(|closed| *closed) => Err(closed()),
+            () = self.wait_until_fenced(sender) => Err(coordinator_changed_error()),
+            outcome = session.serve(opening, stream) => outcome,
+        }
     }
 }
