@@ -3,11 +3,11 @@
 //! Invariant: a missing, short or altered object is a `DataCorrupted` error that names it. A store that is merely
 //! unreachable never causes that error.
 
-use crate::encryption::{EncryptedStore, Key, check_unencrypted};
 use crate::job::blocking;
+use crate::keys::Key;
 use crate::manifest::{BACKUP_FORMAT, BackupSummary, Chunk, Manifest, ObjectRef, SUMMARIES, sha256, time_of_id};
 use crate::{chunk, envelope};
-use atoll_model::{CATALOG_FORMAT, Error, ErrorKind, Repository, Result, Row, Table};
+use atoll_model::{CATALOG_FORMAT, Error, ErrorKind, Result, Row, Table};
 use atoll_ports::objects::{ObjectEntry, ObjectStore};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -15,7 +15,6 @@ use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::path::Path;
 use std::sync::Arc;
 
 /// The number of summaries that are read at a time.
@@ -24,29 +23,13 @@ const CONCURRENT_SUMMARIES: usize = 16;
 /// An open repository. Every method may fail with the errors of its [`ObjectStore`].
 #[derive(Clone)]
 pub struct RepositoryStore {
-    name: Arc<str>,
-    objects: Arc<dyn ObjectStore>,
+    pub(crate) name: Arc<str>,
+    pub(crate) objects: Arc<dyn ObjectStore>,
     /// The key with which `objects` encrypts, if it does.
-    key: Option<Arc<Key>>,
+    pub(crate) key: Option<Arc<Key>>,
 }
 
 impl RepositoryStore {
-    /// Opens a repository whose directory or bucket is `objects`. Only an encrypted repository uses `key_file`.
-    ///
-    /// # Errors
-    /// - `NotInPrerequisiteState` if the option `encrypted` does not match the contents of the location.
-    /// - `ConfigurationFile` if the key is missing or wrong.
-    pub async fn open(repository: &Repository, objects: Arc<dyn ObjectStore>, key_file: Option<&Path>) -> Result<Self> {
-        let location = RepositoryStore::new(&repository.name, objects);
-        if !repository.is_encrypted() {
-            check_unencrypted(&location).await?;
-            return Ok(location);
-        }
-        let encrypted = EncryptedStore::open(location.clone(), key_file).await?;
-        let key = Some(encrypted.current_key().clone());
-        Ok(RepositoryStore { name: location.name, objects: Arc::new(encrypted), key })
-    }
-
     /// Wraps an object store as it is. The name appears in errors.
     pub(crate) fn new(name: &str, objects: Arc<dyn ObjectStore>) -> Self {
         RepositoryStore { name: name.into(), objects, key: None }

@@ -7,8 +7,8 @@
 //! depends on its header and its name, and a block's nonce is its index. Whether an object is complete is for its own
 //! format to check, as without encryption.
 
-use super::keys::{Key, KeyId};
 use crate::job::blocking;
+use crate::keys::{Key, KeyId};
 use crate::store::RepositoryStore;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::objects::ObjectBytes;

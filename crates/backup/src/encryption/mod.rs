@@ -10,22 +10,18 @@
 //! own key before it uses it. A node with the wrong key file therefore writes nothing.
 
 mod blocks;
-mod keys;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use keys::Key;
-pub use keys::KeyFile;
-
+use crate::keys::{Key, KeyFile, KeyId};
 use crate::manifest::SUMMARIES;
 use crate::store::RepositoryStore;
 use crate::{claims, envelope};
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Repository, Result};
 use atoll_ports::objects::{ObjectBytes, ObjectEntry, ObjectStore};
 use blocks::PendingRead;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
-use keys::KeyId;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -194,4 +190,22 @@ async fn check_unused(location: &RepositoryStore) -> Result<()> {
         }
     }
     Ok(())
+}
+
+impl RepositoryStore {
+    /// Opens a repository whose directory or bucket is `objects`. Only an encrypted repository uses `key_file`.
+    ///
+    /// # Errors
+    /// - `NotInPrerequisiteState` if the option `encrypted` does not match the contents of the location.
+    /// - `ConfigurationFile` if the key is missing or wrong.
+    pub async fn open(repository: &Repository, objects: Arc<dyn ObjectStore>, key_file: Option<&Path>) -> Result<Self> {
+        let location = RepositoryStore::new(&repository.name, objects);
+        if !repository.is_encrypted() {
+            check_unencrypted(&location).await?;
+            return Ok(location);
+        }
+        let encrypted = EncryptedStore::open(location.clone(), key_file).await?;
+        let key = Some(encrypted.current_key().clone());
+        Ok(RepositoryStore { name: location.name, objects: Arc::new(encrypted), key })
+    }
 }

@@ -1,7 +1,7 @@
 //! Tests of encrypted repositories, with a store in memory and key files on disk.
 
-use super::KeyFile;
 use super::blocks::{BLOCK_BYTES, BLOCK_OVERHEAD, HEADER_BYTES};
+use crate::keys::KeyFile;
 use crate::testing::MemoryStore;
 use crate::tests::{back_up, verify_all};
 use crate::{Claims, RepositoryStore, apply_retention};

@@ -52,11 +52,6 @@ impl LogArchive {
         LogArchive { store, log }
     }
 
-    /// Reads the transactions that follow a stamp.
-    pub fn read(&self, after: Stamp, end: LogEnd) -> LogReader {
-        LogReader::new(self.clone(), after, end)
-    }
-
     /// Returns, for each backup, the first and the last time to which all tables can be restored from it.
     ///
     /// # Errors
@@ -64,17 +59,6 @@ impl LogArchive {
     pub async fn intervals(&self, backups: &[Stamp]) -> Result<Vec<(i64, i64)>> {
         let segments = self.segments(None).await?;
         Ok(backups.iter().map(|backup| (backup.time, restorable_until(&segments, *backup))).collect())
-    }
-
-    /// Reads the transactions from a stamp up to the next lost span. Also returns the number of their segments.
-    pub(crate) async fn read_until_lost(&self, after: Stamp) -> Result<(LogReader, u64)> {
-        let mut segments = self.segments(None).await?;
-        segments.retain(|segment| segment.span.through > after);
-        let readable = segments.iter().take_while(|segment| segment.span.kind != SpanKind::Lost).count();
-        // The last readable segment may overlap the lost span.
-        let last = segments[..readable].last().map_or(after, |segment| segment.span.through);
-        let end = segments.get(readable).map_or(LogEnd::Latest, |lost| LogEnd::Stamp(lost.span.after.max(last)));
-        Ok((self.read(after, end), readable as u64))
     }
 
     fn prefix(&self) -> String {

@@ -176,3 +176,21 @@ fn covering(listed: &mut VecDeque<Segment>, position: Stamp) -> Result<Option<Se
 fn time_text(stamp: Stamp) -> String {
     text::to_text(&SqlType::TimestampTz(None), &Value::TimestampTz(stamp.time))
 }
+
+impl LogArchive {
+    /// Reads the transactions that follow a stamp.
+    pub fn read(&self, after: Stamp, end: LogEnd) -> LogReader {
+        LogReader::new(self.clone(), after, end)
+    }
+
+    /// Reads the transactions from a stamp up to the next lost span. Also returns the number of their segments.
+    pub(crate) async fn read_until_lost(&self, after: Stamp) -> Result<(LogReader, u64)> {
+        let mut segments = self.segments(None).await?;
+        segments.retain(|segment| segment.span.through > after);
+        let readable = segments.iter().take_while(|segment| segment.span.kind != SpanKind::Lost).count();
+        // The last readable segment may overlap the lost span.
+        let last = segments[..readable].last().map_or(after, |segment| segment.span.through);
+        let end = segments.get(readable).map_or(LogEnd::Latest, |lost| LogEnd::Stamp(lost.span.after.max(last)));
+        Ok((self.read(after, end), readable as u64))
+    }
+}

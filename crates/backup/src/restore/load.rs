@@ -3,11 +3,11 @@
 //! Invariant: each key is inserted once and never changed, so the transactions do not conflict, and embedded sites
 //! write them as bulk loads.
 
-use super::RestoreTarget;
 use super::changes::{LastImages, Partitions, row_bytes};
 use super::object_ids::NameConversion;
 use super::source::TableInput;
 use super::spool::Spool;
+use super::target::RestoreTarget;
 use crate::{Chunk, blobs, blocking};
 use atoll_model::{BLOBS_TABLE, Error, ErrorKind, RelationName, Result, Row, RowPlacement, Table, Value};
 use atoll_ports::cluster::{FragmentRef, TableLock, Transaction};

@@ -9,51 +9,19 @@ mod load;
 mod object_ids;
 mod source;
 mod spool;
+mod target;
 
 pub use object_ids::ObjectNamer;
 pub use source::{RestoreSource, SourceOptions};
+pub use target::RestoreTarget;
 
-use crate::Progress;
 use atoll_model::{
     BOOTSTRAP_ROLE, Catalog, CatalogCommand, Column, DatabaseId, Error, ErrorKind, Fragmentation, NamespaceCommand,
     RestorePlan, RestoreScope, RestoreStep, Result, SchemaId, SessionKey, SiteMapping, Table,
 };
-use atoll_ports::cluster::{Cluster, Transaction};
-use atoll_ports::objects::ObjectStore;
-use atoll_ports::site::BranchOptions;
 use load::TableLoader;
 use object_ids::NameConversion;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::runtime::Handle;
-
-/// The cluster that receives a restore.
-#[derive(Clone)]
-pub struct RestoreTarget {
-    /// The node that runs the restore.
-    pub cluster: Arc<dyn Cluster>,
-    /// The store for new blobs and the name of its site, or the reason why there is none.
-    pub blobs: Result<(Arc<dyn ObjectStore>, Option<String>)>,
-    /// The runtime for the loading tasks.
-    pub workers: Handle,
-    /// Receives the progress.
-    pub progress: Arc<Progress>,
-}
-
-impl RestoreTarget {
-    fn begin(&self) -> Arc<dyn Transaction> {
-        // A long transaction of another session must not waste the whole load.
-        self.cluster.begin(BranchOptions { lock_timeout: Duration::ZERO, ..BranchOptions::default() })
-    }
-
-    async fn commit(&self, commands: Vec<CatalogCommand>) -> Result<()> {
-        let txn = self.begin();
-        for command in commands {
-            txn.apply(command).await?;
-        }
-        txn.commit().await.map(drop)
-    }
-}
 
 /// A restore that is ready to run.
 pub struct Restore<'a> {

@@ -2,8 +2,6 @@
 //!
 //! Invariant: only HMACs of a key leave this module. No error repeats the content of the file.
 
-use crate::job::blocking;
-use crate::manifest::hexadecimal;
 use atoll_model::{Error, ErrorKind, Result};
 use ring::aead::{AES_256_GCM, LessSafeKey, UnboundKey};
 use ring::hmac;
@@ -13,12 +11,15 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::job::blocking;
+use crate::manifest::hexadecimal;
+
 const KEY_DIGITS: usize = 64;
 const MAX_FILE_BYTES: usize = 64 << 10;
 
 /// Identifies a key without revealing it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct KeyId(pub(super) u64);
+pub(crate) struct KeyId(pub(crate) u64);
 
 impl fmt::Display for KeyId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -28,7 +29,7 @@ impl fmt::Display for KeyId {
 
 /// One key of the operator.
 pub(crate) struct Key {
-    pub(super) id: KeyId,
+    pub(crate) id: KeyId,
     secret: hmac::Key,
 }
 
@@ -50,7 +51,7 @@ impl Key {
     }
 
     /// Returns the cipher of the object with this header and name.
-    pub(super) fn cipher(&self, header: &[u8], name: &str) -> Result<Arc<LessSafeKey>> {
+    pub(crate) fn cipher(&self, header: &[u8], name: &str) -> Result<Arc<LessSafeKey>> {
         let derived = hmac::sign(&self.secret, &["object".as_bytes(), header, name.as_bytes()].concat());
         let key = UnboundKey::new(&AES_256_GCM, derived.as_ref());
         Ok(Arc::new(LessSafeKey::new(key.map_err(|_| Error::internal("a derived key has the wrong length"))?)))
@@ -59,7 +60,7 @@ impl Key {
 
 /// The keys for encrypted repositories. The first one encrypts, and all of them decrypt.
 pub struct KeyFile {
-    pub(super) path: PathBuf,
+    pub(crate) path: PathBuf,
     /// Never empty.
     keys: Vec<Arc<Key>>,
 }
@@ -82,16 +83,16 @@ impl KeyFile {
         .await
     }
 
-    pub(super) fn current(&self) -> &Arc<Key> {
+    pub(crate) fn current(&self) -> &Arc<Key> {
         &self.keys[0]
     }
 
-    pub(super) fn get(&self, id: KeyId) -> Option<Arc<Key>> {
+    pub(crate) fn get(&self, id: KeyId) -> Option<Arc<Key>> {
         self.keys.iter().find(|key| key.id == id).cloned()
     }
 
     /// Returns the error for a key that a repository needs and that this file lacks.
-    pub(super) fn missing(&self, repository: &str, id: KeyId) -> Error {
+    pub(crate) fn missing(&self, repository: &str, id: KeyId) -> Error {
         let path = self.path.display();
         let message = format!("repository \"{repository}\" needs key {id}, which is not in file \"{path}\"");
         let present: Vec<String> = self.keys.iter().map(|key| key.id.to_string()).collect();
