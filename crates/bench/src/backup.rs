@@ -12,7 +12,8 @@ use atoll_cli::term;
 use super::pgbench::{self, Layout, Options, TPC_B};
 use super::report::{Table, median, ratio};
 use super::servers::Server;
-use super::{BenchError, tpch, unexpected};
+use super::tpch;
+use crate::error::{BenchError, unexpected};
 
 /// Checks that a restore is complete.
 const CHECKSUM: &str = "SELECT count(*) + sum(l_partkey) FROM lineitem";

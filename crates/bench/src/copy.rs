@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use atoll_cli::news::{Scale, Table as News};
 use atoll_cli::term;
 
-use super::BenchError;
 use super::report::{Table, median, ratio};
 use super::servers::Server;
+use crate::error::BenchError;
 
 const TABLE: &str = "CREATE TABLE reads (rid bigint PRIMARY KEY, uid text NOT NULL, aid text NOT NULL, \
     read_at timestamp NOT NULL, read_time_s int, agree boolean, comment boolean, share boolean)";

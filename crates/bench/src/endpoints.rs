@@ -12,11 +12,11 @@ use axum::routing::get;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
-use super::BenchError;
 use super::http::Http;
 use super::pgbench::{self, Options};
 use super::report::{Table, median, ratio};
 use super::servers::Server;
+use crate::error::BenchError;
 
 const TABLE: &str = "
 DROP TABLE IF EXISTS posts CASCADE;

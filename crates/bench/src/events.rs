@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use atoll_cli::client::Client;
 use atoll_cli::term;
 
-use super::BenchError;
 use super::report::{Table, median, ratio};
 use super::servers::Server;
+use crate::error::BenchError;
 
 /// Number of events queued before the consumer starts.
 const EVENTS: u64 = 200_000;

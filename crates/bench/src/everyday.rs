@@ -3,10 +3,10 @@
 //! Atoll is measured with one fragment per table, and with three on three embedded sites. The tables, rows and queries
 //! are the same in both layouts.
 
-use super::BenchError;
 use super::pgbench::{self, Options, Run};
 use super::report::Table;
 use super::servers::Server;
+use crate::error::BenchError;
 
 const TABLES: &str = "
 DROP TABLE IF EXISTS items, orders, customers;

@@ -10,10 +10,10 @@ use std::thread::scope;
 
 use atoll_cli::term;
 
-use super::BenchError;
 use super::pgbench::{Options, run_pgbench};
 use super::report::{Table, median};
 use super::servers::Server;
+use crate::error::BenchError;
 
 const ACCOUNTS: &str = "\\set aid random(1, 100000 * :scale)
 \\set delta random(-5000, 5000)

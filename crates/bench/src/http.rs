@@ -6,7 +6,7 @@ use hyper::Request;
 use hyper::http::request::Builder;
 use hyper::http::response::Parts;
 
-use super::{BenchError, unexpected};
+use crate::error::{BenchError, unexpected};
 
 /// The value of the `Host` header.
 pub const HOST: &str = "127.0.0.1";

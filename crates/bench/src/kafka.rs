@@ -15,11 +15,11 @@ use rdkafka::mocking::MockCluster;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
 
-use super::BenchError;
 use super::events::query_number;
 use super::pgbench::Options;
 use super::report::{Table, median, ratio};
 use super::servers::{Server, process_cpu_seconds};
+use crate::error::BenchError;
 
 const EVENTS: u64 = 1_000_000;
 

@@ -9,6 +9,7 @@ mod analytics;
 mod backup;
 mod copy;
 mod endpoints;
+mod error;
 mod events;
 mod everyday;
 mod halves;
@@ -34,11 +35,11 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use atoll_cli::client::ClientError;
 use atoll_cli::term;
 use clap::{Args, ValueEnum};
 use futures::future::LocalBoxFuture;
 
+pub use error::BenchError;
 pub use servers::Server;
 
 /// Arguments of `atoll bench`.
@@ -142,35 +143,6 @@ enum Benchmark {
     Quorum,
     /// Leaderless tables: writes compared with ordinary tables and Garage, YCSB, and catch-up after an outage
     Leaderless,
-}
-
-/// An error that aborts a benchmark.
-#[derive(Debug, thiserror::Error)]
-pub enum BenchError {
-    /// A server could not be started.
-    #[error(transparent)]
-    Server(#[from] servers::ServerError),
-    /// A statement failed.
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    /// A program failed.
-    #[error("{program} failed: {output}")]
-    Program {
-        /// The program's name.
-        program: String,
-        /// The program's output.
-        output: String,
-    },
-    /// An I/O error.
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    /// A server behaved unexpectedly.
-    #[error("{0}")]
-    Unexpected(String),
-}
-
-fn unexpected(error: impl ToString) -> BenchError {
-    BenchError::Unexpected(error.to_string())
 }
 
 /// Runs the benchmarks.

@@ -6,7 +6,7 @@ use atoll_cli::free_port::free_port;
 
 use super::http::Http;
 use super::servers::Server;
-use super::{BenchError, unexpected};
+use crate::error::{BenchError, unexpected};
 
 /// Timeout for the servers' background work, such as joining or failover.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -7,11 +7,11 @@ use std::time::Duration;
 use atoll_cli::term;
 use serde_json::json;
 
-use super::BenchError;
 use super::http::Http;
 use super::pgbench::{self, Layout, Options};
 use super::report::{Table, median};
 use super::servers::{Server, process_cpu_seconds};
+use crate::error::BenchError;
 
 /// The queries of the console's first screen, each with its polling interval in seconds.
 const CONSOLE_QUERIES: [(u32, &str); 13] = [

@@ -5,11 +5,11 @@
 
 use atoll_cli::term;
 
-use super::BenchError;
 use super::local_cluster;
 use super::pgbench::{Layout, Options, POINT_READS, fill, run_pgbench};
 use super::report::{Table, median};
 use super::servers::Server;
+use crate::error::BenchError;
 
 /// Rows per node.
 const ROWS: u32 = 100_000;

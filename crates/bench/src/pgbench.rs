@@ -5,9 +5,9 @@ use std::process::Command;
 
 use atoll_cli::term;
 
-use super::BenchError;
 use super::report::{Table, median, ratio};
 use super::servers::Server;
+use crate::error::BenchError;
 
 /// The tables of `pgbench -i`. Its `char(n)` columns are declared as text on both servers, with values of the same
 /// length.

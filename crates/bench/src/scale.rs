@@ -8,11 +8,11 @@ use atoll_cli::free_port::free_port;
 use atoll_cli::term;
 use futures::future::try_join_all;
 
-use super::BenchError;
 use super::local_cluster::{REQUESTS, check_count, query_values, retry_until_ok, spread_new_tables, sum_metrics};
 use super::pgbench::Options;
 use super::report::{Table, ratio};
 use super::servers::{Process, Server, process_cpu_seconds};
+use crate::error::BenchError;
 
 const SIZES: [usize; 3] = [3, 6, 12];
 const ACCOUNTS: usize = 10_000;

@@ -8,8 +8,8 @@ use std::path::Path;
 
 use atoll_cli::client::quote_literal;
 
-use super::BenchError;
 use super::analytics::{Data, DuckDb, Lines, Measure, Workload};
+use crate::error::BenchError;
 
 /// Returns the workload at a scale factor.
 pub fn workload(python: &Path, scale: f64) -> Result<Workload, BenchError> {

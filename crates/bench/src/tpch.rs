@@ -10,10 +10,11 @@ use tpchgen::generators::{
     RegionGenerator, SupplierGenerator,
 };
 
+use super::BenchArgs;
 use super::analytics::{self, Data, Engine, Lines, Measure, Workload};
 use super::report::Table;
 use super::servers::Server;
-use super::{BenchArgs, BenchError};
+use crate::error::BenchError;
 
 const SCHEMA: &str = include_str!("tpch/schema.sql");
 const QUERIES: &str = include_str!("tpch/queries.sql");

@@ -13,11 +13,13 @@ use atoll_cli::term;
 use futures::future::try_join_all;
 
 use super::results::{Row, are_permutations, difference};
-use super::{Data, Engine, LOADED, Workload, load, prepare};
+use super::workload::{LOADED, Workload, prepare};
+use super::{Data, Engine, load};
+use crate::BenchArgs;
+use crate::error::BenchError;
 use crate::local_cluster::{check_count, retry_until_ok, spread_new_tables, wait_for_default_groups};
 use crate::report::Table;
 use crate::servers::{Process, Server, process_cpu_seconds};
-use crate::{BenchArgs, BenchError};
 
 /// A server is idle if it uses less CPU time than this in a second.
 const IDLE_MILLISECONDS: f64 = 100.0;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use super::results::Timed;
-use crate::{BenchError, unexpected};
+use crate::error::{BenchError, unexpected};
 
 /// The start of a comment that DuckDB gets in place of the line before it.
 const REPLACEMENT: &str = "-- DuckDB: ";

@@ -10,8 +10,8 @@ use atoll_cli::term;
 
 use super::duckdb::DuckDb;
 use super::results::{Timed, texts};
+use crate::error::{BenchError, unexpected};
 use crate::servers::{Server, process_tree_cpu_seconds};
-use crate::{BenchError, unexpected};
 
 /// Rows per COPY. They are generated in memory first.
 const ROWS_PER_COPY: usize = 1_000_000;

@@ -7,6 +7,7 @@ mod duckdb;
 mod engine;
 mod results;
 mod series;
+mod workload;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -15,21 +16,22 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 
+use crate::BenchArgs;
+use crate::error::BenchError;
 use crate::report::Table;
 use crate::servers::Server;
-use crate::{BenchArgs, BenchError};
 use series::Series;
+use workload::{LOADED, Update, prepare};
 
 pub use duckdb::DuckDb;
 pub use engine::{Data, Engine, Lines, load};
 pub use results::{difference, texts};
+pub use workload::{Measure, Workload};
 
 const UPDATED_ROWS_PER_SECOND: u32 = 1000;
 const ROWS_PER_UPDATE: u32 = 50;
 /// The fraction of `--seconds` for which a query is repeated to measure its CPU time.
 const CPU_ROUND_DIVISOR: u32 = 20;
-/// The file that marks the directory of an engine as completely loaded.
-const LOADED: &str = "loaded";
 
 /// The options of `tpch`, `tpcds` and `reports`.
 #[derive(Args, Debug)]
@@ -74,34 +76,6 @@ enum Part {
     Duckdb,
     Restart,
     Updates,
-}
-
-/// Returns a statement that changes this many random rows, and no query's result.
-type Update = Box<dyn Fn(u32) -> String>;
-
-/// What a workload compares.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Measure {
-    /// The elapsed time of single runs, also after a restart and during updates.
-    ElapsedTime,
-    /// The CPU time and the elapsed time of repeated runs.
-    CpuTime,
-}
-
-/// Data and queries.
-pub struct Workload {
-    /// The heading of the report.
-    pub title: String,
-    /// A name for the directory of the databases.
-    pub directory: String,
-    /// The name and text of each query.
-    pub queries: Vec<(String, String)>,
-    /// Generates the data.
-    pub data: Box<dyn FnOnce() -> Result<Data, BenchError>>,
-    /// The concurrent changes, if the workload has any.
-    pub update: Option<Update>,
-    /// What to compare.
-    pub measure: Measure,
 }
 
 /// Runs a workload on servers of its own.
@@ -200,16 +174,6 @@ async fn compare_cpu_times(
         duration.as_millis()
     ));
     Ok(vec![cpu, elapsed])
-}
-
-/// Returns the directory of an engine, after emptying it if its load was interrupted.
-fn prepare(root: &Path, engine: &str) -> Result<PathBuf, BenchError> {
-    let directory = root.join(engine);
-    if directory.exists() && !directory.join(LOADED).exists() {
-        fs::remove_dir_all(&directory)?;
-    }
-    fs::create_dir_all(&directory)?;
-    Ok(directory)
 }
 
 async fn measure_atoll(

@@ -9,7 +9,7 @@ use atoll_cli::term;
 
 use super::engine::Engine;
 use super::results::{Row, are_permutations, difference};
-use crate::BenchError;
+use crate::error::BenchError;
 use crate::report::{Table, geometric_mean, median, ratio};
 
 const QUERY_CANCELED: &str = "57014";

@@ -11,9 +11,9 @@ use atoll_cli::free_port::free_port;
 use tempfile::TempDir;
 
 use super::k2v::{BUCKET, Client, Key, REGION};
+use crate::error::{BenchError, unexpected};
 use crate::local_cluster::retry_until_ok;
 use crate::servers::Process;
-use crate::{BenchError, unexpected};
 
 /// The Garage executable.
 pub struct Program {

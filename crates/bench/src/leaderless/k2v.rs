@@ -8,8 +8,8 @@ use hyper::http::response::Parts;
 use hyper::{Method, Request, StatusCode};
 use tokio_rustls::rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 
+use crate::error::{BenchError, unexpected};
 use crate::http::{HOST, Http};
-use crate::{BenchError, unexpected};
 
 pub const BUCKET: &str = "bench";
 pub const REGION: &str = "garage";

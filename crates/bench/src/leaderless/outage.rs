@@ -12,12 +12,12 @@ use atoll_cli::term;
 use futures::future::try_join_all;
 
 use super::garage::{Garage, Program};
+use super::setup::{NO_GARAGE, REPLICA_OPTIONS, ROWS, wait_for_catch_up};
 use super::store::{Store, VALUE_BYTES, Write, Writer};
-use super::{NO_GARAGE, REPLICA_OPTIONS, ROWS, wait_for_catch_up};
+use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{check_count, query_values, retry_until_ok, start_cluster};
 use crate::report::{Table, ratio};
 use crate::servers::{Process, Server};
-use crate::{BenchError, unexpected};
 
 /// Total writes per second of all clients.
 const RATE: u32 = 500;

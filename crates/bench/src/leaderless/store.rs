@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use tokio_postgres::Statement;
 
 use super::garage::Garage;
-use super::{ROWS, client_error, connect, k2v, random_text, wait_for_catch_up};
+use super::k2v;
+use super::setup::{ROWS, client_error, connect, random_text, wait_for_catch_up};
+use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{query_values, retry_until_ok};
 use crate::servers::Server;
-use crate::{BenchError, unexpected};
 
 /// The size of a value in bytes.
 pub const VALUE_BYTES: usize = 200;

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use atoll_cli::term;
 
 use super::garage::{Garage, Program};
+use super::setup::{NO_GARAGE, REPLICA_OPTIONS, ROWS};
 use super::store::{Store, VALUE_BYTES, Write};
-use super::{NO_GARAGE, REPLICA_OPTIONS, ROWS};
-use crate::BenchError;
+use crate::error::BenchError;
 use crate::local_cluster::start_cluster;
 use crate::report::{Table, median, ratio};
 use crate::servers::process_cpu_seconds;

@@ -9,11 +9,11 @@ use atoll_cli::term;
 use futures::future::try_join_all;
 use tokio_postgres::Statement;
 
-use super::{REPLICA_OPTIONS, ROWS, client_error, connect, random_text, wait_for_catch_up};
+use super::setup::{REPLICA_OPTIONS, ROWS, client_error, connect, random_text, wait_for_catch_up};
+use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{query_values, start_cluster};
 use crate::report::{Table, median, ratio};
 use crate::servers::Server;
-use crate::{BenchError, unexpected};
 
 const CLIENTS: usize = 12;
 /// Number of fields per row.

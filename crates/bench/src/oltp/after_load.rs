@@ -8,21 +8,15 @@ use atoll_cli::term;
 
 use super::dataset::Dataset;
 use super::deployment::Deployment;
-use super::results::{SystemResults, number};
+use super::results::ReadsAfterLoad;
 use super::tools::Tools;
-use super::{Workload, usage};
-use crate::report::{Table, ratio};
-use crate::{BenchArgs, BenchError};
+use super::usage;
+use super::workload::Workload;
+use crate::BenchArgs;
+use crate::error::BenchError;
 
 /// The longest run. A longer one would mostly measure the time after the background work.
 const MAX_SECONDS: u32 = 5;
-
-/// Point reads per second.
-#[derive(Clone, Copy)]
-pub(super) struct ReadsAfterLoad {
-    at_once: f64,
-    when_quiet: f64,
-}
 
 pub(super) async fn measure(
     args: &BenchArgs,
@@ -40,16 +34,4 @@ pub(super) async fn measure(
         None => f64::NAN,
     };
     Ok(ReadsAfterLoad { at_once, when_quiet })
-}
-
-/// Returns the results as Markdown, if there are any.
-pub(super) fn markdown(systems: &[SystemResults]) -> Option<String> {
-    let mut table = Table::new("Point reads after pgbench -i", &["system", "tps at once", "tps when quiet", "ratio"]);
-    for results in systems {
-        let ReadsAfterLoad { at_once, when_quiet } = results.reads_after_load?;
-        let title = results.system.title().to_owned();
-        table.row([title, number(at_once, 0), number(when_quiet, 0), ratio(at_once, when_quiet)]);
-    }
-    table.note("The load replaces the earlier tables, so the background work includes their purge.");
-    Some(table.markdown())
 }

@@ -2,9 +2,10 @@
 //!
 //! Invariant: each condition holds after any number of complete transactions at READ COMMITTED.
 
+use crate::BenchArgs;
+use crate::error::{BenchError, unexpected};
 use crate::local_cluster::query_values;
 use crate::servers::Server;
-use crate::{BenchArgs, BenchError, unexpected};
 
 /// The number of sysbench's tables.
 pub(super) const SYSBENCH_TABLES: u32 = 2;

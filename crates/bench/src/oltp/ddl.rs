@@ -5,7 +5,7 @@
 
 use std::time::Instant;
 
-use crate::BenchError;
+use crate::error::BenchError;
 use crate::servers::Server;
 
 /// The numbers of tables in the catalog.

@@ -4,11 +4,49 @@
 
 use std::path::Path;
 
-use super::Target;
+use clap::ValueEnum;
+
 use super::dataset::Dataset;
+use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{check_count, query_values, retry_until_ok, start_default_cluster, start_spread_cluster};
 use crate::servers::Server;
-use crate::{BenchError, unexpected};
+
+/// A system, and the server to which its clients connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Target {
+    /// One PostgreSQL server
+    Postgres,
+    /// PostgreSQL with two standbys, one of which must confirm each commit
+    PostgresReplicated,
+    /// A standalone Atoll server
+    Standalone,
+    /// Three nodes with default settings, and clients at the node that leads the tables
+    Leader,
+    /// The same cluster, and clients at another node
+    Follower,
+    /// Three nodes, and 12 fragments per table over all groups
+    Sharded,
+}
+
+impl Target {
+    pub(super) fn system(self) -> System {
+        match self {
+            Target::Postgres => System::Postgres,
+            Target::PostgresReplicated => System::ReplicatedPostgres,
+            Target::Standalone => System::Standalone,
+            Target::Leader | Target::Follower => System::DefaultCluster,
+            Target::Sharded => System::ShardedCluster,
+        }
+    }
+
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            Target::Leader => "default cluster, at the leader's node",
+            Target::Follower => "default cluster, at another node",
+            _ => self.system().title(),
+        }
+    }
+}
 
 /// A kind of deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@ mod deployment;
 mod results;
 mod tools;
 mod usage;
+mod workload;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -17,13 +18,15 @@ use std::time::{Duration, Instant};
 use atoll_cli::term;
 use clap::{Args, ValueEnum};
 
+use crate::BenchArgs;
+use crate::error::BenchError;
 use crate::pgbench::vacuum_and_checkpoint;
-use crate::{BenchArgs, BenchError};
 use dataset::Dataset;
-use deployment::{Deployment, System};
+use deployment::{Deployment, System, Target};
 use results::{Load, Report, Round, SystemResults};
 use tools::Tools;
 use usage::Meter;
+use workload::Workload;
 
 /// The duration of the unmeasured run that precedes the rounds of a workload.
 const WARM_UP_SECONDS: u32 = 1;
@@ -58,82 +61,6 @@ pub struct OltpArgs {
     /// A checkout of Percona-Lab/sysbench-tpcc; without it, TPC-C is skipped
     #[arg(long, value_name = "DIR")]
     tpcc: Option<PathBuf>,
-}
-
-/// A system, and the server to which its clients connect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Target {
-    /// One PostgreSQL server
-    Postgres,
-    /// PostgreSQL with two standbys, one of which must confirm each commit
-    PostgresReplicated,
-    /// A standalone Atoll server
-    Standalone,
-    /// Three nodes with default settings, and clients at the node that leads the tables
-    Leader,
-    /// The same cluster, and clients at another node
-    Follower,
-    /// Three nodes, and 12 fragments per table over all groups
-    Sharded,
-}
-
-impl Target {
-    fn system(self) -> System {
-        match self {
-            Target::Postgres => System::Postgres,
-            Target::PostgresReplicated => System::ReplicatedPostgres,
-            Target::Standalone => System::Standalone,
-            Target::Leader | Target::Follower => System::DefaultCluster,
-            Target::Sharded => System::ShardedCluster,
-        }
-    }
-
-    fn title(self) -> &'static str {
-        match self {
-            Target::Leader => "default cluster, at the leader's node",
-            Target::Follower => "default cluster, at another node",
-            _ => self.system().title(),
-        }
-    }
-}
-
-/// A workload. Those of one dataset are adjacent, with the read-only one first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Workload {
-    /// pgbench -S
-    Select,
-    /// pgbench's TPC-B script
-    Tpcb,
-    /// sysbench oltp_read_only
-    ReadOnly,
-    /// sysbench oltp_read_write
-    ReadWrite,
-    /// sysbench-tpcc
-    Tpcc,
-}
-
-impl Workload {
-    fn dataset(self) -> Dataset {
-        match self {
-            Workload::Select | Workload::Tpcb => Dataset::Pgbench,
-            Workload::ReadOnly | Workload::ReadWrite => Dataset::Sysbench,
-            Workload::Tpcc => Dataset::Tpcc,
-        }
-    }
-
-    fn title(self) -> &'static str {
-        match self {
-            Workload::Select => "pgbench -S",
-            Workload::Tpcb => "pgbench TPC-B",
-            Workload::ReadOnly => "sysbench oltp_read_only",
-            Workload::ReadWrite => "sysbench oltp_read_write",
-            Workload::Tpcc => "TPC-C",
-        }
-    }
-
-    fn clients(self) -> u32 {
-        if self == Workload::Tpcc { 4 } else { 8 }
-    }
 }
 
 /// Runs the benchmark. Returns the results as Markdown, and false if a system failed or nothing could run.

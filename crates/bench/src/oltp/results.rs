@@ -7,15 +7,22 @@ use std::time::Duration;
 use atoll_cli::term;
 use clap::ValueEnum;
 
-use super::after_load::{self, ReadsAfterLoad};
 use super::dataset::Dataset;
 use super::ddl::{Latencies, STATEMENTS};
-use super::deployment::System;
+use super::deployment::{System, Target};
 use super::tools::Outcome;
 use super::usage::Usage;
-use super::{Target, Workload};
+use super::workload::Workload;
+use crate::BenchArgs;
+use crate::error::BenchError;
 use crate::report::{Table, median, ratio};
-use crate::{BenchArgs, BenchError};
+
+/// Point reads per second.
+#[derive(Clone, Copy)]
+pub(super) struct ReadsAfterLoad {
+    pub(super) at_once: f64,
+    pub(super) when_quiet: f64,
+}
 
 /// One measured run of a workload.
 pub(super) struct Round {
@@ -93,7 +100,7 @@ impl Report {
                 args.rounds, args.seconds
             ));
             parts.extend(workloads.iter().map(|workload| self.workload_table(args, *workload).markdown()));
-            parts.extend(after_load::markdown(&self.systems));
+            parts.extend(reads_after_load(&self.systems));
             if self.systems.iter().any(|results| results.ddl.is_some()) {
                 parts.push(self.ddl_table().markdown());
             }
@@ -189,4 +196,16 @@ fn median_of(rounds: &[&Round], value: impl Fn(&Round) -> f64) -> f64 {
 
 pub(super) fn number(value: f64, decimals: usize) -> String {
     if value.is_finite() { format!("{value:.decimals$}") } else { "-".to_owned() }
+}
+
+/// Returns the results as Markdown, if there are any.
+fn reads_after_load(systems: &[SystemResults]) -> Option<String> {
+    let mut table = Table::new("Point reads after pgbench -i", &["system", "tps at once", "tps when quiet", "ratio"]);
+    for results in systems {
+        let ReadsAfterLoad { at_once, when_quiet } = results.reads_after_load?;
+        let title = results.system.title().to_owned();
+        table.row([title, number(at_once, 0), number(when_quiet, 0), ratio(at_once, when_quiet)]);
+    }
+    table.note("The load replaces the earlier tables, so the background work includes their purge.");
+    Some(table.markdown())
 }

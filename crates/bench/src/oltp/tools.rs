@@ -10,11 +10,12 @@ use std::str::FromStr;
 
 use tempfile::TempDir;
 
-use super::Workload;
 use super::dataset::{Dataset, SYSBENCH_TABLES};
 use super::deployment::System;
+use super::workload::Workload;
+use crate::error::{BenchError, unexpected};
 use crate::servers::{Server, postgres_bin};
-use crate::{BenchArgs, BenchError, pgbench, unexpected};
+use crate::{BenchArgs, pgbench};
 
 const TPCC_WRAPPER: &str = "wrapper.lua";
 

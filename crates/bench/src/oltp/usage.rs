@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use atoll_cli::client::ClientError;
 
 use super::deployment::Deployment;
+use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{REQUESTS, query_values, sum_metrics};
 use crate::servers::{Server, process_tree_cpu_seconds};
-use crate::{BenchError, unexpected};
 
 const FLUSHES: &str = "atoll_storage_flushes_total";
 

@@ -14,9 +14,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::query_values;
+use super::setup::create_group;
 use super::writes::{Store, measure_round};
-use super::{create_group, query_values};
-use crate::BenchError;
+use crate::error::BenchError;
 use crate::pgbench::Options;
 use crate::report::{Table, median, ratio};
 use crate::servers::Server;

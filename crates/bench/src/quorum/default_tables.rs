@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use atoll_cli::term;
 
-use super::{WAIT_TIMEOUT, create_table, query_values, start_cluster};
+use super::setup::create_table;
+use super::{WAIT_TIMEOUT, query_values, start_cluster};
+use crate::error::{BenchError, unexpected};
 use crate::local_cluster::{start_spread_cluster, wait_for_default_groups};
 use crate::pgbench::{Layout, Options, RUNS, fill, run_pgbench};
 use crate::report::{Table, median, ratio};
 use crate::servers::{Process, Server};
-use crate::{BenchError, unexpected};
 
 /// The number of rows that the client updates in turn, enough to reach every group.
 const UPDATED_ROWS: usize = 30;

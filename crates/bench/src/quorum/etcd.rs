@@ -15,9 +15,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tempfile::TempDir;
 
 use super::retry_until_ok;
+use crate::error::{BenchError, unexpected};
 use crate::http::Http;
 use crate::servers::Process;
-use crate::{BenchError, unexpected};
 
 /// A running etcd cluster.
 pub struct Etcd {

@@ -12,11 +12,12 @@ use atoll_cli::free_port::free_port;
 use atoll_cli::term;
 use tempfile::TempDir;
 
-use super::{WAIT_TIMEOUT, check_count, create_group, query_values, retry_until_ok};
+use super::setup::create_group;
+use super::{WAIT_TIMEOUT, check_count, query_values, retry_until_ok};
+use crate::error::{BenchError, unexpected};
 use crate::pgbench::Options;
 use crate::report::{Table, median};
 use crate::servers::{Process, Server, postgres_user};
-use crate::{BenchError, unexpected};
 
 const SERVER_SITES: [&str; 3] = ["m1", "m2", "m3"];
 const UPDATE_QUERY: &str = "UPDATE kept SET value = md5(value) WHERE id = 1";

@@ -11,11 +11,12 @@ use futures::future::try_join_all;
 use tokio_postgres::{NoTls, Statement};
 
 use super::etcd::{self, Etcd};
-use super::{NODE_SITES, ROWS, create_group, create_table, start_cluster};
+use super::setup::{ROWS, create_group, create_table};
+use super::{NODE_SITES, start_cluster};
+use crate::error::{BenchError, unexpected};
 use crate::pgbench::Options;
 use crate::report::{Table, median, ratio};
 use crate::servers::{Server, process_cpu_seconds};
-use crate::{BenchError, unexpected};
 
 /// Number of clients in the throughput measurement.
 const THROUGHPUT_CLIENTS: usize = 64;

@@ -1,0 +1,48 @@
+//! Describes an analytical workload, and prepares an engine for it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::engine::Data;
+use crate::error::BenchError;
+
+/// The file that marks the directory of an engine as completely loaded.
+pub(super) const LOADED: &str = "loaded";
+
+/// Returns a statement that changes this many random rows, and no query's result.
+pub(super) type Update = Box<dyn Fn(u32) -> String>;
+
+/// What a workload compares.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Measure {
+    /// The elapsed time of single runs, also after a restart and during updates.
+    ElapsedTime,
+    /// The CPU time and the elapsed time of repeated runs.
+    CpuTime,
+}
+
+/// Data and queries.
+pub struct Workload {
+    /// The heading of the report.
+    pub title: String,
+    /// A name for the directory of the databases.
+    pub directory: String,
+    /// The name and text of each query.
+    pub queries: Vec<(String, String)>,
+    /// Generates the data.
+    pub data: Box<dyn FnOnce() -> Result<Data, BenchError>>,
+    /// The concurrent changes, if the workload has any.
+    pub update: Option<Update>,
+    /// What to compare.
+    pub measure: Measure,
+}
+
+/// Returns the directory of an engine, after emptying it if its load was interrupted.
+pub(super) fn prepare(root: &Path, engine: &str) -> Result<PathBuf, BenchError> {
+    let directory = root.join(engine);
+    if directory.exists() && !directory.join(LOADED).exists() {
+        fs::remove_dir_all(&directory)?;
+    }
+    fs::create_dir_all(&directory)?;
+    Ok(directory)
+}
