@@ -15,6 +15,7 @@ mod encode;
 mod http;
 mod listener;
 mod metrics;
+mod origin;
 mod params;
 mod process_ids;
 mod wire;

@@ -4,9 +4,10 @@
 //! Invariant: the response contains the executed statement and the table's resulting fragments, each with the number
 //! that identifies it in the next request.
 
-use super::built_in::{Caller, Parameters, missing_parameter, not_allowed, quote_identifier};
+use super::caller::{Caller, Parameters, missing_parameter, not_allowed, quote_identifier};
+use super::error::{ErrorAnswer, HttpError};
 use super::query::ExecutionOptions;
-use super::{ErrorAnswer, HttpError, body, idempotency};
+use super::{body, idempotency};
 use atoll_model::FragmentBounds::{self, Hash, Range};
 use atoll_model::{Catalog, Error, ErrorKind, Fragment, Result, Table, compare_bounds, text};
 use axum::Json;

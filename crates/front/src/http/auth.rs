@@ -3,7 +3,7 @@
 //! Invariant: requests from other machines and from web pages need credentials. A request that is trusted for its
 //! source address alone must name the host by IP address or as `localhost`, which prevents DNS rebinding attacks.
 
-use super::token::Token;
+use super::signed_token::Token;
 use crate::client::Client;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::scram::{Verifier, sign};

@@ -4,8 +4,9 @@
 //! chunks of a blob are in memory at a time, regardless of its size. Cross-origin uploads are accepted only from
 //! allowed origins.
 
+use super::error::{HttpError, not_found};
 use super::query::QueryRunner;
-use super::{HttpError, body, cors, not_found};
+use super::{body, cors};
 use crate::client::Client;
 use atoll_model::{
     BLOBS_TABLE, BOOTSTRAP_ROLE, Blob, Catalog, Error, ErrorKind, Outcome, Privileges, Result, Securable, Site,
@@ -55,8 +56,8 @@ pub(super) struct BlobAnswer {
 /// Uploads a blob.
 #[utoipa::path(post, path = "/blobs", request_body(content = Vec<u8>, content_type = "application/octet-stream"), responses(
     (status = 201, description = "The blob was stored, or already existed", body = BlobAnswer),
-    (status = "4XX", description = "The request is invalid", body = super::ErrorAnswer),
-    (status = "5XX", description = "The blob could not be stored", body = super::ErrorAnswer),
+    (status = "4XX", description = "The request is invalid", body = super::error::ErrorAnswer),
+    (status = "5XX", description = "The blob could not be stored", body = super::error::ErrorAnswer),
 ), security((), ("basic" = []), ("bearer" = [])))]
 pub(super) async fn add(
     State(queries): State<Arc<QueryRunner>>,
@@ -129,7 +130,7 @@ async fn is_lost(database: &dyn Database, blob: &Blob) -> bool {
 #[utoipa::path(get, path = "/blobs/{id}", params(("id" = String, Path, description = "The blob ID")), responses(
     (status = 200, description = "The content of the blob", body = Vec<u8>, content_type = "application/octet-stream"),
     (status = 206, description = "The requested byte range"),
-    (status = 404, description = "The blob does not exist", body = super::ErrorAnswer),
+    (status = 404, description = "The blob does not exist", body = super::error::ErrorAnswer),
 ), security((), ("basic" = []), ("bearer" = [])))]
 pub(super) async fn get(
     State(queries): State<Arc<QueryRunner>>,

@@ -5,7 +5,8 @@
 //! header must have a JSON body even where the body is otherwise optional. Origins that [`cors`] allows for the route
 //! are exempt.
 
-use super::{HttpError, cors};
+use super::cors;
+use super::error::HttpError;
 use atoll_model::{Error, ErrorKind};
 use axum::Json;
 use axum::extract::{FromRequest, Request};

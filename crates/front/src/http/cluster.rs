@@ -4,9 +4,10 @@
 //! that may view the node's status.
 
 use super::auth::Authenticator;
+use super::error::HttpError;
 use super::groups::{self, LeaderElection, MemberMetrics};
 use super::process::{Election, NodeMetrics, Process};
-use super::{HttpError, body, idempotency};
+use super::{body, idempotency};
 use crate::client::Client;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::cluster::NodeInfo;
@@ -81,11 +82,11 @@ pub(super) enum Elected {
     request_body = Option<ElectionRequest>,
     responses(
         (status = 200, description = "The leader or nominee, and each candidate's score", body = Elected),
-        (status = 403, description = "The user is not a superuser", body = super::ErrorAnswer),
-        (status = 404, description = "The group does not exist", body = super::ErrorAnswer),
-        (status = 409, description = "The server is not in a cluster and has no replica group", body = super::ErrorAnswer),
-        (status = "4XX", description = "The request is invalid", body = super::ErrorAnswer),
-        (status = "5XX", description = "The election could not be held", body = super::ErrorAnswer),
+        (status = 403, description = "The user is not a superuser", body = super::error::ErrorAnswer),
+        (status = 404, description = "The group does not exist", body = super::error::ErrorAnswer),
+        (status = 409, description = "The server is not in a cluster and has no replica group", body = super::error::ErrorAnswer),
+        (status = "4XX", description = "The request is invalid", body = super::error::ErrorAnswer),
+        (status = "5XX", description = "The election could not be held", body = super::error::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]
@@ -130,7 +131,7 @@ pub(super) struct TimestampAnswer {
     path = "/timestamp",
     responses(
         (status = 200, description = "A timestamp", body = TimestampAnswer),
-        (status = "5XX", description = "Too few timestamp servers are available", body = super::ErrorAnswer),
+        (status = "5XX", description = "Too few timestamp servers are available", body = super::error::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]
@@ -145,8 +146,8 @@ pub(super) async fn timestamp(State(process): State<Arc<dyn Process>>) -> Result
     request_body = Option<TimestampRequest>,
     responses(
         (status = 200, description = "The requested timestamps", body = TimestampAnswer),
-        (status = "4XX", description = "The request is invalid", body = super::ErrorAnswer),
-        (status = "5XX", description = "Too few timestamp servers are available", body = super::ErrorAnswer),
+        (status = "4XX", description = "The request is invalid", body = super::error::ErrorAnswer),
+        (status = "5XX", description = "Too few timestamp servers are available", body = super::error::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]
@@ -183,7 +184,7 @@ pub(super) enum Metrics {
     params(("node" = String, Path, description = "A node number or a member name")),
     responses(
         (status = 200, description = "The state and metrics of the node or member", body = Metrics),
-        (status = 404, description = "The node or member does not exist", body = super::ErrorAnswer),
+        (status = 404, description = "The node or member does not exist", body = super::error::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]

@@ -3,11 +3,12 @@
 //! Invariant: the files contain no data and need no authentication. The page fetches all data through `POST /query`.
 //! Its content security policy forbids loading from other origins, inserting text as markup, and embedding in frames.
 
-use super::{HttpError, not_found};
 use axum::extract::Request;
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
+
+use super::error::{HttpError, not_found};
 
 macro_rules! files {
     ($($name:literal),* $(,)?) => { &[$(($name, include_str!(concat!("../../console/", $name)))),*] };

@@ -5,13 +5,16 @@
 //! than silently ignored.
 
 use super::blobs;
-use super::built_in::{self, not_allowed};
+use super::body;
+use super::built_in;
+use super::caller::not_allowed;
+use super::error::{HttpError, not_found};
 use super::idempotency::{self, IdempotentRequest};
 use super::json::RawParam;
-use super::query::{ExecutionOptions, QueryAnswer, QueryRunner, SqlStep};
+use super::query::{ExecutionOptions, QueryRunner};
 use super::request_metrics::Route;
 use super::session_context::SessionContext;
-use super::{HttpError, body, not_found};
+use super::step::{QueryAnswer, SqlStep};
 use crate::access::DatabaseAccess;
 use crate::client::Client;
 use atoll_model::{
@@ -51,7 +54,7 @@ pub(super) async fn call(
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
     let candidates = catalog.endpoints_at(&path);
     if candidates.is_empty() {
-        return Ok(Box::pin(built_in::call(&endpoints, &*database, client, &path, request)).await);
+        return Ok(Box::pin(built_in::call(&endpoints.queries, &*database, client, &path, request)).await);
     }
     // Treat HEAD as GET. The HTTP server omits the body.
     let method = if request.method() == HttpMethod::HEAD { &HttpMethod::GET } else { request.method() };

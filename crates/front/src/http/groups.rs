@@ -3,8 +3,9 @@
 //! Invariant: every value is reported by the group's driver, the task that runs the group's log and elections. A value
 //! that the driver has not measured is null and has no metric series.
 
+use super::error::HttpError;
 use super::process::Process;
-use super::{HttpError, body, json};
+use super::{body, json};
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::group::{GroupElection, GroupInfo, MemberInfo, Role};
 use axum::Json;
@@ -280,10 +281,10 @@ pub(super) struct QuorumAnswer {
     request_body = Option<QuorumRequest>,
     responses(
         (status = 200, description = "The quorum", body = QuorumAnswer),
-        (status = 404, description = "The group does not exist", body = super::ErrorAnswer),
-        (status = 409, description = "No replica groups exist", body = super::ErrorAnswer),
-        (status = "4XX", description = "The request is invalid", body = super::ErrorAnswer),
-        (status = 503, description = "The group currently has no quorum", body = super::ErrorAnswer),
+        (status = 404, description = "The group does not exist", body = super::error::ErrorAnswer),
+        (status = 409, description = "No replica groups exist", body = super::error::ErrorAnswer),
+        (status = "4XX", description = "The request is invalid", body = super::error::ErrorAnswer),
+        (status = 503, description = "The group currently has no quorum", body = super::error::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]

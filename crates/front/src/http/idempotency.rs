@@ -3,7 +3,6 @@
 //! Invariant: the response is committed in the same transaction as the request's writes. It is replayed only for the
 //! same user, endpoint and request content.
 
-use super::query::{AnswerColumn, QueryAnswer, SqlStep};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::{RequestKey, Session, StoredResponse};
 use axum::http::{HeaderMap, HeaderValue};
@@ -11,6 +10,8 @@ use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
+
+use super::step::{AnswerColumn, QueryAnswer, SqlStep};
 
 /// The request header that holds the idempotency key.
 pub(super) const HEADER: &str = "idempotency-key";

@@ -1,7 +1,7 @@
 //! Middleware that waits for the database and restricts access to the monitoring routes.
 
-use super::HttpError;
 use super::auth::{Authenticator, is_local};
+use super::error::HttpError;
 use crate::access::DatabaseAccess;
 use crate::client::Client;
 use atoll_model::{Catalog, Privileges, SchemaId, Securable};

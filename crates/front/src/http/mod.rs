@@ -9,12 +9,14 @@ mod backups;
 mod blobs;
 mod body;
 mod built_in;
+mod caller;
 mod cluster;
 mod console;
 mod consumers;
 mod cors;
 mod data;
 mod endpoints;
+mod error;
 mod groups;
 mod idempotency;
 mod json;
@@ -23,13 +25,14 @@ mod process;
 mod query;
 mod request_metrics;
 mod session_context;
+mod signed_token;
+mod step;
 mod tables;
 mod token;
 mod trace;
 
-pub use cors::{CorsOrigin, InvalidOrigin};
-pub use process::{Candidate, Election, NodeMetrics, Process};
-pub use tables::TableMetrics;
+pub use crate::origin::{CorsOrigin, InvalidOrigin};
+pub use process::{Candidate, Election, NodeMetrics, Process, TableMetrics};
 
 use crate::access::DatabaseAccess;
 use crate::client::Client;
@@ -42,11 +45,12 @@ use auth::Authenticator;
 use axum::extract::{DefaultBodyLimit, FromRef, Query, State};
 use axum::http::{Method, StatusCode, Uri, header};
 use axum::middleware::{from_fn, from_fn_with_state};
-use axum::response::{IntoResponse, Response};
+use axum::response::IntoResponse;
 use axum::routing::{any, get, post};
 use axum::{Extension, Json, Router};
 use cluster::ElectionHandlerState;
 use endpoints::Endpoints;
+use error::{ErrorAnswer, HttpError};
 use groups::Groups;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -73,84 +77,6 @@ use utoipa::{Modify, OpenApi, ToSchema};
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of the request line and headers, in bytes.
 const MAX_HEADER_BYTES: usize = 32 << 10;
-
-/// The error response for a failed statement or request.
-#[derive(Serialize, ToSchema)]
-struct ErrorAnswer {
-    /// Always false.
-    success: bool,
-    /// The primary error message.
-    message: String,
-    /// The PostgreSQL SQLSTATE code.
-    #[schema(example = "42P01")]
-    sqlstate: String,
-    /// Atoll's stable name for the error.
-    #[schema(example = "undefined_table")]
-    code: &'static str,
-    /// Further details about the error.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    detail: Option<String>,
-    /// A suggestion for resolving the error.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    hint: Option<String>,
-    /// The 1-based character position of the error in the statement.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    position: Option<u32>,
-}
-
-/// An error and the HTTP status to send it with.
-struct HttpError {
-    status: StatusCode,
-    error: Error,
-}
-
-impl HttpError {
-    fn with_status(status: StatusCode, error: Error) -> Self {
-        HttpError { status, error }
-    }
-}
-
-impl From<Error> for HttpError {
-    fn from(error: Error) -> Self {
-        HttpError { status: status_of(error.kind(), error.sqlstate()), error }
-    }
-}
-
-/// Maps an error kind to the closest HTTP status.
-fn status_of(kind: ErrorKind, sqlstate: &str) -> StatusCode {
-    match (kind, &sqlstate[..2]) {
-        _ if sqlstate == ErrorKind::InsufficientPrivilege.sqlstate() => StatusCode::FORBIDDEN,
-        _ if sqlstate == ErrorKind::NoRow.sqlstate() => StatusCode::NOT_FOUND,
-        (ErrorKind::QueryCanceled, _) => StatusCode::GATEWAY_TIMEOUT,
-        (_, "28") => StatusCode::UNAUTHORIZED,
-        (_, "23" | "40" | "55") => StatusCode::CONFLICT,
-        (_, "0A") => StatusCode::NOT_IMPLEMENTED,
-        (_, "08" | "53" | "57") if kind != ErrorKind::ProtocolViolation => StatusCode::SERVICE_UNAVAILABLE,
-        (_, "58" | "XX" | "F0") => StatusCode::INTERNAL_SERVER_ERROR,
-        _ => StatusCode::BAD_REQUEST,
-    }
-}
-
-impl IntoResponse for HttpError {
-    fn into_response(self) -> Response {
-        let HttpError { status, error } = self;
-        let body = ErrorAnswer {
-            success: false,
-            message: error.message().to_string(),
-            sqlstate: error.sqlstate().to_owned(),
-            code: error.kind().code(),
-            detail: error.detail_text().map(str::to_string),
-            hint: error.hint_text().map(str::to_string),
-            position: error.position_in_statement(),
-        };
-        let mut response = (status, Json(body)).into_response();
-        if status == StatusCode::UNAUTHORIZED {
-            let challenge = header::HeaderValue::from_static("Basic realm=\"atoll\", charset=\"UTF-8\"");
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
-        }
-        response
-    }
-}
 
 #[derive(Clone)]
 struct MonitoringState {
@@ -270,7 +196,7 @@ async fn metrics_text(
         actions::merge_partitions,
         actions::rebalance
     ),
-    components(schemas(blobs::BlobAnswer, query::QueryRequest, query::QueryAnswer, query::AnswerColumn, ErrorAnswer)),
+    components(schemas(blobs::BlobAnswer, query::QueryRequest, step::QueryAnswer, step::AnswerColumn, ErrorAnswer)),
     modifiers(&SecuritySchemes)
 )]
 struct ApiDoc;
@@ -284,12 +210,6 @@ impl Modify for SecuritySchemes {
             components.add_security_scheme(name, SecurityScheme::Http(HttpBuilder::new().scheme(scheme).build()));
         }
     }
-}
-
-async fn not_found(uri: Uri) -> HttpError {
-    let error = Error::new(ErrorKind::UndefinedObject, format!("path \"{}\" does not exist", uri.path()))
-        .hint("See /openapi.json for the available paths.");
-    HttpError::with_status(StatusCode::NOT_FOUND, error)
 }
 
 async fn method_not_allowed(method: Method, uri: Uri) -> HttpError {

@@ -1,13 +1,31 @@
 //! The interface through which HTTP handlers access the server process, which is a standalone server or a cluster node.
 
-use super::TableMetrics;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Result, Timestamp};
+use atoll_model::{Error, ErrorKind, Result, SchemaId, Timestamp};
 use atoll_ports::cluster::NodeInfo;
 use atoll_ports::group::{GroupElection, GroupInfo};
 use serde::Serialize;
 use std::time::Duration;
 use utoipa::ToSchema;
+
+/// The estimated size of a table. Each fragment counts once, however many replicas it has.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TableMetrics {
+    /// The table's name.
+    pub name: String,
+    /// The table's schema, whose database determines the roles that see the table.
+    pub schema: SchemaId,
+    /// The number of rows.
+    pub rows: u64,
+    /// The total size of the rows, in bytes.
+    pub bytes: u64,
+    /// The number of fragments.
+    pub fragments: usize,
+    /// The number of fragments without an up-to-date replica.
+    pub lost_fragments: usize,
+    /// The number of fragments with fewer available replicas than they should have.
+    pub under_replicated_fragments: usize,
+}
 
 /// Process-level status and operations, outside the database. The default methods suit a process without a cluster,
 /// replica groups or a timestamp source.

@@ -4,26 +4,26 @@
 //! when its client disconnects or it times out. Its session is dropped only after the engine has finished with it.
 
 use super::auth::Authenticator;
+use super::body;
+use super::error::HttpError;
 use super::idempotency::{self, IdempotentRequest};
 use super::json::{self, RawParam};
 use super::session_context::{Achieved, SessionContext};
+use super::step::{AnswerColumn, QueryAnswer, SqlStep};
 use super::trace::{Trace, Tracer};
-use super::{HttpError, body};
 use crate::cells::{Cell, columns_of};
 use crate::client::Client;
 use crate::config::Limits;
 use crate::metrics::{StatementKind, StatementMetrics};
 use crate::process_ids::ProcessIds;
 use atoll_model::{Error, ErrorKind, Result, Returns, Value, Zone};
-use atoll_ports::session::{
-    Canceller, Database, Execution, ParameterType, ResultColumn, Session, Startup, TransactionStatus,
-};
+use atoll_ports::session::{Canceller, Database, Execution, ResultColumn, Session, Startup, TransactionStatus};
 use axum::Json;
 use axum::extract::{Extension, Request, State};
 use axum::http::HeaderValue;
 use axum::response::Response;
 use futures::StreamExt;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -59,93 +59,6 @@ pub(super) struct QueryRequest {
     database: Option<String>,
 }
 
-/// The result of a successful statement.
-#[derive(Serialize, ToSchema)]
-pub(super) struct QueryAnswer {
-    /// Always true.
-    success: bool,
-    /// The command tag: `SELECT 3`, `UPDATE 1` …
-    pub(super) message: String,
-    /// The rows, as objects keyed by column name.
-    #[schema(value_type = Vec<Object>)]
-    pub(super) data: Box<RawValue>,
-    /// The column names and types, in order. Duplicate names get the suffix `_2`, `_3` and so on.
-    pub(super) columns: Vec<AnswerColumn>,
-    /// Rows returned, inserted, updated or deleted.
-    pub(super) rows_affected: u64,
-    /// The sites that were read or written, if any. A replica group is listed as its leader, or under its own name if a
-    /// follower may have served the read.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    executed_on: Option<Vec<String>>,
-    /// For a write, a timestamp from the same source as `/timestamp`. Omitted if none was available.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) timestamp: Option<u64>,
-    /// The acknowledgment counts. Present only after a write to a leaderless table.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) achieved: Option<Achieved>,
-    /// True if `data` omits rows because of the row limit.
-    pub(super) truncated: bool,
-    /// Notices and warnings.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    notices: Vec<String>,
-    /// True if this is the stored response of an earlier identical request.
-    #[serde(skip)]
-    pub(super) is_repeated: bool,
-    /// The sites used by all statements of the request.
-    #[serde(skip)]
-    trace: Trace,
-}
-
-impl QueryAnswer {
-    /// Creates the response for a retried request from its stored columns and rows.
-    pub(super) fn replayed(columns: Vec<AnswerColumn>, data: Box<RawValue>) -> Self {
-        QueryAnswer {
-            success: true,
-            message: String::new(),
-            data,
-            columns,
-            rows_affected: 0,
-            executed_on: None,
-            timestamp: None,
-            achieved: None,
-            truncated: false,
-            notices: vec![],
-            is_repeated: true,
-            trace: Trace::default(),
-        }
-    }
-
-    /// Checks that the result has the number of rows that `returns` requires.
-    ///
-    /// # Errors
-    /// P0002 for no rows and 21000 for several if exactly one is required. 54000 if the result was truncated.
-    fn check(&self, returns: Returns) -> Result<()> {
-        match self.rows_affected {
-            0 if returns != Returns::Rows => return Err(Error::new(ErrorKind::NoRow, "no matching row was found")),
-            2.. if returns != Returns::Rows => {
-                return Err(Error::new(ErrorKind::Cardinality, "query returned more than one row"));
-            }
-            _ => {}
-        }
-        if self.truncated {
-            return Err(Error::new(ErrorKind::ProgramLimit, "query result exceeds the row limit for HTTP responses")
-                .hint("Add a LIMIT and a pagination parameter to the endpoint's query."));
-        }
-        Ok(())
-    }
-}
-
-/// A result column.
-#[derive(Clone, Serialize, Deserialize, ToSchema)]
-pub(super) struct AnswerColumn {
-    /// The key in each row.
-    name: String,
-    /// The SQL type.
-    #[serde(rename = "type")]
-    #[schema(example = "integer")]
-    ty: String,
-}
-
 /// Runs SQL.
 #[utoipa::path(
     post,
@@ -157,8 +70,8 @@ pub(super) struct AnswerColumn {
     request_body = QueryRequest,
     responses(
         (status = 200, description = "The statement succeeded and was committed", body = QueryAnswer),
-        (status = "4XX", description = "The statement or request is invalid", body = super::ErrorAnswer),
-        (status = "5XX", description = "The server could not run the statement", body = super::ErrorAnswer),
+        (status = "4XX", description = "The statement or request is invalid", body = super::error::ErrorAnswer),
+        (status = "5XX", description = "The server could not run the statement", body = super::error::ErrorAnswer),
     ),
     security((), ("basic" = []), ("bearer" = [])),
 )]
@@ -218,14 +131,6 @@ pub(super) struct ExecutionOptions {
     pub(super) wants_timestamp: bool,
     /// The session state to apply before the request and to capture after it.
     pub(super) session_context: Arc<SessionContext>,
-}
-
-/// SQL text to execute. May have parameters only if it is a single statement.
-pub(super) struct SqlStep {
-    pub(super) sql: String,
-    /// The declared parameter types. `None` means that the type is inferred.
-    pub(super) declared: Vec<Option<ParameterType>>,
-    pub(super) params: Vec<RawParam>,
 }
 
 impl QueryRunner {

@@ -5,7 +5,6 @@
 //! Invariant: each request runs in its own session, and these values are applied as session settings before its first
 //! statement. Error responses also carry the clock, because a write may have been applied despite error 40003.
 
-use super::HttpError;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::session::Session;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -13,6 +12,8 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use std::sync::{Arc, OnceLock};
 use utoipa::ToSchema;
+
+use super::error::HttpError;
 
 /// The request and response header that holds the session clock.
 pub(super) const SESSION_HEADER: HeaderName = HeaderName::from_static("atoll-session");

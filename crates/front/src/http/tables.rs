@@ -4,26 +4,7 @@
 //! table leaves no series behind.
 
 use super::groups::{Metric, label, write_series};
-use atoll_model::SchemaId;
-
-/// The estimated size of a table. Each fragment counts once, however many replicas it has.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TableMetrics {
-    /// The table's name.
-    pub name: String,
-    /// The table's schema, whose database determines the roles that see the table.
-    pub schema: SchemaId,
-    /// The number of rows.
-    pub rows: u64,
-    /// The total size of the rows, in bytes.
-    pub bytes: u64,
-    /// The number of fragments.
-    pub fragments: usize,
-    /// The number of fragments without an up-to-date replica.
-    pub lost_fragments: usize,
-    /// The number of fragments with fewer available replicas than they should have.
-    pub under_replicated_fragments: usize,
-}
+use super::process::TableMetrics;
 
 const METRICS: [Metric<TableMetrics>; 5] = [
     ("atoll_table_rows", "Estimated number of rows in a table, counting each fragment once", |table| {

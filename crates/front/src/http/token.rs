@@ -13,76 +13,21 @@
 //! Invariant: no field of a token is trusted until its signature has been verified.
 
 use super::auth::{AuthMethod, Authenticator, Login};
-use super::{HttpError, body};
+use super::body;
+use super::error::HttpError;
+use super::signed_token::{Token, now};
 use crate::client::Client;
-use atoll_model::{Error, ErrorKind, clock};
-use atoll_ports::scram::{KEY_LEN, constant_time_eq, sign};
+use atoll_model::{Error, ErrorKind};
 use atoll_ports::session::Database;
 use axum::Json;
 use axum::extract::{Extension, Request, State};
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use serde::{Deserialize, Serialize};
-use std::fmt;
 use std::sync::Arc;
 use utoipa::ToSchema;
-
-const VERSION: u8 = 1;
 
 /// Default lifetime of a token, in seconds.
 const DEFAULT_TTL_SECONDS: u32 = 60 * 60;
 const MAX_TTL_SECONDS: u32 = 24 * 60 * 60;
-
-/// A parsed or newly issued token. A parsed token is not yet verified.
-#[derive(Clone, PartialEq, Eq)]
-pub(super) struct Token {
-    user: String,
-    expires: u64,
-    signature: [u8; KEY_LEN],
-}
-
-impl Token {
-    fn new(user: String, verifier: &str, expires: u64) -> Token {
-        let signature = signature(verifier, expires, &user);
-        Token { user, expires, signature }
-    }
-
-    /// Parses a token. Returns `None` if it is malformed.
-    pub(super) fn parse(text: &str) -> Option<Token> {
-        let bytes = BASE64.decode(text).ok()?;
-        let (version, rest) = bytes.split_first()?;
-        let (expires, rest) = rest.split_first_chunk()?;
-        let (signature, user) = rest.split_first_chunk()?;
-        let user = String::from_utf8(user.to_vec()).ok()?;
-        (*version == VERSION).then(|| Token { user, expires: u64::from_be_bytes(*expires), signature: *signature })
-    }
-
-    /// Returns the user name that the token claims.
-    pub(super) fn user(&self) -> &str {
-        &self.user
-    }
-
-    /// Returns true if the token was signed with `verifier` and has not expired.
-    pub(super) fn is_valid(&self, verifier: &str) -> bool {
-        constant_time_eq(&self.signature, &signature(verifier, self.expires, &self.user)) && now() < self.expires
-    }
-}
-
-impl fmt::Display for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bytes = [&[VERSION], &self.expires.to_be_bytes()[..], &self.signature, self.user.as_bytes()].concat();
-        f.write_str(&BASE64.encode(bytes))
-    }
-}
-
-fn signature(verifier: &str, expires: u64, user: &str) -> [u8; KEY_LEN] {
-    let key = sign(verifier.as_bytes(), b"Atoll token");
-    sign(&key, &[&[VERSION], &expires.to_be_bytes()[..], user.as_bytes()].concat())
-}
-
-fn now() -> u64 {
-    clock::since_epoch().as_secs()
-}
 
 /// A request for a token.
 #[derive(Default, Deserialize, ToSchema)]
@@ -109,10 +54,10 @@ pub(super) struct TokenAnswer {
     request_body = Option<TokenRequest>,
     responses(
         (status = 200, description = "A token", body = TokenAnswer),
-        (status = 401, description = "The user name or password is incorrect", body = super::ErrorAnswer),
-        (status = 409, description = "The user has no password", body = super::ErrorAnswer),
-        (status = "4XX", description = "The request is invalid", body = super::ErrorAnswer),
-        (status = "5XX", description = "The roles are currently unavailable", body = super::ErrorAnswer),
+        (status = 401, description = "The user name or password is incorrect", body = super::error::ErrorAnswer),
+        (status = 409, description = "The user has no password", body = super::error::ErrorAnswer),
+        (status = "4XX", description = "The request is invalid", body = super::error::ErrorAnswer),
+        (status = "5XX", description = "The roles are currently unavailable", body = super::error::ErrorAnswer),
     ),
     security(("basic" = [])),
 )]

@@ -6,8 +6,8 @@
 
 use super::backend::{self, Severity};
 use super::channel::{Channel, SEND_THRESHOLD};
-use super::extended::{Portal, Statement};
 use super::frontend::{Formats, Message, protocol_violation};
+use super::portal::{Portal, Statement};
 use super::stop::Stop;
 use super::threads::ThreadPlacement;
 use super::workers::Workers;
@@ -265,7 +265,7 @@ impl Connection {
         formats: &Formats,
         describe: bool,
     ) -> Result<StatementKind, Stop> {
-        use super::results::Cursor;
+        use crate::wire::cursor::Cursor;
         match execution {
             Execution::Empty => {
                 backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);

@@ -5,62 +5,17 @@
 
 use super::backend;
 use super::connection::{Connection, too_many_objects_error};
+use super::cursor::Cursor;
 use super::frontend::{Bind, Formats, Message, Target, protocol_violation};
-use super::results::{Cursor, Progress};
+use super::portal::{Portal, PortalState, Statement};
+use super::results::Progress;
 use super::stop::Stop;
 use crate::encode::Format;
 use crate::metrics::StatementKind;
 use crate::params;
 use atoll_model::{Error, ErrorKind, SqlType, TextBudget, Value};
-use atoll_ports::session::{Execution, Prepared, TypeCodec};
-use std::sync::Arc;
+use atoll_ports::session::Execution;
 use std::time::Instant;
-
-/// A prepared statement.
-#[derive(Clone)]
-pub(super) enum Statement {
-    /// An empty query string.
-    Empty,
-    /// A prepared statement, and the 0-based positions of the parameters whose declared types [need a
-    /// codec](params::needs_codec).
-    Prepared(Arc<Prepared>, Arc<[usize]>),
-}
-
-impl Statement {
-    fn param_types(&self) -> &[SqlType] {
-        match self {
-            Statement::Empty => &[],
-            Statement::Prepared(prepared, _) => &prepared.param_types,
-        }
-    }
-
-    fn codec(&self, index: usize) -> Option<&dyn TypeCodec> {
-        let Statement::Prepared(prepared, _) = self else { return None };
-        let position = prepared.param_codecs.binary_search_by_key(&index, |(own, _)| *own).ok()?;
-        Some(&*prepared.param_codecs[position].1)
-    }
-
-    fn param_oids(&self) -> Vec<u32> {
-        let types = self.param_types().iter().enumerate();
-        types.map(|(index, ty)| self.codec(index).map_or(ty.pg_oid(), TypeCodec::oid)).collect()
-    }
-}
-
-/// A statement with bound parameters.
-pub(super) struct Portal {
-    statement: Statement,
-    formats: Formats,
-    state: PortalState,
-}
-
-enum PortalState {
-    /// Not executed yet.
-    Bound(Vec<Value>),
-    /// Executed. Holds the remaining rows.
-    Open(Cursor),
-    /// Executed, with no result set.
-    Done,
-}
 
 impl Connection {
     pub(super) async fn handle_extended_message(&mut self, message: Message<'_>) -> Result<(), Stop> {

@@ -11,11 +11,14 @@ mod channel;
 mod connection;
 mod copy_files;
 mod copy_pipeline;
+mod cursor;
 mod extended;
 mod frontend;
 mod function_call;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod listener;
+mod portal;
 mod results;
 mod scram;
 mod server;
@@ -25,5 +28,6 @@ mod stream;
 mod threads;
 mod workers;
 
+pub(crate) use listener::serve;
 pub(crate) use scram::mock_verifier;
-pub(crate) use server::{Server, serve};
+pub(crate) use server::Server;

@@ -7,44 +7,22 @@ use super::backend;
 use super::channel::query_canceled_error;
 use super::connection::Connection;
 use super::copy_pipeline::CopyPipeline;
+use super::cursor::{Cursor, Source};
 use super::frontend::{Formats, Frame, Message, protocol_violation};
 use super::stop::Stop;
-use crate::cells::{Cell, Column, columns_of};
+use crate::cells::{Cell, columns_of};
 use crate::copy::{Decoder, encode};
 use crate::metrics::StatementKind;
-use atoll_model::{Error, ErrorKind, Result, Value};
+use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::copy::CopyDestination;
 use atoll_ports::session::{BatchStream, Canceller, CopyFormat, CopyIn, CopyOptions, Notice, ResultColumn};
 use futures::StreamExt;
-use std::vec;
-
-/// The rows of a result that remain to be sent.
-pub(super) struct Cursor {
-    pub(super) columns: Vec<ResultColumn>,
-    pub(super) tag: &'static str,
-    source: Source,
-}
-
-enum Source {
-    Rows(vec::IntoIter<Vec<Value>>),
-    Batches { stream: BatchStream, current: Vec<Column>, next: usize, len: usize },
-}
 
 /// The state of a cursor after a fetch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Progress {
     Finished,
     Suspended,
-}
-
-impl Cursor {
-    pub(super) fn rows(columns: Vec<ResultColumn>, rows: Vec<Vec<Value>>, tag: &'static str) -> Self {
-        Cursor { columns, tag, source: Source::Rows(rows.into_iter()) }
-    }
-
-    pub(super) fn batches(columns: Vec<ResultColumn>, stream: BatchStream, tag: &'static str) -> Self {
-        Cursor { columns, tag, source: Source::Batches { stream, current: Vec::new(), next: 0, len: 0 } }
-    }
 }
 
 /// Returns the next batch, or an error if the statement is cancelled first.

@@ -7,8 +7,8 @@ pub(super) mod read;
 mod statement;
 pub(super) mod write;
 
-use super::HttpError;
-use super::built_in::{Caller, Parameters, not_allowed};
+use super::caller::{Caller, Parameters, not_allowed};
+use super::error::HttpError;
 use super::session_context::SessionContext;
 use atoll_model::{Error, Table};
 use axum::extract::Request;

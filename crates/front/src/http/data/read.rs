@@ -6,11 +6,11 @@
 #![expect(unused_qualifications, reason = "triggered by the code that utoipa derives for `Paging`")]
 
 use super::statement::Statement;
-use crate::http::built_in::{Caller, Parameters, invalid_parameter};
+use crate::http::caller::{Caller, Parameters, invalid_parameter};
+use crate::http::error::{ErrorAnswer, HttpError};
 use crate::http::json::RawParam;
 use crate::http::query::ExecutionOptions;
 use crate::http::session_context::SessionContext;
-use crate::http::{ErrorAnswer, HttpError};
 use atoll_model::{Column, Error, ErrorKind, Result, Returns, text};
 use axum::Json;
 use axum::http::{Uri, header};

@@ -2,8 +2,8 @@
 //!
 //! Invariant: the SQL text contains only catalog identifiers and parameter placeholders, never text from the request.
 
-use crate::http::HttpError;
-use crate::http::built_in::quote_identifier;
+use crate::http::caller::quote_identifier;
+use crate::http::error::HttpError;
 use crate::http::json::RawParam;
 use atoll_model::{Catalog, Column, DatabaseId, Error, ErrorKind, Result, Table, TypeKind, TypeRef};
 use atoll_sql::catalog::{TypeId, extension_of};

@@ -3,11 +3,12 @@
 //! Invariant: a request with an `Idempotency-Key` is applied at most once or is rejected. The header is never ignored.
 
 use super::statement::Statement;
-use crate::http::built_in::{Caller, Parameters, invalid_parameter, quote_identifier};
+use crate::http::caller::{Caller, Parameters, invalid_parameter, quote_identifier};
+use crate::http::error::{ErrorAnswer, HttpError};
 use crate::http::json::RawParam;
 use crate::http::query::ExecutionOptions;
 use crate::http::session_context::{Achieved, SessionContext};
-use crate::http::{ErrorAnswer, HttpError, body, idempotency};
+use crate::http::{body, idempotency};
 use atoll_model::leaderless::REQUEST_CONSTRAINT;
 use atoll_model::{Column, Error, ErrorKind, Privileges, Result, Returns, Securable, Table};
 use axum::Json;
