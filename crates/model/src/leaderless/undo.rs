@@ -15,11 +15,6 @@ use crate::{Merge, Result, SiteId};
 /// The bit that is set in the site ID of an undo record.
 const RECORD_BIT: u32 = 1 << 31;
 
-/// How long an undo record is retained in case a concurrent DELETE arrives, in microseconds. At most `MAX_RECORDS` are
-/// retained per row.
-const RECORD_TTL: u64 = 24 * 3600 * 1_000_000;
-const MAX_RECORDS: usize = 64;
-
 fn record_site(site: SiteId) -> SiteId {
     SiteId(site.0 | RECORD_BIT)
 }
@@ -45,16 +40,6 @@ impl Write {
         let site = record_site(self.dot.site);
         self.removed.iter().any(|record| record.first_write.site == site && record.stamp == self.dot.stamp)
     }
-}
-
-/// Drops old records, except those on which a counter's value depends.
-pub(super) fn prune_records(removed: &mut Vec<Share>, now: u64) {
-    let is_unreferenced =
-        |record: &&Share| record.is_record() && !removed.iter().any(|share| record.undoes_part_of(share));
-    let mut unreferenced: Vec<Share> = removed.iter().filter(is_unreferenced).copied().collect();
-    unreferenced.sort_by_key(|record| std::cmp::Reverse(record.stamp));
-    let retained = unreferenced.iter().take(MAX_RECORDS).take_while(|record| record.stamp + RECORD_TTL >= now).count();
-    removed.retain(|share| !unreferenced[retained..].contains(share));
 }
 
 impl Version {

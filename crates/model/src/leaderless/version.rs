@@ -7,7 +7,6 @@
 //!
 //! Invariant: the writes of a version are mutually concurrent and sorted by dot.
 
-use super::undo::prune_records;
 use super::{Clock, Dot};
 use crate::{Column, ColumnId, Conflict, Error, ErrorKind, LeaderlessOptions, Merge, Result, Row, SIBLINGS_COLUMN};
 use crate::{SiteId, Table, Value};
@@ -15,6 +14,12 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum total size of the elements of a set, in bytes.
 pub const MAX_SET_BYTES: usize = 64 << 10;
+
+const MAX_RECORDS: usize = 64;
+
+/// How long an undo record is retained in case a concurrent DELETE arrives, in microseconds. At most `MAX_RECORDS` are
+/// retained per row.
+const RECORD_TTL: u64 = 24 * 3600 * 1_000_000;
 
 /// The concurrent writes of a row, usually just one. `R` is the representation of the row data.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -394,4 +399,14 @@ fn texts(value: &Value) -> impl Iterator<Item = Option<&str>> {
 
 fn text(value: &Value) -> Option<&str> {
     if let Value::Text(text) = value { Some(text) } else { None }
+}
+
+/// Drops old records, except those on which a counter's value depends.
+pub(super) fn prune_records(removed: &mut Vec<Share>, now: u64) {
+    let is_unreferenced =
+        |record: &&Share| record.is_record() && !removed.iter().any(|share| record.undoes_part_of(share));
+    let mut unreferenced: Vec<Share> = removed.iter().filter(is_unreferenced).copied().collect();
+    unreferenced.sort_by_key(|record| std::cmp::Reverse(record.stamp));
+    let retained = unreferenced.iter().take(MAX_RECORDS).take_while(|record| record.stamp + RECORD_TTL >= now).count();
+    removed.retain(|share| !unreferenced[retained..].contains(share));
 }

@@ -5,19 +5,13 @@
 use crate::datetime::calendar::{CivilDate, DAY, UNIX_EPOCH};
 use crate::datetime::{Date, Interval, NO_MODIFIER, Time, Timestamp, TimestampTz};
 use crate::{Result, Zone};
-use std::ops::RangeInclusive;
 
 mod infinity;
 
 pub use infinity::{
-    DATE_INFINITY, DATE_NEG_INFINITY, TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY, date_from_postgres, date_to_postgres,
-    timestamp_from_postgres, timestamp_to_postgres,
+    DATE_INFINITY, DATE_NEG_INFINITY, DATES, TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY, TIMESTAMPS,
+    date_from_postgres, date_to_postgres, timestamp_from_postgres, timestamp_to_postgres,
 };
-
-/// PostgreSQL's dates, from 4714-11-24 BC to 5874897-12-31, as days since 1970.
-pub const DATES: RangeInclusive<i64> = -2_440_588..=2_145_042_905;
-/// The finite timestamps: from the start of the first supported date to the limit of an `i64` of microseconds.
-pub const TIMESTAMPS: RangeInclusive<i64> = -2_440_588 * DAY..=TIMESTAMP_INFINITY - 1;
 
 /// Converts a civil date to days since 1970-01-01. Years before 1 are numbered 0, -1 and so on.
 pub fn days_from_civil(year: i64, month: u32, day: u32) -> i64 {

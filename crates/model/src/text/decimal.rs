@@ -3,8 +3,8 @@
 //! Invariant: canonical text is `NaN`, `Infinity`, `-Infinity`, or digits with an optional minus sign and fraction. It
 //! has no exponent, no redundant leading zeros and no negative zero.
 
+use super::error::invalid_text;
 use super::float::{is_space, split_digits, split_exponent, split_sign};
-use super::invalid_text;
 use crate::{Error, ErrorKind, Result};
 
 /// PostgreSQL's limits on the digits before and after the decimal point.

@@ -3,7 +3,8 @@
 //! Invariant: results have PostgreSQL's digits. Canonical text differs from them in rare cases and must never change,
 //! because stored arrays, digests and the keys of Kafka records contain it.
 
-use super::{excerpt, invalid_text};
+use super::error::invalid_text;
+use super::excerpt;
 use crate::{Error, ErrorKind, Result, Sink};
 use num_bigint::BigUint;
 use num_traits::Float;

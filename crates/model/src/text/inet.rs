@@ -5,8 +5,6 @@
 
 mod parse;
 
-use super::invalid_text;
-use crate::Result;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -20,24 +18,6 @@ pub struct Inet {
 }
 
 impl Inet {
-    /// Parses any input format that PostgreSQL accepts.
-    ///
-    /// # Errors
-    /// 22P02.
-    pub fn parse(text: &str) -> Result<Inet> {
-        // Unlike a literal, data may have leading zeros in the prefix length of an IPv6 address.
-        let without_zeros = || {
-            let (address, bits) = text.split_once("/0")?;
-            Self::read(&format!("{address}/{}", parse::decimal(bits)?), false)
-        };
-        Self::read(text, false).or_else(without_zeros).ok_or_else(|| invalid_text("inet", text))
-    }
-
-    /// Parses an `inet`, or a `cidr` if `cidr` is true. The caller checks the host bits of a `cidr`.
-    pub fn read(text: &str, cidr: bool) -> Option<Inet> {
-        parse::parse(text, cidr)
-    }
-
     /// Returns true if the prefix covers the whole address.
     pub fn is_host(self) -> bool {
         self.bits == if self.address.is_ipv4() { 32 } else { 128 }
@@ -117,6 +97,7 @@ impl fmt::Display for Inet {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Result;
 
     /// The expected values come from PostgreSQL 15.
     #[test]

@@ -10,6 +10,7 @@
 mod array;
 mod datetime;
 pub(crate) mod decimal;
+mod error;
 pub mod float;
 mod inet;
 pub mod json;
@@ -30,6 +31,7 @@ pub use datetime::{
     write_timestamp, write_timestamptz,
 };
 pub use decimal::NumericLiteral;
+pub use error::invalid_text;
 pub use float::{parse_f32, parse_f64, write_canonical_f32 as write_f32, write_canonical_f64 as write_f64};
 pub use inet::Inet;
 pub use json::{JsonParts, json_parts, validate as check_json};
@@ -41,11 +43,7 @@ pub use numeric::{
 
 use crate::output::excerpt;
 use crate::{Error, ErrorKind, Result, SqlType, Value, Zone, round_time, round_timestamp};
-
-/// Builds PostgreSQL's error for invalid input text (22P02).
-pub fn invalid_text(type_name: &str, text: &str) -> Error {
-    Error::new(ErrorKind::InvalidText, format!("invalid input syntax for type {type_name}: \"{}\"", excerpt(text)))
-}
+use error::utf8;
 
 /// Parses a value of type `ty` from PostgreSQL's text format.
 ///
@@ -170,12 +168,6 @@ pub fn to_text_in(ty: &SqlType, value: &Value, zone: &Zone) -> String {
     let mut out = Vec::new();
     write_in(ty, value, zone, &mut out);
     utf8(out)
-}
-
-/// Converts formatter output to a string. The output should always be valid UTF-8, but invalid bytes are replaced
-/// rather than causing a failure.
-pub(crate) fn utf8(bytes: Vec<u8>) -> String {
-    String::from_utf8(bytes).unwrap_or_else(|e| String::from_utf8_lossy(e.as_bytes()).into_owned())
 }
 
 /// Appends the trailing spaces that `char(n)` displays but does not store.

@@ -2,8 +2,9 @@
 //!
 //! Invariant: for input that is both malformed and out of range, the error is the one that PostgreSQL finds first.
 
+use super::error::invalid_text;
+use super::excerpt;
 use super::float::{is_space, split_digits, split_sign};
-use super::{excerpt, invalid_text};
 use crate::{Error, ErrorKind, Result};
 
 /// Parses a `smallint`.
@@ -86,8 +87,9 @@ pub fn write_int<I: itoa::Integer>(value: I, out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{parse_f32, parse_f64, utf8, write_f32, write_f64};
+    use super::super::{parse_f32, parse_f64, write_f32, write_f64};
     use super::*;
+    use crate::text::error::utf8;
     use proptest::prelude::*;
 
     fn f64_text(v: f64) -> String {

@@ -181,8 +181,8 @@ pub fn write_numeric(unscaled: i128, scale: i8, digits: Option<i8>, out: &mut Ve
 
 #[cfg(test)]
 mod tests {
-    use super::super::utf8;
     use super::*;
+    use crate::text::error::utf8;
     use proptest::prelude::*;
 
     fn numeric(text: &str, limits: Option<(u8, i8)>) -> Result<String, ErrorKind> {

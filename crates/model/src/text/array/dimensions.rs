@@ -3,7 +3,7 @@
 //! Invariant: the number of elements is the product of the dimensions' lengths, and an empty array has no dimensions.
 
 use super::{ArrayLiteral, check_dimension_count, parse_elements, write};
-use crate::text::utf8;
+use crate::text::error::utf8;
 use crate::{Error, ErrorKind, Result, SqlType, Value, Zone};
 
 /// The contents of a value of [`ExactType::Array`](crate::ExactType::Array).

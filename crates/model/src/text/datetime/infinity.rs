@@ -2,7 +2,9 @@
 //!
 //! Invariant: for both epochs, the infinities are the least and the greatest integer.
 
-use super::{DATES, DAY, TIMESTAMPS};
+use std::ops::RangeInclusive;
+
+use super::DAY;
 use crate::{Error, ErrorKind, Result};
 
 /// The date `infinity`.
@@ -20,6 +22,12 @@ const INFINITE_TIMESTAMPS: [i64; 2] = [TIMESTAMP_NEG_INFINITY, TIMESTAMP_INFINIT
 /// PostgreSQL's epoch, counted from 1970-01-01.
 const EPOCH_DAYS: i32 = 10_957;
 const EPOCH_MICROS: i64 = EPOCH_DAYS as i64 * DAY;
+
+/// The finite timestamps: from the start of the first supported date to the limit of an `i64` of microseconds.
+pub const TIMESTAMPS: RangeInclusive<i64> = -2_440_588 * DAY..=TIMESTAMP_INFINITY - 1;
+
+/// PostgreSQL's dates, from 4714-11-24 BC to 5874897-12-31, as days since 1970.
+pub const DATES: RangeInclusive<i64> = -2_440_588..=2_145_042_905;
 
 /// Converts a date from PostgreSQL's binary format.
 ///

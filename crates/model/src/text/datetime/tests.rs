@@ -1,9 +1,9 @@
 //! Tests that dates and times are parsed and formatted as in PostgreSQL 15.
 
-use super::super::utf8;
 use super::*;
 use crate::ErrorKind;
 use crate::datetime::{DateStyle, Settings};
+use crate::text::error::utf8;
 use proptest::prelude::*;
 
 fn capture_output(write: impl Fn(&mut Vec<u8>)) -> String {

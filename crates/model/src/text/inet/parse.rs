@@ -4,6 +4,8 @@
 //! library's parsers reject most of them.
 
 use super::Inet;
+use crate::Result;
+use crate::text::error::invalid_text;
 use std::net::IpAddr;
 
 /// Parses an address with an optional prefix length. The caller checks the host bits of a `cidr`.
@@ -128,4 +130,24 @@ fn padded<const N: usize>(octets: &[u8]) -> Option<[u8; N]> {
     let mut result = [0; N];
     result.get_mut(..octets.len())?.copy_from_slice(octets);
     Some(result)
+}
+
+impl Inet {
+    /// Parses any input format that PostgreSQL accepts.
+    ///
+    /// # Errors
+    /// 22P02.
+    pub fn parse(text: &str) -> Result<Inet> {
+        // Unlike a literal, data may have leading zeros in the prefix length of an IPv6 address.
+        let without_zeros = || {
+            let (address, bits) = text.split_once("/0")?;
+            Self::read(&format!("{address}/{}", decimal(bits)?), false)
+        };
+        Self::read(text, false).or_else(without_zeros).ok_or_else(|| invalid_text("inet", text))
+    }
+
+    /// Parses an `inet`, or a `cidr` if `cidr` is true. The caller checks the host bits of a `cidr`.
+    pub fn read(text: &str, cidr: bool) -> Option<Inet> {
+        parse(text, cidr)
+    }
 }

@@ -2,9 +2,9 @@
 //!
 //! Invariant: the index has one span for each value and each key, in the order in which they start.
 
+use super::kind::{Kind, check_depth};
 use super::lexer::{first_token, invalid_json, is_whitespace};
 use super::string::unquote;
-use super::{Kind, check_depth};
 use crate::output::excerpt;
 use crate::{Error, Result, check_value_size};
 use std::borrow::Cow;
