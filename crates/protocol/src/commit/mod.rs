@@ -46,7 +46,9 @@ use crate::time::{Backoff, Time};
 use atoll_model::{Error, ErrorKind, ParticipantId, Result, invariant};
 use plan::Plan;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
+use text::list;
 
 /// Timeouts and other settings of a commit.
 #[derive(Clone, Debug)]
@@ -601,6 +603,35 @@ impl Branch {
         match self {
             Branch::Committing(attempt) => Some(attempt.wake_at()),
             _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Effect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Effect::Release(p) => write!(f, "release {p}"),
+            Effect::End(p) => write!(f, "end {p}"),
+            Effect::Prepare(p) => write!(f, "prepare {p}"),
+            Effect::CommitOnePhase(p) => write!(f, "commit {p} in one phase"),
+            Effect::Enter(participants) => write!(f, "enter at {}", list(participants)),
+            Effect::Log { decision, last_agent } => {
+                write!(f, "log commit of {}", list(&decision.prepared))?;
+                last_agent.map_or(Ok(()), |p| write!(f, " with the branch at {p}"))?;
+                decision.ledger.map_or(Ok(()), |p| write!(f, ", in the ledger of {p}"))
+            }
+            Effect::QueryLog(_) => write!(f, "query log"),
+            Effect::Commit(p) => write!(f, "commit {p}"),
+            Effect::Abort(p) => write!(f, "abort {p}"),
+            Effect::Applied(p) => write!(f, "applied {p}"),
+            Effect::Withdraw => write!(f, "withdraw"),
+            Effect::Respond(Ok(committed)) if committed.pending.is_empty() => write!(f, "respond committed"),
+            Effect::Respond(Ok(committed)) => write!(f, "respond committed, pending at {}", list(&committed.pending)),
+            Effect::Respond(Err(error)) => write!(f, "respond {} {error}", error.kind().sqlstate()),
+            Effect::ResolvedExternally(p) => write!(f, "resolved externally {p}"),
+            Effect::Sweep(p) => write!(f, "sweep {p}"),
+            Effect::DeleteDecision(_) => write!(f, "delete decision"),
+            Effect::Done => write!(f, "done"),
         }
     }
 }

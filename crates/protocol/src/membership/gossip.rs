@@ -10,13 +10,11 @@
 
 use super::member::Member;
 use super::message::{MAX_UPDATES, State, Update};
+use super::options::MIN_ROUND_ROBIN_UPDATES;
 use atoll_model::NodeId;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-
-/// Minimum number of records per message that are selected round-robin.
-pub const MIN_ROUND_ROBIN_UPDATES: usize = 4;
 
 /// Returns the number of messages in which a change is sent, in a cluster of `nodes` nodes.
 pub(super) fn retransmit_count(nodes: usize) -> u32 {

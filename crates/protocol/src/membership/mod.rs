@@ -32,13 +32,12 @@ mod options;
 mod text;
 mod timers;
 
-pub use gossip::MIN_ROUND_ROBIN_UPDATES;
 pub use member::View;
 pub use message::{
     Address, Body, Claim, Heartbeat, Liveness, MAX_ADDRESS_BYTES, MAX_UPDATES, Message, NodeStats, Record,
     RejectReason, State, Update, Versions,
 };
-pub use options::{InvalidOptions, Options};
+pub use options::{InvalidOptions, MIN_ROUND_ROBIN_UPDATES, Options};
 
 use crate::gid::Incarnation;
 use crate::time::Time;
@@ -495,7 +494,7 @@ impl Membership {
     /// Adds a new incarnation, discarding all state of any earlier one.
     fn add_incarnation(&mut self, now: Time, record: Record, out: &mut Vec<Effect>) {
         let mut member = Member::new(now, record, &self.options);
-        member.is_monitored = timers::is_monitored(&self.monitors, self.me.node, member.record.node);
+        member.is_monitored = is_monitored(&self.monitors, self.me.node, member.record.node);
         member.retransmits_left = gossip::retransmit_count(self.members.len() + 1);
         out.push(Effect::Changed(member.incarnation(), member.state()));
         self.members.insert(member.record.node, member);
@@ -591,4 +590,9 @@ fn record_rejection(reported: &mut BTreeMap<Address, RejectReason>, address: &Ad
     }
     reported.insert(address.clone(), reason.clone());
     true
+}
+
+/// Returns true if the two nodes exchange heartbeats.
+fn is_monitored(monitors: &BTreeSet<NodeId>, me: NodeId, peer: NodeId) -> bool {
+    monitors.is_empty() || monitors.contains(&me) || monitors.contains(&peer)
 }

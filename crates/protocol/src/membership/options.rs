@@ -13,6 +13,9 @@ use super::arrivals::{Arrivals, deviations};
 use super::message::Versions;
 use std::time::Duration;
 
+/// Minimum number of records per message that are selected round-robin.
+pub const MIN_ROUND_ROBIN_UPDATES: usize = 4;
+
 /// Settings of the membership protocol.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Options {

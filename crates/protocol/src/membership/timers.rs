@@ -2,16 +2,11 @@
 
 use super::member::{DetectionState, Member};
 use super::message::{Address, Body, Claim, Liveness, State};
-use super::{Effect, Membership, Phase};
+use super::{Effect, Membership, Phase, is_monitored};
 use crate::time::Time;
 use atoll_model::NodeId;
 use std::collections::BTreeSet;
 use std::time::Duration;
-
-/// Returns true if the two nodes exchange heartbeats.
-pub(super) fn is_monitored(monitors: &BTreeSet<NodeId>, me: NodeId, peer: NodeId) -> bool {
-    monitors.is_empty() || monitors.contains(&me) || monitors.contains(&peer)
-}
 
 impl Membership {
     pub(super) fn set_monitors(&mut self, now: Time, monitors: BTreeSet<NodeId>) {

@@ -8,49 +8,13 @@
 //! session. The proof in [`crate::timestamp`] depends on both. Test: `timestamp_client.txt`.
 
 use super::session::{Candidate, OutgoingRequest, Session, Waiter};
+pub use super::session::{Options, WaiterId};
 use super::{Reply, Request, ServerCount, ServerId, SessionId};
 use crate::gid::Incarnation;
-use crate::time::{Backoff, Time};
+use crate::time::Time;
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
 use std::collections::VecDeque;
 use std::fmt;
-use std::num::NonZeroU16;
-use std::time::Duration;
-
-/// Timeouts and limits of a client.
-#[derive(Clone, Copy, Debug)]
-pub struct Options {
-    /// Timeout for obtaining a timestamp.
-    pub timeout: Duration,
-    /// Timeout for the response to one request.
-    pub request_timeout: Duration,
-    /// Backoff before a request is resent.
-    pub retry: Backoff,
-    /// Maximum number of concurrent sessions. 0 is treated as 1.
-    pub max_sessions: usize,
-    /// Maximum number of waiters that share a session.
-    pub max_waiters_per_session: NonZeroU16,
-    /// Maximum number of waiters. Further requests are rejected. 0 is treated as 1.
-    pub max_waiters: usize,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Options {
-            timeout: Duration::from_secs(5),
-            request_timeout: Duration::from_millis(100),
-            // Retry quickly, because requests are small and other waiters queue behind the session.
-            retry: Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(200) },
-            max_sessions: 4,
-            max_waiters_per_session: NonZeroU16::MAX,
-            max_waiters: 65_536,
-        }
-    }
-}
-
-/// The unique ID of one request for a timestamp.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct WaiterId(pub u64);
 
 /// An event for the client. An input that does not apply to the current state, such as a duplicate reply, is harmless.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

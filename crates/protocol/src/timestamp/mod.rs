@@ -62,8 +62,9 @@ pub mod client;
 pub mod server;
 mod session;
 
-pub use client::{Client, WaiterId};
+pub use client::Client;
 pub use server::Server;
+pub use session::WaiterId;
 
 use crate::gid::Incarnation;
 use atoll_model::Timestamp;

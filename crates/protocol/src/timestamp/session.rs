@@ -6,11 +6,46 @@
 //! Invariant: only replies to this session's own requests count, and at most one request per server is in flight.
 //! Test: `timestamp_client.txt`.
 
-use super::client::{Options, WaiterId};
 use super::{Request, ServerCount, ServerId, SessionId};
 use crate::attempt::Attempt;
-use crate::time::Time;
+use crate::time::{Backoff, Time};
 use std::num::NonZeroU16;
+use std::time::Duration;
+
+/// Timeouts and limits of a client.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Timeout for obtaining a timestamp.
+    pub timeout: Duration,
+    /// Timeout for the response to one request.
+    pub request_timeout: Duration,
+    /// Backoff before a request is resent.
+    pub retry: Backoff,
+    /// Maximum number of concurrent sessions. 0 is treated as 1.
+    pub max_sessions: usize,
+    /// Maximum number of waiters that share a session.
+    pub max_waiters_per_session: NonZeroU16,
+    /// Maximum number of waiters. Further requests are rejected. 0 is treated as 1.
+    pub max_waiters: usize,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Options {
+            timeout: Duration::from_secs(5),
+            request_timeout: Duration::from_millis(100),
+            // Retry quickly, because requests are small and other waiters queue behind the session.
+            retry: Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(200) },
+            max_sessions: 4,
+            max_waiters_per_session: NonZeroU16::MAX,
+            max_waiters: 65_536,
+        }
+    }
+}
+
+/// The unique ID of one request for a timestamp.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct WaiterId(pub u64);
 
 /// A request for a timestamp.
 #[derive(Clone, Copy, Debug)]
