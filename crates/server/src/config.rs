@@ -11,7 +11,6 @@ use atoll_front::CorsOrigin;
 use atoll_model::DefaultReplication;
 use serde::{Deserialize, Serialize};
 
-use crate::memory::MemorySizes;
 use crate::text_file;
 use crate::units::{Addresses, ByteSize, HostPort, Span};
 
@@ -152,7 +151,7 @@ pub struct LimitsConfig {
     pub connections: usize,
     /// The largest message that a client may send.
     pub message_size: ByteSize,
-    /// The node's memory, from which the default sizes are derived. Detected if unset. See [`MemorySizes`].
+    /// The node's memory, from which the default sizes are derived. Detected if unset. See `MemorySizes`.
     pub total_memory: Option<ByteSize>,
     /// Total memory for sorts, joins and aggregates of all statements. Beyond it they spill to disk. Derived if unset.
     pub memory: Option<ByteSize>,
@@ -333,14 +332,6 @@ impl ServeConfig {
             return invalid("sql_addr and http_addr must differ");
         }
         Ok(())
-    }
-
-    /// Returns this configuration with the derived memory sizes filled in.
-    pub fn with_memory_sizes(mut self) -> Self {
-        let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(&self);
-        (self.limits.total_memory, self.limits.memory) = (Some(total), Some(queries));
-        (self.cache.columns, self.cache.blocks) = (Some(columns), Some(blocks));
-        self
     }
 
     /// Returns the directory for spill files.

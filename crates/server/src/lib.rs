@@ -10,6 +10,7 @@ mod allocator;
 mod cgroups;
 mod clock;
 mod cluster;
+mod components;
 pub mod config;
 mod cpu;
 mod directory;

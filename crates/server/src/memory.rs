@@ -79,6 +79,16 @@ fn cgroup_limit(group: &Path) -> Option<u64> {
     [limit("memory.max"), limit("memory.high"), limit("memory.limit_in_bytes"), inherited].into_iter().flatten().min()
 }
 
+impl ServeConfig {
+    /// Returns this configuration with the derived memory sizes filled in.
+    pub fn with_memory_sizes(mut self) -> Self {
+        let MemorySizes { total, queries, columns, blocks } = MemorySizes::of(&self);
+        (self.limits.total_memory, self.limits.memory) = (Some(total), Some(queries));
+        (self.cache.columns, self.cache.blocks) = (Some(columns), Some(blocks));
+        self
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

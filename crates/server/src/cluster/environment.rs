@@ -21,7 +21,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 
 use super::links::TermLinks;
-use super::participant;
+use super::site_host::participant;
 use super::term::TermManager;
 
 /// The environment of one term.

@@ -13,13 +13,16 @@ mod groups;
 mod joining;
 mod links;
 mod majority_errors;
+mod member_sites;
 mod minority;
+mod participation;
 mod process;
 mod recovery;
 mod services;
 #[cfg(test)]
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod simulation;
+mod site_host;
 mod startup;
 mod statement_runtime;
 mod term;
@@ -30,42 +33,42 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use atoll_adapters::site::embedded::EmbeddedEngine;
-use atoll_adapters::site::remote::SiteHost;
 use atoll_adapters::transport::EventLoop;
 use atoll_adapters::transport::detour::Detours;
 use atoll_adapters::transport::sockets::{Sockets, Tcp};
 use atoll_adapters::transport::tcp::{self, RpcServer, TcpTransport};
 use atoll_front::{Availability, FrontConfig, FrontHandle, Unavailable};
-use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, NodeId, Result, SiteId};
+use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_node::membership;
 use atoll_peers::bootstrap::Bootstrap;
 use atoll_peers::consensus::StoredState;
-use atoll_peers::coordinator::Policy;
 use atoll_peers::disks::DiskMonitor;
 use atoll_peers::marks::HighWaterMarks;
-use atoll_ports::query::SiteQuery;
-use atoll_ports::session::BatchStream;
-use atoll_ports::site::{Branch, ParticipantId, Site};
 use atoll_ports::transport::{Service, Transport};
-use atoll_query::Workspace;
 use atoll_storage::Store;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::config::{Election, ServeConfig};
+use crate::components::StartError;
+use crate::config::ServeConfig;
+use crate::gauges::TransactionCounter;
 use crate::memory::MemorySizes;
-use crate::password;
-use crate::wiring::{self, StartError};
+use crate::{components, password};
 use process::ThisNode;
 use services::Services;
+use site_host::participant;
 use startup::Startup;
 
-/// Returns the participant ID of a node's embedded sites. External databases use their site IDs as participant IDs,
-/// which are far lower.
-fn participant(node: NodeId) -> ParticipantId {
-    ParticipantId(1 << 31 | u32::from(node.0))
+impl RunningNode {
+    /// Returns a function that counts this node's open transactions in the current term.
+    pub fn transaction_counter(&self) -> TransactionCounter {
+        let process = Arc::downgrade(&self.process);
+        Box::new(move || {
+            let current = process.upgrade().and_then(|process| process.current());
+            current.map_or(0, |current| current.node().open_transactions())
+        })
+    }
 }
 
 /// A running node.
@@ -90,7 +93,7 @@ pub async fn start(
     me: NodeId,
     store: Arc<Store>,
 ) -> Result<(RunningNode, FrontHandle), StartError> {
-    let initial_password = wiring::initial_password(config)?;
+    let initial_password = components::initial_password(config)?;
     let event_loop = EventLoop::start("atoll-nodes")?;
     let (mut member, availability) =
         start_without_listeners(config, me, store, Arc::new(Tcp), Some(event_loop)).await?;
@@ -106,7 +109,7 @@ pub async fn start(
         None => member.had_password || initial_password.is_some(),
     };
     let password_pending = password::set_in_background(availability.clone(), initial_password);
-    let front = FrontConfig { has_password: has_initial_password, password_pending, ..wiring::front(config)? };
+    let front = FrontConfig { has_password: has_initial_password, password_pending, ..components::front(config)? };
     let listeners = statement_runtime::handle()?.spawn(atoll_front::serve(front, availability, member.process.clone()));
     let front =
         listeners.await.map_err(|error| Error::internal(format!("could not start the listeners: {error}")))??;
@@ -151,7 +154,7 @@ async fn start_without_listeners(
     let address = config.cluster.advertised();
     let listen_address =
         config.cluster.addr.resolve().map_err(|reason| Error::new(ErrorKind::InvalidParameterValue, reason))?;
-    let tls = wiring::peer_tls(config)?;
+    let tls = components::peer_tls(config)?;
     let statements = if event_loop.is_some() { statement_runtime::handle()? } else { Handle::current() };
     let create_engine = || EmbeddedEngine::new(store.clone(), participant(me), MemorySizes::of(config).columns.0);
     let engine = statement_runtime::create_on(&statements, create_engine)?;
@@ -230,14 +233,6 @@ async fn start_without_listeners(
     ))
 }
 
-fn policy(election: Election) -> Policy {
-    match election {
-        Election::Raft => Policy::Raft,
-        Election::Bully => Policy::Bully,
-        Election::Seer => Policy::Seer,
-    }
-}
-
 impl RunningNode {
     /// True until [`RunningNode::until_started`] has returned.
     pub fn is_waiting(&self) -> bool {
@@ -287,27 +282,5 @@ impl RunningNode {
         }
         self.process.marks.stop().await;
         self.rpc_server.shutdown().await;
-    }
-}
-
-/// Serves this node's embedded sites to other nodes.
-struct EmbeddedSiteHost {
-    engine: Arc<EmbeddedEngine>,
-    workspace: Workspace,
-}
-
-#[dyn_async]
-impl SiteHost for EmbeddedSiteHost {
-    async fn admit(&self, epoch: u64) -> Result<()> {
-        self.engine.admit(epoch).await
-    }
-
-    fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
-        self.engine.site_for_epoch(id, epoch)
-    }
-
-    async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {
-        let site = query.sources.first().and_then(|source| self.engine.site(source.replica.site).ok());
-        self.workspace.execute_site_query(branch, &query, site.as_deref()).await
     }
 }

@@ -11,11 +11,9 @@ use atoll_peers::marks::HighWaterMarks;
 use atoll_ports::cluster::{Cluster as _, NodeInfo};
 use atoll_ports::group::{GroupElection, GroupInfo};
 
-use super::RunningNode;
 use super::current::CurrentNode;
 use super::term::{self, TermManager};
-use crate::gauges::{self, TransactionCounter};
-use crate::wiring;
+use crate::{components, config, gauges};
 
 /// The process-wide state of this cluster node.
 pub struct ThisNode {
@@ -32,7 +30,7 @@ impl ThisNode {
     }
 
     /// Returns the handle to the current `Node`, which exists once the first term has been joined.
-    fn current(&self) -> Option<Arc<CurrentNode>> {
+    pub(super) fn current(&self) -> Option<Arc<CurrentNode>> {
         self.terms.get()?.sessions.lock().as_ref().map(|(current, _)| current.clone())
     }
 
@@ -70,17 +68,6 @@ impl ThisNode {
     }
 }
 
-impl RunningNode {
-    /// Returns a function that counts this node's open transactions in the current term.
-    pub fn transaction_counter(&self) -> TransactionCounter {
-        let process = Arc::downgrade(&self.process);
-        Box::new(move || {
-            let current = process.upgrade().and_then(|process| process.current());
-            current.map_or(0, |current| current.node().open_transactions())
-        })
-    }
-}
-
 #[dyn_async]
 impl Process for ThisNode {
     async fn status(&self) -> serde_json::Value {
@@ -109,7 +96,7 @@ impl Process for ThisNode {
             "cluster": self.marks.cluster().map(|cluster| cluster.to_string()),
             "epoch": epoch,
             "nodes": self.members().into_iter().map(node).collect::<Vec<_>>(),
-            "sites": self.current().map(|current| wiring::sites(&current.catalog())),
+            "sites": self.current().map(|current| components::sites(&current.catalog())),
         })
     }
 
@@ -152,7 +139,7 @@ impl Process for ThisNode {
         let invalid_policy = |error| Error::new(ErrorKind::InvalidParameterValue, format!("{error}"));
         let policy = match policy {
             Some(name) => name.parse::<Policy>().map_err(invalid_policy)?,
-            None => super::policy(terms.config.cluster.election),
+            None => configured_policy(terms.config.cluster.election),
         };
         let nomination = terms.coordination.elect(policy).await?;
         let candidates = nomination.candidates.iter();
@@ -179,5 +166,13 @@ impl Process for ThisNode {
 
     async fn timestamp(&self) -> Option<Timestamp> {
         self.terms.get()?.timestamps.next().await.ok()
+    }
+}
+
+pub(super) fn configured_policy(election: config::Election) -> Policy {
+    match election {
+        config::Election::Raft => Policy::Raft,
+        config::Election::Bully => Policy::Bully,
+        config::Election::Seer => Policy::Seer,
     }
 }

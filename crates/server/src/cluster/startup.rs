@@ -27,13 +27,14 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::joining::ClusterJoiner;
-use super::process::ThisNode;
+use super::process::{ThisNode, configured_policy};
 use super::services::Services;
+use super::site_host::EmbeddedSiteHost;
 use super::statement_runtime::create_on;
 use super::term::TermManager;
-use super::{EmbeddedSiteHost, groups, majority_errors, policy, recovery, waiting};
+use super::{groups, majority_errors, recovery, waiting};
+use crate::components;
 use crate::config::ServeConfig;
-use crate::wiring;
 
 /// The ID of the default site. Node-local values can be accessed through any embedded site.
 const FIRST_SITE: SiteId = SiteId(1);
@@ -174,7 +175,7 @@ impl Startup {
             views: engine.views(),
             statements: self.statements.clone(),
         };
-        let workspace = wiring::workspace(config)?;
+        let workspace = components::workspace(config)?;
         let (workspace, exchange) = create_on(&self.statements, || workspace.with_exchange(links, &LoweredFunctions));
         services.exchange.set(exchange);
         let sites = create_on(&self.statements, || {
@@ -203,7 +204,7 @@ impl Startup {
             services.membership.start(|| Members::begin(membership_options, transport.clone(), identity, seeds));
         consensus::maintain_voters(&consensus, members.clone());
         members.start_measuring(store)?;
-        let options = coordinator::Options { policy: policy(config.cluster.election), ..Default::default() };
+        let options = coordinator::Options { policy: configured_policy(config.cluster.election), ..Default::default() };
         let coordination = Coordination::start(options, consensus.clone(), members.clone());
         let dependencies = timestamps::TimestampContext {
             store: store.clone(),
