@@ -2,7 +2,8 @@
 //!
 //! Invariant: only superusers may run them, because a changefeed ignores privileges and row security policies.
 
-use super::{done, steps};
+use super::outcome::done;
+use super::steps;
 use crate::ddl::changefeed;
 use crate::privileges::check_superuser;
 use crate::statement::StatementContext;

@@ -18,6 +18,7 @@ mod locks;
 pub(crate) mod materialized;
 mod namespaces;
 mod object_ids;
+mod outcome;
 mod ownership;
 pub(crate) mod row_versions;
 mod steps;
@@ -37,6 +38,7 @@ use atoll_model::{BOOTSTRAP_ROLE, Error, ErrorKind, Result};
 use atoll_ports::session::Execution;
 use atoll_ports::site::Isolation;
 use atoll_sql::syntax::tree::{ImportForeignSchema, Statement};
+use outcome::{done, with_table_schema};
 
 /// Binds and runs a DDL statement that was parsed from `text`.
 async fn bind_and_run(cx: &StatementContext, statement: &Statement, text: &str) -> Result<Execution> {
@@ -79,16 +81,6 @@ pub(crate) async fn create_large_object_tables(cx: &StatementContext) -> Result<
     let (run, cx) = (cx.run_context(), cx.restricted_to(BOOTSTRAP_ROLE));
     run.nesting.begin_utility(&run).await?;
     steps::execute(&cx, steps::bind_with(&cx, "", large_objects::bind_tables).await?).await
-}
-
-/// Adds the schema to an error about the existing rows of a table.
-fn with_table_schema(cx: &StatementContext, statement: &Statement, error: Error) -> Error {
-    let target = locks::target(cx, statement);
-    atoll_query::row::with_table_schema(error, &cx.catalog(), cx.identity(), target.as_slice())
-}
-
-fn done(tag: &'static str) -> Execution {
-    Execution::Done { tag, rows: None }
 }
 
 /// Fetches the definitions of a site's tables, and binds their adoption.

@@ -5,7 +5,8 @@
 //! - No slot exists without its subscription. The job creates it after CREATE has committed, and DROP removes it before
 //!   it commits. Both hold a lock on the subscription's table.
 
-use super::{done, steps};
+use super::outcome::done;
+use super::steps;
 use crate::ddl::{BoundDdl, subscription as options};
 use crate::privileges::check_superuser;
 use crate::services::subscriptions::{connect, connect_to, slot_of, store_connection, target};

@@ -4,6 +4,7 @@
 //! passes rather than in the order of the statement, and each sees the effects of the earlier ones.
 
 use super::column_type::{self, TypeChange};
+use super::ownership;
 use super::steps::CatalogPreview;
 use super::{
     Binder, BoundDdl, alter_column, alter_constraint, alter_options, cascade, not_null, object, partition,
@@ -102,7 +103,7 @@ pub(super) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
 /// Binds one action, or all type changes.
 fn bind_actions(binder: &Binder<'_>, object: &ObjectId, actions: &[&TableAction], bound: &mut BoundDdl) -> Result<()> {
     let (Some(id), Some(&action)) = (object.root(), actions.first()) else { return Ok(()) };
-    let (name, kind) = (object::name_of(binder.catalog, id), object::kind_of(binder.catalog, object));
+    let (name, kind) = (ownership::name_of(binder.catalog, id), object::kind_of(binder.catalog, object));
     let with_rules = match (object, action) {
         (ObjectId::Fragment(_, fragment), TableAction::SetTrigger { .. }) => Some(name.sibling(fragment)),
         _ => object.parent().is_none().then(|| name.clone()),

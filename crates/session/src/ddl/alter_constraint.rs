@@ -2,9 +2,10 @@
 //!
 //! Invariant: a constraint is committed as valid only after a query has verified that every row satisfies it.
 
-use super::constraint::{self, TableConstraint};
 use super::steps::CatalogPreview;
+use super::table_constraint::TableConstraint;
 use super::{Binder, BoundDdl, column, index, index_constraint, not_null, partition_member, rebuild, validation};
+use super::{constraint, table_constraint};
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, Error, ErrorKind, NewIndex, ObjectCommand, ObjectId, Result, Table, TableChange,
     choose_name,
@@ -44,7 +45,8 @@ pub(super) fn add(
     let resolved = if let ConstraintKind::PrimaryKey(key) | ConstraintKind::Unique(key) = &syntax.kind
         && let Some(existing) = &key.existing_index
     {
-        let (name, deferral) = (syntax.name.as_deref().map(str::to_owned), constraint::deferral(syntax.attributes));
+        let (name, deferral) =
+            (syntax.name.as_deref().map(str::to_owned), table_constraint::deferral(syntax.attributes));
         let index = index_constraint::take_existing(table, existing, name, deferral, bound)?;
         if matches!(syntax.kind, ConstraintKind::PrimaryKey(_)) {
             Some(index_constraint::primary_key(index))
@@ -161,6 +163,9 @@ pub(super) fn set_deferral(
     if table.foreign_keys.iter().all(|key| key.name != name) {
         return Err(constraint_error(ErrorKind::WrongObjectType, table, name, "is not a foreign key constraint"));
     }
-    bound.alter(table, TableChange::SetDeferral { name: name.to_owned(), deferral: constraint::deferral(attributes) });
+    bound.alter(
+        table,
+        TableChange::SetDeferral { name: name.to_owned(), deferral: table_constraint::deferral(attributes) },
+    );
     Ok(())
 }

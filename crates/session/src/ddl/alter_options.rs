@@ -86,7 +86,7 @@ fn set_option(catalog: &Catalog, table: &Table, name: &str, value: Option<&str>)
         ("on_replica_down", _) => TableChange::SetOnReplicaDown(options::on_replica_down(value.unwrap_or("refuse"))?),
         ("auto_split", _) => TableChange::SetAutoSplit(options::parse_boolean(name, value.unwrap_or("false"))?),
         ("cache_ttl", _) => TableChange::SetCacheTtl(seconds()?),
-        (_, Some(value)) if leaderless::OPTIONS.contains(&name) => {
+        (_, Some(value)) if options::OPTIONS.contains(&name) => {
             TableChange::SetLeaderless(leaderless::parse_change(name, value, catalog)?)
         }
         _ if is_materialized => return Err(options::unrecognized(name)),

@@ -4,6 +4,7 @@
 //! owner, so the caller checks privileges only on the objects that the statement names.
 
 use super::object::{self, describe};
+use super::ownership;
 use super::steps::CatalogPreview;
 use super::{Binder, BoundDdl, dependents, rebuild};
 use atoll_model::{
@@ -168,7 +169,7 @@ fn drop_one(binder: &Binder<'_>, object: &ObjectId, bound: &mut BoundDdl) -> Res
         bound.cascade(CatalogCommand::Namespace(NamespaceCommand::DropSchema(*id)));
     }
     let Some(id) = object.root() else { return Ok(()) };
-    let name = object::name_of(catalog, id);
+    let name = ownership::name_of(catalog, id);
     let column_name = |column| catalog.column_name(id, column).unwrap_or_default().to_owned();
     let alter_table = |change| CatalogCommand::AlterTable { table: name.clone(), change };
     let alter_type = |change| CatalogCommand::Type(TypeCommand::Alter { id, change });

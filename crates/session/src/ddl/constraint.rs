@@ -4,21 +4,14 @@
 
 use super::expression::BoundCheck;
 use super::names::strings;
+use super::table_constraint::{TableConstraint, deferral};
 use super::{Binder, expression, index_constraint, public_name};
 use atoll_model::{
     BLOBS_TABLE, Deferral, Error, ErrorKind, ForeignKeyOptions, NewColumn, NewForeignKey, NewIndex, NewTable,
     ReferentialAction, RelationName, Result,
 };
 use atoll_query::user_types::ColumnType;
-use atoll_sql::syntax::tree::{self, ConstraintAttributes, ConstraintKind, Expr, Name};
-
-/// A supported constraint that belongs to a table, even if it was written in a column's definition.
-pub(super) enum TableConstraint<'a> {
-    PrimaryKey { name: Option<String>, columns: Vec<String> },
-    Unique(NewIndex),
-    Check { name: Option<String>, expr: &'a Expr },
-    ForeignKey(NewForeignKey),
-}
+use atoll_sql::syntax::tree::{self, ConstraintKind, Expr, Name};
 
 /// Validates the clauses of a constraint, which is part of the definition of `column` if that is given. Returns `None`
 /// for a property of the column, such as NOT NULL.
@@ -57,14 +50,6 @@ pub(super) fn resolve<'a>(
         | ConstraintKind::Identity(_)
         | ConstraintKind::Generated(_) => return Ok(None),
     }))
-}
-
-pub(super) fn deferral(attributes: ConstraintAttributes) -> Deferral {
-    match (attributes.deferrable, attributes.initially_deferred) {
-        (_, true) => Deferral::Deferred,
-        (true, false) => Deferral::Immediate,
-        (false, false) => Deferral::Never,
-    }
 }
 
 fn foreign_key(

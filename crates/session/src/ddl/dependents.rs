@@ -141,7 +141,7 @@ fn of_column(catalog: &Catalog, id: RelationId, column: ColumnId) -> Vec<ObjectI
 /// Returns the indexes that name a collation, or a method or operator class of an extension.
 fn index_users(catalog: &Catalog, object: &ObjectId) -> Vec<ObjectId> {
     let (ObjectId::Extension(id) | ObjectId::Collation(id)) = object else { return vec![] };
-    let name = super::object::name_of(catalog, *id);
+    let name = super::ownership::name_of(catalog, *id);
     let uses = |method: &str, key: &IndexKey| match (object, name.as_str()) {
         (ObjectId::Collation(_), name) => {
             key.collation.as_deref().is_some_and(|own| parse_type(own).is_ok_and(|own| own.name.name == name))

@@ -3,7 +3,7 @@
 //! Invariant: a new constraint enters the catalog before the stored values are validated. That locks their tables, so
 //! no value escapes both the constraint and its validation.
 
-use super::user_type::{component, redefine};
+use super::type_definition::{component, redefine};
 use super::{Binder, BoundDdl, DdlStep, expression, table_name, types};
 use atoll_model::{
     Catalog, CatalogCommand, Column, DomainCheck, DomainType, Error, ErrorKind, RelationId, Result, Table, TypeCommand,

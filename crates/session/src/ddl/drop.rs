@@ -4,7 +4,7 @@
 //! rejected with 42809.
 
 use super::names::wrong_kind;
-use super::{Binder, BoundDdl, DdlStep, cascade, object, plain_name, table_name, undefined_table};
+use super::{Binder, BoundDdl, DdlStep, cascade, object, ownership, plain_name, table_name, undefined_table};
 use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, ObjectId, RelationName, Result, Securable, Tag};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{DropObjects, ObjectKind, ObjectName, Phrase, TableReference};
@@ -61,7 +61,7 @@ fn check_can_drop(binder: &Binder<'_>, target: &ObjectId) -> Result<()> {
     let catalog = binder.catalog;
     // The owner of a schema may drop its members, but not their triggers and policies.
     let member = target.root().filter(|_| !matches!(target, ObjectId::Trigger(..) | ObjectId::Policy(..)));
-    if !member.is_some_and(|id| object::owns(binder, Securable::Schema(object::name_of(catalog, id).schema()))) {
+    if !member.is_some_and(|id| ownership::owns(binder, Securable::Schema(ownership::name_of(catalog, id).schema()))) {
         object::check_owner(binder, target)?;
     }
     let user = match target {

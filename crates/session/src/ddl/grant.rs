@@ -269,7 +269,7 @@ fn is_granted_on_table(binder: &Binder<'_>, grant: &tree::Grant, name: &Qualifie
     let (table, change) = (Securable::Relation(table.id), &grant.change);
     let requested = parse_privileges(&grant.privileges, catalog.applicable_privileges(table), "relation", change);
     let held = |role| catalog.privileges_of(grantee(role, binder.identity).as_deref().unwrap_or("public"), table);
-    super::object::owns(binder, table)
+    super::ownership::owns(binder, table)
         && requested.is_ok_and(|requested| change.grantees.iter().map(held).all(|own| own.contains(requested)))
 }
 

@@ -3,9 +3,9 @@
 //!
 //! Invariant: rows are stored under their primary key unless it is INITIALLY DEFERRED, which makes it an index.
 
-use super::constraint::{self, TableConstraint};
 use super::names::strings;
-use super::{Binder, BoundDdl, index};
+use super::table_constraint::TableConstraint;
+use super::{Binder, BoundDdl, index, table_constraint};
 use atoll_model::{
     CatalogCommand, Deferral, Error, ErrorKind, IndexDefinition, IndexKey, NewIndex, RelationName, Result, Table,
 };
@@ -52,7 +52,7 @@ pub(super) fn primary_key(mut index: NewIndex) -> TableConstraint<'static> {
 /// sharding, co-location and leaderless replication depend on that.
 pub(super) fn warn_of_immediate_primary_key(syntax: &Constraint, bound: &mut BoundDdl) {
     if matches!(syntax.kind, ConstraintKind::PrimaryKey(_))
-        && constraint::deferral(syntax.attributes) == Deferral::Immediate
+        && table_constraint::deferral(syntax.attributes) == Deferral::Immediate
     {
         let message = "a primary key is checked at the end of each statement unless it is INITIALLY DEFERRED";
         bound.warning("01000", message.into());

@@ -69,7 +69,7 @@ pub(crate) fn bind(binder: &Binder<'_>, table: &Table, change: &ChangeLayout) ->
             "wait" => wait = options::parse_boolean(&name, &value)?,
             "colocate_with" if value.trim_matches('"').eq_ignore_ascii_case("none") => detaches = true,
             option if OPTIONS.contains(&option) => common.push((name, value)),
-            option if leaderless::OPTIONS.contains(&option) => own.push((name, value)),
+            option if options::OPTIONS.contains(&option) => own.push((name, value)),
             _ => {
                 options::parse_table_options(&[(name.clone(), value)], None)?;
                 return Err(invalid(format!("option \"{name}\" cannot be combined with a layout change"))

@@ -5,9 +5,6 @@ use atoll_model::{
     Topology, Value, name_in_option, text,
 };
 
-/// The names of the leaderless options.
-pub(super) const OPTIONS: [&str; 5] = ["write_quorum", "read_quorum", "sloppy_quorum", "conflict", "topology"];
-
 /// Parses the options of a new table.
 ///
 /// # Errors

@@ -3,7 +3,7 @@
 //! Invariant: only a name that was written is recorded, and any other constraint with that name hides it. Migrations
 //! for PostgreSQL 15 drop CHECK constraints that have the names that PostgreSQL 18 would generate.
 
-use super::constraint::TableConstraint;
+use super::table_constraint::TableConstraint;
 use super::{Binder, BoundDdl, alter_column, alter_constraint, column};
 use atoll_model::{Error, ErrorKind, NewTable, Result, Table, TableChange, choose_name};
 use atoll_sql::syntax::build;

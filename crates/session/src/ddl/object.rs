@@ -3,7 +3,8 @@
 //! Invariant: a missing object gives an error for which [`is_missing`] is true. An object of another kind gives 42809.
 
 use super::names::{split_column, wrong_kind};
-use super::{Binder, endpoint_name, plain_name, routine, undefined_table, user_type};
+use super::ownership::{name_of, owns};
+use super::{Binder, endpoint_name, plain_name, routine, type_definition, undefined_table};
 use atoll_model::{
     Catalog, Error, ErrorKind, NamedObject, ObjectId, RelationId, RelationName, Result, RoutineKind, Securable,
     TypeKind,
@@ -79,7 +80,7 @@ fn resolve_plain(binder: &Binder<'_>, kind: ObjectKind, name: &QualifiedName) ->
 }
 
 fn resolve_type(binder: &Binder<'_>, kind: ObjectKind, name: &QualifiedName) -> Result<RelationId> {
-    match user_type::find(binder, name)? {
+    match type_definition::find(binder, name)? {
         Some(ty) if kind == ObjectKind::Domain && !matches!(ty.kind, TypeKind::Domain(_)) => {
             Err(wrong_kind(&name.name, "domain"))
         }
@@ -189,20 +190,6 @@ pub(super) fn kind_of(catalog: &Catalog, object: &ObjectId) -> ObjectKind {
     }
 }
 
-/// Returns the name of a member of a schema, or its ID if it does not exist.
-pub(super) fn name_of(catalog: &Catalog, id: RelationId) -> RelationName {
-    let name = (catalog.relation_name(id))
-        .or_else(|| catalog.types.get(&id).map(|ty| &ty.name))
-        .or_else(|| catalog.routines.get(&id).map(|routine| &routine.name))
-        .or_else(|| catalog.collations.get(&id).map(|collation| &collation.name))
-        .or_else(|| catalog.extensions.get(&id).map(|extension| &extension.name));
-    name.cloned().unwrap_or_else(|| {
-        let endpoint = catalog.endpoints.get(&id).map(|endpoint| endpoint.definition.name());
-        let consumer = catalog.consumers.get(&id).map(|consumer| consumer.definition.name.clone());
-        RelationName::public(&endpoint.or(consumer).unwrap_or_else(|| id.to_string()))
-    })
-}
-
 /// Returns the relation or type that has this ID.
 pub(super) fn whole(catalog: &Catalog, id: RelationId) -> ObjectId {
     if catalog.types.contains_key(&id) { ObjectId::Type(id) } else { ObjectId::Relation(id) }
@@ -251,11 +238,6 @@ pub(super) fn describe(binder: &Binder<'_>, object: &ObjectId) -> String {
         }
     };
     format!("{} {name}", noun(kind_of(catalog, object)))
-}
-
-/// Returns true if the current role has the privileges of an object's owner.
-pub(super) fn owns(binder: &Binder<'_>, object: Securable) -> bool {
-    binder.catalog.has_privileges_of_role(&binder.identity.current_user, binder.catalog.owner(object))
 }
 
 /// Checks that the current role may change an object. A part has the owner of its relation or type.

@@ -8,6 +8,9 @@ use atoll_model::{Error, ErrorKind, OnReplicaDown, ReadBalance, Replication, Res
 use atoll_sql::syntax::tree::{ForeignOption, OptionValue, StorageOption};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The names of the leaderless options.
+pub(super) const OPTIONS: [&str; 5] = ["write_quorum", "read_quorum", "sloppy_quorum", "conflict", "topology"];
+
 /// The parsed options of a table.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TableOptions {
@@ -127,9 +130,7 @@ pub(super) fn parse_table_options(options: &[(String, String)], tablespace: Opti
                     .detail("Valid values: reject, ignore."));
             }
             "quorum" | "failures" | "election" => drop(parsed.group.insert(name.clone(), value.clone())),
-            name if super::leaderless::OPTIONS.contains(&name) => {
-                parsed.leaderless.push((name.to_owned(), value.clone()))
-            }
+            name if OPTIONS.contains(&name) => parsed.leaderless.push((name.to_owned(), value.clone())),
             "oids" if parse_boolean(name, value)? => {
                 return Err(Error::unsupported("tables declared WITH OIDS are not supported"));
             }

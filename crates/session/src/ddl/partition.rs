@@ -2,9 +2,9 @@
 //!
 //! Invariant: the rows, indexes, constraints and triggers of the partition survive. It must have no other dependents.
 
-use super::constraint::TableConstraint;
 use super::names::{column_names, wrong_kind};
 use super::steps::CatalogPreview;
+use super::table_constraint::TableConstraint;
 use super::{
     Binder, BoundDdl, DdlStep, alter_constraint, cascade, column, fragment, like, object, partition_key,
     partition_member, rebuild, table_name, validation,

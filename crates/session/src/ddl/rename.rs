@@ -4,7 +4,7 @@
 
 use super::names::wrong_kind;
 use super::roles::role_name;
-use super::{Binder, BoundDdl, object};
+use super::{Binder, BoundDdl, object, ownership};
 use atoll_model::{
     CatalogCommand, Error, ErrorKind, NamespaceCommand, ObjectCommand, ObjectId, Privileges, RelationName, Result,
     SYSTEM_SCHEMA, Securable, TypeChange, TypeCommand,
@@ -64,7 +64,7 @@ fn check_new_name(binder: &Binder<'_>, object: &ObjectId, name: &str) -> Result<
     match (object, object.root()) {
         (ObjectId::Trigger(..) | ObjectId::Policy(..), _) => Ok(()),
         (_, Some(_)) if name.starts_with(SYSTEM_SCHEMA) => denied("schema atoll".to_owned()),
-        (_, Some(id)) => binder.check_create(object::name_of(catalog, id).schema()),
+        (_, Some(id)) => binder.check_create(ownership::name_of(catalog, id).schema()),
         (_, None) if on_database.contains(Privileges::CREATE) => Ok(()),
         (_, None) => denied(format!("database {}", catalog.database_name(identity.database))),
     }
@@ -76,7 +76,7 @@ pub(super) fn rename(binder: &Binder<'_>, object: &ObjectId, to: &str, bound: &m
     let command = match *object {
         ObjectId::Schema(schema) => CatalogCommand::Namespace(NamespaceCommand::RenameSchema { schema, name }),
         ObjectId::Type(id) => {
-            let change = TypeChange::Rename(object::name_of(binder.catalog, id).sibling(to));
+            let change = TypeChange::Rename(ownership::name_of(binder.catalog, id).sibling(to));
             CatalogCommand::Type(TypeCommand::Alter { id, change })
         }
         _ => CatalogCommand::Object(ObjectCommand::Rename { object: object.clone(), name }),
@@ -97,7 +97,7 @@ fn set_schema(binder: &Binder<'_>, object: &ObjectId, schema: &str, bound: &mut 
         }
         (_, Some(id)) => id,
     };
-    let name = object::name_of(catalog, id);
+    let name = ownership::name_of(catalog, id);
     if catalog.is_temporary(schema) || catalog.is_temporary(name.schema()) {
         return Err(Error::unsupported("cannot move objects into or out of temporary schemas"));
     }
@@ -106,7 +106,7 @@ fn set_schema(binder: &Binder<'_>, object: &ObjectId, schema: &str, bound: &mut 
     }
     if let Some((table, _)) = catalog.sequences.get(&id).and_then(|sequence| sequence.owned_by) {
         return Err(Error::unsupported("cannot move an owned sequence into another schema")
-            .detail(format!("Sequence \"{name}\" is linked to table \"{}\".", object::name_of(catalog, table))));
+            .detail(format!("Sequence \"{name}\" is linked to table \"{}\".", ownership::name_of(catalog, table))));
     }
     let command = match object {
         _ if name.schema() == schema => return Ok(()),

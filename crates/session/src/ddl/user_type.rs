@@ -4,19 +4,19 @@
 
 use super::names::duplicate_column;
 use super::steps::CatalogPreview;
+use super::type_definition::{component, find, redefine};
 use super::{Binder, BoundDdl, cascade, collation, column, domain, rename, types};
 use atoll_model::{
-    CatalogCommand, CollationRef, ColumnId, EnumLabel, Error, ErrorKind, ObjectId, Result, TypeAttribute, TypeChange,
-    TypeCommand, TypeKind, UserType,
+    CatalogCommand, ColumnId, EnumLabel, Error, ErrorKind, ObjectId, Result, TypeAttribute, TypeChange, TypeCommand,
+    TypeKind, UserType,
 };
-use atoll_query::{datums, user_types};
+use atoll_query::datums;
 use atoll_sql::syntax::tree::{
     AlterObject, ColumnAction, LabelPlacement, ObjectAction, ObjectKind, ObjectName, OptionValue, QualifiedName,
     Statement, StorageOption, TableAction, TypeAction, TypeDefinition, TypeName,
 };
 use atoll_sql::syntax::{build, parse_type, truncate_identifier};
 use atoll_sql::types::Type;
-use std::sync::Arc;
 
 const ALTER: &str = "ALTER TYPE";
 
@@ -40,35 +40,10 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
     bound.map(Some)
 }
 
-/// Looks up a user-defined type.
-pub(super) fn find<'a>(binder: &Binder<'a>, name: &QualifiedName) -> Result<Option<&'a Arc<UserType>>> {
-    let catalog = binder.catalog;
-    let in_schema = |schema| catalog.user_type(&atoll_model::RelationName::new(schema, &name.name));
-    Ok(binder.schemas_for(name)?.into_iter().find_map(in_schema))
-}
-
 fn owned<'a>(binder: &Binder<'a>, name: &QualifiedName) -> Result<&'a UserType> {
     let missing = || Error::new(ErrorKind::UndefinedObject, format!("type \"{}\" does not exist", name.name));
     let ty = find(binder, name)?.ok_or_else(missing)?;
     binder.check_owner(ty.id, "type", &ty.name).map(|()| &**ty)
-}
-
-pub(super) fn redefine(ty: &UserType, kind: TypeKind) -> CatalogCommand {
-    CatalogCommand::Type(TypeCommand::Alter { id: ty.id, change: TypeChange::Redefine(kind) })
-}
-
-/// Resolves a type within the definition of another.
-pub(super) fn component(binder: &Binder<'_>, name: &TypeName, collate: Option<&QualifiedName>) -> Result<Type> {
-    let ty = types::resolve(binder, name)?;
-    match collation::resolve(binder, collate, ty.id)? {
-        None => {}
-        Some(CollationRef::BuiltIn(name)) if !name.ends_with("-x-icu") && !collation::has_icu_default(binder) => {}
-        Some(_) => {
-            return Err(Error::unsupported("this collation is not supported in the definition of a type")
-                .hint("Specify the collation for each column."));
-        }
-    }
-    user_types::resolve(binder.catalog, ty.reference())
 }
 
 fn create(binder: &Binder<'_>, name: &QualifiedName, definition: &TypeDefinition) -> Result<BoundDdl> {

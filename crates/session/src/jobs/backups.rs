@@ -3,7 +3,7 @@
 //! Invariant: only the cluster coordinator starts them. The schedule follows from durable state, so a restart or a
 //! change of coordinator neither skips nor repeats a backup that has succeeded.
 
-use super::next_round;
+use super::rounds::next_round;
 use crate::backups::{BackupFlags, Job, back_up, forget_dropped_repositories, repository_statuses};
 use crate::shared::EngineShared;
 use atoll_model::{Error, ErrorKind, Repository, Result, Table, clock, large_object_table};

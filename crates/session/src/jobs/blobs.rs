@@ -7,7 +7,7 @@
 //! rows are deleted, because the IDs may be stored elsewhere.
 
 use super::internal::{Parameter, compare, finish_transaction, first_rows, run, run_and_commit, time};
-use super::next_round;
+use super::rounds::next_round;
 use crate::ddl::{public_name, table_name};
 use crate::services::blobs::from_row;
 use crate::session::SqlSession;

@@ -7,8 +7,8 @@
 use super::batch::{Batch, EventQueue, dead_letter_reason, write_dead_letter};
 use super::events::{Event, Events, pending_events, take_events};
 use super::internal::{compare, finish_transaction, run};
-use super::next_round;
 use super::program::Program;
+use super::rounds::next_round;
 use super::subscription::Subscription;
 use crate::ddl::public_name;
 use crate::session::SqlSession;

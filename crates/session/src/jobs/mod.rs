@@ -16,6 +16,7 @@ mod program;
 mod refresh;
 mod replication;
 mod retention;
+mod rounds;
 mod subscription;
 mod temporary;
 
@@ -27,14 +28,10 @@ use atoll_ports::supervisor::{self, JobHandle, JobId};
 use atoll_ports::ticks;
 use atoll_query::subscriptions;
 use metrics::describe_counter;
+use rounds::POLL_INTERVAL;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
-
-/// Interval between checks for jobs to start.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The jobs that the scheduler has started. They are cancelled with it, so that its restart does not duplicate them.
 struct RunningJobs {
@@ -82,20 +79,6 @@ impl RunningJobs {
 impl Drop for RunningJobs {
     fn drop(&mut self) {
         self.tasks.values().for_each(JoinHandle::abort);
-    }
-}
-
-/// Waits for a job's next round. Returns `None` as soon as the engine is dropped or this node is not the coordinator.
-async fn next_round(engine: &Weak<EngineShared>, delay: Duration) -> Option<Arc<EngineShared>> {
-    let due = Instant::now() + delay;
-    loop {
-        let engine = engine.upgrade().filter(|engine| engine.cluster.is_cluster_coordinator())?;
-        let remaining = due.saturating_duration_since(Instant::now());
-        if remaining.is_zero() {
-            return Some(engine);
-        }
-        drop(engine);
-        sleep(remaining.min(POLL_INTERVAL)).await;
     }
 }
 

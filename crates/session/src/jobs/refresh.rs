@@ -3,7 +3,7 @@
 //! Invariant: a refresh is skipped only if the view's query would certainly read the same rows as last time.
 
 use super::internal::{finish_transaction, run_statement};
-use super::{POLL_INTERVAL, next_round};
+use super::rounds::{POLL_INTERVAL, next_round};
 use crate::commands::materialized;
 use crate::ddl::table_name;
 use crate::session::SqlSession;

@@ -2,7 +2,7 @@
 //! responses of idempotent requests.
 
 use super::internal::{Parameter, compare, finish_transaction, first_rows, run, time};
-use super::next_round;
+use super::rounds::next_round;
 use crate::ddl::public_name;
 use crate::session::SqlSession;
 use crate::shared::EngineShared;

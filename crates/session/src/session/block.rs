@@ -2,7 +2,6 @@
 //!
 //! Invariant: a rollback restores the settings of the point that it returns to.
 
-use super::replay::Replay;
 use super::timer::TransactionTimer;
 use super::transaction::{self, CurrentTransaction};
 use crate::privileges::AuthorizationContext;
@@ -10,15 +9,23 @@ use crate::services::idempotency::Transactions;
 use crate::settings::Settings;
 use crate::shared::{ActivityHandle, EngineShared};
 use crate::statement::{SessionState, SessionView, StatementContext};
-use atoll_model::{Catalog, Error, ErrorKind, Result, Row};
+use atoll_model::{Catalog, Error, ErrorKind, Result, Row, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::interrupt::uninterruptible;
+use atoll_ports::session::Prepared;
 use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_query::access::Identity;
 use atoll_query::broker::OutgoingEvents;
 use atoll_sql::syntax::tree::{Statement, TransactionControl};
 use std::pin::pin;
 use std::sync::Arc;
+
+/// The only statement of an implicit transaction, and its row count.
+pub(super) struct Replay {
+    pub(super) prepared: Arc<Prepared>,
+    pub(super) params: Vec<Value>,
+    pub(super) rows: Option<u64>,
+}
 
 /// The transaction and the settings of a session.
 pub(super) struct TransactionBlock {

@@ -2,16 +2,37 @@
 //!
 //! Invariant: a bound statement can be shared by sessions, so it holds no session state.
 
-use super::caching::CachePolicy;
 use crate::privileges::PrivilegeCheckCache;
 use crate::stats::StatsSlot;
-use atoll_model::{Catalog, Error, Result, SqlType, Value};
+use atoll_model::{Catalog, Error, Result, SiteId, SqlType, Value};
 use atoll_ports::session::Prepared;
 use atoll_query::access::Identity;
 use atoll_query::row::RowPlan;
 use atoll_sql::syntax::tree::Statement;
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+/// The caching policy that a query's tables imply.
+#[derive(Clone, Copy)]
+pub(super) struct CachePolicy {
+    /// The shortest `cache_ttl` of the tables, or `None` if one of them has none.
+    pub(super) table_ttl: Option<Duration>,
+    pub(super) reads_external_database: bool,
+}
+
+impl CachePolicy {
+    pub(super) fn of(plan: &RowPlan, catalog: &Catalog) -> Option<CachePolicy> {
+        let ids = plan.dependencies()?;
+        let ttl = |id| catalog.cache_ttls.get(id).copied().map(Duration::from_secs);
+        let is_external = |site: &SiteId| !catalog.is_stored_embedded(*site);
+        let fragments = ids.iter().filter_map(|id| catalog.tables.get(id)).flat_map(|table| &table.fragments);
+        let reads_external_database = fragments.flat_map(|fragment| &fragment.replicas).any(is_external);
+        let policy = CachePolicy { table_ttl: ids.iter().map(ttl).min().flatten(), reads_external_database };
+        // A key lookup at an embedded site is as fast as the cache.
+        (reads_external_database || !plan.is_point()).then_some(policy)
+    }
+}
 
 /// A parsed statement.
 pub(super) struct Syntax {

@@ -3,35 +3,13 @@
 //! Invariant: only a query whose result depends on nothing but its key and its tables is cached.
 
 use super::block::TransactionBlock;
-use super::bound::Portal;
+use super::bound::{CachePolicy, Portal};
 use crate::shared::{CacheLookup, ResultKey};
-use atoll_model::{Catalog, Result, SiteEngine, SiteId, Value};
+use atoll_model::{Result, SiteEngine, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::site::{Isolation, ReadConsistency};
 use atoll_query::row::RowPlan;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// The caching policy that a query's tables imply.
-#[derive(Clone, Copy)]
-pub(super) struct CachePolicy {
-    /// The shortest `cache_ttl` of the tables, or `None` if one of them has none.
-    table_ttl: Option<Duration>,
-    reads_external_database: bool,
-}
-
-impl CachePolicy {
-    fn of(plan: &RowPlan, catalog: &Catalog) -> Option<CachePolicy> {
-        let ids = plan.dependencies()?;
-        let ttl = |id| catalog.cache_ttls.get(id).copied().map(Duration::from_secs);
-        let is_external = |site: &SiteId| !catalog.is_stored_embedded(*site);
-        let fragments = ids.iter().filter_map(|id| catalog.tables.get(id)).flat_map(|table| &table.fragments);
-        let reads_external_database = fragments.flat_map(|fragment| &fragment.replicas).any(is_external);
-        let policy = CachePolicy { table_ttl: ids.iter().map(ttl).min().flatten(), reads_external_database };
-        // A key lookup at an embedded site is as fast as the cache.
-        (reads_external_database || !plan.is_point()).then_some(policy)
-    }
-}
 
 /// Returns the cache lookup for a statement, or `None` if the statement is not cacheable.
 pub(super) fn lookup(

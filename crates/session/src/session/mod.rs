@@ -48,12 +48,11 @@ use atoll_ports::session::{
     StoredResponse, TransactionStatus, Usage,
 };
 use atoll_ports::site::ReadConsistency;
-use block::TransactionBlock;
+use block::{Replay, TransactionBlock};
 use bound::{Bound, Portal, Syntax};
 use cursor::Cursors;
 use forwarding::ForwardingPolicy;
 use prepare::Preparer;
-use replay::Replay;
 use run::Runner;
 use std::pin::pin;
 use std::sync::Arc;

@@ -3,24 +3,17 @@
 //! Invariant: a statement is repeated only if it was its whole transaction, returned no rows, and certainly did not
 //! commit. The client may already have its row count, so the repetition commits only if it has the same count.
 
+use super::block::Replay;
 use super::bound::Portal;
 use super::run::{Runner, is_failover};
 use crate::statement::interrupted;
-use atoll_model::{ErrorKind, Result, Value};
+use atoll_model::{ErrorKind, Result};
 use atoll_ports::interrupt::interruptible;
-use atoll_ports::session::{Execution, Prepared};
+use atoll_ports::session::Execution;
 use std::pin::pin;
-use std::sync::Arc;
 
 /// Maximum number of repetitions.
 const MAX_REPLAYS: u32 = 3;
-
-/// The only statement of an implicit transaction, and its row count.
-pub(super) struct Replay {
-    pub(super) prepared: Arc<Prepared>,
-    pub(super) params: Vec<Value>,
-    pub(super) rows: Option<u64>,
-}
 
 impl Replay {
     /// Commits the statement's transaction, or that of a repetition. The caller must end the block afterwards.

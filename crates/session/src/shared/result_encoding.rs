@@ -3,13 +3,28 @@
 //!
 //! Invariant: malformed data, or the result of a different query, is treated as a cache miss.
 
-use super::results::{CachedResult, CachedRows};
 use arrow_array::RecordBatch;
 use arrow_ipc::reader::StreamReader;
 use arrow_ipc::writer::StreamWriter;
+use arrow_schema::SchemaRef;
 use atoll_model::{Catalog, RelationId, Row, SiteId};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion};
 use std::hash::{DefaultHasher, Hasher as _};
+
+pub(super) struct CachedResult {
+    pub(super) rows: CachedRows,
+    /// The fragments that were read to compute the result.
+    pub(super) fragments: Vec<FragmentRef>,
+    pub(super) versions: Vec<FragmentVersion>,
+    /// The creation time in microseconds since the Unix epoch.
+    pub(super) created_at: i64,
+    pub(super) bytes: u64,
+}
+
+pub(super) enum CachedRows {
+    Batches(SchemaRef, Vec<RecordBatch>),
+    Values(Vec<Row>),
+}
 
 /// The entry header: the query key, the creation time, each fragment read with its version, and the rows unless batches
 /// follow.

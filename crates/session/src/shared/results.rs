@@ -4,11 +4,10 @@
 //! read, so it equals the result of running the query. The one exception is a change made in an external database
 //! without going through Atoll, which becomes visible when the result's TTL expires.
 
-use super::result_encoding::{decode, encode, hash};
+use super::result_encoding::{CachedResult, CachedRows, decode, encode, hash};
 use arrow_array::RecordBatch;
-use arrow_schema::SchemaRef;
 use atoll_model::{CatalogVersion, Result, Row, Value, clock};
-use atoll_ports::cluster::{FragmentRef, FragmentVersion, Transaction};
+use atoll_ports::cluster::Transaction;
 use atoll_ports::services::CacheServer;
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_query::access::Identity;
@@ -42,21 +41,6 @@ pub(crate) struct ResultKey {
     pub(crate) params: String,
     pub(crate) identity: Identity,
     pub(crate) catalog: CatalogVersion,
-}
-
-pub(super) struct CachedResult {
-    pub(super) rows: CachedRows,
-    /// The fragments that were read to compute the result.
-    pub(super) fragments: Vec<FragmentRef>,
-    pub(super) versions: Vec<FragmentVersion>,
-    /// The creation time in microseconds since the Unix epoch.
-    pub(super) created_at: i64,
-    pub(super) bytes: u64,
-}
-
-pub(super) enum CachedRows {
-    Batches(SchemaRef, Vec<RecordBatch>),
-    Values(Vec<Row>),
 }
 
 /// The result cache, with least-recently-used eviction.

@@ -3,7 +3,8 @@
 //! Invariant: only superusers run them, because they expose all rows and password verifiers, and access any path or
 //! address as the server.
 
-use super::{ClusterContext, restore};
+use super::context::ClusterContext;
+use super::restore;
 use crate::backups::views::{backup_columns, backup_row};
 use crate::backups::{BackupFlags, Job, access, back_up};
 use atoll_backup::{Progress, Verified, backups_to_verify, verify_backups};

@@ -2,7 +2,7 @@
 //!
 //! Invariant: they require the table's owner, and the privileges that creating the table with this layout would.
 
-use super::ClusterContext;
+use super::context::ClusterContext;
 use crate::ddl::{Binder, DdlStep, layout};
 use crate::privileges;
 use atoll_model::{Catalog, CatalogCommand, LayoutStep, NewFragmentation, Result};

@@ -4,6 +4,7 @@
 //! continues independently of the session.
 
 mod backup;
+mod context;
 mod layout;
 mod restore;
 mod settings;
@@ -11,42 +12,13 @@ mod splits;
 mod spread;
 mod verify;
 
-use crate::ddl::{Binder, user_relation_name};
 use crate::privileges;
-use crate::shared::EngineShared;
 use atoll_model::{Catalog, Error, ErrorKind, NodeId, RelationName, Result};
-use atoll_ports::cluster::{MoveRequest, RebalanceRequest, Transaction};
+use atoll_ports::cluster::{MoveRequest, RebalanceRequest};
 use atoll_ports::repair::{LossScope, Repair};
 use atoll_ports::session::{Execution, Notice, ResultColumn};
-use atoll_query::access::Identity;
-use atoll_query::names::SearchPath;
-use atoll_sql::syntax::tree::{ClusterOperation, DataLossScope, FragmentName, Name, QualifiedName};
-use std::sync::Arc;
-
-/// The state of the session that a cluster operation depends on.
-pub(crate) struct ClusterContext<'a> {
-    /// The state that all sessions share.
-    pub(crate) shared: &'a Arc<EngineShared>,
-    /// The session's role and time zone.
-    pub(crate) identity: &'a Identity,
-    /// True inside an explicit transaction block.
-    pub(crate) is_in_block: bool,
-    /// The session's open transaction, if any.
-    pub(crate) txn: Option<&'a dyn Transaction>,
-}
-
-impl ClusterContext<'_> {
-    fn relation_name(&self, name: &QualifiedName) -> Result<RelationName> {
-        let definitions = self.shared.definitions(&self.shared.cluster.catalog());
-        user_relation_name(&Binder::new(&definitions, self.identity, ""), name)
-    }
-
-    /// Resolves a table in the search path, or else by the name that the `atoll.*` views show for it.
-    fn table_name(&self, name: &str) -> RelationName {
-        let catalog = self.shared.cluster.catalog();
-        SearchPath::new(&catalog, self.identity).displayed(&catalog, name)
-    }
-}
+use atoll_sql::syntax::tree::{ClusterOperation, DataLossScope, FragmentName, Name};
+pub(crate) use context::ClusterContext;
 
 /// Returns the result columns of an operation.
 pub(crate) fn columns(operation: &ClusterOperation) -> Vec<ResultColumn> {

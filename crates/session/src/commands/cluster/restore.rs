@@ -2,7 +2,7 @@
 //!
 //! Invariant: every stored text of a restored object can be bound in the target.
 
-use super::ClusterContext;
+use super::context::ClusterContext;
 use crate::ddl::{self, Binder, DdlStep};
 use atoll_backup::log::LogEnd;
 use atoll_backup::restore::{Restore, RestoreSource, RestoreTarget, SourceOptions};

@@ -4,7 +4,7 @@
 //! Invariant: if a statement names a colocated table, the request sent to the cluster names the root table of the
 //! colocation group and the root's fragments instead.
 
-use super::ClusterContext;
+use super::context::ClusterContext;
 use crate::ddl::Binder;
 use atoll_model::{
     Catalog, Error, ErrorKind, Fragmentation, RelationName, RepartitionOp, Result, SqlType, Table, Value,

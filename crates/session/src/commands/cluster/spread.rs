@@ -2,10 +2,11 @@
 //!
 //! Invariant: the statement then finds the fragments that it would find if the table had been spread from the start.
 
-use super::ClusterContext;
 use atoll_model::{Catalog, LayoutRequest, RelationId, Result, SpreadCause, Table};
 use atoll_ports::session::Notice;
 use atoll_sql::syntax::tree::ClusterOperation;
+
+use super::context::ClusterContext;
 
 /// The number of attempts, each of which concurrent DDL can abort.
 const MAX_ATTEMPTS: u32 = 3;

@@ -3,7 +3,7 @@
 //! Invariant: the result has one row per finding, and each table's findings are followed by one row of kind `summary`.
 //! A script can count the other rows to see whether there are problems.
 
-use super::ClusterContext;
+use super::context::ClusterContext;
 use crate::services::blobs;
 use atoll_model::{BLOBS_TABLE, Catalog, Error, ErrorKind, RelationName, Result, Row, SqlType, Value};
 use atoll_ports::session::{Execution, ResultColumn};

@@ -6,7 +6,8 @@
 mod build;
 mod phase;
 
-use super::{data_steps, done, steps, with_table_schema};
+use super::outcome::{done, with_table_schema};
+use super::{data_steps, steps};
 use crate::ddl::{self, Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;

@@ -2,7 +2,8 @@
 //!
 //! Invariant: the transition function returns the type of the state.
 
-use super::{invalid, options, signature, with_context};
+use super::errors::{invalid, with_context};
+use super::{options, signature};
 use crate::ddl::Binder;
 use atoll_model::{
     AggregateDefinition, Error, ErrorKind, Result, Routine, RoutineBody, RoutineKind, RoutineVolatility, TypeRef,

@@ -3,7 +3,7 @@
 //! Invariant: a body in the SQL standard's form is always bound. A body in a string is checked only while
 //! `check_function_bodies` is on, so that a dump can define functions before their tables.
 
-use super::invalid;
+use super::errors::invalid;
 use crate::ddl::{Binder, stored};
 use atoll_model::{CatalogCommand, Error, ErrorKind, Result, Routine, RoutineBody};
 use atoll_query::routines::{self, Code};

@@ -6,6 +6,7 @@
 
 mod aggregate;
 mod body;
+mod errors;
 mod operator;
 mod options;
 mod signature;
@@ -19,11 +20,10 @@ use super::{Binder, BoundDdl};
 use atoll_model::{
     CatalogCommand, Error, ErrorKind, ObjectId, Result, Routine, RoutineKind, RoutineParameter, TypeRef,
 };
-use atoll_query::schema::{CatalogSchema, DEFINITION_SETTINGS};
 use atoll_query::{references, routines};
-use atoll_sql::bind::Context;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::tree::{AlterFunction, CreateFunction, ObjectKind, ObjectName, Statement};
+use errors::invalid;
 
 pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<BoundDdl>> {
     let (tag, routine, replace) = match statement {
@@ -62,16 +62,6 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
         bound.apply(command);
     }
     Ok(Some(bound))
-}
-
-fn invalid(message: impl Into<String>) -> Error {
-    Error::new(ErrorKind::InvalidFunctionDefinition, message.into())
-}
-
-/// Runs `resolve` with the session's search path.
-fn with_context<T>(binder: &Binder<'_>, resolve: impl FnOnce(Context<'_>) -> Result<T>) -> Result<T> {
-    let schema = CatalogSchema::new(binder.definitions, binder.identity);
-    resolve(Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: binder.text })
 }
 
 fn create_function(binder: &Binder<'_>, create: &CreateFunction) -> Result<Routine> {

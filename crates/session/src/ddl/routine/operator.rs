@@ -3,8 +3,9 @@
 //! Invariant: a cast applies in its whole database, so only the owner of one of its types may create it.
 
 use super::aggregate::as_name;
-use super::{invalid, signature, with_context};
-use crate::ddl::{Binder, object};
+use super::errors::{invalid, with_context};
+use super::signature;
+use crate::ddl::{Binder, ownership};
 use atoll_model::{
     CastUse, Error, ErrorKind, ParameterMode, RelationId, RelationName, Result, Routine, RoutineBody, RoutineKind,
     RoutineParameter, Securable, SupportFunction,
@@ -67,7 +68,7 @@ pub(super) fn create_cast(binder: &Binder<'_>, create: &CreateCast) -> Result<Ro
     let types = resolve_types(binder, &create.types)?;
     let (source, target) = (&types[0], &types[1]);
     let mut defined = types.iter().filter_map(|ty| ty.reference().object());
-    let owned = defined.find(|id| object::owns(binder, Securable::Relation(*id)));
+    let owned = defined.find(|id| ownership::owns(binder, Securable::Relation(*id)));
     if owned.is_none() && !binder.catalog.is_superuser(&binder.identity.current_user) {
         let message = format!("must be owner of type {} or type {}", source.name(), target.name());
         return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
@@ -87,7 +88,7 @@ pub(super) fn create_cast(binder: &Binder<'_>, create: &CreateCast) -> Result<Ro
     // Every entry of the catalog is in a schema.
     let public = binder.schema_named(atoll_model::PUBLIC_SCHEMA).map(|schema| RelationName::new(schema, ""));
     let name = match owned {
-        Some(id) => object::name_of(binder.catalog, id).sibling(""),
+        Some(id) => ownership::name_of(binder.catalog, id).sibling(""),
         None => public.or_else(|_| binder.new_name(&build::name("")))?,
     };
     with_operands(binder, Routine::new(name, RoutineKind::Cast, target.reference(), body), &types)

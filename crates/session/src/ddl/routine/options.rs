@@ -2,7 +2,7 @@
 //!
 //! Invariant: a routine's SET clauses cannot change the role. Only SECURITY DEFINER does.
 
-use super::invalid;
+use super::errors::invalid;
 use crate::ddl::Binder;
 use crate::settings::{self, Settings};
 use atoll_model::{Error, ErrorKind, ParallelSafety, Result, Routine, RoutineKind, RoutineVolatility};

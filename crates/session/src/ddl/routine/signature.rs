@@ -2,7 +2,7 @@
 //!
 //! Invariant: each polymorphic output type can be inferred from the input parameters.
 
-use super::{invalid, with_context};
+use super::errors::{invalid, with_context};
 use crate::ddl::{Binder, stored, types};
 use atoll_model::{
     Error, ErrorKind, ParameterMode, RelationName, Result, Routine, RoutineKind, RoutineParameter, TypeRef,

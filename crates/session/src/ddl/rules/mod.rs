@@ -3,16 +3,16 @@
 //! Invariant: these commands are authorized here, while they are bound.
 
 mod policy;
+mod target;
 mod trigger;
 mod view;
 
 pub(super) use view::{set_view_options, with_recursion};
 
-use super::{Binder, BoundDdl, undefined_table};
-use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, RelationId, RelationName, Result, RuleChange};
-use atoll_sql::algebra::{self, Plan};
+use super::{Binder, BoundDdl};
+use atoll_model::{CatalogCommand, RelationName, Result, RuleChange};
 use atoll_sql::syntax::tree::{Statement, TableAction, TableToggle};
-use std::sync::Arc;
+use target::Target;
 
 /// Binds CREATE TRIGGER, CREATE POLICY and ALTER POLICY.
 pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<BoundDdl>> {
@@ -47,67 +47,4 @@ pub(super) fn bind_action(
     };
     let (relation, _) = trigger::storing_relation(binder, relation);
     Ok(Some(changes.into_iter().map(|change| CatalogCommand::Rule(relation.clone(), change)).collect()))
-}
-
-/// A table or view that can have rules.
-struct Target {
-    id: RelationId,
-    name: RelationName,
-    definition: Arc<algebra::Table>,
-}
-
-impl Target {
-    /// Resolves a relation. `feature` names the kind of rule in errors.
-    fn open(binder: &Binder<'_>, name: &RelationName, feature: &str) -> Result<Target> {
-        let catalog = binder.catalog;
-        let reject = |kind, what: &str| Error::new(kind, format!("{what} \"{name}\" cannot have {feature}"));
-        let id = match catalog.names.get(name).ok_or_else(|| undefined_table(name))? {
-            NamedObject::Table(id) if catalog.topics.contains_key(id) => {
-                return Err(reject(ErrorKind::NotSupported, "topic").detail("Its consumers process all its events."));
-            }
-            NamedObject::Fragment(_) => {
-                return Err(reject(ErrorKind::NotSupported, "partition").hint("Use the partitioned table instead."));
-            }
-            NamedObject::Table(id) | NamedObject::View(id)
-                if name.system_name().is_none() && !catalog.materialized.contains_key(id) =>
-            {
-                *id
-            }
-            _ => return Err(reject(ErrorKind::WrongObjectType, "relation")),
-        };
-        let definition = binder.definitions.relation(name)?.ok_or_else(|| undefined_table(name))?;
-        Ok(Target { id, name: name.clone(), definition })
-    }
-
-    /// Resolves a table that the current role owns.
-    fn owned_table(binder: &Binder<'_>, name: &RelationName, feature: &str) -> Result<Target> {
-        let target = Target::open(binder, name, feature)?;
-        binder.check_owner(target.id, target.kind(), name)?;
-        if target.is_view() {
-            return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a table")));
-        }
-        Ok(target)
-    }
-
-    fn is_view(&self) -> bool {
-        self.definition.view.is_some()
-    }
-
-    fn kind(&self) -> &'static str {
-        if self.is_view() { "view" } else { "table" }
-    }
-
-    fn column_index(&self, name: &str) -> Result<usize> {
-        self.definition.column_index(name).ok_or_else(|| {
-            let message = format!("column \"{name}\" of relation \"{}\" does not exist", self.name);
-            Error::new(ErrorKind::UndefinedColumn, message)
-        })
-    }
-}
-
-fn reject_parameters(plan: &Plan) -> Result<()> {
-    match plan.parameters.len() {
-        0 => Ok(()),
-        number => Err(Error::new(ErrorKind::UndefinedParameter, format!("there is no parameter ${number}"))),
-    }
 }

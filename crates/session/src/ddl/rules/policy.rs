@@ -2,7 +2,7 @@
 //!
 //! Invariant: a policy has only the conditions that its command evaluates.
 
-use super::{Target, reject_parameters};
+use super::target::{Target, reject_parameters};
 use crate::ddl::{Binder, roles, stored};
 use atoll_model::{CatalogCommand, Error, ErrorKind, Policy, PolicyCommand, RelationId, Result, RuleChange};
 use atoll_sql::syntax::tree;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a trigger's condition and transition tables refer only to rows that its events have.
 
-use super::{Target, reject_parameters};
+use super::target::{Target, reject_parameters};
 use crate::ddl::names::{duplicate_column, strings};
 use crate::ddl::{Binder, routine, stored};
 use atoll_model::{

@@ -2,7 +2,7 @@
 //!
 //! Invariant: only a view whose own query is automatically updatable has a check option.
 
-use super::{Target, reject_parameters};
+use super::target::{Target, reject_parameters};
 use crate::ddl::options::{invalid, pairs, parse_boolean, unrecognized};
 use crate::ddl::steps::CatalogPreview;
 use crate::ddl::{Binder, BoundDdl, stored};

@@ -7,7 +7,7 @@
 mod envelope;
 mod publish;
 
-use super::next_round;
+use super::rounds::next_round;
 use crate::backups::{BackupFlags, Job, back_up};
 use crate::shared::EngineShared;
 use atoll_backup::feed::FeedReader;

@@ -3,8 +3,8 @@
 //! Invariant: a local transaction consists of whole transactions of the publisher, in their order, and of the progress
 //! after the last one.
 
-use super::Worker;
 use super::target::Target;
+use super::worker::Worker;
 use super::writer::{BatchSize, Writer};
 use atoll_model::{Catalog, Error, ErrorKind, Result, Tag};
 use atoll_ports::cluster::Transaction;

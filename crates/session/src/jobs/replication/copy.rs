@@ -2,7 +2,7 @@
 //!
 //! Invariant: a copy's snapshot contains every transaction that the slot will not send for its table.
 
-use super::Worker;
+use super::worker::Worker;
 use super::writer::{BatchSize, Writer, quoted_columns, quoted_table};
 use crate::services::subscriptions::{connect, target};
 use atoll_model::{Error, ErrorKind, RelationId, Result};

@@ -9,15 +9,15 @@
 mod applier;
 mod copy;
 mod target;
+mod worker;
 mod writer;
 
-use super::next_round;
+use super::rounds::next_round;
 use crate::privileges::check_superuser;
 use crate::services::subscriptions::{connect, slot_of};
 use crate::shared::EngineShared;
 use applier::Applier;
 use atoll_model::{Error, ErrorKind, RelationId, Result, clock};
-use atoll_ports::cluster::Transaction;
 use atoll_ports::publisher::{Lsn, Publisher, SlotState};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::supervisor::JobHandle;
@@ -26,6 +26,7 @@ use futures::TryStreamExt as _;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
+use worker::Worker;
 use writer::Writer;
 
 /// Minimum interval between requests for changes, once the subscription has caught up.
@@ -80,19 +81,7 @@ fn with_hint_in_message(error: Error) -> Error {
     message.map_or(error, |message| Error::new(kind, message))
 }
 
-/// The work for one version of a subscription.
-struct Worker {
-    engine: Weak<EngineShared>,
-    id: RelationId,
-    name: String,
-    subscription: Subscription,
-}
-
 impl Worker {
-    fn engine(&self) -> Result<Arc<EngineShared>> {
-        self.engine.upgrade().ok_or_else(|| Error::new(ErrorKind::AdminShutdown, "the server is shutting down"))
-    }
-
     /// Returns when the subscription has been altered or dropped, or this node should no longer run it.
     async fn until_altered(&self) {
         while let Some(engine) = next_round(&self.engine, WATCH_INTERVAL).await {
@@ -146,16 +135,6 @@ impl Worker {
         let progress = Progress { applied: Some(state.confirmed), as_of: Some(clock::now()) };
         subscriptions::write(&*txn, self.id, &progress).await?;
         writer.commit().await
-    }
-
-    /// Locks and returns the stored subscription, and checks that it has not been altered.
-    async fn lock(&self, txn: &dyn Transaction) -> Result<Subscription> {
-        let stored = subscriptions::lock::<Subscription>(txn, self.id).await?;
-        if stored.version == self.subscription.version {
-            Ok(stored)
-        } else {
-            Err(subscriptions::changed_concurrently())
-        }
     }
 
     /// Returns the state of the slot, and checks that it continues where the subscription is.

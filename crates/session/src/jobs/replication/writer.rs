@@ -4,7 +4,7 @@
 //! - Its `session_replication_role` is `replica`, so ordinary triggers and foreign keys are off.
 //! - Values pass through the text input of their types, as those of a client do.
 
-use super::Worker;
+use super::worker::Worker;
 use crate::jobs::internal;
 use crate::session::{SqlSession, generated};
 use atoll_model::{Error, RelationId, Result, Row, SqlType, Value, Zone, text};

@@ -2,17 +2,26 @@
 //!
 //! Invariant: an error gets one line of context for each routine that it leaves or is caught in.
 
-use super::Body;
 use crate::routines::convert::{self, Typed};
 use crate::routines::frame::Frame;
 use crate::routines::statements::{self, Names, Output, Source};
 use crate::statement::current_row::CurrentRow;
+use crate::statement::routines::PlanSlot;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::algebra::{Routine, RowIds};
 use atoll_sql::bind::variable_field;
 use atoll_sql::catalog::TypeId;
-use atoll_sql::syntax::plpgsql::{Scope, Sql, Target, VariableId};
-use atoll_sql::types::{Datum, Settings};
+use atoll_sql::syntax::plpgsql::{Program, Scope, Sql, Target, VariableId};
+use atoll_sql::types::{Collation, Datum, Settings, Type};
+
+#[derive(Clone, Copy)]
+pub(in crate::routines) struct Body<'a> {
+    pub program: &'a Program,
+    /// The declared type of each variable.
+    pub types: &'a [Type],
+    pub collations: &'a [Option<Collation>],
+    pub plans: &'a [PlanSlot],
+}
 
 /// How execution continues after a statement.
 pub(super) enum Flow {

@@ -12,21 +12,11 @@ mod returns;
 
 use super::convert::Typed;
 use super::frame::Frame;
-use crate::statement::routines::PlanSlot;
 use atoll_model::Result;
 use atoll_sql::algebra::Routine;
-use atoll_sql::syntax::plpgsql::Program;
-use atoll_sql::types::{Collation, Datum, Type};
+use atoll_sql::types::Datum;
+pub(super) use interpreter::Body;
 use interpreter::Interpreter;
-
-#[derive(Clone, Copy)]
-pub(super) struct Body<'a> {
-    pub program: &'a Program,
-    /// The declared type of each variable.
-    pub types: &'a [Type],
-    pub collations: &'a [Option<Collation>],
-    pub plans: &'a [PlanSlot],
-}
 
 /// Runs a program, and returns one value for each row of its result. `event` has the variables of a trigger function.
 pub(super) async fn run<'a>(

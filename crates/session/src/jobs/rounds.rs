@@ -1,0 +1,23 @@
+//! Paces the rounds of a background job.
+
+use crate::shared::EngineShared;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Interval between checks for jobs to start.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Waits for a job's next round. Returns `None` as soon as the engine is dropped or this node is not the coordinator.
+pub(super) async fn next_round(engine: &Weak<EngineShared>, delay: Duration) -> Option<Arc<EngineShared>> {
+    let due = Instant::now() + delay;
+    loop {
+        let engine = engine.upgrade().filter(|engine| engine.cluster.is_cluster_coordinator())?;
+        let remaining = due.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
+            return Some(engine);
+        }
+        drop(engine);
+        sleep(remaining.min(POLL_INTERVAL)).await;
+    }
+}
