@@ -2,8 +2,9 @@
 //!
 //! Invariant: every row that satisfies the conditions satisfies each of their bounds.
 
+use super::column_id::ColumnId;
 use super::implication::{Prover, as_text};
-use super::{ColumnId, Expr, ExprKind, FunctionCall, Join, KeySearch, Relation, Scan, Subquery, Table, Test};
+use super::{Expr, ExprKind, FunctionCall, Join, KeySearch, Relation, Scan, Subquery, Table, Test};
 use crate::functions::index_terms;
 use crate::types::Datum;
 

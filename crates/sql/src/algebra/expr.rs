@@ -3,7 +3,8 @@
 //! Invariant: two expressions are equal if they compute the same thing in the same way. GROUP BY and DISTINCT rely on
 //! this to match expressions.
 
-use super::{Child, ColumnId, Relation, RoutineCall};
+use super::column_id::ColumnId;
+use super::{Child, Relation, RoutineCall};
 use crate::catalog::{Function, TypeId, Volatility};
 use crate::functions::{self, Implementation};
 use crate::stack;

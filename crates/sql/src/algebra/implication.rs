@@ -2,7 +2,8 @@
 //!
 //! Invariant: a positive answer holds for every row. A negative answer only means that no proof was found.
 
-use super::{ColumnId, Conversion, Expr, ExprKind, FunctionCall, Test};
+use super::column_id::ColumnId;
+use super::{Conversion, Expr, ExprKind, FunctionCall, Test};
 use crate::catalog::TypeId;
 use crate::stack;
 use crate::types::Datum;

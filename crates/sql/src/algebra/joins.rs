@@ -5,7 +5,8 @@
 //! Invariant: the rows of the plan do not change, but their order can.
 
 use super::bounds::{Reach, filtered_scan, index_bounds};
-use super::{ColumnId, Expr, ExprKind, Join, JoinKind, Relation};
+use super::column_id::ColumnId;
+use super::{Expr, ExprKind, Join, JoinKind, Relation};
 use crate::stack;
 use std::collections::HashSet;
 use std::mem;

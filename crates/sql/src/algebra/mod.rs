@@ -10,6 +10,7 @@
 //! of its left input.
 
 mod bounds;
+mod column_id;
 mod computed;
 mod expr;
 mod implication;
@@ -31,6 +32,7 @@ pub use bounds::{
     Bound, BoundKind, ROW_ADDRESS, Reach, addressed_row, bounds, filtered_scan, index_bounds, indexed_value,
     lookup_key, scans,
 };
+pub use column_id::ColumnId;
 pub use computed::*;
 pub use expr::*;
 pub(crate) use implication::Prover;
@@ -46,17 +48,6 @@ use crate::syntax::tree::Name;
 use crate::types::Type;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-/// Identifies a column of an intermediate result within one statement.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct ColumnId(pub u32);
-
-impl ColumnId {
-    /// Returns the column's index in [`Plan::column_types`].
-    pub fn index(self) -> usize {
-        self.0 as usize
-    }
-}
 
 /// A bound statement.
 #[derive(Clone, Debug)]

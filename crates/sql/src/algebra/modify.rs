@@ -3,7 +3,8 @@
 //! Invariant: scans read the table as it was at the start of the statement, and a statement changes each row at most
 //! once.
 
-use super::{ColumnId, Expr, ExprKind, Relation, Table};
+use super::column_id::ColumnId;
+use super::{Expr, ExprKind, Relation, Table};
 use crate::syntax::tree::Name;
 use crate::types::Type;
 use atoll_model::Error;

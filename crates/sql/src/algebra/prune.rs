@@ -4,7 +4,8 @@
 //!
 //! Invariant: a volatile expression stays, because evaluating it can have effects.
 
-use super::{ColumnId, Expr, ExprKind, Relation};
+use super::column_id::ColumnId;
+use super::{Expr, ExprKind, Relation};
 use crate::stack;
 use std::collections::HashSet;
 

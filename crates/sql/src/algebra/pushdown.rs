@@ -6,8 +6,9 @@
 //! Invariant: the rows of the plan do not change. A condition that is volatile or has a correlated subquery stays.
 //! In a plan with a security barrier, only leakproof conditions move below another filter or into a subquery.
 
+use super::column_id::ColumnId;
 use super::leakproof::is_leakproof;
-use super::{ColumnId, Expr, ExprKind, Join, JoinKind, Relation};
+use super::{Expr, ExprKind, Join, JoinKind, Relation};
 use crate::stack;
 use std::collections::{HashMap, HashSet};
 use std::mem;

@@ -1,6 +1,7 @@
 //! Relational operators.
 
-use super::{Child, ColumnId, Expr, FunctionCall, Modify, Table};
+use super::column_id::ColumnId;
+use super::{Child, Expr, FunctionCall, Modify, Table};
 use crate::catalog::Function;
 pub use crate::syntax::tree::{
     Frame, FrameBound, FrameExclusion, FrameUnit, JoinKind, LockStrength, LockWait, SetOperator,

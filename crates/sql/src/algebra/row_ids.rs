@@ -2,7 +2,8 @@
 //!
 //! Invariant: the IDs follow the columns of [`Plan::output`], which does not list them.
 
-use super::{ColumnId, Plan, Relation, Table};
+use super::column_id::ColumnId;
+use super::{Plan, Relation, Table};
 use crate::stack;
 use std::sync::Arc;
 

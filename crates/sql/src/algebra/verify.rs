@@ -1,6 +1,7 @@
 //! Checks the invariants of a plan, to catch a defect in the binder or a rewrite before it causes a wrong result.
 
-use super::{Action, ColumnId, Expr, ExprKind, FunctionCall, Plan, Relation};
+use super::column_id::ColumnId;
+use super::{Action, Expr, ExprKind, FunctionCall, Plan, Relation};
 use crate::catalog::{FunctionKind, TypeId};
 use crate::stack;
 use atoll_model::{Error, Result};

@@ -2,7 +2,8 @@
 //!
 //! Invariant: the shared and the mutable traversals visit the same nodes, because one macro generates both.
 
-use super::{Action, ColumnId, Expr, ExprKind, FrameBound, Relation, Subquery, Subscripts};
+use super::column_id::ColumnId;
+use super::{Action, Expr, ExprKind, FrameBound, Relation, Subquery, Subscripts};
 use crate::stack;
 
 macro_rules! traversals {

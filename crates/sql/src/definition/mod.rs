@@ -15,7 +15,7 @@ use crate::bind::{Annotations, Context};
 use crate::syntax::tree::{Dml, Expr};
 use crate::syntax::visit::{Visitor, walk_statement};
 use crate::syntax::{format_expression, format_query};
-use crate::types::{Settings, Type};
+use crate::types::Type;
 use atoll_model::Result;
 use labels::Labels;
 use std::fmt;
@@ -92,15 +92,6 @@ impl Resolved {
         Ok(Resolved { tree, annotations, labels, rows: rows.len() })
     }
 
-    /// Makes the values of the literals independent of `settings`, with which the definition was bound.
-    ///
-    /// # Errors
-    /// 0A000 if a literal is read as several types, and no text has all of its values.
-    pub fn with_fixed_literals(mut self, settings: &Settings) -> Result<Resolved> {
-        literals::apply(&mut self, settings)?;
-        Ok(self)
-    }
-
     /// Returns true if the definition has syntax or functions that release 0.3.0 lacks.
     pub fn has_newer_sql(&self) -> bool {
         self.annotations.has_newer_sql
@@ -110,19 +101,6 @@ impl Resolved {
     pub fn ty(&self) -> Option<&Type> {
         let Tree::Expression(expr) = &self.tree else { return None };
         self.annotations.values.get(&expr.position.0).map(|value| &value.ty)
-    }
-
-    /// Returns the tree with the names that `names` chooses. Columns that are later added to its tables do not affect
-    /// it, because `*` is expanded and columns are qualified if there are several tables.
-    pub fn renamed(self, names: &mut dyn Names) -> Tree {
-        let qualifies = self.rows + self.labels.sources > 1;
-        rename::apply(self, names, qualifies)
-    }
-
-    /// Like [`Resolved::renamed`], in the form that PostgreSQL prints: with implicit casts, and without shorthands.
-    pub fn explicit(mut self, names: &mut dyn Names, settings: &Settings) -> Tree {
-        explicit::apply(&mut self, settings);
-        rename::apply(self, names, true)
     }
 }
 

@@ -3,8 +3,10 @@
 //! Invariant: [`Names`] is asked about every object that the definition depends on. Where a new name cannot be used,
 //! as in USING, an alias keeps the old one.
 
+use atoll_model::Result;
+
 use super::labels::Labels;
-use super::{Resolved, Tree};
+use super::{Resolved, Tree, explicit, literals};
 use crate::algebra::Table;
 use crate::bind::{Annotations, ColumnReference};
 use crate::syntax::tree::{
@@ -12,7 +14,7 @@ use crate::syntax::tree::{
     TypeName,
 };
 use crate::syntax::visit::{NameKind, Visitor, walk_expr, walk_query, walk_source};
-use crate::types::Type;
+use crate::types::{Settings, Type};
 
 /// Chooses the names of the objects that a definition refers to. `None` keeps a name as it is written.
 pub trait Names {
@@ -291,5 +293,29 @@ impl Visitor for Renamer<'_> {
         let table = self.annotations.tables.get(&target.table.name.position.0);
         let new = table.and_then(|table| self.names.column(table, table.column_index(&column.name)?));
         self.set(&mut column.name, new);
+    }
+}
+
+impl Resolved {
+    /// Makes the values of the literals independent of `settings`, with which the definition was bound.
+    ///
+    /// # Errors
+    /// 0A000 if a literal is read as several types, and no text has all of its values.
+    pub fn with_fixed_literals(mut self, settings: &Settings) -> Result<Resolved> {
+        literals::apply(&mut self, settings)?;
+        Ok(self)
+    }
+
+    /// Returns the tree with the names that `names` chooses. Columns that are later added to its tables do not affect
+    /// it, because `*` is expanded and columns are qualified if there are several tables.
+    pub fn renamed(self, names: &mut dyn Names) -> Tree {
+        let qualifies = self.rows + self.labels.sources > 1;
+        apply(self, names, qualifies)
+    }
+
+    /// Like [`Resolved::renamed`], in the form that PostgreSQL prints: with implicit casts, and without shorthands.
+    pub fn explicit(mut self, names: &mut dyn Names, settings: &Settings) -> Tree {
+        explicit::apply(&mut self, settings);
+        apply(self, names, true)
     }
 }

@@ -9,8 +9,8 @@
 use super::machine::Machine;
 use super::scalar;
 use crate::algebra::{ColumnId, Conversion, Expr, ExprKind, FunctionCall};
-use crate::functions::Environment;
-use crate::functions::kernel::{self, Kernel};
+use crate::functions::kernel::Kernel;
+use crate::functions::{Environment, prepare_kernel};
 use crate::stack;
 use crate::types::Datum;
 use atoll_model::Result;
@@ -76,7 +76,7 @@ impl<'a> Program<'a> {
                     }
                 }
                 let is_built_in = call.code.is_some() && call.routine.is_none();
-                match kernel::prepare(call.function.implementation, &constants, environment) {
+                match prepare_kernel(call.function.implementation, &constants, environment) {
                     Some(kernel) if is_built_in => Operation::Kernel(kernel, varying[0]),
                     _ => Operation::Call(call, first..first + constants.len(), varying),
                 }

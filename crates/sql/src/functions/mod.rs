@@ -35,6 +35,8 @@ pub use json::to_jsonb;
 pub use registry::{Accumulator, Implementation, Rows};
 
 use crate::catalog::Function;
+use crate::types::Datum;
+use kernel::Kernel;
 use registry::Registry;
 use std::sync::LazyLock;
 
@@ -69,6 +71,25 @@ pub fn lookup(function: &Function) -> Option<Implementation> {
 
 #[cfg(test)]
 pub(crate) use pattern::testing;
+
+/// Prepares the function with the given key. `arguments` has the constants, and `None` for each varying argument.
+pub(crate) fn prepare_kernel<'a>(
+    key: &str,
+    arguments: &[Option<&'a Datum>],
+    environment: &'a dyn Environment,
+) -> Option<Kernel<'a>> {
+    match *arguments {
+        [None, Some(Datum::Text(text))] => datetime::prepare_format(key, text, environment.settings())
+            .or_else(|| pattern::prepare_like(key, text, environment)),
+        [Some(Datum::Text(text)), None] => datetime::prepare_extract(key, text, environment.settings())
+            .or_else(|| datetime::prepare_truncate(key, text, None, environment.settings()))
+            .or_else(|| datetime::prepare_zone(key, text)),
+        [Some(Datum::Text(unit)), None, Some(Datum::Text(zone))] => {
+            datetime::prepare_truncate(key, unit, Some(zone.as_str()), environment.settings())
+        }
+        _ => None,
+    }
+}
 
 #[cfg(test)]
 mod tests {

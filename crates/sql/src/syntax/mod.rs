@@ -10,6 +10,7 @@ pub mod build;
 mod deparse;
 mod keyword;
 mod lexer;
+mod limits;
 mod normalize;
 mod notice;
 mod parser;
@@ -24,7 +25,8 @@ pub mod visit;
 pub use body::split_body;
 pub use deparse::{format_domain_check, format_expression, format_query, quote_identifier, quote_literal};
 pub use keyword::{Keyword, KeywordCategory};
-pub use lexer::{MAX_NAME_BYTES, MAX_SQL_BYTES, may_contain_password, truncate_identifier};
+pub use lexer::{MAX_SQL_BYTES, may_contain_password};
+pub use limits::{MAX_DEPTH, MAX_NAME_BYTES, truncate_identifier};
 pub use normalize::normalize;
 pub use notice::Notice;
 pub use template::{Constant, Template};
@@ -34,10 +36,6 @@ use lexer::TokenKind;
 use parser::{Grammar, Parser};
 use std::ops::Range;
 use tree::{Expr, Query, Statement, TypeName};
-
-/// The greatest depth of a syntax tree, counted in expressions, queries, joins and grouping sets. Parentheses add no
-/// depth, but their nesting has the same limit.
-pub const MAX_DEPTH: usize = 2000;
 
 /// A statement and its place in the parsed text.
 #[derive(Clone, PartialEq, Debug)]

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a notice depends only on the statement's text.
 
-use super::lexer::truncate_identifier;
+use super::limits::truncate_identifier;
 use super::tree::{Expr, ExprKind, Literal, TypeName};
 
 /// The greatest number of fractional digits in a second.

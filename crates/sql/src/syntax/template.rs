@@ -5,7 +5,8 @@
 //! elsewhere may be a column number or a type modifier, or may have to match an expression in GROUP BY.
 
 use super::Keyword as K;
-use super::lexer::{self, MAX_NAME_BYTES, Token, TokenKind as T};
+use super::lexer::{self, Token, TokenKind as T};
+use super::limits::MAX_NAME_BYTES;
 use smol_str::SmolStr;
 use std::fmt::Write;
 use std::ops::Range;

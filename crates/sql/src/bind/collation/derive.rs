@@ -3,7 +3,8 @@
 //! Invariant: a column's collation is derived before any expression that reads the column.
 
 use super::derived::{Derived, Purpose, from_key};
-use super::{MARKER, operators, wrap};
+use super::marker::{MARKER, wrap};
+use super::operators;
 use crate::algebra::{ColumnId, CommonTableId, Expr, ExprKind, FunctionCall, Relation};
 use crate::bind::binder::Binder;
 use crate::catalog::TypeId;

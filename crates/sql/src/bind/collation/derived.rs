@@ -2,7 +2,7 @@
 //!
 //! Invariant: an array has the collation of its elements, and a row value has one for each field.
 
-use super::wrap;
+use super::marker::wrap;
 use crate::algebra::Expr;
 use crate::catalog::TypeId;
 use crate::stack::grow;

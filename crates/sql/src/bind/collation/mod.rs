@@ -5,18 +5,17 @@
 
 mod derive;
 mod derived;
+mod marker;
 mod operators;
 
 use super::binder::{Binder, error_at};
-use super::{Schema, call, coerce, lenient, type_name};
-use crate::algebra::{Expr, ExprKind, FunctionCall, Relation};
+use super::{Schema, coerce, lenient, type_name};
+use crate::algebra::{Expr, Relation};
 use crate::catalog::TypeId;
 use crate::syntax::tree::QualifiedName;
 use crate::types::Collation;
 use atoll_model::{ErrorKind, Result};
-
-/// The function that stands for COLLATE until [`apply`]. Its second argument is an index into `Binder::collations`.
-const MARKER: &str = "collate";
+use marker::{MARKER, wrap};
 
 /// Resolves a COLLATE clause on a value of type `ty`.
 pub(super) fn resolve(schema: &dyn Schema, name: &QualifiedName, ty: TypeId) -> Result<Collation> {
@@ -88,13 +87,4 @@ pub(super) fn apply(b: &mut Binder<'_>, root: &mut Relation) -> Result<Vec<Optio
     let mut deriver = derive::Deriver::new(b);
     deriver.relation(root)?;
     root.columns().into_iter().map(|column| Ok(deriver.column(column)?.declared().cloned())).collect()
-}
-
-/// Makes `expr` the first argument of a function that returns its type.
-fn wrap(expr: &mut Expr, function: &str, mut arguments: Vec<Expr>) -> Result<()> {
-    let declared: Vec<TypeId> = [TypeId::ANYELEMENT].into_iter().chain(arguments.iter().map(|it| it.ty.id)).collect();
-    let (function, ty, position) = (call::built_in(function, &declared)?, expr.ty.clone(), expr.position);
-    arguments.insert(0, std::mem::take(expr));
-    *expr = Expr::new(ExprKind::Call(FunctionCall::new(function, arguments)), ty, position);
-    Ok(())
 }

@@ -2,16 +2,18 @@
 //!
 //! Invariant: those calls are not annotated, so a stored definition keeps the syntax in which it was written.
 
+mod arguments;
 mod path;
 pub(super) mod table;
 
 use super::binder::{Binder, error_at};
 use super::{annotations, call, coerce, expr, type_name};
-use crate::algebra::{Expr, ExprKind, FunctionCall};
-use crate::catalog::{self, CastContext, Category, TypeId};
+use crate::algebra::{Expr, ExprKind};
+use crate::catalog::{CastContext, Category, TypeId};
 use crate::syntax::build;
 use crate::syntax::tree::{self, JsonClauses, JsonFunction as F, JsonShape, Position};
 use crate::types::Type;
+use arguments::{decoded, flag, formatted, invoke, is_json};
 use atoll_model::{Error, ErrorKind, Result};
 
 /// Returns the SQL/JSON function that an ordinary call stands for, if no other function has its name.
@@ -134,34 +136,4 @@ pub(super) fn test(b: &mut Binder<'_>, operand: &tree::Expr, shape: JsonShape, u
         vec![value, Expr::constant(shape.keyword(), TypeId::TEXT), flag(unique_keys)],
         TypeId::BOOL,
     )
-}
-
-fn is_json(ty: &Type) -> bool {
-    matches!(ty.id, TypeId::JSON | TypeId::JSONB)
-}
-
-/// Converts `bytea` to text, and keeps any other value.
-fn decoded(b: &mut Binder<'_>, value: Expr) -> Result<Expr> {
-    if value.ty.id != TypeId::BYTEA {
-        return Ok(value);
-    }
-    invoke(b, "convert_from", vec![value, Expr::constant("UTF8", TypeId::NAME)], TypeId::TEXT)
-}
-
-/// Applies FORMAT JSON, which reads a string as a document.
-fn formatted(b: &mut Binder<'_>, value: Expr) -> Result<Expr> {
-    let (position, value) = (value.position, decoded(b, value)?);
-    if is_json(&value.ty) { Ok(value) } else { coerce::explicitly(b, value, &TypeId::JSON.into(), position) }
-}
-
-fn flag(value: bool) -> Expr {
-    Expr::constant(value, TypeId::BOOL)
-}
-
-/// Calls a function that has no overloads, with arguments that have its types.
-fn invoke(b: &mut Binder<'_>, name: &str, arguments: Vec<Expr>, ty: impl Into<Type>) -> Result<Expr> {
-    annotations::newer_sql(b);
-    let function = catalog::functions_named(name).first().copied();
-    let function = function.ok_or_else(|| Error::internal(format!("the catalog has no function {name}")))?;
-    Ok(Expr::new(ExprKind::Call(FunctionCall::new(function, arguments)), ty, Position::default()))
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a call is immutable only if neither its path nor its result type can depend on the session's settings.
 
-use super::{decoded, flag, formatted, invoke};
+use super::arguments::{decoded, flag, formatted, invoke};
 use crate::algebra::Expr;
 use crate::bind::binder::{Binder, error_at};
 use crate::bind::{coerce, domain, expr};

@@ -2,8 +2,9 @@
 //!
 //! Invariant: the columns of a path precede those of its nested paths, wherever they are written.
 
+use super::arguments::{flag, invoke, is_json};
+use super::invalid_call;
 use super::path::{Search, cast};
-use super::{flag, invalid_call, invoke, is_json};
 use crate::algebra::{ColumnId, Expr, JoinKind, Relation, TableFunction};
 use crate::bind::binder::Binder;
 use crate::bind::clause::{self, Clause};

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the size limit is checked for each row, so the state never holds more than a result may.
 
-use super::result_element_type;
+use super::build::result_element_type;
 use crate::functions::registry::Registry;
 use crate::functions::{Accumulator, Call};
 use crate::types::{Array, Datum};

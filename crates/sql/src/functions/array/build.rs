@@ -2,8 +2,8 @@
 //!
 //! Invariant: the number of elements is checked before they are allocated.
 
-use super::result_element_type;
 use crate::catalog::TypeId;
+use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::{Array, Datum, Dimension, Subscript};
 use atoll_model::{Error, ErrorKind, Result};
@@ -125,6 +125,12 @@ fn trim(array: &Array, count: i32) -> Result<Array> {
         return Ok(Array::from_elements(array.element_type(), Vec::new()));
     }
     Ok(array.slice(&[Subscript { lower: None, upper: Some(outer.upper() - count) }]))
+}
+
+/// Returns the element type of a call that returns an array.
+pub(in crate::functions) fn result_element_type(call: &Call<'_>) -> Result<TypeId> {
+    let id = call.result_type.id;
+    id.element().ok_or_else(|| Error::internal(format!("result type {id} is not an array")))
 }
 
 #[cfg(test)]

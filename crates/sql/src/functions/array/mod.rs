@@ -8,11 +8,10 @@ mod build;
 mod order;
 mod search;
 
-use super::Call;
-use crate::catalog::TypeId;
 use crate::functions::registry::{Registry, Rows, scalar_functions, set_functions, single_column};
 use crate::types::{Array, Datum, Dimension, Settings};
-use atoll_model::{Error, Result, check_value_size};
+use atoll_model::{Result, check_value_size};
+pub(super) use build::result_element_type;
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -36,12 +35,6 @@ pub(super) fn register(registry: &mut Registry) {
     build::register(registry);
     order::register(registry);
     search::register(registry);
-}
-
-/// Returns the element type of a call that returns an array.
-pub(super) fn result_element_type(call: &Call<'_>) -> Result<TypeId> {
-    let id = call.result_type.id;
-    id.element().ok_or_else(|| Error::internal(format!("result type {id} is not an array")))
 }
 
 /// Returns the dimension with the given number, which counts from 1.

@@ -3,7 +3,7 @@
 //! Invariant: the result is NULL if there were no rows, and the state never exceeds the size limit of a value.
 
 use super::convert::{Writer, key_text, to_jsonb};
-use super::invalid_argument;
+use super::errors::invalid_argument;
 use super::validate::UniqueKeys;
 use crate::functions::registry::Registry;
 use crate::functions::{Accumulator, Call};

@@ -3,8 +3,8 @@
 //! Invariant: the `json` variants use PostgreSQL's spacing, and keep duplicate keys in order.
 
 use super::convert::{Writer, jsonb_object, key_text, to_jsonb};
+use super::errors::{invalid_argument, wrong_dimensions};
 use super::validate::UniqueKeys;
-use super::{invalid_argument, wrong_dimensions};
 use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::{Array, Datum, Jsonb, Settings};

@@ -2,7 +2,7 @@
 //!
 //! Invariant: dates and timestamps use ISO 8601, whatever `DateStyle` is. NaN and the infinities become strings.
 
-use super::invalid_argument;
+use super::errors::invalid_argument;
 use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::stack::grow;

@@ -2,8 +2,8 @@
 //!
 //! Invariant: where several parts of a `json` value match a path, the last one is the result.
 
+use super::errors::{cannot_call, invalid_argument};
 use super::value::{Input, Output, Value};
-use super::{cannot_call, invalid_argument};
 use crate::functions::registry::{Registry, scalar_functions, set_functions, single_column};
 use crate::functions::{Call, Rows};
 use crate::types::json::{Cursor, Document, Escapes, Kind, Node, order, parse_index, resolve_index};

@@ -5,6 +5,7 @@
 mod aggregate;
 mod build;
 mod convert;
+mod errors;
 pub(crate) mod extract;
 mod modify;
 mod path;
@@ -16,8 +17,6 @@ pub(super) use convert::scalar_text;
 pub use convert::to_jsonb;
 
 use crate::functions::registry::Registry;
-use atoll_model::{Error, ErrorKind};
-use std::borrow::Cow;
 
 pub(super) fn register(registry: &mut Registry) {
     aggregate::register(registry);
@@ -28,19 +27,6 @@ pub(super) fn register(registry: &mut Registry) {
     path::register(registry);
     populate::register(registry);
     validate::register(registry);
-}
-
-fn invalid_argument(message: impl Into<Cow<'static, str>>) -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, message)
-}
-
-/// Returns the error for a JSON argument of the wrong kind, such as "a scalar".
-fn cannot_call(function: &str, kind: &str) -> Error {
-    invalid_argument(format!("cannot call {function} on {kind}"))
-}
-
-fn wrong_dimensions() -> Error {
-    Error::new(ErrorKind::ArraySubscript, "wrong number of array subscripts")
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The functions and operators that return a changed copy of a JSON value.
 
 use super::convert::Writer;
-use super::{invalid_argument, wrong_dimensions};
+use super::errors::{invalid_argument, wrong_dimensions};
 use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::stack::grow;

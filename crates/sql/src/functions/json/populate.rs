@@ -3,8 +3,8 @@
 //! Invariant: a field whose name is not a key of the object keeps its value from the base row, or else is NULL.
 
 use super::convert::Writer;
+use super::errors::{cannot_call, invalid_argument};
 use super::value::{Input, Value};
-use super::{cannot_call, invalid_argument};
 use crate::catalog::TypeId;
 use crate::functions::registry::{Registry, scalar_functions, set_functions};
 use crate::functions::{Call, Rows};

@@ -2,8 +2,8 @@
 //!
 //! Invariant: finite operands never produce an infinity, and a result that is rounded to zero is an underflow.
 
+use super::errors::{invalid_parameter, out_of_range};
 use super::integer::{SqlInteger, fit};
-use super::{invalid_parameter, out_of_range};
 use crate::functions::Environment;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::Datum;

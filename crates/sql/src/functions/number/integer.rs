@@ -2,7 +2,7 @@
 //!
 //! Invariant: arithmetic is done on `i64` for all widths, and [`fit`] checks the range of the result type.
 
-use super::out_of_range;
+use super::errors::out_of_range;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::float::division_by_zero;
 use atoll_model::Result;

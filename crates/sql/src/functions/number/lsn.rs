@@ -2,7 +2,7 @@
 //!
 //! Invariant: a position is rounded to whole bytes, and one that does not fit into 64 bits is an error.
 
-use super::invalid_parameter;
+use super::errors::invalid_parameter;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::Numeric;
 use crate::types::extended::Lsn;

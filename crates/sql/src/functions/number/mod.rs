@@ -3,6 +3,7 @@
 //! Invariant: a result that is out of range for its type is an error. Only bit shifts discard bits.
 
 mod aggregate;
+mod errors;
 mod float;
 mod format;
 mod geometry;
@@ -18,8 +19,6 @@ mod transition;
 mod trigonometry;
 
 use super::registry::Registry;
-use atoll_model::{Error, ErrorKind};
-use std::borrow::Cow;
 
 pub(super) fn register(registry: &mut Registry) {
     aggregate::register(registry);
@@ -35,12 +34,4 @@ pub(super) fn register(registry: &mut Registry) {
     size::register(registry);
     transition::register(registry);
     trigonometry::register(registry);
-}
-
-fn out_of_range(message: impl Into<Cow<'static, str>>) -> Error {
-    Error::new(ErrorKind::NumericOutOfRange, message)
-}
-
-fn invalid_parameter(message: impl Into<Cow<'static, str>>) -> Error {
-    Error::new(ErrorKind::InvalidParameterValue, message)
 }

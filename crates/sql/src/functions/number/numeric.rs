@@ -2,7 +2,7 @@
 //!
 //! Invariant: the loops of `gcd` and `factorial` can run for seconds on large operands, so they check for interrupts.
 
-use super::out_of_range;
+use super::errors::out_of_range;
 use crate::functions::Environment;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::Numeric;

@@ -2,8 +2,8 @@
 //!
 //! Invariant: the values arrive in sorted order and without NULLs.
 
+use super::errors::out_of_range;
 use super::float::abbreviate;
-use super::out_of_range;
 use crate::catalog::TypeId;
 use crate::functions::registry::Registry;
 use crate::functions::{Accumulator, Call};

@@ -2,9 +2,9 @@
 //!
 //! Invariant: a series or a frame that reaches the limit of an integer type ends there instead of overflowing.
 
+use super::errors::invalid_parameter;
 use super::float::to_integer;
 use super::integer::fit;
-use super::invalid_parameter;
 use crate::functions::Rows;
 use crate::functions::registry::{Registry, scalar_functions, set_functions, single_column};
 use crate::types::Numeric;

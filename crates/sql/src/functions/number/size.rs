@@ -2,7 +2,7 @@
 //!
 //! Invariant: each unit is 1024 times the previous one.
 
-use super::invalid_parameter;
+use super::errors::invalid_parameter;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::types::Numeric;
 use crate::types::float::{is_space, split_digits, split_exponent, split_sign};

@@ -36,7 +36,7 @@ pub(super) fn register(registry: &mut Registry) {
 fn read<const N: usize>(state: &Array) -> Result<[f64; N]> {
     let values: Option<Vec<f64>> = state.elements().iter().map(|value| value.get().ok()).collect();
     let values = values.filter(|_| state.dimensions().len() == 1).and_then(|values| <[f64; N]>::try_from(values).ok());
-    values.ok_or_else(|| super::invalid_parameter(format!("expected {N}-element float8 array")))
+    values.ok_or_else(|| super::errors::invalid_parameter(format!("expected {N}-element float8 array")))
 }
 
 fn moments(state: &Array) -> Result<Moments> {

@@ -3,8 +3,8 @@
 //! Invariant: the functions in degrees are exact where the result is a simple number, such as `sind(30)`. To that end
 //! each is scaled by its own value at a reference angle, which keeps it monotonic.
 
+use super::errors::out_of_range;
 use super::float::{divide, multiply};
-use super::out_of_range;
 use crate::functions::registry::{Registry, scalar_functions};
 use atoll_model::Result;
 use std::f64::consts::{LN_2, PI};

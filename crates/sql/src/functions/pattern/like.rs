@@ -3,7 +3,6 @@
 //! Invariant: only the last `%` is ever retried, so the time is at most the product of the two lengths.
 
 use super::interrupt::InterruptTimer;
-use super::invalid_escape_string;
 use crate::functions::Environment;
 use crate::functions::kernel::Kernel;
 use crate::functions::registry::{Registry, scalar_functions};
@@ -187,6 +186,12 @@ fn convert_escapes(mut pattern: &[u8], escape: &[u8], unit: Unit) -> Result<Vec<
         pattern = rest;
     }
     Ok(out)
+}
+
+/// Returns the error for an ESCAPE clause with more than one character.
+pub(super) fn invalid_escape_string() -> Error {
+    Error::new(ErrorKind::InvalidEscapeSequence, "invalid escape string")
+        .hint("Escape string must be empty or one character.")
 }
 
 #[cfg(test)]

@@ -12,18 +12,11 @@ mod similar;
 pub(super) use like::prepare as prepare_like;
 
 use super::registry::Registry;
-use atoll_model::{Error, ErrorKind};
 
 pub(super) fn register(registry: &mut Registry) {
     like::register(registry);
     regexp::register(registry);
     similar::register(registry);
-}
-
-/// Returns the error for an ESCAPE clause with more than one character.
-fn invalid_escape_string() -> Error {
-    Error::new(ErrorKind::InvalidEscapeSequence, "invalid escape string")
-        .hint("Escape string must be empty or one character.")
 }
 
 #[cfg(test)]

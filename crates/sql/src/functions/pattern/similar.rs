@@ -3,7 +3,7 @@
 //! Invariant: the translation matches the whole string. Its only capturing group is the part between the two escaped
 //! double quotes.
 
-use super::invalid_escape_string;
+use super::like::invalid_escape_string;
 use super::regexp::first_group;
 use crate::functions::registry::{Registry, scalar_functions};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};

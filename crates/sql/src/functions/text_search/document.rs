@@ -2,8 +2,8 @@
 //!
 //! Invariant: each token that has a dictionary takes one position, even if it is a stop word.
 
+use super::arguments::{configured, invalid_argument};
 use super::tokens::{self, KINDS, Kind};
-use super::{configured, invalid_argument};
 use crate::catalog::TypeId;
 use crate::functions::contrib::unaccent;
 use crate::functions::registry::{Registry, Rows, scalar_functions, set_functions};

@@ -2,7 +2,8 @@
 //!
 //! Invariant: a stop word between two words of a phrase adds to their distance.
 
-use super::{configured, document, recognize};
+use super::arguments::configured;
+use super::{document, recognize};
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::functions::{Call, Environment};
 use crate::stack::grow;

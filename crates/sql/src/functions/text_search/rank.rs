@@ -2,7 +2,7 @@
 //!
 //! Invariant: each step is rounded to the precision that PostgreSQL uses for it, so that ranks are identical.
 
-use super::invalid_argument;
+use super::arguments::invalid_argument;
 use super::matching::{Hit, Matcher};
 use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions};

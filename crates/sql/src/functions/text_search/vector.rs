@@ -2,7 +2,7 @@
 //!
 //! Invariant: a lexeme without positions has no weight, so functions on weights leave it as it is or drop it.
 
-use super::invalid_argument;
+use super::arguments::invalid_argument;
 use crate::catalog::TypeId;
 use crate::functions::registry::{Registry, scalar_functions, set_functions};
 use crate::functions::string::build::text_array;

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a decoded value is valid UTF-8 without zero bytes.
 
-use super::error_near;
 use super::string::{Quoting, continuation, unterminated};
+use super::token::error_near;
 use crate::syntax::tree::Position;
 use atoll_model::{Error, ErrorKind, Result};
 use std::ops::RangeInclusive;

@@ -6,93 +6,21 @@
 mod escape;
 mod scanner;
 mod string;
+mod token;
 
+use super::limits::truncate_identifier;
 use super::tree::{Name, Position};
 use super::{Keyword, Notice};
 use atoll_model::{Error, ErrorKind, Result};
 use scanner::Scanner;
 use smol_str::SmolStr;
 use std::collections::VecDeque;
-use std::ops::Range;
+use token::ValueIndex;
+pub use token::may_contain_password;
+pub(super) use token::{Token, TokenKind, error_near, prefixed_integer};
 
-/// The greatest length of an identifier or operator in bytes.
-pub const MAX_NAME_BYTES: usize = 63;
 /// The greatest length of a text in bytes.
 pub const MAX_SQL_BYTES: usize = 64 << 20;
-
-/// The index of a token's decoded text in [`Tokens`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct ValueIndex(u32);
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum TokenKind {
-    Keyword(Keyword),
-    /// An unquoted identifier that is not a keyword.
-    Word,
-    QuotedIdentifier(ValueIndex),
-    /// A character string in any of its spellings.
-    String(ValueIndex),
-    /// `B'…'` or `X'…'`
-    Bits(ValueIndex),
-    /// Digits that fit into an `integer`.
-    Integer(i32),
-    /// Any other number.
-    Number,
-    /// `$n`
-    Parameter(u32),
-    /// One of `, ( ) [ ] . ; : + - * / % ^ < > =`, or a character that SQL does not use.
-    Symbol(char),
-    /// An operator without a kind of its own.
-    Operator,
-    /// `<=`
-    LessEquals,
-    /// `>=`
-    GreaterEquals,
-    /// `<>` or `!=`
-    NotEquals,
-    /// `::`
-    DoubleColon,
-    /// `..`
-    DotDot,
-    /// `:=`
-    ColonEquals,
-    /// `=>`
-    Arrow,
-    /// The place of a lexical error.
-    Invalid,
-    End,
-}
-
-impl From<Keyword> for TokenKind {
-    fn from(keyword: Keyword) -> Self {
-        TokenKind::Keyword(keyword)
-    }
-}
-
-impl From<char> for TokenKind {
-    fn from(symbol: char) -> Self {
-        TokenKind::Symbol(symbol)
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Token {
-    pub kind: TokenKind,
-    pub start: u32,
-    pub end: u32,
-    /// The token is a parenthesis that encloses a query.
-    pub opens_query: bool,
-}
-
-impl Token {
-    fn new(kind: TokenKind, range: Range<usize>) -> Token {
-        Token { kind, start: range.start as u32, end: range.end as u32, opens_query: false }
-    }
-
-    pub fn range(self) -> Range<usize> {
-        self.start as usize..self.end as usize
-    }
-}
 
 /// The tokens of a text.
 pub(super) struct Tokens {
@@ -182,46 +110,4 @@ pub(super) fn fold_identifier(word: &str) -> Name {
     } else {
         Name::new(word)
     }
-}
-
-/// Returns the longest prefix of `name` that fits into an identifier.
-pub fn truncate_identifier(name: &str) -> &str {
-    &name[..name.floor_char_boundary(MAX_NAME_BYTES)]
-}
-
-/// Returns a syntax error that quotes `range` of `text`. An empty range stands for the end of the text.
-pub(super) fn error_near(message: &str, text: &str, range: Range<usize>) -> Error {
-    let position = Position(range.start as u32).in_characters(text);
-    let message = match &text[range] {
-        "" => format!("{message} at end of input"),
-        token if token.contains(['\'', '"', '$']) && may_contain_password(text) => {
-            format!("{message} at or near \"'…'\"")
-        }
-        token => format!("{message} at or near \"{token}\""),
-    };
-    Error::new(ErrorKind::Syntax, message).position(position)
-}
-
-/// Returns true if a statement must not be quoted in errors and logs. The password of a role follows PASSWORD, that of
-/// a subscription follows CONNECTION, and the credentials of sites and repositories are in their OPTIONS.
-pub fn may_contain_password(text: &str) -> bool {
-    let text = text.to_ascii_lowercase();
-    let has_options = |subject: &&str| text.contains(*subject) && text.contains("options");
-    text.contains("password")
-        || text.contains("secret_key")
-        || (text.contains("subscription") && text.contains("connection"))
-        || ["site", "repository", "backup", "restore"].iter().any(has_options)
-}
-
-/// Returns the value of a hexadecimal, octal or binary literal of up to 128 bits.
-pub(super) fn prefixed_integer(token: &str) -> Option<u128> {
-    let radix = match token.get(..2)? {
-        "0x" | "0X" => 16,
-        "0o" | "0O" => 8,
-        "0b" | "0B" => 2,
-        _ => return None,
-    };
-    u128::from_str_radix(&token[2..].replace('_', ""), radix)
-        .ok()
-        .filter(|_| !token.ends_with('_') && !token.contains("__"))
 }

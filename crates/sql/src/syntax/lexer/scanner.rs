@@ -2,8 +2,10 @@
 //!
 //! Invariant: a token is the longest text that any lexical rule matches, and it ends at a character boundary.
 
+use super::escape;
 use super::string::{self, Quoting};
-use super::{MAX_NAME_BYTES, Token, TokenKind, ValueIndex, error_near, escape, prefixed_integer, truncate_identifier};
+use super::token::{Token, TokenKind, ValueIndex, error_near, prefixed_integer};
+use crate::syntax::limits::{MAX_NAME_BYTES, truncate_identifier};
 use crate::syntax::{Keyword, Notice};
 use atoll_model::Result;
 use smol_str::SmolStr;

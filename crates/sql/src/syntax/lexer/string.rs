@@ -2,9 +2,10 @@
 //!
 //! Invariant: the value borrows from the text unless it has doubled quotes or several parts.
 
-use super::error_near;
 use atoll_model::{Error, Result};
 use std::borrow::Cow;
+
+use super::token::error_near;
 
 /// The kind of quoted text.
 #[derive(Clone, Copy, PartialEq, Eq)]

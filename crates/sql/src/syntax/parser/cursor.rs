@@ -6,8 +6,9 @@
 use super::lenient::{self, Grammar};
 use crate::stack::grow;
 use crate::syntax::lexer::{self, Token, TokenKind, Tokens};
+use crate::syntax::limits::MAX_DEPTH;
 use crate::syntax::tree::{Identifier, Name, Position, TypeName};
-use crate::syntax::{Keyword, KeywordCategory, MAX_DEPTH, Notice};
+use crate::syntax::{Keyword, KeywordCategory, Notice};
 use atoll_model::{Error, ErrorKind, Result};
 use smol_str::SmolStr;
 

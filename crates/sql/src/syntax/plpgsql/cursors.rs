@@ -3,30 +3,10 @@
 //! Invariant: a bound cursor is opened with exactly one value for each of its parameters.
 
 use super::state::{State, syntax_error};
-use super::{CurrentOf, Direction, Fetch, OpenCursor, Sql, StatementKind, VariableId, VariableType, embedded};
-use crate::syntax::build;
+use super::{Direction, Fetch, OpenCursor, Sql, StatementKind, VariableId, embedded};
 use crate::syntax::lexer::TokenKind;
-use crate::syntax::tree::{Dml, FetchDirection, RowFilter, Statement};
+use crate::syntax::tree::FetchDirection;
 use atoll_model::{Error, ErrorKind, Result};
-
-/// The name of the variables that hold the address for WHERE CURRENT OF.
-pub(super) const CURRENT_ROW: &str = "current row of cursor";
-
-/// Replaces the WHERE CURRENT OF of a statement, if it names a variable.
-pub(super) fn current_of(s: &mut State<'_>, sql: &mut Sql) -> Result<Option<CurrentOf>> {
-    let (target, filter) = match &mut *sql.statement {
-        Statement::Dml(Dml::Update(update)) => (&update.target, &mut update.filter),
-        Statement::Dml(Dml::Delete(delete)) => (&delete.target, &mut delete.filter),
-        _ => return Ok(None),
-    };
-    let Some(RowFilter::CurrentOf(name)) = filter else { return Ok(None) };
-    let Some(cursor) = s.namespace.variable(s.scope, None, name) else { return Ok(None) };
-    let (table, address) = (target.table.name.clone(), s.declare_plain(CURRENT_ROW, VariableType::Supplied)?);
-    let ctid = build::qualified_column(target.alias.as_ref().unwrap_or(&table.name), "ctid");
-    *filter = Some(RowFilter::Condition(build::binary(ctid, "=", build::column(CURRENT_ROW))));
-    sql.scope = s.scope;
-    Ok(Some(CurrentOf { cursor, table, address }))
-}
 
 /// Parses `[[NO] SCROLL]`, and returns true for NO SCROLL.
 pub(super) fn no_scroll(s: &mut State<'_>) -> Result<bool> {

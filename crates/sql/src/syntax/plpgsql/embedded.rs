@@ -3,11 +3,14 @@
 //! Invariant: a terminator ends the SQL only outside parentheses and brackets. A semicolon always does.
 
 use super::state::{State, syntax_error};
-use super::{Command, IntoClause, Sql, StatementKind, cursors};
+use super::{Command, CurrentOf, IntoClause, Sql, StatementKind, VariableType};
 use crate::syntax::lexer::TokenKind;
-use crate::syntax::tree::{Dml, Statement};
+use crate::syntax::tree::{Dml, RowFilter, Statement};
 use crate::syntax::{self, build};
 use atoll_model::Result;
+
+/// The name of the variables that hold the address for WHERE CURRENT OF.
+pub(super) const CURRENT_ROW: &str = "current row of cursor";
 
 /// Consumes the tokens before the first of `terminators`, and returns their text.
 pub(super) fn text_until<'a>(s: &mut State<'a>, terminators: &[&str]) -> Result<&'a str> {
@@ -117,8 +120,24 @@ pub(super) fn statement_with_into(s: &mut State<'_>) -> Result<StatementKind> {
     if let (Some(receiver), Statement::Dml(Dml::Query(query))) = (&receiver, &mut *sql.statement) {
         query.limit.get_or_insert_with(|| build::integer(1 + i32::from(receiver.strict)));
     }
-    Ok(match cursors::current_of(s, &mut sql)? {
+    Ok(match current_of(s, &mut sql)? {
         Some(current) => StatementKind::RunAtCursor(Box::new(current), Command::Static(sql), receiver),
         None => StatementKind::Run(Command::Static(sql), receiver),
     })
+}
+
+/// Replaces the WHERE CURRENT OF of a statement, if it names a variable.
+pub(super) fn current_of(s: &mut State<'_>, sql: &mut Sql) -> Result<Option<CurrentOf>> {
+    let (target, filter) = match &mut *sql.statement {
+        Statement::Dml(Dml::Update(update)) => (&update.target, &mut update.filter),
+        Statement::Dml(Dml::Delete(delete)) => (&delete.target, &mut delete.filter),
+        _ => return Ok(None),
+    };
+    let Some(RowFilter::CurrentOf(name)) = filter else { return Ok(None) };
+    let Some(cursor) = s.namespace.variable(s.scope, None, name) else { return Ok(None) };
+    let (table, address) = (target.table.name.clone(), s.declare_plain(CURRENT_ROW, VariableType::Supplied)?);
+    let ctid = build::qualified_column(target.alias.as_ref().unwrap_or(&table.name), "ctid");
+    *filter = Some(RowFilter::Condition(build::binary(ctid, "=", build::column(CURRENT_ROW))));
+    sql.scope = s.scope;
+    Ok(Some(CurrentOf { cursor, table, address }))
 }

@@ -10,6 +10,7 @@ mod control;
 mod cursors;
 mod declarations;
 mod embedded;
+mod header;
 mod messages;
 mod namespace;
 mod state;
@@ -19,40 +20,13 @@ mod tests;
 mod tree;
 
 pub use conditions::{Condition, sqlstate_of};
-pub use namespace::{Namespace, Scope};
+pub use header::{Header, Returns};
+pub use namespace::{Namespace, Scope, VariableId};
 pub use tree::*;
 
 use super::lexer::TokenKind;
-use super::tree::Name;
 use atoll_model::Result;
 use state::State;
-
-/// What the parser must know about the routine.
-pub struct Header<'a> {
-    /// The routine's name, which can qualify its parameters.
-    pub name: &'a str,
-    /// The names of the variables that the caller supplies, starting with the parameters. A name can be empty.
-    pub variables: &'a [Name],
-    /// The number of parameters, which are also named `$1`, `$2` and so on.
-    pub parameters: usize,
-    /// What RETURN yields.
-    pub returns: Returns,
-    /// True for a set-returning function.
-    pub returns_set: bool,
-}
-
-/// What a routine returns.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Returns {
-    /// The value of an expression.
-    Value,
-    /// The values of its output parameters.
-    Outputs,
-    /// The type `void`.
-    Void,
-    /// The routine is a procedure.
-    Procedure,
-}
 
 /// Parses the body of a routine. The program's first variables are those of the header.
 ///
@@ -65,7 +39,7 @@ pub fn parse(text: &str, header: &Header<'_>) -> Result<Program> {
         error.without_position().within(place)
     })?;
     let State { variables, namespace, sql_count, .. } = s;
-    let uses_current_rows = variables.iter().any(|variable| variable.name == cursors::CURRENT_ROW);
+    let uses_current_rows = variables.iter().any(|variable| variable.name == embedded::CURRENT_ROW);
     Ok(Program { variables, namespace, sql_count, conflict, uses_current_rows, body })
 }
 

@@ -3,8 +3,10 @@
 //! Invariant: entries are only appended, and each refers to the one that was visible before it. One index therefore
 //! describes all names that are visible at a place in the program.
 
-use super::VariableId;
 use crate::syntax::tree::Name;
+
+/// The position of a variable among those of its program.
+pub type VariableId = usize;
 
 /// The names that are visible at one place. The scope at the start of a block or loop also identifies it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -2,8 +2,9 @@
 //!
 //! Invariant: the number of names is bounded, and with it the time to look one up.
 
+use super::header::{Header, Returns};
 use super::namespace::Meaning;
-use super::{Header, Namespace, Returns, Scope, Target, Variable, VariableId, VariableType};
+use super::{Namespace, Scope, Target, Variable, VariableId, VariableType};
 use crate::syntax::build;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::parser::{Grammar, Parser};

@@ -2,8 +2,9 @@
 //!
 //! Invariant: a statement that starts with no keyword of PL/pgSQL and is no assignment is an SQL statement.
 
+use super::header::Returns;
 use super::state::State;
-use super::{Returns, Sql, Statement, StatementKind, control, cursors, embedded, messages};
+use super::{Sql, Statement, StatementKind, control, cursors, embedded, messages};
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::tree::{ExprKind, PathStep};
 use crate::{stack, syntax};

@@ -1,6 +1,7 @@
 //! Tests of the PL/pgSQL parser.
 
-use super::{Condition, Header, Program, Returns};
+use super::header::{Header, Returns};
+use super::{Condition, Program};
 use atoll_model::{ErrorKind, Result};
 
 const PROGRAM: &str = "# variable_conflict use_column << top >> DECLARE a int [ ] NOT NULL := '{}' ; r t % ROWTYPE ; \

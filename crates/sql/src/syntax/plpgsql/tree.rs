@@ -5,10 +5,9 @@
 
 #![allow(missing_docs, reason = "most fields and variants are named after the syntax that they represent")]
 
+use super::namespace::VariableId;
 use super::{Condition, Namespace, Scope};
 use crate::syntax::tree::{self, FetchDirection, Name, QualifiedName, TypeName};
-
-pub type VariableId = usize;
 
 #[derive(Debug)]
 pub struct Program {

@@ -1,7 +1,8 @@
 //! Tests of the depth limit and of large statements.
 
 use super::round_trips;
-use crate::syntax::{MAX_DEPTH, parse};
+use crate::syntax::limits::MAX_DEPTH;
+use crate::syntax::parse;
 use atoll_model::ErrorKind;
 
 /// Each shape is a prefix, and the texts that are repeated before and after a core.

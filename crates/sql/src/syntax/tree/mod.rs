@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Identifiers are folded to lower case unless they were quoted, and truncated to 63 bytes.
-//! - A tree from the parser is at most [`MAX_DEPTH`](super::MAX_DEPTH) levels deep.
+//! - A tree from the parser is at most [`MAX_DEPTH`](super::limits::MAX_DEPTH) levels deep.
 //! - Equality ignores positions, so two spellings of the same statement have equal trees.
 
 #![allow(missing_docs, reason = "most fields and variants are named after the SQL that they represent")]

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the keys are distinct, and sorted by length and then bytewise.
 
-use super::invalid_binary;
+use super::input::invalid_binary;
 use super::scanner::{Scanner, is_space};
 use crate::types::binary_format::Reader;
 use crate::types::{Datum, json};

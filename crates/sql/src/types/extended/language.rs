@@ -2,7 +2,7 @@
 //!
 //! Invariant: they are the same in every database, so reading a name needs no session.
 
-use super::lowercase;
+use super::input::lowercase;
 use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result};
 use rust_stemmers::{Algorithm, Stemmer};

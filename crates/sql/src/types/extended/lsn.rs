@@ -15,7 +15,7 @@ impl Lsn {
             u64::from_str_radix(digits, 16).ok().filter(|_| is_valid)
         };
         let halves = text.split_once('/').and_then(|(high, low)| half(high).zip(half(low)));
-        halves.map(|(high, low)| Lsn((high << 32) | low)).ok_or_else(|| super::invalid_text("pg_lsn", text))
+        halves.map(|(high, low)| Lsn((high << 32) | low)).ok_or_else(|| super::input::invalid_text("pg_lsn", text))
     }
 
     pub(super) fn write(&self, out: &mut String) {

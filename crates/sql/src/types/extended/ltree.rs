@@ -2,7 +2,7 @@
 //!
 //! Invariant: a label has 1 to 255 letters, digits and underscores. A path or pattern has at most 65,535 parts.
 
-use super::lowercase;
+use super::input::lowercase;
 use super::scanner::Scanner;
 use crate::stack::{Child, grow};
 use atoll_model::{Error, ErrorKind, Result};

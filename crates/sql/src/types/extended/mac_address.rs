@@ -35,7 +35,7 @@ impl MacAddress {
         };
         let bytes: Option<Vec<u8>> = groups.iter().flat_map(|group| group.as_bytes().chunks(2)).map(byte).collect();
         let address = bytes.filter(|_| groups.iter().all(is_valid)).and_then(|bytes| MacAddress::new(&bytes, ty));
-        address.ok_or_else(|| super::invalid_text(ty.info().name, text))
+        address.ok_or_else(|| super::input::invalid_text(ty.info().name, text))
     }
 
     pub(super) fn write(&self, out: &mut String) {

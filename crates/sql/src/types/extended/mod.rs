@@ -4,6 +4,7 @@
 
 pub(crate) mod geometry;
 mod hstore;
+mod input;
 pub(crate) mod language;
 mod lsn;
 pub(crate) mod ltree;
@@ -36,7 +37,9 @@ use super::order::append_bytes_key;
 use super::{Datum, FromDatum};
 use crate::catalog::TypeId;
 use atoll_model::text::check_text;
-use atoll_model::{Error, ErrorKind, Result};
+use atoll_model::{Error, Result};
+use input::invalid_binary;
+pub(crate) use input::lowercase;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
@@ -258,17 +261,4 @@ impl PartialEq for Extended {
     fn eq(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other) && self.text() == other.text()
     }
-}
-
-/// Returns the characters of `lower(text)`.
-pub(crate) fn lowercase(text: &str) -> impl Iterator<Item = char> {
-    text.chars().map(|c| c.to_lowercase().next().unwrap_or(c))
-}
-
-fn invalid_text(type_name: &str, text: &str) -> Error {
-    Error::new(ErrorKind::InvalidText, format!("invalid input syntax for type {type_name}: \"{text}\""))
-}
-
-fn invalid_binary() -> Error {
-    Error::new(ErrorKind::InvalidBinary, "incorrect binary data format")
 }

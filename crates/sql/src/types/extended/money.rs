@@ -19,7 +19,7 @@ impl Money {
         let fraction = if scanner.eat('.') { scanner.take_while(|c| c.is_ascii_digit()) } else { "" };
         let suffix = scanner.take_while(|c| matches!(c, '$' | '+' | '-' | ')') || is_space(c));
         if scanner.peek().is_some() {
-            return Err(super::invalid_text("money", text));
+            return Err(super::input::invalid_text("money", text));
         }
         let digits = whole.chars().chain(fraction.chars().chain(['0'; 3]).take(3)).filter_map(|c| c.to_digit(10));
         let mills = digits.fold(0_i128, |mills, digit| mills.saturating_mul(10).saturating_add(digit.into()));

@@ -28,7 +28,7 @@ impl Point {
     }
 
     pub(super) fn parse(text: &str) -> Result<Point> {
-        let invalid = || super::invalid_text("point", text);
+        let invalid = || super::input::invalid_text("point", text);
         let pair = text.trim_matches(is_space);
         let pair = pair.strip_prefix('(').and_then(|pair| pair.strip_suffix(')')).unwrap_or(pair);
         let (x, y) = pair.split_once(',').ok_or_else(invalid)?;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::types::Settings;
+use atoll_model::ErrorKind;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 

@@ -3,10 +3,11 @@
 //! Invariant: a value is one number, whose last 16 bits are the offset. Unlike in PostgreSQL, the offset can have a
 //! fraction, which holds a key that is too long for the number. A stored value can also have a block beyond 32 bits.
 
-use super::{invalid_binary, invalid_text};
 use atoll_model::Result;
 use num_bigint::BigUint;
 use std::fmt::Write as _;
+
+use super::input::{invalid_binary, invalid_text};
 
 /// The size of PostgreSQL's binary format.
 const STANDARD_BYTES: usize = 6;

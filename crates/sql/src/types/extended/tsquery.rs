@@ -2,7 +2,7 @@
 //!
 //! Invariant: a value has passed [`TsQuery::finish`], so its size is bounded and only its root can be empty.
 
-use super::invalid_binary;
+use super::input::invalid_binary;
 use super::scanner::Scanner;
 use super::tsvector::{self, MAX_BYTES, WEIGHTS, weight_of};
 use crate::stack::{Child, grow};

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the lexemes are distinct, not empty and sorted bytewise. The positions of each are distinct and sorted.
 
-use super::invalid_binary;
+use super::input::invalid_binary;
 use super::scanner::{Scanner, is_space};
 use crate::types::Datum;
 use crate::types::binary_format::Reader;

@@ -52,7 +52,7 @@ impl Vector {
     }
 
     pub(super) fn parse(text: &str) -> Result<Vector> {
-        let invalid = || super::invalid_text("vector", text);
+        let invalid = || super::input::invalid_text("vector", text);
         let list = text.trim_matches(is_space).strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         let list = list.ok_or_else(invalid)?.trim_matches(is_space);
         // Unlike for `real`, a number that is too small becomes zero.

@@ -165,11 +165,6 @@ fn write_integer(value: impl itoa::Integer, out: &mut String) {
     out.push_str(itoa::Buffer::new().format(value));
 }
 
-/// Returns true for the characters of C's `isspace`. Unlike Rust's ASCII whitespace, they include the vertical tab.
-fn is_space(c: char) -> bool {
-    matches!(c, ' ' | '\t'..='\r')
-}
-
 /// Puts double quotes around the text from `start` on, and `escape(c)` before each double quote or backslash in it.
 fn quote_from(start: usize, escape: fn(char) -> char, out: &mut String) -> Result<()> {
     check_value_size(out.len())?;

@@ -2,8 +2,9 @@
 //!
 //! Invariant: an omitted bound is infinite, so an empty string is always quoted.
 
+use super::primitive::is_space;
+use super::quote_from;
 use super::record::{needs_quotes, split_field};
-use super::{is_space, quote_from};
 use crate::types::{Datum, Ranges, Settings, Span, Type};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 

@@ -1,6 +1,6 @@
 //! The text format of `int2vector` and `oidvector`: the elements with spaces between them.
 
-use super::is_space;
+use super::primitive::is_space;
 use crate::catalog::TypeId;
 use crate::types::{Array, Datum, Settings, Type};
 use atoll_model::Result;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: only the functions whose names end in `_tz` compare values in a way that depends on the time zone.
 
-use super::state::{Flow, Item, Stop, failure};
+use super::state::{Datetime, Flow, Item, Stop, failure};
 use crate::functions::json::convert::scalar_text;
 use crate::types::datetime::parse_with_template_and_offset;
 use crate::types::{Datum, Settings, TimestampTz};
@@ -14,14 +14,6 @@ const DATE_TEMPLATE: &str = "yyyy-mm-dd";
 const DATE_PREFIXES: [&str; 3] = ["", "yyyy-mm-dd ", "yyyy-mm-dd\"T\""];
 const TIME_TEMPLATES: [&str; 6] =
     ["HH24:MI:SS.USTZH:TZM", "HH24:MI:SS.USTZH", "HH24:MI:SSTZH:TZM", "HH24:MI:SSTZH", "HH24:MI:SS.US", "HH24:MI:SS"];
-
-/// A date, a time or a timestamp.
-#[derive(Clone)]
-pub(super) struct Datetime {
-    pub(super) value: Datum,
-    /// The zone offset in the input, in seconds. A timestamp is displayed with it, not in the session's time zone.
-    offset: Option<i32>,
-}
 
 /// Evaluates `.datetime(template)`.
 pub(super) fn parse(item: &Item, template: Option<&str>) -> Flow<Datetime> {

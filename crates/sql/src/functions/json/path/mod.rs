@@ -3,6 +3,7 @@
 //! Invariant: `silent` suppresses only the errors that depend on the data. The items found before such an error remain
 //! in the result.
 
+mod call;
 mod datetime;
 mod evaluate;
 mod method;
@@ -13,9 +14,10 @@ mod state;
 
 use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions, set_functions, single_column};
-use crate::types::{JsonPath, Jsonb};
+use crate::types::Jsonb;
 use atoll_model::{Error, ErrorKind, Result};
-use state::{Context, Item, Scope, Sink, suppress};
+use call::{prepare, to_jsonb};
+use state::{Scope, Sink, suppress};
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -41,12 +43,6 @@ fn is_silent(call: &Call<'_>) -> Result<bool> {
     Ok(call.argument::<Option<bool>>(3)?.unwrap_or(true))
 }
 
-fn prepare<'a>(call: &Call<'a>, use_zone: bool) -> Result<Context<'a>> {
-    let path: &JsonPath = call.argument(1)?;
-    let (target, variables): (&Jsonb, Option<&Jsonb>) = (call.argument(0)?, call.argument(2)?);
-    Context::new(path.tree(), target, variables, use_zone, call.environment)
-}
-
 fn exists(call: &Call<'_>, use_zone: bool) -> Result<Option<bool>> {
     let context = prepare(call, use_zone)?;
     let scope = Scope::new(&context, is_silent(call)?);
@@ -59,13 +55,6 @@ fn query(call: &Call<'_>, use_zone: bool) -> Result<Vec<Jsonb>> {
     let mut sink = Sink::new(false);
     suppress(evaluate::evaluate(scope, &context.tree.expr, &[], &mut sink), scope.silent)?;
     Ok(sink.items.into_iter().map(|item| to_jsonb(call, item)).collect())
-}
-
-fn to_jsonb(call: &Call<'_>, item: Item) -> Jsonb {
-    match item {
-        Item::Json(value) => value,
-        Item::Datetime(value) => Jsonb::String(value.to_text(call.settings()).into()),
-    }
 }
 
 fn matches(call: &Call<'_>, use_zone: bool) -> Result<Option<bool>> {

@@ -2,8 +2,9 @@
 //!
 //! Invariant: ON ERROR applies only to errors that depend on the data, and not to that of ERROR ON EMPTY.
 
+use super::call::{prepare, to_jsonb};
+use super::evaluate;
 use super::state::{Flow, Item, Scope, Sink, Stop, failure, suppress};
-use super::{evaluate, prepare, to_jsonb};
 use crate::catalog::TypeId;
 use crate::functions::Call;
 use crate::functions::json::populate;

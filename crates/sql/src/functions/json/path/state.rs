@@ -1,13 +1,12 @@
 //! The state of one evaluation of a JSON path.
 
-use super::datetime::Datetime;
 use super::object_ids::ObjectIds;
 use crate::functions::Environment;
-use crate::functions::json::invalid_argument;
+use crate::functions::json::errors::invalid_argument;
 use crate::functions::pattern::regex::{Flags, Regex};
 use crate::types::json::Kind;
 use crate::types::json::path::tree::{Pattern, Tree};
-use crate::types::{Jsonb, Numeric};
+use crate::types::{Datum, Jsonb, Numeric};
 use atoll_model::{Error, ErrorKind, Result, check_value_size};
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -15,6 +14,14 @@ use std::sync::Arc;
 
 /// The number of steps between checks for an interrupt.
 const INTERRUPT_INTERVAL: u64 = 64;
+
+/// A date, a time or a timestamp.
+#[derive(Clone)]
+pub(super) struct Datetime {
+    pub(super) value: Datum,
+    /// The zone offset in the input, in seconds. A timestamp is displayed with it, not in the session's time zone.
+    pub(super) offset: Option<i32>,
+}
 
 /// An element of a sequence.
 #[derive(Clone)]

@@ -2,9 +2,12 @@
 //!
 //! Invariant: the number of entries and their total size are bounded.
 
-use super::{Flags, Regex};
+use super::{Flags, Regex, compile, parser};
 use std::cell::RefCell;
-use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock};
+
+use atoll_model::Result;
 
 const MAX_ENTRIES: usize = 32;
 /// The limit for the sum of [`Entry::size`]. The newest entry stays even if it exceeds the limit by itself.
@@ -46,4 +49,20 @@ pub(super) fn insert(pattern: &str, flags: Flags, regex: Arc<Regex>) {
             entries.pop();
         }
     });
+}
+
+impl Regex {
+    /// Compiles a pattern, or takes it from the thread's cache.
+    ///
+    /// # Errors
+    /// 2201B if the pattern is invalid or too complex.
+    pub(crate) fn cached(pattern: &str, flags: Flags) -> Result<Arc<Regex>> {
+        if let Some(regex) = get(pattern, flags) {
+            return Ok(regex);
+        }
+        let program = compile::compile(parser::parse(pattern, flags)?)?;
+        let regex = Arc::new(Regex { program, uses: AtomicUsize::new(0), dfa: OnceLock::new() });
+        insert(pattern, flags, Arc::clone(&regex));
+        Ok(regex)
+    }
 }

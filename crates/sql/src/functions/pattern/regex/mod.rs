@@ -37,8 +37,8 @@ use crate::functions::Environment;
 use atoll_model::Result;
 use compile::Program;
 use dfa::Dfa;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 
 /// The number of texts that a pattern searches before it gets a deterministic automaton.
 const USES_BEFORE_DFA: usize = 256;
@@ -52,20 +52,6 @@ pub(crate) struct Regex {
 }
 
 impl Regex {
-    /// Compiles a pattern, or takes it from the thread's cache.
-    ///
-    /// # Errors
-    /// 2201B if the pattern is invalid or too complex.
-    pub(crate) fn cached(pattern: &str, flags: Flags) -> Result<Arc<Regex>> {
-        if let Some(regex) = cache::get(pattern, flags) {
-            return Ok(regex);
-        }
-        let program = compile::compile(parser::parse(pattern, flags)?)?;
-        let regex = Arc::new(Regex { program, uses: AtomicUsize::new(0), dfa: OnceLock::new() });
-        cache::insert(pattern, flags, Arc::clone(&regex));
-        Ok(regex)
-    }
-
     /// Returns true if the pattern matches any part of `text`.
     ///
     /// # Errors

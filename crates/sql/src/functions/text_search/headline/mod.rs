@@ -5,9 +5,10 @@
 mod excerpts;
 mod options;
 
+use super::arguments::configured;
+use super::document;
 use super::matching::{Hit, Matcher};
 use super::tokens::Kind;
-use super::{configured, document};
 use crate::functions::Call;
 use crate::functions::registry::{Registry, scalar_functions};
 use crate::functions::string::build::append;

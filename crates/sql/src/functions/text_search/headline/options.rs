@@ -2,9 +2,10 @@
 //!
 //! Invariant: `min_words` and `max_words` are positive.
 
-use crate::functions::text_search::invalid_argument;
 use atoll_model::text::parse_i32;
 use atoll_model::{Error, ErrorKind, Result};
+
+use crate::functions::text_search::arguments::invalid_argument;
 
 pub(super) struct Options {
     pub(super) min_words: usize,

@@ -2,8 +2,8 @@
 //!
 //! Invariant: the columns of a composite type are called attributes.
 
+use super::phrases::{IF_EXISTS, IF_NOT_EXISTS, when};
 use super::table::{generated, write_attributes};
-use super::{IF_EXISTS, IF_NOT_EXISTS, when};
 use crate::syntax::deparse::{Commas, Quoted, separated, write_optional};
 use crate::syntax::tree::{
     AlterTable, ColumnAction, IdentityChange, ObjectKind, Phrase, SequenceOption, TableAction, TriggerSelection,

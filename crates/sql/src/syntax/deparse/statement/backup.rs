@@ -2,7 +2,7 @@
 //!
 //! Invariant: the value of an option is always written as a string.
 
-use super::{IF_EXISTS, IF_NOT_EXISTS, when, write_parenthesized, write_string};
+use super::phrases::{IF_EXISTS, IF_NOT_EXISTS, when, write_parenthesized, write_string};
 use crate::syntax::deparse::{Commas, Quoted, quote_literal, write_optional};
 use crate::syntax::tree::{BackupAction, BackupLocation, Name, RepositoryAction};
 use std::fmt::{self, Display, Formatter};

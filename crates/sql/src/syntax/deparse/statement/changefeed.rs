@@ -2,7 +2,7 @@
 //!
 //! Invariant: the optional word TABLE is not written.
 
-use super::{when, write_name, write_parenthesized};
+use super::phrases::{when, write_name, write_parenthesized};
 use crate::syntax::deparse::{Commas, Quoted};
 use crate::syntax::tree::{ChangefeedAction, CreateChangefeed, Name};
 use std::fmt::{self, Formatter};

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a body is written in dollar quotes with a tag that it does not contain.
 
-use super::{when, write_name, write_parenthesized};
+use super::phrases::{when, write_name, write_parenthesized};
 use crate::syntax::deparse::{Commas, Quoted, quote_literal, separated, write_if, write_optional};
 use crate::syntax::tree::{
     ClusterOperation, ConsumerAction, CreateConsumer, CreateEndpoint, DataLossScope, EndpointName, FragmentName,

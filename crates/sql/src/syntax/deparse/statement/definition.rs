@@ -3,7 +3,7 @@
 //! Invariant: options are written in the order in which they were parsed.
 
 use super::alter_table::write_drop;
-use super::{IF_NOT_EXISTS, Spaced, when, write_create, write_name, write_parenthesized, write_string};
+use super::phrases::{IF_NOT_EXISTS, Spaced, when, write_create, write_name, write_parenthesized, write_string};
 use crate::syntax::deparse::{
     Commas, Quoted, quote_literal, separated, write_column_names, write_if, write_list, write_optional,
 };

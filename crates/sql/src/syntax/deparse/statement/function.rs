@@ -2,8 +2,8 @@
 //!
 //! Invariant: a parameter's mode precedes its name, and a body follows all options.
 
+use super::phrases::{Spaced, when, write_parenthesized, write_string};
 use super::table::write_attributes;
-use super::{Spaced, when, write_parenthesized, write_string};
 use crate::syntax::deparse::{Commas, Names, Quoted, quote_literal, separated, write_if, write_optional};
 use crate::syntax::tree::{
     BodyStatement, CreateCast, CreateFunction, CreateTrigger, FunctionBody, FunctionOption, FunctionParameter,

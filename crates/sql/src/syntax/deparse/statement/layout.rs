@@ -2,7 +2,7 @@
 //!
 //! Invariant: the options follow SET only if there is no PARTITION BY.
 
-use super::{IF_EXISTS, when, write_name, write_parenthesized};
+use super::phrases::{IF_EXISTS, when, write_name, write_parenthesized};
 use crate::syntax::deparse::{Commas, Quoted};
 use crate::syntax::tree::{ChangeLayout, PartitionDefinition, Partitioning, Phrase};
 use std::fmt::{self, Display, Formatter};

@@ -11,13 +11,15 @@ mod function;
 mod layout;
 mod object;
 mod option;
+mod phrases;
 mod role;
 mod session;
 mod subscription;
 mod table;
 
 use super::{Commas, Quoted, quote_literal, write_if, write_optional};
-use crate::syntax::tree::{ExprKind, Name, Persistence, Phrase, Statement};
+use crate::syntax::tree::{ExprKind, Name, Phrase, Statement};
+use phrases::{IF_EXISTS, IF_NOT_EXISTS, Spaced, when, write_name, write_parenthesized, write_string};
 use std::fmt::{self, Display, Formatter};
 
 impl Display for Statement {
@@ -196,23 +198,6 @@ impl Display for Statement {
     }
 }
 
-const IF_EXISTS: &str = " IF EXISTS";
-const IF_NOT_EXISTS: &str = " IF NOT EXISTS";
-
-/// Returns `text` if `condition` is true, and otherwise an empty string.
-fn when(condition: bool, text: &'static str) -> &'static str {
-    if condition { text } else { "" }
-}
-
-/// Displays each item after a space.
-struct Spaced<'a, T>(&'a [T]);
-
-impl<T: Display> Display for Spaced<'_, T> {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|item| write!(f, " {item}"))
-    }
-}
-
 /// Displays a name, or the keyword that stands for its absence.
 struct NameOr<'a>(&'a Option<Name>, &'static str);
 
@@ -223,29 +208,4 @@ impl Display for NameOr<'_> {
             None => f.write_str(self.1),
         }
     }
-}
-
-/// Writes `prefix` and the name, if there is one.
-fn write_name(f: &mut Formatter<'_>, prefix: &str, name: &Option<Name>) -> fmt::Result {
-    write_optional(f, prefix, name.as_deref().map(Quoted))
-}
-
-/// Writes `prefix` and the string constant, if there is one.
-fn write_string(f: &mut Formatter<'_>, prefix: &str, text: &Option<Name>) -> fmt::Result {
-    write_optional(f, prefix, text.as_deref().map(quote_literal))
-}
-
-/// Writes `prefix` and `(item, …)`, if there are any items.
-fn write_parenthesized<T: Display>(f: &mut Formatter<'_>, prefix: &str, items: &[T]) -> fmt::Result {
-    if items.is_empty() { Ok(()) } else { write!(f, "{prefix}({})", Commas(items)) }
-}
-
-/// Writes `CREATE [OR REPLACE] [TEMPORARY | UNLOGGED]`.
-fn write_create(f: &mut Formatter<'_>, or_replace: bool, persistence: Persistence) -> fmt::Result {
-    let persistence = match persistence {
-        Persistence::Permanent => "",
-        Persistence::Unlogged => " UNLOGGED",
-        Persistence::Temporary => " TEMPORARY",
-    };
-    write!(f, "CREATE{}{persistence}", when(or_replace, " OR REPLACE"))
 }

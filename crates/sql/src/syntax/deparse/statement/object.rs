@@ -3,7 +3,7 @@
 //! Invariant: ALTER and GRANT refer to a type by its name alone, so they never use a spelling such as `integer`.
 
 use super::alter_table::column_keyword;
-use super::{IF_EXISTS, when};
+use super::phrases::{IF_EXISTS, when};
 use crate::syntax::deparse::{Commas, Quoted, write_if};
 use crate::syntax::tree::{AlterObject, DropObjects, Object, ObjectAction, ObjectName, Phrase, QualifiedName};
 use std::fmt::{self, Display, Formatter};

@@ -3,7 +3,7 @@
 //! Invariant: the output contains passwords, so it must not be logged.
 
 use super::object::write_bare_name;
-use super::when;
+use super::phrases::when;
 use crate::syntax::deparse::{
     Commas, Names, Quoted, quote_literal, separated, write_column_names, write_if, write_list, write_optional,
 };

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a setting is written as `name TO value` unless only a special form can express it.
 
-use super::{when, write_parenthesized};
+use super::phrases::{when, write_parenthesized};
 use crate::syntax::deparse::{
     Commas, Quoted, quote_literal, separated, write_column_names, write_if, write_list, write_optional,
 };

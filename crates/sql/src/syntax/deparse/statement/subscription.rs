@@ -2,7 +2,7 @@
 //!
 //! Invariant: the output contains connection strings, so it must not be logged.
 
-use super::{when, write_parenthesized};
+use super::phrases::{when, write_parenthesized};
 use crate::syntax::deparse::{Quoted, quote_literal};
 use crate::syntax::tree::{Name, SubscriptionAction};
 use std::fmt::{self, Formatter};

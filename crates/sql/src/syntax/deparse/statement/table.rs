@@ -2,7 +2,7 @@
 //!
 //! Invariant: the clauses are written in PostgreSQL's order.
 
-use super::{IF_NOT_EXISTS, Spaced, when, write_create, write_name, write_parenthesized};
+use super::phrases::{IF_NOT_EXISTS, Spaced, when, write_create, write_name, write_parenthesized};
 use crate::syntax::deparse::{
     Commas, Names, OperatorName, Quoted, separated, write_column_names, write_if, write_optional,
 };
