@@ -1,8 +1,9 @@
 //! Compares the text format, the binary format and the sort order of each type's edge values.
 
 use super::case::Argument;
+use super::options::Options;
 use super::signature::type_name;
-use super::{Options, values};
+use super::values;
 use crate::catch_panic;
 use crate::pair::{Pair, statement};
 use crate::report::{Report, Verdict};

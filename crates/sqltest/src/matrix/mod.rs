@@ -7,15 +7,16 @@
 
 mod case;
 mod formats;
+mod options;
 mod signature;
 mod values;
 
 use crate::pair::Pair;
 use crate::reference::Reference;
 use crate::report::{Report, Verdict};
-use atoll_e2e::rng::Rng;
 use atoll_e2e::wire::Error;
 use case::Form;
+pub use options::Options;
 use signature::Signature;
 
 /// The settings under which signatures that depend on them are compared again.
@@ -24,27 +25,6 @@ const OTHER_SETTINGS: [&str; 2] = [
     "SET TimeZone = 'Australia/Lord_Howe'; SET DateStyle = 'SQL, DMY'; SET IntervalStyle = 'sql_standard'; \
      SET extra_float_digits = 0; SET bytea_output = 'escape';",
 ];
-
-/// Selects a part of the matrix.
-#[derive(Clone, Copy, Debug)]
-pub struct Options<'a> {
-    /// Text that a signature must contain, such as `lpad(`, `operator +`, `cast ` or `input of date`.
-    pub filter: &'a str,
-    /// The number of argument lists for each signature. If there are more combinations, a sample is used.
-    pub limit: usize,
-    /// The seed of the samples.
-    pub seed: u64,
-}
-
-impl Options<'_> {
-    fn selects(self, subject: &str) -> bool {
-        subject.contains(self.filter)
-    }
-
-    fn rng_for(self, subject: &str) -> Rng {
-        Rng::new(subject.bytes().fold(self.seed, |state, byte| Rng::new(state ^ u64::from(byte)).bits()))
-    }
-}
 
 /// Runs the selected part of the matrix.
 ///
