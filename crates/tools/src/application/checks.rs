@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use super::error::{ApplicationError, Result};
 use super::folder::Folder;
-use super::{ApplicationError, Result};
 use atoll_cli::term;
 
 /// The timeout and the maximum size of a response.

@@ -7,8 +7,9 @@
 use std::fmt;
 use std::path::Path;
 
+use super::alter;
+use super::error::{ApplicationError, Result};
 use super::folder::{Folder, Manifest};
-use super::{ApplicationError, Result, alter};
 use crate::placement::{Placement, created_site_name};
 use crate::sql::{Piece, Splitter};
 use atoll_cli::client::{Client, ClientError, Row, quote_literal};

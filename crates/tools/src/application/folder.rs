@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
+use super::error::{ApplicationError, Result};
 use super::variables::Variables;
-use super::{ApplicationError, Result};
 use crate::placement::{Placement, SiteArg};
 use atoll_server::config::ServeConfig;
 use atoll_server::{password, text_file};

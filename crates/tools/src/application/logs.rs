@@ -3,8 +3,9 @@
 use std::io::{self, BufRead, BufReader, Write};
 use std::time::Duration;
 
+use super::error::{ApplicationError, Result};
 use super::folder::Folder;
-use super::{ApplicationError, Result, process};
+use super::process;
 
 /// The interval between checks for new lines.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

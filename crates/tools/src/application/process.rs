@@ -9,8 +9,8 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use super::error::{ApplicationError, Result};
 use super::folder::{self, Folder};
-use super::{ApplicationError, Result};
 use atoll_cli::client::{Client, Target};
 use atoll_cli::term;
 use atoll_server::config::ServeConfig;

@@ -16,7 +16,7 @@ use atoll_http::{Body, Connection, Request};
 use serde::Deserialize;
 use tokio::io::AsyncReadExt as _;
 
-use super::LoadCommandError;
+use super::error::LoadCommandError;
 use super::layout::TableColumn;
 use atoll_cli::client::{Target, quote_ident, quote_literal};
 use atoll_cli::term;

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::LoadCommandError;
 use atoll_cli::client::{Target, quote_ident};
+
+use super::error::LoadCommandError;
 
 /// A query for the pairs of referencing and referenced tables.
 const REFERENCES: &str = "SELECT c.relname, p.relname FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid \

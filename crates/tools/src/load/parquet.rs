@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use atoll_front::copy::{ColumnKind, ParquetFile, ParquetRows};
 use atoll_model::{Error, ErrorKind};
 
-use super::LoadArgs;
+use super::args::LoadArgs;
 use super::layout::{Layout, LayoutOptions, TableColumn};
 use super::text::Input;
 

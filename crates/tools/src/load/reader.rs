@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::mpsc;
 
+use super::args::{Format, LoadArgs};
 use super::csv_rows::CsvRows;
 use super::dates::DateCheck;
 use super::encoding::check_utf8;
@@ -19,7 +20,6 @@ use super::records::Records;
 use super::rejects::RejectFile;
 use super::text::{self, Buffered};
 use super::values::{BadRow, ValueRules};
-use super::{Format, LoadArgs};
 use atoll_cli::client::{quote_ident, quote_literal};
 
 /// The size at which a batch is sent. Its last row may exceed it.

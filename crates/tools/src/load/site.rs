@@ -7,9 +7,10 @@ use std::path::Path;
 use atoll_cli::client::{ClientError, Target, quote_ident, quote_literal};
 use atoll_cli::term;
 
+use super::args::{Format, LoadArgs};
+use super::error::LoadCommandError;
 use super::interrupt::Interrupt;
 use super::progress::counted;
-use super::{Format, LoadArgs, LoadCommandError};
 
 /// The start of the name of a file at a site.
 pub(super) const SCHEME: &str = "site://";

@@ -10,8 +10,9 @@ use atoll_cli::term;
 
 use super::connection::{Connection, Error, Result};
 use super::cutover::{MAX_PAUSES, pause_failure};
+use super::messages::step;
+use super::migration::Migration;
 use super::source::RELATIONS;
-use super::{Migration, step};
 
 const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT 1";
 

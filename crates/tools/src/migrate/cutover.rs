@@ -12,8 +12,9 @@ use atoll_cli::term;
 use indicatif::ProgressBar;
 
 use super::connection::{Connection, Error, Result, SOURCE};
+use super::messages::step;
+use super::migration::Migration;
 use super::source::{GATE_LOCK, RELATIONS, RETRY_DELAY};
-use super::{Migration, step};
 
 /// The number of times that a step tries to fit into a pause.
 pub(super) const MAX_PAUSES: usize = 5;

@@ -7,6 +7,8 @@
 mod compare;
 mod connection;
 mod cutover;
+mod messages;
+mod migration;
 mod report;
 mod schema;
 mod source;
@@ -17,48 +19,15 @@ use std::time::Duration;
 
 use atoll_cli::client::{ClientError, Target, quote_ident, quote_literal};
 use atoll_cli::term;
-use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
 
 use connection::{Connection, Error, Result, SOURCE, TARGET};
+use messages::{must_restart, step, warn};
+pub use migration::MigrateArgs;
+use migration::Migration;
 use source::State;
 
 const POSTGRES_PORT: u16 = 5432;
 const NO_CONNECTION: u8 = 2;
-
-/// Arguments of `atoll migrate`.
-#[derive(Args, Debug)]
-pub struct MigrateArgs {
-    /// The PostgreSQL database
-    #[arg(env = "ATOLL_MIGRATE_SOURCE", hide_env_values = true)]
-    source: String,
-    /// The Atoll database, which must be empty or missing
-    #[arg(env = "ATOLL_MIGRATE_TARGET", hide_env_values = true)]
-    target: String,
-    /// Only report what prevents the migration
-    #[arg(long)]
-    check: bool,
-    /// Stop before the cutover; the target keeps following the source
-    #[arg(long)]
-    no_cutover: bool,
-    /// Skip the comparison of the rows
-    #[arg(long)]
-    no_compare: bool,
-    /// The longest time for which writes may wait
-    #[arg(long, value_name = "SECONDS", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
-    max_pause: u16,
-    /// Remove the migration from the source, which then accepts writes
-    #[arg(long, conflicts_with_all = ["check", "no_cutover", "no_compare"])]
-    abandon: bool,
-}
-
-/// A migration whose schema is in the target.
-struct Migration {
-    source: Connection,
-    target: Connection,
-    state: State,
-    max_pause: Duration,
-}
 
 /// Runs the subcommand.
 pub async fn run(args: MigrateArgs) -> ExitCode {
@@ -173,26 +142,4 @@ async fn has_marker(address: &Target, state: &State) -> Result<bool> {
 
 async fn drop_marker(target: &mut Connection, state: &State) -> Result<()> {
     target.run(&format!("DROP SCHEMA IF EXISTS {}", quote_ident(&state.name))).await
-}
-
-fn must_restart(problem: &str) -> Error {
-    Error::Stopped(format!("{problem}\nHINT:  Use --abandon, drop the target database, and start again."))
-}
-
-fn warn(message: impl std::fmt::Display) {
-    term::eprint_line(format_args!("warning: {message}"));
-}
-
-/// Shows a bar until the result is dropped. Without a terminal, it prints the step's name instead.
-fn step(name: &'static str) -> ProgressBar {
-    let bar = ProgressBar::new(1).with_prefix(name);
-    if let Ok(style) = ProgressStyle::with_template("{prefix:10} {bar:30} {elapsed:>4} {wide_msg}") {
-        bar.set_style(style.progress_chars("━╸─"));
-    }
-    if bar.is_hidden() {
-        term::eprint_line(format_args!("{name}..."));
-    } else {
-        bar.enable_steady_tick(Duration::from_millis(200));
-    }
-    bar
 }

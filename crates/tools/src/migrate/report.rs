@@ -6,8 +6,9 @@ use atoll_cli::client::{ClientError, Target, quote_ident, quote_literal};
 use atoll_cli::term;
 
 use super::connection::{Connection, Error, Result, TARGET};
+use super::messages::{step, warn};
+use super::schema;
 use super::source::{RELATIONS, State};
-use super::{schema, step, warn};
 
 /// The first version with `publish_via_partition_root`.
 const MIN_SOURCE_VERSION: u32 = 130_000;

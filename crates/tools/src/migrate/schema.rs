@@ -10,7 +10,9 @@ use atoll_cli::client::Target;
 use tokio::process::Command;
 
 use super::connection::{Error, Result};
-use super::{Migration, must_restart, source};
+use super::messages::must_restart;
+use super::migration::Migration;
+use super::source;
 use crate::sql::{Piece, Splitter};
 
 /// Returns the statements that create the roles of the source's server.

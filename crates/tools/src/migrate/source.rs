@@ -95,7 +95,7 @@ pub(super) async fn unguarded_table(source: &mut Connection) -> Result<Option<St
 
 /// Puts the gate on all tables, and publishes them.
 pub(super) async fn publish(source: &mut Connection) -> Result<()> {
-    let bar = super::step("publish");
+    let bar = super::messages::step("publish");
     let tables = source.rows::<2>(&format!("{RELATIONS} {UNGUARDED}")).await?;
     bar.set_length(tables.len() as u64);
     for [table, is_hash_partition] in tables {

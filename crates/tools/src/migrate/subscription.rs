@@ -10,8 +10,9 @@ use atoll_cli::term;
 use indicatif::ProgressBar;
 
 use super::connection::{Connection, Result};
+use super::messages::{must_restart, warn};
+use super::migration::Migration;
 use super::source::{self, PUBLICATIONS, State};
-use super::{Migration, must_restart, warn};
 
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);

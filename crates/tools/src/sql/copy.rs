@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 
-use super::ShellError;
+use super::exit::ShellError;
 use super::run::{Shell, next_or_cancel};
 use atoll_cli::client::Event;
 use atoll_server::text_file;

@@ -11,9 +11,9 @@ use rustyline::history::{FileHistory, History as _};
 use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
+use super::exit::{ShellError, ShellExit};
 use super::run::Shell;
 use super::split::{Piece, Splitter};
-use super::{ShellError, ShellExit};
 use atoll_cli::term;
 use atoll_sql::syntax::may_contain_password;
 

@@ -2,9 +2,10 @@
 
 use std::io::{self, Write};
 
+use super::exit::ShellError;
 use super::print::{Format, Printer, Style};
 use super::run::Shell;
-use super::{ShellError, script};
+use super::script;
 use atoll_cli::client::{ClientError, quote_literal};
 
 const HELP: &str = "\

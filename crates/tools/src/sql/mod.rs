@@ -6,6 +6,7 @@
 
 mod copy;
 mod editor;
+mod exit;
 mod meta;
 mod print;
 mod run;
@@ -17,9 +18,10 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use atoll_cli::client::{ClientError, Target};
+use atoll_cli::client::Target;
 use atoll_cli::term;
 use atoll_server::text_file;
+use exit::{ShellError, ShellExit};
 pub use print::{Format, Printer, Style};
 use run::Shell;
 pub use run::next_or_cancel;
@@ -84,37 +86,6 @@ impl SqlArgs {
             keep_going: false,
         }
     }
-}
-
-/// The exit status of the shell.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ShellExit {
-    Done,
-    Failed,
-    NoConnection,
-    ScriptFailed,
-}
-
-impl From<ShellExit> for ExitCode {
-    fn from(end: ShellExit) -> Self {
-        Self::from(match end {
-            ShellExit::Done => 0,
-            ShellExit::Failed => 1,
-            ShellExit::NoConnection => 2,
-            ShellExit::ScriptFailed => 3,
-        })
-    }
-}
-
-/// An error that terminates the shell.
-#[derive(Debug, thiserror::Error)]
-enum ShellError {
-    /// A connection error, as opposed to a statement error.
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    /// Standard output is closed, or a file cannot be read.
-    #[error("{0}")]
-    Io(#[from] io::Error),
 }
 
 /// Runs the shell.

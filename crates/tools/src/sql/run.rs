@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufWriter, Stdout, Write};
 use std::time::Instant;
 
-use super::ShellError;
+use super::exit::ShellError;
 use super::print::{Format, Printer, Style};
 use atoll_cli::client::{Client, ClientError, Event, Target};
 use atoll_cli::term;

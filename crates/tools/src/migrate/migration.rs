@@ -1,0 +1,42 @@
+//! The arguments and the connections of a migration.
+
+use std::time::Duration;
+
+use clap::Args;
+
+use super::connection::Connection;
+use super::source::State;
+
+/// Arguments of `atoll migrate`.
+#[derive(Args, Debug)]
+pub struct MigrateArgs {
+    /// The PostgreSQL database
+    #[arg(env = "ATOLL_MIGRATE_SOURCE", hide_env_values = true)]
+    pub(super) source: String,
+    /// The Atoll database, which must be empty or missing
+    #[arg(env = "ATOLL_MIGRATE_TARGET", hide_env_values = true)]
+    pub(super) target: String,
+    /// Only report what prevents the migration
+    #[arg(long)]
+    pub(super) check: bool,
+    /// Stop before the cutover; the target keeps following the source
+    #[arg(long)]
+    pub(super) no_cutover: bool,
+    /// Skip the comparison of the rows
+    #[arg(long)]
+    pub(super) no_compare: bool,
+    /// The longest time for which writes may wait
+    #[arg(long, value_name = "SECONDS", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(super) max_pause: u16,
+    /// Remove the migration from the source, which then accepts writes
+    #[arg(long, conflicts_with_all = ["check", "no_cutover", "no_compare"])]
+    pub(super) abandon: bool,
+}
+
+/// A migration whose schema is in the target.
+pub(super) struct Migration {
+    pub(super) source: Connection,
+    pub(super) target: Connection,
+    pub(super) state: State,
+    pub(super) max_pause: Duration,
+}
