@@ -5,7 +5,8 @@
 
 use crate::certificates::create_certificate;
 use crate::network::{NetNamespace, Network};
-use crate::server::{Process, Server, atoll_command, command_of, free_port, loopback, tail, wait_until_ready};
+use crate::process::{Process, tail, wait_until_ready};
+use crate::server::{Server, atoll_command, command_of, free_port, loopback};
 use crate::sql_helpers::{connect, run};
 use crate::template::copy_directory;
 use crate::wire::{Client, Error};

@@ -25,6 +25,7 @@ pub mod pgbouncer;
 mod ports;
 pub mod postgres;
 pub mod prerequisite;
+mod process;
 pub mod proxy;
 pub mod redis;
 pub mod rng;

@@ -1,7 +1,8 @@
 //! A private MariaDB server in a temporary directory, listening on a free loopback port. It is stopped and removed on
 //! drop, even if the test panics. If `ATOLL_TEST_MYSQL` names the directory of MySQL's binaries, MySQL is used instead.
 
-use crate::server::{Process, free_port, server_account, tail};
+use crate::process::{Process, server_account, tail};
+use crate::server::free_port;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};

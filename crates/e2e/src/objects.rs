@@ -1,6 +1,7 @@
 //! A private S3-compatible object store. Uses SeaweedFS, which `scripts/test` installs where possible, or MinIO.
 
-use crate::server::{Process, free_port, loopback, tail};
+use crate::process::{Process, tail};
+use crate::server::{free_port, loopback};
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;

@@ -1,7 +1,8 @@
 //! A private PgBouncer in front of a private PostgreSQL server. PgBouncer forwards only a few of a client's startup
 //! parameters.
 
-use crate::server::{Process, Server, free_port, loopback, server_account};
+use crate::process::{Process, server_account};
+use crate::server::{Server, free_port, loopback};
 use std::fs::File;
 use std::io;
 use std::net::{SocketAddr, TcpStream};

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a server listens only on loopback. It is stopped and its files are removed on drop.
 
-use crate::server::{Process, server_account, wait_until_ready};
+use crate::process::{Process, server_account, wait_until_ready};
 use crate::wire::Client;
 use std::fs::File;
 use std::io;

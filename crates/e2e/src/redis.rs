@@ -1,6 +1,7 @@
 //! A private, password-protected Redis server without persistence.
 
-use crate::server::{Process, free_port};
+use crate::process::Process;
+use crate::server::free_port;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 

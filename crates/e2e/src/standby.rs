@@ -89,7 +89,7 @@ impl Server for Standby {
 impl Drop for Standby {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            println!("last lines of the standby's log:\n{}", crate::server::tail(&self.postmaster.log()));
+            println!("last lines of the standby's log:\n{}", crate::process::tail(&self.postmaster.log()));
         }
     }
 }

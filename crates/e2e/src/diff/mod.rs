@@ -4,89 +4,21 @@
 //! Slutz, VLDB 1998). Statements have deterministic results. Row order is ignored unless the query sorts by all
 //! columns, sums are exact in any order, and no update depends on which of several matching rows it uses.
 
+mod generate;
 mod names;
 mod query;
 mod schema;
 mod shorten;
+mod statement;
 mod write;
 
 use crate::compare::{ColumnKind, format_row, same_rows};
-use crate::rng::Rng;
 use crate::server::Server;
-use crate::wire::{Client, Error, Reply};
-use schema::Schema;
+use crate::wire::{Error, Reply};
+use schema::TABLES;
+pub use statement::{Dialect, Statement};
 use std::collections::VecDeque;
 use std::fmt;
-
-/// A statement, with parameters if it uses the extended protocol.
-#[derive(Clone, Debug)]
-pub struct Statement {
-    /// The text for PostgreSQL.
-    pub sql: String,
-    /// The statements to run on Atoll instead of `sql`, such as a `CREATE TABLE` followed by its partitions.
-    pub atoll_statements: Option<Vec<String>>,
-    /// The parameter values in text format.
-    pub parameters: Option<Vec<Option<String>>>,
-    /// True if the row order is deterministic.
-    pub ordered: bool,
-    /// True if the statement runs in its own transaction, which is rolled back.
-    pub rolled_back: bool,
-}
-
-impl Statement {
-    fn from_sql(sql: impl Into<String>) -> Self {
-        Statement { sql: sql.into(), atoll_statements: None, parameters: None, ordered: false, rolled_back: false }
-    }
-
-    fn run(&self, client: &mut Client, dialect: Dialect) -> Result<Reply, Error> {
-        if !self.rolled_back {
-            return self.send(client, dialect);
-        }
-        client.query("BEGIN")?;
-        let result = self.send(client, dialect);
-        client.query("ROLLBACK")?;
-        result
-    }
-
-    fn send(&self, client: &mut Client, dialect: Dialect) -> Result<Reply, Error> {
-        match (&self.parameters, &self.atoll_statements, dialect) {
-            (Some(parameters), ..) => {
-                let parameters: Vec<Option<&str>> = parameters.iter().map(Option::as_deref).collect();
-                client.execute(&self.sql, &parameters)
-            }
-            (None, Some(statements), Dialect::Atoll) => {
-                statements.iter().try_fold(Reply::default(), |_, sql| client.query(sql))
-            }
-            _ => client.query(&self.sql),
-        }
-    }
-}
-
-impl fmt::Display for Statement {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.atoll_statements {
-            Some(statements) => write!(f, "{};", statements.join(";\n"))?,
-            None if self.rolled_back => write!(f, "BEGIN; {}; ROLLBACK;", self.sql)?,
-            None => write!(f, "{};", self.sql)?,
-        }
-        match &self.parameters {
-            Some(parameters) => write!(f, " -- with {parameters:?}"),
-            None => Ok(()),
-        }
-    }
-}
-
-/// The SQL dialect of a server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dialect {
-    /// Without distribution clauses.
-    PostgreSql,
-    /// With distribution clauses.
-    Atoll,
-}
-
-/// The tables that a program can use. Child tables come after their parent.
-const TABLES: [&str; 3] = ["t0", "t1", "t2"];
 
 /// The statements generated from a seed.
 #[derive(Clone, Debug)]
@@ -99,11 +31,6 @@ pub struct Program {
 }
 
 impl Program {
-    /// Generates a program that tests name resolution.
-    pub fn name_resolution(seed: u64) -> Self {
-        names::program(seed)
-    }
-
     /// Generates a general program that repeats each query, both immediately and after later statements.
     pub fn with_repeated_queries(seed: u64) -> Self {
         let program = Self::new(seed);
@@ -122,35 +49,6 @@ impl Program {
             }
         }
         Program { statements, ..program }
-    }
-
-    /// Generates a general program with columns of all types.
-    pub fn new(seed: u64) -> Self {
-        let mut rng = Rng::new(seed);
-        let schema = Schema::random(&mut rng);
-        let mut statements = schema.create(&mut rng);
-        for table in 0..schema.tables.len() {
-            // Insert rows one at a time where they can be rejected, because one bad row fails the whole statement.
-            let (insert_count, rows) =
-                if schema.tables[table].needs_parent { (20, 1) } else { (rng.between(1, 3), 12) };
-            for _ in 0..insert_count {
-                statements.push(write::insert(&mut rng, &schema, table, rows));
-            }
-        }
-        let mut in_transaction = false;
-        for _ in 0..40 {
-            match rng.below(100) {
-                0..=59 => statements.push(query::query(&mut rng, &schema)),
-                60..=89 => statements.push(write::write(&mut rng, &schema)),
-                _ => statements.extend(write::transaction_control(&mut rng, &mut in_transaction)),
-            }
-        }
-        if in_transaction {
-            statements.push(Statement::from_sql("COMMIT"));
-        }
-        // The final table contents must match too.
-        statements.extend(schema.tables.iter().map(|t| Statement::from_sql(format!("SELECT * FROM {}", t.name))));
-        Program { statements, is_reducible: false }
     }
 }
 
@@ -254,34 +152,6 @@ impl ServerPair<'_> {
             stats.failed_on_both += usize::from(expected.is_err());
         }
         Ok(stats)
-    }
-
-    /// Minimizes a failing program by removing statements, and parts of the last statement, while the difference
-    /// remains. The number of runs is bounded.
-    pub fn shrink(&self, program: &Program, difference: Difference) -> (Program, Difference) {
-        let (mut best, mut difference) = (program.clone(), difference);
-        best.statements.truncate(difference.statement_index + 1);
-        let (mut remaining_runs, mut chunk) = (120, best.statements.len() / 2);
-        while chunk > 0 {
-            let mut from = 0;
-            // Keep the last statement, which shows the difference.
-            while from + chunk < best.statements.len() && remaining_runs > 0 {
-                remaining_runs -= 1;
-                let mut candidate = best.clone();
-                candidate.statements.drain(from..from + chunk);
-                match self.run(&candidate) {
-                    // Ignore a new difference caused by removing a required statement, such as a `CREATE TABLE`.
-                    Err(d)
-                        if d.statement_index + 1 == candidate.statements.len() && !d.description.contains("42P01") =>
-                    {
-                        (best, difference) = (candidate, d);
-                    }
-                    _ => from += chunk,
-                }
-            }
-            chunk /= 2;
-        }
-        if best.is_reducible { shorten::minimize_last_statement(self, best, difference) } else { (best, difference) }
     }
 }
 

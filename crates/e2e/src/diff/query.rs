@@ -1,8 +1,7 @@
 //! Random queries.
 
-use super::Statement;
-use super::schema::{Column, Schema, Ty};
-use super::write::literal;
+use super::schema::{Column, Schema, Ty, literal};
+use super::statement::Statement;
 use crate::rng::Rng;
 
 /// The tables in scope, each as its alias and its index in the schema.

@@ -1,8 +1,10 @@
 //! Random tables and their fragmentation.
 
-use super::Statement;
-use super::write::literal;
+use super::statement::Statement;
 use crate::rng::Rng;
+
+/// The tables that a program can use. Child tables come after their parent.
+pub(super) const TABLES: [&str; 3] = ["t0", "t1", "t2"];
 
 /// The type of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +85,7 @@ pub struct Schema {
 
 impl Schema {
     pub fn random(rng: &mut Rng) -> Self {
-        let count = rng.between(1, super::TABLES.len() as i64);
+        let count = rng.between(1, TABLES.len() as i64);
         let mut tables: Vec<Table> = (0..count).map(|n| Table::random(rng, n)).collect();
         // If the first table is fragmented by neither `id` nor `ref`, rows of co-located tables can be placed only by
         // looking up their parents.
@@ -97,7 +99,7 @@ impl Schema {
 
     /// Generates tables of integer columns that share their column names.
     pub fn with_shared_column_names(rng: &mut Rng) -> Self {
-        let mut tables: Vec<Table> = (0..super::TABLES.len() as i64)
+        let mut tables: Vec<Table> = (0..TABLES.len() as i64)
             .map(|n| {
                 let key = rng.below(2);
                 let mut names = vec!["id", "ref"];
@@ -260,5 +262,24 @@ impl Table {
             }
         };
         (postgres_sql, atoll)
+    }
+}
+
+/// Generates a literal of type `ty` from a small domain, so that values often collide.
+pub fn literal(rng: &mut Rng, ty: Ty) -> String {
+    match ty {
+        Ty::Int => rng.between(-2, 20).to_string(),
+        Ty::Big => rng.pick(&["-7", "0", "3", "12", "5000000000", "9"]).to_string(),
+        Ty::Text => {
+            rng.pick(&["''", "'a'", "'b'", "'bb'", "'c'", "'A'", "'d e'", "'ä'", "'it''s'", "'f%'"]).to_string()
+        }
+        Ty::Numeric => format!("{}.{:02}", rng.between(-3, 30), rng.between(0, 99)),
+        // Sums of multiples of 0.25 are exact in any order.
+        Ty::Float => format!("{}", rng.between(-20, 80) as f64 / 4.0),
+        Ty::Bool => rng.pick(&["true", "false"]).to_string(),
+        Ty::Date => format!("'2024-01-{:02}'", rng.between(1, 20)),
+        Ty::Timestamp => {
+            format!("'2024-01-{:02} {:02}:00:00'", rng.between(1, 9), rng.between(0, 23))
+        }
     }
 }

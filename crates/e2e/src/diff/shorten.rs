@@ -3,7 +3,8 @@
 //!
 //! The text is cut without parsing. PostgreSQL rejects candidates that are no longer valid SQL.
 
-use super::{Dialect, Difference, Program, ServerPair, Statement, describe_difference};
+use super::statement::{Dialect, Statement};
+use super::{Difference, Program, ServerPair, describe_difference};
 use crate::wire::{Client, Error, Reply};
 
 /// Maximum number of candidates to try.
@@ -134,4 +135,34 @@ fn tokenize(sql: &str) -> Vec<String> {
         }
     }
     tokens
+}
+
+impl ServerPair<'_> {
+    /// Minimizes a failing program by removing statements, and parts of the last statement, while the difference
+    /// remains. The number of runs is bounded.
+    pub fn shrink(&self, program: &Program, difference: Difference) -> (Program, Difference) {
+        let (mut best, mut difference) = (program.clone(), difference);
+        best.statements.truncate(difference.statement_index + 1);
+        let (mut remaining_runs, mut chunk) = (120, best.statements.len() / 2);
+        while chunk > 0 {
+            let mut from = 0;
+            // Keep the last statement, which shows the difference.
+            while from + chunk < best.statements.len() && remaining_runs > 0 {
+                remaining_runs -= 1;
+                let mut candidate = best.clone();
+                candidate.statements.drain(from..from + chunk);
+                match self.run(&candidate) {
+                    // Ignore a new difference caused by removing a required statement, such as a `CREATE TABLE`.
+                    Err(d)
+                        if d.statement_index + 1 == candidate.statements.len() && !d.description.contains("42P01") =>
+                    {
+                        (best, difference) = (candidate, d);
+                    }
+                    _ => from += chunk,
+                }
+            }
+            chunk /= 2;
+        }
+        if best.is_reducible { minimize_last_statement(self, best, difference) } else { (best, difference) }
+    }
 }

@@ -1,28 +1,9 @@
 //! Random values, writes and transactions.
 
-use super::Statement;
 use super::query::predicate;
-use super::schema::{Column, Schema, Ty};
+use super::schema::{Column, Schema, Ty, literal};
+use super::statement::Statement;
 use crate::rng::Rng;
-
-/// Generates a literal of type `ty` from a small domain, so that values often collide.
-pub fn literal(rng: &mut Rng, ty: Ty) -> String {
-    match ty {
-        Ty::Int => rng.between(-2, 20).to_string(),
-        Ty::Big => rng.pick(&["-7", "0", "3", "12", "5000000000", "9"]).to_string(),
-        Ty::Text => {
-            rng.pick(&["''", "'a'", "'b'", "'bb'", "'c'", "'A'", "'d e'", "'ä'", "'it''s'", "'f%'"]).to_string()
-        }
-        Ty::Numeric => format!("{}.{:02}", rng.between(-3, 30), rng.between(0, 99)),
-        // Sums of multiples of 0.25 are exact in any order.
-        Ty::Float => format!("{}", rng.between(-20, 80) as f64 / 4.0),
-        Ty::Bool => rng.pick(&["true", "false"]).to_string(),
-        Ty::Date => format!("'2024-01-{:02}'", rng.between(1, 20)),
-        Ty::Timestamp => {
-            format!("'2024-01-{:02} {:02}:00:00'", rng.between(1, 9), rng.between(0, 23))
-        }
-    }
-}
 
 fn value(rng: &mut Rng, column: &Column) -> String {
     // Occasionally generate NULL for a NOT NULL column, to test that it is rejected.

@@ -4,10 +4,13 @@
 
 use super::super::schema::Schema;
 use super::scope::{Scope, column, from};
-use super::value;
 use crate::rng::Rng;
 
 const COMPARISON_OPERATORS: [&str; 6] = ["=", "<>", "<", "<=", ">", ">="];
+
+/// The column values. There are few, so that rows match, and they are spread out, so that rows fall into several
+/// fragments.
+const VALUES: [i64; 5] = [0, 1, 2, 8, 15];
 
 /// Generates a condition with subqueries up to `depth` levels deep. It has one main predicate, and rarely a second one.
 pub fn condition(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
@@ -116,4 +119,8 @@ pub fn aggregate(rng: &mut Rng, scope: &Scope) -> String {
         6 => format!("min({column})"),
         _ => format!("max({column})"),
     }
+}
+
+pub(super) fn value(rng: &mut Rng) -> String {
+    rng.pick(&VALUES).to_string()
 }

@@ -7,19 +7,12 @@
 mod condition;
 mod scope;
 
+use super::Program;
 use super::schema::Schema;
-use super::{Program, Statement};
+use super::statement::Statement;
 use crate::rng::Rng;
-use condition::{aggregate, body, condition, operand, scalar};
+use condition::{aggregate, body, condition, operand, scalar, value};
 use scope::{Scope, alias, from};
-
-/// The column values. There are few, so that rows match, and they are spread out, so that rows fall into several
-/// fragments.
-const VALUES: [i64; 5] = [0, 1, 2, 8, 15];
-
-fn value(rng: &mut Rng) -> String {
-    rng.pick(&VALUES).to_string()
-}
 
 /// Generates the program for a seed.
 pub fn program(seed: u64) -> Program {
