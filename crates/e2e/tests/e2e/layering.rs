@@ -157,29 +157,54 @@ const TOP_LAYER: &[&str] = &["atoll-server", "atoll-tools", "atoll"];
 /// The permitted cycles: a folder, the modules that may take part (`*` for all), and the reason. Only recursion over
 /// one tree qualifies.
 const RECURSIVE: &[(&str, &str, &str)] = &[
+    ("adapters/site/postgres", "exact values", "an array's elements are values"),
+    ("e2e/diff/names", "condition scope", "generated conditions and FROM clauses contain each other"),
+    ("model/text", "array self", "an array's elements are values"),
     ("node/transaction/write", "cascade self", "a write cascades to the child rows, whose writes cascade in turn"),
+    ("query/lower", "*", "lowering descends the algebra"),
+    (
+        "query/row",
+        "attempts backend batch block_range changes computed conflicts context environment nested point query \
+         recheck recursions shipping triggers virtual_tables",
+        "a statement runs nested statements, whose context contains the statements that wait for them",
+    ),
+    ("query/row", "plan rules summary", "a plan contains the plans of its triggers and constraints"),
+    ("session/routines", "plpgsql self sql_function statements", "a routine's statements call routines"),
+    ("session/routines/plpgsql", "control loops", "the interpreter descends the statements"),
+    ("sql/algebra", "computed expr modify relation routine table", "relations and expressions contain each other"),
     ("sql/bind", "*", "the binder descends the syntax tree"),
+    ("sql/bind/collation", "derive operators", "collations are derived through subqueries"),
     ("sql/eval", "*", "the evaluator descends the algebra, in which expressions contain subqueries"),
+    ("sql/functions/json/path", "evaluate predicate", "paths and predicates contain each other"),
+    ("sql/syntax/deparse", "expr special", "the printer descends the syntax tree"),
+    ("sql/syntax/deparse/layout", "expr query self", "the printer descends the syntax tree"),
     ("sql/syntax/parser", "*", "the parser descends the grammar"),
+    ("sql/syntax/parser/statement", "*", "statements contain statements"),
+    ("sql/syntax/plpgsql", "control statements", "the parser descends the grammar"),
     ("sql/syntax/tree", "*", "statements, queries and expressions contain each other"),
+    ("sql/syntax/tree/statement", "*", "statements contain statements"),
+    ("sql/types", "*", "arrays, ranges and records contain values, and their types contain types"),
+    ("sql/types/text_format", "array range record self", "arrays, ranges and records contain values"),
+    ("sqltest/random", "expr from query window", "generated queries and expressions contain each other"),
 ];
 
-/// The crates that still have other cycles. After a trailing slash, the top-level modules have none. Add no entries.
+/// The folders that still have other cycles, in themselves or in their subfolders. Add no entries.
 const UNRESOLVED: &[&str] = &[
-    "adapters/",
-    "backup",
+    "adapters/site/embedded",
+    "adapters/transport/tcp",
     "bench",
-    "cli/",
-    "e2e",
-    "front",
+    "cli/client",
     "model",
-    "protocol/",
-    "query/",
-    "server",
-    "session/",
-    "sql/",
-    "sqltest/",
-    "tools/",
+    "query/catalogs",
+    "query/datums",
+    "query/schema",
+    "session/ddl",
+    "session/statement",
+    "sql/catalog",
+    "sql/functions",
+    "sql/types/json",
+    "sql/types/numeric",
+    "sqltest/database",
 ];
 
 /// Crate families that must appear in only one version, because their types cross crate boundaries.
