@@ -5,12 +5,10 @@
 
 mod printed;
 
-pub(crate) use printed::{STORED_FORM, check_binary_format, from_stored_as};
-pub use printed::{codec, column_codec, from_column, has_text_equality, is_readable};
+pub(crate) use printed::{check_binary_format, from_stored_as};
+pub use printed::{codec, column_codec, from_column, has_text_equality, is_readable, result_column};
 
 use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, Table, TypeRef, UNCONSTRAINED_SCALE, Value, text};
-use atoll_ports::session::ResultColumn;
-use atoll_sql::algebra::OutputColumn;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{
     Array, Date, Datum, Jsonb, NO_MODIFIER, Numeric, Settings, Time, Timestamp, TimestampTz, Type, unpadded,
@@ -19,11 +17,16 @@ use datafusion::arrow::array::{Array as _, ArrayRef, AsArray};
 use datafusion::arrow::datatypes::{
     Date32Type, Float64Type, Int16Type, Int32Type, Int64Type, TimestampMicrosecondType,
 };
+use std::sync::LazyLock;
 
 /// What PostgreSQL adds to the modifiers of `character`, `character varying` and `numeric`.
 const MODIFIER_OFFSET: i32 = 4;
 /// The greatest precision of a stored `numeric`.
 pub const MAX_PRECISION: u8 = 38;
+
+/// The settings with which stored text is written and read.
+pub(crate) static STORED_FORM: LazyLock<Settings> =
+    LazyLock::new(|| Settings { stored_form: true, ..Settings::default() });
 
 /// Returns the binder's form of a type.
 pub fn type_of(ty: &SqlType) -> Result<Type> {
@@ -102,23 +105,6 @@ fn carrier(ty: &Type) -> SqlType {
 /// Returns the type in which a client sends a parameter.
 pub fn parameter_type(ty: &Type) -> SqlType {
     stored_type(&Type::with_modifier(ty.id, NO_MODIFIER)).unwrap_or_else(|| carrier(ty))
-}
-
-/// Returns a result column as the client sees it.
-pub fn result_column(column: &OutputColumn) -> ResultColumn {
-    let (name, ty) = (column.name.as_str(), &column.ty);
-    match stored_type(ty) {
-        // These stored types cannot express the modifier.
-        Some(stored @ (SqlType::Numeric(None) | SqlType::Interval)) if ty.modifier != NO_MODIFIER => {
-            ResultColumn { codec: Some(column_codec(ty)), ..ResultColumn::new(name, stored) }
-        }
-        Some(stored) => ResultColumn::new(name, stored),
-        None if is_oid(ty) => ResultColumn { is_oid: true, ..ResultColumn::new(name, carrier(ty)) },
-        None if array_element(ty.id) == Some(TypeId::BPCHAR) => {
-            ResultColumn { codec: codec(ty), ..ResultColumn::new(name, SqlType::Text) }
-        }
-        None => ResultColumn { codec: codec(ty), ..ResultColumn::new(name, carrier(ty)) },
-    }
 }
 
 /// Converts a parameter that was sent with the type `from`.

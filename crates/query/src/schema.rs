@@ -11,13 +11,14 @@ mod tables;
 mod visibility;
 
 pub use computed::is_embedded;
+pub(crate) use computed::is_searchable;
 pub use rules::applicable_policies;
-pub(crate) use rules::{Caller, transition_table};
+pub(crate) use rules::transition_table;
 pub use tables::{input_table, row_of};
-pub(crate) use tables::{is_exact_composite, is_searchable, needs_embedded_index};
+pub(crate) use tables::{is_exact_composite, needs_embedded_index};
 pub use visibility::sees_database;
 
-use crate::access::Identity;
+use crate::access::{Identity, TransitionTable};
 use crate::catalogs::{self, SystemTable};
 use crate::extensions::DataFusionFunctions;
 use crate::names::{self, SearchPath};
@@ -40,6 +41,16 @@ use tables::{INPUT_OID, empty_table, plain_column, stored_table};
 
 /// Maximum nesting depth of views.
 const MAX_VIEW_DEPTH: usize = 32;
+
+/// The results of [`Definitions::visible_part`], by role and current database.
+type VisibilityCache = Mutex<HashMap<(Arc<str>, DatabaseId), Option<Arc<Definitions>>>>;
+
+/// The caller of a statement.
+#[derive(Clone, Copy)]
+pub(crate) struct Caller<'a> {
+    pub identity: &'a Identity,
+    pub transition_tables: &'a [TransitionTable],
+}
 
 /// The literals of stored definitions are read in UTC and with the default date order.
 pub static DEFINITION_SETTINGS: LazyLock<Settings> = LazyLock::new(Settings::default);
@@ -68,7 +79,7 @@ pub struct Definitions {
     pub(crate) text_dependencies: std::sync::OnceLock<Vec<system::TextDependencies>>,
     /// False while the expressions of a table are bound, because resolving their names can lead back to that table.
     binds_computed: bool,
-    visible_parts: visibility::VisibilityCache,
+    visible_parts: VisibilityCache,
 }
 
 #[derive(Clone)]

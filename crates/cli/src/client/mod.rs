@@ -9,6 +9,7 @@
 
 mod connect;
 mod error;
+mod target;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,10 +18,11 @@ use bytes::{Bytes, BytesMut};
 use fallible_iterator::FallibleIterator;
 use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-pub use connect::{CancelToken, Target};
 pub use error::{ClientError, ServerError};
+use target::Stream;
+pub use target::{CancelToken, Target};
 
 /// Bytes to buffer before writing to the socket.
 const WRITE_BUFFER: usize = 64 << 10;
@@ -28,9 +30,6 @@ const WRITE_BUFFER: usize = 64 << 10;
 /// The search path of the queries that tools write. In any other schema, a role could overload a built-in function or
 /// operator, and its code would run with the privileges of the tool's user.
 pub const SYSTEM_SEARCH_PATH: &str = "pg_catalog, pg_temp";
-
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// One column of a result.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -76,7 +76,7 @@ impl Options {
     /// The bound allows for round-robin gossip to reach nodes that missed a change, for a full timeout that starts with
     /// the last such message, and for one more suspicion after it.
     pub fn convergence_time(&self, nodes: usize) -> Duration {
-        let rounds = nodes.div_ceil(super::MIN_ROUND_ROBIN_UPDATES) as u32;
+        let rounds = nodes.div_ceil(MIN_ROUND_ROBIN_UPDATES) as u32;
         self.timeout + self.suspicion_timeout() + self.probe_timeout() * 2 + self.interval * (rounds + 2)
     }
 

@@ -2,16 +2,13 @@
 //!
 //! Invariant: stored text does not depend on the session, and stays readable after any change of its type.
 
-use super::{from_stored, stored_type, to_stored};
+use super::{STORED_FORM, array_element, carrier, from_stored, is_oid, stored_type, to_stored};
 use atoll_model::{Column, Error, Result, SqlType, Value, Zone, text};
-use atoll_ports::session::TypeCodec;
+use atoll_ports::session::{ResultColumn, TypeCodec};
+use atoll_sql::algebra::OutputColumn;
 use atoll_sql::catalog::TypeId;
-use atoll_sql::types::{Datum, Extended, Settings, Type};
-use std::sync::{Arc, LazyLock};
-
-/// The settings with which stored text is written and read.
-pub(crate) static STORED_FORM: LazyLock<Settings> =
-    LazyLock::new(|| Settings { stored_form: true, ..Settings::default() });
+use atoll_sql::types::{Datum, Extended, NO_MODIFIER, Settings, Type};
+use std::sync::Arc;
 
 /// Returns true if the text of each value can be read again without the catalog.
 pub fn is_readable(ty: &Type) -> bool {
@@ -94,7 +91,7 @@ impl TypeCodec for Codec {
     }
 
     fn is_array(&self) -> bool {
-        super::array_element(self.0.id).is_some()
+        array_element(self.0.id).is_some()
     }
 
     fn length_and_modifier(&self) -> (i16, i32) {
@@ -113,5 +110,22 @@ impl TypeCodec for Codec {
 
     fn to_stored(&self, text: &str, ty: &SqlType, zone: &Zone) -> Result<Value> {
         to_stored(&Datum::parse(text, &self.0, &Settings::with_zone(zone))?, ty)
+    }
+}
+
+/// Returns a result column as the client sees it.
+pub fn result_column(column: &OutputColumn) -> ResultColumn {
+    let (name, ty) = (column.name.as_str(), &column.ty);
+    match stored_type(ty) {
+        // These stored types cannot express the modifier.
+        Some(stored @ (SqlType::Numeric(None) | SqlType::Interval)) if ty.modifier != NO_MODIFIER => {
+            ResultColumn { codec: Some(column_codec(ty)), ..ResultColumn::new(name, stored) }
+        }
+        Some(stored) => ResultColumn::new(name, stored),
+        None if is_oid(ty) => ResultColumn { is_oid: true, ..ResultColumn::new(name, carrier(ty)) },
+        None if array_element(ty.id) == Some(TypeId::BPCHAR) => {
+            ResultColumn { codec: codec(ty), ..ResultColumn::new(name, SqlType::Text) }
+        }
+        None => ResultColumn { codec: codec(ty), ..ResultColumn::new(name, carrier(ty)) },
     }
 }

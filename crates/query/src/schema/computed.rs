@@ -9,6 +9,8 @@ use atoll_sql::syntax::tree::{Expr, ExprKind};
 use atoll_sql::syntax::{build, parse_expression};
 use std::sync::Arc;
 
+use crate::datums;
+
 /// Returns true if no external database stores rows of the table. Only embedded sites build inverted indexes.
 pub fn is_embedded(catalog: &Catalog, table: &Table) -> bool {
     table.fragments.iter().flat_map(|fragment| &fragment.replicas).all(|site| catalog.is_stored_embedded(*site))
@@ -82,7 +84,7 @@ impl ComputedBinder<'_> {
         let expr = self.expression(&syntax, RowUsage::IndexKey)?;
         let search = match key.encoding {
             _ if index.invalid || key.operator.as_deref().is_some_and(|operator| operator != "=") => None,
-            KeyEncoding::Value if key.column().and_then(column).is_some_and(super::is_searchable) => {
+            KeyEncoding::Value if key.column().and_then(column).is_some_and(is_searchable) => {
                 expr.as_column().map(|column| KeySearch::Ordered(column.index()))
             }
             KeyEncoding::SortKey | KeyEncoding::DefaultOrder => {
@@ -111,4 +113,9 @@ fn atoll_call(function: &str, arguments: Vec<Expr>) -> Expr {
         call.name.qualifiers.push(crate::catalogs::ATOLL.into());
     }
     expr
+}
+
+/// Returns true if an index on a column finds the values that SQL finds equal.
+pub(crate) fn is_searchable(column: &atoll_model::Column) -> bool {
+    datums::is_searchable(&column.ty) && column.has_stored_equality()
 }

@@ -3,8 +3,7 @@
 //! Invariant: policies apply exactly to the statements that are bound [for a role](CatalogSchema::for_role). Stored
 //! definitions and the server's own statements are bound without one.
 
-use super::{CatalogSchema, Source, input_table};
-use crate::access::{Identity, TransitionTable};
+use super::{Caller, CatalogSchema, Source, input_table};
 use atoll_model::{
     Catalog, Error, ErrorKind, Policy, RelationId, Result, Securable, TriggerEvent, TriggerTiming, ViewOptions,
 };
@@ -13,14 +12,7 @@ use atoll_sql::bind::Rules;
 use atoll_sql::syntax::tree::Name;
 use std::sync::Arc;
 
-/// The caller of a statement.
-#[derive(Clone, Copy)]
-pub(crate) struct Caller<'a> {
-    pub identity: &'a Identity,
-    pub transition_tables: &'a [TransitionTable],
-}
-
-/// Defines the table of a [`TransitionTable`].
+/// Defines the table of a `TransitionTable`.
 pub(crate) fn transition_table(name: &str, columns: Vec<Column>) -> Arc<Table> {
     Arc::new(Table { schema: Name::default(), columns, ..Arc::unwrap_or_clone(input_table(name, [])) })
 }

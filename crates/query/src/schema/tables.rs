@@ -2,8 +2,9 @@
 //!
 //! Invariant: the binder sees no hidden column, except for `xmin` in a statement that reads it.
 
+use super::computed::is_searchable;
 use crate::names::{self, PUBLIC};
-use crate::{collations, datums, user_types};
+use crate::{collations, user_types};
 use atoll_model::{Catalog, ColumnId, Error, ExactType, Generated, Result, SqlType, Table};
 use atoll_sql::algebra::{self, ColumnDefault, UniqueKey};
 use atoll_sql::catalog::TypeId;
@@ -38,11 +39,6 @@ pub(super) fn empty_table(oid: u32, schema: &str, name: &str) -> algebra::Table 
         checks,
         view: None,
     }
-}
-
-/// Returns true if an index on a column finds the values that SQL finds equal.
-pub(crate) fn is_searchable(column: &atoll_model::Column) -> bool {
-    datums::is_searchable(&column.ty) && column.has_stored_equality()
 }
 
 /// Returns true for a `jsonb` or array column in which an index finds equal values, but no ranges.

@@ -8,15 +8,11 @@ use crate::access::Identity;
 use atoll_model::{
     Catalog, DatabaseId, ObjectId, PersistentMap, Privileges, RelationId, RelationName, SchemaId, Securable,
 };
-use parking_lot::Mutex;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Maximum number of entries in a [`VisibilityCache`].
+/// Maximum number of entries in a `VisibilityCache`.
 const MAX_CACHED_ROLES: usize = 1024;
-
-/// The results of [`Definitions::visible_part`], by role and current database.
-pub(super) type VisibilityCache = Mutex<HashMap<(Arc<str>, DatabaseId), Option<Arc<Definitions>>>>;
 
 impl Definitions {
     /// Returns the definitions that a session may see, or `None` if it may see all.
