@@ -2,7 +2,7 @@
 //!
 //! Running a batch requires a permit, called a lane. A caller that finds a free lane takes it and runs the queued
 //! requests along with its own. This is group commit (DeWitt et al., SIGMOD 1984) applied to reads. One lane is added
-//! for each millisecond of average batch latency. A nearby server therefore gets large batches, and a request to a
+//! for each millisecond that every batch takes. A nearby server therefore gets large batches, and a request to a
 //! distant server does not wait for two round trips.
 //!
 //! A caller that has just received a response usually *returns*: it sends another request immediately, possibly to
@@ -54,8 +54,8 @@ pub(super) struct Batcher<Q, A> {
 
 struct State<Q, A> {
     lanes_in_use: u32,
-    /// The moving average of batch latency in microseconds. Each new sample has a weight of 1/8.
-    average_latency_micros: u32,
+    /// The latency of a batch that nothing delays, in microseconds.
+    base_latency_micros: u32,
     waiting: VecDeque<(Q, Waiter<Q, A>)>,
 }
 
@@ -107,17 +107,18 @@ impl<Q, A> Default for Batcher<Q, A> {
 
 impl<Q, A> State<Q, A> {
     fn new() -> Self {
-        State { lanes_in_use: 0, average_latency_micros: 0, waiting: VecDeque::new() }
+        State { lanes_in_use: 0, base_latency_micros: 0, waiting: VecDeque::new() }
     }
 
     fn max_lanes(&self) -> u32 {
-        (1 + self.average_latency_micros / 1000).min(MAX_LANES)
+        (1 + self.base_latency_micros / 1000).min(MAX_LANES)
     }
 
-    /// Adds a batch's latency to the moving average.
+    /// Updates the base latency, which rises slowly and falls at once. An average would include waits for a busy CPU,
+    /// and would add lanes just when large batches are most needed.
     fn record_latency(&mut self, latency: Duration) {
         let latency = u32::try_from(latency.as_micros()).unwrap_or(u32::MAX);
-        self.average_latency_micros = self.average_latency_micros - self.average_latency_micros / 8 + latency / 8;
+        self.base_latency_micros = latency.min(self.base_latency_micros - self.base_latency_micros / 8 + latency / 8);
     }
 
     /// Returns true if enough requests are queued to fill a batch.
@@ -485,11 +486,9 @@ mod tests {
     #[test]
     fn lane_count_grows_with_latency() {
         let mut state = State::<(), ()>::new();
-        for (latency, lanes) in [(300, 1), (50_000, 7), (50_000, 8), (100, 8)] {
+        for (latency, lanes) in [(300, 1), (50_000, 7), (50_000, 8), (2500, 3), (100, 1)] {
             state.record_latency(Duration::from_micros(latency));
             assert_eq!(state.max_lanes(), lanes, "{latency}");
         }
-        (0..60).for_each(|_| state.record_latency(Duration::from_micros(100)));
-        assert_eq!(state.max_lanes(), 1);
     }
 }
